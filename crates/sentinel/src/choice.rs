@@ -9,7 +9,7 @@
 //!
 //! A replica with a bad disk comes last. It never replaces a primary that has only the same fault, or failovers would not end.
 
-use std::cmp::{Ordering, Reverse};
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use quorate_stdx::ReplId;
@@ -91,42 +91,76 @@ fn disqualified(candidate: &Candidate, limits: &Limits) -> Option<&'static str> 
 
 /// The reason why a replica can't be chosen among `all`; `None` if it can.
 pub(crate) fn refused(candidate: &Candidate, all: &[Candidate], limits: &Limits) -> Option<&'static str> {
-    let is_up = |other: &Candidate| other.is_connected && !other.is_down;
-    let keeps_keys = |other: &Candidate| matches!(other.content, Content::Loading | Content::Kept);
-    let are_keys_kept = all.iter().any(|other| keeps_keys(other) && other.priority > 0 && is_up(other));
+    if let Some(reason) = disqualified(candidate, limits) {
+        return Some(reason);
+    }
+    if lacks_keys(candidate, all) {
+        return Some("it is empty, and another replica has keys or is loading");
+    }
+    let mut copies = all.iter().filter(|rival| has_primarys_data(rival, all)).peekable();
+    if candidate.has_synced == Some(false) && copies.peek().is_some() {
+        return Some("it has never synced with the primary, and another replica has");
+    }
+    if copies.any(|copy| copy.acknowledged_end() > candidate.log_end) {
+        return Some("it lacks acknowledged writes that another replica has");
+    }
+    None
+}
+
+/// Whether a replica is blank, while one that could be promoted has keys or may have them soon.
+fn lacks_keys(candidate: &Candidate, all: &[Candidate]) -> bool {
     // With acknowledged writes behind it, an empty dataset is the right one.
-    let lacks_keys = |other: &Candidate| other.content == Content::Blank && other.settled == 0 && are_keys_kept;
-    let has_data = |other: &Candidate| other.has_synced == Some(true) && is_up(other) && !lacks_keys(other);
-    let has_more = |other: &Candidate| has_data(other) && other.settled.min(other.log_end) > candidate.log_end;
-    disqualified(candidate, limits)
-        .or_else(|| lacks_keys(candidate).then_some("it is empty, and another replica has keys or is loading"))
-        .or_else(|| {
-            let is_outdone = candidate.has_synced == Some(false) && all.iter().any(has_data);
-            is_outdone.then_some("it has never synced with the primary, and another replica has")
-        })
-        .or_else(|| all.iter().any(has_more).then_some("it lacks acknowledged writes that another replica has"))
+    let is_blank = candidate.content == Content::Blank && candidate.settled == 0;
+    let keeps_keys = |rival: &Candidate| matches!(rival.content, Content::Loading | Content::Kept);
+    is_blank && all.iter().any(|rival| keeps_keys(rival) && rival.priority > 0 && rival.is_up())
+}
+
+fn has_primarys_data(candidate: &Candidate, all: &[Candidate]) -> bool {
+    candidate.has_synced == Some(true) && candidate.is_up() && !lacks_keys(candidate, all)
 }
 
 /// The best replica that is not refused.
 pub(crate) fn best<'a>(candidates: &'a [Candidate], limits: &Limits) -> Option<&'a Candidate> {
-    candidates.iter().filter(|candidate| refused(candidate, candidates, limits).is_none()).min_by(|a, b| compare(a, b))
+    let suitable = candidates.iter().filter(|candidate| refused(candidate, candidates, limits).is_none());
+    suitable.min_by_key(|candidate| candidate.rank())
 }
 
-/// `Less` means that the left candidate is better.
-fn compare(left: &Candidate, right: &Candidate) -> Ordering {
-    // Only very old servers have no run id. They come last.
-    let key = |candidate: &Candidate| {
-        (
-            candidate.has_bad_disk,
-            candidate.priority,
-            candidate.is_exceeded,
-            Reverse((candidate.offset, candidate.log_end)),
-            candidate.run_id.is_none(),
-            candidate.run_id,
-            candidate.addr.clone(),
-        )
-    };
-    key(left).cmp(&key(right))
+/// The criteria of the choice, the most important one first. The least rank wins, and false is less than true.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank<'a> {
+    has_bad_disk: bool,
+    priority: u32,
+    is_exceeded: bool,
+    offset: Reverse<u64>,
+    log_end: Reverse<u64>,
+    /// Only very old servers have no run id.
+    lacks_run_id: bool,
+    run_id: Option<ReplId>,
+    addr: &'a Addr,
+}
+
+impl Candidate {
+    fn is_up(&self) -> bool {
+        self.is_connected && !self.is_down
+    }
+
+    /// The end of the writes that it has, and knows to be acknowledged.
+    fn acknowledged_end(&self) -> u64 {
+        self.settled.min(self.log_end)
+    }
+
+    fn rank(&self) -> Rank<'_> {
+        Rank {
+            has_bad_disk: self.has_bad_disk,
+            priority: self.priority,
+            is_exceeded: self.is_exceeded,
+            offset: Reverse(self.offset),
+            log_end: Reverse(self.log_end),
+            lacks_run_id: self.run_id.is_none(),
+            run_id: self.run_id,
+            addr: &self.addr,
+        }
+    }
 }
 
 #[cfg(test)]

@@ -42,6 +42,29 @@ pub struct Failpoints {
     pub after_promotion: bool,
 }
 
+/// The latest epoch in which this Sentinel has voted.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Round {
+    pub(crate) epoch: u64,
+    /// The time of its first vote in that epoch.
+    pub(crate) since: Mono,
+}
+
+/// An output that waits for the disk.
+#[derive(Debug)]
+struct Held {
+    /// The number of the state that must be durable first.
+    point: u64,
+    output: Output,
+}
+
+/// A scheduled wake-up. Earlier ones are less.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Wake {
+    pub(crate) at: Mono,
+    pub(crate) timer: Timer,
+}
+
 #[derive(Debug, Default)]
 struct Disk {
     /// The number of the last state that was handed to the driver.
@@ -52,8 +75,7 @@ struct Disk {
     done: u64,
     retry_at: Option<Mono>,
     is_dirty: bool,
-    /// Outputs that wait, each with the number of the state that must be durable first.
-    held: Vec<(u64, Output)>,
+    held: Vec<Held>,
 }
 
 pub(crate) struct Core {
@@ -67,8 +89,7 @@ pub(crate) struct Core {
     pub(crate) is_new: bool,
     pub(crate) periods: Periods,
     pub(crate) epoch: u64,
-    /// The latest epoch in which this Sentinel has voted, and the time of its first vote in it.
-    pub(crate) round: Option<(u64, Mono)>,
+    pub(crate) round: Option<Round>,
     pub(crate) rng: Rng,
     pub(crate) names: Names,
     pub(crate) scripts: Scripts,
@@ -86,7 +107,7 @@ pub(crate) struct Core {
     /// Whether this pass changed something, so that another pass is needed.
     pub(crate) acted: bool,
     /// The earliest wake-up that this pass has scheduled.
-    pub(crate) wake: Option<(Mono, Timer)>,
+    pub(crate) wake: Option<Wake>,
 }
 
 impl Core {
@@ -155,8 +176,8 @@ impl Core {
         if at <= self.now.mono {
             return true;
         }
-        if self.wake.is_none_or(|(earliest, _)| at < earliest) {
-            self.wake = Some((at, timer));
+        if self.wake.is_none_or(|earliest| at < earliest.at) {
+            self.wake = Some(Wake { at, timer });
         }
         false
     }
@@ -230,7 +251,7 @@ impl Core {
             self.without_vote(output);
         } else {
             self.acted = true;
-            self.disk.held.push((point, output));
+            self.disk.held.push(Held { point, output });
         }
     }
 
@@ -254,13 +275,13 @@ impl Core {
     /// Handles the driver's report about the state with this number.
     pub(crate) fn persisted(&mut self, number: u64, error: Option<String>) {
         let held = std::mem::take(&mut self.disk.held);
-        let (ready, waiting): (Vec<_>, Vec<_>) = held.into_iter().partition(|(point, _)| *point <= number);
+        let (ready, waiting): (Vec<_>, Vec<_>) = held.into_iter().partition(|held| held.point <= number);
         self.disk.held = waiting;
         self.disk.reported = number;
         match error {
             None => {
                 self.disk.done = self.disk.done.max(number);
-                for (_, output) in ready {
+                for Held { output, .. } in ready {
                     self.push(output);
                 }
             }
@@ -268,7 +289,7 @@ impl Core {
                 self.disk.retry_at = Some(self.now.mono + DISK_RETRY);
                 let text = format!("Can't save the configuration, so this Sentinel does not vote: {error}");
                 self.announce(Level::Warning, "-config-save-error", None, text);
-                for (_, output) in ready {
+                for Held { output, .. } in ready {
                     self.without_vote(output);
                 }
             }

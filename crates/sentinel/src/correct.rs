@@ -12,7 +12,7 @@ use crate::event::Level;
 use crate::failover::Failover;
 use crate::handover::Stage;
 use crate::machine::Timer;
-use crate::primary::{Primary, Reconfiguration, Server};
+use crate::primary::{Primary, Reconfiguration};
 use crate::timers::CORRECTION_RETRY;
 
 impl Primary {
@@ -72,7 +72,7 @@ impl Primary {
             let is_back = self.server.says_it_leads && self.server.node.is_reachable() && self.is_heard_since_switch();
             // If the promoted replica has failed, a later failover may have chosen the old primary again.
             let has_successor = self.replicas.get(&promoted).is_some_and(|server| server.node.is_reachable());
-            if is_back && has_successor && self.may_correct(core, None) {
+            if is_back && has_successor && self.may_correct(core, self.server.corrected) {
                 let old = self.server.node.addr.clone();
                 self.convert(core, &old, &promoted, "+convert-to-slave");
             }
@@ -101,17 +101,16 @@ impl Primary {
         let server = self.replicas.get(addr)?;
         // A former primary that lacks its data, or room on its disk, answers PING with an error until it is corrected.
         let has_answered = server.info_at.is_some_and(|at| core.mono().since(at) < core.periods.ping);
-        let listens = server.node.is_reachable() || server.leads_since.is_some() && has_answered;
+        let listens = server.node.is_reachable() || (server.leads_since.is_some() && has_answered);
         if !listens || server.info.is_none() || !self.may_correct(core, server.corrected) {
             return None;
         }
         let is_spared = |server| self.is_stranger(core, server) || self.is_forced_leader(core, server);
-        let is_its_primary =
-            |other: &&Server| server.following().is_some_and(|it| core.names.same_place(&it.of, &other.node.addr));
-        if is_spared(server) || self.replicas.values().filter(is_its_primary).any(is_spared) {
+        let follows_spared =
+            self.replicas.values().any(|known| server.follows(core, &known.node.addr) && is_spared(known));
+        if is_spared(server) || follows_spared {
             return None;
         }
-        let is_sure = self.is_sure(core);
         if server.says_it_leads {
             let at = server.role_since + core.periods.correction_wait();
             let is_sure = server.leads_since.is_some_and(|since| self.is_sure_since(since));
@@ -127,7 +126,7 @@ impl Primary {
         let at = server.follows_since + self.watch.failover_timeout;
         // The failover's leader tells each server that it can reach, when `parallel-syncs` allows. So correct only the
         // others early.
-        let is_known = is_former && server.missed_switch && is_sure && self.looks_sane(core);
+        let is_known = is_former && server.missed_switch && self.is_sure(core) && self.looks_sane(core);
         let is_old = core.due(at, Timer::Correct) && self.looks_sane(core);
         (is_known || is_old).then_some("+fix-slave-config")
     }
@@ -135,14 +134,19 @@ impl Primary {
     /// Whether the last election may still lead to a promotion. The elected Sentinel may just have promoted a server that
     /// seems to have returned in its old role.
     fn awaits_promotion(&self, core: &mut Core) -> bool {
-        let may_end = self.hold_until.is_some_and(|until| !core.due(until, Timer::Correct));
-        may_end && self.leader_epoch > self.config_epoch
+        let Some(until) = self.hold_until else { return false };
+        !core.due(until, Timer::Correct) && self.leader_epoch > self.config_epoch
     }
 
     /// Whether a server that was told at this time may be told again.
     fn may_correct(&self, core: &mut Core, told: Option<quorate_stdx::Mono>) -> bool {
-        let told = told.or(self.server.corrected.filter(|_| self.failover.promoted().is_some()));
-        core.tilt.is_none() && told.is_none_or(|at| core.due(at + CORRECTION_RETRY, Timer::Correct))
+        if core.tilt.is_some() {
+            return false;
+        }
+        match told {
+            Some(at) => core.due(at + CORRECTION_RETRY, Timer::Correct),
+            None => true,
+        }
     }
 
     /// Whether the primary is reachable and reports the role of a primary.
@@ -152,7 +156,7 @@ impl Primary {
     }
 
     fn convert(&mut self, core: &mut Core, addr: &Addr, to: &Addr, event: &'static str) {
-        if !self.tell(core, addr, Some(to)) {
+        if !self.tell_to_follow(core, addr, to) {
             return;
         }
         let now = core.mono();

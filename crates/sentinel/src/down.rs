@@ -16,22 +16,27 @@ use crate::machine::Timer;
 use crate::primary::{Primary, Server};
 use crate::settings::{Periods, Watch};
 use crate::timers::{EAGER_ASK_PERIOD, EAGER_ASK_TIME, EMPTIED_DOWN_TIME};
+use crate::vote::Vote;
 use crate::wire::{self, Tag};
 
 /// The time at which the primary must be considered down.
 fn primary_down_at(server: &Server, watch: &Watch, periods: &Periods) -> Option<Mono> {
     let by_link = server.node.down_at(watch);
-    let denies = (!server.says_it_leads).then(|| server.role_since + watch.down_after + periods.info_validity());
-    let rebooted = server.rebooted.filter(|_| !watch.reboot_down_after.is_zero());
-    let by_reboot = rebooted.map(|at| at + watch.reboot_down_after);
-    by_link.into_iter().chain(denies).chain(by_reboot).chain(server.emptied).min()
+    let by_role =
+        if server.says_it_leads { None } else { Some(server.role_since + watch.down_after + periods.info_validity()) };
+    let by_reboot = match server.rebooted {
+        Some(at) if !watch.reboot_down_after.is_zero() => Some(at + watch.reboot_down_after),
+        _ => None,
+    };
+    [by_link, by_role, by_reboot, server.emptied].into_iter().flatten().min()
 }
 
 impl Primary {
     /// Updates the subjective state of all servers and Sentinels.
     pub(crate) fn judge(&mut self, core: &mut Core) {
         if self.failover.is_none()
-            && self.server.emptied.is_some_and(|at| core.due(at + EMPTIED_DOWN_TIME, Timer::Down))
+            && let Some(emptied) = self.server.emptied
+            && core.due(emptied + EMPTIED_DOWN_TIME, Timer::Down)
         {
             self.server.emptied = None;
         }
@@ -96,7 +101,7 @@ impl Primary {
     /// Number of Sentinels that find the primary down, including this one.
     pub(crate) fn down_count(&self, core: &Core) -> usize {
         let others = self.peers.values().filter(|peer| peer.finds_it_down(core.mono(), &core.periods)).count();
-        others + usize::from(self.server.node.down.is_some())
+        if self.server.node.down.is_some() { others + 1 } else { others }
     }
 
     /// Updates the objective state of the primary.
@@ -119,34 +124,38 @@ impl Primary {
     /// Asks the other Sentinels about a suspected primary, and in an election also for their votes.
     pub(crate) fn ask(&mut self, core: &mut Core) {
         let election = self.failover.election();
-        let Some(since) = self.server.node.down.or(election.map(|(_, since, _)| since)) else { return };
-        if election.is_none() && !self.failover.is_none() {
-            return;
-        }
+        let asks_since = match (election, self.server.node.down) {
+            (Some(election), _) => election.since,
+            (None, Some(down_since)) if self.failover.is_none() => down_since,
+            (None, _) => return,
+        };
         let now = core.mono();
-        let fresh_since = election.map_or(since, |(_, since, _)| since);
-        let is_eager = now.since(fresh_since) < EAGER_ASK_TIME;
-        let period = if is_eager { EAGER_ASK_PERIOD.min(core.periods.ask) } else { core.periods.ask };
-        let candidate = election.filter(|(_, _, saved)| core.is_saved(*saved)).map(|_| core.my_id);
+        let is_eager = now.since(asks_since) < EAGER_ASK_TIME;
+        let wants_votes = election.is_some_and(|election| core.is_saved(election.saved));
+        let candidate = wants_votes.then_some(core.my_id);
         let shown = core.shown(&self.server.node.addr);
         let plain = self.watch.for_sentinels();
         // Ask for a vote in the epoch of the candidacy, even if a later epoch has begun.
-        let epoch = election.map_or(core.epoch, |(epoch, ..)| epoch);
+        let epoch = election.map_or(core.epoch, |election| election.epoch);
         for peer in self.peers.values_mut() {
+            if peer.node.link.commands.up().is_none() {
+                continue;
+            }
             // In an election, ask frequently only those Sentinels whose vote is unknown.
-            let is_settled = match election {
-                Some((epoch, ..)) => peer.vote.is_some_and(|(_, voted)| voted >= epoch),
-                None => is_eager && peer.finds_it_down(now, &core.periods),
-            };
-            let period = if is_settled { core.periods.ask } else { period };
+            let has_answered =
+                if election.is_some() { peer.has_voted_since(epoch) } else { peer.finds_it_down(now, &core.periods) };
+            let period =
+                if is_eager && !has_answered { EAGER_ASK_PERIOD.min(core.periods.ask) } else { core.periods.ask };
             // Another candidate may get the vote meanwhile, so the first request for it does not wait.
-            let is_first = candidate.is_some() && peer.asked_vote < epoch;
-            let mut is_due = || is_first || peer.asked.is_none_or(|at| core.due(at + period, Timer::Ask));
-            if peer.node.link.commands.up().is_none() || !is_due() {
+            let is_first_request = wants_votes && peer.asked_vote < epoch;
+            if !is_first_request
+                && let Some(asked) = peer.asked
+                && !core.due(asked + period, Timer::Ask)
+            {
                 continue;
             }
             peer.asked = Some(now);
-            if candidate.is_some() {
+            if wants_votes {
                 peer.asked_vote = epoch;
             }
             peer.node.send(core, Tag::Ask, wire::ask(&shown, epoch, candidate), &plain);
@@ -154,19 +163,19 @@ impl Primary {
     }
 
     /// Records the opinion of another Sentinel, and its vote if the reply contains one.
-    pub(crate) fn on_opinion(&mut self, core: &mut Core, from: ReplId, is_down: bool, vote: Option<(ReplId, u64)>) {
+    pub(crate) fn on_opinion(&mut self, core: &mut Core, from: ReplId, is_down: bool, vote: Option<Vote>) {
         let now = core.mono();
         let Some(peer) = self.peers.get_mut(&from) else { return };
-        let had = (peer.finds_it_down(now, &core.periods), peer.vote);
+        let was_down = peer.finds_it_down(now, &core.periods);
         peer.says_down = is_down.then_some(now);
-        if let Some(vote) = vote {
-            peer.vote = Some(vote);
-        }
-        if had.0 != is_down {
+        if was_down != is_down {
             let opinion = if is_down { "sees the primary as down, too" } else { "sees the primary as up" };
             self.timeline.note(core.now, format!("Sentinel {from} {opinion}"));
         }
-        if let Some((candidate, epoch)) = vote.filter(|_| had.1 != vote) {
+        if vote != peer.vote
+            && let Some(Vote { candidate, epoch }) = vote
+        {
+            peer.vote = vote;
             self.timeline.note(core.now, format!("Sentinel {from} voted for {candidate} in epoch {epoch}"));
             self.see_epoch(core, epoch);
         }

@@ -21,9 +21,10 @@ use crate::choice::{self, Candidate, Content, Limits};
 use crate::core::Core;
 use crate::event::Level;
 use crate::handover::Stage;
+use crate::info::{DEFAULT_PRIORITY, Info};
 use crate::machine::{Output, Timer};
 use crate::planted::Planted;
-use crate::primary::{Primary, Reconfiguration};
+use crate::primary::{Primary, Reconfiguration, Server};
 use crate::timers::{
     BUSY_INFO_PERIOD, EAGER_INFO_TIME, FRESH_INFO_WAIT, PROMOTION_INFO_PERIOD, RECONFIGURATION_INFO_PERIOD,
 };
@@ -38,7 +39,7 @@ pub(crate) enum Failover {
         epoch: u64,
         since: Mono,
         saved: u64,
-        is_forced: bool,
+        mandate: Mandate,
     },
     /// This Sentinel leads the failover and chooses a replica.
     Selecting {
@@ -82,6 +83,24 @@ pub(crate) enum Failover {
     },
 }
 
+/// The source of a Sentinel's right to lead a failover.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mandate {
+    /// It needs the votes of a majority.
+    Votes,
+    /// An operator has forced the failover.
+    Order,
+}
+
+/// An election that needs votes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Election {
+    pub(crate) epoch: u64,
+    pub(crate) since: Mono,
+    /// The save point of the candidacy.
+    pub(crate) saved: u64,
+}
+
 impl Failover {
     pub(crate) fn is_none(&self) -> bool {
         *self == Failover::None
@@ -110,10 +129,11 @@ impl Failover {
         }
     }
 
-    /// Epoch, start and save point of an election that needs votes.
-    pub(crate) fn election(&self) -> Option<(u64, Mono, u64)> {
+    pub(crate) fn election(&self) -> Option<Election> {
         match *self {
-            Failover::Electing { epoch, since, saved, is_forced: false } => Some((epoch, since, saved)),
+            Failover::Electing { epoch, since, saved, mandate: Mandate::Votes } => {
+                Some(Election { epoch, since, saved })
+            }
             _ => None,
         }
     }
@@ -149,9 +169,9 @@ impl Primary {
     pub(crate) fn advance(&mut self, core: &mut Core) {
         match self.failover.clone() {
             Failover::None => {}
-            Failover::Electing { epoch, since, saved, is_forced } => {
+            Failover::Electing { epoch, since, saved, mandate } => {
                 if core.is_saved(saved) {
-                    self.count_votes(core, epoch, since, is_forced);
+                    self.count_votes(core, epoch, since, mandate);
                 } else if core.due(since + core.periods.election, Timer::Election) {
                     self.announce_self(core, Level::Warning, "-failover-abort-not-elected");
                     self.failover = Failover::None;
@@ -165,15 +185,19 @@ impl Primary {
             }
             Failover::HandingOver { .. } => self.watch_handover(core),
             Failover::Awaiting { replica, since, .. } => {
-                let is_down = self.replicas.get(&replica).is_none_or(|server| server.node.down.is_some());
                 // The operator's choice may answer PING with an error until it leads.
-                let is_lost = is_down && self.target.is_none();
+                let is_lost = self.is_replica_gone(&replica) && self.target.is_none();
                 if is_lost || core.due(since + self.watch.failover_timeout, Timer::Failover) {
                     self.abort(core, "-failover-abort-slave-timeout");
                 }
             }
             Failover::Reconfiguring { promoted, since } => self.reconfigure(core, &promoted, since),
         }
+    }
+
+    /// Whether a replica is down, or was forgotten.
+    fn is_replica_gone(&self, addr: &Addr) -> bool {
+        self.replicas.get(addr).is_none_or(|server| server.node.down.is_some())
     }
 
     fn abort(&mut self, core: &mut Core, name: &'static str) {
@@ -186,67 +210,78 @@ impl Primary {
     // ---- the choice -----------------------------------------------------------------------------------------
 
     pub(crate) fn candidates(&self, core: &Core) -> Vec<Candidate> {
-        let now = core.mono();
-        let candidate = |(addr, server): (&Addr, &crate::primary::Server)| {
-            let info_age = server.info_at.map(|at| now.since(at));
-            let following = server.following();
-            let refuses = following.is_some_and(|following| following.refuses);
-            // Old data are better than those of a primary that has less.
-            let is_age_ignored = server.has_more && self.server.emptied.is_some();
-            let cut_off = following.filter(|_| !is_age_ignored).and_then(|it| it.down_for).unwrap_or_default();
-            let info = server.info.as_ref();
-            let has_synced =
-                info.filter(|_| !Planted::IgnoresLineage.is(core.planted)).and_then(|info| self.has_synced(info));
-            let content = match info {
-                Some(info) if info.is_loading => Content::Loading,
-                Some(info) if info.is_blank() => Content::Blank,
-                Some(info) if info.has_keys && (refuses || has_synced.is_none()) => Content::Kept,
-                _ => Content::Other,
-            };
-            Candidate {
-                addr: addr.clone(),
-                is_down: server.node.down.is_some(),
-                is_connected: server.node.link.commands.up().is_some(),
-                unheard: now.since(server.node.link.last_ok),
-                info_age,
-                cut_off: cut_off + info_age.unwrap_or_default(),
-                priority: following.map_or(100, |following| following.priority),
-                has_synced,
-                content,
-                is_exceeded: self.is_exceeded(server),
-                has_bad_disk: info.is_some_and(|info| info.has_bad_disk),
-                offset: info.map_or(0, |info| self.offset_of(info)),
-                log_end: info.map_or(0, |info| info.log_end),
-                // While the primary writes, the reports of its replicas can't be compared: they are of different moments.
-                settled: info.filter(|_| self.server.node.down.is_some()).map_or(0, |info| info.settled),
-                run_id: server.run_id,
+        let mut candidates = Vec::new();
+        for (addr, server) in &self.replicas {
+            // A second address of the primary is a successor only if the first one no longer leads to it.
+            let is_primary = self.server.node.is_reachable() && self.is_same_server(addr, &self.server.node.addr);
+            if !is_primary && !self.is_stranger(core, server) {
+                candidates.push(self.candidate(core, server));
             }
-        };
-        // A second address of the primary is a successor only if the first one no longer leads to it.
-        let is_primary =
-            |addr: &Addr| self.server.node.is_reachable() && self.is_same_server(addr, &self.server.node.addr);
-        let replicas =
-            self.replicas.iter().filter(|(addr, server)| !is_primary(addr) && !self.is_stranger(core, server));
-        replicas.map(candidate).collect()
+        }
+        candidates
     }
 
-    /// While the primary writes, the reports of its replicas can't be compared: they are of different moments.
-    fn is_exceeded(&self, replica: &crate::primary::Server) -> bool {
-        let others =
-            self.replicas.values().filter(|other| other.node.is_reachable() && self.server.node.down.is_some());
-        let mut others = others.filter_map(|other| other.lineage());
-        replica.lineage().is_some_and(|own| others.any(|other| other.is_related_to(own) && other.exceeds(own)))
+    fn candidate(&self, core: &Core, server: &Server) -> Candidate {
+        let now = core.mono();
+        let no_info = Info::default();
+        let info = server.info.as_ref().unwrap_or(&no_info);
+        let info_age = server.info_at.map(|at| now.since(at));
+        let following = server.following();
+        // Old data are better than those of a primary that has less.
+        let is_age_ignored = server.has_more && self.server.emptied.is_some();
+        let link_down_for = match following {
+            Some(following) if !is_age_ignored => following.down_for.unwrap_or_default(),
+            _ => Duration::ZERO,
+        };
+        let has_synced = if Planted::IgnoresLineage.is(core.planted) { None } else { self.has_synced(info) };
+        let refuses = following.is_some_and(|following| following.refuses);
+        let content = if info.is_loading {
+            Content::Loading
+        } else if info.is_blank() {
+            Content::Blank
+        } else if info.has_keys && (refuses || has_synced.is_none()) {
+            Content::Kept
+        } else {
+            Content::Other
+        };
+        // While the primary writes, the reports of its replicas can't be compared: they are of different moments.
+        let is_comparable = self.server.node.down.is_some();
+        Candidate {
+            addr: server.node.addr.clone(),
+            is_down: server.node.down.is_some(),
+            is_connected: server.node.link.commands.up().is_some(),
+            unheard: now.since(server.node.link.last_ok),
+            info_age,
+            cut_off: link_down_for + info_age.unwrap_or_default(),
+            priority: following.map_or(DEFAULT_PRIORITY, |following| following.priority),
+            has_synced,
+            content,
+            is_exceeded: is_comparable && self.is_exceeded(server),
+            has_bad_disk: info.has_bad_disk,
+            offset: self.offset_of(info),
+            log_end: info.log_end,
+            settled: if is_comparable { info.settled } else { 0 },
+            run_id: server.run_id,
+        }
+    }
+
+    /// Whether a reachable replica has all writes of this one, and more.
+    fn is_exceeded(&self, replica: &Server) -> bool {
+        let Some(own) = replica.lineage() else { return false };
+        let mut lineages = self.reachable_replicas().filter_map(Server::lineage);
+        lineages.any(|theirs| theirs.is_related_to(own) && theirs.exceeds(own))
     }
 
     pub(crate) fn limits(&self, core: &Core) -> Limits {
         let down_for = self.server.node.down.map_or(Duration::ZERO, |since| core.mono().since(since));
         let recent = core.periods.answer_validity();
+        let has_bad_disk = self.server.info.as_ref().is_some_and(|info| info.has_bad_disk);
+        let still_answers = self.server.info_at.is_some_and(|at| core.mono().since(at) <= recent);
         Limits {
             unheard: recent,
             info_age: if self.server.node.down.is_some() { recent } else { core.periods.info * 3 },
             cut_off: self.watch.down_after * 10 + down_for,
-            needs_good_disk: self.server.info.as_ref().is_some_and(|info| info.has_bad_disk)
-                && self.server.info_at.is_some_and(|at| core.mono().since(at) <= recent),
+            needs_good_disk: has_bad_disk && still_answers,
         }
     }
 
@@ -261,34 +296,35 @@ impl Primary {
 
     /// Whether a choice that began at `since` must still wait for a replica's INFO that is not older than `fresh_from`.
     pub(crate) fn awaits_info(&self, core: &mut Core, since: Mono, fresh_from: Mono) -> bool {
-        let is_stale = |server: &&crate::primary::Server| {
-            server.node.is_reachable() && server.info_at.is_none_or(|at| at < fresh_from)
-        };
-        let round_trip =
-            self.replicas.values().filter(is_stale).map(|server| server.node.link.round_trips.usual()).max();
-        round_trip.is_some_and(|round_trip| !core.due(since + FRESH_INFO_WAIT + round_trip, Timer::Failover))
+        let stale = self.reachable_replicas().filter(|server| server.info_since(fresh_from).is_none());
+        let slowest = stale.map(|server| server.node.link.round_trips.usual()).max();
+        let Some(round_trip) = slowest else { return false };
+        !core.due(since + FRESH_INFO_WAIT + round_trip, Timer::Failover)
     }
 
     fn select(&mut self, core: &mut Core, epoch: u64, since: Mono) {
         // An INFO from before the failure does not show which replica has the most data now.
-        if self.awaits_info(core, since, self.server.node.down.unwrap_or(since)) {
+        let failed_at = self.server.node.down.unwrap_or(since);
+        if self.awaits_info(core, since, failed_at) {
             return;
         }
         let mut candidates = self.candidates(core);
         let limits = self.limits(core);
-        // A successor that has no more than the primary would gain nothing.
-        candidates.retain(|candidate| {
-            self.server.emptied.is_none() || self.keeps_lost_writes(&self.replicas[&candidate.addr])
-        });
+        if self.server.emptied.is_some() {
+            // A successor that has no more than the primary would gain nothing.
+            candidates.retain(|candidate| self.keeps_lost_writes(&self.replicas[&candidate.addr]));
+        }
         for candidate in &candidates {
             let verdict = choice::refused(candidate, &candidates, &limits).unwrap_or("it can be promoted");
             let Candidate { addr, priority, offset, .. } = candidate;
             let line = format!("replica {addr} (priority {priority}, offset {offset}): {verdict}");
             self.timeline.tell(core.now, line);
         }
-        let chosen = self.target.clone().or_else(|| self.forced_successor(core).cloned());
-        let Some(best) = chosen.or_else(|| choice::best(&candidates, &limits).map(|best| best.addr.clone())) else {
-            return self.abort(core, "-failover-abort-no-good-slave");
+        let by_operator = self.target.as_ref().or_else(|| self.forced_successor(core));
+        let by_rank = choice::best(&candidates, &limits).map(|candidate| &candidate.addr);
+        let Some(best) = by_operator.or(by_rank).cloned() else {
+            self.abort(core, "-failover-abort-no-good-slave");
+            return;
         };
         self.announce_replica(core, Level::Warning, "+selected-slave", &best);
         self.announce_replica(core, Level::Notice, "+failover-state-send-slaveof-noone", &best);
@@ -298,35 +334,43 @@ impl Primary {
     // ---- the promotion --------------------------------------------------------------------------------------
 
     fn promote(&mut self, core: &mut Core, epoch: u64, replica: &Addr, since: Mono) {
-        if self.tell(core, replica, None) {
+        let is_told = self.tell_to_lead(core, replica);
+        if is_told {
             self.announce_replica(core, Level::Notice, "+failover-state-wait-promotion", replica);
             self.failover = Failover::Awaiting { epoch, replica: replica.clone(), since: core.mono() };
-        } else if core.due(since + self.watch.failover_timeout, Timer::Failover)
-            || self.replicas.get(replica).is_none_or(|server| server.node.down.is_some())
-        {
+        } else if core.due(since + self.watch.failover_timeout, Timer::Failover) || self.is_replica_gone(replica) {
             self.abort(core, "-failover-abort-slave-timeout");
         }
     }
 
     /// Whether two known addresses lead to one process.
-    fn is_same_server(&self, one: &Addr, other: &Addr) -> bool {
+    fn is_same_server(&self, left: &Addr, right: &Addr) -> bool {
         let run_id = |addr: &Addr| self.servers().find(|server| server.node.addr == *addr)?.run_id;
-        one == other || (run_id(one).is_some() && run_id(one) == run_id(other))
+        left == right || (run_id(left).is_some() && run_id(left) == run_id(right))
     }
 
-    /// Tells a server to follow `to`, or to become a primary, and requests its INFO. Returns false if there is no
-    /// connection.
-    pub(crate) fn tell(&mut self, core: &mut Core, who: &Addr, to: Option<&Addr>) -> bool {
-        if to.is_some_and(|to| self.is_same_server(to, who)) {
+    /// Tells a server to become a primary. Returns false if there is no connection.
+    fn tell_to_lead(&mut self, core: &mut Core, addr: &Addr) -> bool {
+        self.send_replicaof(core, addr, None)
+    }
+
+    /// Tells a server to follow `primary`. Returns false if there is no connection, or if it would follow itself.
+    pub(crate) fn tell_to_follow(&mut self, core: &mut Core, addr: &Addr, primary: &Addr) -> bool {
+        if self.is_same_server(primary, addr) {
             return false;
         }
+        let shown = core.shown(primary);
+        self.send_replicaof(core, addr, Some(&shown))
+    }
+
+    /// Sends REPLICAOF, with NO ONE if there is no `primary`, and requests the server's INFO.
+    fn send_replicaof(&mut self, core: &mut Core, addr: &Addr, primary: Option<&Addr>) -> bool {
         let watch = self.watch.clone();
-        let to = to.map(|to| core.shown(to));
-        let Some(server) = self.servers_mut().find(|server| server.node.addr == *who) else { return false };
+        let Some(server) = self.servers_mut().find(|server| server.node.addr == *addr) else { return false };
         if server.node.link.commands.up().is_none() {
             return false;
         }
-        for (tag, words) in wire::follow(to.as_ref()) {
+        for (tag, words) in wire::follow(primary) {
             server.node.send(core, tag, words, &watch);
         }
         server.node.link.want_info();
@@ -337,9 +381,11 @@ impl Primary {
     pub(crate) fn on_promoted(&mut self, core: &mut Core, epoch: u64, promoted: Addr) {
         if matches!(self.failover, Failover::HandingOver { .. }) {
             // FAILOVER stores no role. After a restart, the old primary would lead again, and the new one would follow it.
-            for server in self.replicas.get_mut(&promoted).into_iter().chain([&mut self.server]) {
-                server.node.send(core, Tag::Quiet, wire::words(&["CONFIG", "REWRITE"]), &self.watch);
+            let rewrite = wire::words(&["CONFIG", "REWRITE"]);
+            if let Some(server) = self.replicas.get_mut(&promoted) {
+                server.node.send(core, Tag::Quiet, rewrite.clone(), &self.watch);
             }
+            self.server.node.send(core, Tag::Quiet, rewrite, &self.watch);
         }
         self.config_epoch = epoch;
         self.announce_replica(core, Level::Warning, "+promoted-slave", &promoted);
@@ -361,17 +407,14 @@ impl Primary {
     // ---- the others -----------------------------------------------------------------------------------------
 
     fn reconfigure(&mut self, core: &mut Core, promoted: &Addr, since: Mono) {
-        let in_work = |server: &crate::primary::Server| {
-            matches!(server.reconfiguration, Reconfiguration::Sent(_) | Reconfiguration::InProgress)
-        };
         self.retell_the_slow(core);
-        let mut room = (self.watch.parallel_syncs as usize)
-            .saturating_sub(self.replicas.values().filter(|server| in_work(server)).count());
+        let syncing = self.replicas.values().filter(|server| server.reconfiguration.is_under_way()).count();
+        let mut room = (self.watch.parallel_syncs as usize).saturating_sub(syncing);
         for addr in self.not_told(core, promoted) {
             if room == 0 {
                 break;
             }
-            if self.tell(core, &addr, Some(promoted)) {
+            if self.tell_to_follow(core, &addr, promoted) {
                 if let Some(server) = self.replicas.get_mut(&addr) {
                     server.reconfiguration = Reconfiguration::Sent(core.mono());
                 }
@@ -379,28 +422,33 @@ impl Primary {
                 room -= 1;
             }
         }
-        let is_open = |(addr, server): (&Addr, &crate::primary::Server)| {
-            !self.is_same_server(addr, promoted)
-                && server.reconfiguration != Reconfiguration::Done
-                && server.node.down.is_none()
-                && !self.is_stranger(core, server)
-        };
-        let is_done = !self.replicas.iter().any(is_open);
+        let is_done = !self.replicas.values().any(|server| self.has_yet_to_follow(core, server, promoted));
         let is_late = core.due(since + self.watch.failover_timeout, Timer::Failover);
         let is_lost = self.replicas.get(promoted).is_some_and(|server| server.node.down.is_some());
         if is_done || is_late || is_lost {
-            self.finish(core, promoted, is_late && !is_done);
+            let has_timed_out = is_late && !is_done;
+            self.finish(core, promoted, has_timed_out);
         }
     }
 
+    /// Whether the end of the failover must wait for this replica.
+    fn has_yet_to_follow(&self, core: &Core, server: &Server, promoted: &Addr) -> bool {
+        !self.is_same_server(&server.node.addr, promoted)
+            && server.reconfiguration != Reconfiguration::Done
+            && server.node.down.is_none()
+            && !self.is_stranger(core, server)
+    }
+
+    /// The reachable replicas that must be told to follow the promoted one.
     fn not_told(&self, core: &Core, promoted: &Addr) -> Vec<Addr> {
-        let is_to_be_told = |(addr, server): &(&Addr, &crate::primary::Server)| {
-            *addr != promoted
-                && server.reconfiguration == Reconfiguration::No
-                && server.node.is_reachable()
-                && !self.is_stranger(core, server)
-        };
-        self.replicas.iter().filter(is_to_be_told).map(|(addr, _)| addr.clone()).collect()
+        let mut addrs = Vec::new();
+        for server in self.reachable_replicas() {
+            let is_told = server.reconfiguration != Reconfiguration::No;
+            if server.node.addr != *promoted && !is_told && !self.is_stranger(core, server) {
+                addrs.push(server.node.addr.clone());
+            }
+        }
+        addrs
     }
 
     fn retell_the_slow(&mut self, core: &mut Core) {
@@ -419,16 +467,16 @@ impl Primary {
         }
     }
 
-    fn finish(&mut self, core: &mut Core, promoted: &Addr, is_late: bool) {
-        if is_late {
+    fn finish(&mut self, core: &mut Core, promoted: &Addr, has_timed_out: bool) {
+        if has_timed_out {
             self.announce_self(core, Level::Warning, "+failover-end-for-timeout");
         }
         self.announce_self(core, Level::Warning, "+failover-end");
         let text = format!("{} {}", self.title(core), self.timeline.summary());
         core.announce(Level::Notice, "+failover-steps", Some(&self.name), text);
-        if is_late {
+        if has_timed_out {
             for addr in self.not_told(core, promoted) {
-                if self.tell(core, &addr, Some(promoted)) {
+                if self.tell_to_follow(core, &addr, promoted) {
                     self.announce_replica(core, Level::Notice, "+slave-reconf-sent-be", &addr);
                 }
             }
@@ -449,7 +497,9 @@ impl Primary {
         // A primary doesn't list the replicas that it refuses.
         if self.add_replica(core, to.clone()) {
             core.resolve(&to.host);
-            self.replicas.entry(to.clone()).and_modify(|server| server.is_unverified = true);
+            if let Some(server) = self.replicas.get_mut(to) {
+                server.is_unverified = true;
+            }
         }
         let known = self.replicas.iter().find(|(addr, _)| core.names.same_place(addr, to));
         let (addr, server) = known.ok_or("ERR That server is the master already")?;
@@ -458,11 +508,13 @@ impl Primary {
                 "NOGOODSLAVE That is no known replica. If it has the data of this master, repeat the command in a second",
             );
         }
-        if server.node.link.commands.up().is_none() || server.info.as_ref().is_none_or(|info| info.is_loading) {
+        let is_connected = server.node.link.commands.up().is_some();
+        let has_loaded = server.info.as_ref().is_some_and(|info| !info.is_loading);
+        if !is_connected || !has_loaded {
             return Err("NOGOODSLAVE That replica does not answer, or is loading its data");
         }
         let addr = addr.clone();
-        self.begin(core, true);
+        self.begin(core, Mandate::Order);
         self.target = Some(addr);
         Ok(())
     }
@@ -484,8 +536,8 @@ impl Primary {
             return Err("NOGOODSLAVE No suitable replica to promote");
         }
         match handover {
-            Some(timeout) => return self.begin_handover(core, timeout),
-            None => self.begin(core, true),
+            Some(timeout) => self.begin_handover(core, timeout)?,
+            None => self.begin(core, Mandate::Order),
         }
         Ok(())
     }

@@ -1,5 +1,7 @@
 //! Removes replicas and Sentinels from the state of a primary.
 
+use std::time::Duration;
+
 use quorate_stdx::ReplId;
 
 use crate::address::Addr;
@@ -8,6 +10,11 @@ use crate::event::Level;
 use crate::link::Node;
 use crate::machine::Timer;
 use crate::primary::{Primary, Server};
+
+fn is_down_for(core: &mut Core, node: &Node, time: Duration) -> bool {
+    let Some(since) = node.down else { return false };
+    core.due(since + time, Timer::Forget)
+}
 
 impl Primary {
     /// Forgets a replica that is another known server under a second name or address. That shows only when the name has
@@ -34,16 +41,18 @@ impl Primary {
     /// Removes replicas and Sentinels that have been down for longer than `forget-after`.
     pub(crate) fn forget_the_dead(&mut self, core: &mut Core) {
         let Some(age) = core.globals.forget_after else { return };
-        let is_dead =
-            |core: &mut Core, node: &Node| node.down.is_some_and(|since| core.due(since + age, Timer::Forget));
-        let replicas: Vec<Addr> = self
-            .replicas
-            .iter()
-            .filter(|(_, server)| is_dead(core, &server.node))
-            .map(|(addr, _)| addr.clone())
-            .collect();
-        let peers: Vec<ReplId> =
-            self.peers.iter().filter(|(_, peer)| is_dead(core, &peer.node)).map(|(id, _)| *id).collect();
+        let mut replicas = Vec::new();
+        for (addr, server) in &self.replicas {
+            if is_down_for(core, &server.node, age) {
+                replicas.push(addr.clone());
+            }
+        }
+        let mut peers = Vec::new();
+        for (id, peer) in &self.peers {
+            if is_down_for(core, &peer.node, age) {
+                peers.push(*id);
+            }
+        }
         for addr in &replicas {
             self.forget_replica(core, addr);
         }

@@ -48,7 +48,8 @@ impl Request {
             id => Some(ReplId::parse(id)?),
         };
         let run_id = ReplId::parse(words.next()?)?;
-        Some(Request { to, run_id, timeout: crate::order::period(std::str::from_utf8(words.next()?).ok()?)? })
+        let millis = std::str::from_utf8(words.next()?).ok()?;
+        Some(Request { to, run_id, timeout: crate::order::period(millis)? })
     }
 }
 
@@ -92,10 +93,12 @@ impl Primary {
             return;
         }
         if request.to != Some(core.my_id) {
-            return self.server.node.link.want_hello();
+            self.server.node.link.want_hello();
+            return;
         }
+        let timeout = request.timeout.min(self.watch.failover_timeout);
         if core.tilt.is_none()
-            && let Err(why) = self.on_ordered(core, Some(request.timeout.min(self.watch.failover_timeout)))
+            && let Err(why) = self.on_ordered(core, Some(timeout))
         {
             self.timeline.tell(core.now, format!("the primary asks for a handover in vain: {why}"));
         }
@@ -112,19 +115,22 @@ impl Primary {
         }
         let is_fresh = self.server.info_at.is_some_and(|at| at >= since);
         if !self.server.node.is_reachable() || (!is_fresh && core.due(since + timeout, Timer::Failover)) {
-            return self.end_handover(core, "the primary does not answer");
+            self.end_handover(core, "the primary does not answer");
+            return;
         }
         if !is_fresh || self.awaits_info(core, since, since) {
             return;
         }
         let mut candidates = self.candidates(core);
         candidates.retain(|candidate| self.announced(core, &candidate.addr).is_some());
-        let best = choice::best(&candidates, &self.limits(core)).map(|best| best.addr.clone());
-        let Some((to, replica)) = best.and_then(|best| Some((self.announced(core, &best)?, best))) else {
+        let Some(best) = choice::best(&candidates, &self.limits(core)) else {
             self.announce_self(core, Level::Warning, "-failover-abort-no-good-slave");
             self.failover = Failover::None;
-            return core.acted();
+            core.acted();
+            return;
         };
+        let replica = best.addr.clone();
+        let to = self.announced(core, &replica).expect("only announced replicas are candidates");
         self.announce_replica(core, Level::Warning, "+selected-slave", &replica);
         self.server.node.send(core, Tag::Handover, wire::hand_over(&to, timeout), &self.watch);
         self.announce_replica(core, Level::Notice, "+failover-state-wait-promotion", &replica);
@@ -163,7 +169,8 @@ impl Primary {
     /// Handles the primary's INFO during a handover.
     pub(crate) fn on_handover_info(&mut self, core: &mut Core) {
         let Failover::HandingOver { epoch, replica, stage, .. } = self.failover.clone() else { return };
-        if stage == Stage::Told || self.server.info.as_ref().is_none_or(|info| info.is_failing_over) {
+        let has_ended = self.server.info.as_ref().is_some_and(|info| !info.is_failing_over);
+        if stage == Stage::Told || !has_ended {
             return;
         }
         match self.server.following() {

@@ -10,6 +10,8 @@ use crate::address::Addr;
 const LENGTH_MAX: usize = 4 << 20;
 /// Maximum number of replicas of one server.
 const REPLICAS_MAX: usize = 1024;
+/// The `replica-priority` of a server that reports none.
+pub(crate) const DEFAULT_PRIORITY: u32 = 100;
 
 /// The fields of INFO that a Sentinel uses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -50,6 +52,11 @@ pub struct Info {
 }
 
 impl Info {
+    /// Whether this primary waits for its lease, or for its election in a sync set.
+    pub(crate) fn takes_no_writes(&self) -> bool {
+        self.awaits_lease || (self.shard.is_some() && !self.leads_shard)
+    }
+
     /// Whether its dataset was never written.
     pub fn is_blank(&self) -> bool {
         self.lineage.as_ref().is_some_and(Lineage::is_blank)
@@ -131,7 +138,8 @@ pub fn parse(text: &[u8]) -> Result<Info, InfoError> {
 struct Fields<'a> {
     info: Info,
     role: &'a [u8],
-    primary: (&'a [u8], &'a [u8]),
+    primary_host: &'a [u8],
+    primary_port: &'a [u8],
     is_linked: bool,
     refuses: bool,
     down_for: Option<Duration>,
@@ -156,8 +164,8 @@ impl<'a> Fields<'a> {
             b"sync_repl_wait_reason" => info.leads_shard = value == b"none" || value == b"lagging_member",
             b"loading" => info.is_loading = value == b"1",
             b"master_failover_state" => info.is_failing_over = value != b"no-failover",
-            b"master_host" => self.primary.0 = value,
-            b"master_port" => self.primary.1 = value,
+            b"master_host" => self.primary_host = value,
+            b"master_port" => self.primary_port = value,
             b"master_link_status" => self.is_linked = value == b"up",
             b"master_link_error" => self.refuses = value.starts_with(b"full resync refused"),
             b"disk_status" | b"aof_last_write_status" => info.has_bad_disk |= value != b"ok",
@@ -182,7 +190,9 @@ impl<'a> Fields<'a> {
                     return Err(InfoError::TooMany);
                 }
                 // Skip a replica with an invalid address, but keep the rest of the text.
-                self.replicas.extend(replica(value));
+                if let Some(addr) = replica(value) {
+                    self.replicas.push(addr);
+                }
             }
             _ => {}
         }
@@ -193,11 +203,11 @@ impl<'a> Fields<'a> {
         let role = match self.role {
             b"master" => Role::Primary { replicas: self.replicas },
             b"slave" => Role::Replica(Following {
-                of: Addr::parse(self.primary.0, self.primary.1).ok_or(InfoError::Address)?,
+                of: Addr::parse(self.primary_host, self.primary_port).ok_or(InfoError::Address)?,
                 is_linked: self.is_linked,
                 refuses: self.refuses && !self.is_linked,
                 down_for: self.down_for.filter(|_| !self.is_linked),
-                priority: self.priority.unwrap_or(100),
+                priority: self.priority.unwrap_or(DEFAULT_PRIORITY),
                 is_announced: !self.unannounced,
             }),
             _ => return Err(InfoError::Role),

@@ -33,35 +33,53 @@ pub(crate) struct Backing {
 }
 
 impl Primary {
-    /// Whether a Sentinel that has got this one's vote may still promote a replica. An attempt fails at once if no replica
-    /// is up, as when all servers restart. The primary's writes must not wait for that attempt's timeout.
-    fn backs_a_candidate(&mut self, core: &mut Core) -> bool {
-        let is_waiting = self.hold_until.is_some_and(|until| !core.due(until, Timer::Lease));
-        self.backed.retain(|_, backing| is_waiting && !core.due(backing.until, Timer::Lease));
-        for (id, backing) in self.backed.iter_mut().filter(|_| self.server.node.down.is_none()) {
-            let Some(peer) = self.peers.get_mut(id).filter(|peer| peer.asked_outcome.is_none()) else { continue };
-            let plain = self.watch.for_sentinels();
+    /// Forgets the votes whose failovers have timed out.
+    fn expire_backings(&mut self, core: &mut Core) {
+        let is_waiting = match self.hold_until {
+            Some(until) => !core.due(until, Timer::Lease),
+            None => false,
+        };
+        for (candidate, backing) in std::mem::take(&mut self.backed) {
+            if is_waiting && !core.due(backing.until, Timer::Lease) {
+                self.backed.insert(candidate, backing);
+            }
+        }
+    }
+
+    /// Asks the Sentinels that have got this one's vote whether they may still promote a replica. An attempt fails at once if no
+    /// replica is up, as when all servers restart. The primary's writes must not wait for that attempt's timeout.
+    fn ask_for_outcomes(&mut self, core: &mut Core) {
+        for (id, backing) in &mut self.backed {
+            let Some(peer) = self.peers.get_mut(id) else { continue };
+            if peer.asked_outcome.is_some() || !core.due(backing.ask_at, Timer::Lease) {
+                continue;
+            }
             let words = wire::words(&["SENTINEL", "MASTER", &self.name]);
-            if core.due(backing.ask_at, Timer::Lease) && peer.node.send(core, Tag::Outcome, words, &plain) {
+            let is_sent = peer.node.send(core, Tag::Outcome, words, &self.watch.for_sentinels());
+            if is_sent {
                 peer.asked_outcome = Some(backing.epoch);
                 backing.ask_at = core.mono() + OUTCOME_PERIOD;
             }
         }
-        !self.backed.is_empty()
     }
 
     /// Handles a candidate's answer. `has_ended` means that it leads no failover, and has told its configuration.
     pub(crate) fn on_outcome(&mut self, candidate: ReplId, has_ended: bool) {
-        let asked = self.peers.get_mut(&candidate).and_then(|peer| peer.asked_outcome.take());
+        let Some(peer) = self.peers.get_mut(&candidate) else { return };
+        let Some(asked_epoch) = peer.asked_outcome.take() else { return };
         // The answer says nothing about a vote that is later than the question.
-        if has_ended && self.backed.get(&candidate).is_some_and(|backing| Some(backing.epoch) == asked) {
+        if has_ended && self.backed.get(&candidate).is_some_and(|backing| backing.epoch == asked_epoch) {
             self.backed.remove(&candidate);
         }
     }
 
     pub(crate) fn confirm_lease(&mut self, core: &mut Core) {
         let term = self.watch.lease_term(self.server.node.link.round_trips.usual());
-        let voted_for_another = self.backs_a_candidate(core);
+        self.expire_backings(core);
+        if self.server.node.down.is_none() {
+            self.ask_for_outcomes(core);
+        }
+        let voted_for_another = !self.backed.is_empty();
         let may_be_replaced = self.is_unconfirmed
             || self.newcomer_until.is_some()
             || !core.due(self.confirms_from, Timer::Lease)
@@ -71,18 +89,23 @@ impl Primary {
             || self.server.emptied.is_some()
             || self.data_check.is_open()
             || self.failover.may_depose();
-        let wants = self.server.says_it_leads && self.server.info.as_ref().is_some_and(|info| info.has_lease);
-        let talk = self.server.node.link.lease;
+        let wants_lease = self.server.says_it_leads && self.server.info.as_ref().is_some_and(|info| info.has_lease);
+        let renewal = self.server.node.link.lease;
         // A stamp of 0 confirms nothing. But a primary that has restarted does not stop waiting while it gets one.
         let only_reports = matches!(self.data_check, DataCheck::Comparing { .. });
-        if !wants || may_be_replaced && !only_reports || talk.waits || self.server.node.link.commands.up().is_none() {
+        let stays_silent = may_be_replaced && !only_reports;
+        let can_send = !renewal.waits && self.server.node.link.commands.up().is_some();
+        if !wants_lease || stays_silent || !can_send {
             return;
         }
-        if talk.confirmed.is_some_and(|at| !core.due(at + self.watch.renewal_period(), Timer::Lease)) {
+        if let Some(confirmed) = renewal.confirmed
+            && !core.due(confirmed + self.watch.renewal_period(), Timer::Lease)
+        {
             return;
         }
         let sentinels = self.voters();
         let timeout = self.watch.lease_timeout(term);
+        let stamp = if only_reports { 0 } else { renewal.stamp.max(0) };
         let words = [
             "TENURE".to_owned(),
             "CONFIRM".to_owned(),
@@ -90,13 +113,13 @@ impl Primary {
             sentinels.to_string(),
             term.as_millis().to_string(),
             timeout.as_millis().to_string(),
-            if only_reports { 0 } else { talk.stamp.max(0) }.to_string(),
+            stamp.to_string(),
         ];
         let watch = self.watch.clone();
         if self.server.node.send(core, Tag::Lease, words.to_vec(), &watch) {
-            let talk = &mut self.server.node.link.lease;
-            talk.confirmed = Some(core.mono());
-            talk.waits = true;
+            let renewal = &mut self.server.node.link.lease;
+            renewal.confirmed = Some(core.mono());
+            renewal.waits = true;
         }
     }
 }

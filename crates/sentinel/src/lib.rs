@@ -62,3 +62,4 @@ pub use order::{Change, Order, period};
 pub use planted::Planted;
 pub use quorate_stdx::ReplId as RunId;
 pub use scripts::{JobId, ScriptEnd};
+pub use vote::Vote;

@@ -250,17 +250,18 @@ impl Node {
     /// The time at which the node must be considered down.
     pub(crate) fn down_at(&self, watch: &Watch) -> Option<Mono> {
         let by_silence = self.link.silent_since().map(|since| since + watch.down_after);
-        let by_evidence = self.link.refused.filter(|_| watch.crash_evidence);
-        by_silence.into_iter().chain(by_evidence).min()
+        let by_evidence = if watch.crash_evidence { self.link.refused } else { None };
+        [by_silence, by_evidence].into_iter().flatten().min()
     }
 
     /// Updates the subjective state by the time from which the node counts as down. Returns the event if the state has changed.
     pub(crate) fn judge(&mut self, core: &mut Core, down_at: Option<Mono>) -> Option<&'static str> {
         let is_down = down_at.is_some_and(|at| core.due(at, Timer::Down));
-        (is_down != self.down.is_some()).then(|| {
-            self.down = is_down.then_some(core.mono());
-            if is_down { "+sdown" } else { "-sdown" }
-        })
+        if is_down == self.down.is_some() {
+            return None;
+        }
+        self.down = is_down.then_some(core.mono());
+        Some(if is_down { "+sdown" } else { "-sdown" })
     }
 
     /// Sends a request, and returns false if there is no connection.

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use quorate_stdx::{Machine, Mono, Now, ReplId, Rng};
 
 use crate::address::Addr;
-use crate::core::{Core, Failpoints};
+use crate::core::{Core, Failpoints, Wake};
 use crate::event::{Event, Level};
 use crate::hello::Hello;
 use crate::order::Order;
@@ -16,6 +16,7 @@ use crate::saved::{Saved, SavedPrimary};
 use crate::scripts::{JobId, ScriptEnd, Verdict};
 use crate::settings::{Globals, Periods, Secret, Watch};
 use crate::timers::CONFIRMATION_WAIT;
+use crate::vote::Vote;
 use crate::wire::{Answer, Tag};
 
 /// A connection that the machine has requested. Numbers are never reused.
@@ -171,8 +172,8 @@ pub enum Reply {
     Opinion {
         /// Whether this Sentinel finds the primary down.
         is_down: bool,
-        /// This Sentinel's last vote, with its epoch.
-        vote: Option<(ReplId, u64)>,
+        /// This Sentinel's last vote.
+        vote: Option<Vote>,
     },
 }
 
@@ -266,12 +267,6 @@ impl Sentinel {
         self.core.planted = planted;
     }
 
-    /// Whether a replica has synced with the primary; `None` if unknown. The simulation compares this with the truth.
-    pub fn has_synced(&self, name: &str, replica: &Addr) -> Option<bool> {
-        let primary = self.primaries.get(name)?;
-        primary.has_synced(primary.replicas.get(replica)?.info.as_ref()?)
-    }
-
     pub(crate) fn core(&self) -> &Core {
         &self.core
     }
@@ -308,9 +303,10 @@ impl Sentinel {
             }
             Scope::Due => {
                 let now = self.core.mono();
-                let due = self.primaries.values_mut().filter(|primary| primary.wake.is_some_and(|(at, _)| at <= now));
-                for primary in due {
-                    settle_one(&mut self.core, primary);
+                for primary in self.primaries.values_mut() {
+                    if primary.wake.is_some_and(|wake| wake.at <= now) {
+                        settle_one(&mut self.core, primary);
+                    }
                 }
             }
             Scope::All => {
@@ -440,8 +436,11 @@ impl Sentinel {
                 }
             });
         }
-        if let Some(primary) = self.primaries.get_mut(&hello.name).filter(|_| hello.id != self.core.my_id) {
-            primary.on_hello(&mut self.core, hello, conn.is_none());
+        if hello.id != self.core.my_id
+            && let Some(primary) = self.primaries.get_mut(&hello.name)
+        {
+            let is_direct = conn.is_none();
+            primary.on_hello(&mut self.core, hello, is_direct);
         }
         Scope::One(hello.name.clone())
     }
@@ -454,7 +453,10 @@ impl Sentinel {
             return Scope::All;
         };
         let is_down = primary.server.node.down.is_some() && core.tilt.is_none();
-        let vote = candidate.and_then(|candidate| primary.on_vote_asked(core, epoch, candidate));
+        let vote = match candidate {
+            Some(candidate) => primary.on_vote_asked(core, epoch, candidate),
+            None => None,
+        };
         // The reply must not wait for the votes about other primaries.
         let point = if vote.is_some() { primary.vote_saved } else { 0 };
         core.once_saved(point, Output::Answer { by, reply: Reply::Opinion { is_down, vote } });
@@ -560,8 +562,11 @@ impl Sentinel {
     pub fn address_of(&self, name: &str) -> Result<Option<Addr>, NoSuchPrimary> {
         let primary = self.primaries.get(name).ok_or(NoSuchPrimary)?;
         let is_unconfirmed = primary.is_unconfirmed && self.core.mono().since(primary.since) < CONFIRMATION_WAIT;
-        let waits = is_unconfirmed || primary.may_lack_all_data() && primary.failover.promoted().is_none();
-        Ok((!waits).then(|| self.core.shown(primary.current())))
+        let may_be_empty = primary.may_lack_all_data() && primary.failover.promoted().is_none();
+        if is_unconfirmed || may_be_empty {
+            return Ok(None);
+        }
+        Ok(Some(self.core.shown(primary.current())))
     }
 
     /// Whether the driver still has to report about an [`Output::Persist`].
@@ -656,10 +661,12 @@ impl Machine for Sentinel {
     fn poll_timeout(&self) -> Option<(Mono, Timer)> {
         let tilt = self.core.tilt.map(|since| {
             let soon = (since + self.core.periods.ping).max(self.core.now.mono + self.core.periods.ping / 4);
-            (soon.min(since + self.core.periods.tilt), Timer::Tilt)
+            Wake { at: soon.min(since + self.core.periods.tilt), timer: Timer::Tilt }
         });
-        let scripts = self.core.scripts.wake(&self.core.periods).map(|at| (at, Timer::Script));
-        let disk = self.core.disk_retry().map(|at| (at, Timer::Disk));
-        self.primaries.values().filter_map(|primary| primary.wake).chain(tilt).chain(scripts).chain(disk).min()
+        let scripts = self.core.scripts.wake(&self.core.periods).map(|at| Wake { at, timer: Timer::Script });
+        let disk = self.core.disk_retry().map(|at| Wake { at, timer: Timer::Disk });
+        let of_primaries = self.primaries.values().filter_map(|primary| primary.wake).min();
+        let earliest = [of_primaries, tilt, scripts, disk].into_iter().flatten().min()?;
+        Some((earliest.at, earliest.timer))
     }
 }

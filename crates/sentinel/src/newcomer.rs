@@ -122,9 +122,9 @@ impl Primary {
             return latest.min(self.since + core.periods.publish * 2);
         }
         let Some(down) = self.server.node.down else { return latest };
-        let mut epochs = self.peers.values().filter_map(|peer| peer.report.epoch).peekable();
+        let highest_epoch = self.peers.values().filter_map(|peer| peer.report.epoch).max();
         // After an election that has not changed the configuration, a failover may still be running.
-        let is_calm = epochs.peek().is_some() && epochs.all(|epoch| epoch <= self.config_epoch);
+        let is_calm = highest_epoch.is_some_and(|epoch| epoch <= self.config_epoch);
         if is_calm { latest.min(down + URGENT_REPORT_WAIT) } else { latest }
     }
 
@@ -132,11 +132,12 @@ impl Primary {
     fn highest_report(&self, own: ReplId) -> Option<u64> {
         let is_met = |id: &ReplId| *id == own || self.peers.contains_key(id);
         let mut highest = 0;
-        for Report { epoch, knows, .. } in self.peers.values().map(|peer| &peer.report) {
-            if !knows.as_ref()?.iter().all(is_met) {
+        for peer in self.peers.values() {
+            let named = peer.report.knows.as_ref()?;
+            if !named.iter().all(is_met) {
                 return None;
             }
-            highest = highest.max((*epoch)?);
+            highest = highest.max(peer.report.epoch?);
         }
         Some(highest)
     }
@@ -206,7 +207,9 @@ mod tests {
                             let answer = Answer::Sentinels(vec![id(1), id(2)]);
                             inputs.push_back(Input::Answered { conn, tag: Tag::Sentinels, answer });
                         }
-                        Output::Answer { reply: Reply::Opinion { vote: given, .. }, .. } => vote = given,
+                        Output::Answer { reply: Reply::Opinion { vote: given, .. }, .. } => {
+                            vote = given.map(|given| (given.candidate, given.epoch));
+                        }
                         _ => {}
                     }
                 }

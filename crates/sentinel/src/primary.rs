@@ -14,19 +14,20 @@ use quorate_stdx::{Lineage, Mono, ReplId};
 
 pub(crate) use self::server::{Reconfiguration, Server};
 use crate::address::Addr;
-use crate::core::{Core, NodeId};
+use crate::core::{Core, NodeId, Wake};
 use crate::event::Level;
 use crate::failover::Failover;
 use crate::hello::Hello;
 use crate::info::{Info, Role};
 use crate::link::{Care, Credentials, Lost, Node};
-use crate::machine::{ConnId, LostReason, Timer};
+use crate::machine::{ConnId, LostReason};
 use crate::newcomer::Report;
 use crate::restart::DataCheck;
-use crate::saved::SavedPrimary;
+use crate::saved::{SavedPeer, SavedPrimary};
 use crate::settings::{Periods, Secret, Watch};
 use crate::timeline::Timeline;
 use crate::timers::{BUSY_INFO_PERIOD, DATA_CHECK_PERIOD};
+use crate::vote::Vote;
 use crate::wire::{Answer, Tag};
 
 /// Another Sentinel that monitors the same primary.
@@ -41,8 +42,8 @@ pub(crate) struct Peer {
     pub(crate) asked_vote: u64,
     /// The time at which it last answered that the primary is down.
     pub(crate) says_down: Option<Mono>,
-    /// Its last vote: the candidate and the epoch.
-    pub(crate) vote: Option<(ReplId, u64)>,
+    /// Its last vote.
+    pub(crate) vote: Option<Vote>,
     /// Whether it was asked for its configuration on the current connection.
     pub(crate) was_asked_where: bool,
     /// The epoch of the failover about whose end it was asked, until it answers.
@@ -97,7 +98,7 @@ pub(crate) struct Primary {
     pub(crate) data_check: DataCheck,
     pub(crate) timeline: Timeline,
     /// The time of the next pass.
-    pub(crate) wake: Option<(Mono, Timer)>,
+    pub(crate) wake: Option<Wake>,
 }
 
 /// Maximum number of earlier primaries that are remembered.
@@ -106,7 +107,9 @@ const FORMER_MAX: usize = 8;
 impl Primary {
     pub(crate) fn new(core: &mut Core, name: String, saved: SavedPrimary) -> Primary {
         let leader_epoch = saved.leader_epoch.unwrap_or(0);
-        let forgets = core.is_new || saved.leader_epoch.is_none();
+        let may_lack_votes = core.is_new || saved.leader_epoch.is_none();
+        let may_have_elected = leader_epoch > saved.config_epoch;
+        let election_ends = core.mono() + core.periods.election;
         let checks_data = saved.watch.crash_evidence && !saved.replicas.is_empty();
         let mut primary = Primary {
             server: Server::new(core, saved.addr, true),
@@ -119,17 +122,14 @@ impl Primary {
             leader_epoch,
             vote_saved: 0,
             split_took: std::time::Duration::ZERO,
-            newcomer_until: forgets.then(|| core.mono() + core.periods.election),
+            newcomer_until: may_lack_votes.then_some(election_ends),
             o_down: None,
             failover: Failover::None,
             target: None,
             lineage: None,
             hold_until: None,
             backed: BTreeMap::new(),
-            confirms_from: match leader_epoch > saved.config_epoch {
-                true => core.mono() + core.periods.election,
-                false => core.mono(),
-            },
+            confirms_from: if may_have_elected { election_ends } else { core.mono() },
             candidacy: None,
             failures: 0,
             former: Vec::new(),
@@ -143,7 +143,7 @@ impl Primary {
         for addr in saved.replicas {
             primary.add_replica(core, addr);
         }
-        for (addr, id) in saved.peers {
+        for SavedPeer { addr, id } in saved.peers {
             if let Some(id) = id.filter(|id| *id != core.my_id) {
                 let peer = Peer::new(core, addr);
                 primary.peers.insert(id, peer);
@@ -165,7 +165,11 @@ impl Primary {
                 .filter(|addr| *addr != self.current())
                 .cloned()
                 .collect(),
-            peers: self.peers.iter().map(|(id, peer)| (peer.node.addr.clone(), Some(*id))).collect(),
+            peers: self
+                .peers
+                .iter()
+                .map(|(id, peer)| SavedPeer { addr: peer.node.addr.clone(), id: Some(*id) })
+                .collect(),
         }
     }
 
@@ -244,6 +248,10 @@ impl Primary {
 
     pub(crate) fn servers_mut(&mut self) -> impl Iterator<Item = &mut Server> {
         std::iter::once(&mut self.server).chain(self.replicas.values_mut())
+    }
+
+    pub(crate) fn reachable_replicas(&self) -> impl Iterator<Item = &Server> {
+        self.replicas.values().filter(|replica| replica.node.is_reachable())
     }
 
     fn peer_mut(&mut self, id: NodeId) -> Option<(ReplId, &mut Peer)> {
@@ -593,7 +601,7 @@ impl Primary {
     /// Whether the elected primary follows `other`, which leads. Sentinels that have returned with old files may use an epoch a
     /// second time. Then only the servers show which failover was the later one.
     fn has_given_way_to(&self, core: &Core, other: &Addr) -> bool {
-        let follows = self.server.following().is_some_and(|following| core.names.same_place(&following.of, other));
+        let follows = self.server.follows(core, other);
         let leads = |(addr, server): (&Addr, &Server)| server.says_it_leads && core.names.same_place(addr, other);
         self.config_epoch > 0 && self.failover.is_none() && follows && self.replicas.iter().any(leads)
     }
@@ -601,7 +609,8 @@ impl Primary {
     /// Handles the configuration of another Sentinel. The configuration with the higher epoch wins.
     fn on_configuration(&mut self, core: &mut Core, from: ReplId, primary: Addr, epoch: u64) {
         self.is_unconfirmed = false;
-        if epoch < self.config_epoch || (epoch == self.config_epoch && !self.has_given_way_to(core, &primary)) {
+        let wins_tie = epoch == self.config_epoch && self.has_given_way_to(core, &primary);
+        if epoch <= self.config_epoch && !wins_tie {
             return;
         }
         self.config_epoch = epoch;
@@ -627,9 +636,8 @@ impl Primary {
     /// Makes another server the primary. The links and the known state move with the servers. Evidence against the old
     /// primary does not apply to the new one.
     pub(crate) fn switch(&mut self, core: &mut Core, to: &Addr) {
-        let old = self.shown(core, &self.server.node.addr);
-        let new = self.shown(core, to);
-        self.announce(core, Level::Warning, "+switch-master", format!("{} {old} {new}", self.name));
+        let text = format!("{} {} {}", self.name, self.shown(core, &self.server.node.addr), self.shown(core, to));
+        self.announce(core, Level::Warning, "+switch-master", text);
         let now = core.mono();
         let key = self.replicas.keys().find(|known| core.names.same_place(known, to)).cloned();
         let mut promoted = match key.and_then(|key| self.replicas.remove(&key)) {
@@ -637,8 +645,7 @@ impl Primary {
             None => Server::new(core, to.clone(), true),
         };
         promoted.node.link.restart_clock(now);
-        std::mem::swap(&mut self.server, &mut promoted);
-        let mut old = promoted;
+        let mut old = std::mem::replace(&mut self.server, promoted);
         old.was_primary = true;
         for server in [&mut old, &mut self.server] {
             server.rebooted = None;
@@ -669,7 +676,9 @@ impl Primary {
         self.candidacy = None;
         self.failures = 0;
         // A leader that this Sentinel has elected in a later epoch may replace this primary, too.
-        self.hold_until = self.hold_until.filter(|_| self.leader_epoch > self.config_epoch);
+        if self.leader_epoch <= self.config_epoch {
+            self.hold_until = None;
+        }
         self.failover = Failover::None;
         self.want_news();
         let replicas: Vec<Addr> = self.replicas.keys().cloned().collect();
@@ -745,6 +754,11 @@ impl Peer {
             asked_outcome: None,
             report: Report::default(),
         }
+    }
+
+    /// Whether it has voted in this epoch or a later one. Then it casts no further vote in this one.
+    pub(crate) fn has_voted_since(&self, epoch: u64) -> bool {
+        self.vote.is_some_and(|vote| vote.epoch >= epoch)
     }
 
     /// Whether it has reported the primary down within the last five ask periods.

@@ -41,17 +41,6 @@ impl DataCheck {
     }
 }
 
-impl Server {
-    /// Its INFO, if that is not older than `since`.
-    fn info_since(&self, since: Mono) -> Option<&Info> {
-        self.info.as_ref().filter(|_| self.info_at.is_some_and(|at| at >= since))
-    }
-
-    pub(crate) fn lineage(&self) -> Option<&Lineage> {
-        self.info.as_ref()?.lineage.as_ref()
-    }
-}
-
 impl Primary {
     /// Handles an INFO with a new run id.
     pub(crate) fn on_restart(&mut self, core: &mut Core, is_primary: bool, addr: &Addr) {
@@ -80,7 +69,7 @@ impl Primary {
                 let is_unchanged = info.is_blank() || (info.awaits_lease && self.server.emptied.is_some());
                 is_unchanged
                     && self.watch.crash_evidence
-                    && self.replicas.values().any(|it| it.node.is_reachable() && self.is_outdone_by(core, it, false))
+                    && self.reachable_replicas().any(|replica| self.is_outdone_by(core, replica, has_restarted))
             }
         };
         self.data_check = DataCheck::Done;
@@ -107,22 +96,21 @@ impl Primary {
         let mut better = Vec::new();
         for (addr, replica) in &self.replicas {
             // A replica without a lineage of its own is soon overwritten, so its last INFO has to do.
-            let is_urgent = has_restarted
-                && replica.node.is_reachable()
-                && replica.info.as_ref().is_some_and(|info| !info.states_lineage);
-            let info = replica.info_since(since);
-            if (info.is_some() || is_urgent) && self.is_outdone_by(core, replica, has_restarted) {
+            let is_at_risk = has_restarted && replica.node.is_reachable() && replica.states_no_lineage();
+            let fresh_info = replica.info_since(since);
+            let is_loading = fresh_info.is_some_and(|info| info.is_loading);
+            if (fresh_info.is_some() || is_at_risk) && self.is_outdone_by(core, replica, has_restarted) {
                 better.push(addr.clone());
-            } else if let Some(at) = replica.info_at.filter(|_| info.is_some_and(|info| info.is_loading)) {
+            } else if is_loading && let Some(reported_at) = replica.info_at {
                 is_open = true;
-                until = until.max(at + self.wait());
-            } else {
-                is_open |= info.is_none_or(|info| self.may_still_refuse(core, replica, info));
+                until = until.max(reported_at + self.wait());
+            } else if fresh_info.is_none_or(|info| self.may_still_refuse(core, replica, info)) {
+                is_open = true;
             }
         }
-        is_open &= !Planted::AwaitsNoVerdict.is(core.planted);
-        let is_urgent = !better.is_empty() && self.server.info.as_ref().is_some_and(|info| !info.states_lineage);
-        if is_open && !(has_restarted && is_urgent) && !core.due(until, Timer::Down) {
+        let is_urgent = has_restarted && !better.is_empty() && self.server.states_no_lineage();
+        let waits = is_open && !is_urgent && !Planted::AwaitsNoVerdict.is(core.planted);
+        if waits && !core.due(until, Timer::Down) {
             self.data_check = DataCheck::Comparing { since, until, has_restarted };
             return;
         }
@@ -132,8 +120,8 @@ impl Primary {
         }
         if !better.is_empty() {
             // A Sentinel that has seen only the empty primary doesn't know which data it had.
-            if !self.has_copy() {
-                self.lineage.take_if(|lineage| lineage.is_blank());
+            if !self.has_copy() && self.lineage.as_ref().is_some_and(Lineage::is_blank) {
+                self.lineage = None;
             }
             self.server.emptied = Some(core.mono());
         }
@@ -141,15 +129,21 @@ impl Primary {
 
     /// Whether a replica has the writes that the primary has lost. The comparison may have ended before its report arrived.
     pub(crate) fn keeps_lost_writes(&self, replica: &Server) -> bool {
-        let mut better = self.replicas.values().filter(|other| other.has_more).filter_map(Server::lineage);
-        let covers_one =
-            |own: &Lineage| better.any(|other| !other.is_blank() && other.compare(own) == Relation::Covered);
-        (replica.has_more || replica.lineage().is_some_and(covers_one)) && !self.would_replace_copy(replica)
+        let has_more = replica.has_more || self.covers_better_copy(replica);
+        has_more && !self.would_replace_copy(replica)
+    }
+
+    /// Whether a replica has all writes of one that was found to have more than the primary.
+    fn covers_better_copy(&self, replica: &Server) -> bool {
+        let Some(own) = replica.lineage() else { return false };
+        let mut better = self.replicas.values().filter(|known| known.has_more).filter_map(Server::lineage);
+        better.any(|theirs| !theirs.is_blank() && theirs.compare(own) == Relation::Covered)
     }
 
     /// Whether a replica without a lineage of its own has yet to accept or refuse a blank primary.
     fn may_still_refuse(&self, core: &Core, replica: &Server, info: &Info) -> bool {
-        let is_undecided = replica.following().is_some_and(|it| it.priority > 0 && !it.is_linked && !it.refuses);
+        let Some(following) = replica.following() else { return false };
+        let is_undecided = following.priority > 0 && !following.is_linked && !following.refuses;
         self.is_blank() && info.has_keys && !info.states_lineage && is_undecided && self.is_followed_by(core, replica)
     }
 
@@ -157,15 +151,17 @@ impl Primary {
     fn is_outdone_by(&self, core: &Core, replica: &Server, has_restarted: bool) -> bool {
         let (Some(primary), Some(info)) = (&self.server.info, &replica.info) else { return false };
         let (Some(own), Some(theirs)) = (&primary.lineage, &info.lineage) else { return false };
-        let (priority, refuses) = replica.following().map_or((1, false), |it| (it.priority, it.refuses));
+        let is_excluded = replica.following().is_some_and(|following| following.priority == 0);
+        let refuses = replica.following().is_some_and(|following| following.refuses);
         // The two reports are of different moments, so a replica of this very process may seem to be ahead.
         let has_its_stream = own.latest().is_some_and(|id| theirs.contains(id));
-        if priority == 0 || has_its_stream || self.is_stranger(core, replica) || self.would_replace_copy(replica) {
+        if is_excluded || has_its_stream || self.is_stranger(core, replica) || self.would_replace_copy(replica) {
             return false;
         }
         // Redis names only two histories. So a primary that has kept the last one seems unrelated to a replica in an older one.
-        let has_lost_history =
-            has_restarted && !self.lineage.as_ref().and_then(Lineage::latest).is_some_and(|id| own.contains(id));
+        let last_seen = self.lineage.as_ref().and_then(Lineage::latest);
+        let has_kept_history = last_seen.is_some_and(|id| own.contains(id));
+        let has_lost_history = has_restarted && !has_kept_history;
         // No finished failover has promoted it, so only its writes from before the promotion were the primary's.
         let is_stray = replica.says_it_leads && self.has_synced(info) == Some(false);
         match theirs.compare(own) {
@@ -184,11 +180,10 @@ impl Primary {
 
     /// Whether a write to the primary would prevent a failover that saves the data of a replica, or be lost in it.
     pub(crate) fn may_lack_all_data(&self) -> bool {
-        let loads =
-            |replica: &Server| replica.node.is_reachable() && replica.info.as_ref().is_some_and(|it| it.is_loading);
+        let is_loading = |replica: &Server| replica.info.as_ref().is_some_and(|info| info.is_loading);
         match self.data_check {
             // A client that knows the address would write before the primary's first INFO arrives.
-            DataCheck::Unseen => self.replicas.values().any(loads),
+            DataCheck::Unseen => self.reachable_replicas().any(is_loading),
             DataCheck::Comparing { .. } => self.is_blank(),
             DataCheck::Restarted | DataCheck::Done => self.is_blank() && self.server.emptied.is_some(),
         }

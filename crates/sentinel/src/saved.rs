@@ -39,8 +39,16 @@ pub struct SavedPrimary {
     /// The epoch of this Sentinel's last vote about this primary; `None` if it may have forgotten votes.
     pub leader_epoch: Option<u64>,
     pub replicas: Vec<Addr>,
-    /// The other Sentinels. Very old files contain no ids.
-    pub peers: Vec<(Addr, Option<ReplId>)>,
+    /// The other Sentinels.
+    pub peers: Vec<SavedPeer>,
+}
+
+/// Another Sentinel.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SavedPeer {
+    pub addr: Addr,
+    /// Very old files contain no ids.
+    pub id: Option<ReplId>,
 }
 
 /// The words of a line of the configuration, without `sentinel`. All but names of users and passwords are UTF-8.
@@ -106,8 +114,9 @@ fn read_line(saved: &mut Saved, line: &[Vec<u8>], periods: &Periods) -> Result<(
                 _ => None,
             };
             let primary = saved.primaries.get_mut(*name).ok_or(NO_SUCH)?;
-            if !primary.peers.iter().any(|(known, other)| *known == addr || (id.is_some() && *other == id)) {
-                primary.peers.push((addr, id));
+            let is_known = primary.peers.iter().any(|known| known.addr == addr || (id.is_some() && known.id == id));
+            if !is_known {
+                primary.peers.push(SavedPeer { addr, id });
             }
         }
         ("config-epoch" | "leader-epoch", [name, epoch]) => {
@@ -368,7 +377,7 @@ impl SavedPrimary {
         for replica in &self.replicas {
             lines.add(&["known-replica", name, &replica.host, &replica.port.to_string()]);
         }
-        for (addr, id) in &self.peers {
+        for SavedPeer { addr, id } in &self.peers {
             let port = addr.port.to_string();
             match id {
                 Some(id) => lines.add(&["known-sentinel", name, &addr.host, &port, id.as_str()]),

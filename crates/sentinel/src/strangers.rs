@@ -11,18 +11,23 @@ use crate::event::Level;
 use crate::info::{Info, Role};
 use crate::primary::{Primary, Server};
 
+/// Whether two copies have a common past; `None` if either lineage is unknown.
+fn are_related(ours: Option<&Lineage>, theirs: Option<&Lineage>) -> Option<bool> {
+    Some(ours?.is_related_to(theirs?))
+}
+
 impl Primary {
     /// Records the primary's lineage, from its own INFO or from that of a replica that is linked to it. A primary that may have
     /// lost its data tells nothing about them.
     pub(crate) fn note_lineage(&mut self, core: &Core, of_primary: bool, info: &Info) {
         let leads = |addr: &Addr| core.names.same_place(addr, &self.server.node.addr);
-        let tells = match &info.role {
+        let shows_primary = match &info.role {
             Role::Primary { .. } => of_primary,
             Role::Replica(following) => !of_primary && following.is_linked && leads(&following.of),
         };
         let is_in_doubt = self.server.emptied.is_some() || (self.data_check.is_open() && self.lineage.is_some());
         let has_lost_all = info.is_blank() && self.has_copy();
-        if tells && !is_in_doubt && !has_lost_all && info.lineage.is_some() {
+        if shows_primary && !is_in_doubt && !has_lost_all && info.lineage.is_some() {
             self.lineage.clone_from(&info.lineage);
         }
     }
@@ -31,32 +36,30 @@ impl Primary {
     pub(crate) fn has_synced(&self, info: &Info) -> Option<bool> {
         let ours = self.lineage.as_ref()?;
         let theirs = info.lineage.as_ref()?;
+        let is_on_our_branch = theirs.latest().is_some_and(|id| ours.contains(id));
         // A primary that takes writes has gone on since its last INFO, so a copy with a branch of its own may only seem ahead.
-        let is_closed =
-            self.server.info.as_ref().is_some_and(|it| it.awaits_lease || (it.shard.is_some() && !it.leads_shard));
+        let is_closed = self.server.info.as_ref().is_some_and(Info::takes_no_writes);
         let is_no_fork = theirs.compare(ours) == Relation::Covered || (is_closed && theirs.exceeds(ours));
-        Some(theirs.latest().is_some_and(|id| ours.contains(id)) || (is_no_fork && ours.is_related_to(theirs)))
+        Some(is_on_our_branch || (is_no_fork && ours.is_related_to(theirs)))
     }
 
     /// Whether a reachable replica has keys of the primary. Its priority doesn't matter.
     pub(crate) fn has_copy(&self) -> bool {
-        let reachable = self.replicas.values().filter(|replica| replica.node.is_reachable());
-        reachable.filter_map(|it| it.info.as_ref()).any(|info| info.has_keys && self.has_synced(info) == Some(true))
+        let mut infos = self.reachable_replicas().filter_map(|replica| replica.info.as_ref());
+        infos.any(|info| info.has_keys && self.has_synced(info) == Some(true))
     }
 
     /// Whether the promotion of this replica would replace a copy of the primary's data by foreign data.
     pub(crate) fn would_replace_copy(&self, replica: &Server) -> bool {
-        let lineages = self.lineage.as_ref().zip(replica.lineage());
-        lineages.is_some_and(|(ours, theirs)| !ours.is_related_to(theirs)) && self.has_copy()
+        are_related(self.lineage.as_ref(), replica.lineage()) == Some(false) && self.has_copy()
     }
 
     /// The replica's position in the primary's replication stream, as far as it is known. After a restart, a replica
     /// only knows the end of its own log. This is the same position if the replication ids are equal.
     pub(crate) fn offset_of(&self, info: &Info) -> u64 {
-        match info.history.is_some() && info.history == self.lineage.as_ref().and_then(Lineage::latest) {
-            true => info.offset.max(info.log_end),
-            false => info.offset,
-        }
+        let latest = self.lineage.as_ref().and_then(Lineage::latest);
+        let has_same_id = latest.is_some() && info.history == latest;
+        if has_same_id { info.offset.max(info.log_end) } else { info.offset }
     }
 
     /// Whether the server leads replicas that this Sentinel doesn't know.
@@ -67,27 +70,28 @@ impl Primary {
 
     /// Whether the server is the primary of another deployment. It is neither demoted nor promoted.
     pub(crate) fn is_stranger(&self, core: &Core, server: &Server) -> bool {
-        let theirs = server.lineage().filter(|theirs| theirs.dataset().is_some());
+        server.is_unverified || (self.has_foreign_dataset(core, server) && self.has_unknown_replicas(core, server))
+    }
+
+    /// Whether the server names its dataset, and that is related to none of ours.
+    fn has_foreign_dataset(&self, core: &Core, server: &Server) -> bool {
+        let Some(theirs) = server.lineage() else { return false };
         // After a restart of this Sentinel, only the replicas may be there to show our lineage.
-        let followers = self.replicas.values().filter(|replica| self.is_followed_by(core, replica));
-        let mut ours = self.lineage.iter().chain(followers.filter_map(Server::lineage));
-        let is_foreign = theirs.is_some_and(|theirs| !ours.any(|ours| ours.is_related_to(theirs)));
-        server.is_unverified || (is_foreign && self.has_unknown_replicas(core, server))
+        let of_followers = self.followers(core).filter_map(Server::lineage);
+        let mut ours = self.lineage.iter().chain(of_followers);
+        theirs.dataset().is_some() && !ours.any(|ours| ours.is_related_to(theirs))
     }
 
     /// Adopts or forgets the servers that only an operator has named. A mistyped address must not cost another server its data.
     pub(crate) fn verify_replicas(&mut self, core: &mut Core) {
-        let has_ended = |server: &Server| server.lineage().is_some() || server.node.down.is_some();
-        let found = self.replicas.iter().find(|(_, server)| server.is_unverified && has_ended(server));
-        let Some((addr, server)) = found.map(|(addr, server)| (addr.clone(), server)) else { return };
-        let is_kin = |known: &Server| {
-            let is_followed = server.following().is_some_and(|it| core.names.same_place(&it.of, &known.node.addr));
-            is_followed
-                || known.lineage().zip(server.lineage()).is_some_and(|(ours, theirs)| ours.is_related_to(theirs))
-        };
-        let belongs = self.servers().filter(|known| !known.is_unverified).any(is_kin);
-        if let Some(server) = self.replicas.get_mut(&addr).filter(|_| belongs) {
-            server.is_unverified = false;
+        let can_be_judged = |server: &Server| server.lineage().is_some() || server.node.down.is_some();
+        let found = self.replicas.values().find(|server| server.is_unverified && can_be_judged(server));
+        let Some(named) = found else { return };
+        let addr = named.node.addr.clone();
+        if self.belongs_here(core, named) {
+            if let Some(server) = self.replicas.get_mut(&addr) {
+                server.is_unverified = false;
+            }
             core.save();
             self.announce_replica(core, Level::Notice, "+slave", &addr);
         } else if let Some(mut server) = self.replicas.remove(&addr) {
@@ -96,27 +100,42 @@ impl Primary {
         core.acted();
     }
 
+    /// Whether the server follows a verified one, or has its data.
+    fn belongs_here(&self, core: &Core, server: &Server) -> bool {
+        let mut verified = self.servers().filter(|known| !known.is_unverified);
+        verified.any(|known| {
+            server.follows(core, &known.node.addr) || are_related(known.lineage(), server.lineage()) == Some(true)
+        })
+    }
+
     /// Whether the server leads another sync set with our data, and takes writes. It is not demoted.
     pub(crate) fn is_forced_leader(&self, core: &Core, server: &Server) -> bool {
-        let follows = |server: &&Server| self.is_followed_by(core, server);
-        let mut ours = std::iter::once(&self.server).chain(self.replicas.values().filter(follows));
-        let ours = ours.find_map(|server| server.info.as_ref()?.shard);
-        server.info.as_ref().is_some_and(|info| {
-            let has_other_shard = info.shard.zip(ours).is_some_and(|(theirs, ours)| theirs != ours);
-            let has_our_data =
-                self.lineage.as_ref().zip(server.lineage()).is_none_or(|(ours, theirs)| ours.is_related_to(theirs));
-            server.says_it_leads && info.leads_shard && has_other_shard && has_our_data
-        })
+        let shard_of = |server: &Server| server.info.as_ref()?.shard;
+        let our_shard = shard_of(&self.server).or_else(|| self.followers(core).find_map(shard_of));
+        let their_shard = shard_of(server);
+        let has_other_shard = our_shard.is_some() && their_shard.is_some() && our_shard != their_shard;
+        let has_other_data = are_related(self.lineage.as_ref(), server.lineage()) == Some(false);
+        let leads_shard = server.info.as_ref().is_some_and(|info| info.leads_shard);
+        server.says_it_leads && leads_shard && has_other_shard && !has_other_data
     }
 
     /// The forced leader that replaces our primary in the next failover.
     pub(crate) fn forced_successor(&self, core: &Core) -> Option<&Addr> {
-        let is_fit = |server: &Server| server.node.is_reachable() && !self.has_unknown_replicas(core, server);
-        let mut leaders = self.replicas.iter().filter(|(_, server)| self.is_forced_leader(core, server));
-        leaders.find(|(_, server)| is_fit(server)).map(|(addr, _)| addr).filter(|_| self.server.node.down.is_some())
+        let is_primary_up = self.server.node.down.is_none();
+        if is_primary_up {
+            return None;
+        }
+        let mut leaders = self.reachable_replicas().filter(|server| self.is_forced_leader(core, server));
+        let successor = leaders.find(|server| !self.has_unknown_replicas(core, server))?;
+        Some(&successor.node.addr)
     }
 
     pub(crate) fn is_followed_by(&self, core: &Core, replica: &Server) -> bool {
-        replica.following().is_some_and(|following| core.names.same_place(&following.of, &self.server.node.addr))
+        replica.follows(core, &self.server.node.addr)
+    }
+
+    /// The replicas that report the primary as theirs.
+    fn followers(&self, core: &Core) -> impl Iterator<Item = &Server> {
+        self.replicas.values().filter(|replica| self.is_followed_by(core, replica))
     }
 }

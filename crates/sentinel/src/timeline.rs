@@ -19,7 +19,14 @@ pub(crate) struct Timeline {
     last: Mono,
     /// Whether the failover has ended. Then a new timeline begins after one quiet second.
     has_ended: bool,
-    lines: VecDeque<(Duration, String)>,
+    lines: VecDeque<Line>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Line {
+    /// The time since the beginning of the timeline.
+    pub(crate) after: Duration,
+    pub(crate) text: String,
 }
 
 impl Timeline {
@@ -47,7 +54,7 @@ impl Timeline {
             self.lines.remove(1);
         }
         self.last = now.mono;
-        self.lines.push_back((now.mono.since(began.mono), line));
+        self.lines.push_back(Line { after: now.mono.since(began.mono), text: line });
     }
 
     /// Marks the failover as ended. Lines that follow at once still belong to this timeline.
@@ -67,15 +74,19 @@ impl Timeline {
             "+promoted-slave",
             "+failover-end",
         ];
-        let first = |step: &&str| self.lines.iter().find(|(_, line)| line.starts_with(*step)).map(|(after, _)| *after);
-        let steps = STEPS.iter().filter_map(|step| Some(format!("{} {} ms", &step[1..], first(step)?.as_millis())));
-        steps.collect::<Vec<_>>().join(", ")
+        let mut parts = Vec::new();
+        for step in STEPS {
+            if let Some(line) = self.lines.iter().find(|line| line.text.starts_with(step)) {
+                parts.push(format!("{} {} ms", step.trim_start_matches('+'), line.after.as_millis()));
+            }
+        }
+        parts.join(", ")
     }
 
-    /// The time of the beginning, and the lines with the time since then.
-    pub(crate) fn lines(&self) -> Option<(UnixMs, impl Iterator<Item = (Duration, &str)>)> {
+    /// The time of the beginning, and the lines.
+    pub(crate) fn lines(&self) -> Option<(UnixMs, impl Iterator<Item = &Line>)> {
         let began = self.began?;
-        Some((began.unix, self.lines.iter().map(|(after, line)| (*after, line.as_str()))))
+        Some((began.unix, self.lines.iter()))
     }
 }
 
@@ -88,7 +99,7 @@ mod tests {
     }
 
     fn lines(timeline: &Timeline) -> Vec<(u64, String)> {
-        let told = timeline.lines().map(|(_, lines)| lines.map(|(after, line)| (after.as_secs(), line.to_owned())));
+        let told = timeline.lines().map(|(_, lines)| lines.map(|line| (line.after.as_secs(), line.text.clone())));
         told.map(Iterator::collect).unwrap_or_default()
     }
 
@@ -108,7 +119,7 @@ mod tests {
             timeline.tell(at(21), n.to_string());
         }
         assert_eq!(lines(&timeline).len(), LINES_MAX);
-        assert_eq!(lines(&timeline)[0].1, "d");
+        assert_eq!(lines(&timeline)[0], (0, "d".to_owned()));
         timeline.tell(at(22), "+odown master m".to_owned());
         assert_eq!(timeline.summary(), "odown 2000 ms");
     }

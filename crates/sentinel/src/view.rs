@@ -6,7 +6,7 @@ use quorate_stdx::{Mono, ReplId};
 
 use crate::address::Addr;
 use crate::core::Core;
-use crate::failover::Failover;
+use crate::failover::{Failover, Mandate};
 use crate::link::Node;
 use crate::machine::Sentinel;
 use crate::primary::{Peer, Primary, Reconfiguration, Server};
@@ -16,8 +16,11 @@ use crate::scripts::State;
 /// Names and values, in the same order as in Redis.
 pub type Fields = Vec<(&'static str, String)>;
 
-/// The age and the text of an INFO reply.
-pub type CachedInfo = (Duration, Vec<u8>);
+/// The last INFO reply of a server.
+pub struct CachedInfo {
+    pub age: Duration,
+    pub text: Vec<u8>,
+}
 
 /// A primary's line in INFO.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -141,7 +144,9 @@ impl Sentinel {
     /// The reply of SENTINEL INFO-CACHE: the last INFO of the primary and its replicas.
     pub fn info_cache(&self, name: &str) -> Option<Vec<Option<CachedInfo>>> {
         let now = self.core().mono();
-        let cached = |server: &Server| server.info_at.map(|at| (now.since(at), server.info_text.clone()));
+        let cached = |server: &Server| {
+            server.info_at.map(|at| CachedInfo { age: now.since(at), text: server.info_text.clone() })
+        };
         Some(self.primaries().get(name)?.servers().map(cached).collect())
     }
 
@@ -164,7 +169,7 @@ impl Sentinel {
             word => format!("a failover is running ({word})"),
         };
         let voters = primary.voters();
-        let needed = primary.majority().max(primary.watch.quorum as usize);
+        let needed = primary.votes_needed();
         lines.push(format!("primary {addr}, configuration epoch {}, {state}", primary.config_epoch));
         lines.push(format!(
             "{voters} Sentinels are known; {} must see the primary as down, {needed} must vote for a leader",
@@ -188,7 +193,7 @@ impl Sentinel {
             None => lines.push("this Sentinel has seen no failure of this primary".to_owned()),
             Some((began, told)) => {
                 lines.push(format!("events since Unix time {} ms, each with the milliseconds since then:", began.0));
-                lines.extend(told.map(|(after, line)| format!("{:>7} {line}", after.as_millis())));
+                lines.extend(told.map(|line| format!("{:>7} {}", line.after.as_millis(), line.text)));
             }
         }
         Some(lines)
@@ -239,7 +244,7 @@ fn of_primary(core: &Core, primary: &Primary) -> Fields {
     if !primary.failover.is_none() {
         flags.push("failover_in_progress");
     }
-    if matches!(primary.failover, Failover::Electing { is_forced: true, .. }) {
+    if matches!(primary.failover, Failover::Electing { mandate: Mandate::Order, .. }) {
         flags.push("force_failover");
     }
     if server.script_killed {
@@ -328,7 +333,7 @@ fn of_peer(core: &Core, primary: &Primary, id: ReplId, peer: &Peer) -> Fields {
     let mut fields = common(core, id.as_str(), &peer.node, Some(id), &flags);
     pings(core, &peer.node, &mut fields);
     let (leader, epoch) = match peer.vote {
-        Some((leader, epoch)) => (leader.to_string(), epoch),
+        Some(vote) => (vote.candidate.to_string(), vote.epoch),
         None => ("?".to_owned(), 0),
     };
     fields.extend([

@@ -26,14 +26,21 @@ use std::time::Duration;
 
 use quorate_stdx::{Mono, ReplId};
 
-use crate::core::Core;
+use crate::core::{Core, Round};
 use crate::event::Level;
-use crate::failover::Failover;
+use crate::failover::{Failover, Mandate};
 use crate::lease::Backing;
 use crate::machine::{Output, Timer};
 use crate::planted::Planted;
-use crate::primary::{Peer, Primary};
+use crate::primary::Primary;
 use crate::timers::{CANDIDACY_STAGGER, CANDIDACY_STAGGER_MAX, DEAD_LEADER_WAIT, ELECTION_RETRY, ELECTION_RETRY_MAX};
+
+/// The vote of a Sentinel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Vote {
+    pub candidate: ReplId,
+    pub epoch: u64,
+}
 
 /// Whether a Sentinel may vote in epoch `asked`, if its last vote was in epoch `voted` and its current epoch is
 /// `current`.
@@ -56,27 +63,33 @@ enum Standing {
     Won,
     /// Another candidate has won, or no candidate can win any more.
     Lost {
-        by: Option<ReplId>,
+        winner: Option<ReplId>,
     },
     Open,
 }
 
 impl Primary {
     /// Handles another Sentinel's request for a vote. The caller must send the answer only when the vote is durable.
-    pub(crate) fn on_vote_asked(&mut self, core: &mut Core, epoch: u64, candidate: ReplId) -> Option<(ReplId, u64)> {
+    pub(crate) fn on_vote_asked(&mut self, core: &mut Core, epoch: u64, candidate: ReplId) -> Option<Vote> {
         self.see_epoch(core, epoch);
-        let may = may_vote(epoch, self.leader_epoch, core.epoch) && self.newcomer_until.is_none();
-        if may || (Planted::VotesTwice.is(core.planted) && epoch == core.epoch) {
+        let has_vote = may_vote(epoch, self.leader_epoch, core.epoch) && self.newcomer_until.is_none();
+        let votes_twice = Planted::VotesTwice.is(core.planted) && epoch == core.epoch;
+        if has_vote || votes_twice {
             self.vote_for(core, candidate, epoch);
             if candidate != core.my_id {
                 // Let the candidate lead the failover. If it does not succeed, stand for election later.
                 self.candidacy = None;
                 self.hold(core);
-                let ask_at = core.mono();
-                self.backed.extend(self.hold_until.map(|until| (candidate, Backing { epoch, until, ask_at })));
+                if let Some(until) = self.hold_until {
+                    self.backed.insert(candidate, Backing { epoch, until, ask_at: core.mono() });
+                }
             }
         }
-        self.leader.map(|leader| (leader, self.leader_epoch))
+        self.last_vote()
+    }
+
+    fn last_vote(&self) -> Option<Vote> {
+        Some(Vote { candidate: self.leader?, epoch: self.leader_epoch })
     }
 
     fn vote_for(&mut self, core: &mut Core, candidate: ReplId, epoch: u64) {
@@ -84,8 +97,8 @@ impl Primary {
         self.leader_epoch = epoch;
         core.save();
         self.vote_saved = core.save_point();
-        if core.round.is_none_or(|(round, _)| round < epoch) {
-            core.round = Some((epoch, core.mono()));
+        if core.round.is_none_or(|round| round.epoch < epoch) {
+            core.round = Some(Round { epoch, since: core.mono() });
         }
         self.announce(core, Level::Warning, "+vote-for-leader", format!("{candidate} {epoch}"));
     }
@@ -99,10 +112,11 @@ impl Primary {
 
     /// Schedules the next attempt after a failure. The delay doubles with each failure.
     pub(crate) fn retry_later(&mut self, core: &mut Core) {
-        let most = ELECTION_RETRY.saturating_mul(1 << self.failures.min(10)).min(ELECTION_RETRY_MAX);
+        let factor = 1 << self.failures.min(10);
+        let longest = ELECTION_RETRY.saturating_mul(factor).min(ELECTION_RETRY_MAX);
         self.failures += 1;
-        let wait = most / 2 + Duration::from_micros(core.rng.below(most.as_micros() as u64 / 2 + 1));
-        self.hold_until = Some(core.mono() + wait);
+        let spread = Duration::from_micros(core.rng.below(longest.as_micros() as u64 / 2 + 1));
+        self.hold_until = Some(core.mono() + longest / 2 + spread);
     }
 
     /// Stands for election if the primary is objectively down and nothing prevents it.
@@ -123,44 +137,47 @@ impl Primary {
             }
             self.hold_until = None;
         }
-        let at = match self.candidacy {
-            Some(at) => at,
-            None => {
-                let rank = self.peers.iter().filter(|(id, peer)| **id < core.my_id && peer.node.is_reachable()).count();
-                let slowness =
-                    if self.failures > 0 { CANDIDACY_STAGGER_MAX.min(self.split_took * 2) } else { Duration::ZERO };
-                let at = core.mono() + (CANDIDACY_STAGGER + slowness) * u32::try_from(rank).unwrap_or(u32::MAX);
-                *self.candidacy.insert(at)
-            }
-        };
-        if core.due(at, Timer::Candidacy) {
+        let stands_at = self.candidacy.unwrap_or_else(|| core.mono() + self.stagger(core));
+        if core.due(stands_at, Timer::Candidacy) {
             self.candidacy = None;
-            self.begin(core, false);
+            self.begin(core, Mandate::Votes);
+        } else {
+            self.candidacy = Some(stands_at);
         }
+    }
+
+    /// The time that this Sentinel leaves to the reachable ones with smaller ids, before it stands itself.
+    fn stagger(&self, core: &Core) -> Duration {
+        let rank = self.peers.iter().filter(|(id, peer)| **id < core.my_id && peer.node.is_reachable()).count();
+        let mut interval = CANDIDACY_STAGGER;
+        if self.failures > 0 {
+            interval += CANDIDACY_STAGGER_MAX.min(self.split_took * 2);
+        }
+        interval * u32::try_from(rank).unwrap_or(u32::MAX)
     }
 
     /// Shortens the wait for a candidate that has died since this Sentinel voted for it.
     fn release_if_leader_is_gone(&mut self, core: &mut Core) {
-        let is_gone = |leader: ReplId| self.peers.get(&leader).is_some_and(|peer| peer.node.down.is_some());
-        let soon = core.mono() + DEAD_LEADER_WAIT;
-        if self.leader.is_some_and(is_gone) && self.hold_until.is_some_and(|until| until > soon) {
-            self.hold_until = Some(soon);
+        let leader = self.leader.and_then(|id| self.peers.get(&id));
+        let is_gone = leader.is_some_and(|peer| peer.node.down.is_some());
+        if is_gone && let Some(until) = self.hold_until {
+            self.hold_until = Some(until.min(core.mono() + DEAD_LEADER_WAIT));
         }
     }
 
     /// Whether the current epoch is one of recent elections for other primaries only.
     fn may_share_epoch(&self, core: &Core) -> bool {
-        let Some((epoch, since)) = core.round else { return false };
+        let Some(Round { epoch, since }) = core.round else { return false };
         let is_recent = since > self.since && core.mono().since(since) < core.periods.election;
         is_recent && epoch == core.epoch && self.leader_epoch < epoch && self.config_epoch < epoch
     }
 
     /// Begins an epoch or shares one, votes for this Sentinel and asks the others for their votes. A forced failover
     /// needs no votes.
-    pub(crate) fn begin(&mut self, core: &mut Core, is_forced: bool) {
+    pub(crate) fn begin(&mut self, core: &mut Core, mandate: Mandate) {
         self.timeline.begin(core.now);
         self.target = None;
-        if is_forced || !self.may_share_epoch(core) {
+        if mandate == Mandate::Order || !self.may_share_epoch(core) {
             self.see_epoch(core, core.epoch + 1);
         }
         let epoch = core.epoch;
@@ -170,42 +187,50 @@ impl Primary {
             replica.node.link.want_info();
         }
         let saved = core.save_point();
-        self.failover = Failover::Electing { epoch, since: core.mono(), saved, is_forced };
+        self.failover = Failover::Electing { epoch, since: core.mono(), saved, mandate };
         core.acted();
     }
 
+    /// The number of votes that elect a leader.
+    pub(crate) fn votes_needed(&self) -> usize {
+        self.majority().max(self.watch.quorum as usize)
+    }
+
+    /// The candidate of each known vote in this epoch, including this Sentinel's own.
+    fn votes_in(&self, epoch: u64) -> impl Iterator<Item = ReplId> {
+        let last_votes = self.peers.values().filter_map(|peer| peer.vote).chain(self.last_vote());
+        last_votes.filter(move |vote| vote.epoch == epoch).map(|vote| vote.candidate)
+    }
+
     fn standing(&self, core: &Core, epoch: u64) -> Standing {
-        let live = self.peers.values().filter(|peer| peer.node.is_reachable()).count() + 1;
-        let needed = match Planted::MajorityOfLive.is(core.planted) {
-            true => live / 2 + 1,
-            false => self.majority().max(self.watch.quorum as usize),
-        };
-        let of_peers = || self.peers.values().filter_map(|peer| peer.vote).filter(|(_, voted)| *voted == epoch);
-        let own = self.leader.filter(|_| self.leader_epoch == epoch);
-        let votes = || of_peers().map(|(candidate, _)| candidate).chain(own);
-        match winner(votes(), needed) {
+        let reachable = 1 + self.peers.values().filter(|peer| peer.node.is_reachable()).count();
+        let needed = if Planted::MajorityOfLive.is(core.planted) { reachable / 2 + 1 } else { self.votes_needed() };
+        match winner(self.votes_in(epoch), needed) {
             Some(id) if id == core.my_id => return Standing::Won,
-            Some(by) => return Standing::Lost { by: Some(by) },
+            Some(id) => return Standing::Lost { winner: Some(id) },
             None => {}
         }
         // In a later epoch, no Sentinel votes in this one any more.
         if core.epoch > epoch {
-            return Standing::Lost { by: None };
+            return Standing::Lost { winner: None };
         }
-        let could_win_again = live >= needed;
-        // A Sentinel that has voted in this epoch or a later one casts no further vote in this one. The vote of an
-        // unreachable one is worth the wait only if a new election would need it, too.
-        let may_vote = |peer: &&Peer| {
-            peer.vote.is_none_or(|(_, voted)| voted < epoch) && (peer.node.is_reachable() || !could_win_again)
-        };
-        let undecided = self.peers.values().filter(may_vote).count();
-        let for_us = votes().filter(|id| *id == core.my_id).count();
-        if for_us + undecided >= needed { Standing::Open } else { Standing::Lost { by: None } }
+        let mut possible = self.votes_in(epoch).filter(|id| *id == core.my_id).count();
+        for peer in self.peers.values() {
+            // The vote of an unreachable Sentinel is worth the wait only if a new election would need it, too.
+            let is_worth_waiting = peer.node.is_reachable() || reachable < needed;
+            if !peer.has_voted_since(epoch) && is_worth_waiting {
+                possible += 1;
+            }
+        }
+        if possible >= needed { Standing::Open } else { Standing::Lost { winner: None } }
     }
 
     /// Ends the election if it is decided or has timed out.
-    pub(crate) fn count_votes(&mut self, core: &mut Core, epoch: u64, since: Mono, is_forced: bool) {
-        let standing = if is_forced { Standing::Won } else { self.standing(core, epoch) };
+    pub(crate) fn count_votes(&mut self, core: &mut Core, epoch: u64, since: Mono, mandate: Mandate) {
+        let standing = match mandate {
+            Mandate::Votes => self.standing(core, epoch),
+            Mandate::Order => Standing::Won,
+        };
         match standing {
             Standing::Won => {
                 self.announce_self(core, Level::Warning, "+elected-leader");
@@ -215,9 +240,9 @@ impl Primary {
                 self.announce_self(core, Level::Warning, "+failover-state-select-slave");
                 self.failover = Failover::Selecting { epoch, since: core.mono() };
             }
-            Standing::Lost { by } => {
+            Standing::Lost { winner } => {
                 self.split_took = core.mono().since(since);
-                self.lose(core, by);
+                self.lose(core, winner);
             }
             Standing::Open => {
                 let time = core.periods.election.min(self.watch.failover_timeout);
@@ -228,13 +253,15 @@ impl Primary {
         }
     }
 
-    fn lose(&mut self, core: &mut Core, by: Option<ReplId>) {
+    fn lose(&mut self, core: &mut Core, winner: Option<ReplId>) {
         self.announce_self(core, Level::Warning, "-failover-abort-not-elected");
         self.failover = Failover::None;
         // This Sentinel may have voted for a later candidate meanwhile. A quick retry would end that election, too.
-        match by.or(self.leader.filter(|leader| *leader != core.my_id)) {
-            Some(_) => self.hold(core),
-            None => self.retry_later(core),
+        let backs_another = self.leader.is_some_and(|leader| leader != core.my_id);
+        if winner.is_some() || backs_another {
+            self.hold(core);
+        } else {
+            self.retry_later(core);
         }
     }
 }

@@ -12,6 +12,7 @@ use quorate_stdx::ReplId;
 use crate::address::Addr;
 use crate::hello::{EPOCH_MAX, parse_epoch};
 use crate::info::{self, Info};
+use crate::vote::Vote;
 
 /// The kind of a request, which determines how its reply is parsed. Replies arrive in the order of requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +66,7 @@ pub enum Answer {
         /// Whether it finds the primary down.
         is_down: bool,
         /// Its last vote: the candidate and the epoch.
-        vote: Option<(ReplId, u64)>,
+        vote: Option<Vote>,
     },
     /// The configuration of another Sentinel.
     Configuration {
@@ -125,7 +126,7 @@ fn opinion(items: &[Reply]) -> Option<Answer> {
         b"*" => None,
         leader => {
             let epoch = u64::try_from(*epoch).ok().filter(|&epoch| epoch < EPOCH_MAX)?;
-            Some((ReplId::parse(leader)?, epoch))
+            Some(Vote { candidate: ReplId::parse(leader)?, epoch })
         }
     };
     Some(Answer::Opinion { is_down: *down == 1, vote })
@@ -241,7 +242,7 @@ mod tests {
     fn an_opinion_with_an_absurd_vote_is_nonsense() {
         let opinion =
             |leader: &str, epoch| read(Tag::Ask, Reply::Array(vec![Reply::Int(1), bulk(leader), Reply::Int(epoch)]));
-        let vote = ReplId::parse(ID.as_bytes()).map(|id| (id, 3));
+        let vote = ReplId::parse(ID.as_bytes()).map(|candidate| Vote { candidate, epoch: 3 });
         assert_eq!(opinion(ID, 3), Answer::Opinion { is_down: true, vote });
         assert_eq!(opinion("*", -1), Answer::Opinion { is_down: true, vote: None });
         for (leader, epoch) in [(ID, -1), (ID, i64::MAX), ("x", 3)] {

@@ -67,8 +67,8 @@ impl Elections {
                 let epoch = String::from_utf8_lossy(&words[4]).parse().expect("an epoch");
                 self.check_vote(Ballot { voter, epoch }, candidate)
             }
-            Output::Answer { reply: Reply::Opinion { vote: Some((candidate, epoch)), .. }, .. } => {
-                self.check_vote(Ballot { voter, epoch: *epoch }, *candidate)
+            Output::Answer { reply: Reply::Opinion { vote: Some(vote), .. }, .. } => {
+                self.check_vote(Ballot { voter, epoch: vote.epoch }, vote.candidate)
             }
             Output::Announce(event) => self.on_event(host, machine, event),
             _ => Ok(()),

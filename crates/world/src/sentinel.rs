@@ -178,7 +178,10 @@ impl Watcher {
                 }
             }
             Output::Answer { by, reply: Reply::Opinion { is_down, vote } } => {
-                let (leader, epoch) = vote.map_or(("*".to_owned(), 0), |(id, epoch)| (id.to_string(), epoch as i64));
+                let (leader, epoch) = match vote {
+                    Some(vote) => (vote.candidate.to_string(), vote.epoch as i64),
+                    None => ("*".to_owned(), 0),
+                };
                 let items = vec![Wire::Int(is_down.into()), Wire::Bulk(leader.into_bytes()), Wire::Int(epoch)];
                 env.send(by, End::Server, Message::Answer(Tag::Ask, Wire::Array(items)));
             }

@@ -1,6 +1,6 @@
 //! What a Sentinel knows about one monitored server.
 
-use quorate_stdx::{Mono, ReplId};
+use quorate_stdx::{Lineage, Mono, ReplId};
 
 use crate::address::Addr;
 use crate::core::Core;
@@ -55,6 +55,13 @@ pub(crate) enum Reconfiguration {
     Done,
 }
 
+impl Reconfiguration {
+    /// Whether the replica counts towards `parallel-syncs`.
+    pub(crate) fn is_under_way(self) -> bool {
+        matches!(self, Reconfiguration::Sent(_) | Reconfiguration::InProgress)
+    }
+}
+
 impl Server {
     pub(crate) fn new(core: &mut Core, addr: Addr, leads: bool) -> Server {
         let now = core.mono();
@@ -78,6 +85,25 @@ impl Server {
             corrected: None,
             missed_switch: false,
         }
+    }
+
+    /// Its INFO, if that is not older than `since`.
+    pub(crate) fn info_since(&self, since: Mono) -> Option<&Info> {
+        if self.info_at? >= since { self.info.as_ref() } else { None }
+    }
+
+    pub(crate) fn lineage(&self) -> Option<&Lineage> {
+        self.info.as_ref()?.lineage.as_ref()
+    }
+
+    /// Whether its INFO has only replication ids, like that of Redis.
+    pub(crate) fn states_no_lineage(&self) -> bool {
+        self.info.as_ref().is_some_and(|info| !info.states_lineage)
+    }
+
+    /// Whether it reports that it is a replica of the server at `addr`.
+    pub(crate) fn follows(&self, core: &Core, addr: &Addr) -> bool {
+        self.following().is_some_and(|following| core.names.same_place(&following.of, addr))
     }
 
     /// Its replication state; `None` if it is a primary or has sent no INFO.

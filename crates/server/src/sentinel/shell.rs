@@ -347,8 +347,8 @@ impl Shell {
             Reply::Opinion { is_down, vote } => {
                 writer.array(3);
                 writer.int(i64::from(*is_down));
-                writer.bulk(vote.map_or_else(|| "*".to_owned(), |(leader, _)| leader.to_string()).as_bytes());
-                writer.int(vote.map_or(0, |(_, epoch)| epoch as i64));
+                writer.bulk(vote.map_or_else(|| "*".to_owned(), |vote| vote.candidate.to_string()).as_bytes());
+                writer.int(vote.map_or(0, |vote| vote.epoch as i64));
             }
         }
     }

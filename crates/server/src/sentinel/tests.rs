@@ -7,7 +7,7 @@ use std::path::Path;
 
 use quorate_acl::Users;
 use quorate_config::{Config, Mode, Source};
-use quorate_sentinel::saved::{self, Saved, SavedPrimary, set_global, set_watch};
+use quorate_sentinel::saved::{self, Saved, SavedPeer, SavedPrimary, set_global, set_watch};
 use quorate_sentinel::settings::{Periods, Watch};
 use quorate_sentinel::{Addr, RunId};
 use quorate_stdx::{Rng, seeds};
@@ -96,7 +96,7 @@ fn go_on(rng: &mut Rng, saved: &mut Saved) {
             let next = Addr { host: "10.0.0.2".to_owned(), port: 1 + rng.below(9) as u16 };
             primary.replicas = vec![std::mem::replace(&mut primary.addr, next)];
         }
-        primary.peers = vec![(Addr { host: "10.0.0.3".to_owned(), port: 1 }, Some(RunId::random(rng)))];
+        primary.peers = vec![SavedPeer { addr: Addr::new("10.0.0.3", 1), id: Some(RunId::random(rng)) }];
     }
 }
 

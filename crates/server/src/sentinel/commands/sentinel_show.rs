@@ -186,7 +186,7 @@ pub(super) fn info_cache(cx: &mut Cx<'_>) -> Outcome {
         reply.field(&name).array(cached.len());
         for info in cached {
             reply.array(2);
-            let (age, text) = info.unzip();
+            let (age, text) = info.map(|info| (info.age, info.text)).unzip();
             reply.int(age.unwrap_or_default().as_millis() as i64);
             reply.bulk_or_null(text.as_deref());
         }
