@@ -40,7 +40,9 @@ pub(crate) const EMPTIED_DOWN_TIME: Duration = Duration::from_secs(10);
 pub(crate) const CANDIDACY_STAGGER: Duration = Duration::from_millis(80);
 /// Maximum time that a split election adds to this.
 pub(crate) const CANDIDACY_STAGGER_MAX: Duration = Duration::from_secs(5);
-/// Maximum delay before the first retry of a failed attempt. It doubles with each failure.
+/// Delay before the first retries of a lost election. A winner whose votes this Sentinel has missed can promote a replica meanwhile.
+pub(crate) const ORDERED_RETRY: Duration = Duration::from_millis(50);
+/// Maximum delay before any other first retry of a failed attempt. It doubles with each failure.
 pub(crate) const ELECTION_RETRY: Duration = Duration::from_millis(100);
 /// Maximum delay before any retry.
 pub(crate) const ELECTION_RETRY_MAX: Duration = Duration::from_secs(10);

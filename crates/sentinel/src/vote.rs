@@ -11,9 +11,12 @@
 //! **Speed.** There is no random delay before the first election. Among the reachable Sentinels, the one with the
 //! smallest id stands at once. The others follow at short intervals, so they are usually asked for their vote before
 //! they stand themselves. An election that can't be won any more ends at once. So does one that only the vote of an
-//! unreachable Sentinel could decide, if the others can elect a leader without it. It is repeated after a short random
-//! time, which grows with each failure. A Sentinel that has voted for another one waits for its failover, but at most
-//! for the maximum time of an election.
+//! unreachable Sentinel could decide, if the others can elect a leader without it. A Sentinel that has voted for another
+//! one waits for its failover, but at most for the maximum time of an election.
+//!
+//! **Retries.** Rivals learn of a split at the same moment. So they first repeat the election after a fixed time, which
+//! keeps the order of their ids. Sentinels that don't reach each other disagree about that order. So later retries wait
+//! for a random time, which grows with each failure.
 //!
 //! **Slow disks** delay the request for a vote, so that the next Sentinel stands before it is asked. After such a split,
 //! the intervals grow by twice the duration of that election.
@@ -33,7 +36,12 @@ use crate::lease::Backing;
 use crate::machine::{Output, Timer};
 use crate::planted::Planted;
 use crate::primary::Primary;
-use crate::timers::{CANDIDACY_STAGGER, CANDIDACY_STAGGER_MAX, DEAD_LEADER_WAIT, ELECTION_RETRY, ELECTION_RETRY_MAX};
+use crate::timers::{
+    CANDIDACY_STAGGER, CANDIDACY_STAGGER_MAX, DEAD_LEADER_WAIT, ELECTION_RETRY, ELECTION_RETRY_MAX, ORDERED_RETRY,
+};
+
+/// Number of lost elections that are repeated in the order of the ids: one that a later epoch has ended, and one split.
+const ORDERED_RETRIES: u32 = 2;
 
 /// The vote of a Sentinel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -260,6 +268,9 @@ impl Primary {
         let backs_another = self.leader.is_some_and(|leader| leader != core.my_id);
         if winner.is_some() || backs_another {
             self.hold(core);
+        } else if self.failures < ORDERED_RETRIES {
+            self.failures += 1;
+            self.hold_until = Some(core.mono() + ORDERED_RETRY);
         } else {
             self.retry_later(core);
         }
