@@ -161,7 +161,10 @@ impl Primary {
         // Redis names only two histories. So a primary that has kept the last one seems unrelated to a replica in an older one.
         let last_seen = self.lineage.as_ref().and_then(Lineage::latest);
         let has_kept_history = last_seen.is_some_and(|id| own.contains(id));
-        let has_lost_history = has_restarted && !has_kept_history;
+        // After a second restart it names neither, but a snapshot keeps the offset. Its files have reached the replica's end then.
+        let has_kept_offset =
+            !primary.states_lineage && primary.history_start.is_some_and(|start| start > info.log_end);
+        let has_lost_history = has_restarted && !has_kept_history && !has_kept_offset;
         // No finished failover has promoted it, so only its writes from before the promotion were the primary's.
         let is_stray = replica.says_it_leads && self.has_synced(info) == Some(false);
         match theirs.compare(own) {
