@@ -228,7 +228,7 @@ impl Primary {
         let info_age = server.info_at.map(|at| now.since(at));
         let following = server.following();
         // Old data are better than those of a primary that has less.
-        let is_age_ignored = server.has_more && self.server.emptied.is_some();
+        let is_age_ignored = self.server.emptied.is_some() && self.has_better_copy(server);
         let link_down_for = match following {
             Some(following) if !is_age_ignored => following.down_for.unwrap_or_default(),
             _ => Duration::ZERO,

@@ -623,6 +623,7 @@ fn pass(core: &mut Core, primary: &mut Primary) {
     }
     primary.end_abstention(core);
     primary.compare_copies(core);
+    primary.review_verdict(core);
     primary.confirm_lease(core);
     primary.judge(core);
     primary.ask(core);

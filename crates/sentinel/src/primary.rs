@@ -96,6 +96,8 @@ pub(crate) struct Primary {
     /// Whether no other Sentinel has confirmed the saved configuration yet.
     pub(crate) is_unconfirmed: bool,
     pub(crate) data_check: DataCheck,
+    /// The state in which that check begins again if its verdict no longer holds.
+    pub(crate) repeated_check: DataCheck,
     pub(crate) timeline: Timeline,
     /// The time of the next pass.
     pub(crate) wake: Option<Wake>,
@@ -136,6 +138,7 @@ impl Primary {
             since: core.mono(),
             is_unconfirmed: !saved.peers.is_empty(),
             data_check: if checks_data { DataCheck::Unseen } else { DataCheck::Done },
+            repeated_check: DataCheck::Unseen,
             timeline: Timeline::default(),
             wake: None,
             name,

@@ -1,6 +1,6 @@
 //! Compares a primary with its replicas when it has restarted, or when this Sentinel sees it first. If a replica has more, the
 //! primary counts as down (`down.rs`), so that this replica takes over. Until that is known, the primary is not down, but it gets
-//! no lease.
+//! no lease. The verdict holds only while some replica has these data.
 //!
 //! A primary of ours that has kept its folder takes no write before its lease, so this failover loses nothing. One that takes
 //! writes is replaced only if this Sentinel has seen its restart, or while it is blank. A sync set compares its members itself.
@@ -96,7 +96,8 @@ impl Primary {
         let mut better = Vec::new();
         for (addr, replica) in &self.replicas {
             // A replica without a lineage of its own is soon overwritten, so its last INFO has to do.
-            let is_at_risk = has_restarted && replica.node.is_reachable() && replica.states_no_lineage();
+            let is_present = replica.node.is_reachable() && replica.has_reported();
+            let is_at_risk = has_restarted && is_present && replica.states_no_lineage();
             let fresh_info = replica.info_since(since);
             let is_loading = fresh_info.is_some_and(|info| info.is_loading);
             if (fresh_info.is_some() || is_at_risk) && self.is_outdone_by(core, replica, has_restarted) {
@@ -116,7 +117,7 @@ impl Primary {
         }
         self.data_check = DataCheck::Done;
         for (addr, replica) in &mut self.replicas {
-            replica.has_more = better.contains(addr);
+            replica.better_copy = if better.contains(addr) { replica.lineage().cloned() } else { None };
         }
         if !better.is_empty() {
             // A Sentinel that has seen only the empty primary doesn't know which data it had.
@@ -124,20 +125,36 @@ impl Primary {
                 self.lineage = None;
             }
             self.server.emptied = Some(core.mono());
+            self.repeated_check = if has_restarted { DataCheck::Restarted } else { DataCheck::Unseen };
         }
+    }
+
+    /// Compares the copies again if the replicas have lost the data that were better than the primary's.
+    pub(crate) fn review_verdict(&mut self, core: &mut Core) {
+        if self.server.emptied.is_none() || self.data_check.is_open() || !self.failover.is_none() {
+            return;
+        }
+        // A replica that loads its files may have them again soon.
+        let is_unknown = |replica: &Server| replica.better_copy.is_some() && replica.lineage().is_none();
+        if self.replicas.values().any(|replica| self.has_better_copy(replica) || is_unknown(replica)) {
+            return;
+        }
+        self.server.emptied = None;
+        self.data_check = self.repeated_check;
+        self.server.node.link.want_info();
+        core.acted();
     }
 
     /// Whether a replica has the writes that the primary has lost. The comparison may have ended before its report arrived.
     pub(crate) fn keeps_lost_writes(&self, replica: &Server) -> bool {
-        let has_more = replica.has_more || self.covers_better_copy(replica);
-        has_more && !self.would_replace_copy(replica)
+        self.has_better_copy(replica) && !self.would_replace_copy(replica)
     }
 
-    /// Whether a replica has all writes of one that was found to have more than the primary.
-    fn covers_better_copy(&self, replica: &Server) -> bool {
+    /// Whether a replica now has all writes of a copy that was found to be better than the primary's.
+    pub(crate) fn has_better_copy(&self, replica: &Server) -> bool {
         let Some(own) = replica.lineage() else { return false };
-        let mut better = self.replicas.values().filter(|known| known.has_more).filter_map(Server::lineage);
-        better.any(|theirs| !theirs.is_blank() && theirs.compare(own) == Relation::Covered)
+        let mut better = self.replicas.values().filter_map(|known| known.better_copy.as_ref());
+        better.any(|copy| copy == own || copy.compare(own) == Relation::Covered)
     }
 
     /// Whether a replica without a lineage of its own has yet to accept or refuse a blank primary.

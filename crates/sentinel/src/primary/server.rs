@@ -5,7 +5,7 @@ use quorate_stdx::{Lineage, Mono, ReplId};
 use crate::address::Addr;
 use crate::core::Core;
 use crate::info::{Following, Info, Role};
-use crate::link::Node;
+use crate::link::{Conn, Node};
 
 /// The primary or one of its replicas.
 #[derive(Debug)]
@@ -30,8 +30,8 @@ pub(crate) struct Server {
     pub(crate) rebooted: Option<Mono>,
     /// The time at which this primary was noticed to have restarted with less data than its replicas hold.
     pub(crate) emptied: Option<Mono>,
-    /// Whether this replica had writes that the primary lacked, when they were last compared.
-    pub(crate) has_more: bool,
+    /// The lineage of this replica at the last comparison, if it had writes that the primary lacked.
+    pub(crate) better_copy: Option<Lineage>,
     /// Only an operator has named it. It gets no order before its INFO shows that it belongs here.
     pub(crate) is_unverified: bool,
     /// Its progress in following the promoted replica.
@@ -79,7 +79,7 @@ impl Server {
             leads_since: None,
             rebooted: None,
             emptied: None,
-            has_more: false,
+            better_copy: None,
             is_unverified: false,
             reconfiguration: Reconfiguration::No,
             corrected: None,
@@ -90,6 +90,14 @@ impl Server {
     /// Its INFO, if that is not older than `since`.
     pub(crate) fn info_since(&self, since: Mono) -> Option<&Info> {
         if self.info_at? >= since { self.info.as_ref() } else { None }
+    }
+
+    /// Whether its INFO has arrived on the present connection. An earlier one may describe a process that has ended.
+    pub(crate) fn has_reported(&self) -> bool {
+        match self.node.link.commands {
+            Conn::Up { since, .. } => self.info_since(since).is_some(),
+            Conn::Idle { .. } | Conn::Opening { .. } => false,
+        }
     }
 
     pub(crate) fn lineage(&self) -> Option<&Lineage> {
