@@ -51,7 +51,7 @@ pub(crate) enum Content {
     Blank,
     /// It would refuse to be promoted now.
     Loading,
-    /// It has keys, and either refuses the primary, or the primary's history is unknown.
+    /// It has keys, which may be the primary's, or which it keeps from an empty primary.
     Kept,
     Other,
 }
@@ -107,12 +107,13 @@ pub(crate) fn refused(candidate: &Candidate, all: &[Candidate], limits: &Limits)
     None
 }
 
-/// Whether a replica is blank, while one that could be promoted has keys or may have them soon.
+/// Whether a replica is blank, while another one has the primary's keys, or could be promoted with keys now or soon.
 fn lacks_keys(candidate: &Candidate, all: &[Candidate]) -> bool {
     // With acknowledged writes behind it, an empty dataset is the right one.
     let is_blank = candidate.content == Content::Blank && candidate.settled == 0;
     let keeps_keys = |rival: &Candidate| matches!(rival.content, Content::Loading | Content::Kept);
-    is_blank && all.iter().any(|rival| keeps_keys(rival) && rival.priority > 0 && rival.is_up())
+    let counts = |rival: &Candidate| rival.is_up() && (rival.priority > 0 || rival.has_synced == Some(true));
+    is_blank && all.iter().any(|rival| keeps_keys(rival) && counts(rival))
 }
 
 fn has_primarys_data(candidate: &Candidate, all: &[Candidate]) -> bool {

@@ -233,19 +233,23 @@ impl Primary {
             Some(following) if !is_age_ignored => following.down_for.unwrap_or_default(),
             _ => Duration::ZERO,
         };
-        let has_synced = if Planted::IgnoresLineage.is(core.planted) { None } else { self.has_synced(info) };
+        // While the primary writes, the reports of its replicas can't be compared: they are of different moments.
+        let is_comparable = self.server.node.down.is_some();
+        let has_synced = match self.has_synced(info) {
+            _ if Planted::IgnoresLineage.is(core.planted) => None,
+            Some(false) if is_comparable => Some(self.is_as_good_as_synced(server)),
+            known => known,
+        };
         let refuses = following.is_some_and(|following| following.refuses);
         let content = if info.is_loading {
             Content::Loading
         } else if info.is_blank() {
             Content::Blank
-        } else if info.has_keys && (refuses || has_synced.is_none()) {
+        } else if info.has_keys && (refuses || has_synced != Some(false)) {
             Content::Kept
         } else {
             Content::Other
         };
-        // While the primary writes, the reports of its replicas can't be compared: they are of different moments.
-        let is_comparable = self.server.node.down.is_some();
         Candidate {
             addr: server.node.addr.clone(),
             is_down: server.node.down.is_some(),

@@ -75,6 +75,8 @@ pub(crate) struct Primary {
     pub(crate) target: Option<Addr>,
     /// The lineage of the primary's data, as of the last INFO that showed it.
     pub(crate) lineage: Option<Lineage>,
+    /// The lineages that the primaries have shown to this process, the latest first.
+    pub(crate) past_lineages: Vec<Lineage>,
     /// This Sentinel starts no failover before this time.
     pub(crate) hold_until: Option<Mono>,
     /// The candidates that have got its vote, and may lead a failover.
@@ -129,6 +131,7 @@ impl Primary {
             failover: Failover::None,
             target: None,
             lineage: None,
+            past_lineages: Vec::new(),
             hold_until: None,
             backed: BTreeMap::new(),
             confirms_from: if may_have_elected { election_ends } else { core.mono() },
@@ -648,6 +651,10 @@ impl Primary {
             None => Server::new(core, to.clone(), true),
         };
         promoted.node.link.restart_clock(now);
+        if let Some(lineage) = promoted.lineage() {
+            self.remember(lineage);
+            self.lineage = Some(lineage.clone());
+        }
         let mut old = std::mem::replace(&mut self.server, promoted);
         old.was_primary = true;
         for server in [&mut old, &mut self.server] {
@@ -729,6 +736,7 @@ impl Primary {
         self.is_unconfirmed = false;
         self.failover = Failover::None;
         self.lineage = None;
+        self.past_lineages.clear();
         core.save();
         self.announce_self(core, Level::Warning, "+reset-master");
     }

@@ -11,6 +11,9 @@ use crate::event::Level;
 use crate::info::{Info, Role};
 use crate::primary::{Primary, Server};
 
+/// Maximum number of past lineages that are remembered.
+const PAST_LINEAGES_MAX: usize = 16;
+
 /// Whether two copies have a common past; `None` if either lineage is unknown.
 fn are_related(ours: Option<&Lineage>, theirs: Option<&Lineage>) -> Option<bool> {
     Some(ours?.is_related_to(theirs?))
@@ -27,9 +30,30 @@ impl Primary {
         };
         let is_in_doubt = self.server.emptied.is_some() || (self.data_check.is_open() && self.lineage.is_some());
         let has_lost_all = info.is_blank() && self.has_copy();
-        if shows_primary && !is_in_doubt && !has_lost_all && info.lineage.is_some() {
-            self.lineage.clone_from(&info.lineage);
+        if shows_primary && let Some(lineage) = &info.lineage {
+            self.remember(lineage);
+            if !is_in_doubt && !has_lost_all {
+                self.lineage = Some(lineage.clone());
+            }
         }
+    }
+
+    /// Records that a primary has had these data.
+    pub(crate) fn remember(&mut self, lineage: &Lineage) {
+        self.past_lineages.retain(|past| past.latest() != lineage.latest());
+        self.past_lineages.insert(0, lineage.clone());
+        self.past_lineages.truncate(PAST_LINEAGES_MAX);
+    }
+
+    /// Whether a replica has left the known history of the primary, but lacks nothing that a synced and reachable one has. It may
+    /// have been promoted in vain, or have followed the primary through a restart that this Sentinel has missed.
+    pub(crate) fn is_as_good_as_synced(&self, replica: &Server) -> bool {
+        let Some(own) = replica.lineage() else { return false };
+        let has_our_past = self.past_lineages.iter().any(|past| past.is_related_to(own));
+        let infos = self.reachable_replicas().filter_map(|known| known.info.as_ref());
+        let mut synced =
+            infos.filter(|info| self.has_synced(info) == Some(true)).filter_map(|info| info.lineage.as_ref());
+        has_our_past && synced.all(|theirs| theirs.compare(own) == Relation::Covered)
     }
 
     /// Whether a replica with this INFO has synced with the primary. `None` if either lineage is unknown.
@@ -54,12 +78,21 @@ impl Primary {
         are_related(self.lineage.as_ref(), replica.lineage()) == Some(false) && self.has_copy()
     }
 
-    /// The replica's position in the primary's replication stream, as far as it is known. After a restart, a replica
-    /// only knows the end of its own log. This is the same position if the replication ids are equal.
+    /// The replica's position in the primary's replication stream, as far as it is known.
     pub(crate) fn offset_of(&self, info: &Info) -> u64 {
-        let latest = self.lineage.as_ref().and_then(Lineage::latest);
-        let has_same_id = latest.is_some() && info.history == latest;
-        if has_same_id { info.offset.max(info.log_end) } else { info.offset }
+        let Some(ours) = &self.lineage else { return info.offset };
+        let Some(id) = info.history else { return info.offset };
+        if ours.latest() == Some(id) {
+            // After a restart, a replica only knows the end of its own log.
+            return info.offset.max(info.log_end);
+        }
+        // The primary has left this branch. The replica's stream after the fork was never the primary's.
+        if ours.contains(id)
+            && let Some(fork) = info.lineage.as_ref().and_then(|theirs| theirs.tail_start(ours))
+        {
+            return info.offset.min(fork.0);
+        }
+        info.offset
     }
 
     /// Whether the server leads replicas that this Sentinel doesn't know.
