@@ -300,7 +300,9 @@ impl Primary {
 
     /// Whether a choice that began at `since` must still wait for a replica's INFO that is not older than `fresh_from`.
     pub(crate) fn awaits_info(&self, core: &mut Core, since: Mono, fresh_from: Mono) -> bool {
-        let stale = self.reachable_replicas().filter(|server| server.info_since(fresh_from).is_none());
+        // An INFO that has arrived in time may have been written earlier. The one that was requested for this choice was not.
+        let is_stale = |server: &Server| server.info_since(fresh_from).is_none() || server.node.link.expects_info();
+        let stale = self.reachable_replicas().filter(|server| is_stale(server));
         let slowest = stale.map(|server| server.node.link.round_trips.usual()).max();
         let Some(round_trip) = slowest else { return false };
         !core.due(since + FRESH_INFO_WAIT + round_trip, Timer::Failover)

@@ -107,6 +107,8 @@ pub(crate) struct Link {
     last_event: Mono,
     published: Option<Mono>,
     info_asked: Option<Mono>,
+    /// Number of INFO requests without a reply on the present connection.
+    infos_pending: u32,
     pub(crate) lease: LeaseRenewal,
     pub(crate) round_trips: RoundTrips,
 }
@@ -138,6 +140,7 @@ impl Link {
             last_event: now,
             published: None,
             info_asked: None,
+            infos_pending: 0,
             lease: LeaseRenewal::default(),
             round_trips: RoundTrips::default(),
         }
@@ -180,8 +183,16 @@ impl Link {
         self.last_event = now;
     }
 
-    pub(crate) fn on_reply(&mut self) {
+    /// Whether a newer INFO is wanted, or on its way.
+    pub(crate) fn expects_info(&self) -> bool {
+        self.info_asked.is_none() || self.infos_pending > 0
+    }
+
+    pub(crate) fn on_reply(&mut self, tag: Tag) {
         self.pending = self.pending.saturating_sub(1);
+        if tag == Tag::Info {
+            self.infos_pending = self.infos_pending.saturating_sub(1);
+        }
     }
 
     /// Records an answer to a PING.
@@ -291,6 +302,7 @@ impl Node {
             && self.link.info_asked.is_none_or(|asked| core.due(asked + period, Timer::Info))
         {
             self.link.info_asked = Some(core.mono());
+            self.link.infos_pending += 1;
             self.send(core, Tag::Info, wire::words(&["INFO"]), care.watch);
         }
         if let Some(hello) = care.hello
@@ -391,6 +403,7 @@ impl Node {
         self.link.pending = said;
         self.link.was_up = true;
         self.link.info_asked = None;
+        self.link.infos_pending = 0;
         self.link.published = None;
         self.link.lease = LeaseRenewal::default();
         self.ping(core, care.watch);

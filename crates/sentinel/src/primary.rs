@@ -421,7 +421,7 @@ impl Primary {
         let now = core.mono();
         let watch = self.watch.clone();
         if let Some((id, peer)) = self.peer_mut(node) {
-            peer.node.link.on_reply();
+            peer.node.link.on_reply(tag);
             let is_configuration = matches!(answer, Answer::Configuration { .. });
             match answer {
                 Answer::Alive { .. } => peer.node.link.on_pong(now, true),
@@ -445,7 +445,7 @@ impl Primary {
             return;
         }
         let Some(server) = self.server_mut(node) else { return };
-        server.node.link.on_reply();
+        server.node.link.on_reply(tag);
         match answer {
             Answer::Alive { serves } => {
                 server.node.link.on_pong(now, true);
