@@ -125,7 +125,7 @@ mod tests {
     fn none_is_older_than_it_may_be() {
         let sessions = Sessions::new(0, Duration::ZERO);
         put(&sessions, "a");
-        while sessions.kept.lock().by_key.values().any(|(_, at, _)| at.elapsed().is_zero()) {}
+        while sessions.kept.lock().by_key.values().any(|session| session.added.elapsed().is_zero()) {}
         assert_eq!(sessions.get(b"a"), None);
         assert!(sessions.kept.lock().by_age.is_empty());
     }
