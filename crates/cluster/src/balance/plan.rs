@@ -150,9 +150,9 @@ pub(crate) struct Table<'s> {
     pub(super) wanted: usize,
     /// Number of shards.
     shards: usize,
-    /// Number of shards that the staying nodes are enough for.
+    /// Number of shards that the staying nodes and the slots are enough for.
     possible: usize,
-    /// The same, without nodes that are away.
+    /// Number of shards that the staying nodes are enough for, without those that are away.
     possible_now: usize,
 }
 
@@ -185,7 +185,9 @@ impl<'s> Table<'s> {
         let useful = || planned.iter().filter(|entry| table.is_useful(entry));
         let all = useful().count();
         let ready = useful().filter(|entry| entry.is_ready()).count();
-        table.possible = all / (1 + table.wanted);
+        // Each shard needs a slot.
+        let slots: u64 = table.shards().map(|lead| planned[lead].slots).sum();
+        table.possible = (all / (1 + table.wanted)).min(slots as usize);
         table.possible_now = ready / (1 + table.wanted);
         table
     }
@@ -496,8 +498,13 @@ impl<'s> Table<'s> {
         let share = self.weight() / self.possible as u64;
         let most = |from: usize| self.planned[from].weight.saturating_sub(share).min(share);
         let may_give = |from: &usize| self.has_slot_of(*from, most(*from));
-        let from = self.lasting_shards().filter(may_give).max_by_key(|from| self.size(*from))?;
-        self.transfer(from, new, most(from))
+        if let Some(from) = self.lasting_shards().filter(may_give).max_by_key(|from| self.size(*from)) {
+            return self.transfer(from, new, most(from));
+        }
+        // A few heavy slots make the share too large for all other shards. The new one begins with a single slot.
+        let has_free_slot = |from: &usize| self.has_slot_of(*from, Amount::ALL - 1);
+        let from = self.lasting_shards().filter(has_free_slot).min_by_key(|from| self.planned[*from].lightest)?;
+        self.transfer(from, new, self.planned[from].lightest)
     }
 
     /// The groups that are on several shards, each with its shares, the largest last. One that is not wholly measured is left out.
@@ -963,13 +970,16 @@ mod tests {
         assert_eq!(next(&planned), None);
     }
 
-    /// Draws a cluster. Every second one has settings, strangers, unequal slots and unfinished changes, too.
+    /// Draws a cluster. Every second one has settings, strangers, unequal slots and unfinished changes, too. Every fifth one has
+    /// few nodes and few slots.
     fn draw(seed: u64) -> (Vec<PlannedNode>, Wishes) {
         let mut rng = Rng::new(seed);
         let mut below = |bound: u64| rng.below(bound);
-        let shards = 1 + below(6) as u8;
-        let mut planned: Vec<PlannedNode> = (0..shards).map(|number| primary(number, 1 + below(4000))).collect();
-        let replicas = below(12) as u8;
+        let is_small = seed.is_multiple_of(5);
+        let most_slots = if is_small { 3 } else { 4000 };
+        let shards = 1 + below(if is_small { 2 } else { 6 }) as u8;
+        let mut planned: Vec<PlannedNode> = (0..shards).map(|number| primary(number, 1 + below(most_slots))).collect();
+        let replicas = below(if is_small { 3 } else { 12 }) as u8;
         planned.extend((0..replicas).map(|number| replica(50 + number, below(shards.into()) as u8)));
         planned.extend((0..below(5) as u8).map(|number| primary(100 + number, 0)));
         for entry in &mut planned {
@@ -1008,35 +1018,53 @@ mod tests {
 
     /// Whatever the state, the plan comes to an end, and no step takes a copy that is needed. If there are enough nodes then, each
     /// has work, and those that leave may stop.
+    fn check_plan(seed: u64) {
+        let (mut planned, wishes) = draw(seed);
+        let start = sketch(&planned);
+        for round in 0.. {
+            let table = Table::new(&planned, &wishes);
+            let Some(change) = table.next_change() else { break };
+            assert!(round < 500, "seed {seed}: no rest, {change} in {}\nfrom {start}", sketch(&planned));
+            let wanted = table.wanted;
+            let before = planned.clone();
+            apply(&mut planned, &change);
+            check_copies(&before, &planned, &change, wanted)
+                .unwrap_or_else(|violation| panic!("seed {seed}: {violation}\nfrom {start}"));
+        }
+        let is_usual = |entry: &PlannedNode| {
+            let is_useful = entry.is_empty || entry.of.is_some() || entry.slots > 0 || entry.leaves;
+            entry.presence == Presence::Up && entry.takes_part && entry.is_synced && is_useful
+        };
+        if !planned.iter().all(is_usual) || !wishes.may_move || !wishes.may_place {
+            return;
+        }
+        let table = Table::new(&planned, &wishes);
+        let is_idle = |entry: &&PlannedNode| entry.of.is_none() && entry.slots == 0 && !entry.leaves;
+        let idle = planned.iter().filter(is_idle).count();
+        assert!(table.wanted == 0 || idle == 0, "seed {seed}: {idle} nodes without work in {}", sketch(&planned));
+        let needed = planned.iter().filter(|entry| entry.leaves).count() - table.released().count();
+        let has_enough = table.shards <= table.possible;
+        assert!(needed == 0 || !has_enough, "seed {seed}: {needed} can't leave {}\nfrom {start}", sketch(&planned));
+    }
+
     #[test]
     fn every_plan_ends_keeps_the_copies_and_releases_the_leaving_nodes() {
         for seed in quorate_stdx::seeds(10_000) {
-            let (mut planned, wishes) = draw(seed);
-            let start = sketch(&planned);
-            for round in 0.. {
-                let table = Table::new(&planned, &wishes);
-                let Some(change) = table.next_change() else { break };
-                assert!(round < 500, "seed {seed}: no rest, {change} in {}\nfrom {start}", sketch(&planned));
-                let wanted = table.wanted;
-                let before = planned.clone();
-                apply(&mut planned, &change);
-                check_copies(&before, &planned, &change, wanted)
-                    .unwrap_or_else(|violation| panic!("seed {seed}: {violation}\nfrom {start}"));
-            }
-            let is_usual = |entry: &PlannedNode| {
-                let is_useful = entry.is_empty || entry.of.is_some() || entry.slots > 0 || entry.leaves;
-                entry.presence == Presence::Up && entry.takes_part && entry.is_synced && is_useful
-            };
-            if !planned.iter().all(is_usual) || !wishes.may_move || !wishes.may_place {
-                continue;
-            }
-            let table = Table::new(&planned, &wishes);
-            let is_idle = |entry: &&PlannedNode| entry.of.is_none() && entry.slots == 0 && !entry.leaves;
-            let idle = planned.iter().filter(is_idle).count();
-            assert!(table.wanted == 0 || idle == 0, "seed {seed}: {idle} nodes without work in {}", sketch(&planned));
-            let needed = planned.iter().filter(|entry| entry.leaves).count() - table.released().count();
-            let has_enough = table.shards <= table.possible;
-            assert!(needed == 0 || !has_enough, "seed {seed}: {needed} can't leave {}\nfrom {start}", sketch(&planned));
+            check_plan(seed);
         }
+    }
+
+    #[test]
+    fn all_nodes_get_work_although_the_slots_are_too_few_for_all_possible_shards() {
+        for seed in [80_786, 291_247, 341_893] {
+            check_plan(seed);
+        }
+    }
+
+    #[test]
+    fn a_new_shard_gets_a_slot_although_one_hot_slot_outweighs_all_others() {
+        let hot = PlannedNode { weight: 900_000, lightest: 900_000, ..primary(1, 1) };
+        let (planned, _) = settle(vec![hot, primary(2, 16383), primary(3, 0)]);
+        assert_eq!(slots(&planned).len(), 3, "{planned:?}");
     }
 }
