@@ -399,7 +399,11 @@ impl<'s> Table<'s> {
             |entry: &&PlannedNode| entry.of == Some(of) && entry.is_copy() && entry.is_ready() && !entry.leaves;
         match self.planned.iter().find(may_lead) {
             Some(entry) => self.wishes.may_place.then_some(Change::Promote { node: entry.id, of }),
-            None if self.replicas[lead].attached == 0 && self.wanted == 0 => self.empty(lead),
+            None if self.replicas[lead].attached == 0 && self.wanted == 0 => match self.heirs(lead).next() {
+                Some(_) => self.empty(lead),
+                // Only a primary can take slots. A spare replica can take over once it follows this node.
+                None => self.follow(lead),
+            },
             // A replica that has yet to get the data will do.
             None => None,
         }
@@ -1059,6 +1063,11 @@ mod tests {
         for seed in [80_786, 291_247, 341_893] {
             check_plan(seed);
         }
+    }
+
+    #[test]
+    fn the_last_primary_can_leave_if_the_only_other_node_follows_an_empty_one() {
+        check_plan(146_983);
     }
 
     #[test]
