@@ -533,6 +533,10 @@ impl Cluster {
         if node.is_voter() && self.lead().health == Health::Suspected {
             return;
         }
+        // Only an answer to this node ends a failure, so gossip must not delay our ping.
+        if node.is_failed() {
+            return;
+        }
         // An answer to another node proves that this one is alive, so we needn't ping it. A later failure report cancels that.
         let pong = i64::from(entry.pong_received) * 1000;
         let is_later = node.pong_received.is_none_or(|known| pong > known.unix.0);

@@ -127,3 +127,23 @@ fn half_of_the_voters_retire_none() {
     assert!(all_count(&world, 6));
     assert!(world.node(0).is_due(&world.node(0).nodes[absent]));
 }
+
+/// In a cluster of this size, gossip tells of new answers so often that a node may never be due for a ping.
+#[test]
+fn a_failure_ends_within_the_node_timeout_if_the_node_answers() {
+    let node_timeout = Duration::from_secs(5);
+    for seed in 0..3 {
+        let mut world = World::new(seed, Config { node_timeout, vote_policy: VotePolicy::Always, ..Config::default() });
+        world.lay_out(6, 1, 0);
+        world.form().unwrap();
+        world.pass(node_timeout).unwrap();
+        let reporter = world.id(0);
+        let replica = world.id(11);
+        for machine in world.machines.iter_mut().flatten() {
+            machine.on_fail(reporter, replica);
+        }
+        world.pass(node_timeout).unwrap();
+        let mistaken = world.hosts_where(|machine| machine.nodes[replica].is_failed());
+        assert!(mistaken.is_empty(), "seed {seed}: the hosts {mistaken:?} still see a failure");
+    }
+}
