@@ -63,6 +63,11 @@ mod passing {
     }
 
     #[test]
+    fn a_node_that_leaves_soon_after_a_failure_learns_that_it_may_stop() {
+        assert_eq!(year::play(519, &Plan::year(519), None, false).0, Ok(()));
+    }
+
+    #[test]
     fn a_durable_cluster_keeps_its_promises_through_maintenance() {
         assert_all_pass(seeds(2), |seed, is_traced| year::play(seed, &Plan::maintenance(seed), None, is_traced));
     }

@@ -254,8 +254,8 @@ impl CoordinatorState {
         let entry = |known: &Known| {
             let member = self.members.get(&known.id);
             let report = report_of(known.id);
-            let is_heard =
-                known.id == own.id || member.is_none_or(|member| now.since(member.heard) <= COORDINATOR_LEASE);
+            let answers = member.is_some_and(|member| now.since(member.heard) <= COORDINATOR_LEASE);
+            let is_heard = known.id == own.id || member.is_none() || answers;
             let has_been = |is_up: bool, time: Duration| {
                 let seen = self.liveness.get(&known.id).filter(|seen| seen.is_up == is_up);
                 seen.is_some_and(|seen| now.since(seen.since) >= time)
@@ -282,7 +282,8 @@ impl CoordinatorState {
                 room: report.map_or(u64::MAX, |report| report.room),
                 shares: report.filter(|_| known.is_voter()).map(|report| report.shares.clone()).unwrap_or_default(),
                 leaves: known.leaves,
-                is_gone: known.has_failed && has_been(false, COORDINATOR_LEASE),
+                // A failure may be out of date. A node that is forgotten while it runs would never learn that it may stop.
+                is_gone: known.has_failed && has_been(false, COORDINATOR_LEASE) && !answers,
                 zone: report.map(|report| &report.zone).filter(|zone| !zone.is_empty()).unwrap_or(&known.host).clone(),
                 lacks_durability: is_durable && durability(known) == Some(false),
             }

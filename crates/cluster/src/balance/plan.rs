@@ -63,7 +63,7 @@ pub(crate) struct PlannedNode {
     pub(crate) is_busy: bool,
     /// It has announced its departure.
     pub(crate) leaves: bool,
-    /// A majority has not reached it for some seconds.
+    /// A majority has not reached it for some seconds, and it does not answer the coordinator.
     pub(crate) is_gone: bool,
     /// `availability-zone`, or else its host; empty if unknown.
     pub(crate) zone: Arc<str>,

@@ -6,6 +6,7 @@
 //! - never two changes at once;
 //! - no change leaves a shard with fewer copies than it should have, unless it had as few before;
 //! - a node that may stop is not needed, and in the end each node that is not needed may stop;
+//! - the cluster forgets no node that answers;
 //! - in the end, the cluster rests.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -48,6 +49,8 @@ enum Fault {
     Cut(Duration, bool),
     /// A process stands still.
     Freeze(Duration),
+    /// A node without slots counts as failed for this time, although it works.
+    FalseFailure(Duration),
     Pause,
 }
 
@@ -61,6 +64,10 @@ struct Host {
     frozen_until: Mono,
     /// Since when the others have not reached it.
     silent_since: Option<Mono>,
+    /// When the others last did not reach it.
+    silent_at: Mono,
+    /// The others take it for failed until then, even if they reach it.
+    seems_failed_until: Mono,
     /// Since when it may stop.
     released_since: Option<Mono>,
     inbox: VecDeque<(NodeId, Message)>,
@@ -291,6 +298,9 @@ impl World {
             };
             let host = self.hosts.get_mut(&id).expect("each seat has a host");
             host.silent_since = if is_reachable { None } else { host.silent_since.or(Some(now)) };
+            if !is_reachable {
+                host.silent_at = now;
+            }
             if is_synced || !gets_data {
                 host.synced_at = now + delay;
             } else if host.synced_at <= now {
@@ -322,12 +332,16 @@ impl World {
 
     /// The nodes as both sides of a cut see them.
     fn look_around(&mut self) {
+        let seems_failed =
+            |entry: &PlannedNode| entry.slots == 0 && self.now < self.hosts[&entry.id].seems_failed_until;
+        let has_failed =
+            |id: NodeId| self.hosts[&id].silent_since.is_some_and(|since| self.now.since(since) > FAILOVER);
         let known = |entry: &PlannedNode| Known {
             id: entry.id,
             of: entry.of,
             slots: entry.slots,
-            is_up: self.is_reachable(entry.id),
-            has_failed: self.hosts[&entry.id].silent_since.is_some_and(|since| self.now.since(since) > FAILOVER),
+            is_up: self.is_reachable(entry.id) && !seems_failed(entry),
+            has_failed: has_failed(entry.id) || seems_failed(entry),
             leaves: entry.leaves,
             host: Default::default(),
         };
@@ -441,7 +455,10 @@ impl World {
         let wanted = Table::new(&before, &wishes).wanted;
         apply(&mut self.planned, change);
         if let Change::Forget { node } = change {
-            self.hosts.remove(node);
+            let host = self.hosts.remove(node).expect("the caller has looked it up");
+            if self.now.since(host.silent_at) > IGNORANCE {
+                return Err(format!("{node:?} is forgotten, but answers: {}", sketch(&before)));
+            }
         }
         let after = self.judged();
         let is_known = self.now.since(self.told_at) > IGNORANCE;
@@ -558,6 +575,7 @@ impl World {
                 }
             }
             Fault::Freeze(time) => self.host(id).frozen_until = now + time,
+            Fault::FalseFailure(time) => self.host(id).seems_failed_until = now + time,
             Fault::Pause => self.host(id).balancer.steer(clock, Steering::Pause(None)),
             Fault::Leave | Fault::Die(_) | Fault::Cut(..) => {}
         }
@@ -614,13 +632,14 @@ pub(crate) fn run(seed: u64, planted: Option<Planted>) -> Result<usize, String> 
     let mut faults: Vec<(u64, Fault)> = Vec::new();
     for _ in 0..2 + rng.below(6) {
         let time = Duration::from_millis(500 + rng.below(12_000));
-        let fault = match rng.below(12) {
+        let fault = match rng.below(13) {
             0..4 => Fault::Join,
             4..6 => Fault::Leave,
             6..8 => Fault::Die(time),
             8 => Fault::Cut(time, false),
             9 => Fault::Cut(time, true),
             10 => Fault::Freeze(time),
+            11 => Fault::FalseFailure(time),
             _ => Fault::Pause,
         };
         faults.push((PRELUDE + rng.below(TROUBLE), fault));
