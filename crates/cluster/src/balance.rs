@@ -118,6 +118,8 @@ pub(crate) struct Own {
 pub(crate) struct Scene {
     /// All slots are served, and all primaries with slots can be reached.
     pub(crate) is_whole: bool,
+    /// All nodes with work vote in failovers (`cluster-vote always`), and no witness does.
+    pub(crate) replicas_vote: bool,
     /// In the order of their IDs, without those in handshake.
     pub(crate) nodes: Vec<Known>,
 }

@@ -85,6 +85,8 @@ pub(super) struct CoordinatorState {
     pub(super) planned: Vec<PlannedNode>,
     /// The measure of their weights.
     pub(super) measure: Measure,
+    /// See [`Scene::replicas_vote`].
+    replicas_vote: bool,
     /// The slots that belong together.
     pub(super) groups: Vec<Group>,
     /// Nodes that may stop.
@@ -224,6 +226,7 @@ impl CoordinatorState {
             measure: self.measure,
             replicas: settings.replicas,
             fewest_shards: settings.fewest_shards,
+            replicas_vote: self.replicas_vote,
             pace: self.pace,
             may_move: !limits.forbids_slots,
             may_place: !limits.forbids_replicas,
@@ -291,5 +294,6 @@ impl CoordinatorState {
         let planned = scene.nodes.iter().map(entry).collect();
         self.planned = planned;
         self.measure = measure;
+        self.replicas_vote = scene.replicas_vote;
     }
 }

@@ -229,6 +229,7 @@ impl Cluster {
         let are_fine = self.nodes.iter().all(|node| node.is_fine() || !node.leads_shard());
         Scene {
             is_whole: self.is_ok() && self.nodes.own_all() && are_fine,
+            replicas_vote: self.myself().has_vote && !self.nodes.iter().any(Node::is_witness),
             nodes: self.nodes.iter().filter(has_role).filter(|node| !node.is_witness()).map(known).collect(),
         }
     }

@@ -8,7 +8,7 @@
 //!    many shards, its slots move.
 //! 4. Found a new shard if there are enough nodes. Its replicas come first, so that its slots never have fewer copies than before.
 //!    If all of them would be in its own zone, one changes places with a replica of another shard.
-//! 5. Make other nodes without work additional replicas.
+//! 5. Make other nodes without work additional replicas. A node stays a spare if its vote would give its zone half of the voters.
 //! 6. Give a shard whose replicas are all in its primary's zone one from another zone, if there is one to spare.
 //! 7. Bring the slots of a group, which requests use together, to the primary with its largest share.
 //! 8. Move slots outside of groups from the primary with the greatest weight to the one with the smallest.
@@ -91,6 +91,8 @@ pub(crate) struct Wishes {
     pub(crate) replicas: Option<usize>,
     /// See [`BalanceSettings::fewest_shards`](super::BalanceSettings::fewest_shards).
     pub(crate) fewest_shards: Option<usize>,
+    /// All nodes with work vote in failovers, and no witness does.
+    pub(crate) replicas_vote: bool,
     /// The part of an average shard that may move at a time, of [`WHOLE`].
     pub(crate) pace: u64,
     pub(crate) may_move: bool,
@@ -309,12 +311,37 @@ impl<'s> Table<'s> {
         self.follow(lead)
     }
 
+    /// Whether a node without a vote must not get one, because its zone would then have half of the voters. The cluster would no
+    /// longer survive the loss of that zone. Idle nodes of other zones count, because they will vote, too.
+    ///
+    /// Leaving only the vote of the cluster would not do: with durable writes, each replica also votes in its sync set.
+    fn would_tie_vote(&self, node: usize) -> bool {
+        let entry = &self.planned[node];
+        if !self.wishes.replicas_vote || entry.of.is_some() || entry.zone.is_empty() {
+            return false;
+        }
+        let mut inside = 0;
+        let mut outside = Vec::new();
+        for (index, peer) in self.planned.iter().enumerate() {
+            let has_work = peer.slots > 0 || peer.of.is_some();
+            let votes = has_work && !peer.leaves && peer.presence != Presence::Lost;
+            if peer.zone == entry.zone {
+                inside += usize::from(votes);
+            } else if votes || self.is_spare(index) {
+                outside.push(&peer.zone);
+            }
+        }
+        // With two zones, one has half of the voters in any case.
+        let has_third_zone = outside.iter().any(|zone| *zone != outside[0]);
+        has_third_zone && inside + 1 == outside.len()
+    }
+
     /// Gives work to a node that has none.
     fn employ(&self) -> Option<Change> {
         let is_idle = |node: &usize| {
             let entry = &self.planned[*node];
             let leads_slots = self.lead_of(entry).is_some_and(|of| self.planned[of].slots > 0);
-            !leads_slots && self.is_spare(*node)
+            !leads_slots && self.is_spare(*node) && !self.would_tie_vote(*node)
         };
         let node = (0..self.planned.len()).find(is_idle).filter(|_| self.wanted > 0 && self.wishes.may_place)?;
         let entry = &self.planned[node];
@@ -643,6 +670,12 @@ impl<'s> Table<'s> {
                 let remedy = "Back them up if you need them, and send it FLUSHALL";
                 lacks.push(format!("{} gets no work, because it has keys but no slots. {remedy}", entry.id));
             }
+        }
+        let is_held_back = |node: &usize| self.wanted > 0 && self.is_free(*node) && self.would_tie_vote(*node);
+        for node in (0..self.planned.len()).filter(is_held_back) {
+            let PlannedNode { id, zone, .. } = &self.planned[node];
+            let remedy = "Add a node in another zone";
+            lacks.push(format!("{id} is a spare, because its zone {zone} would have half of the votes. {remedy}"));
         }
         let released: Vec<NodeId> = self.released().collect();
         for entry in self.planned.iter().filter(|entry| entry.leaves && !released.contains(&entry.id)) {
@@ -974,6 +1007,28 @@ mod tests {
         assert_eq!(next(&planned), None);
     }
 
+    /// Whether a majority of these voters remains after the loss of any zone.
+    fn survive_each_zone(voters: &[&PlannedNode]) -> bool {
+        let mut zones = voters.iter().map(|voter| &voter.zone).filter(|zone| !zone.is_empty());
+        zones.all(|lost| voters.iter().filter(|voter| voter.zone != *lost).count() > voters.len() / 2)
+    }
+
+    #[test]
+    fn one_or_two_new_nodes_never_make_the_majority_depend_on_one_zone() {
+        let wishes = Wishes { replicas: Some(2), replicas_vote: true, ..WISHES };
+        let zone = |entry: PlannedNode, zone: char| PlannedNode { zone: zone.to_string().into(), ..entry };
+        for (new_zones, expected_voters) in [("a", 3), ("b", 3), ("d", 4), ("aa", 3), ("ab", 5), ("cb", 5), ("ad", 5)] {
+            let mut planned = vec![zone(primary(1, 16384), 'a'), zone(replica(11, 1), 'b'), zone(replica(12, 1), 'c')];
+            planned.extend((21..).zip(new_zones.chars()).map(|(number, name)| zone(primary(number, 0), name)));
+            for change in &outlook(planned.clone(), &wishes) {
+                apply(&mut planned, change);
+            }
+            let voters = Vec::from_iter(planned.iter().filter(|entry| entry.slots > 0 || entry.of.is_some()));
+            assert!(survive_each_zone(&voters), "{}", sketch(&planned));
+            assert_eq!(voters.len(), expected_voters, "{}", sketch(&planned));
+        }
+    }
+
     /// Draws a cluster. Every second one has settings, strangers, unequal slots and unfinished changes, too. Every fifth one has
     /// few nodes and few slots.
     fn draw(seed: u64) -> (Vec<PlannedNode>, Wishes) {
@@ -1015,6 +1070,7 @@ mod tests {
             may_move: below(8) > 0,
             may_place: below(8) > 0,
             fewest_shards: [None, Some(1), Some(2)][below(3) as usize],
+            replicas_vote: below(2) == 0,
             ..WISHES
         };
         (planned, wishes)
@@ -1044,7 +1100,13 @@ mod tests {
         }
         let table = Table::new(&planned, &wishes);
         let is_idle = |entry: &&PlannedNode| entry.of.is_none() && entry.slots == 0 && !entry.leaves;
-        let idle = planned.iter().filter(is_idle).count();
+        // A node is of more use without work than with a vote that makes the cluster depend on one zone.
+        let voters = Vec::from_iter(planned.iter().filter(|entry| !is_idle(entry) && !entry.leaves));
+        let would_harm = |entry: &PlannedNode| {
+            let with_node = [&voters[..], &[entry]].concat();
+            wishes.replicas_vote && survive_each_zone(&voters) && !survive_each_zone(&with_node)
+        };
+        let idle = planned.iter().filter(is_idle).filter(|entry| !would_harm(entry)).count();
         assert!(table.wanted == 0 || idle == 0, "seed {seed}: {idle} nodes without work in {}", sketch(&planned));
         let needed = planned.iter().filter(|entry| entry.leaves).count() - table.released().count();
         let has_enough = table.shards <= table.possible;

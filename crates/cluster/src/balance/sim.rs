@@ -109,6 +109,7 @@ pub(super) const WISHES: Wishes = Wishes {
     measure: Measure::Slots,
     replicas: None,
     fewest_shards: None,
+    replicas_vote: false,
     pace: WHOLE,
     may_move: true,
     may_place: true,
@@ -347,7 +348,7 @@ impl World {
         };
         let nodes: Vec<Known> = self.planned.iter().map(known).collect();
         let is_whole = nodes.iter().all(|known| known.is_up || !known.is_voter());
-        self.scenes[0] = Scene { is_whole, nodes };
+        self.scenes[0] = Scene { is_whole, replicas_vote: false, nodes };
         if self.cut.is_empty() {
             self.scenes[1] = self.scenes[0].clone();
         }

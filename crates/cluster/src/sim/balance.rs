@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use super::checks::ensure;
-use super::world::World;
-use crate::{BalanceSettings, Cluster, Config, Order, Steering};
+use super::world::{Fault, World};
+use crate::{BalanceSettings, Cluster, Config, Input, Order, Steering, VotePolicy};
 
 /// The hosts of the new nodes.
 const NEW: [usize; 2] = [6, 7];
@@ -57,4 +57,44 @@ pub(super) fn replace_all(seed: u64) -> Result<(), String> {
     }
     let knows_six = |machine: &Cluster| machine.nodes.len() == 6;
     world.await_all("all to forget the former nodes", |world| (0..6).all(|host| world.is(host, knows_six)))
+}
+
+/// One shard with three voters in the zones `a`, `b` and `c`. A fourth node has joined in the zone `a`, on host 3.
+fn four_nodes_in_three_zones() -> Result<World, String> {
+    let config = Config {
+        node_timeout: Duration::from_secs(1),
+        vote_policy: VotePolicy::Always,
+        balance: Some(BalanceSettings { replicas: Some(2), ..BalanceSettings::default() }),
+        ..Config::default()
+    };
+    let mut world = World::new(1, config);
+    world.lay_out(1, 2, 1);
+    world.form()?;
+    world.join(3);
+    for (host, zone) in ["a", "b", "c", "a"].into_iter().enumerate() {
+        let mut config = world.node(host).config.clone();
+        config.balance.as_mut().expect("the balance is on").zone = zone.into();
+        world.hand(host, Input::Configure(Box::new(config)));
+    }
+    world.pass(Duration::from_secs(30))?;
+    Ok(world)
+}
+
+#[test]
+fn a_shard_in_three_zones_still_survives_each_of_them_after_a_fourth_node_has_joined() -> Result<(), String> {
+    let mut world = four_nodes_in_three_zones()?;
+    let lacks = world.node(0).balance_view(true).lacks;
+    world.fault_now(Fault::PowerOff(0));
+    world.fault_now(Fault::PowerOff(3));
+    let serves = |machine: &Cluster| machine.is_ok() && machine.myself().leads_shard();
+    world.await_all("a failover", |world| world.is(1, serves) || world.is(2, serves))?;
+    ensure(lacks.iter().any(|lack| lack.contains("is a spare")), || format!("the balance gives no reason: {lacks:?}"))
+}
+
+#[test]
+fn a_spare_node_replaces_a_lost_replica() -> Result<(), String> {
+    let mut world = four_nodes_in_three_zones()?;
+    ensure(!world.node(3).is_replica(), || "the fourth node is no spare".into())?;
+    world.fault_now(Fault::PowerOff(1));
+    world.await_all("a new replica", |world| world.is(3, Cluster::is_replica))
 }
