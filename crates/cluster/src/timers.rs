@@ -159,7 +159,7 @@ pub(crate) const LOST_AFTER: Duration = Duration::from_secs(30);
 pub(crate) const CHANGE_REST: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(60));
 /// The rest after a failed change, which doubles with each further failure.
 pub(crate) const SETBACK_REST: Duration = Duration::from_secs(1);
-/// A move of slots should take about this long. So an operator's pause is in force soon.
+/// A move of slots should copy keys for about this long. So an operator's pause is in force soon.
 pub(crate) const USUAL_MOVE: Duration = Duration::from_secs(2);
 /// A new replica may take this long for its data before other changes go on.
 pub(crate) const LONGEST_SYNC: Duration = Duration::from_secs(600);

@@ -332,10 +332,10 @@ impl Balancer {
         if let Some(task) = coordinating.task.as_ref().map(|ordered| ordered.task) {
             let own_end = self.done.filter(|done| done.id == task.id);
             if let Some(done) = own_end {
-                coordinating.end_task(at, done.succeeded);
+                coordinating.end_task(at, done, &own.report);
             } else if task.by != own.id && coordinating.is_silent(task.by, at) {
                 self.log(format!("Balance: {} no longer answers. This change has ended: {}", task.by, task.change));
-                coordinating.end_task(at, false);
+                coordinating.fail_task(at);
             }
             return;
         }

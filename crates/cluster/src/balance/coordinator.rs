@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_stdx::Mono;
 
 use super::affinity::Group;
-use super::change::{Change, Limits, Measure, Task, TaskId};
+use super::change::{Change, Done, Limits, Measure, Task, TaskId};
 use super::message::{Report, StatusReport};
 use super::plan::{PlannedNode, Presence, WHOLE, Wishes};
 use super::{BalanceSettings, Known, Own, Scene};
@@ -169,12 +169,12 @@ impl CoordinatorState {
         let Some(ordered) = self.task.as_mut().filter(|ordered| ordered.task.by == from) else { return };
         let id = ordered.task.id;
         if let Some(done) = status.done.filter(|done| done.id == id) {
-            self.end_task(now, done.succeeded);
+            self.end_task(now, done, &status.report);
         } else if status.doing.is_some_and(|task| task.id == id) {
             ordered.has_begun = true;
         } else if ordered.has_begun {
             // The executor has restarted.
-            self.end_task(now, false);
+            self.fail_task(now);
         }
     }
 
@@ -196,28 +196,41 @@ impl CoordinatorState {
         self.next_beat = now;
     }
 
-    /// Decides how long the cluster rests. The clients have the nodes for themselves for at least as long as the change took, and
-    /// for longer if they need much processor time.
-    pub(super) fn end_task(&mut self, now: Mono, succeeded: bool) {
-        let Some(Ordered { task, since, .. }) = self.task.take() else { return };
-        let took = now.since(since);
-        let (shortest, longest) = CHANGE_REST;
-        self.failed = (!succeeded).then_some(task);
-        if !succeeded {
-            self.rests_until = now + (SETBACK_REST * (1 << self.setbacks.min(6))).min(longest);
-            self.setbacks += 1;
+    /// Ends the change that is under way, which has failed.
+    pub(super) fn fail_task(&mut self, now: Mono) {
+        let Some(Ordered { task, .. }) = self.task.take() else { return };
+        let (_, longest) = CHANGE_REST;
+        self.failed = Some(task);
+        self.rests_until = now + (SETBACK_REST * (1 << self.setbacks.min(6))).min(longest);
+        self.setbacks += 1;
+    }
+
+    /// Decides how long the cluster rests, and how many slots move next. The clients have the nodes for themselves for at least as
+    /// long as the change has worked, and for longer if they need much processor time. `report` is the executor's.
+    pub(super) fn end_task(&mut self, now: Mono, done: Done, report: &Report) {
+        if !done.succeeded {
+            self.fail_task(now);
             return;
         }
+        let Some(Ordered { task, since, .. }) = self.task.take() else { return };
+        self.failed = None;
         self.setbacks = 0;
+        let took = now.since(since);
+        // The round trips of a migration don't load the nodes, and a smaller move needs just as many.
+        let work = match (task.change, report.copy_time) {
+            (Change::Move { .. } | Change::Join { .. }, Some(copy_time)) => copy_time.min(took),
+            _ => took,
+        };
         if matches!(task.change, Change::Move { .. }) {
-            if took < USUAL_MOVE / 2 {
+            if work < USUAL_MOVE / 2 {
                 self.pace = (self.pace * 2).min(WHOLE);
-            } else if took > USUAL_MOVE * 2 {
+            } else if work > USUAL_MOVE * 2 {
                 self.pace = (self.pace / 2).max(1);
             }
         }
         let strain = self.members.values().map(|member| u32::from(member.report.strain)).max().unwrap_or(0);
-        self.rests_until = now + (took + took * strain / 25).clamp(shortest, longest);
+        let (shortest, longest) = CHANGE_REST;
+        self.rests_until = now + (work + work * strain / 25).clamp(shortest, longest);
     }
 
     /// The settings and limits for the plan.

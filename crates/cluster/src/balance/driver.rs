@@ -1,6 +1,7 @@
 //! Connects the balancer with the machine: tells it the state of the cluster, and carries its changes out.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_stdx::Mono;
 
@@ -35,6 +36,10 @@ pub(crate) struct Balance {
     failure: Arc<str>,
     /// The slots that it moves.
     moving: Slots,
+    /// How long its present or last change has copied the keys of slots.
+    copy_time: Duration,
+    /// When it last looked at its change.
+    looked_at: Mono,
     load: NodeLoad,
     next_measurement: Mono,
 }
@@ -174,7 +179,7 @@ impl Cluster {
 
     fn own_state(&self, settings: &BalanceSettings) -> Own {
         let me = self.myself();
-        let Balance { balancer, load, failure, .. } = &self.balance;
+        let Balance { balancer, load, failure, copy_time, .. } = &self.balance;
         let MemoryUse { used, dataset, limit, evicts } = self.status.memory;
         let moves_some = !self.exports.is_empty() || !self.migrating.is_empty() || !self.importing.is_empty();
         let is_measured = settings.measure != Measure::Slots && load.weights.len() == usize::from(SLOTS);
@@ -198,6 +203,7 @@ impl Cluster {
             bytes: dataset,
             room: if limit == 0 || evicts { u64::MAX } else { (limit / 100 * FILL).saturating_sub(used) },
             failure: Arc::clone(failure),
+            copy_time: Some(*copy_time),
             pairs: load.pairs.clone(),
             shares: balancer.groups.iter().filter_map(|group| share_of(group, &me.slots, &load.sizes)).collect(),
         };
@@ -246,6 +252,8 @@ impl Cluster {
                 BalancerOutput::Begin(change) => {
                     self.balance.begun = self.now.mono;
                     self.balance.synced_at = self.now.mono;
+                    self.balance.looked_at = self.now.mono;
+                    self.balance.copy_time = Duration::ZERO;
                     if let Err(why) = self.begin_change(&change) {
                         self.announce(Event::Balance(format!("Balance: {change}: {why}")));
                         self.end_change(Err(why));
@@ -313,6 +321,10 @@ impl Cluster {
     /// Looks whether the change that this node carries out has ended.
     fn look_at_change(&mut self) {
         let Some(task) = self.balance.balancer.doing else { return };
+        if self.exports.values().any(|export| export.is_copying()) {
+            self.balance.copy_time += self.now.mono.since(self.balance.looked_at);
+        }
+        self.balance.looked_at = self.now.mono;
         let moving = &self.balance.moving;
         let end = match task.change {
             Change::Follow { of, .. } => self.end_of_sync(of),

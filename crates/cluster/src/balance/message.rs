@@ -7,6 +7,7 @@
 //! Malformed messages are ignored, and so are bytes behind the known fields, which a later version may add.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_stdx::{Mono, UnixMs};
 
@@ -103,6 +104,8 @@ pub(crate) struct Report {
     pub(crate) room: u64,
     /// Why its last change has failed; empty if it has not.
     pub(crate) failure: Arc<str>,
+    /// How long its last change has copied the keys of slots; `None` from an earlier release.
+    pub(crate) copy_time: Option<Duration>,
     /// The hot pairs of slots in the requests of its clients.
     pub(crate) pairs: Vec<Pair>,
     pub(crate) shares: Vec<Share>,
@@ -185,6 +188,9 @@ impl StatusReport {
             out.extend([share.group, share.slots, share.of].map(u16::to_be_bytes).as_flattened());
             put(out, [share.size]);
         });
+        if let Some(time) = report.copy_time {
+            put(&mut out, [time.as_millis() as u64]);
+        }
         out
     }
 
@@ -205,6 +211,7 @@ impl StatusReport {
             _ => (fields.numbers()?, fields.text()?),
         };
         let (pairs, shares) = fields.later(|fields| Some((fields.list(Fields::pair)?, fields.list(Fields::share)?)))?;
+        let copy_time = fields.later(|fields| fields.millis().map(Some))?;
         let report = Report {
             zone,
             is_durable: tells_durability.then_some(is_durable),
@@ -218,6 +225,7 @@ impl StatusReport {
             bytes,
             room,
             failure,
+            copy_time,
             pairs,
             shares,
         };
@@ -290,6 +298,11 @@ impl Fields<'_> {
             *number = u64::from_be_bytes(self.take()?);
         }
         Some(numbers)
+    }
+
+    fn millis(&mut self) -> Option<Duration> {
+        let [millis] = self.numbers()?;
+        Some(Duration::from_millis(millis))
     }
 
     fn bits<const N: usize>(&mut self) -> Option<[bool; N]> {
@@ -387,6 +400,7 @@ mod tests {
             bytes: 1 << 33,
             room: 5,
             failure: "OOM".into(),
+            copy_time: Some(Duration::from_millis(1500)),
             pairs: vec![Pair { slots: [7, 16383], requests: 300 }],
             shares: vec![Share { group: 7, slots: 1, of: 2, size: 64 }],
         };
@@ -438,6 +452,10 @@ mod tests {
             let mut data = message.encode();
             for end in 0..data.len() {
                 match Message::decode(&data[..end]) {
+                    Some(Message::StatusReport(StatusReport { report, .. })) if !report.shares.is_empty() => {
+                        // The reports of 0.2.0 end with the shares.
+                        assert_eq!((end, report.copy_time), (data.len() - 8, None));
+                    }
                     Some(Message::StatusReport(StatusReport { report, .. })) => {
                         // The reports of earlier releases end with one of these texts.
                         let last = if report.room == u64::MAX { report.zone } else { report.failure };

@@ -98,3 +98,31 @@ fn a_spare_node_replaces_a_lost_replica() -> Result<(), String> {
     world.fault_now(Fault::PowerOff(1));
     world.await_all("a new replica", |world| world.is(3, Cluster::is_replica))
 }
+
+/// The time from the first slot of a second shard until the balance rests, between hosts with a round trip of 300 ms.
+fn time_to_fill_distant_shard(slot_copy_time: Duration) -> Result<Duration, String> {
+    let balance = Some(BalanceSettings::default());
+    let mut world = World::new(1, Config { node_timeout: Duration::from_secs(5), balance, ..Config::default() });
+    world.lay_out(1, 1, 2);
+    world.form()?;
+    world.distance = Duration::from_millis(150);
+    world.slot_copy_time = Some(slot_copy_time);
+    world.join(2);
+    world.pass(Duration::from_millis(10))?;
+    world.join(3);
+    world.await_all("a second shard", |world| world.node(0).shard_count() == 2)?;
+    let rests = |world: &World| world.running().any(|machine| machine.balance_view(false).state == "balanced");
+    let is_even = |world: &World| world.node(0).myself().slots.len() < 9100;
+    let step = Duration::from_millis(100);
+    world.time_until("even shards", step, Duration::from_secs(600), |world| is_even(world) && rests(world))
+}
+
+#[test]
+fn the_time_for_a_new_shard_follows_its_data_and_not_the_distance() -> Result<(), String> {
+    let without_data = time_to_fill_distant_shard(Duration::ZERO)?;
+    // Half of the slots take 25 s. The balance rests for as long, so that the clients have the nodes for themselves.
+    let with_data = time_to_fill_distant_shard(Duration::from_millis(3))?;
+    println!("{without_data:.1?} without data, {with_data:.1?} with data");
+    ensure(without_data < Duration::from_secs(10), || format!("{without_data:?} without data"))?;
+    ensure((35..80).contains(&with_data.as_secs()), || format!("{with_data:?} with data"))
+}

@@ -107,7 +107,11 @@ impl World {
                 self.hand(host, Input::ExportProgress { id, news });
                 if has_begun && self.lives(party) {
                     // The keys take a while. The writes that are counted follow when the source drains.
-                    let delay = self.rng.millis(10..2010);
+                    let slots = self.node(host).exports.get(&id).map_or(0, |export| export.slots.len());
+                    let delay = match self.slot_copy_time {
+                        Some(time) => time * slots as u32,
+                        None => self.rng.millis(10..2010),
+                    };
                     self.after(delay, party, What::Transfer(id, Box::new(Transfer::Copied)));
                 }
             }

@@ -193,6 +193,10 @@ pub(super) struct World {
     pub(super) keys: Vec<Keys>,
     /// The replication history of each host's data. A replica with another history than its primary needs a full sync.
     pub(super) histories: Vec<u64>,
+    /// Time that each message takes in addition to its random delay.
+    pub(super) distance: Duration,
+    /// Time that a migration needs for the keys of each slot. If `None`, the time of the whole copy is random.
+    pub(super) slot_copy_time: Option<Duration>,
     /// Longest duration of a full sync.
     pub(super) longest_sync: Duration,
     /// Has `true` if a migration has succeeded, and `false` if one has ended otherwise.
@@ -261,7 +265,7 @@ impl World {
     }
 
     pub(super) fn delay(&mut self) -> Duration {
-        self.rng.micros(100..1000)
+        self.distance + self.rng.micros(100..1000)
     }
 
     pub(super) fn can_talk(&self, a: usize, b: usize) -> bool {

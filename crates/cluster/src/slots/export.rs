@@ -67,6 +67,11 @@ impl SlotExport {
             || matches!(self.stage, Stage::Holding { .. } | Stage::Draining { .. } | Stage::Granted { .. })
     }
 
+    /// Whether keys or writes flow to the target. The other stages mostly wait for round trips and disks.
+    pub(crate) fn is_copying(&self) -> bool {
+        matches!(self.stage, Stage::Copying | Stage::Following)
+    }
+
     /// Whether the target has all keys of the slots, or nearly all.
     pub(crate) fn is_drained(&self) -> bool {
         matches!(self.stage, Stage::Draining { .. } | Stage::Granted { .. })
