@@ -136,8 +136,10 @@ pub(crate) const ADOPTION_WAIT: Duration = Duration::from_secs(1);
 
 // ---- the balance ----------------------------------------------------------------------------------------
 
-/// Interval between two heartbeats of the coordinator, in a small cluster and in a large one.
-pub(crate) const COORDINATOR_BEATS: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(1));
+/// Interval between two heartbeats of the coordinator.
+pub(crate) const COORDINATOR_BEAT: Duration = Duration::from_millis(500);
+/// The same in a large cluster.
+pub(crate) const SLOW_COORDINATOR_BEAT: Duration = Duration::from_secs(1);
 /// How long an answer counts, measured from the question. Within this time, a coordinator relies on a voter, and the executor of a
 /// change on its coordinator.
 pub(crate) const COORDINATOR_LEASE: Duration = Duration::from_secs(3);
@@ -156,7 +158,8 @@ pub(crate) const SETTLING_TIME: Duration = Duration::from_secs(2);
 /// After this time, another node does the work of one that is down.
 pub(crate) const LOST_AFTER: Duration = Duration::from_secs(30);
 /// Shortest and longest rest between two changes.
-pub(crate) const CHANGE_REST: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(60));
+pub(crate) const SHORTEST_REST: Duration = Duration::from_millis(100);
+pub(crate) const LONGEST_REST: Duration = Duration::from_secs(60);
 /// The rest after a failed change, which doubles with each further failure.
 pub(crate) const SETBACK_REST: Duration = Duration::from_secs(1);
 /// A move of slots should copy keys for about this long. So an operator's pause is in force soon.

@@ -12,8 +12,8 @@ use super::plan::{PlannedNode, Presence, WHOLE, Wishes};
 use super::{BalanceSettings, Known, Own, Scene};
 use crate::NodeId;
 use crate::timers::{
-    BACKING_PROMISE, CHANGE_REST, COORDINATOR_BEATS, COORDINATOR_GRACE, COORDINATOR_LEASE, LOST_AFTER, SETBACK_REST,
-    SETTLING_TIME, USUAL_MOVE,
+    BACKING_PROMISE, COORDINATOR_BEAT, COORDINATOR_GRACE, COORDINATOR_LEASE, LONGEST_REST, LOST_AFTER, SETBACK_REST,
+    SETTLING_TIME, SHORTEST_REST, SLOW_COORDINATOR_BEAT, USUAL_MOVE,
 };
 
 /// Number of nodes from which on a cluster is large.
@@ -120,7 +120,7 @@ impl CoordinatorState {
 
     /// The nodes that get the next heartbeat.
     pub(super) fn receivers(&mut self, now: Mono, me: NodeId, scene: &Scene) -> Vec<NodeId> {
-        self.next_beat = now + if scene.nodes.len() < LARGE { COORDINATOR_BEATS.0 } else { COORDINATOR_BEATS.1 };
+        self.next_beat = now + if scene.nodes.len() < LARGE { COORDINATOR_BEAT } else { SLOW_COORDINATOR_BEAT };
         self.beats += 1;
         // Those that are silent for long have switched the balance off, or are down.
         self.members.retain(|id, member| scene.has(*id) && now.since(member.heard) <= LOST_AFTER);
@@ -199,9 +199,8 @@ impl CoordinatorState {
     /// Ends the change that is under way, which has failed.
     pub(super) fn fail_task(&mut self, now: Mono) {
         let Some(Ordered { task, .. }) = self.task.take() else { return };
-        let (_, longest) = CHANGE_REST;
         self.failed = Some(task);
-        self.rests_until = now + (SETBACK_REST * (1 << self.setbacks.min(6))).min(longest);
+        self.rests_until = now + (SETBACK_REST * (1 << self.setbacks.min(6))).min(LONGEST_REST);
         self.setbacks += 1;
     }
 
@@ -229,8 +228,7 @@ impl CoordinatorState {
             }
         }
         let strain = self.members.values().map(|member| u32::from(member.report.strain)).max().unwrap_or(0);
-        let (shortest, longest) = CHANGE_REST;
-        self.rests_until = now + (work + work * strain / 25).clamp(shortest, longest);
+        self.rests_until = now + (work + work * strain / 25).clamp(SHORTEST_REST, LONGEST_REST);
     }
 
     /// The settings and limits for the plan.
