@@ -99,7 +99,7 @@ fn a_spare_node_replaces_a_lost_replica() -> Result<(), String> {
     world.await_all("a new replica", |world| world.is(3, Cluster::is_replica))
 }
 
-/// The time from the first slot of a second shard until the balance rests, between hosts with a round trip of 300 ms.
+/// The time from the second move to a new shard until the balance rests, between hosts with a round trip of 300 ms.
 fn time_to_fill_distant_shard(slot_copy_time: Duration) -> Result<Duration, String> {
     let balance = Some(BalanceSettings::default());
     let mut world = World::new(1, Config { node_timeout: Duration::from_secs(5), balance, ..Config::default() });
@@ -110,7 +110,8 @@ fn time_to_fill_distant_shard(slot_copy_time: Duration) -> Result<Duration, Stri
     world.join(2);
     world.pass(Duration::from_millis(10))?;
     world.join(3);
-    world.await_all("a second shard", |world| world.node(0).shard_count() == 2)?;
+    // After the first move there are two primaries. The new one backs no coordinator for 4 s, and the coordinator then waits for 4 s.
+    world.await_all("the second move", |world| world.node(0).transfers().len() >= 2)?;
     let rests = |world: &World| world.running().any(|machine| machine.balance_view(false).state == "balanced");
     let is_even = |world: &World| world.node(0).myself().slots.len() < 9100;
     let step = Duration::from_millis(100);
