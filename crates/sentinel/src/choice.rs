@@ -15,6 +15,7 @@ use std::time::Duration;
 use quorate_stdx::ReplId;
 
 use crate::address::Addr;
+use crate::planted::Planted;
 
 /// The state of a replica at the time of the choice.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -141,6 +142,18 @@ struct Rank<'a> {
 }
 
 impl Candidate {
+    /// Falsifies the criteria that a planted bug ignores.
+    pub(crate) fn plant(&mut self, planted: Option<Planted>) {
+        if Planted::IgnoresOffsets.is(planted) {
+            self.is_exceeded = false;
+            self.offset = 0;
+            self.log_end = 0;
+        }
+        if Planted::IgnoresPriorities.is(planted) {
+            self.priority = self.priority.min(1);
+        }
+    }
+
     fn is_up(&self) -> bool {
         self.is_connected && !self.is_down
     }

@@ -215,7 +215,9 @@ impl Primary {
             // A second address of the primary is a successor only if the first one no longer leads to it.
             let is_primary = self.server.node.is_reachable() && self.is_same_server(addr, &self.server.node.addr);
             if !is_primary && !self.is_stranger(core, server) {
-                candidates.push(self.candidate(core, server));
+                let mut candidate = self.candidate(core, server);
+                candidate.plant(core.planted);
+                candidates.push(candidate);
             }
         }
         candidates

@@ -10,6 +10,12 @@ pub enum Planted {
     MajorityOfLive,
     /// A replica with other data than the primary can be chosen like any other.
     IgnoresLineage,
+    /// The amount of a replica's data does not count in the choice.
+    IgnoresOffsets,
+    /// All priorities but 0 count as equal in the choice.
+    IgnoresPriorities,
+    /// A restarted primary that names no known replication id counts as having lost its data, whatever its offset is.
+    ComparesOnlyIds,
     /// A new Sentinel votes at once, without the reports of the others.
     VotesUnheard,
     /// A Sentinel does not wait for the replicas of an empty primary.

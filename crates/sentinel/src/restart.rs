@@ -181,7 +181,8 @@ impl Primary {
         // After a second restart it names neither, but a snapshot keeps the offset. Its files have reached the replica's end then.
         let has_kept_offset =
             !primary.states_lineage && primary.history_start.is_some_and(|start| start > info.log_end);
-        let has_lost_history = has_restarted && !has_kept_history && !has_kept_offset;
+        let trusts_offset = has_kept_offset && !Planted::ComparesOnlyIds.is(core.planted);
+        let has_lost_history = has_restarted && !has_kept_history && !trusts_offset;
         // No finished failover has promoted it, so only its writes from before the promotion were the primary's.
         let is_stray = replica.says_it_leads && self.has_synced(info) == Some(false);
         match theirs.compare(own) {

@@ -32,6 +32,7 @@ enum Scenario {
     LostDataBesideForeign,
     LostDataBesideExcluded,
     OldDataBesideStray,
+    TwoUnseenRestarts,
 }
 
 impl Scenario {
@@ -47,6 +48,7 @@ impl Scenario {
             Scenario::LostDataBesideForeign => deployment.lose_data_beside_foreign(),
             Scenario::LostDataBesideExcluded => deployment.lose_data_beside_excluded(),
             Scenario::OldDataBesideStray => deployment.lose_writes_beside_stray(),
+            Scenario::TwoUnseenRestarts => deployment.restart_twice_unseen(),
         };
         deployment.world.end(result)
     }
@@ -315,13 +317,28 @@ fn a_restarted_primary_gives_way_to_a_stray_one_that_has_its_lost_writes() {
 }
 
 #[test]
+fn a_primary_that_restarts_twice_unseen_does_not_give_way_to_an_older_copy() {
+    assert_all_pass(0..8, |seed, is_traced| Scenario::TwoUnseenRestarts.play(seed, None, is_traced));
+    assert_eq!(Scenario::RandomFaults.play(3752, None, false).0, Ok(()));
+}
+
+/// A newcomer's late epoch ends the first election. The two Sentinels that are left then stand at about the same time.
+#[test]
+fn two_sentinels_do_not_split_their_votes_twice() {
+    assert_eq!(Scenario::EarlyFault.play(736, None, false).0, Ok(()));
+}
+
+#[test]
 fn each_planted_bug_is_caught() {
     for (bug, scenario, first, property) in [
-        (Planted::VotesBeforePersist, Scenario::RandomFaults, 238, "it votes for"),
+        (Planted::VotesBeforePersist, Scenario::RandomFaults, 257, "it votes for"),
         (Planted::VotesTwice, Scenario::RandomFaults, 0, "it votes for"),
-        (Planted::MajorityOfLive, Scenario::RandomFaults, 16, "second leader"),
+        (Planted::MajorityOfLive, Scenario::RandomFaults, 23, "second leader"),
         (Planted::IgnoresLineage, Scenario::RandomFaults, 39, "the only data"),
-        (Planted::VotesUnheard, Scenario::LostDisk, 56, "second leader"),
+        (Planted::IgnoresOffsets, Scenario::RandomFaults, 43, "more writes"),
+        (Planted::IgnoresPriorities, Scenario::RandomFaults, 7, "a better priority"),
+        (Planted::ComparesOnlyIds, Scenario::TwoUnseenRestarts, 0, "more writes"),
+        (Planted::VotesUnheard, Scenario::LostDisk, 91, "second leader"),
         (Planted::AwaitsNoVerdict, Scenario::LostData, 0, "without the data"),
     ] {
         assert_caught_among(bug, first..2000, property, |seed, bug| scenario.play(seed, bug, false).0);

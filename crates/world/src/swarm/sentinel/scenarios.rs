@@ -249,6 +249,27 @@ impl Deployment {
         self.await_successor(3 * SECOND)
     }
 
+    /// The primary takes writes that its replica misses, and restarts twice while nobody reaches it. It must stay the primary.
+    pub(super) fn restart_twice_unseen(&mut self) -> Result<(), String> {
+        self.servers = 2;
+        self.found(0)?;
+        self.start_sentinels();
+        self.pass(2 * SECOND)?;
+        self.isolate(&[0]);
+        for _ in 0..2 {
+            self.write();
+            self.stop(0, Stop::Kill);
+            self.boot(0)?;
+            self.pass(LOOK)?;
+        }
+        // The Sentinels are quicker than the replica, which would catch up otherwise.
+        self.heal();
+        self.cut(0, 1);
+        self.pass(4 * SECOND)?;
+        let is_kept = self.watchers().all(|watcher| watcher.primary() == Some(0));
+        if is_kept { self.recover() } else { Err("the primary is not kept".to_owned()) }
+    }
+
     /// The time at which each host returns, in their order.
     fn draw_returns(&mut self, also_empty: usize) -> Vec<(u64, usize)> {
         let of_servers = self.pick(&[20 * MS, SECOND, RETURN]);

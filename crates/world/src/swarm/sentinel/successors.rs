@@ -5,7 +5,8 @@
 //! them in a restart. A server is *reachable* if it has served the leader without a break, from the candidacy to the choice.
 //!
 //! 1. No reachable server had all the winner's writes at stake and more, unless the operator has given it a worse priority.
-//! 2. Whatever the priorities are, a winner without any of these writes replaces no reachable server that has some.
+//! 2. Whatever the priorities are, a winner without any of these writes replaces no reachable server that has some. Nothing tells two
+//!    unrelated datasets apart but their past, so this holds for the writes that the leader has seen at a primary.
 //! 3. No reachable replica with a better priority had all the winner's writes, and the winner's priority is not 0.
 
 use std::collections::BTreeMap;
@@ -24,6 +25,8 @@ pub(super) struct Successors {
     reigns: BTreeMap<usize, Keys>,
     /// The number of writes that clients had tried when `reigns` was updated.
     attempts: Key,
+    /// For the host of each Sentinel, the writes that its primaries had when its process read their INFO.
+    seen: BTreeMap<usize, Keys>,
     /// The unfinished failover of each Sentinel, by its host.
     failovers: BTreeMap<usize, Failover>,
 }
@@ -74,16 +77,17 @@ impl Successors {
         for host in 0..servers {
             let is_primary = world.server(host).is_some_and(|server| server.primary().is_none());
             if is_primary {
-                let reign = self.reigns.entry(host).or_default();
-                for write in writes_of(world, host).iter() {
-                    reign.set(write, true);
-                }
+                add(self.reigns.entry(host).or_default(), &writes_of(world, host));
             }
         }
     }
 
     fn on_step(&mut self, world: &World, step: Step, down_after: u64) -> Result<(), String> {
         match step {
+            Step::Started { sentinel } => {
+                self.seen.insert(sentinel, Keys::default());
+            }
+            Step::Read { sentinel, primary } => add(self.seen.entry(sentinel).or_default(), &writes_of(world, primary)),
             Step::Began { sentinel, primary } => {
                 let rivals = reachable_servers(world, sentinel, down_after);
                 self.failovers.insert(sentinel, Failover { primary, rivals, winner: None });
@@ -100,7 +104,7 @@ impl Successors {
             }
             Step::Succeeded { sentinel } => {
                 let failover = self.failovers.remove(&sentinel).expect("it has stood for election");
-                self.judge(world, &failover).map_err(|why| format!("host {sentinel}: {why}"))?;
+                self.judge(world, &failover, &self.seen[&sentinel]).map_err(|why| format!("host {sentinel}: {why}"))?;
             }
             Step::Aborted { sentinel } => {
                 self.failovers.remove(&sentinel);
@@ -113,7 +117,7 @@ impl Successors {
         self.reigns.get(&host).cloned().unwrap_or_default()
     }
 
-    fn judge(&self, world: &World, failover: &Failover) -> Result<(), String> {
+    fn judge(&self, world: &World, failover: &Failover, seen: &Keys) -> Result<(), String> {
         let winner = failover.winner.as_ref().expect("it has chosen a replica");
         if winner.priority == 0 {
             return Err(format!("it promotes host {}, whose priority is 0", winner.host));
@@ -122,7 +126,8 @@ impl Successors {
         let kept = common(&self.reign(winner.host), &at_stake);
         for rival in failover.rivals.iter().filter(|rival| rival.host != winner.host) {
             let offered = common(&rival.writes, &at_stake);
-            if offered.is_empty() || !offered.covers(&kept) {
+            let is_recognizable = !kept.is_empty() || !common(&offered, seen).is_empty();
+            if !is_recognizable || !offered.covers(&kept) {
                 continue;
             }
             let has_more = offered.len() > kept.len();
@@ -191,6 +196,13 @@ fn priority_of(world: &World, host: usize) -> u32 {
     match &settings.replication {
         Some(config) if settings.replica_of.is_some() => config.priority,
         _ => Config::default().priority,
+    }
+}
+
+fn add(all: &mut Keys, more: &Keys) {
+    let new = Vec::from_iter(more.without(all));
+    for key in new {
+        all.set(key, true);
     }
 }
 
