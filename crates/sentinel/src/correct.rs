@@ -32,13 +32,16 @@ impl Primary {
                 peer.was_asked_where = false;
             }
         }
+        let is_primary = self.server.node.id == node;
         match self.failover.clone() {
-            Failover::HandingOver { .. } if self.server.node.id == node => self.on_handover_info(core),
-            Failover::Awaiting { epoch, replica, .. }
-            | Failover::HandingOver { epoch, replica, stage: Stage::Told | Stage::Accepted, .. }
-                if leads && replica == addr && self.server.node.id != node =>
+            Failover::HandingOver { .. } if is_primary => self.on_handover_info(core),
+            Failover::HandingOver { epoch, replica, stage: Stage::Told | Stage::Accepted, .. }
+                if leads && replica == addr =>
             {
                 self.on_promoted(core, epoch, addr);
+            }
+            Failover::Awaiting { epoch, replica, .. } if leads && replica == addr && !is_primary => {
+                self.verify_promotion(core, epoch, addr);
             }
             Failover::Reconfiguring { promoted, .. } if !leads => self.note_progress(core, &addr, &promoted),
             _ => {}

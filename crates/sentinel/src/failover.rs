@@ -334,6 +334,10 @@ impl Primary {
             self.abort(core, "-failover-abort-no-good-slave");
             return;
         };
+        self.chosen_copy = match self.replicas.get(&best) {
+            Some(server) if by_operator.is_none() => server.lineage().cloned(),
+            _ => None,
+        };
         self.announce_replica(core, Level::Warning, "+selected-slave", &best);
         self.announce_replica(core, Level::Notice, "+failover-state-send-slaveof-noone", &best);
         self.failover = Failover::Promoting { epoch, replica: best, since: core.mono() };
@@ -385,7 +389,23 @@ impl Primary {
         true
     }
 
-    /// Handles the first INFO in which the chosen replica reports the role of a primary.
+    /// Handles the first INFO in which the chosen replica reports the role of a primary. A restart, or a full sync from an empty
+    /// primary, may have replaced its data since the choice.
+    pub(crate) fn verify_promotion(&mut self, core: &mut Core, epoch: u64, replica: Addr) {
+        if let Some(chosen) = &self.chosen_copy
+            && let Some(present) = self.replicas.get(&replica).and_then(Server::lineage)
+        {
+            let had_history = !chosen.is_blank() && chosen.latest().is_some();
+            if had_history && !chosen.is_related_to(present) {
+                self.timeline.tell(core.now, format!("replica {replica} has lost its data since it was chosen"));
+                self.abort(core, "-failover-abort-no-good-slave");
+                return;
+            }
+        }
+        self.on_promoted(core, epoch, replica);
+    }
+
+    /// Names the promoted replica as the primary from now on.
     pub(crate) fn on_promoted(&mut self, core: &mut Core, epoch: u64, promoted: Addr) {
         if matches!(self.failover, Failover::HandingOver { .. }) {
             // FAILOVER stores no role. After a restart, the old primary would lead again, and the new one would follow it.

@@ -73,6 +73,8 @@ pub(crate) struct Primary {
     pub(crate) failover: Failover,
     /// The replica that an operator has chosen for the present failover.
     pub(crate) target: Option<Addr>,
+    /// The lineage for which this Sentinel has chosen the replica of the present failover; `None` if an operator has chosen.
+    pub(crate) chosen_copy: Option<Lineage>,
     /// The lineage of the primary's data, as of the last INFO that showed it.
     pub(crate) lineage: Option<Lineage>,
     /// The lineages that the primaries have shown to this process, the latest first.
@@ -130,6 +132,7 @@ impl Primary {
             o_down: None,
             failover: Failover::None,
             target: None,
+            chosen_copy: None,
             lineage: None,
             past_lineages: Vec::new(),
             hold_until: None,
