@@ -185,10 +185,12 @@ impl Primary {
         let has_lost_history = has_restarted && !has_kept_history && !trusts_offset;
         // No finished failover has promoted it, so only its writes from before the promotion were the primary's.
         let is_stray = replica.says_it_leads && self.has_synced(info) == Some(false);
+        let has_only_own_surplus = is_stray && info.history_start <= primary.history_start;
         match theirs.compare(own) {
             Relation::Covered => false,
-            Relation::Ahead => has_restarted || primary.awaits_lease || primary.is_blank(),
-            Relation::Diverged if is_stray && info.history_start <= primary.history_start => false,
+            Relation::Ahead if primary.awaits_lease || primary.is_blank() => true,
+            Relation::Ahead | Relation::Diverged if has_only_own_surplus => false,
+            Relation::Ahead => has_restarted,
             // Without a lineage of its own, each hello since its start counts as a write of the primary.
             Relation::Diverged => has_restarted && !primary.states_lineage,
             Relation::Foreign | Relation::Unknown if has_lost_history && self.has_synced(info) == Some(true) => true,
