@@ -14,7 +14,7 @@
 
 use std::time::Duration;
 
-use quorate_stdx::Mono;
+use quorate_stdx::{Lineage, Mono, Relation};
 
 use crate::address::Addr;
 use crate::choice::{self, Candidate, Content, Limits};
@@ -231,10 +231,7 @@ impl Primary {
         let following = server.following();
         // Old data are better than those of a primary that has less.
         let is_age_ignored = self.server.emptied.is_some() && self.has_better_copy(server);
-        let link_down_for = match following {
-            Some(following) if !is_age_ignored => following.down_for.unwrap_or_default(),
-            _ => Duration::ZERO,
-        };
+        let link_down_for = if is_age_ignored { Duration::ZERO } else { self.data_age(server) };
         // While the primary writes, the reports of its replicas can't be compared: they are of different moments.
         let is_comparable = self.server.node.down.is_some();
         let has_synced = match self.has_synced(info) {
@@ -269,6 +266,25 @@ impl Primary {
             settled: if is_comparable { info.settled } else { 0 },
             run_id: server.run_id,
         }
+    }
+
+    /// The time since a replica has lost its link. Its data are not older than those of another one whose writes it has. That
+    /// one reports no time if it has restarted, and must not win for this reason.
+    fn data_age(&self, replica: &Server) -> Duration {
+        let mut age = replica.following().and_then(|following| following.down_for).unwrap_or_default();
+        let Some(own) = replica.lineage() else { return age };
+        for rival in self.reachable_replicas() {
+            let down_for = match rival.following() {
+                Some(following) if following.is_linked || following.priority == 0 => continue,
+                Some(following) => following.down_for.unwrap_or_default(),
+                None => Duration::ZERO,
+            };
+            let is_covered = |theirs: &Lineage| theirs.is_related_to(own) && theirs.compare(own) == Relation::Covered;
+            if rival.lineage().is_some_and(is_covered) {
+                age = age.min(down_for);
+            }
+        }
+        age
     }
 
     /// Whether a reachable replica has all writes of this one, and more.

@@ -77,7 +77,7 @@ pub(crate) struct Primary {
     pub(crate) chosen_copy: Option<Lineage>,
     /// The lineage of the primary's data, as of the last INFO that showed it.
     pub(crate) lineage: Option<Lineage>,
-    /// The lineages that the primaries have shown to this process, the latest first.
+    /// The lineages that the primaries and their copies have shown to this process, the latest first.
     pub(crate) past_lineages: Vec<Lineage>,
     /// This Sentinel starts no failover before this time.
     pub(crate) hold_until: Option<Mono>,

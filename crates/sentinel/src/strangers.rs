@@ -12,7 +12,7 @@ use crate::info::{Info, Role};
 use crate::primary::{Primary, Server};
 
 /// Maximum number of past lineages that are remembered.
-const PAST_LINEAGES_MAX: usize = 16;
+const PAST_LINEAGES_MAX: usize = 32;
 
 /// Whether two copies have a common past; `None` if either lineage is unknown.
 fn are_related(ours: Option<&Lineage>, theirs: Option<&Lineage>) -> Option<bool> {
@@ -30,15 +30,21 @@ impl Primary {
         };
         let is_in_doubt = self.server.emptied.is_some() || (self.data_check.is_open() && self.lineage.is_some());
         let has_lost_all = info.is_blank() && self.has_copy();
-        if shows_primary && let Some(lineage) = &info.lineage {
+        let Some(lineage) = &info.lineage else { return };
+        // Redis names only two histories, so each step of a copy must be recorded to recognize the next one.
+        if shows_primary || self.has_our_past(lineage) {
             self.remember(lineage);
-            if !is_in_doubt && !has_lost_all {
-                self.lineage = Some(lineage.clone());
-            }
+        }
+        if shows_primary && !is_in_doubt && !has_lost_all {
+            self.lineage = Some(lineage.clone());
         }
     }
 
-    /// Records that a primary has had these data.
+    fn has_our_past(&self, lineage: &Lineage) -> bool {
+        self.past_lineages.iter().any(|past| past.is_related_to(lineage))
+    }
+
+    /// Records that these data stem from a primary.
     pub(crate) fn remember(&mut self, lineage: &Lineage) {
         self.past_lineages.retain(|past| past.latest() != lineage.latest());
         self.past_lineages.insert(0, lineage.clone());
@@ -49,11 +55,10 @@ impl Primary {
     /// have been promoted in vain, or have followed the primary through a restart that this Sentinel has missed.
     pub(crate) fn is_as_good_as_synced(&self, replica: &Server) -> bool {
         let Some(own) = replica.lineage() else { return false };
-        let has_our_past = self.past_lineages.iter().any(|past| past.is_related_to(own));
         let infos = self.reachable_replicas().filter_map(|known| known.info.as_ref());
         let mut synced =
             infos.filter(|info| self.has_synced(info) == Some(true)).filter_map(|info| info.lineage.as_ref());
-        has_our_past && synced.all(|theirs| theirs.compare(own) == Relation::Covered)
+        self.has_our_past(own) && synced.all(|theirs| theirs.compare(own) == Relation::Covered)
     }
 
     /// Whether a replica with this INFO has synced with the primary. `None` if either lineage is unknown.

@@ -5,9 +5,11 @@
 //! them in a restart. A server is *reachable* if it has served the leader without a break, from the candidacy to the choice.
 //!
 //! 1. No reachable server had all the winner's writes at stake and more, unless the operator has given it a worse priority.
-//! 2. Whatever the priorities are, a winner without any of these writes replaces no reachable server that has some. Nothing tells two
-//!    unrelated datasets apart but their past, so this holds for the writes that the leader has seen at a primary.
+//! 2. Whatever the priorities are, a winner without any of these writes beats no reachable server that has some.
 //! 3. No reachable replica with a better priority had all the winner's writes, and the winner's priority is not 0.
+//!
+//! If the winner is no older copy of that server's data, only the past tells which of the two datasets was the primary's. So the
+//! leader's process must then have seen some of these writes at a primary.
 
 use std::collections::BTreeMap;
 
@@ -123,11 +125,14 @@ impl Successors {
             return Err(format!("it promotes host {}, whose priority is 0", winner.host));
         }
         let at_stake = common(&self.reign(failover.primary), &world.env.ledger.acknowledged);
-        let kept = common(&self.reign(winner.host), &at_stake);
+        let winners_writes = self.reign(winner.host);
+        let kept = common(&winners_writes, &at_stake);
         for rival in failover.rivals.iter().filter(|rival| rival.host != winner.host) {
             let offered = common(&rival.writes, &at_stake);
-            let is_recognizable = !kept.is_empty() || !common(&offered, seen).is_empty();
-            if !is_recognizable || !offered.covers(&kept) {
+            let is_older_copy = !kept.is_empty() && rival.writes.covers(&winners_writes);
+            let was_seen = !common(&offered, seen).is_empty();
+            let is_decidable = is_older_copy || was_seen;
+            if !is_decidable || !offered.covers(&kept) {
                 continue;
             }
             let has_more = offered.len() > kept.len();
