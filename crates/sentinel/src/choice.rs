@@ -1,5 +1,5 @@
 //! Chooses the replica to promote. Among the suitable replicas, the one with the lowest priority value wins, then
-//! one whose data no other exceeds, then the one with the greatest replication offset, then the one with the smallest run id.
+//! one whose data no other exceeds or has superseded, then the one with the greatest replication offset, then the one with the smallest run id.
 //!
 //! A replica that has never synced with the primary has other data or none. It is promoted only if no replica with the
 //! primary's data is reachable, because such replicas would have to discard their data. With `sync-replication`, the
@@ -36,6 +36,8 @@ pub(crate) struct Candidate {
     pub(crate) content: Content,
     /// Another replica that is up has all its writes, and more.
     pub(crate) is_exceeded: bool,
+    /// It is a second primary, and its latest writes are not those of the replicas. So its offset says nothing.
+    pub(crate) is_dead_end: bool,
     pub(crate) has_bad_disk: bool,
     pub(crate) offset: u64,
     /// Decides between equal offsets, for example of replicas that have restarted.
@@ -133,6 +135,7 @@ struct Rank<'a> {
     has_bad_disk: bool,
     priority: u32,
     is_exceeded: bool,
+    is_dead_end: bool,
     offset: Reverse<u64>,
     log_end: Reverse<u64>,
     /// Only very old servers have no run id.
@@ -168,6 +171,7 @@ impl Candidate {
             has_bad_disk: self.has_bad_disk,
             priority: self.priority,
             is_exceeded: self.is_exceeded,
+            is_dead_end: self.is_dead_end,
             offset: Reverse(self.offset),
             log_end: Reverse(self.log_end),
             lacks_run_id: self.run_id.is_none(),
@@ -196,6 +200,7 @@ mod tests {
             unheard: Duration::ZERO,
             content: Content::Other,
             is_exceeded: false,
+            is_dead_end: false,
             has_bad_disk: false,
             info_age: Some(Duration::ZERO),
             cut_off: Duration::ZERO,

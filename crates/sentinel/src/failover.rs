@@ -260,6 +260,7 @@ impl Primary {
             has_synced,
             content,
             is_exceeded: is_comparable && self.is_exceeded(server),
+            is_dead_end: is_comparable && self.is_dead_end(core, server),
             has_bad_disk: info.has_bad_disk,
             offset: self.offset_of(info),
             log_end: info.log_end,
@@ -292,6 +293,14 @@ impl Primary {
         let Some(own) = replica.lineage() else { return false };
         let mut lineages = self.reachable_replicas().filter_map(Server::lineage);
         lineages.any(|theirs| theirs.is_related_to(own) && theirs.exceeds(own))
+    }
+
+    /// Whether a server leads beside the primary, and a reachable replica of the primary has gone on differently.
+    fn is_dead_end(&self, core: &Core, server: &Server) -> bool {
+        let Some(own) = server.lineage() else { return false };
+        let followers = self.reachable_replicas().filter(|replica| self.is_followed_by(core, replica));
+        let mut lineages = followers.filter_map(Server::lineage);
+        server.says_it_leads && lineages.any(|theirs| theirs.compare(own) == Relation::Diverged)
     }
 
     pub(crate) fn limits(&self, core: &Core) -> Limits {

@@ -55,7 +55,9 @@ impl Primary {
     /// have been promoted in vain, or have followed the primary through a restart that this Sentinel has missed.
     pub(crate) fn is_as_good_as_synced(&self, replica: &Server) -> bool {
         let Some(own) = replica.lineage() else { return false };
-        let infos = self.reachable_replicas().filter_map(|known| known.info.as_ref());
+        // A deposed primary may have gone on writing under an id that we know.
+        let replicas = self.reachable_replicas().filter(|known| !known.says_it_leads);
+        let infos = replicas.filter_map(|known| known.info.as_ref());
         let mut synced =
             infos.filter(|info| self.has_synced(info) == Some(true)).filter_map(|info| info.lineage.as_ref());
         self.has_our_past(own) && synced.all(|theirs| theirs.compare(own) == Relation::Covered)
