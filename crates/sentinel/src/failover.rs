@@ -236,7 +236,7 @@ impl Primary {
         let is_comparable = self.server.node.down.is_some();
         let has_synced = match self.has_synced(info) {
             _ if Planted::IgnoresLineage.is(core.planted) => None,
-            Some(false) if is_comparable => Some(self.is_as_good_as_synced(server)),
+            Some(false) if is_comparable || !self.has_copy() => Some(self.is_as_good_as_synced(server)),
             known => known,
         };
         let refuses = following.is_some_and(|following| following.refuses);

@@ -28,16 +28,28 @@ impl Primary {
             Role::Primary { .. } => of_primary,
             Role::Replica(following) => !of_primary && following.is_linked && leads(&following.of),
         };
-        let is_in_doubt = self.server.emptied.is_some() || (self.data_check.is_open() && self.lineage.is_some());
-        let has_lost_all = info.is_blank() && self.has_copy();
         let Some(lineage) = &info.lineage else { return };
         // Redis names only two histories, so each step of a copy must be recorded to recognize the next one.
         if shows_primary || self.has_our_past(lineage) {
             self.remember(lineage);
         }
-        if shows_primary && !is_in_doubt && !has_lost_all {
+        if shows_primary && !self.may_have_lost_data(info, lineage) {
             self.lineage = Some(lineage.clone());
         }
+    }
+
+    /// Whether the primary, which now shows this INFO and lineage, may lack data that it had before.
+    fn may_have_lost_data(&self, info: &Info, lineage: &Lineage) -> bool {
+        if self.server.emptied.is_some() {
+            return true;
+        }
+        let Some(known) = &self.lineage else { return false };
+        let is_related = known.is_related_to(lineage);
+        let continues = is_related && known.compare(lineage) == Relation::Covered;
+        let is_in_doubt = self.data_check.is_open() && !continues;
+        // A replica of Redis that an empty primary has overwritten still counts its earlier changes, so it is not blank.
+        let is_empty = info.is_blank() || (!info.has_keys && !is_related);
+        is_in_doubt || (is_empty && self.has_copy())
     }
 
     fn has_our_past(&self, lineage: &Lineage) -> bool {
