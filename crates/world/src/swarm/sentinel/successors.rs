@@ -6,7 +6,8 @@
 //!
 //! 1. No reachable server had all the winner's writes at stake and more, unless the operator has given it a worse priority.
 //! 2. Whatever the priorities are, a winner without any of these writes beats no reachable server that has some.
-//! 3. No reachable replica with a better priority had all the winner's writes, and the winner's priority is not 0.
+//! 3. Of the replicas that have got the primary's stream, no reachable one with a better priority had all the winner's writes.
+//! 4. The winner's priority is not 0.
 //!
 //! If the winner is no older copy of that server's data, only the past tells which of the two datasets was the primary's. So the
 //! leader's process must then have seen some of these writes at a primary.
@@ -25,6 +26,8 @@ use crate::world::World;
 pub(super) struct Successors {
     /// For each host, the writes that it has had as a primary since its last promotion.
     reigns: BTreeMap<usize, Keys>,
+    /// For each replica, the host whose stream it has got last.
+    sources: BTreeMap<usize, usize>,
     /// The number of writes that clients had tried when `reigns` was updated.
     attempts: Key,
     /// For the host of each Sentinel, the writes that its primaries had when its process read their INFO.
@@ -61,7 +64,7 @@ impl Successors {
     pub(super) fn observe(&mut self, world: &mut World, servers: usize, down_after: u64) -> Result<(), String> {
         if self.attempts != world.env.ledger.attempts {
             self.attempts = world.env.ledger.attempts;
-            self.record_reigns(world, servers);
+            self.record_roles(world, servers);
         }
         for (sentinel, failover) in &mut self.failovers {
             if failover.winner.is_none() {
@@ -75,11 +78,14 @@ impl Successors {
         Ok(())
     }
 
-    fn record_reigns(&mut self, world: &World, servers: usize) {
+    fn record_roles(&mut self, world: &World, servers: usize) {
         for host in 0..servers {
-            let is_primary = world.server(host).is_some_and(|server| server.primary().is_none());
-            if is_primary {
+            let Some(server) = world.server(host) else { continue };
+            if server.primary().is_none() {
                 add(self.reigns.entry(host).or_default(), &writes_of(world, host));
+                self.sources.remove(&host);
+            } else if let Some(source) = server.source() {
+                self.sources.insert(host, source);
             }
         }
     }
@@ -137,12 +143,13 @@ impl Successors {
             }
             let has_more = offered.len() > kept.len();
             let is_primary = rival.host == failover.primary;
+            let has_streamed = self.sources.get(&rival.host) == Some(&failover.primary);
             let is_eligible = rival.priority > 0;
             let fault = if kept.is_empty() {
                 "the only data"
             } else if has_more && (is_primary || (is_eligible && rival.priority <= winner.priority)) {
                 "more writes"
-            } else if !is_primary && is_eligible && rival.priority < winner.priority {
+            } else if has_streamed && is_eligible && rival.priority < winner.priority {
                 "a better priority"
             } else {
                 continue;
