@@ -1,5 +1,6 @@
 //! Chooses the replica to promote. Among the suitable replicas, the one with the lowest priority value wins, then
-//! one whose data no other exceeds or has superseded, then the one with the greatest replication offset, then the one with the smallest run id.
+//! one whose data no other exceeds or has superseded, then the one with the greatest replication offset, then the one with the
+//! smallest run id.
 //!
 //! A replica that has never synced with the primary has other data or none. It is promoted only if no replica with the
 //! primary's data is reachable, because such replicas would have to discard their data. With `sync-replication`, the
