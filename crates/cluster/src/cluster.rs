@@ -1,7 +1,7 @@
 //! The machine: the state of this node, its inputs, and what follows from each input.
 //!
-//! The modules mark changes by flags: `is_conf_dirty` (nodes.conf must be written now), `has_news` (it must be written by the next
-//! tick) and `is_map_dirty` (the slot map may change). At the end of each `handle`, `settle` derives the consequences:
+//! The modules mark changes by flags: `is_conf_dirty` (nodes.conf must be written now), `has_unsaved_news` (it must be written by the
+//! next tick) and `is_map_dirty` (the slot map may change). At the end of each `handle`, `settle` derives the consequences:
 //! cluster_state, the primary to follow, the published map and nodes.conf. So no module can forget them.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -81,7 +81,7 @@ pub struct Cluster {
     /// `settle` must push [`Output::ResumeWrites`].
     pub(crate) resumes_writes: bool,
     /// This node replaces a primary and has its whole stream.
-    pub(crate) has_all: bool,
+    pub(crate) has_whole_stream: bool,
     /// Slots whose keys must be deleted once the published map shows the new owners.
     pub(crate) drops_due: Slots,
     pub(crate) current_epoch: Epoch,
@@ -109,10 +109,10 @@ pub struct Cluster {
     pub(crate) is_conf_dirty: bool,
     /// Other nodes have changed. Such news come in crowds and may be written later: if a crash loses them, this node hears them
     /// again.
-    pub(crate) has_news: bool,
+    pub(crate) has_unsaved_news: bool,
     pub(crate) is_map_dirty: bool,
     /// Roles or health may have changed since replicas were last counted.
-    pub(crate) has_turned: bool,
+    pub(crate) is_replica_count_stale: bool,
     /// The primary and its address that replication was told last.
     following: Option<Followed>,
     /// Set by CLUSTER REPLICATE or REJOIN. The next order to follow our primary carries it to replication.
@@ -157,7 +157,7 @@ impl Cluster {
             ended: VecDeque::new(),
             holds_due: Vec::new(),
             resumes_writes: false,
-            has_all: false,
+            has_whole_stream: false,
             drops_due: Slots::none(),
             current_epoch: saved.current_epoch,
             last_vote_epoch: saved.last_vote_epoch,
@@ -177,9 +177,9 @@ impl Cluster {
             sent: Counts::default(),
             received: Counts::default(),
             is_conf_dirty: true,
-            has_news: false,
+            has_unsaved_news: false,
             is_map_dirty: true,
-            has_turned: true,
+            is_replica_count_stale: true,
             following: None,
             consent: None,
             has_left_covered: false,
@@ -305,7 +305,7 @@ impl Cluster {
     }
 
     /// The node whose slots this one serves or copies: itself, or its primary.
-    pub(crate) fn lead(&self) -> &Node {
+    pub(crate) fn shard_primary(&self) -> &Node {
         self.own_primary().unwrap_or_else(|| self.myself())
     }
 
@@ -314,13 +314,13 @@ impl Cluster {
         self.nodes.iter().filter(|node| node.leads_shard()).count()
     }
 
-    pub(crate) fn voters(&self) -> usize {
+    pub(crate) fn voter_count(&self) -> usize {
         self.nodes.count(Count::Voters)
     }
 
     /// Number of votes that make a majority.
     pub(crate) fn majority(&self) -> usize {
-        self.voters() / 2 + 1
+        self.voter_count() / 2 + 1
     }
 
     pub(crate) fn replicas(&self, primary: NodeId) -> impl Iterator<Item = &Node> {
@@ -358,7 +358,7 @@ impl Cluster {
         }
         self.nodes.assign(&new, owner);
         self.is_conf_dirty |= owner == Some(self.me) || !lost.is_empty();
-        self.has_news = true;
+        self.has_unsaved_news = true;
         self.is_map_dirty = true;
     }
 
@@ -367,7 +367,8 @@ impl Cluster {
         let shard = self.nodes[primary].shard();
         if self.myself().primary() != Some(primary) {
             self.has_left_covered = if self.has_foreign_data() { self.has_left_covered } else { self.has_spare_copy() };
-            let is_ours = self.myself().shard() == shard || self.nodes[primary].replaces == Some(self.lead().id);
+            let is_ours =
+                self.myself().shard() == shard || self.nodes[primary].replaces == Some(self.shard_primary().id);
             self.data = match (is_ours, self.data) {
                 (true, DataOrigin::Primary | DataOrigin::EarlierPrimary) => DataOrigin::EarlierPrimary,
                 _ => DataOrigin::OtherShard,
@@ -417,7 +418,7 @@ impl Cluster {
     /// The address or a name of a node has changed: nodes.conf and clients need the new one.
     pub(crate) fn note_moved(&mut self) {
         self.nodes.note_moved();
-        self.has_news = true;
+        self.has_unsaved_news = true;
         self.is_map_dirty = true;
     }
 
@@ -434,7 +435,7 @@ impl Cluster {
     /// Writes nodes.conf to disk before any output that is pushed later.
     pub(crate) fn persist(&mut self) {
         self.is_conf_dirty = false;
-        self.has_news = false;
+        self.has_unsaved_news = false;
         let conf = self.to_conf();
         self.push(Output::Persist(Box::new(conf)));
     }
@@ -479,7 +480,7 @@ impl Cluster {
     /// Derives all consequences of the changes.
     fn settle(&mut self) {
         if self.is_map_dirty || self.state.is_stale {
-            self.has_turned = true;
+            self.is_replica_count_stale = true;
             self.tend_exports();
             self.tend_imports();
             self.tend_reshard();
@@ -542,7 +543,7 @@ impl Cluster {
                     self.push(Output::Follow { node, ip: ip.to_string(), port, consent });
                 }
                 None => {
-                    let has_all = std::mem::take(&mut self.has_all);
+                    let has_all = std::mem::take(&mut self.has_whole_stream);
                     self.push(Output::Lead { has_all });
                 }
             }
@@ -578,7 +579,7 @@ impl Machine for Cluster {
             Input::WritesPaused { offset } => self.on_writes_paused(offset),
             Input::Ordered { by, order } => {
                 let answer = self.on_ordered(order);
-                self.is_conf_dirty |= self.has_news;
+                self.is_conf_dirty |= self.has_unsaved_news;
                 self.push(Output::Answer { by, answer });
             }
             Input::Publish(published) => self.on_publish(published),
@@ -588,7 +589,7 @@ impl Machine for Cluster {
             Input::Seeds(seeds) => self.on_seeds(seeds),
             Input::Load(load) => self.on_load(load),
         }
-        let has_changed = self.is_conf_dirty || self.has_news || self.is_map_dirty || self.state.is_stale;
+        let has_changed = self.is_conf_dirty || self.has_unsaved_news || self.is_map_dirty || self.state.is_stale;
         if has_changed || !(is_timeout || is_routine) {
             self.next_tick = self.next_tick.min(self.now.mono + TICK);
         }
@@ -633,7 +634,7 @@ impl Cluster {
             self.tend_reshard();
             self.tend_balance();
             self.state.is_due = true;
-            self.is_conf_dirty |= self.has_news;
+            self.is_conf_dirty |= self.has_unsaved_news;
             self.next_tick = now + if is_answered && self.is_calm() { self.config.calm_tick() } else { TICK };
         }
         self.tend_election();
@@ -646,7 +647,7 @@ impl Cluster {
         let mut due = self.nodes.due(now);
         due.retain(|place| self.nodes.at(*place).id != self.me);
         self.tend_links(&due);
-        self.look_for_late(&due);
+        self.look_for_late_nodes(&due);
         self.look_for_failures(&due);
         let mut is_answered = true;
         for place in due {
@@ -666,13 +667,13 @@ impl Cluster {
             && moves_nothing
             && self.reshard.is_calm()
             && !self.balance.balancer.is_at_work()
-            && !self.health_check.hangs
-            && self.restart.is_calm()
+            && !self.health_check.data_plane_hangs
+            && self.restart.has_ended_comparison()
             && self.nodes.count(Count::Unwell) == 1
     }
 
     fn on_replication(&mut self, status: ReplicaStatus) {
-        let offset = if self.keeps_offset(&status) { self.status.offset } else { status.offset };
+        let offset = if self.keeps_announced_offset(&status) { self.status.offset } else { status.offset };
         self.status = ReplicaStatus { offset, ..status };
         // While the address of our primary is unknown, replication still follows an earlier one, perhaps of another shard.
         let is_about_ours = self.following.as_ref().map(|followed| followed.node) == self.myself().primary();
@@ -687,7 +688,7 @@ impl Cluster {
         let offset = self.status.offset;
         self.myself_mut().offset = offset;
         self.note_syncs(status.syncs);
-        self.note_rest(status.rests_for);
+        self.note_data_plane_rest(status.rests_for);
         self.note_disk();
         self.note_followers();
         self.note_own_keys();

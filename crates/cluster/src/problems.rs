@@ -39,7 +39,7 @@ impl Cluster {
     }
 
     fn restart_problem(&self) -> Option<String> {
-        match self.standing() {
+        match self.standing_after_restart() {
             Standing::Leads => None,
             Standing::Awaits(node) if node == self.me => None,
             Standing::Awaits(node) => Some(format!(
@@ -56,15 +56,15 @@ impl Cluster {
     }
 
     fn majority_problem(&self) -> Option<String> {
-        if self.has_majority() || self.count_estranged_voters() > 0 || self.voters() == 0 {
+        if self.has_majority() || self.count_estranged_voters() > 0 || self.voter_count() == 0 {
             return None;
         }
         let absent: Vec<&Node> = self.nodes.iter().filter(|node| node.is_voter() && !node.is_fine()).collect();
         let names: Vec<String> = absent.iter().take(MOST_NAMED).map(|node| self.name_of(node.id)).collect();
         Some(format!(
             "reaches only {} of {} voters, which is no majority. Start {}. If they are lost for good, run quorate cluster recover",
-            self.voters() - absent.len(),
-            self.voters(),
+            self.voter_count() - absent.len(),
+            self.voter_count(),
             names.join(", ")
         ))
     }

@@ -45,13 +45,14 @@ impl Cluster {
         }
         let has_majority = self.has_majority();
         // Without any voter, this node has had no slots that a replica could have taken over.
-        if !has_majority && self.voters() > 0 {
+        if !has_majority && self.voter_count() > 0 {
             self.state.minority_at = Some(now);
             self.note_away();
         }
         let is_ok = has_majority && self.may_lead() && (!self.config.full_coverage || self.is_covered());
         let has_rejoined = self.state.minority_at.is_none_or(|at| now.since(at) >= self.config.rejoin_delay());
-        let lacks_only_coverage = !is_ok && has_majority && self.may_lead() && has_rejoined && self.restart.is_calm();
+        let lacks_only_coverage =
+            !is_ok && has_majority && self.may_lead() && has_rejoined && self.restart.has_ended_comparison();
         self.is_map_dirty |=
             std::mem::replace(&mut self.state.lacks_only_coverage, lacks_only_coverage) != lacks_only_coverage;
         if is_ok == self.state.is_ok {

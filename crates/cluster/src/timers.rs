@@ -181,7 +181,7 @@ impl Config {
 
     /// A node that owes an answer for this long is late. The first node to notice tells the primaries, so that all of them ask in
     /// time and agree soon after the node timeout.
-    pub(crate) fn lateness(&self) -> Duration {
+    pub(crate) fn lateness_threshold(&self) -> Duration {
         (self.node_timeout / 16).max(TICK)
     }
 
@@ -203,7 +203,7 @@ impl Config {
     }
 
     /// How long this node hopes that its own fault passes, once it is known.
-    pub(crate) fn own_patience(&self) -> Duration {
+    pub(crate) fn own_fault_patience(&self) -> Duration {
         if self.is_quick() { Duration::ZERO } else { self.node_timeout }
     }
 
@@ -233,12 +233,12 @@ impl Config {
     }
 
     /// The longest round trip that is added to `max-unreplicated-age`.
-    pub(crate) fn farthest(&self) -> Duration {
+    pub(crate) fn round_trip_max(&self) -> Duration {
         self.node_timeout / 4
     }
 
     /// Without an input for this long, this process stood still. To replace it, the others need the node timeout.
-    pub(crate) fn standstill(&self) -> Duration {
+    pub(crate) fn standstill_threshold(&self) -> Duration {
         (self.node_timeout / 2).max(TICK * 3)
     }
 }

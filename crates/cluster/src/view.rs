@@ -96,10 +96,10 @@ impl Cluster {
             failed: slots(Node::is_failed),
             known: self.nodes.iter().filter(|node| !node.is_probe()).count(),
             size: self.shard_count(),
-            voters: self.voters(),
+            voters: self.voter_count(),
             is_witness: self.is_witness(),
             current_epoch: self.current_epoch,
-            my_epoch: self.lead().config_epoch,
+            my_epoch: self.shard_primary().config_epoch,
             sent: self.sent.0.clone(),
             received: self.received.0.clone(),
         }
@@ -168,7 +168,7 @@ impl Cluster {
 
     /// CLUSTER COUNT-FAILURE-REPORTS; `None` if the node is unknown.
     pub fn failure_reports(&mut self, node: NodeId) -> Option<usize> {
-        self.nodes.has(node).then(|| self.count_reports(node))
+        self.nodes.has(node).then(|| self.count_failure_reports(node))
     }
 
     pub fn shard_id(&self) -> ShardId {

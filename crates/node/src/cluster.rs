@@ -20,6 +20,9 @@ use quorate_syncset as syncset;
 
 use crate::{Planted, State};
 
+/// `Persist` outputs are numbered from 1, so an output with this barrier waits for none.
+const NO_BARRIER: u64 = 0;
+
 /// The facts from which the machine learns the state of our data.
 #[derive(Debug)]
 pub struct Facts {
@@ -48,26 +51,26 @@ pub struct Facts {
 
 pub struct ClusterPart {
     machine: Cluster,
-    bus: BTreeMap<BusPlace, Output>,
+    bus_queue: BTreeMap<BusPlace, Output>,
     /// Number of outputs for the bus so far.
-    sequence: u64,
+    last_sequence: u64,
     tasks: VecDeque<Task>,
     /// Number of `Persist` outputs so far.
-    barriers: u64,
+    last_barrier: u64,
     /// The last of these, until the driver takes it.
-    unsaved: Option<Box<NodesConf>>,
+    unsaved_conf: Option<Box<NodesConf>>,
     /// The part of nodes.conf that is about this node.
     own_state: NodesConf,
     /// The first `Persist` that had `own_state`.
     own_barrier: u64,
     /// The last `Persist` that is known to be on disk.
-    persisted: u64,
+    persisted_barrier: u64,
     answers: BTreeMap<OrderId, Answer>,
-    orders: u64,
+    order_count: u64,
     /// Set once a primary's stream has reached us, or once we hold keys.
     has_data: bool,
     /// Number of orders to follow or to lead that replication has not carried out yet.
-    turns: usize,
+    pending_turns: usize,
     pub planted: Option<Planted>,
 }
 
@@ -88,18 +91,18 @@ impl ClusterPart {
     pub fn new(machine: Cluster) -> ClusterPart {
         let mut part = ClusterPart {
             machine,
-            bus: BTreeMap::new(),
+            bus_queue: BTreeMap::new(),
             tasks: VecDeque::new(),
-            sequence: 0,
-            barriers: 0,
-            unsaved: None,
+            last_sequence: 0,
+            last_barrier: 0,
+            unsaved_conf: None,
             own_state: NodesConf::default(),
             own_barrier: 0,
-            persisted: 0,
+            persisted_barrier: 0,
             answers: BTreeMap::new(),
-            orders: 0,
+            order_count: 0,
             has_data: false,
-            turns: 0,
+            pending_turns: 0,
             planted: None,
         };
         part.route_outputs();
@@ -122,14 +125,14 @@ impl ClusterPart {
 
     /// Returns the answer, and an input that the sync set must get before the next task is performed.
     pub fn order(&mut self, now: Now, order: Order) -> (Answer, Option<syncset::Input>) {
-        self.orders += 1;
-        let by = OrderId(self.orders);
+        self.order_count += 1;
+        let by = OrderId(self.order_count);
         let is_reset = matches!(order, Order::Reset { .. });
         self.handle(now, Input::Ordered { by, order });
         let answer = self.answers.remove(&by).expect("the machine answers each order before it takes the next input");
         // The node becomes a primary next, which must not count as a promotion in its shard.
-        let leaves = is_reset && answer == Answer::Ok && !Planted::ResetPromotes.is(self.planted);
-        (answer, leaves.then_some(syncset::Input::Leave { leads: true }))
+        let leaves_shard = is_reset && answer == Answer::Ok && !Planted::ResetPromotes.is(self.planted);
+        (answer, leaves_shard.then_some(syncset::Input::Leave { leads: true }))
     }
 
     /// Tells the machine the state of our data.
@@ -152,12 +155,12 @@ impl ClusterPart {
             is_durable: facts.is_durable,
             is_member: facts.has_all_writes,
             // While an order to follow another primary is pending, the published state is about the previous one.
-            has_history: link.has_history && self.turns == 0,
+            has_history: link.has_history && self.pending_turns == 0,
             is_stuck: link.is_stuck,
             memory,
             rests_for,
             disk,
-            is_saving: self.own_barrier > self.persisted,
+            is_saving: self.own_barrier > self.persisted_barrier,
             lacks_writes,
             syncs,
             followers,
@@ -183,74 +186,76 @@ impl ClusterPart {
                 | Output::DropEverything
                 | Output::ReleaseWrites => {
                     if is_turn(&output) {
-                        self.turns += 1;
+                        self.pending_turns += 1;
                     }
                     self.tasks.push_back(Task { barrier: self.own_barrier, output });
                 }
                 Output::Persist(conf) => {
-                    self.barriers += 1;
+                    self.last_barrier += 1;
                     let own_state = conf.own_state();
                     if own_state != self.own_state {
                         self.own_state = own_state;
-                        self.own_barrier = self.barriers;
+                        self.own_barrier = self.last_barrier;
                     }
-                    self.unsaved = Some(conf);
+                    self.unsaved_conf = Some(conf);
                 }
-                Output::Deliver(_) => self.queue(0, output),
-                Output::Send { ref packet, .. } if !is_promise(&packet.body) => self.queue(self.own_barrier, output),
+                Output::Deliver(_) => self.queue_for_bus(NO_BARRIER, output),
+                Output::Send { ref packet, .. } if !is_promise(&packet.body) => {
+                    self.queue_for_bus(self.own_barrier, output)
+                }
                 Output::Connect { .. }
                 | Output::Disconnect { .. }
                 | Output::FindSeeds
                 | Output::AskReplicas
                 | Output::MeasureLoad(..)
-                | Output::Announce(_) => self.queue(self.own_barrier, output),
+                | Output::Announce(_) => self.queue_for_bus(self.own_barrier, output),
                 Output::Send { .. }
                 | Output::StartExport { .. }
                 | Output::Drain { .. }
                 | Output::Grant { .. }
                 | Output::AskVerdict { .. }
-                | Output::EndExport { .. } => self.queue(self.barriers, output),
+                | Output::EndExport { .. } => self.queue_for_bus(self.last_barrier, output),
             }
         }
     }
 
-    fn queue(&mut self, barrier: u64, output: Output) {
-        self.sequence += 1;
+    fn queue_for_bus(&mut self, barrier: u64, output: Output) {
+        self.last_sequence += 1;
         // Outputs that need not wait keep their order.
-        let place = BusPlace { barrier: barrier.max(self.persisted), sequence: self.sequence };
-        self.bus.insert(place, output);
+        let place = BusPlace { barrier: barrier.max(self.persisted_barrier), sequence: self.last_sequence };
+        self.bus_queue.insert(place, output);
     }
 
-    /// The next output for the bus that is due once the `Persist` with the number `persisted` is on disk.
-    pub fn next_for_bus(&mut self, persisted: u64) -> Option<Output> {
-        self.persisted = persisted;
-        let first = self.bus.first_entry()?;
-        if first.key().barrier <= persisted { Some(first.remove()) } else { None }
+    /// The next output for the bus that is due once the `Persist` with the number `persisted_barrier` is on disk.
+    pub fn next_for_bus(&mut self, persisted_barrier: u64) -> Option<Output> {
+        self.persisted_barrier = persisted_barrier;
+        let first = self.bus_queue.first_entry()?;
+        if first.key().barrier <= persisted_barrier { Some(first.remove()) } else { None }
     }
 
     /// Takes the last `Persist` with its number, unless it was taken before. It includes all earlier ones.
     pub fn take_unsaved(&mut self) -> Option<(u64, Box<NodesConf>)> {
-        self.unsaved.take().map(|conf| (self.barriers, conf))
+        self.unsaved_conf.take().map(|conf| (self.last_barrier, conf))
     }
 
-    /// The tasks that are due once `persisted` outputs of the kind `Persist` are on disk.
-    pub fn due_tasks(&self, persisted: u64) -> impl Iterator<Item = &Output> {
-        self.tasks.iter().take_while(move |task| task.barrier <= persisted).map(|task| &task.output)
+    /// The tasks that are due once `persisted_barrier` outputs of the kind `Persist` are on disk.
+    pub fn due_tasks(&self, persisted_barrier: u64) -> impl Iterator<Item = &Output> {
+        self.tasks.iter().take_while(move |task| task.barrier <= persisted_barrier).map(|task| &task.output)
     }
 
     /// Takes the first of these. After one for which [`is_turn`] holds, call [`ClusterPart::end_turn`].
-    pub fn next_task(&mut self, persisted: u64) -> Option<Output> {
-        self.tasks.pop_front_if(|task| task.barrier <= persisted).map(|task| task.output)
+    pub fn next_task(&mut self, persisted_barrier: u64) -> Option<Output> {
+        self.tasks.pop_front_if(|task| task.barrier <= persisted_barrier).map(|task| task.output)
     }
 
     pub fn end_turn(&mut self) {
-        self.turns -= 1;
+        self.pending_turns -= 1;
     }
 
     /// Takes the first map of a new machine. It needn't wait for its `Persist`, because it says that the cluster is down.
     pub fn take_first_map(&mut self) -> std::sync::Arc<quorate_cluster::Map> {
-        let at = self.tasks.iter().position(|task| matches!(task.output, Output::Publish(_)));
-        match at.and_then(|at| self.tasks.remove(at)) {
+        let index = self.tasks.iter().position(|task| matches!(task.output, Output::Publish(_)));
+        match index.and_then(|index| self.tasks.remove(index)) {
             Some(Task { output: Output::Publish(map), .. }) => map,
             _ => unreachable!("a new machine publishes a map"),
         }
@@ -301,7 +306,7 @@ pub fn followers(replicas: impl Iterator<Item = (Offset, Mono)> + Clone, written
         count: replicas.clone().count(),
         written: written.0,
         acked: replicas.map(|(acked, _)| acked.0).min().unwrap_or_default(),
-        heard: lagging.map(|(_, heard)| heard).min().unwrap_or_default(),
+        heard: lagging.map(|(_, heard_at)| heard_at).min().unwrap_or_default(),
         is_idle,
     }
 }

@@ -19,11 +19,11 @@ use applicants::Applicants;
 #[derive(Debug, Default)]
 pub struct Leadership {
     /// Our id in the sync set; `None` without `sync-replication`.
-    member: Option<ReplId>,
+    own_id: Option<ReplId>,
     /// The id of the shard whose data this server has.
     shard: Option<ReplId>,
     /// The replicas whose acknowledgements count; `None` while this server may not lead.
-    replicas: Option<BTreeSet<ReplId>>,
+    counted_replicas: Option<BTreeSet<ReplId>>,
     closure: Option<Closure>,
     /// The obstacle that an operator must remove before this primary can lead, with the remedy.
     obstacle: Option<String>,
@@ -34,7 +34,7 @@ pub struct Leadership {
     /// A server of our shard has asked to follow this one in its present role.
     has_shard_replica: bool,
     /// When a replica of another shard was last refused.
-    refused_at: Option<Mono>,
+    foreigner_refused_at: Option<Mono>,
     pub(crate) applicants: Applicants,
     planted: Option<Planted>,
 }
@@ -42,10 +42,10 @@ pub struct Leadership {
 /// A time in which this primary may not lead.
 #[derive(Debug, Clone, Copy)]
 struct Closure {
-    why: Closed,
+    reason: Closed,
     since: Mono,
-    /// The part of the time in which the process has run.
-    waited: Duration,
+    /// Only the time in which the process has run counts.
+    closed_for: Duration,
 }
 
 /// A replica's PSYNC or SYNC, with the facts about this server that it is judged by.
@@ -69,7 +69,7 @@ impl Leadership {
     pub fn new(identity: Option<(ReplId, Option<ReplId>)>, planted: Option<Planted>) -> Leadership {
         let mut leadership = Leadership { planted, ..Leadership::default() };
         if let Some((member, shard)) = identity {
-            leadership.member = Some(member);
+            leadership.own_id = Some(member);
             if !Planted::StartsWithoutShard.is(planted) {
                 leadership.shard = shard;
             }
@@ -79,7 +79,7 @@ impl Leadership {
 
     /// Our id in the sync set, and the id of our shard, for our primary.
     pub fn identity(&self) -> Option<(ReplId, Option<ReplId>)> {
-        self.member.map(|member| (member, self.shard))
+        self.own_id.map(|member| (member, self.shard))
     }
 
     /// Returns whether the shard is another one than before.
@@ -96,28 +96,28 @@ impl Leadership {
             self.has_shard_replica = false;
         }
         self.is_promoted = leads && (self.is_promoted || has_changed);
-        self.applicants.forget_requests();
+        self.applicants.forget_all_requests();
         let reason = if leads { Closed::NoMajority } else { Closed::Follows };
-        self.member.is_some().then_some(Rule::Closed(reason))
+        self.own_id.is_some().then_some(Rule::Closed(reason))
     }
 
     pub fn on_rule(&mut self, rule: &Rule, now: Mono) {
         match rule {
             Rule::Open { replicas, .. } => {
-                self.replicas = Some(replicas.clone());
+                self.counted_replicas = Some(replicas.clone());
                 self.closure = None;
                 self.is_promoted = false;
             }
             Rule::Closed(Closed::Follows) => {
-                self.replicas = None;
+                self.counted_replicas = None;
                 self.closure = None;
             }
-            Rule::Closed(why) => {
-                self.replicas = None;
+            Rule::Closed(reason) => {
+                self.counted_replicas = None;
                 // A new reason doesn't restart the wait.
                 match &mut self.closure {
-                    Some(closure) => closure.why = *why,
-                    None => self.closure = Some(Closure { why: *why, since: now, waited: Duration::ZERO }),
+                    Some(closure) => closure.reason = *reason,
+                    None => self.closure = Some(Closure { reason: *reason, since: now, closed_for: Duration::ZERO }),
                 }
             }
         }
@@ -134,13 +134,13 @@ impl Leadership {
     pub fn admit(&mut self, application: &Application<'_>, now: Mono) -> Result<(), &'static str> {
         let Application { introduction: replica, addr, needs_all, .. } = *application;
         let Some(id) = replica.member else { return Ok(()) };
-        let Some(own) = self.member else {
+        let Some(own_id) = self.own_id else {
             let has_shard = replica.shard.is_some() && !Planted::OverwritesMembers.is(self.planted);
             return if needs_all && has_shard { Err(KEEP_YOUR_DATA) } else { Ok(()) };
         };
-        let mut is_duplicate = id == own;
+        let mut is_duplicate = id == own_id;
         if !is_duplicate {
-            is_duplicate = self.applicants.check_duplicate(id, addr, application.other_lag, now);
+            is_duplicate = self.applicants.track_duplicate(id, addr, application.other_lag, now);
         }
         if is_duplicate && !Planted::AdmitsDuplicates.is(self.planted) {
             return Err(DUPLICATE_MEMBER);
@@ -152,7 +152,7 @@ impl Leadership {
             return Err(OTHER_SHARD);
         }
         if is_foreign(self.shard) {
-            self.refused_at = Some(now);
+            self.foreigner_refused_at = Some(now);
             self.explain(&format!(
                 "Replica {addr} belongs to another shard, and may have acknowledged writes. quorate status names the \
                  next steps"
@@ -162,8 +162,8 @@ impl Leadership {
         if replica.shard.is_some() {
             self.has_shard_replica = true;
         }
-        let is_member = self.replicas.as_ref().is_some_and(|replicas| replicas.contains(&id));
-        let leads = self.replicas.is_some() && now < application.lease;
+        let is_member = self.counted_replicas.as_ref().is_some_and(|replicas| replicas.contains(&id));
+        let leads = self.counted_replicas.is_some() && now < application.lease;
         let is_outdated = is_member && needs_all;
         self.applicants.add(id, addr, is_outdated, now);
         let may_replace = !is_member && (leads || replica.shard.is_none());
@@ -172,13 +172,13 @@ impl Leadership {
 
     /// Why this primary may not lead; `None` if it may, or if it is a replica.
     pub fn closed(&self) -> Option<Closed> {
-        self.closure.map(|closure| closure.why)
+        self.closure.map(|closure| closure.reason)
     }
 
-    /// The process has run for this time since the last call.
-    pub(crate) fn count_wait(&mut self, passed: Duration) {
+    /// Adds to the time for which this primary has been closed. The process has run for `running_time` since the last call.
+    pub(crate) fn add_closed_time(&mut self, running_time: Duration) {
         if let Some(closure) = &mut self.closure {
-            closure.waited += passed;
+            closure.closed_for += running_time;
         }
     }
 
@@ -197,24 +197,24 @@ impl Leadership {
     /// The error for a Sentinel's PING. A server that has lost its folder must be replaced if replicas take it for their
     /// primary. Otherwise it must look healthy, or no Sentinel would tell it which primary to follow.
     pub fn complaint(&self, now: Mono) -> Option<String> {
-        let must_look_healthy = self.closed() == Some(Closed::NeedsReplica) && !self.refuses_replica(now);
+        let must_look_healthy = self.closed() == Some(Closed::NeedsReplica) && !self.refuses_foreign_replica(now);
         if must_look_healthy { None } else { self.refusal(now) }
     }
 
     /// Whether a replica with the data of another shard keeps asking to follow this server.
-    fn refuses_replica(&self, now: Mono) -> bool {
-        self.refused_at.is_some_and(|at| now.since(at) < FOREIGNER_VALIDITY)
+    fn refuses_foreign_replica(&self, now: Mono) -> bool {
+        self.foreigner_refused_at.is_some_and(|at| now.since(at) < FOREIGNER_VALIDITY)
     }
 
     /// Whether this primary refuses requests because another server has newer data.
     pub fn lacks_writes(&self, now: Mono) -> bool {
         match self.closure {
             // A replica without a shard has only a copy of our data, and could not lead the shard in our place.
-            Some(Closure { why: Closed::Incomplete, .. }) => self.has_shard_replica && self.refuses(now),
-            Some(Closure { why: Closed::Deposed, .. }) => self.refuses(now),
+            Some(Closure { reason: Closed::Incomplete, .. }) => self.has_shard_replica && self.refuses(now),
+            Some(Closure { reason: Closed::Deposed, .. }) => self.refuses(now),
             // This server has replaced a primary whose shard it never joined. One that starts as a primary may hold a backup.
-            Some(Closure { why: Closed::NeedsReplica, waited, .. }) => {
-                self.is_promoted && self.refuses_replica(now) && waited >= REFUSED_AFTER
+            Some(Closure { reason: Closed::NeedsReplica, closed_for, .. }) => {
+                self.is_promoted && self.refuses_foreign_replica(now) && closed_for >= REFUSED_AFTER
             }
             _ => false,
         }
@@ -222,11 +222,12 @@ impl Leadership {
 
     /// Whether this primary has not been able to accept a write for a while.
     pub fn refuses(&self, now: Mono) -> bool {
-        let Some(Closure { why, since, waited }) = self.closure else { return false };
-        let expects_replicas = why == Closed::NeedsReplica && self.has_changed_role && waited < REDIRECTION_WAIT;
-        let stands_for_election = self.is_promoted && matches!(why, Closed::NoMajority | Closed::AwaitsPromises);
-        let limit = if stands_for_election { ELECTION_WAIT } else { REFUSED_AFTER };
-        !expects_replicas && (waited >= limit || now.since(since) >= UNKNOWN_AFTER)
+        let Some(Closure { reason, since, closed_for }) = self.closure else { return false };
+        let expects_replicas = reason == Closed::NeedsReplica && self.has_changed_role && closed_for < REDIRECTION_WAIT;
+        let stands_for_election = self.is_promoted && matches!(reason, Closed::NoMajority | Closed::AwaitsPromises);
+        let wait_limit = if stands_for_election { ELECTION_WAIT } else { REFUSED_AFTER };
+        let has_waited_enough = closed_for >= wait_limit || now.since(since) >= UNKNOWN_AFTER;
+        has_waited_enough && !expects_replicas
     }
 
     /// The error for requests about data, if this primary refuses them.
@@ -312,7 +313,7 @@ mod tests {
     fn an_incomplete_primary_yields_after_a_second_and_only_to_a_server_of_its_shard() {
         let primary = &mut under(&Rule::Closed(Closed::Incomplete));
         assert!(!primary.refuses(Mono(0) + 2 * SECOND), "the process has stood still");
-        primary.count_wait(SECOND);
+        primary.add_closed_time(SECOND);
         assert!(primary.refuses(Mono(0)) && !primary.lacks_writes(Mono(0)));
         assert_eq!(verdict(primary, 2, Some(9), 0), Err(KEEP_YOUR_DATA));
         assert!(primary.lacks_writes(Mono(0)));
@@ -324,7 +325,7 @@ mod tests {
             let primary = &mut under(&Rule::Closed(Closed::NeedsReplica));
             primary.set_shard(None);
             primary.on_role(true, is_promoted);
-            primary.count_wait(SECOND);
+            primary.add_closed_time(SECOND);
             assert!(!primary.lacks_writes(Mono(5)));
             assert_eq!(verdict(primary, 2, Some(9), 0), Err(KEEP_YOUR_DATA));
             assert_eq!(primary.lacks_writes(Mono(5)), is_promoted);
@@ -337,7 +338,7 @@ mod tests {
         let refuses_after = |is_promoted: bool, time: Duration| {
             let primary = &mut under(&Rule::Closed(Closed::NeedsReplica));
             primary.on_role(true, is_promoted);
-            primary.count_wait(time);
+            primary.add_closed_time(time);
             primary.refuses(Mono(0) + time)
         };
         assert!(
@@ -350,7 +351,7 @@ mod tests {
         let refuses_after = |leadership: &mut Leadership| {
             leadership.on_rule(&Rule::Closed(Closed::NoMajority), Mono(0));
             (1..5).find(|_| {
-                leadership.count_wait(SECOND);
+                leadership.add_closed_time(SECOND);
                 leadership.refuses(Mono(0))
             })
         };

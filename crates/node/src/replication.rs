@@ -49,14 +49,14 @@ pub struct ReplicationPart {
     /// Outputs that the driver has taken, and could not perform yet.
     pub deferred: VecDeque<Output>,
     /// Whether the machine knows the log's end for the next input.
-    is_fed: bool,
+    knows_log_end: bool,
     /// Whether it knows the last write, too.
-    knows_writes: bool,
+    knows_last_write: bool,
     /// The last [`Input::WritesHeld`] that the machine got.
-    told_held: bool,
+    told_writes_held: bool,
     successor: Successor,
     answers: BTreeMap<OrderId, Answer>,
-    orders: u64,
+    order_count: u64,
 }
 
 impl ReplicationPart {
@@ -65,12 +65,12 @@ impl ReplicationPart {
             machine,
             inputs: VecDeque::new(),
             deferred: VecDeque::new(),
-            is_fed: false,
-            knows_writes: false,
-            told_held: false,
+            knows_log_end: false,
+            knows_last_write: false,
+            told_writes_held: false,
             successor: Successor::None,
             answers: BTreeMap::new(),
-            orders: 0,
+            order_count: 0,
         }
     }
 
@@ -92,9 +92,9 @@ impl ReplicationPart {
 
     /// Queues an order. Its answer exists when no input and no output is left.
     pub fn order(&mut self, order: Order) -> OrderId {
-        self.orders += 1;
-        self.inputs.push_back(Input::Ordered { by: OrderId(self.orders), order });
-        OrderId(self.orders)
+        self.order_count += 1;
+        self.inputs.push_back(Input::Ordered { by: OrderId(self.order_count), order });
+        OrderId(self.order_count)
     }
 
     pub fn take_answer(&mut self, by: OrderId) -> Answer {
@@ -107,23 +107,23 @@ impl ReplicationPart {
 
     /// Hands the machine one input. Each queued input is preceded by the end of the log. Returns false if none is left.
     pub fn step(&mut self, host: &impl Host) -> bool {
-        let held = host.state().is_log_held();
-        let input = if self.told_held != held {
-            self.told_held = held;
-            Input::WritesHeld { held }
+        let are_writes_held = host.state().is_log_held();
+        let input = if self.told_writes_held != are_writes_held {
+            self.told_writes_held = are_writes_held;
+            Input::WritesHeld { held: are_writes_held }
         } else if self.inputs.is_empty() {
             return false;
-        } else if !self.is_fed
+        } else if !self.knows_log_end
             && let Some(backlog) = host.backlog()
         {
-            self.is_fed = true;
+            self.knows_log_end = true;
             Input::Fed { held: backlog }
-        } else if !self.knows_writes && self.inputs[0].needs_writes() {
-            self.knows_writes = true;
+        } else if !self.knows_last_write && self.inputs[0].needs_writes() {
+            self.knows_last_write = true;
             Input::Wrote(host.writes())
         } else {
-            self.is_fed = false;
-            self.knows_writes = false;
+            self.knows_log_end = false;
+            self.knows_last_write = false;
             self.inputs.pop_front().expect("the queue is not empty")
         };
         self.machine.handle(host.now(), input);
@@ -161,10 +161,10 @@ impl ReplicationPart {
     }
 
     fn on_role(&mut self, host: &mut impl Host, leads: bool) {
-        let before = host.state();
+        let state_before = host.state();
         self.successor = if leads {
             Successor::None
-        } else if before.leads() && before.hands_over {
+        } else if state_before.leads() && state_before.hands_over {
             Successor::First
         } else if self.successor == Successor::None {
             Successor::None
@@ -173,7 +173,8 @@ impl ReplicationPart {
         };
         host.tell_lease(lease::Input::Role { leads });
         host.tell_commit_point(leads);
-        let role = if leads { syncset::Input::Lead { takes_over: !before.leads() } } else { syncset::Input::Follow };
+        let role =
+            if leads { syncset::Input::Lead { takes_over: !state_before.leads() } } else { syncset::Input::Follow };
         host.tell_sync_set(role);
     }
 }

@@ -95,20 +95,20 @@ pub enum Action {
 pub struct SyncSetPart {
     machine: SyncSet,
     /// Outputs that wait for the file.
-    blocked: VecDeque<Output>,
+    blocked_outputs: VecDeque<Output>,
     /// The number of the last state that the host has got.
-    last_state: u64,
+    last_state_number: u64,
     /// The machine's last [`Output::Save`] until it is durable.
-    saving: Option<PendingSave>,
+    pending_save: Option<PendingSave>,
     /// The shard of each request that has no answer yet.
-    asked: BTreeMap<RequestId, ReplId>,
-    held: HeldAnswers<Output>,
+    asked_shards: BTreeMap<RequestId, ReplId>,
+    held_answers: HeldAnswers<Output>,
     /// Where each request of another member says that our primary's data are committed.
-    committed: BTreeMap<RequestId, Position>,
+    committed_by_request: BTreeMap<RequestId, Position>,
     witnesses: Witnesses,
     reported_at: Mono,
     /// When something has last needed the lease.
-    used_at: Mono,
+    lease_used_at: Mono,
     /// The machine waits for a report.
     owes_report: bool,
     /// The machine has got [`Input::Loaded`].
@@ -116,37 +116,37 @@ pub struct SyncSetPart {
     /// Waiting requests were told that they are refused from now on.
     has_refused: bool,
     /// The leader that the machine has named, until this server follows it.
-    leader: Option<Addr>,
+    leader_to_follow: Option<Addr>,
     /// The primary of the configuration. It stays after a promotion.
-    primary: Option<Addr>,
+    configured_primary: Option<Addr>,
     pub planted: Option<Planted>,
 }
 
 struct PendingSave {
     /// The number under which the host has got the state.
-    state: u64,
-    /// The machine's number for it.
-    number: u64,
+    host_number: u64,
+    /// The number of the machine's [`Output::Save`].
+    machine_number: u64,
 }
 
 impl SyncSetPart {
     pub fn new(machine: SyncSet) -> SyncSetPart {
         SyncSetPart {
             machine,
-            blocked: VecDeque::new(),
-            last_state: 0,
-            saving: None,
-            asked: BTreeMap::new(),
-            held: HeldAnswers::default(),
-            committed: BTreeMap::new(),
+            blocked_outputs: VecDeque::new(),
+            last_state_number: 0,
+            pending_save: None,
+            asked_shards: BTreeMap::new(),
+            held_answers: HeldAnswers::default(),
+            committed_by_request: BTreeMap::new(),
             witnesses: Witnesses::default(),
             reported_at: Mono(0),
-            used_at: Mono(0),
+            lease_used_at: Mono(0),
             owes_report: true,
             is_loaded: false,
             has_refused: false,
-            leader: None,
-            primary: None,
+            leader_to_follow: None,
+            configured_primary: None,
             planted: None,
         }
     }
@@ -161,20 +161,20 @@ impl SyncSetPart {
 
     /// Whether the machine knows if the files were intact, and its file has everything that it wants stored.
     pub fn is_stored(&self) -> bool {
-        self.is_loaded && self.blocked.is_empty()
+        self.is_loaded && self.blocked_outputs.is_empty()
     }
 
     /// When [`SyncSetPart::tick`] and perhaps [`SyncSetPart::beat`] are due, if no input comes.
     pub fn wakes_at(&self, now: Mono) -> Mono {
-        let next_report = if self.owes_report { now } else { self.reported_at + self.pace() };
-        let due = if self.blocked.is_empty() { next_report } else { now + BEAT };
+        let next_report_at = if self.owes_report { now } else { self.reported_at + self.report_period() };
+        let due_at = if self.blocked_outputs.is_empty() { next_report_at } else { now + BEAT };
         match self.machine.poll_timeout() {
-            Some((timeout, _)) => timeout.min(due),
-            None => due,
+            Some((timeout_at, _)) => timeout_at.min(due_at),
+            None => due_at,
         }
     }
 
-    fn pace(&self) -> Duration {
+    fn report_period(&self) -> Duration {
         if self.machine.is_idle() { IDLE_BEAT } else { BEAT }
     }
 
@@ -191,7 +191,7 @@ impl SyncSetPart {
     /// Takes an input of another part or of an operator. These come before all messages.
     pub fn order(&mut self, host: &mut impl Host, mut order: Input) {
         // A candidate compares its data with those of others, so it must know them.
-        if matches!(order, Input::Lead { .. }) && self.blocked.is_empty() {
+        if matches!(order, Input::Lead { .. }) && self.blocked_outputs.is_empty() {
             self.report(host);
         }
         match &mut order {
@@ -201,7 +201,7 @@ impl SyncSetPart {
                     *is_intact = true;
                 }
             }
-            Input::Lead { .. } | Input::Follow | Input::Leave { .. } => self.leader = None,
+            Input::Lead { .. } | Input::Follow | Input::Leave { .. } => self.leader_to_follow = None,
             _ => {}
         }
         self.take(host, order);
@@ -210,29 +210,30 @@ impl SyncSetPart {
     /// Hands in a timeout if one is due, or tries the file again.
     pub fn tick(&mut self, host: &mut impl Host) {
         let is_timeout_due = self.machine.poll_timeout().is_some_and(|(at, _)| at <= host.now().mono);
-        if is_timeout_due || !self.blocked.is_empty() {
+        if is_timeout_due || !self.blocked_outputs.is_empty() {
             self.take(host, Input::Timeout);
         }
     }
 
     pub fn is_beat_due(&self, now: Mono) -> bool {
-        let is_report_due = self.owes_report || now.since(self.reported_at) >= self.pace();
+        let is_report_due = self.owes_report || now.since(self.reported_at) >= self.report_period();
         // A report must not seem to be about a rule that waits for the file.
-        is_report_due && self.blocked.is_empty()
+        is_report_due && self.blocked_outputs.is_empty()
     }
 
     pub fn beat(&mut self, host: &mut impl Host, now: Mono) {
-        let passed = now.since(self.reported_at);
+        // While this process stood still, it could not renew its lease. That time is no sign of a failure.
+        let running_time = now.since(self.reported_at).min(2 * BEAT);
         self.reported_at = now;
         self.report(host);
-        self.follow_cluster(host);
-        let now = host.now().mono;
-        let refuses = host.leadership(|leadership| {
-            // While this process stood still, it could not renew its lease. That time is no sign of a failure.
-            leadership.count_wait(passed.min(2 * BEAT));
-            leadership.refuses(now)
+        self.apply_cluster_changes(host);
+        // The steps above may have waited for the disk or for the data plane, so `now` is out of date.
+        let finished_at = host.now().mono;
+        let refuses_requests = host.leadership(|leadership| {
+            leadership.add_closed_time(running_time);
+            leadership.refuses(finished_at)
         });
-        if refuses && !self.has_refused {
+        if refuses_requests && !self.has_refused {
             self.has_refused = true;
             host.perform(Action::Refuse);
         }
@@ -243,14 +244,15 @@ impl SyncSetPart {
         let Data { history, offset, has_log, committed, mut replicas, is_used } = host.data();
         let now = host.now().mono;
         if is_used {
-            self.used_at = now;
+            self.lease_used_at = now;
         }
-        let (applicants, outdated) = host.leadership(|leadership| {
-            let recent = leadership.applicants.recent(now);
-            let outdated = leadership.applicants.take_outdated();
-            (recent, outdated)
+        let (applicants, outdated_members) = host.leadership(|leadership| {
+            leadership.applicants.forget_old_requests(now);
+            let recent = leadership.applicants.addresses();
+            let outdated_members = leadership.applicants.take_outdated();
+            (recent, outdated_members)
         });
-        for (id, addr) in outdated {
+        for (id, addr) in outdated_members {
             // After a power failure, its old link may still be open.
             replicas.retain(|replica| replica.id != id);
             if self.machine.view().has_member(id) {
@@ -258,30 +260,30 @@ impl SyncSetPart {
             }
         }
         if let Some(primary) = host.primary() {
-            self.primary = Some(primary);
+            self.configured_primary = Some(primary);
         }
-        let witnesses = self.witnesses.look(host, now);
+        let witnesses = self.witnesses.choose(host, now);
         let state = host.state();
         // A server that has started without files has no log, and must still say that it has nothing.
-        let is_known = self.is_loaded && (has_log || !state.is_loading);
+        let are_data_known = self.is_loaded && (has_log || !state.is_loading);
         let end = if has_log { offset } else { Offset(0) };
         let report = Report {
-            at: is_known.then(|| Position { history: history.id(), end }),
+            at: are_data_known.then(|| Position { history: history.id(), end }),
             previous: history.previous().map(|(id, _)| id),
             committed: committed.unwrap_or(offset),
             replicas,
             witnesses,
             applicants,
-            primary: self.primary.clone(),
+            primary: self.configured_primary.clone(),
             is_linked: state.link().up,
             hands_over: state.hands_over,
-            is_unused: now.since(self.used_at) >= UNUSED_AFTER,
+            is_unused: now.since(self.lease_used_at) >= UNUSED_AFTER,
         };
         self.take(host, Input::Report(report));
     }
 
     /// Leaves the shard if the cluster has moved this node to another one, and retires voters that it has forgotten.
-    fn follow_cluster(&mut self, host: &mut impl Host) {
+    fn apply_cluster_changes(&mut self, host: &mut impl Host) {
         let has_other_data = matches!(host.state().role, Role::Replica(LinkState { has_history: false, .. }));
         let has_shard = own_shard(host).is_some();
         let may_have_moved = self.is_loaded && has_shard && has_other_data;
@@ -297,10 +299,10 @@ impl SyncSetPart {
     pub fn take(&mut self, host: &mut impl Host, input: Input) {
         match &input {
             Input::Asked { by, request: Request::Propose { committed, .. } } => {
-                self.committed.insert(*by, *committed);
+                self.committed_by_request.insert(*by, *committed);
                 // A replica looks at its data as often as its leader does.
-                let is_behind = host.now().mono.since(self.reported_at) >= BEAT && !host.state().leads();
-                if is_behind && committed.history == host.history() {
+                let is_report_old = host.now().mono.since(self.reported_at) >= BEAT && !host.state().leads();
+                if is_report_old && committed.history == host.history() {
                     self.owes_report = true;
                 }
             }
@@ -309,26 +311,27 @@ impl SyncSetPart {
                 self.owes_report = true;
                 // Only a leader with a lease says how much it has.
                 if own_shard(host) == Some(request.shard()) {
-                    self.used_at = host.now().mono;
+                    self.lease_used_at = host.now().mono;
                 }
             }
             _ => {}
         }
         let mut asked_shard = None;
         if let Input::Asked { by, request } = &input {
-            self.asked.insert(*by, request.shard());
+            self.asked_shards.insert(*by, request.shard());
             asked_shard = Some(request.shard());
         }
         self.machine.handle(host.now(), input);
         self.route_outputs(host, asked_shard);
-        self.perform_all(host);
-        self.collect_saved(host);
+        // Outputs that have waited for the file get another try, even if this input has caused none.
+        self.perform_outputs(host);
+        self.resume_after_saves(host);
         // Like REPLICAOF, this has to wait until the dataset is loaded.
-        if let Some(leader) = &self.leader
+        if let Some(leader) = &self.leader_to_follow
             && !host.state().is_loading
         {
             let to = leader.clone();
-            self.leader = None;
+            self.leader_to_follow = None;
             host.perform(Action::Follow(replication::Order::Follow { to, by: replication::Authority::Standing }));
         }
     }
@@ -341,66 +344,67 @@ impl SyncSetPart {
                     if let Some(shard) = asked_shard
                         && self.is_only_witness(host, shard, &saved)
                     {
-                        let number = self.save(host, saved);
-                        self.held.on_changed(shard, number);
+                        let number = self.begin_save(host, saved);
+                        self.held_answers.on_changed(shard, number);
                     } else {
-                        self.queue(host, Output::Store(saved));
+                        self.queue_output(host, Output::Store(saved));
                     }
                 }
                 Output::Answer { by, .. } => {
-                    let ready = match self.asked.remove(&by) {
-                        Some(shard) => self.held.pass(shard, output),
+                    let ready = match self.asked_shards.remove(&by) {
+                        Some(shard) => self.held_answers.pass(shard, output),
                         None => Some(output),
                     };
                     if let Some(answer) = ready {
-                        self.queue(host, answer);
+                        self.queue_output(host, answer);
                     }
                 }
-                _ => self.queue(host, output),
+                _ => self.queue_output(host, output),
             }
         }
     }
 
     /// Whether a request about `shard` has left this server's own shard as it was.
     fn is_only_witness(&self, host: &mut impl Host, shard: ReplId, saved: &Saved) -> bool {
-        let own = own_shard(host);
-        self.blocked.is_empty() && own != Some(shard) && saved.shard == own
+        let own_shard = own_shard(host);
+        self.blocked_outputs.is_empty() && own_shard != Some(shard) && saved.shard == own_shard
     }
 
-    fn save(&mut self, host: &mut impl Host, saved: Saved) -> u64 {
-        self.last_state += 1;
-        host.save(self.last_state, saved);
-        self.last_state
+    fn begin_save(&mut self, host: &mut impl Host, saved: Saved) -> u64 {
+        self.last_state_number += 1;
+        host.save(self.last_state_number, saved);
+        self.last_state_number
     }
 
     /// Goes on with everything that has waited for a state which is durable now.
-    fn collect_saved(&mut self, host: &mut impl Host) {
-        while let Some(PendingSave { number, .. }) = self.saving.take_if(|pending| pending.state <= host.saved()) {
-            self.machine.handle(host.now(), Input::Saved { number });
+    fn resume_after_saves(&mut self, host: &mut impl Host) {
+        while let Some(finished) = self.pending_save.take_if(|save| save.host_number <= host.saved()) {
+            self.machine.handle(host.now(), Input::Saved { number: finished.machine_number });
             let asked_shard = None;
             self.route_outputs(host, asked_shard);
         }
-        for answer in self.held.on_saved(host.saved()) {
-            self.queue(host, answer);
+        for answer in self.held_answers.on_saved(host.saved()) {
+            self.queue_output(host, answer);
         }
     }
 
-    fn queue(&mut self, host: &mut impl Host, output: Output) {
+    fn queue_output(&mut self, host: &mut impl Host, output: Output) {
         // While the file can't be written, messages are lost as on a bad network.
         let is_message = matches!(output, Output::Send { .. } | Output::Answer { .. } | Output::Lease { .. });
-        if self.blocked.is_empty() || !is_message {
-            self.blocked.push_back(output);
+        let is_lost = is_message && !self.blocked_outputs.is_empty();
+        if !is_lost {
+            self.blocked_outputs.push_back(output);
         }
-        self.perform_all(host);
+        self.perform_outputs(host);
     }
 
-    fn perform_all(&mut self, host: &mut impl Host) {
-        while let Some(output) = self.blocked.pop_front() {
+    fn perform_outputs(&mut self, host: &mut impl Host) {
+        while let Some(output) = self.blocked_outputs.pop_front() {
             if let Output::Store(saved) = &output {
-                self.last_state += 1;
-                let is_durable = host.store(self.last_state, saved);
+                self.last_state_number += 1;
+                let is_durable = host.store(self.last_state_number, saved);
                 if !is_durable {
-                    self.blocked.push_front(output);
+                    self.blocked_outputs.push_front(output);
                     return;
                 }
             }
@@ -418,8 +422,8 @@ impl SyncSetPart {
                 is_new_shard.then_some(Action::Reconfigure)
             }
             Output::Save { number, saved } => {
-                let state = self.save(host, saved);
-                self.saving = Some(PendingSave { state, number });
+                let host_number = self.begin_save(host, saved);
+                self.pending_save = Some(PendingSave { host_number, machine_number: number });
                 None
             }
             Output::Send { to, mut request } => {
@@ -433,7 +437,7 @@ impl SyncSetPart {
             }
             Output::Answer { by, reply } => {
                 // If the other member leads, its report about committed data is for our clients, too.
-                let committed = self.committed.remove(&by);
+                let committed = self.committed_by_request.remove(&by);
                 if let Some(committed) = committed
                     && matches!(reply.verdict, Verdict::Accepted { .. })
                     && !host.state().leads()
@@ -452,7 +456,7 @@ impl SyncSetPart {
             // A cluster tells each node itself which primary to follow.
             Output::Leader { .. } | Output::Resume if host.state().is_clustered => None,
             Output::Leader { at } => {
-                self.leader = Some(at);
+                self.leader_to_follow = Some(at);
                 None
             }
             Output::Resume if host.state().hands_over => None,
@@ -468,9 +472,9 @@ fn own_shard(host: &mut impl Host) -> Option<ReplId> {
     shard
 }
 
-/// Whether the server with the id `own` has all acknowledged writes, as far as it knows, or at least more of them than its primary.
-pub fn has_all_writes(view: &View, own: ReplId) -> bool {
-    (view.is_complete && view.has_member(own)) || view.has_more_than_primary
+/// Whether the server with the id `own_id` has all acknowledged writes, as far as it knows, or at least more of them than its primary.
+pub fn has_all_writes(view: &View, own_id: ReplId) -> bool {
+    (view.is_complete && view.has_member(own_id)) || view.has_more_than_primary
 }
 
 /// Decides about SYNCSET FORCE. Returns the input that begins the election.
@@ -488,13 +492,13 @@ pub fn forced_election(is_loading: bool, is_primary: bool) -> Result<Input, &'st
     Ok(Input::Force)
 }
 
-/// Decides about SYNCSET RETIRE at the server with the id `own`. Returns the input that retires the voter which `is_named`.
+/// Decides about SYNCSET RETIRE at the server with the id `own_id`. Returns the input that retires the voter which `is_named`.
 ///
 /// # Errors
 /// The error for the operator.
 pub fn retirement(
     view: Option<&View>,
-    own: ReplId,
+    own_id: ReplId,
     min_replicas: usize,
     is_named: impl Fn(&Addr) -> bool,
 ) -> Result<Input, &'static str> {
@@ -504,10 +508,12 @@ pub fn retirement(
     let Some(voter) = view.voters.iter().find(|voter| is_named(&voter.addr)) else {
         return Err("ERR No voter has this address. SYNCSET INFO lists them as HOST:PORT");
     };
-    if voter.id == own {
+    if voter.id == own_id {
         return Err("ERR The leader can't retire itself. Hand over to a replica first");
     }
-    if view.has_member(voter.id) && view.sync.len() - 1 <= min_replicas {
+    // The leader is a member, but no replica.
+    let replica_count = view.sync.len().saturating_sub(1);
+    if view.has_member(voter.id) && replica_count <= min_replicas {
         return Err("ERR min-sync-replicas needs this member. Add another replica first");
     }
     Ok(Input::Retire { voter: voter.id, stays_out: RETIRED_FOR })

@@ -26,7 +26,7 @@ struct Answer {
     /// The voter's term at the time of the answer.
     term: u64,
     /// The number of the newest membership that the voter has stored.
-    stored: MembershipNumber,
+    stored_number: MembershipNumber,
     data: Option<Data>,
 }
 
@@ -41,24 +41,24 @@ impl Answers {
         membership: Option<&Membership>,
         data: Option<Data>,
     ) -> bool {
-        let stored = membership.map(Membership::number).unwrap_or_default();
-        self.by_voter.insert(by, Answer { from: from.clone(), term, stored, data });
+        let stored_number = membership.map(Membership::number).unwrap_or_default();
+        self.by_voter.insert(by, Answer { from: from.clone(), term, stored_number, data });
         let Some(membership) = membership else { return false };
-        let is_new = !self.memberships.contains_key(&stored);
+        let is_new = !self.memberships.contains_key(&stored_number);
         if is_new {
-            self.memberships.insert(stored, membership.clone());
+            self.memberships.insert(stored_number, membership.clone());
         }
         is_new
     }
 
     /// Whether the leader of this membership has answered with a valid lease. Without one, it reports no complete data.
-    pub(crate) fn leads(&self, membership: &Membership) -> bool {
+    pub(crate) fn has_leader_with_lease(&self, membership: &Membership) -> bool {
         let data = self.by_voter.get(&membership.leader).and_then(|answer| answer.data);
         data.is_some_and(|data| data.is_complete)
     }
 
     /// A membership with the current addresses of its voters.
-    pub(crate) fn located(&self, membership: &Membership) -> Membership {
+    pub(crate) fn with_current_addresses(&self, membership: &Membership) -> Membership {
         let mut located = membership.clone();
         for (id, addr) in &mut located.voters {
             if let Some(answer) = self.by_voter.get(id) {
@@ -69,7 +69,7 @@ impl Answers {
     }
 
     /// The highest term of all answers.
-    pub(crate) fn term(&self) -> u64 {
+    pub(crate) fn highest_term(&self) -> u64 {
         self.by_voter.values().map(|answer| answer.term).max().unwrap_or(0)
     }
 
@@ -77,7 +77,7 @@ impl Answers {
     pub(crate) fn voters(&self) -> BTreeMap<ReplId, Addr> {
         let mut voters = BTreeMap::new();
         for membership in self.memberships.values() {
-            voters.extend(self.located(membership).voters);
+            voters.extend(self.with_current_addresses(membership).voters);
         }
         voters
     }
@@ -90,67 +90,69 @@ impl Answers {
     }
 
     /// The newest membership that a majority of its voters has stored; `None` if too few have answered.
-    pub(crate) fn holding(&self) -> Option<&Membership> {
+    pub(crate) fn holding_membership(&self) -> Option<&Membership> {
         self.memberships.values().rev().find(|membership| {
             let number = membership.number();
-            self.count_voters(membership, |stored| stored >= number) >= membership.majority()
+            self.count_voters(membership, |stored_number| stored_number >= number) >= membership.majority()
         })
     }
 
     /// The newest membership that passes `may_lead`, and for which a majority would vote. `None` if there is none, or
     /// if too few have answered.
-    pub(crate) fn standing(&self, may_lead: impl Fn(&Membership) -> bool) -> Option<&Membership> {
+    pub(crate) fn standing_membership(&self, may_lead: impl Fn(&Membership) -> bool) -> Option<&Membership> {
         self.memberships.values().rev().find(|membership| {
             let number = membership.number();
-            may_lead(membership) && self.count_voters(membership, |stored| stored <= number) >= membership.majority()
+            may_lead(membership)
+                && self.count_voters(membership, |stored_number| stored_number <= number) >= membership.majority()
         })
     }
 
     /// The newest membership for which a majority would vote, whichever server stands with it.
-    pub(crate) fn newest_standing(&self) -> Option<&Membership> {
-        self.standing(|_| true)
+    pub(crate) fn newest_standing_membership(&self) -> Option<&Membership> {
+        self.standing_membership(|_| true)
     }
 
     /// The number of voters of `membership` that have answered, and whose stored membership `fits`.
     fn count_voters(&self, membership: &Membership, fits: impl Fn(MembershipNumber) -> bool) -> usize {
         let answers = membership.voters.keys().filter_map(|id| self.by_voter.get(id));
-        answers.filter(|answer| fits(answer.stored)).count()
+        answers.filter(|answer| fits(answer.stored_number)).count()
     }
 
-    /// The data of a server, if its answer is of this term or a later one.
-    fn data(&self, id: &ReplId, term: u64) -> Option<Data> {
+    /// The data of a server, if its answer is of `min_term` or a later term.
+    fn data_since_term(&self, id: &ReplId, min_term: u64) -> Option<Data> {
         let answer = self.by_voter.get(id)?;
-        if answer.term >= term { answer.data } else { None }
+        if answer.term >= min_term { answer.data } else { None }
     }
 
-    /// Whether a complete member of `base` has a prefix of the data `own`, so that these have every committed write. Only
-    /// answers of this term or a later one count.
-    pub(crate) fn has_member_with_prefix(&self, base: &Membership, own: &Data, term: u64) -> bool {
-        let is_prefix = |data: Data| data.is_complete && data.at.history == own.at.history && data.at.end <= own.at.end;
-        base.sync.iter().any(|member| self.data(member, term).is_some_and(is_prefix))
+    /// Whether a complete member of `base` has a prefix of the data `own_data`, so that these have every committed write. Only
+    /// answers of `min_term` or a later term count.
+    pub(crate) fn has_member_with_prefix(&self, base: &Membership, own_data: &Data, min_term: u64) -> bool {
+        let is_prefix =
+            |data: Data| data.is_complete && data.at.history == own_data.at.history && data.at.end <= own_data.at.end;
+        base.sync.iter().any(|member| self.data_since_term(member, min_term).is_some_and(is_prefix))
     }
 
-    /// Whether all members have lost data. The server `own_id` has the data `own`. Only answers of this term or a later one
+    /// Whether all members have lost data. The server `own_id` has the data `own_data`. Only answers of `min_term` or a later term
     /// count.
-    pub(crate) fn have_all_lost(&self, own_id: ReplId, own: &Data, term: u64, report: &Report) -> bool {
-        let has_lost = |membership: &Membership, member: &ReplId| {
-            let data = if *member == own_id { Some(*own) } else { self.data(member, term) };
+    pub(crate) fn have_all_lost_data(&self, own_id: ReplId, own_data: &Data, min_term: u64, report: &Report) -> bool {
+        let has_lost_data = |membership: &Membership, member: &ReplId| {
+            let data = if *member == own_id { Some(*own_data) } else { self.data_since_term(member, min_term) };
             data.is_some_and(|data| !data.is_complete) || self.has_lost_folder(membership, member, report)
         };
-        if self.holding().is_some() {
-            let have_members_lost =
-                |membership: &Membership| membership.sync.iter().all(|member| has_lost(membership, member));
-            return self.counting().all(have_members_lost);
+        if self.holding_membership().is_some() {
+            let have_members_lost_data =
+                |membership: &Membership| membership.sync.iter().all(|member| has_lost_data(membership, member));
+            return self.counting_memberships().all(have_members_lost_data);
         }
         // A lost folder may have been part of the majority, so the answers may never show which membership holds. Then each
         // voter that can have data counts as a member.
         let is_witness = |membership: &Membership, voter: &ReplId| {
             !membership.sync.contains(voter) && report.witnesses.contains(&membership.voters[voter])
         };
-        let have_voters_lost = |membership: &Membership| {
-            membership.voters.keys().all(|voter| is_witness(membership, voter) || has_lost(membership, voter))
+        let have_voters_lost_data = |membership: &Membership| {
+            membership.voters.keys().all(|voter| is_witness(membership, voter) || has_lost_data(membership, voter))
         };
-        self.newest_standing().is_some() && self.memberships.values().all(have_voters_lost)
+        self.newest_standing_membership().is_some() && self.memberships.values().all(have_voters_lost_data)
     }
 
     /// A silent member has lost its folder if one of our replicas has its address and another id. Any other server there
@@ -163,24 +165,24 @@ impl Answers {
     }
 
     pub(crate) fn is_member(&self, id: ReplId) -> bool {
-        self.counting().any(|membership| membership.sync.contains(&id))
+        self.counting_memberships().any(|membership| membership.sync.contains(&id))
     }
 
     /// The end of a server's data that may have been acknowledged. Outside of the sync set, a server may have writes of a
     /// deposed leader, which don't count.
     fn counted_end(&self, id: ReplId, data: &Data) -> Offset {
-        let term = self.holding().map_or(0, |holding| holding.term);
+        let holding_term = self.holding_membership().map_or(0, |holding| holding.term);
         match data.provenance {
-            Some(provenance) if provenance.term < term && !self.is_member(id) => provenance.committed,
+            Some(provenance) if provenance.term < holding_term && !self.is_member(id) => provenance.committed,
             _ => data.at.end,
         }
     }
 
-    /// The server with the most data of those that pass `counts`, if it has more than the server `own_id` with the data `own`.
-    pub(crate) fn server_with_more(
+    /// The server with the most data of those that pass `counts`, if it has more than the server `own_id` with the data `own_data`.
+    pub(crate) fn server_with_more_data(
         &self,
         own_id: ReplId,
-        own: &Data,
+        own_data: &Data,
         counts: impl Fn(ReplId) -> bool,
     ) -> Option<&Addr> {
         let servers = self.by_voter.iter().filter(|(id, _)| counts(**id));
@@ -189,35 +191,35 @@ impl Answers {
             Some((end, &answer.from))
         });
         let (highest_end, addr) = ends.max()?;
-        (highest_end > self.counted_end(own_id, own)).then_some(addr)
+        (highest_end > self.counted_end(own_id, own_data)).then_some(addr)
     }
 
     /// Whether a server has data of the last leader that are committed beyond `end`.
     pub(crate) fn know_committed_beyond(&self, end: Offset) -> bool {
-        let Some(holding) = self.holding() else { return false };
+        let Some(holding) = self.holding_membership() else { return false };
         let mut provenances = self.by_voter.values().filter_map(|answer| answer.data?.provenance);
         provenances.any(|provenance| provenance.term >= holding.term && provenance.committed > end)
     }
 
     /// The addresses of the voters that count and have not answered.
-    pub(crate) fn missing(&self) -> impl Iterator<Item = &Addr> {
-        let voters = self.counting().flat_map(|membership| &membership.voters);
+    pub(crate) fn missing_addresses(&self) -> impl Iterator<Item = &Addr> {
+        let voters = self.counting_memberships().flat_map(|membership| &membership.voters);
         let silent = voters.filter(|(id, _)| !self.by_voter.contains_key(*id));
         let is_replaced = |addr: &Addr| self.by_voter.values().any(|answer| answer.from == *addr);
         silent.map(|(_, addr)| addr).filter(move |addr| !is_replaced(addr))
     }
 
     /// The addresses of the voters that count, pass `may_load`, and have answered without data.
-    pub(crate) fn without_data(&self, may_load: impl Fn(ReplId) -> bool) -> impl Iterator<Item = &Addr> {
-        let voters = self.counting().flat_map(|membership| membership.voters.keys());
+    pub(crate) fn addresses_without_data(&self, may_load: impl Fn(ReplId) -> bool) -> impl Iterator<Item = &Addr> {
+        let voters = self.counting_memberships().flat_map(|membership| membership.voters.keys());
         let answers = voters.filter(move |id| may_load(**id)).filter_map(|id| self.by_voter.get(id));
         answers.filter(|answer| answer.data.is_none()).map(|answer| &answer.from)
     }
 
     /// The membership that holds, and all newer ones. Their members may have the only copy of a committed write.
-    pub(crate) fn counting(&self) -> impl Iterator<Item = &Membership> {
-        let holding = self.holding().map(Membership::number);
-        let counts = move |membership: &&Membership| holding.is_some_and(|holding| membership.number() >= holding);
+    pub(crate) fn counting_memberships(&self) -> impl Iterator<Item = &Membership> {
+        let holding_number = self.holding_membership().map(Membership::number);
+        let counts = move |membership: &&Membership| holding_number.is_some_and(|number| membership.number() >= number);
         self.memberships.values().filter(counts)
     }
 }
@@ -266,24 +268,27 @@ pub(crate) mod tests {
     #[test]
     fn a_membership_that_never_held_excludes_no_candidate() {
         let answers = unheard_removal();
-        assert_eq!(answers.holding().unwrap().number(), number(1, 5));
-        assert_eq!(answers.standing(|membership| membership.sync.contains(&id('b'))).unwrap().number(), number(1, 5));
-        assert_eq!(answers.newest_standing().unwrap().number(), number(1, 6));
+        assert_eq!(answers.holding_membership().unwrap().number(), number(1, 5));
+        assert_eq!(
+            answers.standing_membership(|membership| membership.sync.contains(&id('b'))).unwrap().number(),
+            number(1, 5)
+        );
+        assert_eq!(answers.newest_standing_membership().unwrap().number(), number(1, 6));
     }
 
     #[test]
     fn a_membership_that_holds_excludes_the_removed_member() {
         let mut answers = unheard_removal();
         answers.add(id('c'), &addr('c'), 1, Some(&membership((1, 6), 'a', "a", "abc")), None);
-        assert_eq!(answers.holding().unwrap().number(), number(1, 6));
-        assert!(answers.standing(|membership| membership.sync.contains(&id('b'))).is_none());
+        assert_eq!(answers.holding_membership().unwrap().number(), number(1, 6));
+        assert!(answers.standing_membership(|membership| membership.sync.contains(&id('b'))).is_none());
     }
 
     #[test]
     fn a_minority_decides_nothing() {
         let mut answers = Answers::default();
         answers.add(id('a'), &addr('a'), 1, Some(&membership((1, 5), 'a', "ab", "abc")), None);
-        assert!(answers.holding().is_none() && answers.newest_standing().is_none());
+        assert!(answers.holding_membership().is_none() && answers.newest_standing_membership().is_none());
         assert_eq!(answers.silent_voters().into_keys().collect::<Vec<_>>(), [id('b'), id('c')]);
     }
 
@@ -291,13 +296,13 @@ pub(crate) mod tests {
     #[test]
     fn all_members_of_all_memberships_that_may_count_must_have_lost_data() {
         let mut answers = unheard_removal();
-        let own = lost(7).unwrap();
-        assert!(!answers.have_all_lost(id('a'), &own, 0, &Report::default()));
+        let own_data = lost(7).unwrap();
+        assert!(!answers.have_all_lost_data(id('a'), &own_data, 0, &Report::default()));
         answers.add(id('b'), &addr('b'), 1, Some(&membership((1, 5), 'a', "ab", "abc")), lost(7));
-        assert!(answers.have_all_lost(id('a'), &own, 0, &Report::default()));
-        assert_eq!(answers.server_with_more(id('a'), &own, |_| true), None);
-        assert_eq!(answers.server_with_more(id('a'), &lost(6).unwrap(), |_| true), Some(&addr('b')));
-        assert!(!answers.have_all_lost(id('a'), &own, 2, &Report::default()), "the answers are too old");
+        assert!(answers.have_all_lost_data(id('a'), &own_data, 0, &Report::default()));
+        assert_eq!(answers.server_with_more_data(id('a'), &own_data, |_| true), None);
+        assert_eq!(answers.server_with_more_data(id('a'), &lost(6).unwrap(), |_| true), Some(&addr('b')));
+        assert!(!answers.have_all_lost_data(id('a'), &own_data, 2, &Report::default()), "the answers are too old");
     }
 
     /// `a` has lost its folder. The witness `e` has not stored the membership that names it.
@@ -306,14 +311,17 @@ pub(crate) mod tests {
         let mut answers = Answers::default();
         let newest = membership((1, 5), 'a', "ab", "abce");
         let new = Replica { id: id('d'), addr: addr('a'), is_online: true, acked: Offset(0), is_heard: true };
-        let own = lost(7).unwrap();
+        let own_data = lost(7).unwrap();
         let report = Report { replicas: vec![new], witnesses: vec![addr('e')], ..Report::default() };
         answers.add(id('b'), &addr('b'), 1, Some(&newest), None);
         answers.add(id('e'), &addr('e'), 0, None, None);
         answers.add(id('c'), &addr('c'), 1, Some(&newest), None);
-        assert!(answers.holding().is_none() && !answers.have_all_lost(id('b'), &own, 0, &report), "c may still load");
+        assert!(
+            answers.holding_membership().is_none() && !answers.have_all_lost_data(id('b'), &own_data, 0, &report),
+            "c may still load"
+        );
         answers.add(id('c'), &addr('c'), 1, Some(&newest), lost(7));
-        assert!(answers.have_all_lost(id('b'), &own, 0, &report));
+        assert!(answers.have_all_lost_data(id('b'), &own_data, 0, &report));
     }
 
     #[test]
@@ -325,7 +333,7 @@ pub(crate) mod tests {
             answers.add(id('a'), &addr('a'), 3, Some(&alone), None);
             answers.add(id('b'), &addr('b'), 3, Some(&alone), lost(100).map(|data| Data { provenance, ..data }));
             assert_eq!(
-                answers.server_with_more(id('a'), &lost(7).unwrap(), |_| true).is_some(),
+                answers.server_with_more_data(id('a'), &lost(7).unwrap(), |_| true).is_some(),
                 is_richer,
                 "{provenance:?}"
             );

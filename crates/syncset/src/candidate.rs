@@ -39,15 +39,15 @@ pub(crate) struct Candidate {
     /// It may replace a living leader.
     takes_over: bool,
     /// When it became a candidate.
-    since: Mono,
+    candidate_since: Mono,
     /// When a server with more data has answered last. The next round may not have its answer yet.
     outdone_at: Option<Mono>,
     /// The term in which it has led before it was outvoted. No leader of an earlier one can lead any more.
     led_term: u64,
     /// The last obstacle that the log file names.
-    announced: Option<Event>,
+    announced_obstacle: Option<Event>,
     /// When it first found that it may lack committed writes.
-    incomplete_at: Option<Mono>,
+    incomplete_since: Option<Mono>,
     /// It leads with the data that it has. If no majority elects it before this time, it founds a shard of its own.
     forced_deadline: Option<Mono>,
     answers: Answers,
@@ -57,9 +57,9 @@ pub(crate) struct Candidate {
     /// It sends nothing before the next round.
     is_resting: bool,
     /// The next repetition.
-    next_beat: Mono,
+    next_beat_at: Mono,
     /// The end of this round.
-    round_end: Mono,
+    round_ends_at: Mono,
 }
 
 #[derive(Debug)]
@@ -73,7 +73,7 @@ struct Election {
     /// A voter has refused, so this term is lost or `base` is too old.
     is_refused: bool,
     /// Votes that come until then count.
-    until: Mono,
+    expires_at: Mono,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,13 +85,13 @@ enum Attempt {
 
 impl Election {
     /// Counts a vote. The voter's promise can only become shorter, because it accepts nothing more from the old leader.
-    fn vote(&mut self, by: ReplId, end: Mono) {
-        let known = self.votes.entry(by).or_insert(end);
-        *known = end.min(*known);
+    fn add_vote(&mut self, by: ReplId, promised_until: Mono) {
+        let earliest_end = self.votes.entry(by).or_insert(promised_until);
+        *earliest_end = promised_until.min(*earliest_end);
     }
 
     /// When the promises to the previous leader have ended at a majority; `None` until a majority has voted for us.
-    fn promises_end(&self) -> Option<Mono> {
+    fn promises_end_at(&self) -> Option<Mono> {
         let mut ends: Vec<Mono> = self.base.voters.keys().filter_map(|id| self.votes.get(id).copied()).collect();
         ends.sort_unstable();
         ends.get(self.base.majority() - 1).copied()
@@ -132,15 +132,15 @@ impl Candidate {
     }
 
     fn idle(now: Mono) -> Candidate {
-        Candidate { since: now, next_beat: now, round_end: now, ..Candidate::default() }
+        Candidate { candidate_since: now, next_beat_at: now, round_ends_at: now, ..Candidate::default() }
     }
 
-    fn rest(&mut self, now: Mono, time: Duration) {
+    fn rest(&mut self, now: Mono, pause: Duration) {
         self.answers = Answers::default();
         self.election = None;
         self.is_resting = true;
-        self.round_end = now + time;
-        self.next_beat = self.round_end;
+        self.round_ends_at = now + pause;
+        self.next_beat_at = self.round_ends_at;
     }
 
     fn begin_round(&mut self, core: &mut Core, now: Mono) {
@@ -153,13 +153,13 @@ impl Candidate {
 
     /// Extends the round. A voter with a slow disk hasn't stored its vote yet, and a new term would be one more write.
     fn extend_round(&mut self, core: &mut Core, now: Mono) {
-        self.round_end = now + CANDIDATE_ROUND + core.jitter(CANDIDATE_ROUND);
-        self.repeat(core, now);
+        self.round_ends_at = now + CANDIDATE_ROUND + core.jitter(CANDIDATE_ROUND);
+        self.repeat_requests(core, now);
     }
 
     /// Repeats the requests that have no answer yet.
-    fn repeat(&mut self, core: &mut Core, now: Mono) {
-        self.next_beat = now + BEAT;
+    fn repeat_requests(&mut self, core: &mut Core, now: Mono) {
+        self.next_beat_at = now + BEAT;
         // Our own voter answers without data, because comparisons take these from `core`.
         let data = None;
         self.answers.add(core.id(), &core.config.addr, core.term(), core.membership(), data);
@@ -170,12 +170,12 @@ impl Candidate {
     }
 
     /// Asks the silent voters for which an answer has another address than we know.
-    fn ask_moved(&self, core: &mut Core, theirs: &Membership) {
+    fn ask_moved_voters(&self, core: &mut Core, answered_membership: &Membership) {
         for (id, known) in self.answers.silent_voters() {
-            if let Some(addr) = theirs.voters.get(&id)
+            if let Some(addr) = answered_membership.voters.get(&id)
                 && *addr != known
             {
-                core.send(addr.clone(), Request::Compare { shard: theirs.shard });
+                core.send(addr.clone(), Request::Compare { shard: answered_membership.shard });
             }
         }
     }
@@ -196,7 +196,7 @@ impl Candidate {
             core.send(to, Request::Compare { shard });
         }
         // In a large cluster, each round asks others.
-        let first = core.index(strangers.len());
+        let first = core.random_index(strangers.len());
         let count = strangers.len().min(STRANGERS_MAX);
         for to in strangers.iter().cycle().skip(first).take(count) {
             core.send(to.clone(), Request::Compare { shard });
@@ -214,10 +214,10 @@ impl Candidate {
                 let names_us_as_leader = membership.as_ref().is_some_and(|membership| membership.leader == core.id());
                 let has_lease = data.is_some_and(|data| data.is_complete);
                 if names_us_as_leader && has_lease && self.forced_deadline.is_none() {
-                    core.close(now, Closed::Deposed);
+                    core.close_rule(now, Closed::Deposed);
                     self.announce_once(core, Event::Duplicate { of: from.clone() });
                     self.rest(now, DEPOSED_REST);
-                    self.since = self.round_end;
+                    self.candidate_since = self.round_ends_at;
                 }
                 return None;
             }
@@ -230,7 +230,7 @@ impl Candidate {
                 if names_new_membership {
                     ask_to_compare(core, self.answers.silent_voters());
                 } else if let Some(membership) = membership {
-                    self.ask_moved(core, membership);
+                    self.ask_moved_voters(core, membership);
                 }
             }
             Verdict::Granted { after } => {
@@ -238,7 +238,7 @@ impl Candidate {
                 if election.term != reply.term {
                     return None;
                 }
-                election.vote(reply.by, now + *after);
+                election.add_vote(reply.by, now + *after);
             }
             Verdict::Refused { .. } => {
                 if let Some(election) = &mut self.election
@@ -250,12 +250,12 @@ impl Candidate {
             }
             Verdict::Accepted { .. } => return None,
         }
-        self.decide(core, now)
+        self.advance_election(core, now)
     }
 
     /// Asks the address at which other voters know us. If our folder is a copy, the original answers there.
     fn look_for_original(&self, core: &mut Core, membership: &Membership) {
-        let may_be_copy = membership.leader == core.id() && !core.is_complete();
+        let may_be_copy = membership.leader == core.id() && !core.has_complete_data();
         if may_be_copy
             && let Some(addr) = membership.voters.get(&core.id())
             && *addr != core.config.addr
@@ -266,16 +266,16 @@ impl Candidate {
 
     /// Names an obstacle in the log file, once.
     fn announce_once(&mut self, core: &mut Core, event: Event) {
-        if self.announced.as_ref() != Some(&event) {
-            self.announced = Some(event.clone());
+        if self.announced_obstacle.as_ref() != Some(&event) {
+            self.announced_obstacle = Some(event.clone());
             core.announce(event);
         }
     }
 
     /// Our voter has accepted the proposal of a leader.
-    pub(crate) fn on_led(&mut self, core: &mut Core, now: Mono, membership: &Membership) {
+    pub(crate) fn on_proposal_accepted(&mut self, core: &mut Core, now: Mono, membership: &Membership) {
         if !self.takes_over {
-            core.depose(now, membership);
+            core.on_deposed(now, membership);
             self.rest(now, DEPOSED_REST);
         }
     }
@@ -284,26 +284,27 @@ impl Candidate {
         if self.forced_deadline.is_some_and(|deadline| deadline <= now) {
             return Some(Leader::founded_alone(core, now));
         }
-        if self.round_end <= now {
+        if self.round_ends_at <= now {
             self.on_round_end(core, now);
-        } else if self.next_beat <= now {
-            self.repeat(core, now);
+        } else if self.next_beat_at <= now {
+            self.repeat_requests(core, now);
         } else {
             return None;
         }
-        self.decide(core, now)
+        self.advance_election(core, now)
     }
 
     fn on_round_end(&mut self, core: &mut Core, now: Mono) {
         if !self.is_resting {
-            let lacks_majority = self.election.is_some() || self.answers.newest_standing().is_none();
+            let lacks_majority = self.election.is_some() || self.answers.newest_standing_membership().is_none();
             if lacks_majority {
-                core.close(now, Closed::NoMajority);
+                core.close_rule(now, Closed::NoMajority);
             }
             core.announce_wait();
-            self.name_awaited(core);
+            self.announce_awaited_voter(core);
         }
-        let may_still_win = self.election.as_ref().is_some_and(|election| !election.is_refused && now < election.until);
+        let may_still_win =
+            self.election.as_ref().is_some_and(|election| !election.is_refused && now < election.expires_at);
         if may_still_win && !core.bugs.has(Planted::HurriesElections) {
             self.extend_round(core, now);
         } else {
@@ -312,15 +313,15 @@ impl Candidate {
     }
 
     pub(crate) fn wakes_at(&self) -> (Mono, Timer) {
-        let end = match self.forced_deadline {
-            Some(deadline) => deadline.min(self.round_end),
-            None => self.round_end,
+        let ends_at = match self.forced_deadline {
+            Some(deadline) => deadline.min(self.round_ends_at),
+            None => self.round_ends_at,
         };
-        if self.next_beat < end { (self.next_beat, Timer::Beat) } else { (end, Timer::Round) }
+        if self.next_beat_at < ends_at { (self.next_beat_at, Timer::Beat) } else { (ends_at, Timer::Round) }
     }
 
-    fn decide(&mut self, core: &mut Core, now: Mono) -> Option<Box<Leader>> {
-        self.compare(core, now);
+    fn advance_election(&mut self, core: &mut Core, now: Mono) -> Option<Box<Leader>> {
+        self.compare_data(core, now);
         // Our own voter has voted for another candidate. Both would disturb each other without this pause.
         if self.election.as_ref().is_some_and(|election| election.term < core.term()) {
             let pause = core.jitter(CANDIDATE_ROUND);
@@ -337,23 +338,23 @@ impl Candidate {
     /// The membership with which this server may stand (rule 4). `None` if there is none, or if too few voters have
     /// answered.
     fn choose_base(&mut self, core: &mut Core, now: Mono) -> Option<Membership> {
-        let newest = self.answers.newest_standing()?;
+        let newest = self.answers.newest_standing_membership()?;
         if self.forced_deadline.is_some() {
-            return Some(self.answers.located(newest));
+            return Some(self.answers.with_current_addresses(newest));
         }
         // A newer one that doesn't hold was proposed by a leader that failed too early.
-        let current = match self.answers.holding() {
+        let current = match self.answers.holding_membership() {
             Some(holding) if holding.term >= self.led_term => holding,
             _ => newest,
         };
         // Sentinels take a primary that refuses everything for down, and never tell it to follow.
-        let is_long_incomplete = self.incomplete_at.is_some_and(|at| now.since(at) >= HOPELESS_AFTER);
-        let is_hopeless = is_long_incomplete && self.answers.leads(current);
+        let is_long_incomplete = self.incomplete_since.is_some_and(|since| now.since(since) >= HOPELESS_AFTER);
+        let is_hopeless = is_long_incomplete && self.answers.has_leader_with_lease(current);
         let gives_way = !self.takes_over || is_hopeless;
         let has_other_leader = current.leader != core.id() && current.term >= self.led_term;
         if gives_way && has_other_leader {
-            let current = self.answers.located(current);
-            core.depose(now, &current);
+            let current = self.answers.with_current_addresses(current);
+            core.on_deposed(now, &current);
             self.rest(now, DEPOSED_REST);
             return None;
         }
@@ -361,25 +362,28 @@ impl Candidate {
         if !self.takes_over && core.report.hands_over {
             return None;
         }
-        let as_member = self.answers.standing(|base| fitness::is_complete_member(core, base));
-        let base = as_member.or_else(|| self.answers.standing(|base| self.wins_comparison(core, now, base, ANY_TERM)));
+        let is_complete_member = |base: &Membership| fitness::is_complete_member(core, base);
+        let wins_comparison = |base: &Membership| self.wins_comparison(core, now, base, ANY_TERM);
+        let base_as_member = self.answers.standing_membership(is_complete_member);
+        let base = base_as_member.or_else(|| self.answers.standing_membership(wins_comparison));
         let Some(base) = base else {
-            if self.incomplete_at.is_none() {
-                self.incomplete_at = Some(now);
+            if self.incomplete_since.is_none() {
+                self.incomplete_since = Some(now);
             }
-            core.close(now, Closed::Incomplete);
+            core.close_rule(now, Closed::Incomplete);
             return None;
         };
-        Some(self.answers.located(base))
+        Some(self.answers.with_current_addresses(base))
     }
 
     fn stand(&mut self, core: &mut Core, now: Mono, base: Membership, attempt: Attempt) {
-        let term = self.heard_term.max(self.answers.term()).max(core.term()) + 1;
-        let until = now + ELECTION_TIMEOUT;
-        self.election = Some(Election { base, term, votes: BTreeMap::new(), attempt, is_refused: false, until });
-        self.round_end = self.round_end.max(now + CANDIDATE_ROUND);
+        let highest_term_of_others = self.heard_term.max(self.answers.highest_term());
+        let term = highest_term_of_others.max(core.term()) + 1;
+        let expires_at = now + ELECTION_TIMEOUT;
+        self.election = Some(Election { base, term, votes: BTreeMap::new(), attempt, is_refused: false, expires_at });
+        self.round_ends_at = self.round_ends_at.max(now + CANDIDATE_ROUND);
         // A majority answers, but it may be distant.
-        self.postpone_forced_deadline(self.since + 2 * FORCED_WAIT);
+        self.postpone_forced_deadline(self.candidate_since + 2 * FORCED_WAIT);
         self.ask_for_votes(core, now);
     }
 
@@ -395,14 +399,14 @@ impl Candidate {
         let id = core.id();
         let base = &election.base;
         let request = Request::Elect { shard: base.shard, term: election.term, candidate: id, knows: base.number() };
-        let own_reply = core.vote(now, &request);
+        let own_reply = core.ask_own_voter(now, &request);
         for (voter, addr) in &base.voters {
             if *voter != id {
                 core.send(addr.clone(), request.clone());
             }
         }
         if let Verdict::Granted { after } = own_reply.verdict {
-            election.vote(id, now + after);
+            election.add_vote(id, now + after);
         }
         if election.attempt == Attempt::Second {
             ask_to_compare(core, self.answers.voters());
@@ -412,12 +416,13 @@ impl Candidate {
     /// Leads if a majority has voted for us, and if the previous leader can't answer any more (rule 6).
     fn count_votes(&mut self, core: &mut Core, now: Mono) -> Option<Box<Leader>> {
         let election = self.election.as_ref()?;
-        let promises_end = election.promises_end()?;
-        if promises_end > now && !core.bugs.has(Planted::SkipsPromises) {
-            core.close(now, Closed::AwaitsPromises);
-            self.next_beat = self.next_beat.min(promises_end);
-            self.round_end = self.round_end.max(promises_end + CANDIDATE_ROUND);
-            self.postpone_forced_deadline(promises_end + CANDIDATE_ROUND);
+        let promises_end_at = election.promises_end_at()?;
+        if promises_end_at > now && !core.bugs.has(Planted::SkipsPromises) {
+            core.close_rule(now, Closed::AwaitsPromises);
+            // Wake when the promises end, and don't give the election up before.
+            self.next_beat_at = self.next_beat_at.min(promises_end_at);
+            self.round_ends_at = self.round_ends_at.max(promises_end_at + CANDIDATE_ROUND);
+            self.postpone_forced_deadline(promises_end_at + CANDIDATE_ROUND);
             return None;
         }
         let term = election.term;

@@ -18,21 +18,21 @@ pub(crate) struct Core {
     pub(crate) bugs: Bugs,
     /// The last report.
     pub(crate) report: Report,
-    pub(crate) basis: Basis,
+    pub(crate) completeness_basis: Basis,
     rng: Rng,
     /// The rule that the driver knows; `None` before the first one.
     rule: Option<Rule>,
     /// The end of the lease that the driver knows.
-    lease: Mono,
+    lease_until: Mono,
     /// The leader that the driver knows.
-    leader: Option<ReplId>,
+    named_leader: Option<ReplId>,
     /// The membership that our voter is storing.
-    saving: Option<PendingSave>,
+    pending_save: Option<PendingSave>,
     /// The number of the last such write.
-    saves: u64,
+    save_count: u64,
     /// The reason for waiting that the log file names.
     announced_wait: Option<Closed>,
-    out: VecDeque<Output>,
+    outputs: VecDeque<Output>,
 }
 
 #[derive(Debug)]
@@ -57,21 +57,21 @@ impl Core {
     pub(crate) fn new(config: Config, saved: Saved, seed: u64, now: Mono) -> Core {
         let bugs = Bugs(config.planted);
         let mut voter = Voter::new(config.id, saved, now);
-        voter.plant(bugs);
+        voter.plant_bugs(bugs);
         Core {
             config,
             voter,
             bugs,
             report: Report::default(),
-            basis: Basis::Loading,
+            completeness_basis: Basis::Loading,
             rng: Rng::new(seed),
             rule: None,
-            lease: Mono::default(),
-            leader: None,
-            saving: None,
-            saves: 0,
+            lease_until: Mono::default(),
+            named_leader: None,
+            pending_save: None,
+            save_count: 0,
             announced_wait: None,
-            out: VecDeque::new(),
+            outputs: VecDeque::new(),
         }
     }
 
@@ -89,7 +89,7 @@ impl Core {
     }
 
     /// Whether this server is the last leader that it knows.
-    pub(crate) fn has_led(&self) -> bool {
+    pub(crate) fn is_last_known_leader(&self) -> bool {
         self.membership().is_some_and(|membership| membership.leader == self.id())
     }
 
@@ -99,7 +99,7 @@ impl Core {
     }
 
     /// A new id for a shard.
-    pub(crate) fn new_id(&mut self) -> ReplId {
+    pub(crate) fn new_shard_id(&mut self) -> ReplId {
         ReplId::random(&mut self.rng)
     }
 
@@ -109,7 +109,7 @@ impl Core {
     }
 
     /// A random index of a list of this length.
-    pub(crate) fn index(&mut self, length: usize) -> usize {
+    pub(crate) fn random_index(&mut self, length: usize) -> usize {
         self.rng.below(length as u64) as usize
     }
 
@@ -126,7 +126,7 @@ impl Core {
 
     /// Gives the voters that ask to follow us their present addresses. After all have moved, a candidate has no other way to
     /// find the other replicas of its former primary.
-    pub(crate) fn locate(&self, membership: &mut Membership) {
+    pub(crate) fn update_voter_addresses(&self, membership: &mut Membership) {
         if self.bugs.has(Planted::HidesAddresses) {
             return;
         }
@@ -138,32 +138,32 @@ impl Core {
     }
 
     /// The end of our data.
-    pub(crate) fn end(&self) -> Offset {
+    pub(crate) fn data_end(&self) -> Offset {
         self.report.at.map_or(Offset::default(), |at| at.end)
     }
 
-    pub(crate) fn committed(&self) -> Position {
+    pub(crate) fn committed_position(&self) -> Position {
         let history = self.report.at.map_or(ReplId::NONE, |at| at.history);
         Position { history, end: self.report.committed }
     }
 
-    pub(crate) fn is_complete(&self) -> bool {
-        self.basis != Basis::Loading && self.voter.saved().is_complete
+    pub(crate) fn has_complete_data(&self) -> bool {
+        self.completeness_basis != Basis::Loading && self.voter.saved().is_complete
     }
 
-    pub(crate) fn set_complete(&mut self, is_complete: bool) {
+    pub(crate) fn set_data_complete(&mut self, is_complete: bool) {
         if self.voter.saved().is_complete != is_complete {
             self.voter.saved_mut().is_complete = is_complete;
-            self.store();
+            self.store_state();
         }
     }
 
-    /// The state of our data for other members. `leads` says whether we may answer (rule 6).
+    /// The state of our data for other members. `leads_with_lease` says whether we may answer (rule 6).
     ///
     /// Other members learn from a leader what they lack. So a server that its own membership names as the leader, but
     /// that may have been replaced, says nothing.
-    pub(crate) fn data(&self, leads: bool) -> Option<Data> {
-        let may_be_replaced_leader = !leads && self.has_led() && self.is_complete();
+    pub(crate) fn data_for_others(&self, leads_with_lease: bool) -> Option<Data> {
+        let may_be_replaced_leader = !leads_with_lease && self.is_last_known_leader() && self.has_complete_data();
         if self.report.at.is_none() || may_be_replaced_leader {
             return None;
         }
@@ -175,23 +175,24 @@ impl Core {
         let provenance = self.voter.saved().source.map(|Source { term, committed }| {
             let is_from_source = at.history == committed.history || self.report.previous == Some(committed.history);
             let term = if is_from_source { term } else { 0 };
-            Provenance { term, committed: committed.end.min(at.end) }
+            let committed_end_in_our_data = committed.end.min(at.end);
+            Provenance { term, committed: committed_end_in_our_data }
         });
-        Data { at, is_complete: self.is_complete(), provenance }
+        Data { at, is_complete: self.has_complete_data(), provenance }
     }
 
     /// Whether this server has less than it had of the committed data.
     pub(crate) fn has_lost_committed(&self) -> bool {
-        self.voter.saved().source.is_some_and(|source| self.end() < source.committed.end)
+        self.voter.saved().source.is_some_and(|source| self.data_end() < source.committed.end)
     }
 
     /// The leader of this term says how much is committed. That concerns our data only if they are from its log.
     pub(crate) fn note_source(&mut self, term: u64, committed: Position) {
         let Some(at) = self.report.at else { return };
-        if self.basis == Basis::Files {
-            self.basis = Basis::Leader;
+        if self.completeness_basis == Basis::Files {
+            self.completeness_basis = Basis::Leader;
             if at.end < committed.end {
-                self.set_complete(false);
+                self.set_data_complete(false);
             }
         }
         if at.history != committed.history {
@@ -209,7 +210,7 @@ impl Core {
 
     /// This server has data of the shard's leader. Earlier acknowledgements may have counted, so the leader has to say
     /// how much it has. The caller stores this.
-    pub(crate) fn join(&mut self, shard: ReplId) {
+    pub(crate) fn join_shard(&mut self, shard: ReplId) {
         let saved = self.voter.saved_mut();
         saved.shard = Some(shard);
         saved.is_complete = false;
@@ -219,11 +220,11 @@ impl Core {
         }
     }
 
-    pub(crate) fn leave(&mut self) {
+    pub(crate) fn leave_shard(&mut self) {
         let Some(shard) = self.voter.leave_shard() else { return };
-        self.leader = None;
+        self.named_leader = None;
         self.report.is_linked = false;
-        self.store();
+        self.store_state();
         self.announce(Event::Left { shard });
     }
 
@@ -233,57 +234,58 @@ impl Core {
 
     // ---- outputs ----------------------------------------------------------------------------------------
 
-    pub(crate) fn push(&mut self, output: Output) {
-        self.out.push_back(output);
+    pub(crate) fn push_output(&mut self, output: Output) {
+        self.outputs.push_back(output);
     }
 
-    pub(crate) fn pop(&mut self) -> Option<Output> {
-        self.out.pop_front()
+    pub(crate) fn pop_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
     }
 
     pub(crate) fn announce(&mut self, event: Event) {
-        self.push(Output::Announce(event));
+        self.push_output(Output::Announce(event));
     }
 
     pub(crate) fn send(&mut self, to: Addr, request: Request) {
-        self.push(Output::Send { to, request });
+        self.push_output(Output::Send { to, request });
     }
 
-    pub(crate) fn store(&mut self) {
-        self.saving = None;
-        self.push(Output::Store(self.voter.saved().clone()));
+    pub(crate) fn store_state(&mut self) {
+        self.pending_save = None;
+        self.push_output(Output::Store(self.voter.saved().clone()));
     }
 
     /// Asks our own voter. Its state is durable before any later output is performed.
-    pub(crate) fn vote(&mut self, now: Mono, request: &Request) -> Reply {
+    pub(crate) fn ask_own_voter(&mut self, now: Mono, request: &Request) -> Reply {
         let (reply, must_store) = self.voter.handle_without_data(now, request);
         if must_store {
-            self.store();
+            self.store_state();
         }
         reply
     }
 
     /// Asks our own voter to accept our own proposal. A slow disk doesn't delay the leader: the voter promises at once,
     /// and counts as having stored the membership later.
-    pub(crate) fn accept(&mut self, now: Mono, membership: &Membership) -> Reply {
-        let mut reply = self.voter.promise(now, membership.shard);
+    pub(crate) fn accept_own_proposal(&mut self, now: Mono, membership: &Membership) -> Reply {
+        let mut reply = self.voter.promise_own_leader(now, membership.shard);
         if self.bugs.has(Planted::CountsUnsaved) {
             reply.verdict = Verdict::Accepted { stamp: now, stored: membership.number(), promise: PROMISE };
         }
-        let newest = self.saving.as_ref().map(|pending| &pending.membership).or(self.membership());
+        let being_saved = self.pending_save.as_ref().map(|pending| &pending.membership);
+        let newest = being_saved.or(self.membership());
         if newest.is_none_or(|newest| newest.number() < membership.number()) {
             let mut saved = self.voter.saved().clone();
             saved.accept(membership);
-            self.saves += 1;
-            self.saving = Some(PendingSave { number: self.saves, membership: membership.clone() });
-            self.push(Output::Save { number: self.saves, saved });
+            self.save_count += 1;
+            self.pending_save = Some(PendingSave { number: self.save_count, membership: membership.clone() });
+            self.push_output(Output::Save { number: self.save_count, saved });
         }
         reply
     }
 
     /// Our voter has stored a membership. Returns false if something else was stored instead.
     pub(crate) fn on_saved(&mut self, number: u64) -> bool {
-        let Some(pending) = self.saving.take_if(|pending| pending.number == number) else { return false };
+        let Some(pending) = self.pending_save.take_if(|pending| pending.number == number) else { return false };
         self.voter.saved_mut().accept(&pending.membership);
         true
     }
@@ -294,42 +296,42 @@ impl Core {
         let saved = self.voter.saved_mut();
         saved.shard = Some(shard);
         saved.is_complete = true;
-        self.basis = Basis::Leader;
-        self.leader = Some(self.id());
+        self.completeness_basis = Basis::Leader;
+        self.named_leader = Some(self.id());
     }
 
-    pub(crate) fn open(&mut self, rule: Rule) {
+    pub(crate) fn open_rule(&mut self, rule: Rule) {
         if self.rule.as_ref() != Some(&rule) {
-            self.push(Output::Rule(rule.clone()));
+            self.push_output(Output::Rule(rule.clone()));
             self.rule = Some(rule);
             self.announced_wait = None;
         }
     }
 
     pub(crate) fn extend_lease(&mut self, until: Mono) {
-        if until > self.lease {
-            self.lease = until;
-            self.push(Output::Lease { until });
+        if until > self.lease_until {
+            self.lease_until = until;
+            self.push_output(Output::Lease { until });
         }
     }
 
     /// Closes the rule, and ends the lease. Returns whether the reason is a new one.
-    pub(crate) fn close(&mut self, now: Mono, reason: Closed) -> bool {
+    pub(crate) fn close_rule(&mut self, now: Mono, reason: Closed) -> bool {
         let rule = Rule::Closed(reason);
         if self.rule.as_ref() == Some(&rule) {
             return false;
         }
-        self.push(Output::Rule(rule.clone()));
+        self.push_output(Output::Rule(rule.clone()));
         self.rule = Some(rule);
-        if self.lease > now {
-            self.lease = now;
-            self.push(Output::Lease { until: now });
+        if self.lease_until > now {
+            self.lease_until = now;
+            self.push_output(Output::Lease { until: now });
         }
         true
     }
 
     /// The reason why we don't lead; `None` while we lead.
-    pub(crate) fn closed(&self) -> Option<Closed> {
+    pub(crate) fn closed_reason(&self) -> Option<Closed> {
         match self.rule {
             Some(Rule::Open { .. }) => None,
             Some(Rule::Closed(reason)) => Some(reason),
@@ -339,7 +341,7 @@ impl Core {
 
     /// Names the reason of a closed rule in the log file, once.
     pub(crate) fn announce_wait(&mut self) {
-        let Some(reason) = self.closed() else { return };
+        let Some(reason) = self.closed_reason() else { return };
         if self.announced_wait != Some(reason) {
             self.announced_wait = Some(reason);
             self.announce(Event::Waits(reason));
@@ -349,27 +351,27 @@ impl Core {
     /// Names the leader to the driver, if it is another one than before.
     pub(crate) fn name_leader(&mut self, membership: &Membership) {
         let leader = membership.leader;
-        if self.leader == Some(leader) || leader == self.id() {
+        if self.named_leader == Some(leader) || leader == self.id() {
             return;
         }
-        if let Some(at) = membership.voters.get(&leader) {
-            self.leader = Some(leader);
-            self.push(Output::Leader { at: at.clone() });
+        if let Some(addr) = membership.voters.get(&leader) {
+            self.named_leader = Some(leader);
+            self.push_output(Output::Leader { at: addr.clone() });
         }
     }
 
     /// The driver follows this leader already.
     pub(crate) fn keep_leader(&mut self, membership: &Membership) {
-        self.leader = Some(membership.leader);
+        self.named_leader = Some(membership.leader);
     }
 
     pub(crate) fn knows_leader(&self, membership: &Membership) -> bool {
-        self.leader == Some(membership.leader)
+        self.named_leader == Some(membership.leader)
     }
 
     /// Passes a proposal of our leader on to our own replicas, which it doesn't know. They follow it from then on. That
     /// includes those that we have refused, because only the leader can give them a snapshot.
-    pub(crate) fn pass_on(&mut self, request: &Request) {
+    pub(crate) fn pass_on_proposal(&mut self, request: &Request) {
         let online = self.report.replicas.iter().filter(|replica| replica.is_online);
         let mut recipients: BTreeSet<Addr> = online.map(|replica| replica.addr.clone()).collect();
         for (id, addr) in &self.report.applicants {
@@ -386,13 +388,13 @@ impl Core {
 
     /// Forgets which leader the driver knows, because it has a new role.
     pub(crate) fn forget_leader(&mut self) {
-        self.leader = None;
+        self.named_leader = None;
     }
 
     /// Another server leads the shard, although this one was told to lead.
-    pub(crate) fn depose(&mut self, now: Mono, membership: &Membership) {
-        let is_new = self.close(now, Closed::Deposed);
-        if is_new && let Some(by) = membership.voters.get(&membership.leader).cloned() {
+    pub(crate) fn on_deposed(&mut self, now: Mono, membership: &Membership) {
+        let is_newly_deposed = self.close_rule(now, Closed::Deposed);
+        if is_newly_deposed && let Some(by) = membership.voters.get(&membership.leader).cloned() {
             self.announce(Event::Deposed { term: membership.term, by });
         }
         self.name_leader(membership);
@@ -400,6 +402,6 @@ impl Core {
 
     /// Whether this server may lead with its data.
     pub(crate) fn may_lead(&self) -> bool {
-        self.is_complete() || self.bugs.has(Planted::LeadsIncomplete)
+        self.has_complete_data() || self.bugs.has(Planted::LeadsIncomplete)
     }
 }

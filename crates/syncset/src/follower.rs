@@ -25,7 +25,7 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    pub(crate) fn of(core: &Core, membership: &Membership, committed: &Position, follows: bool) -> Part {
+    pub(crate) fn of(core: &Core, membership: &Membership, committed: &Position, is_follower: bool) -> Part {
         if core.shard() == Some(membership.shard) {
             return Part::Member;
         }
@@ -33,7 +33,7 @@ impl Part {
         let has_shard_history = core.report.at.is_some_and(|at| at.history == committed.history);
         let has_shard_data = if core.has_left(membership.shard) {
             // The data are still here for a while, so only a new link shows that this server returns.
-            follows && core.report.is_linked && has_shard_history
+            is_follower && core.report.is_linked && has_shard_history
         } else if core.report.at.is_some() {
             has_shard_history
         } else {
@@ -57,9 +57,9 @@ impl Part {
 #[derive(Debug, Default)]
 pub(crate) struct Follower {
     /// The end of the leader's data.
-    goal: Option<Position>,
+    leader_position: Option<Position>,
     /// Since when this server, the last leader, has followed its own replica.
-    circles_since: Option<Mono>,
+    in_circle_since: Option<Mono>,
     pub(crate) survey: Survey,
     /// It gets the leader's data, but perhaps through another replica.
     may_be_chained: bool,
@@ -82,19 +82,25 @@ impl Follower {
             && Some(membership.shard) == core.shard()
             && data.is_complete
         {
-            self.goal = Some(data.at);
+            self.leader_position = Some(data.at);
         }
     }
 
     /// Our voter has accepted a proposal. A direct link to the leader stays, because the address in the membership may be a
     /// worse one than that of the configuration.
-    pub(crate) fn on_led(&mut self, core: &mut Core, now: Mono, membership: &Membership, committed: &Position) {
+    pub(crate) fn on_proposal_accepted(
+        &mut self,
+        core: &mut Core,
+        now: Mono,
+        membership: &Membership,
+        committed: &Position,
+    ) {
         let has_leaders_history = core.report.at.is_some_and(|at| at.history == committed.history);
         let has_stream = core.report.is_linked && has_leaders_history;
-        let primary = self.primary_id(core, membership);
-        self.watch_detour(core, now, membership, primary);
-        self.may_be_chained = has_stream && primary.is_none() && !core.knows_leader(membership);
-        if has_stream && primary == Some(membership.leader) {
+        let primary_id = self.primary_id(core, membership);
+        self.watch_detour(core, now, membership, primary_id);
+        self.may_be_chained = has_stream && primary_id.is_none() && !core.knows_leader(membership);
+        if has_stream && primary_id == Some(membership.leader) {
             core.keep_leader(membership);
         } else if !self.may_be_chained {
             core.name_leader(membership);
@@ -106,14 +112,14 @@ impl Follower {
         let primary = core.report.primary.as_ref()?;
         match membership.voters.iter().find(|(_, addr)| *addr == primary) {
             Some((id, _)) => Some(*id),
-            None => self.survey.primary(core),
+            None => self.survey.primary_id(core),
         }
     }
 
     /// Returns to the leader if this replica has followed another voter for too long. Behind that voter, it can't be a member.
-    fn watch_detour(&mut self, core: &mut Core, now: Mono, membership: &Membership, primary: Option<ReplId>) {
+    fn watch_detour(&mut self, core: &mut Core, now: Mono, membership: &Membership, primary_id: Option<ReplId>) {
         let Membership { leader, term, .. } = *membership;
-        let follows_other_voter = primary.is_some_and(|id| id != leader && membership.voters.contains_key(&id));
+        let follows_other_voter = primary_id.is_some_and(|id| id != leader && membership.voters.contains_key(&id));
         if !follows_other_voter {
             self.detour = None;
             return;
@@ -136,20 +142,20 @@ impl Follower {
     /// follow it. Then no server leads, and Redis' Sentinels find none that they would promote. The same happens if all
     /// servers restart with the roles that they had before a handover.
     fn look_for_circle(&mut self, core: &mut Core, now: Mono) {
-        let is_in_circle = core.has_led() && self.follows_own_replica(core);
+        let is_in_circle = core.is_last_known_leader() && self.follows_own_replica(core);
         if !is_in_circle {
-            self.circles_since = None;
+            self.in_circle_since = None;
             return;
         }
-        let since = *self.circles_since.get_or_insert(now);
+        let since = *self.in_circle_since.get_or_insert(now);
         if now.since(since) >= LONGEST_CIRCLE {
-            self.circles_since = None;
-            core.push(Output::Resume);
+            self.in_circle_since = None;
+            core.push_output(Output::Resume);
         }
     }
 
     fn follows_own_replica(&self, core: &Core) -> bool {
-        let Some(primary) = self.survey.primary(core) else { return false };
+        let Some(primary) = self.survey.primary_id(core) else { return false };
         let report = &core.report;
         let is_online = report.replicas.iter().any(|replica| replica.id == primary && replica.is_online);
         // A replica without a link refuses its own replicas.
@@ -160,24 +166,24 @@ impl Follower {
     pub(crate) fn on_report(&mut self, core: &mut Core, now: Mono) {
         self.look_for_circle(core, now);
         let Some(at) = core.report.at else { return };
-        let is_empty = at.end == Offset(0) && !core.is_complete() && !core.report.is_linked;
+        let is_empty = at.end == Offset(0) && !core.has_complete_data() && !core.report.is_linked;
         if is_empty && self.survey.is_abandoned(core) && !core.bugs.has(Planted::GuardsNothing) {
-            core.leave();
+            core.leave_shard();
             return;
         }
-        let may_wait_in_vain = core.has_led() || !core.report.is_linked || self.may_be_chained;
+        let may_wait_in_vain = core.is_last_known_leader() || !core.report.is_linked || self.may_be_chained;
         if may_wait_in_vain {
             self.survey.ask_if_due(core, now);
         } else {
             self.survey.stop();
         }
-        if core.is_complete() {
+        if core.has_complete_data() {
             return;
         }
-        match self.goal {
-            Some(goal) if goal.history == at.history => {
-                if at.end >= goal.end {
-                    core.set_complete(true);
+        match self.leader_position {
+            Some(leader_position) if leader_position.history == at.history => {
+                if at.end >= leader_position.end {
+                    core.set_data_complete(true);
                 }
             }
             _ => ask_leader(core),
@@ -187,7 +193,7 @@ impl Follower {
 
 /// Asks the leader for the end of its data, unless the last known leader is this server.
 fn ask_leader(core: &mut Core) {
-    if !core.has_led()
+    if !core.is_last_known_leader()
         && let Some(membership) = core.membership()
         && let Some(to) = membership.voters.get(&membership.leader)
     {
@@ -201,12 +207,12 @@ fn ask_leader(core: &mut Core) {
 #[derive(Debug, Default)]
 pub(crate) struct Founder {
     /// The ends of their data, from their answers.
-    replicas: BTreeMap<ReplId, Position>,
+    replica_positions: BTreeMap<ReplId, Position>,
 }
 
 impl Founder {
     pub(crate) fn new(core: &mut Core, now: Mono) -> Founder {
-        core.close(now, Closed::NeedsReplica);
+        core.close_rule(now, Closed::NeedsReplica);
         core.announce_wait();
         Founder::default()
     }
@@ -214,7 +220,7 @@ impl Founder {
     pub(crate) fn on_replied(&mut self, core: &mut Core, now: Mono, reply: &Reply) -> Option<Box<Leader>> {
         let Verdict::Known { data: Some(data), .. } = &reply.verdict else { return None };
         let replica = core.replica(reply.by)?;
-        self.replicas.insert(replica.id, data.at);
+        self.replica_positions.insert(replica.id, data.at);
         self.found_if_ready(core, now)
     }
 
@@ -222,7 +228,7 @@ impl Founder {
         if core.bugs.has(Planted::FoundsAlone) {
             return Some(Leader::founded_alone(core, now));
         }
-        self.replicas.retain(|id, _| core.replica(*id).is_some());
+        self.replica_positions.retain(|id, _| core.replica(*id).is_some());
         if let Some(leader) = self.found_if_ready(core, now) {
             return Some(leader);
         }
@@ -235,10 +241,10 @@ impl Founder {
     }
 
     fn found_if_ready(&self, core: &mut Core, now: Mono) -> Option<Box<Leader>> {
-        let ours = core.report.at?;
-        let has_all = |at: &Position| at.history == ours.history && at.end >= ours.end;
+        let own_position = core.report.at?;
+        let has_all_data = |at: &Position| at.history == own_position.history && at.end >= own_position.end;
         let mut online = core.report.replicas.iter().filter(|replica| replica.is_online);
-        let first = online.find(|replica| self.replicas.get(&replica.id).is_some_and(has_all))?;
+        let first = online.find(|replica| self.replica_positions.get(&replica.id).is_some_and(has_all_data))?;
         let voters = BTreeMap::from([(first.id, first.addr.clone())]);
         Some(Leader::founded(core, now, voters))
     }

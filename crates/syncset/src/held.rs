@@ -12,52 +12,52 @@ const HELD_MAX: usize = 1024;
 #[derive(Debug)]
 pub struct HeldAnswers<T> {
     /// For each shard with votes that are not durable, the first state that has all of them.
-    changed: BTreeMap<ReplId, u64>,
+    first_state_by_shard: BTreeMap<ReplId, u64>,
     held: Vec<Held<T>>,
 }
 
 #[derive(Debug)]
 struct Held<T> {
     /// The number of the state that must be durable first.
-    waits_for: u64,
+    awaited_state: u64,
     answer: T,
 }
 
 impl<T> Default for HeldAnswers<T> {
     fn default() -> Self {
-        HeldAnswers { changed: BTreeMap::new(), held: Vec::new() }
+        HeldAnswers { first_state_by_shard: BTreeMap::new(), held: Vec::new() }
     }
 }
 
 impl<T> HeldAnswers<T> {
     /// The state with this number has new votes of `shard`.
-    pub fn on_changed(&mut self, shard: ReplId, number: u64) {
-        self.changed.insert(shard, number);
+    pub fn on_changed(&mut self, shard: ReplId, state_number: u64) {
+        self.first_state_by_shard.insert(shard, state_number);
     }
 
     /// Returns an answer about `shard` if it may leave now.
     pub fn pass(&mut self, shard: ReplId, answer: T) -> Option<T> {
-        let Some(number) = self.changed.get(&shard) else { return Some(answer) };
+        let Some(state_number) = self.first_state_by_shard.get(&shard) else { return Some(answer) };
         if self.held.len() < HELD_MAX {
-            self.held.push(Held { waits_for: *number, answer });
+            self.held.push(Held { awaited_state: *state_number, answer });
         }
         None
     }
 
     /// The state with this number is durable. Returns the answers that may leave.
-    pub fn on_saved(&mut self, number: u64) -> Vec<T> {
-        self.changed.retain(|_, first| *first > number);
-        self.take_waiting_for(number)
+    pub fn on_saved(&mut self, state_number: u64) -> Vec<T> {
+        self.first_state_by_shard.retain(|_, first_state| *first_state > state_number);
+        self.take_waiting_for(state_number)
     }
 
     /// The state with this number could not be written. Returns the answers that have waited for it, and must not leave.
-    pub fn on_failed(&mut self, number: u64) -> Vec<T> {
-        self.take_waiting_for(number)
+    pub fn on_failed(&mut self, state_number: u64) -> Vec<T> {
+        self.take_waiting_for(state_number)
     }
 
     /// Takes the answers that wait for the state with this number, or for an earlier one.
-    fn take_waiting_for(&mut self, number: u64) -> Vec<T> {
-        self.held.extract_if(.., |held| held.waits_for <= number).map(|held| held.answer).collect()
+    fn take_waiting_for(&mut self, state_number: u64) -> Vec<T> {
+        self.held.extract_if(.., |held| held.awaited_state <= state_number).map(|held| held.answer).collect()
     }
 }
 

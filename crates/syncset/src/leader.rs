@@ -26,40 +26,40 @@ pub(crate) struct Leader {
     /// The newest membership of this term.
     pub(crate) membership: Membership,
     /// The one before, which also counts until `membership` holds.
-    previous: Option<Membership>,
+    previous_membership: Option<Membership>,
     /// Whether a majority of the voters has stored `membership`.
-    holds: bool,
+    membership_holds: bool,
     /// Whether a membership of this term has held. Before that, nothing is answered.
-    is_open: bool,
+    is_term_open: bool,
     /// Whether this leader has founded the shard.
     is_founder: bool,
     /// The end of our data at the election. An earlier leader may have committed all of them.
-    inherited: Offset,
+    inherited_end: Offset,
     voters: BTreeMap<ReplId, VoterState>,
-    members: BTreeMap<ReplId, Progress>,
+    member_progress: BTreeMap<ReplId, Progress>,
     /// Replicas whose acknowledgements count before they are members.
-    joining: BTreeSet<ReplId>,
+    joining_replicas: BTreeSet<ReplId>,
     /// The last answer from each address.
-    answered: BTreeMap<Addr, LastAnswer>,
+    last_answers: BTreeMap<Addr, LastAnswer>,
     /// The members that were removed because of their silence.
-    removed: BTreeMap<ReplId, Removals>,
+    removals: BTreeMap<ReplId, Removals>,
     /// Of the voters and the replicas.
     round_trips: BTreeMap<ReplId, RoundTrip>,
     /// For each replica whose acknowledgements don't count.
-    goals: BTreeMap<ReplId, Goal>,
+    catch_up_goals: BTreeMap<ReplId, Goal>,
     /// The servers that must go, each with the time until which it stays out.
-    retired: BTreeMap<ReplId, Mono>,
+    retired_until: BTreeMap<ReplId, Mono>,
     /// The time of the last report.
     reported_at: Mono,
     /// The next renewal.
-    next_beat: Mono,
+    next_beat_at: Mono,
     last_renewal: Renewal,
     /// See `idle.rs`.
     pub(crate) is_idle: bool,
     /// The end of the promises of a majority.
-    lease: Mono,
+    lease_until: Mono,
     /// The time at which the rule is closed if no majority answers.
-    expiry: Option<Mono>,
+    rule_closes_at: Option<Mono>,
 }
 
 #[derive(Debug)]
@@ -85,14 +85,14 @@ struct Goal {
 struct Renewal {
     at: Mono,
     /// The end of the committed data that it has named.
-    committed: Offset,
+    committed_end: Offset,
 }
 
 /// Promises are ordered by their end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Promise {
     /// By our clock.
-    end: Mono,
+    ends_at: Mono,
     length: Duration,
 }
 
@@ -100,11 +100,11 @@ struct Promise {
 #[derive(Debug, Default)]
 struct VoterState {
     /// The time of the newest request that the voter has accepted.
-    stamp: Option<Mono>,
+    accepted_stamp: Option<Mono>,
     /// The promise that ends last.
     promise: Option<Promise>,
-    stored: MembershipNumber,
-    heard: Mono,
+    stored_number: MembershipNumber,
+    heard_at: Mono,
     /// It refuses to be a member, because it has left the shard.
     has_left: bool,
 }
@@ -113,18 +113,18 @@ struct VoterState {
 #[derive(Debug, Default)]
 struct Progress {
     /// When they began to count.
-    since: Mono,
+    counted_since: Mono,
     acked: Offset,
     /// The member is silent as long as it hasn't acknowledged this.
-    goal: Offset,
-    silent: Duration,
+    goal_end: Offset,
+    silent_for: Duration,
     /// The silence that the leader tolerates.
-    limit: Duration,
+    silence_limit: Duration,
 }
 
 impl Progress {
     fn is_silent(&self) -> bool {
-        self.silent >= self.limit
+        self.silent_for >= self.silence_limit
     }
 }
 
@@ -152,7 +152,7 @@ impl Leader {
 
     /// Founds a shard. `voters` has its first replica, and this server is added.
     pub(crate) fn founded(core: &mut Core, now: Mono, mut voters: BTreeMap<ReplId, Addr>) -> Box<Leader> {
-        let shard = core.new_id();
+        let shard = core.new_shard_id();
         let leader = core.id();
         voters.insert(leader, core.config.addr.clone());
         let sync = voters.keys().copied().collect();
@@ -165,25 +165,25 @@ impl Leader {
         core.take_lead(membership.shard);
         let mut leader = Box::new(Leader {
             membership,
-            previous: None,
-            holds: false,
-            is_open: false,
+            previous_membership: None,
+            membership_holds: false,
+            is_term_open: false,
             is_founder,
-            inherited: core.end(),
+            inherited_end: core.data_end(),
             voters: BTreeMap::new(),
-            members: BTreeMap::new(),
-            joining: BTreeSet::new(),
-            answered: BTreeMap::new(),
-            removed: BTreeMap::new(),
+            member_progress: BTreeMap::new(),
+            joining_replicas: BTreeSet::new(),
+            last_answers: BTreeMap::new(),
+            removals: BTreeMap::new(),
             round_trips: BTreeMap::new(),
-            goals: BTreeMap::new(),
-            retired: BTreeMap::new(),
+            catch_up_goals: BTreeMap::new(),
+            retired_until: BTreeMap::new(),
             reported_at: now,
-            next_beat: now,
-            last_renewal: Renewal { at: now, committed: Offset(0) },
+            next_beat_at: now,
+            last_renewal: Renewal { at: now, committed_end: Offset(0) },
             is_idle: false,
-            lease: Mono::default(),
-            expiry: Some(now + PROMISE),
+            lease_until: Mono::default(),
+            rule_closes_at: Some(now + PROMISE),
         });
         leader.send_membership(core, now);
         leader
@@ -192,49 +192,49 @@ impl Leader {
     /// Sends a new membership to the voters.
     fn send_membership(&mut self, core: &mut Core, now: Mono) {
         for id in self.membership.voters.keys() {
-            self.voters.entry(*id).or_insert(VoterState { heard: now, ..VoterState::default() });
+            self.voters.entry(*id).or_insert(VoterState { heard_at: now, ..VoterState::default() });
         }
-        self.voters.retain(|id, _| is_voter(&self.membership, self.previous.as_ref(), *id));
-        self.renew(core, now);
-        self.update(core, now);
+        self.voters.retain(|id, _| is_voter(&self.membership, self.previous_membership.as_ref(), *id));
+        self.renew_promises(core, now);
+        self.update_rule_and_lease(core, now);
     }
 
     fn propose(&mut self, core: &mut Core, now: Mono, next: Membership) {
         let current = std::mem::replace(&mut self.membership, next);
-        match &mut self.previous {
+        match &mut self.previous_membership {
             // A proposal is withdrawn. It may hold all the same, so its members count until the next one does.
             Some(previous) => previous.sync.extend(current.sync),
-            None if self.holds => self.previous = Some(current),
+            None if self.membership_holds => self.previous_membership = Some(current),
             None => {}
         }
-        self.holds = false;
+        self.membership_holds = false;
         self.send_membership(core, now);
     }
 
     /// Whether this server may answer (rule 6).
     pub(crate) fn may_answer(&self, now: Mono) -> bool {
-        self.is_open && now < self.lease
+        self.is_term_open && now < self.lease_until
     }
 
     /// Whether the first membership of a new shard doesn't hold yet.
     fn is_founding(&self) -> bool {
-        self.is_founder && !self.is_open
+        self.is_founder && !self.is_term_open
     }
 
     /// Whether the term of this server's replies counts.
     pub(crate) fn has_voter(&self, id: ReplId) -> bool {
-        is_voter(&self.membership, self.previous.as_ref(), id)
+        is_voter(&self.membership, self.previous_membership.as_ref(), id)
     }
 
     /// The time since a voter was heard.
-    pub(crate) fn silence(&self, voter: ReplId, now: Mono) -> Option<Duration> {
-        self.voters.get(&voter).map(|state| now.since(state.heard))
+    pub(crate) fn voter_silence(&self, voter: ReplId, now: Mono) -> Option<Duration> {
+        self.voters.get(&voter).map(|state| now.since(state.heard_at))
     }
 
     /// Whether a voter has missed its renewals; `None` for other servers.
     fn is_overdue(&self, voter: ReplId, now: Mono) -> Option<bool> {
-        let silence = self.silence(voter, now)?;
-        Some(silence >= self.round_trip(voter).absence())
+        let silence = self.voter_silence(voter, now)?;
+        Some(silence >= self.round_trip(voter).absence_limit())
     }
 
     /// A server that has not answered yet counts as near.
@@ -253,34 +253,34 @@ impl Leader {
     /// Removes a voter with one of the next memberships, and keeps it out while it runs.
     pub(crate) fn retire(&mut self, core: &Core, voter: ReplId, until: Mono) {
         if voter != core.id() && self.has_voter(voter) {
-            self.retired.insert(voter, until);
+            self.retired_until.insert(voter, until);
         }
     }
 
     /// The members for which writes have been waiting.
-    pub(crate) fn lagging(&self) -> impl Iterator<Item = &ReplId> {
+    pub(crate) fn lagging_members(&self) -> impl Iterator<Item = &ReplId> {
         let is_member = move |id: &&ReplId| {
-            let was_member = self.previous.as_ref().is_some_and(|previous| previous.sync.contains(*id));
+            let was_member = self.previous_membership.as_ref().is_some_and(|previous| previous.sync.contains(*id));
             was_member || self.membership.sync.contains(*id)
         };
-        let silent = self.members.iter().filter(|(_, progress)| progress.is_silent());
+        let silent = self.member_progress.iter().filter(|(_, progress)| progress.is_silent());
         silent.map(|(id, _)| id).filter(is_member)
     }
 
     /// Whether the acknowledgements of this replica count, and it has been silent for too long.
     fn is_silent_member(&self, id: ReplId) -> bool {
-        self.members.get(&id).is_some_and(Progress::is_silent)
+        self.member_progress.get(&id).is_some_and(Progress::is_silent)
     }
 
     /// Gives up the lead, and frees the voters of their promises. The rule must be closed already.
     ///
     /// Before this leader opened its rule, promises to its predecessor may still count, so they stay.
     pub(crate) fn resign(&self, core: &mut Core, now: Mono) {
-        if !self.is_open {
+        if !self.is_term_open {
             return;
         }
         let request = Request::Resign { shard: self.membership.shard, term: self.membership.term };
-        core.vote(now, &request);
+        core.ask_own_voter(now, &request);
         for to in self.recipients(core).into_values() {
             core.send(to, request.clone());
         }
@@ -288,12 +288,12 @@ impl Leader {
 
     // ---- promises ---------------------------------------------------------------------------------------
 
-    fn renew(&mut self, core: &mut Core, now: Mono) {
+    fn renew_promises(&mut self, core: &mut Core, now: Mono) {
         self.excuse_idle_voters(now);
-        let committed = core.committed();
-        let pace = if self.is_idle { IDLE_BEAT } else { BEAT };
-        self.next_beat = now + pace;
-        self.last_renewal = Renewal { at: now, committed: committed.end };
+        let committed = core.committed_position();
+        let beat_period = if self.is_idle { IDLE_BEAT } else { BEAT };
+        self.next_beat_at = now + beat_period;
+        self.last_renewal = Renewal { at: now, committed_end: committed.end };
         core.note_source(self.membership.term, committed);
         let request = |membership: &Membership, promise| Request::Propose {
             membership: membership.clone(),
@@ -303,13 +303,13 @@ impl Leader {
         };
         // A founder must not forget its shard, because its replica doesn't.
         let own_reply = if self.is_founding() {
-            core.vote(now, &request(&self.membership, PROMISE))
+            core.ask_own_voter(now, &request(&self.membership, PROMISE))
         } else {
-            core.accept(now, &self.membership)
+            core.accept_own_proposal(now, &self.membership)
         };
         self.note_reply(core, now, &own_reply);
         for (id, to) in self.recipients(core) {
-            let promise = self.round_trip(id).promise();
+            let promise = self.round_trip(id).promise_length();
             core.send(to, request(&self.membership, promise));
         }
     }
@@ -322,7 +322,7 @@ impl Leader {
         for replica in &core.report.replicas {
             recipients.insert(replica.id, replica.addr.clone());
         }
-        let previous_voters = self.previous.iter().flat_map(|previous| &previous.voters);
+        let previous_voters = self.previous_membership.iter().flat_map(|previous| &previous.voters);
         for (id, listed_addr) in previous_voters.chain(&self.membership.voters) {
             let addr = self.new_address(core, id, listed_addr).unwrap_or(listed_addr);
             recipients.insert(*id, addr.clone());
@@ -333,14 +333,20 @@ impl Leader {
 
     fn note_reply(&mut self, core: &Core, now: Mono, reply: &Reply) {
         let Some(voter) = self.voters.get_mut(&reply.by) else { return };
-        voter.heard = now;
+        voter.heard_at = now;
         match &reply.verdict {
             Verdict::Accepted { stamp, stored, promise } if reply.term == self.membership.term => {
                 let stamp = if core.bugs.has(Planted::CountsFromArrival) { now } else { *stamp };
-                voter.stamp = voter.stamp.max(Some(stamp));
-                let end = stamp + promise.mul_f64(1.0 - DRIFT);
-                voter.promise = voter.promise.max(Some(Promise { end, length: *promise }));
-                voter.stored = voter.stored.max(*stored);
+                // Replies may come out of order, so each record only grows.
+                if voter.accepted_stamp.is_none_or(|known| known < stamp) {
+                    voter.accepted_stamp = Some(stamp);
+                }
+                let ends_at = stamp + promise.mul_f64(1.0 - DRIFT);
+                let new_promise = Promise { ends_at, length: *promise };
+                if voter.promise.is_none_or(|known| known < new_promise) {
+                    voter.promise = Some(new_promise);
+                }
+                voter.stored_number = voter.stored_number.max(*stored);
                 voter.has_left = false;
             }
             // A server that refuses to be a member names neither a membership nor a term.
@@ -350,84 +356,84 @@ impl Leader {
     }
 
     pub(crate) fn on_replied(&mut self, core: &mut Core, now: Mono, from: &Addr, reply: &Reply) {
-        self.answered.insert(from.clone(), LastAnswer { by: reply.by, at: now });
+        self.last_answers.insert(from.clone(), LastAnswer { by: reply.by, at: now });
         if let Verdict::Accepted { stamp, .. } = reply.verdict {
             self.round_trips.entry(reply.by).or_default().add(now, now.since(stamp));
         }
         self.note_reply(core, now, reply);
-        self.update(core, now);
+        self.update_rule_and_lease(core, now);
     }
 
     /// Our own voter has stored a membership.
     pub(crate) fn on_saved(&mut self, core: &mut Core, now: Mono) {
         if let Some(own) = self.voters.get_mut(&core.id()) {
-            own.stored = core.membership().map(Membership::number).unwrap_or_default();
+            own.stored_number = core.membership().map(Membership::number).unwrap_or_default();
         }
-        self.update(core, now);
+        self.update_rule_and_lease(core, now);
     }
 
     pub(crate) fn on_timeout(&mut self, core: &mut Core, now: Mono) {
-        if self.next_beat <= now {
-            self.renew(core, now);
-            self.update(core, now);
+        if self.next_beat_at <= now {
+            self.renew_promises(core, now);
+            self.update_rule_and_lease(core, now);
         }
-        if self.expiry.is_some_and(|at| at <= now) {
-            self.expiry = None;
+        if self.rule_closes_at.is_some_and(|at| at <= now) {
+            self.rule_closes_at = None;
             let reason = if self.is_founding() { Closed::NeedsReplica } else { Closed::NoMajority };
-            core.close(now, reason);
+            core.close_rule(now, reason);
             core.announce_wait();
         }
     }
 
     pub(crate) fn wakes_at(&self) -> (Mono, Timer) {
-        match self.expiry {
-            Some(at) if at < self.next_beat => (at, Timer::Lease),
-            _ => (self.next_beat, Timer::Beat),
+        match self.rule_closes_at {
+            Some(at) if at < self.next_beat_at => (at, Timer::Lease),
+            _ => (self.next_beat_at, Timer::Beat),
         }
     }
 
     /// Draws the consequences of new promises and memberships.
-    fn update(&mut self, core: &mut Core, now: Mono) {
-        if !self.holds && self.is_stored_by_majority() {
-            self.on_holds(core, now);
+    fn update_rule_and_lease(&mut self, core: &mut Core, now: Mono) {
+        if !self.membership_holds && self.is_stored_by_majority() {
+            self.on_membership_holds(core, now);
         }
-        if !self.is_open {
+        if !self.is_term_open {
             return;
         }
-        if let Some(end) = self.lease_end() {
-            self.lease = self.lease.max(end);
+        if let Some(promised_until) = self.majority_promised_until() {
+            self.lease_until = self.lease_until.max(promised_until);
         }
         if self.may_answer(now) {
             // A thread that was delayed for a moment renews the lease soon. Until then, replies wait in any case.
             let grace = if self.is_idle { IDLE_BEAT + PROMISE } else { PROMISE };
-            self.expiry = Some(self.lease + grace);
-            core.open(Rule::Open { term: self.membership.term, replicas: self.replicas(core) });
-            core.extend_lease(self.lease);
+            self.rule_closes_at = Some(self.lease_until + grace);
+            core.open_rule(Rule::Open { term: self.membership.term, replicas: self.counted_replicas(core) });
+            core.extend_lease(self.lease_until);
         }
     }
 
     fn is_stored_by_majority(&self) -> bool {
         let number = self.membership.number();
-        let has_stored = |id: &&ReplId| self.voters.get(*id).is_some_and(|voter| voter.stored >= number);
+        let has_stored = |id: &&ReplId| self.voters.get(*id).is_some_and(|voter| voter.stored_number >= number);
         self.membership.voters.keys().filter(has_stored).count() >= self.membership.majority()
     }
 
     /// The end of the promises of a majority, in both memberships. Each promise counts from the request, by our clock.
-    fn lease_end(&self) -> Option<Mono> {
-        let promise_end = |voter: &VoterState| voter.promise.map(|promise| promise.end);
-        let end = self.of_majority(&self.membership, promise_end)?;
-        let Some(previous) = &self.previous else { return Some(end) };
-        let previous_end = self.of_majority(previous, promise_end)?;
+    fn majority_promised_until(&self) -> Option<Mono> {
+        let promise_end = |voter: &VoterState| voter.promise.map(|promise| promise.ends_at);
+        let end = self.time_reached_by_majority(&self.membership, promise_end)?;
+        let Some(previous) = &self.previous_membership else { return Some(end) };
+        let previous_end = self.time_reached_by_majority(previous, promise_end)?;
         Some(end.min(previous_end))
     }
 
     /// The newest time since which a majority of these voters has accepted a request.
     fn majority_stamp(&self, membership: &Membership) -> Option<Mono> {
-        self.of_majority(membership, |voter| voter.stamp)
+        self.time_reached_by_majority(membership, |voter| voter.accepted_stamp)
     }
 
     /// The latest time that a majority of these voters reaches.
-    fn of_majority(&self, membership: &Membership, time: fn(&VoterState) -> Option<Mono>) -> Option<Mono> {
+    fn time_reached_by_majority(&self, membership: &Membership, time: fn(&VoterState) -> Option<Mono>) -> Option<Mono> {
         let voters = membership.voters.keys().filter_map(|id| self.voters.get(id));
         let mut times: Vec<Mono> = voters.filter_map(time).collect();
         times.sort_unstable();
@@ -435,15 +441,15 @@ impl Leader {
         Some(times[index])
     }
 
-    fn on_holds(&mut self, core: &mut Core, now: Mono) {
-        self.holds = true;
-        if !self.is_open {
-            self.is_open = true;
+    fn on_membership_holds(&mut self, core: &mut Core, now: Mono) {
+        self.membership_holds = true;
+        if !self.is_term_open {
+            self.is_term_open = true;
             let Membership { shard, term, .. } = self.membership;
             let event = if self.is_founder { Event::Founded { shard } } else { Event::Elected { term } };
             core.announce(event);
         }
-        let Some(previous) = self.previous.take() else { return };
+        let Some(previous) = self.previous_membership.take() else { return };
         for (id, addr) in &previous.voters {
             if !self.membership.voters.contains_key(id) {
                 core.announce(Event::Retired { voter: addr.clone() });
@@ -455,11 +461,11 @@ impl Leader {
             }
             let Some(addr) = previous.voters.get(id) else { continue };
             if self.is_silent_member(*id) {
-                let removals = self.removed.entry(*id).or_insert(Removals { count: 0, last_at: now });
+                let removals = self.removals.entry(*id).or_insert(Removals { count: 0, last_at: now });
                 removals.count += 1;
                 removals.last_at = now;
             }
-            let silent_for = self.members.get(id).map_or(Duration::ZERO, |progress| progress.silent);
+            let silent_for = self.member_progress.get(id).map_or(Duration::ZERO, |progress| progress.silent_for);
             core.announce(Event::Removed { replica: addr.clone(), silent_for });
         }
         for id in self.membership.sync.difference(&previous.sync) {
@@ -472,18 +478,18 @@ impl Leader {
     // ---- acknowledgements -------------------------------------------------------------------------------
 
     /// The replicas whose acknowledgements count (rules 1 to 3).
-    pub(crate) fn replicas(&self, core: &Core) -> BTreeSet<ReplId> {
-        let counts_old = !core.bugs.has(Planted::RemovesEarly);
-        let counts_new = !core.bugs.has(Planted::JoinsUncounted);
+    pub(crate) fn counted_replicas(&self, core: &Core) -> BTreeSet<ReplId> {
+        let counts_old_members = !core.bugs.has(Planted::RemovesEarly);
+        let counts_new_members = !core.bugs.has(Planted::JoinsUncounted);
         let mut replicas = BTreeSet::new();
-        if counts_old && let Some(previous) = &self.previous {
+        if counts_old_members && let Some(previous) = &self.previous_membership {
             replicas.extend(&previous.sync);
         }
-        if counts_new || self.previous.is_none() {
+        if counts_new_members || self.previous_membership.is_none() {
             replicas.extend(&self.membership.sync);
         }
-        if counts_new {
-            replicas.extend(&self.joining);
+        if counts_new_members {
+            replicas.extend(&self.joining_replicas);
         }
         replicas.remove(&core.id());
         if core.bugs.has(Planted::ForgetsMember) {
@@ -494,33 +500,33 @@ impl Leader {
 
     pub(crate) fn on_report(&mut self, core: &mut Core, now: Mono) {
         // A report that comes late, after a pause of this server, says little about the silence of others.
-        let passed = now.since(self.reported_at).min(2 * BEAT);
+        let observed_time = now.since(self.reported_at).min(2 * BEAT);
         self.reported_at = now;
         self.excuse_idle_voters(now);
-        self.answered.retain(|_, answer| now.since(answer.at) < ANSWER_VALIDITY);
-        self.removed.retain(|_, removals| now.since(removals.last_at) < FORGIVEN_AFTER);
-        self.forget_absent(core, now);
-        self.watch_members(core, now, passed);
+        self.last_answers.retain(|_, answer| now.since(answer.at) < ANSWER_VALIDITY);
+        self.removals.retain(|_, removals| now.since(removals.last_at) < FORGIVEN_AFTER);
+        self.forget_absent_servers(core, now);
+        self.watch_members(core, now, observed_time);
         if let Some(next) = self.next_proposal(core, now) {
             self.propose(core, now, next);
         }
-        if self.is_open {
-            self.admit(core, now);
+        if self.is_term_open {
+            self.admit_replicas(core, now);
             self.look_for_witnesses(core, now);
         }
         self.choose_pace(core, now);
-        self.update(core, now);
+        self.update_rule_and_lease(core, now);
     }
 
     /// The membership to propose now. A leader that may not answer can make only a few changes.
     fn next_proposal(&self, core: &Core, now: Mono) -> Option<Membership> {
-        if self.holds && self.may_answer(now) {
+        if self.membership_holds && self.may_answer(now) {
             self.next_membership(core, now)
         } else if self.is_founding() {
             self.with_other_partner(core)
-        } else if self.holds {
-            self.without_lost(core, now)
-        } else if !self.is_open && core.bugs.has(Planted::ChangesVotersEarly) {
+        } else if self.membership_holds {
+            self.without_lost_voter(core, now)
+        } else if !self.is_term_open && core.bugs.has(Planted::ChangesVotersEarly) {
             self.with_other_voters(core, now)
         } else {
             self.without_departed_newcomer(core)
@@ -528,61 +534,65 @@ impl Leader {
     }
 
     /// Drops the records of servers that neither vote nor could.
-    fn forget_absent(&mut self, core: &Core, now: Mono) {
-        let is_voter_or_replica =
-            |id: &ReplId| is_voter(&self.membership, self.previous.as_ref(), *id) || core.replica(*id).is_some();
+    fn forget_absent_servers(&mut self, core: &Core, now: Mono) {
+        let is_voter_or_replica = |id: &ReplId| {
+            is_voter(&self.membership, self.previous_membership.as_ref(), *id) || core.replica(*id).is_some()
+        };
         let is_possible_witness = |id: &ReplId| {
-            let mut answers = core.report.witnesses.iter().filter_map(|addr| self.answered.get(addr));
+            let mut answers = core.report.witnesses.iter().filter_map(|addr| self.last_answers.get(addr));
             answers.any(|answer| answer.by == *id)
         };
         self.round_trips.retain(|id, _| is_voter_or_replica(id));
-        self.goals.retain(|id, _| core.replica(*id).is_some());
-        self.retired.retain(|id, until| now < *until && (is_voter_or_replica(id) || is_possible_witness(id)));
+        self.catch_up_goals.retain(|id, _| core.replica(*id).is_some());
+        self.retired_until.retain(|id, until| now < *until && (is_voter_or_replica(id) || is_possible_witness(id)));
     }
 
     /// Notes how long each member has lacked something.
-    fn watch_members(&mut self, core: &Core, now: Mono, passed: Duration) {
-        let counting = self.replicas(core);
-        self.members.retain(|id, _| counting.contains(id));
-        for id in counting {
+    fn watch_members(&mut self, core: &Core, now: Mono, observed_time: Duration) {
+        let counted_replicas = self.counted_replicas(core);
+        self.member_progress.retain(|id, _| counted_replicas.contains(id));
+        for id in counted_replicas {
             let replica = core.replica(id);
             // A member that has just been promoted has no link either. It needs the time to stand for election.
             let is_away = self.is_overdue(id, now).unwrap_or(replica.is_none());
             let round_trip = self.round_trip(id);
-            let limit = if is_away { round_trip.absence() } else { round_trip.silence() };
-            let progress = self.members.entry(id).or_insert(Progress { since: now, ..Progress::default() });
+            let silence_limit = if is_away { round_trip.absence_limit() } else { round_trip.silence_limit() };
+            let progress =
+                self.member_progress.entry(id).or_insert(Progress { counted_since: now, ..Progress::default() });
             progress.acked = match replica {
                 Some(replica) if replica.is_online => replica.acked,
                 // Acknowledgements count only as long as their link lasts.
                 _ => progress.acked.min(core.report.committed),
             };
-            progress.limit = limit;
-            if progress.acked >= progress.goal {
-                progress.goal = core.end();
-                progress.silent = Duration::ZERO;
+            progress.silence_limit = silence_limit;
+            if progress.acked >= progress.goal_end {
+                progress.goal_end = core.data_end();
+                progress.silent_for = Duration::ZERO;
             } else if replica.is_none_or(|replica| replica.is_heard) {
-                progress.silent += passed;
+                progress.silent_for += observed_time;
             }
         }
-        let is_silent = |id: &ReplId| self.members.get(id).is_some_and(Progress::is_silent);
-        self.joining.retain(|id| core.is_online(*id) && !is_silent(id) && !self.retired.contains_key(id));
+        let is_silent = |id: &ReplId| self.member_progress.get(id).is_some_and(Progress::is_silent);
+        let may_join = |id: &ReplId| core.is_online(*id) && !is_silent(id) && !self.retired_until.contains_key(id);
+        self.joining_replicas.retain(may_join);
     }
 
     /// Whether a replica must wait before it joins again. Writes have waited for it repeatedly, and should not do so all
     /// the time.
     fn is_excluded(&self, id: ReplId, now: Mono) -> bool {
-        let Some(removals) = self.removed.get(&id) else { return false };
-        let exclusion = (EXCLUSION * (removals.count - 1)).min(EXCLUSION_MAX);
+        let Some(removals) = self.removals.get(&id) else { return false };
+        let repeated_removals = removals.count - 1;
+        let exclusion = (EXCLUSION * repeated_removals).min(EXCLUSION_MAX);
         now.since(removals.last_at) < exclusion
     }
 
     /// The first step of joining: from now on, the acknowledgements of these replicas count.
-    fn admit(&mut self, core: &Core, now: Mono) {
-        let live_count = self.members.values().filter(|progress| !progress.is_silent()).count();
+    fn admit_replicas(&mut self, core: &Core, now: Mono) {
+        let live_count = self.member_progress.values().filter(|progress| !progress.is_silent()).count();
         let is_needed = live_count < core.config.min_replicas;
         for replica in core.report.replicas.iter().filter(|replica| replica.is_online) {
             let must_wait = !is_needed && self.is_excluded(replica.id, now);
-            if must_wait || self.retired.contains_key(&replica.id) {
+            if must_wait || self.retired_until.contains_key(&replica.id) {
                 continue;
             }
             let is_member = self.membership.sync.contains(&replica.id);
@@ -590,28 +600,28 @@ impl Leader {
             let is_silent = self.is_silent_member(replica.id);
             // The link of a dead host stays open. Without new writes, that replica seems to have everything, too.
             let is_overdue = self.is_overdue(replica.id, now) == Some(true);
-            let mut is_close = self.has_committed(core, replica);
+            let mut is_close = self.has_all_committed_data(core, replica);
             if !is_close {
                 let lag = self.measure_lag(core, now, replica);
                 is_close = lag.is_some_and(|lag| lag <= self.allowed_lag(replica.id));
             }
             let is_passed_over = is_overdue && !is_needed;
             if is_close && !is_member && !is_silent && !is_passed_over {
-                self.joining.insert(replica.id);
+                self.joining_replicas.insert(replica.id);
             }
         }
     }
 
     /// Whether a replica has all that may be committed. A new leader's own count begins only when all members have acknowledged.
-    fn has_committed(&self, core: &Core, replica: &Replica) -> bool {
-        let has_inherited = replica.acked >= self.inherited || core.bugs.has(Planted::JoinsBehind);
+    fn has_all_committed_data(&self, core: &Core, replica: &Replica) -> bool {
+        let has_inherited = replica.acked >= self.inherited_end || core.bugs.has(Planted::JoinsBehind);
         has_inherited && replica.acked >= core.report.committed
     }
 
     /// If a replica has reached its goal, returns the time that it has needed, and gives it the next goal.
     fn measure_lag(&mut self, core: &Core, now: Mono, replica: &Replica) -> Option<Duration> {
-        let next_goal = Goal { end: core.end(), set_at: now };
-        let goal = self.goals.entry(replica.id).or_insert(next_goal);
+        let next_goal = Goal { end: core.data_end(), set_at: now };
+        let goal = self.catch_up_goals.entry(replica.id).or_insert(next_goal);
         if replica.acked < goal.end {
             return None;
         }

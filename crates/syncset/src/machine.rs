@@ -28,8 +28,7 @@ pub struct SyncSet {
     role: Role,
     /// Questions about our shard. They wait for the next report, because an older one could hide committed writes.
     questions: Vec<Question>,
-    /// The time of the last input.
-    now: Mono,
+    last_input_at: Mono,
 }
 
 #[derive(Debug)]
@@ -49,7 +48,7 @@ enum Role {
 impl SyncSet {
     pub fn new(config: Config, saved: Saved, seed: u64, now: Now) -> SyncSet {
         let core = Core::new(config, saved, seed, now.mono);
-        SyncSet { core, role: Role::Follower(Follower::default()), questions: Vec::new(), now: now.mono }
+        SyncSet { core, role: Role::Follower(Follower::default()), questions: Vec::new(), last_input_at: now.mono }
     }
 
     /// The state as of the last input.
@@ -75,8 +74,8 @@ impl SyncSet {
             lagging: Vec::new(),
             voters: Vec::new(),
             lease: leader.map(|leader| leader.lease_length()),
-            closed: self.core.closed(),
-            is_complete: self.core.is_complete(),
+            closed: self.core.closed_reason(),
+            is_complete: self.core.has_complete_data(),
             has_more_than_primary,
         };
         let Some(membership) = membership else { return view };
@@ -84,10 +83,10 @@ impl SyncSet {
         view.leader = Some(membership.leader);
         view.sync = with_addresses(membership, &membership.sync);
         if let Some(leader) = leader {
-            view.lagging = with_addresses(membership, leader.lagging());
+            view.lagging = with_addresses(membership, leader.lagging_members());
         }
         for (id, addr) in &membership.voters {
-            let silent_for = leader.and_then(|leader| leader.silence(*id, self.now));
+            let silent_for = leader.and_then(|leader| leader.voter_silence(*id, self.last_input_at));
             view.voters.push(VoterView { id: *id, addr: addr.clone(), silent_for });
         }
         view
@@ -97,7 +96,7 @@ impl SyncSet {
     pub fn is_idle(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => leader.is_idle,
-            Role::Follower(_) => self.core.is_complete() && self.core.report.is_linked,
+            Role::Follower(_) => self.core.has_complete_data() && self.core.report.is_linked,
             Role::Founder(_) | Role::Candidate(_) => false,
         }
     }
@@ -105,13 +104,13 @@ impl SyncSet {
     // ---- orders -----------------------------------------------------------------------------------------
 
     fn on_loaded(&mut self, is_intact: bool) {
-        self.core.basis = Basis::Files;
+        self.core.completeness_basis = Basis::Files;
         if !is_intact {
             self.core.voter.saved_mut().is_complete = false;
         }
         // This also replaces a file of the first release, which has no record beside it.
         if self.core.shard().is_some() {
-            self.core.store();
+            self.core.store_state();
         }
     }
 
@@ -120,7 +119,7 @@ impl SyncSet {
             return;
         }
         self.on_follow(now);
-        self.core.leave();
+        self.core.leave_shard();
         if leads {
             let takes_over = false;
             self.on_lead(now, takes_over);
@@ -145,7 +144,7 @@ impl SyncSet {
     }
 
     fn on_follow(&mut self, now: Mono) {
-        self.core.close(now, Closed::Follows);
+        self.core.close_rule(now, Closed::Follows);
         if let Role::Leader(leader) = &self.role {
             leader.resign(&mut self.core, now);
         }
@@ -153,7 +152,7 @@ impl SyncSet {
     }
 
     fn on_force(&mut self, now: Mono) {
-        if self.leads(now) {
+        if self.leads_with_lease(now) {
             return;
         }
         self.role = match self.core.shard() {
@@ -163,12 +162,12 @@ impl SyncSet {
     }
 
     /// Whether this server is a leader that may answer (rule 6).
-    fn leads(&self, now: Mono) -> bool {
+    fn leads_with_lease(&self, now: Mono) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.may_answer(now))
     }
 
     fn on_replaced(&mut self, now: Mono) {
-        self.core.set_complete(false);
+        self.core.set_data_complete(false);
         self.core.report.at = None;
         match &mut self.role {
             Role::Follower(follower) => *follower = Follower::default(),
@@ -179,7 +178,7 @@ impl SyncSet {
 
     /// Another server may lead. If none does, this one stands again.
     fn step_down(&mut self, now: Mono, heard_term: u64) {
-        self.core.close(now, Closed::NoMajority);
+        self.core.close_rule(now, Closed::NoMajority);
         let Role::Leader(leader) = &self.role else { return };
         leader.resign(&mut self.core, now);
         let candidate = Candidate::outvoted(&mut self.core, now, leader.membership.term, heard_term);
@@ -190,8 +189,8 @@ impl SyncSet {
 
     fn on_asked(&mut self, now: Mono, by: RequestId, request: Request) {
         // The founder of a shard asks for none.
-        let is_ours = self.core.shard().unwrap_or(ReplId::NONE) == request.shard();
-        if is_ours && request.is_question() && self.questions.len() < QUESTIONS_MAX {
+        let is_about_our_shard = self.core.shard().unwrap_or(ReplId::NONE) == request.shard();
+        if is_about_our_shard && request.is_question() && self.questions.len() < QUESTIONS_MAX {
             self.questions.push(Question { by, request });
             return;
         }
@@ -206,44 +205,44 @@ impl SyncSet {
             let (reply, _) = self.core.voter.handle(now, &request, Some(no_data));
             reply
         } else {
-            self.core.vote(now, &request)
+            self.core.ask_own_voter(now, &request)
         };
-        self.core.push(Output::Answer { by, reply });
-        self.check_term(now);
+        self.core.push_output(Output::Answer { by, reply });
+        self.step_down_if_outvoted(now);
     }
 
     fn on_proposed(&mut self, now: Mono, by: RequestId, request: &Request) {
         let Request::Propose { membership, committed, .. } = request else { return };
-        let follows = matches!(self.role, Role::Follower(_));
-        let part = Part::of(&self.core, membership, committed, follows);
+        let is_follower = matches!(self.role, Role::Follower(_));
+        let part = Part::of(&self.core, membership, committed, is_follower);
         if part == Part::Refuses {
             let reply = Reply { by: self.core.id(), term: NO_TERM, verdict: Verdict::Refused { membership: None } };
-            self.core.push(Output::Answer { by, reply });
+            self.core.push_output(Output::Answer { by, reply });
             return;
         }
         let (reply, must_store) = self.core.voter.handle_without_data(now, request);
         let is_accepted = matches!(reply.verdict, Verdict::Accepted { .. });
         let joins = is_accepted && part == Part::Joins;
         if joins {
-            self.core.join(membership.shard);
+            self.core.join_shard(membership.shard);
         }
         if is_accepted && part != Part::Witness {
             self.core.note_source(membership.term, *committed);
         }
         if must_store || joins {
-            self.core.store();
+            self.core.store_state();
         }
-        self.core.push(Output::Answer { by, reply });
-        self.check_term(now);
+        self.core.push_output(Output::Answer { by, reply });
+        self.step_down_if_outvoted(now);
         if !is_accepted || part == Part::Witness {
             return;
         }
         match &mut self.role {
             Role::Follower(follower) => {
-                follower.on_led(&mut self.core, now, membership, committed);
-                self.core.pass_on(request);
+                follower.on_proposal_accepted(&mut self.core, now, membership, committed);
+                self.core.pass_on_proposal(request);
             }
-            Role::Candidate(candidate) => candidate.on_led(&mut self.core, now, membership),
+            Role::Candidate(candidate) => candidate.on_proposal_accepted(&mut self.core, now, membership),
             // A replica was promoted before it knew its shard.
             Role::Founder(_) if joins => {
                 let candidate = Candidate::outvoted(&mut self.core, now, NO_TERM, NO_TERM);
@@ -254,7 +253,7 @@ impl SyncSet {
     }
 
     /// A leader that meets a higher term can't renew its promises any more.
-    fn check_term(&mut self, now: Mono) {
+    fn step_down_if_outvoted(&mut self, now: Mono) {
         if let Role::Leader(leader) = &self.role
             && leader.membership.term < self.core.term()
         {
@@ -266,12 +265,12 @@ impl SyncSet {
         match &mut self.role {
             Role::Candidate(candidate) => {
                 let elected = candidate.on_replied(&mut self.core, now, from, reply);
-                self.lead_as(elected);
+                self.become_leader_if_elected(elected);
             }
             Role::Follower(follower) => follower.on_replied(&self.core, from, reply),
             Role::Founder(founder) => {
                 let founded = founder.on_replied(&mut self.core, now, reply);
-                self.lead_as(founded);
+                self.become_leader_if_elected(founded);
             }
             Role::Leader(leader) => {
                 let is_outvoted = leader.membership.term < reply.term && leader.has_voter(reply.by);
@@ -295,7 +294,7 @@ impl SyncSet {
         match &mut self.role {
             Role::Founder(founder) => {
                 let founded = founder.on_report(&mut self.core, now);
-                self.lead_as(founded);
+                self.become_leader_if_elected(founded);
             }
             Role::Follower(follower) => follower.on_report(&mut self.core, now),
             Role::Leader(leader) => leader.on_report(&mut self.core, now),
@@ -312,7 +311,7 @@ impl SyncSet {
 
     fn answer_questions(&mut self, now: Mono) {
         let shard = self.core.shard().unwrap_or(ReplId::NONE);
-        let own_data = self.core.data(self.leads(now));
+        let own_data = self.core.data_for_others(self.leads_with_lease(now));
         for Question { by, request } in std::mem::take(&mut self.questions) {
             // This server may have changed its shard since the question came.
             let data = if request.shard() == shard { own_data } else { None };
@@ -320,9 +319,9 @@ impl SyncSet {
             if matches!(request, Request::Compare { .. })
                 && let Verdict::Known { membership: Some(known), .. } = &mut reply.verdict
             {
-                self.core.locate(known);
+                self.core.update_voter_addresses(known);
             }
-            self.core.push(Output::Answer { by, reply });
+            self.core.push_output(Output::Answer { by, reply });
         }
     }
 
@@ -331,14 +330,14 @@ impl SyncSet {
             Role::Follower(_) | Role::Founder(_) => {}
             Role::Candidate(candidate) => {
                 let elected = candidate.on_timeout(&mut self.core, now);
-                self.lead_as(elected);
+                self.become_leader_if_elected(elected);
             }
             Role::Leader(leader) => leader.on_timeout(&mut self.core, now),
         }
     }
 
     /// A candidate or a founder returns the leader that it has become.
-    fn lead_as(&mut self, elected: Option<Box<Leader>>) {
+    fn become_leader_if_elected(&mut self, elected: Option<Box<Leader>>) {
         if let Some(leader) = elected {
             self.role = Role::Leader(leader);
         }
@@ -358,7 +357,7 @@ impl Machine for SyncSet {
 
     fn handle(&mut self, now: Now, input: Input) {
         let now = now.mono;
-        self.now = now;
+        self.last_input_at = now;
         match input {
             Input::Timeout => self.on_timeout(now),
             Input::Loaded { is_intact } => self.on_loaded(is_intact),
@@ -376,7 +375,7 @@ impl Machine for SyncSet {
     }
 
     fn poll_output(&mut self) -> Option<Output> {
-        self.core.pop()
+        self.core.pop_output()
     }
 
     fn poll_timeout(&self) -> Option<(Mono, Timer)> {

@@ -23,7 +23,7 @@ pub(crate) struct Survey {
 struct Answer {
     by: ReplId,
     /// The start of the round in which it came.
-    round: Mono,
+    round_started_at: Mono,
     membership: Option<Membership>,
     data: Option<Data>,
 }
@@ -46,8 +46,8 @@ impl Survey {
             return;
         }
         self.asked_at = Some(now);
-        self.answers.retain(|_, answer| now.since(answer.round) < ANSWER_VALIDITY);
-        let voters = self.memberships(core).into_iter().flat_map(|membership| &membership.voters);
+        self.answers.retain(|_, answer| now.since(answer.round_started_at) < ANSWER_VALIDITY);
+        let voters = self.own_and_newer_memberships(core).into_iter().flat_map(|membership| &membership.voters);
         let other_voters = voters.filter(|(id, _)| **id != core.id());
         let mut recipients: BTreeSet<Addr> = other_voters.map(|(_, addr)| addr.clone()).collect();
         recipients.insert(primary);
@@ -57,9 +57,9 @@ impl Survey {
     }
 
     pub(crate) fn add(&mut self, from: &Addr, reply: &Reply) {
-        let Some(round) = self.asked_at else { return };
+        let Some(round_started_at) = self.asked_at else { return };
         let Verdict::Known { membership, data } = &reply.verdict else { return };
-        let answer = Answer { by: reply.by, round, membership: membership.clone(), data: *data };
+        let answer = Answer { by: reply.by, round_started_at, membership: membership.clone(), data: *data };
         self.answers.insert(from.clone(), answer);
     }
 
@@ -68,18 +68,18 @@ impl Survey {
     }
 
     /// The id of the server that we follow.
-    pub(crate) fn primary(&self, core: &Core) -> Option<ReplId> {
+    pub(crate) fn primary_id(&self, core: &Core) -> Option<ReplId> {
         self.answer_of_primary(core).map(|answer| answer.by)
     }
 
     /// Whether the server that we follow has lost data, and has less than we have.
     pub(crate) fn has_more_than_primary(&self, core: &Core) -> bool {
         let data = self.answer_of_primary(core).and_then(|answer| answer.data);
-        data.is_some_and(|data| !data.is_complete && data.at.end < core.end())
+        data.is_some_and(|data| !data.is_complete && data.at.end < core.data_end())
     }
 
     /// Our own membership, and the newer ones in the answers.
-    fn memberships<'a>(&'a self, core: &'a Core) -> Vec<&'a Membership> {
+    fn own_and_newer_memberships<'a>(&'a self, core: &'a Core) -> Vec<&'a Membership> {
         let Some(own) = core.membership() else { return Vec::new() };
         let answered = self.answers.values().filter_map(|answer| answer.membership.as_ref());
         let mut memberships: Vec<_> = answered.filter(|membership| membership.number() > own.number()).collect();
@@ -104,6 +104,6 @@ impl Survey {
         };
         let are_members_accounted_for =
             |membership: &Membership| membership.sync.iter().all(|member| is_accounted_for(membership, member));
-        self.memberships(core).into_iter().all(are_members_accounted_for)
+        self.own_and_newer_memberships(core).into_iter().all(are_members_accounted_for)
     }
 }

@@ -23,7 +23,7 @@ pub struct Voter {
     id: ReplId,
     saved: Saved,
     /// The end of the promise in each shard.
-    promises: BTreeMap<ReplId, Mono>,
+    promised_until: BTreeMap<ReplId, Mono>,
     bugs: Bugs,
 }
 
@@ -42,22 +42,22 @@ impl Decision {
 
 impl Voter {
     pub fn new(id: ReplId, saved: Saved, now: Mono) -> Voter {
-        let mut promises = BTreeMap::new();
+        let mut promised_until = BTreeMap::new();
         for (shard, vote) in &saved.votes {
-            promises.insert(*shard, now + vote.promise.unwrap_or(PROMISE));
+            promised_until.insert(*shard, now + vote.promise.unwrap_or(PROMISE));
         }
-        Voter { id, saved, promises, bugs: Bugs::default() }
+        Voter { id, saved, promised_until, bugs: Bugs::default() }
     }
 
-    pub(crate) fn plant(&mut self, bugs: Bugs) {
+    pub(crate) fn plant_bugs(&mut self, bugs: Bugs) {
         self.bugs = bugs;
         if bugs.has(Planted::ForgetsPromises) {
-            self.promises.clear();
+            self.promised_until.clear();
         }
         if bugs.has(Planted::ForgetsLongPromises) {
             for (shard, vote) in &self.saved.votes {
                 let excess = vote.promise.unwrap_or(PROMISE) - PROMISE;
-                if let Some(until) = self.promises.get_mut(shard) {
+                if let Some(until) = self.promised_until.get_mut(shard) {
                     until.0 -= excess.as_micros() as u64;
                 }
             }
@@ -101,14 +101,14 @@ impl Voter {
         let Decision { verdict, must_store } = match request {
             Request::Ask { .. } => {
                 let without_provenance = data.map(|data| Data { provenance: None, ..data });
-                Decision::without_change(self.known(shard, without_provenance))
+                Decision::without_change(self.known_verdict(shard, without_provenance))
             }
-            Request::Compare { .. } => Decision::without_change(self.known(shard, data)),
+            Request::Compare { .. } => Decision::without_change(self.known_verdict(shard, data)),
             Request::Elect { term, candidate, knows, .. } => self.on_elect(now, shard, *term, *candidate, *knows),
             Request::Propose { membership, stamp, promise, .. } => self.on_propose(now, membership, *stamp, *promise),
             Request::Resign { term, .. } => {
                 self.on_resign(shard, *term);
-                Decision::without_change(self.known(shard, data))
+                Decision::without_change(self.known_verdict(shard, data))
             }
         };
         let term = match request {
@@ -129,58 +129,58 @@ impl Voter {
         shard: ReplId,
         term: u64,
         candidate: ReplId,
-        knows: MembershipNumber,
+        candidate_number: MembershipNumber,
     ) -> Decision {
         let voted_for = self.saved.votes.get(&shard).and_then(|vote| vote.candidate);
         let is_same_candidate = voted_for == Some(candidate) || self.bugs.has(Planted::VotesTwice);
-        let is_new = term > self.term(shard);
+        let is_new_term = term > self.term(shard);
         let is_repeated = term == self.term(shard) && is_same_candidate;
-        let may_vote = is_new || is_repeated;
-        let is_candidate_behind = self.stored_number(shard) > knows;
-        if !may_vote || is_candidate_behind || !self.has_room(shard) {
-            return Decision::without_change(self.refused(shard));
+        let may_vote = is_new_term || is_repeated;
+        let is_candidate_behind = self.stored_number(shard) > candidate_number;
+        if !may_vote || is_candidate_behind || !self.has_room_for(shard) {
+            return Decision::without_change(self.refusal(shard));
         }
-        if is_new {
+        if is_new_term {
             let vote = self.saved.votes.entry(shard).or_default();
             vote.term = term;
             vote.candidate = Some(candidate);
         }
-        let after = self.promises.get(&shard).map_or(Duration::ZERO, |until| until.since(now));
-        Decision { verdict: Verdict::Granted { after }, must_store: is_new }
+        let promise_left = self.promised_until.get(&shard).map_or(Duration::ZERO, |until| until.since(now));
+        Decision { verdict: Verdict::Granted { after: promise_left }, must_store: is_new_term }
     }
 
     fn on_propose(&mut self, now: Mono, membership: &Membership, stamp: Mono, promise: Duration) -> Decision {
         let shard = membership.shard;
-        let is_old = membership.term < self.term(shard) && !self.bugs.has(Planted::AcceptsOldTerms);
-        if is_old || !self.has_room(shard) {
-            return Decision::without_change(self.refused(shard));
+        let is_old_term = membership.term < self.term(shard) && !self.bugs.has(Planted::AcceptsOldTerms);
+        if is_old_term || !self.has_room_for(shard) {
+            return Decision::without_change(self.refusal(shard));
         }
         let stored = self.stored_number(shard);
-        let is_newer = stored < membership.number();
-        if is_newer {
+        let is_newer_membership = stored < membership.number();
+        if is_newer_membership {
             self.saved.accept(membership);
         }
         let promise_end = now + promise;
         let latest_end = self.extend_promise(shard, promise_end);
         let vote = self.saved.votes.entry(shard).or_default();
-        let is_longer = promise > vote.promise.unwrap_or(PROMISE);
+        let is_longer_promise = promise > vote.promise.unwrap_or(PROMISE);
         // An earlier and longer promise must have ended before the record shrinks.
-        if is_longer || latest_end == promise_end {
+        if is_longer_promise || latest_end == promise_end {
             vote.promise = (promise > PROMISE).then_some(promise);
         }
         let verdict = Verdict::Accepted { stamp, stored: stored.max(membership.number()), promise };
-        Decision { verdict, must_store: is_newer || is_longer }
+        Decision { verdict, must_store: is_newer_membership || is_longer_promise }
     }
 
     /// Promises until then, and returns the end of all promises.
     fn extend_promise(&mut self, shard: ReplId, until: Mono) -> Mono {
-        let end = self.promises.entry(shard).or_insert(until);
+        let end = self.promised_until.entry(shard).or_insert(until);
         *end = until.max(*end);
         *end
     }
 
     /// Promises our own leader to elect no other one for a while. Returns its answer.
-    pub(crate) fn promise(&mut self, now: Mono, shard: ReplId) -> Reply {
+    pub(crate) fn promise_own_leader(&mut self, now: Mono, shard: ReplId) -> Reply {
         self.extend_promise(shard, now + PROMISE);
         let stored = self.stored_number(shard);
         let verdict = Verdict::Accepted { stamp: now, stored, promise: PROMISE };
@@ -191,7 +191,7 @@ impl Voter {
     /// later leader has one.
     fn on_resign(&mut self, shard: ReplId, term: u64) {
         if self.membership(shard).is_some_and(|stored| stored.term <= term) {
-            self.promises.remove(&shard);
+            self.promised_until.remove(&shard);
         }
     }
 
@@ -200,15 +200,15 @@ impl Voter {
         self.membership(shard).map(Membership::number).unwrap_or_default()
     }
 
-    fn known(&self, shard: ReplId, data: Option<Data>) -> Verdict {
+    fn known_verdict(&self, shard: ReplId, data: Option<Data>) -> Verdict {
         Verdict::Known { membership: self.membership(shard).cloned(), data }
     }
 
-    fn refused(&self, shard: ReplId) -> Verdict {
+    fn refusal(&self, shard: ReplId) -> Verdict {
         Verdict::Refused { membership: self.membership(shard).cloned() }
     }
 
-    fn has_room(&self, shard: ReplId) -> bool {
+    fn has_room_for(&self, shard: ReplId) -> bool {
         self.saved.votes.len() < SHARDS_MAX || self.saved.votes.contains_key(&shard)
     }
 }

@@ -165,7 +165,7 @@ impl Cluster {
     /// Whether this node needs no other work after its shard's last slots have moved to `owner`, because it leaves. If `owner` has
     /// replaced its primary or itself, it is still needed as a replica.
     pub(crate) fn is_done_without_slots(&self, owner: NodeId) -> bool {
-        let lead = self.lead().id;
+        let lead = self.shard_primary().id;
         let owner = &self.nodes[owner];
         let is_successor = owner.replaces == Some(lead) || owner.shard() == self.myself().shard();
         self.leaves() && !is_successor
@@ -258,7 +258,7 @@ impl Cluster {
                         self.announce(Event::Balance(format!("Balance: {change}: {why}")));
                         self.end_change(Err(why));
                     }
-                    self.is_conf_dirty |= self.has_news;
+                    self.is_conf_dirty |= self.has_unsaved_news;
                 }
                 BalancerOutput::Cancel(Change::Move { .. } | Change::Join { .. }) => {
                     let moving = self.balance.moving.clone();
@@ -329,7 +329,9 @@ impl Cluster {
         let end = match task.change {
             Change::Follow { of, .. } => self.end_of_sync(of),
             Change::Promote { .. } if self.myself().is_primary() => Some(Ok(())),
-            Change::Promote { .. } => (!self.is_by_hand()).then(|| Err("the failover has timed out".to_owned())),
+            Change::Promote { .. } => {
+                (!self.is_taking_over_manually()).then(|| Err("the failover has timed out".to_owned()))
+            }
             Change::Move { to, .. } | Change::Join { to, .. } if self.owns(to, moving) => Some(Ok(())),
             Change::Move { .. } | Change::Join { .. } => {
                 let is_over = self.exports.values().all(|export| export.slots.common(moving).is_empty());

@@ -25,19 +25,19 @@ impl Cluster {
 
     pub(crate) fn header(&self) -> Header {
         let me = self.myself();
-        let lead = self.lead();
+        let lead = self.shard_primary();
         Header {
             sender: self.me,
             current_epoch: self.current_epoch,
             config_epoch: lead.config_epoch,
             // The log of an empty primary grows too. Its replicas must see that it has less than they have.
-            offset: if !self.status.has_data && self.yields() { 0 } else { self.status.offset },
+            offset: if !self.status.has_data && self.yields_to_replica() { 0 } else { self.status.offset },
             slots: lead.slots.clone(),
             primary: me.primary(),
             address: Address { ip: self.config.announce.ip.clone(), ..me.address },
             flags: me.flags(self.me),
             state_ok: self.state.is_ok,
-            paused: me.is_primary() && self.has_paused(),
+            paused: me.is_primary() && self.has_paused_writes(),
             force_ack: false,
             knows_extensions: true,
             identity: Some(self.identity()),
@@ -221,7 +221,7 @@ impl Cluster {
     fn note_header(&mut self, link: LinkId, sender: NodeId, header: &Header) {
         if header.current_epoch > self.current_epoch {
             self.current_epoch = header.current_epoch;
-            self.has_news = true;
+            self.has_unsaved_news = true;
         }
         let now = self.now.mono;
         if let Some(inbound) = self.inbound.get_mut(&link) {
@@ -236,7 +236,7 @@ impl Cluster {
         // The header has the epoch of the slots. Only a primary's slots are its own.
         if header.primary.is_none() && header.config_epoch > node.config_epoch {
             node.raise_epoch(header.config_epoch);
-            self.has_news = true;
+            self.has_unsaved_news = true;
         }
         if header.paused && self.myself().primary() == Some(sender) {
             self.on_primary_paused(header.offset);
@@ -393,7 +393,7 @@ impl Cluster {
             return;
         }
         let mut is_renamed = false;
-        let mut has_news = false;
+        let mut has_unsaved_news = false;
         // A missing name was removed. But the sender omits all extensions until it knows that we understand them.
         if hostname.is_some() || !extensions.is_empty() {
             is_renamed = change(&mut node.hostname, hostname.cloned().unwrap_or_default());
@@ -401,14 +401,14 @@ impl Cluster {
         if shard.is_some() {
             node.tells_shard = true;
             is_renamed |= change(&mut node.client, client);
-            has_news |= change(&mut node.human_name, human_name.cloned().unwrap_or_default());
-            has_news |= change(&mut node.shard, shard);
+            has_unsaved_news |= change(&mut node.human_name, human_name.cloned().unwrap_or_default());
+            has_unsaved_news |= change(&mut node.shard, shard);
             // This node may have followed it before it announced its shard.
             if self.myself().primary() == Some(sender) {
-                has_news |= change(&mut self.myself_mut().shard, shard);
+                has_unsaved_news |= change(&mut self.myself_mut().shard, shard);
             }
         }
-        self.has_news |= has_news;
+        self.has_unsaved_news |= has_unsaved_news;
         if is_renamed {
             self.note_moved();
         }
@@ -472,7 +472,7 @@ impl Cluster {
             node.shard = joined;
         }
         node.role = role;
-        self.has_news = true;
+        self.has_unsaved_news = true;
         self.is_map_dirty = true;
         self.state.is_stale = true;
         // Clusters have no chained replicas: if our primary becomes a replica, this node follows that one's primary.
@@ -503,13 +503,13 @@ impl Cluster {
                 continue;
             }
             if is_report && entry.node != sender && (is_down || !node.reports.is_empty()) {
-                self.note_report(entry.node, sender, is_down);
+                self.note_failure_report(entry.node, sender, is_down);
             }
             if !is_down {
                 self.note_reached(place, entry);
             }
             if is_down || entry.ping_sent != 0 {
-                self.watch(entry.node);
+                self.watch_silence(entry.node);
             }
         }
     }
@@ -530,7 +530,7 @@ impl Cluster {
             return;
         }
         // A replica that suspects its primary needs the reports of a majority, so it asks the voters itself.
-        if node.is_voter() && self.lead().health == Health::Suspected {
+        if node.is_voter() && self.shard_primary().health == Health::Suspected {
             return;
         }
         // Only an answer to this node ends a failure, so gossip must not delay our ping.

@@ -101,7 +101,7 @@ impl Cluster {
             // A refused connection shows that the process is gone, and not only the link.
             self.connect(id);
         } else if why == CloseReason::Refused {
-            self.on_refused(id);
+            self.on_connection_refused(id);
         }
     }
 
@@ -164,7 +164,7 @@ impl Cluster {
     }
 
     pub(crate) fn reply(&mut self, link: LinkId, packet: Arc<Packet>) {
-        if self.health_check.hangs {
+        if self.health_check.data_plane_hangs {
             return; // An answer would hide that this node hangs.
         }
         self.sent.add(packet.body.word());
@@ -187,7 +187,7 @@ impl Cluster {
     /// get one.
     pub(crate) fn on_publish(&mut self, published: Published) {
         let shard = self.myself().shard();
-        let lead = self.lead().id;
+        let lead = self.shard_primary().id;
         let sharded = published.sharded;
         let is_ours = move |node: &Node| node.shard() == shard || node.id == lead || node.primary() == Some(lead);
         let body = Body::Publish(published);

@@ -39,7 +39,7 @@ use crate::timers::{ELECTION_TURN, FIRST_VOTE_WAIT, OFFSET_COMPARISON, OFFSET_WA
 use crate::{Epoch, LinkId, NodeId};
 
 /// How often a candidate asks again before its wait for votes ends, because of another shard's candidate. The pause doubles.
-const RETRIES: u32 = 4;
+const RETRIES_MAX: u32 = 4;
 
 /// The state of this node's election.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,17 +51,15 @@ pub(crate) enum Election {
     /// The replicas tell each other their offsets.
     Comparing {
         /// Earlier reports do not count.
-        since: Mono,
-        /// The next check.
-        at: Mono,
+        reports_count_since: Mono,
+        next_check_at: Mono,
         /// When this node stops waiting for missing reports.
-        until: Mono,
+        awaits_reports_until: Mono,
     },
     /// Replicas with more data ask first.
     Waiting {
-        /// When this node asks.
-        at: Mono,
-        /// Number of replicas with more data when `at` was chosen.
+        asks_at: Mono,
+        /// Number of replicas with more data when `asks_at` was chosen.
         rank: usize,
     },
     /// This node has asked for votes.
@@ -69,14 +67,13 @@ pub(crate) enum Election {
         epoch: Epoch,
         /// The nodes that have voted for this one.
         votes: BTreeSet<NodeId>,
-        /// When this node asked.
-        since: Mono,
+        asked_at: Mono,
         /// How long it waits for the votes.
         timeout: Duration,
         /// When it asks again, because another shard's candidate has taken votes away.
         retry_at: Option<Mono>,
         /// Number of such repetitions so far.
-        retries: u32,
+        retry_count: u32,
     },
 }
 
@@ -89,7 +86,8 @@ impl Default for Election {
 impl Election {
     pub(crate) fn wakes_at(&self) -> Option<Mono> {
         match self {
-            Election::Comparing { at, .. } | Election::Waiting { at, .. } => Some(*at),
+            Election::Comparing { next_check_at, .. } => Some(*next_check_at),
+            Election::Waiting { asks_at, .. } => Some(*asks_at),
             Election::Asking { retry_at, .. } => *retry_at,
             Election::Idle { .. } => None,
         }
@@ -99,25 +97,31 @@ impl Election {
 impl Cluster {
     /// Continues this node's election, or starts one if it is needed.
     pub(crate) fn tend_election(&mut self) {
-        let is_wanted = self.is_election_wanted();
+        let is_election_wanted = self.is_election_wanted();
         let now = self.now.mono;
         match self.election.clone() {
             // If the primary is back, the wait ends. But votes that were asked for may still come.
-            Election::Comparing { .. } | Election::Waiting { .. } if !is_wanted => self.election = Election::default(),
-            Election::Idle { not_before } if is_wanted && now >= not_before => self.schedule_election(),
-            Election::Comparing { since, at, until } if now >= at => self.compare(since, until),
-            Election::Waiting { at, .. } if now >= at => self.begin_asking(FIRST_VOTE_WAIT),
-            Election::Waiting { at, rank } => self.wait_longer(at, rank),
-            Election::Asking { retry_at: Some(at), timeout, retries, .. } if now >= at => {
-                if is_wanted {
-                    self.ask_for_votes(timeout, retries + 1);
+            Election::Comparing { .. } | Election::Waiting { .. } if !is_election_wanted => {
+                self.election = Election::default()
+            }
+            Election::Idle { not_before } if is_election_wanted && now >= not_before => self.schedule_election(),
+            Election::Comparing { reports_count_since, next_check_at, awaits_reports_until }
+                if now >= next_check_at =>
+            {
+                self.compare_offsets(reports_count_since, awaits_reports_until);
+            }
+            Election::Waiting { asks_at, .. } if now >= asks_at => self.begin_asking(FIRST_VOTE_WAIT),
+            Election::Waiting { asks_at, rank } => self.wait_longer(asks_at, rank),
+            Election::Asking { retry_at: Some(at), timeout, retry_count, .. } if now >= at => {
+                if is_election_wanted {
+                    self.ask_for_votes(timeout, retry_count + 1);
                 } else {
                     self.election = Election::default();
                 }
             }
-            Election::Asking { since, timeout, .. } if now.since(since) > timeout => {
+            Election::Asking { asked_at, timeout, .. } if now.since(asked_at) > timeout => {
                 let longer_timeout = timeout * 2;
-                if is_wanted && longer_timeout <= self.config.election_timeout() {
+                if is_election_wanted && longer_timeout <= self.config.election_timeout() {
                     self.begin_asking(longer_timeout);
                 } else {
                     self.announce(Event::ElectionExpired);
@@ -133,13 +137,13 @@ impl Cluster {
         if primary.slots.is_empty() {
             return false;
         }
-        if self.may_start_by_hand() {
+        if self.may_start_manual_election() {
             return true;
         }
         if !primary.is_failed() || self.config.no_failover {
             return false;
         }
-        if self.must_be_patient(primary) || self.lacks_same_writes(primary) {
+        if self.must_await_node_timeout(primary) || self.lacks_same_writes(primary) {
             return false;
         }
         self.are_our_data_fresh() || self.has_best_copy_left(primary)
@@ -174,22 +178,23 @@ impl Cluster {
     fn schedule_election(&mut self) {
         let primary = self.myself().primary().expect("only a replica wants an election");
         let now = self.now.mono;
-        let by_hand = self.may_start_by_hand();
-        let rank = if by_hand { 0 } else { self.rank(primary) };
+        let is_manual = self.may_start_manual_election();
+        let rank = if is_manual { 0 } else { self.rank(primary) };
         let is_alone = self.rivals(primary).next().is_none();
         // A report of the failure carries the final offset of its sender.
         let has_reported = |rival: &Node| self.nodes[primary].reports.contains_key(&rival.id);
         let is_best = self.config.is_quick() && rank == 0 && self.rivals(primary).all(has_reported);
-        let turn = if by_hand { Duration::ZERO } else { ELECTION_TURN * self.count_failed_before(primary) };
-        let needs_comparison = !by_hand && !is_alone && !is_best;
-        let delay = if needs_comparison { turn + OFFSET_COMPARISON } else { turn };
+        let wait_for_turn =
+            if is_manual { Duration::ZERO } else { ELECTION_TURN * self.count_failed_primaries_before(primary) };
+        let needs_comparison = !is_manual && !is_alone && !is_best;
+        let delay = if needs_comparison { wait_for_turn + OFFSET_COMPARISON } else { wait_for_turn };
         let jitter = Duration::from_micros(self.rng.below(OFFSET_WAIT.as_micros() as u64));
         let offset = self.status.offset;
         self.announce(Event::ElectionDelayed { delay, rank, offset });
         // The stream has ended by then, so an offset that a rival reports later is final.
-        let since = self.nodes[primary].missed_at.unwrap_or(now);
-        let until = now + turn + OFFSET_WAIT + jitter;
-        self.election = Election::Comparing { since, at: now + delay, until };
+        let reports_count_since = self.nodes[primary].missed_at.unwrap_or(now);
+        let awaits_reports_until = now + wait_for_turn + OFFSET_WAIT + jitter;
+        self.election = Election::Comparing { reports_count_since, next_check_at: now + delay, awaits_reports_until };
         // The rivals need this node's offset for their comparison.
         self.tell(|node| node.primary() == Some(primary));
         if delay.is_zero() {
@@ -198,7 +203,7 @@ impl Cluster {
     }
 
     /// Number of failed primaries whose IDs precede that of ours.
-    fn count_failed_before(&self, primary: NodeId) -> u32 {
+    fn count_failed_primaries_before(&self, primary: NodeId) -> u32 {
         let earlier_nodes = self.nodes.iter().take_while(|node| node.id < primary);
         earlier_nodes.filter(|node| node.leads_shard() && node.is_failed()).count() as u32
     }
@@ -214,15 +219,16 @@ impl Cluster {
     }
 
     /// Asks for votes if this node has the most data of all replicas that have reported. Before that, it waits for missing reports
-    /// until `until`.
-    fn compare(&mut self, since: Mono, until: Mono) {
+    /// until `awaits_reports_until`.
+    fn compare_offsets(&mut self, reports_count_since: Mono, awaits_reports_until: Mono) {
         let primary = self.myself().primary().expect("only a replica wants an election");
         let now = self.now.mono;
         // A rival that we suspect has most likely failed together with the primary.
-        let have_all_told = self.rivals(primary).all(|node| node.heard >= since || !node.is_fine());
-        if !have_all_told && now < until {
-            let next_check = (now + OFFSET_COMPARISON).min(until);
-            self.election = Election::Comparing { since, at: next_check, until };
+        let have_all_told_offsets =
+            self.rivals(primary).all(|node| node.heard >= reports_count_since || !node.is_fine());
+        if !have_all_told_offsets && now < awaits_reports_until {
+            let next_check_at = (now + OFFSET_COMPARISON).min(awaits_reports_until);
+            self.election = Election::Comparing { reports_count_since, next_check_at, awaits_reports_until };
             return;
         }
         let rank = self.rank(primary);
@@ -231,7 +237,7 @@ impl Cluster {
             return;
         }
         let delay = OFFSET_WAIT + RANK_DELAY * rank as u32;
-        self.election = Election::Waiting { at: now + delay, rank };
+        self.election = Election::Waiting { asks_at: now + delay, rank };
         self.announce(Event::RankChanged { rank, delay });
     }
 
@@ -242,28 +248,29 @@ impl Cluster {
         let our_offset = self.status.offset;
         let is_ahead = |rival: &Node| rival.offset > our_offset || (rival.offset == our_offset && rival.id < self.me);
         let rivals_ahead = self.rivals(primary).filter(|rival| is_ahead(rival) && !rival.has_bad_disk()).count();
-        let rivals = self.rivals(primary).count();
+        let rival_count = self.rivals(primary).count();
         let comes_last = self.status.is_stuck || self.health_check.has_bad_disk;
-        if comes_last && rivals > 0 { rivals_ahead + rivals + 1 } else { rivals_ahead }
+        if comes_last && rival_count > 0 { rivals_ahead + rival_count + 1 } else { rivals_ahead }
     }
 
     /// Other replicas may have reported more data meanwhile: then this node waits longer.
-    fn wait_longer(&mut self, at: Mono, old_rank: usize) {
+    fn wait_longer(&mut self, asks_at: Mono, old_rank: usize) {
         let Some(primary) = self.myself().primary() else { return };
         let rank = self.rank(primary);
         if rank > old_rank {
             let delay = RANK_DELAY * (rank - old_rank) as u32;
-            self.election = Election::Waiting { at: at + delay, rank };
+            self.election = Election::Waiting { asks_at: asks_at + delay, rank };
             self.announce(Event::RankChanged { rank, delay });
         }
     }
 
-    /// Asks for votes, with all [`RETRIES`] left.
+    /// Asks for votes, with all [`RETRIES_MAX`] left.
     fn begin_asking(&mut self, timeout: Duration) {
-        self.ask_for_votes(timeout, 0);
+        let retry_count = 0;
+        self.ask_for_votes(timeout, retry_count);
     }
 
-    fn ask_for_votes(&mut self, timeout: Duration, retries: u32) {
+    fn ask_for_votes(&mut self, timeout: Duration, retry_count: u32) {
         let primary = self.myself().primary().expect("only a replica wants an election");
         let epoch = self.current_epoch.next();
         self.current_epoch = epoch;
@@ -271,12 +278,13 @@ impl Cluster {
         let mut votes = BTreeSet::new();
         // A candidate with a vote judges itself like any other.
         if self.myself().has_vote
-            && let Ok(replaced) = self.may_vote(&self.candidate_header())
+            && let Ok(replaced) = self.check_vote_request(&self.candidate_header())
         {
             self.note_vote(self.me, replaced);
             votes.insert(self.me);
         }
-        self.election = Election::Asking { epoch, votes, since: self.now.mono, timeout, retry_at: None, retries };
+        self.election =
+            Election::Asking { epoch, votes, asked_at: self.now.mono, timeout, retry_at: None, retry_count };
         // After a crash, this epoch must not be used again.
         self.persist();
         // A voter refuses a replica of which it does not know yet that it follows this primary, and gossip takes time.
@@ -289,7 +297,7 @@ impl Cluster {
     }
 
     fn candidate_header(&self) -> Header {
-        Header { force_ack: self.is_by_hand(), ..self.header() }
+        Header { force_ack: self.is_taking_over_manually(), ..self.header() }
     }
 
     /// Candidates with votes may need each other's votes, which they can't get in the same epoch. So they ask again
@@ -302,12 +310,12 @@ impl Cluster {
             return;
         }
         let now = self.now.mono;
-        let turns = 1 + self.count_failed_before(primary);
-        if let Election::Asking { epoch, retry_at, retries, .. } = &mut self.election
+        let turns = 1 + self.count_failed_primaries_before(primary);
+        if let Election::Asking { epoch, retry_at, retry_count, .. } = &mut self.election
             && header.current_epoch >= *epoch
-            && *retries < RETRIES
+            && *retry_count < RETRIES_MAX
         {
-            let backoff = 2 << *retries;
+            let backoff = 2 << *retry_count;
             retry_at.get_or_insert(now + ELECTION_TURN * turns * backoff);
         }
     }
@@ -326,10 +334,9 @@ impl Cluster {
     fn count_votes(&mut self) {
         let Election::Asking { epoch, votes, .. } = &self.election else { return };
         let epoch = *epoch;
-        let count = votes.len();
-
-        let needed = if self.config.has(Planted::WinsWithOneVote) { 1 } else { self.majority() };
-        if count >= needed {
+        let vote_count = votes.len();
+        let needed_votes = if self.config.has(Planted::WinsWithOneVote) { 1 } else { self.majority() };
+        if vote_count >= needed_votes {
             self.announce(Event::ElectionWon(epoch));
             let me = self.myself_mut();
             me.config_epoch = me.config_epoch.max(epoch);
@@ -351,7 +358,7 @@ impl Cluster {
         self.reshard.inherits = true;
         self.reshard.wants_occupied = true;
         self.election = Election::default();
-        self.has_all = self.has_reached_goal();
+        self.has_whole_stream = self.has_stream_of_paused_primary();
         self.end_manual();
         self.state.is_stale = true;
         self.update_state();
@@ -378,14 +385,14 @@ impl Cluster {
             self.note_role(header.sender, header);
         }
         self.note_contender(header);
-        match self.may_vote(header) {
+        match self.check_vote_request(header) {
             Ok(primary) => self.vote(link, header, primary),
             Err(why) => self.announce(Event::VoteDenied { to: header.sender, why }),
         }
     }
 
     /// Returns the primary that the sender may replace, or the reason for no vote.
-    fn may_vote(&self, header: &Header) -> Result<NodeId, &'static str> {
+    fn check_vote_request(&self, header: &Header) -> Result<NodeId, &'static str> {
         let now = self.now.mono;
         if header.current_epoch < self.current_epoch {
             return Err("its epoch is outdated");
@@ -398,7 +405,7 @@ impl Cluster {
         let primary_id = self.nodes[candidate].primary().ok_or("it is a master")?;
         let primary = self.nodes.get(primary_id).ok_or("I don't know its master")?;
         // In a cluster of one or two shards, no majority can do without the primary's own vote.
-        let has_failed = primary.is_failed() || (primary_id == self.me && self.resigns());
+        let has_failed = primary.is_failed() || (primary_id == self.me && self.wants_replacement());
         if !has_failed && !header.force_ack {
             return Err("its master is up");
         }

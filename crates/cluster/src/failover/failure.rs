@@ -24,14 +24,14 @@ use crate::node::{Health, Node};
 use crate::nodes::Count;
 
 /// If more nodes than this are suspected or late, only the periodic heartbeats report them.
-const SPREAD_AT_ONCE: usize = 4;
+const SPREAD_NODES_MAX: usize = 4;
 /// Number of primaries that get each report. In a large cluster, reports from every node to every node would be too much traffic.
-const COLLECTORS: usize = 8;
+const COLLECTOR_COUNT: usize = 8;
 
 impl Cluster {
     /// The node's port refuses connections. This only counts if the node has answered before: otherwise it may not have started
     /// yet.
-    pub(crate) fn on_refused(&mut self, id: NodeId) {
+    pub(crate) fn on_connection_refused(&mut self, id: NodeId) {
         let now = self.now.mono;
         let node = self.node_mut(id);
         if node.is_probe() {
@@ -57,28 +57,28 @@ impl Cluster {
     /// If this node has a vote, reports the suspected nodes at once to the primaries that collect such reports. If a large part of
     /// the cluster is cut off, the periodic heartbeats do this.
     fn spread_suspicion(&mut self) {
-        if !self.myself().is_voter() || self.nodes.count(Count::Suspected) > SPREAD_AT_ONCE {
+        if !self.myself().is_voter() || self.nodes.count(Count::Suspected) > SPREAD_NODES_MAX {
             return;
         }
         let suspected = self.nodes.iter().filter(|node| node.health == Health::Suspected);
-        let collectors: BTreeSet<NodeId> = suspected.clone().flat_map(|node| self.collectors(node.id)).collect();
+        let collectors: BTreeSet<NodeId> = suspected.clone().flat_map(|node| self.report_collectors(node.id)).collect();
         let reports = suspected.map(|node| node.gossip(self.me)).collect();
         self.tell_of(reports, |node| collectors.contains(&node.id));
     }
 
     /// The primaries that collect the reports about a node, and tell all nodes when a majority agrees. Their IDs follow that of the
     /// node, so that all reporting nodes choose the same ones.
-    fn collectors(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
+    fn report_collectors(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
         let can_collect = |voter: &&Node| voter.is_voter() && voter.is_fine();
-        self.nodes.iter_after(node).filter(can_collect).map(|voter| voter.id).take(COLLECTORS)
+        self.nodes.iter_after(node).filter(can_collect).map(|voter| voter.id).take(COLLECTOR_COUNT)
     }
 
     /// Runs at each tick. Marks nodes that have owed an answer for long. The first node to see this tells the primaries, so that
     /// all of them ask in time.
-    pub(crate) fn look_for_late(&mut self, places: &[usize]) {
+    pub(crate) fn look_for_late_nodes(&mut self, places: &[usize]) {
         let now = self.now.mono;
-        let lateness = self.config.lateness();
-        let is_overdue = |node: &Node| node.ping_sent.is_some_and(|ping| now.since(ping.mono) >= lateness);
+        let lateness_threshold = self.config.lateness_threshold();
+        let is_overdue = |node: &Node| node.ping_sent.is_some_and(|ping| now.since(ping.mono) >= lateness_threshold);
         let nodes = places.iter().map(|place| self.nodes.at(*place));
         let late: Vec<NodeId> = nodes.filter(|node| !node.is_late && is_overdue(node)).map(|node| node.id).collect();
         for id in &late {
@@ -86,7 +86,7 @@ impl Cluster {
         }
         let not_yet_doubted = late.iter().map(|id| &self.nodes[*id]).filter(|node| !node.is_doubted);
         let news: Vec<_> = not_yet_doubted.map(|node| node.gossip(self.me)).collect();
-        if !news.is_empty() && self.nodes.count(Count::Late) <= SPREAD_AT_ONCE {
+        if !news.is_empty() && self.nodes.count(Count::Late) <= SPREAD_NODES_MAX {
             self.tell_of(news, Node::is_voter);
         }
     }
@@ -119,7 +119,7 @@ impl Cluster {
     }
 
     /// Processes a primary's report that it can't reach a node, or that it can.
-    pub(crate) fn note_report(&mut self, id: NodeId, by: NodeId, is_down: bool) {
+    pub(crate) fn note_failure_report(&mut self, id: NodeId, by: NodeId, is_down: bool) {
         let now = self.now.mono;
         let node = self.node_mut(id);
         if is_down {
@@ -135,7 +135,7 @@ impl Cluster {
     }
 
     /// Number of primaries with a valid failure report about a node.
-    pub(crate) fn count_reports(&mut self, id: NodeId) -> usize {
+    pub(crate) fn count_failure_reports(&mut self, id: NodeId) -> usize {
         let now = self.now.mono;
         let validity = self.config.report_validity();
         self.node_mut(id).reports.retain(|_, at| now.since(*at) <= validity);
@@ -148,14 +148,14 @@ impl Cluster {
         if self.nodes[id].health != Health::Suspected {
             return;
         }
-        let own_report = if self.myself().is_voter() { 1 } else { 0 };
-        let needed = self.majority();
+        let own_report_count = if self.myself().is_voter() { 1 } else { 0 };
+        let needed_reports = self.majority();
         // Most reports come long before there are enough: avoid the exact count.
-        if self.nodes[id].reports.len() + own_report < needed {
+        if self.nodes[id].reports.len() + own_report_count < needed_reports {
             return;
         }
-        let valid_reports = self.count_reports(id);
-        if valid_reports + own_report < needed {
+        let valid_report_count = self.count_failure_reports(id);
+        if valid_report_count + own_report_count < needed_reports {
             return;
         }
         self.announce(Event::Failed(id));
@@ -180,14 +180,14 @@ impl Cluster {
     fn set_failed(&mut self, id: NodeId) {
         self.node_mut(id).health = Health::Failed { since: self.now.mono };
         self.state.is_stale = true;
-        self.has_news = true;
+        self.has_unsaved_news = true;
     }
 
     /// A node has answered: ends its suspicion or failure.
     pub(crate) fn note_alive(&mut self, id: NodeId) {
         let now = self.now.mono;
         let node = &self.nodes[id];
-        let hold = self.config.failure_hold(self.has_resigned(node));
+        let failure_hold = self.config.failure_hold(self.has_resigned(node));
         match node.health {
             Health::Fine => return,
             Health::Suspected => self.announce(Event::NoLongerSuspected(id)),
@@ -195,7 +195,7 @@ impl Cluster {
             Health::Failed { since } if node.leads_shard() => {
                 // A failure from nodes.conf may be of any age, and earns no wait.
                 let is_from_nodes_conf = since == self.state.started;
-                if now.since(since) <= hold && !is_from_nodes_conf {
+                if now.since(since) <= failure_hold && !is_from_nodes_conf {
                     return;
                 }
                 self.announce(Event::ClearedReturned(id));
@@ -208,7 +208,7 @@ impl Cluster {
         node.missed_at = None;
         self.state.is_stale = true;
         if was_failed {
-            self.has_news = true;
+            self.has_unsaved_news = true;
             self.is_map_dirty |= self.config.is_quick();
         }
         self.withdraw_suspicion(id);

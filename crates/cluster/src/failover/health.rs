@@ -34,37 +34,38 @@ use crate::timers::{RESIGNATION_PERIOD, SHORTEST_HANG};
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HealthCheck {
     /// No command has made progress for the node timeout.
-    pub(crate) hangs: bool,
+    pub(crate) data_plane_hangs: bool,
     /// Links with heartbeats that this node has not answered because it hangs.
-    owing: BTreeSet<LinkId>,
+    unanswered_links: BTreeSet<LinkId>,
     /// The disk hangs or has failed. Heartbeats say so.
     pub(crate) has_bad_disk: bool,
     /// Since when the disk stops writes.
-    stopped_since: Option<Mono>,
+    writes_stopped_since: Option<Mono>,
     /// This primary asks for its replacement because of its disk.
-    pub(crate) gives_up: bool,
+    pub(crate) gives_up_for_disk: bool,
     /// When this node last reported itself as failed.
     resigned_at: Option<Mono>,
 }
 
 impl Cluster {
     /// `rests_for`: how long no network thread has made progress.
-    pub(crate) fn note_rest(&mut self, rests_for: Duration) {
-        let hangs = rests_for >= self.config.own_patience().max(SHORTEST_HANG);
-        if hangs == self.health_check.hangs {
+    pub(crate) fn note_data_plane_rest(&mut self, rests_for: Duration) {
+        let hang_threshold = self.config.own_fault_patience().max(SHORTEST_HANG);
+        let hangs = rests_for >= hang_threshold;
+        if hangs == self.health_check.data_plane_hangs {
             return;
         }
         self.announce(if hangs { Event::DataPlaneHangs } else { Event::DataPlaneGetsOn });
         if hangs && self.myself().leads_shard() {
             self.broadcast(self.header(), Body::Fail(self.me));
         }
-        self.health_check.hangs = hangs;
-        for link in std::mem::take(&mut self.health_check.owing) {
+        self.health_check.data_plane_hangs = hangs;
+        for link in std::mem::take(&mut self.health_check.unanswered_links) {
             let asker_id = self.inbound.get(&link).and_then(|inbound| inbound.node);
             let asker = asker_id.and_then(|id| self.nodes.get(id));
-            let from = asker.map(|node| node.id);
+            let known_asker_id = asker.map(|node| node.id);
             let knows_extensions = asker.is_some_and(Node::knows_extensions);
-            self.answer_heartbeat(link, from, knows_extensions);
+            self.answer_heartbeat(link, known_asker_id, knows_extensions);
         }
     }
 
@@ -75,35 +76,35 @@ impl Cluster {
         let is_bad = disk != DiskHealth::Works;
         if self.health_check.has_bad_disk != is_bad {
             self.health_check.has_bad_disk = is_bad;
-            let primary = self.lead().id;
+            let primary = self.shard_primary().id;
             self.tell(|node| node.id == primary || node.primary() == Some(primary));
         }
         if disk == DiskHealth::StopsWrites {
-            self.health_check.stopped_since.get_or_insert(now);
+            self.health_check.writes_stopped_since.get_or_insert(now);
         } else {
-            self.health_check.stopped_since = None;
+            self.health_check.writes_stopped_since = None;
         }
-        let had_given_up = self.health_check.gives_up;
-        self.health_check.gives_up = self.must_give_up();
-        if self.health_check.gives_up && !had_given_up {
+        let had_given_up = self.health_check.gives_up_for_disk;
+        self.health_check.gives_up_for_disk = self.must_give_up_for_disk();
+        if self.health_check.gives_up_for_disk && !had_given_up {
             self.announce(Event::DiskStopsWrites);
         }
     }
 
     /// Whether the disk of this primary has stopped writes for too long, and a replica could do better.
-    fn must_give_up(&self) -> bool {
-        let Some(stopped_since) = self.health_check.stopped_since else { return false };
-        let has_waited = self.now.mono.since(stopped_since) >= self.config.own_patience();
+    fn must_give_up_for_disk(&self) -> bool {
+        let Some(stopped_since) = self.health_check.writes_stopped_since else { return false };
+        let has_waited = self.now.mono.since(stopped_since) >= self.config.own_fault_patience();
         // A replica without a link may be too old to take over. But the one that takes over ends its link.
-        let had_follower = self.status.followers.count > 0 || self.health_check.gives_up;
+        let had_follower = self.status.followers.count > 0 || self.health_check.gives_up_for_disk;
         let is_successor = |node: &Node| node.is_fine() && node.offset > 0 && !node.has_bad_disk();
         has_waited && self.myself().leads_shard() && had_follower && self.able_replicas(self.me).any(is_successor)
     }
 
     /// Answers a heartbeat, or postpones the answer while this node hangs: the other node does not ask twice.
     pub(crate) fn answer_heartbeat(&mut self, link: LinkId, from: Option<NodeId>, knows_extensions: bool) {
-        if self.health_check.hangs {
-            self.health_check.owing.insert(link);
+        if self.health_check.data_plane_hangs {
+            self.health_check.unanswered_links.insert(link);
             return;
         }
         let mut answer = self.heartbeat(Heartbeat::Pong, from);
@@ -119,19 +120,19 @@ impl Cluster {
     }
 
     /// Whether this primary wants to be replaced, because a replica has data that it lacks, or a disk that works.
-    pub(crate) fn resigns(&self) -> bool {
+    pub(crate) fn wants_replacement(&self) -> bool {
         let leads_without_writes = self.status.lacks_writes && self.myself().leads_shard();
         if leads_without_writes && self.replicas(self.me).any(Node::is_fine) {
             return true;
         }
-        self.health_check.gives_up || self.yields()
+        self.health_check.gives_up_for_disk || self.yields_to_replica()
     }
 
     /// Runs at each tick.
     pub(crate) fn tend_health_check(&mut self) {
         let now = self.now.mono;
         let is_due = self.health_check.resigned_at.is_none_or(|at| now.since(at) >= RESIGNATION_PERIOD);
-        if is_due && self.resigns() {
+        if is_due && self.wants_replacement() {
             self.health_check.resigned_at = Some(now);
             self.broadcast(self.header(), Body::Fail(self.me));
         }

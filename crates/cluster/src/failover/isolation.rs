@@ -42,60 +42,60 @@ use crate::node::Node;
 use crate::timers::{HOLD_CHECK_PERIOD, LINK_RENEWAL, NOTABLE_HOLD};
 use crate::{NodeFlags, NodeId};
 
-/// The age of a write may be wrong by this fraction. So the number of marks grows only with the logarithm of the time.
-const PRECISION: u32 = 16;
+/// The age of a write may be wrong by one part in this many. So the number of marks grows only with the logarithm of the time.
+const AGE_PRECISION_DIVISOR: u32 = 16;
 
 /// Whether this primary may be cut off.
 #[derive(Debug, Default)]
 pub(crate) struct Isolation {
     /// The ends of the writes that some replica lacks, oldest first.
-    marks: VecDeque<Mark>,
+    write_marks: VecDeque<WriteMark>,
     /// Since when some replica has been gone, or has lacked a write and acknowledged nothing new; `None` if each has all
     /// writes.
     silent_since: Option<Mono>,
     /// When all replicas last had all writes.
-    complete_at: Mono,
+    all_replicated_at: Mono,
     /// Number of replicas that must be connected; 0 if none could take over.
-    expected: usize,
+    expected_replica_count: usize,
     /// When all of them were last connected.
-    followed_at: Mono,
+    all_connected_at: Mono,
     /// The last sign that this node may have been replaced, until enough primaries back it.
     unsure_at: Option<Mono>,
     /// Round trip to the most distant replica. It is measured only while a replica is silent.
-    distance: Duration,
+    replica_distance: Duration,
     /// Keys change, or a replica lacks a write.
-    is_restless: bool,
+    needs_ack_checks: bool,
     /// Since when writes wait.
-    held_at: Option<Mono>,
+    writes_held_since: Option<Mono>,
     /// The log says that writes wait.
-    is_told: bool,
+    has_announced_hold: bool,
     /// The last check of the silent nodes.
-    looked_at: Mono,
+    checked_at: Mono,
     asked_replicas_at: Mono,
     asked_primaries_at: Mono,
 }
 
 /// The offset at which the last write ended at some time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Mark {
+struct WriteMark {
     at: Mono,
     offset: u64,
 }
 
 impl Isolation {
     /// Remembers where the last write ends now, and forgets the offsets that all replicas have.
-    fn mark(&mut self, now: Mono, written: u64, acked: u64) {
-        while self.marks.front().is_some_and(|oldest| oldest.offset <= acked) {
-            self.marks.pop_front();
+    fn mark_last_write(&mut self, now: Mono, written: u64, acked: u64) {
+        while self.write_marks.front().is_some_and(|oldest| oldest.offset <= acked) {
+            self.write_marks.pop_front();
         }
-        let is_due = match (self.marks.front(), self.marks.back()) {
+        let is_due = match (self.write_marks.front(), self.write_marks.back()) {
             (Some(oldest), Some(newest)) => {
-                newest.offset < written && now.since(newest.at) >= now.since(oldest.at) / PRECISION
+                newest.offset < written && now.since(newest.at) >= now.since(oldest.at) / AGE_PRECISION_DIVISOR
             }
             _ => acked < written,
         };
         if is_due {
-            self.marks.push_back(Mark { at: now, offset: written });
+            self.write_marks.push_back(WriteMark { at: now, offset: written });
         }
     }
 }
@@ -103,53 +103,63 @@ impl Isolation {
 impl Cluster {
     /// Whether new writes must wait, because this primary may be cut off.
     pub fn holds_writes(&self) -> bool {
-        self.isolation.held_at.is_some()
+        self.isolation.writes_held_since.is_some()
     }
 
     /// Until when the driver may accept writes without a further input; `None` if there is no limit. Afterwards, it
     /// must hand in [`crate::Input::Replication`] first.
     pub fn writable_until(&self) -> Option<Mono> {
         let now = self.now.mono;
-        let Isolation { silent_since, expected, held_at, .. } = self.isolation;
-        if held_at.is_some() || expected == 0 || !self.state.is_ok {
+        let Isolation { silent_since, expected_replica_count, writes_held_since, .. } = self.isolation;
+        if writes_held_since.is_some() || expected_replica_count == 0 || !self.state.is_ok {
             return None;
         }
         // The first thread that wakes up after a standstill must ask.
-        let awake_until = now + self.config.standstill();
-        let Some(since) = silent_since else { return Some(awake_until) };
-        let silence_limit_at = since + self.silence_limit();
-        let until =
-            if silence_limit_at > now { silence_limit_at } else { self.backed_until().max(now + HOLD_CHECK_PERIOD) };
-        Some(until.min(awake_until))
+        let awake_until = now + self.config.standstill_threshold();
+        let Some(silent_since) = silent_since else { return Some(awake_until) };
+        let tolerated_until = self.silence_tolerated_until(silent_since);
+        Some(tolerated_until.min(awake_until))
+    }
+
+    /// Until when writes may go on although a replica is silent.
+    fn silence_tolerated_until(&self, silent_since: Mono) -> Mono {
+        let now = self.now.mono;
+        let silence_limit_at = silent_since + self.silence_limit();
+        if now < silence_limit_at {
+            return silence_limit_at;
+        }
+        // Now writes depend on the voters' backing. If that has run out, the next check holds them.
+        let next_check_at = now + HOLD_CHECK_PERIOD;
+        self.backed_until().max(next_check_at)
     }
 
     /// Age of the oldest write that some replica lacks; zero if there is none.
     pub fn unreplicated_age(&self, now: Mono) -> Duration {
-        self.isolation.marks.front().map_or(Duration::ZERO, |oldest| now.since(oldest.at))
+        self.isolation.write_marks.front().map_or(Duration::ZERO, |oldest| now.since(oldest.at))
     }
 
     /// For how long a replica may be silent. The acknowledgement of a distant one takes longer.
     fn silence_limit(&self) -> Duration {
-        self.config.unreplicated_max + self.isolation.distance
+        self.config.unreplicated_max + self.isolation.replica_distance
     }
 
     /// Until when so many primaries back this node that the others are no majority.
     fn backed_until(&self) -> Mono {
-        let needed = self.voters().saturating_sub(self.majority());
-        if needed == 0 {
+        let needed_backers = self.voter_count().saturating_sub(self.majority());
+        if needed_backers == 0 {
             return Mono(u64::MAX);
         }
         let voters = self.nodes.iter().filter(|node| node.is_voter());
         let mut latest_first: Vec<Mono> = voters.map(|node| node.backs_until).collect();
         latest_first.sort_unstable_by_key(|until| Reverse(*until));
-        latest_first.get(needed - 1).copied().unwrap_or_default()
+        latest_first.get(needed_backers - 1).copied().unwrap_or_default()
     }
 
-    fn must_hold(&self) -> bool {
+    fn must_hold_writes(&self) -> bool {
         if self.config.has(crate::config::Planted::IgnoresSilence) {
             return false;
         }
-        if self.health_check.gives_up {
+        if self.health_check.gives_up_for_disk {
             return true;
         }
         let now = self.now.mono;
@@ -165,9 +175,9 @@ impl Cluster {
         if self.config.has(crate::config::Planted::IgnoresStandstill) {
             return;
         }
-        if self.isolation.expected > 0 && now.since(self.now.mono) >= self.config.standstill() {
+        if self.isolation.expected_replica_count > 0 && now.since(self.now.mono) >= self.config.standstill_threshold() {
             // A replica may have left a moment ago, as far as this process knows.
-            self.isolation.followed_at = now;
+            self.isolation.all_connected_at = now;
             self.isolation.unsure_at = Some(now);
         }
     }
@@ -176,76 +186,78 @@ impl Cluster {
     /// releases them.
     pub(crate) fn note_followers(&mut self) {
         let now = self.now.mono;
-        let is_limited = !self.config.unreplicated_max.is_zero() && self.myself().leads_shard();
+        let limits_unreplicated_age = !self.config.unreplicated_max.is_zero() && self.myself().leads_shard();
         let node_timeout = self.config.node_timeout;
-        let period = self.config.ack_request_period();
-        let followers = if is_limited { self.status.followers } else { Followers::default() };
-        let Followers { count, written, acked, heard, is_idle } = followers;
+        let ask_period = self.config.ack_request_period();
+        let followers = if limits_unreplicated_age { self.status.followers } else { Followers::default() };
+        let Followers { count: connected_count, written, acked, heard: heard_at, is_idle } = followers;
         let isolation = &mut self.isolation;
-        let has_missed_long_enough = now.since(isolation.followed_at) >= node_timeout;
-        if !is_limited || count >= isolation.expected || has_missed_long_enough {
-            isolation.expected = count;
-            isolation.followed_at = now;
+        let has_missed_long_enough = now.since(isolation.all_connected_at) >= node_timeout;
+        if !limits_unreplicated_age || connected_count >= isolation.expected_replica_count || has_missed_long_enough {
+            isolation.expected_replica_count = connected_count;
+            isolation.all_connected_at = now;
         }
-        let is_replica_gone = count < isolation.expected;
-        let lacks_writes = count > 0 && acked < written;
+        let is_replica_gone = connected_count < isolation.expected_replica_count;
+        let lacks_writes = connected_count > 0 && acked < written;
         if is_replica_gone || lacks_writes {
             let silent_since = match isolation.silent_since {
                 Some(since) if is_replica_gone => since,
-                Some(since) => since.max(heard),
+                Some(since) => since.max(heard_at),
                 // This began after the last report. If that was long ago, the driver has reported it at once.
-                None if now.since(isolation.complete_at) < period * 2 => isolation.complete_at,
+                None if now.since(isolation.all_replicated_at) < ask_period * 2 => isolation.all_replicated_at,
                 None => now,
             };
             isolation.silent_since = Some(silent_since);
         } else {
             isolation.silent_since = None;
-            isolation.complete_at = now;
+            isolation.all_replicated_at = now;
         }
-        isolation.is_restless = is_replica_gone || lacks_writes || (count > 0 && !is_idle);
-        if count > 0 {
-            isolation.mark(now, written, acked);
-        } else if isolation.expected == 0 {
-            isolation.marks.clear();
+        isolation.needs_ack_checks = is_replica_gone || lacks_writes || (connected_count > 0 && !is_idle);
+        if connected_count > 0 {
+            isolation.mark_last_write(now, written, acked);
+        } else if isolation.expected_replica_count == 0 {
+            isolation.write_marks.clear();
             isolation.unsure_at = None;
         }
-        if self.isolation.held_at.is_none() && self.must_hold() {
-            self.isolation.held_at = Some(now);
+        if self.isolation.writes_held_since.is_none() && self.must_hold_writes() {
+            self.isolation.writes_held_since = Some(now);
         }
     }
 
     /// A node has answered our ping. `entries` are the gossip entries of its answer.
     pub(crate) fn note_backing(&mut self, sender: NodeId, entries: &[Gossip]) {
         let now = self.now.mono;
-        let Some(asked) = self.nodes[sender].ping_sent else { return };
-        let round_trip = now.since(asked.mono);
-        let down = NodeFlags::FAILED.and(NodeFlags::SUSPECTED);
-        let is_doubted = entries.iter().any(|entry| entry.node == self.me && entry.flags.any(down));
+        let Some(ping_sent) = self.nodes[sender].ping_sent else { return };
+        let round_trip = now.since(ping_sent.mono);
+        let down_flags = NodeFlags::FAILED.and(NodeFlags::SUSPECTED);
+        let is_doubted = entries.iter().any(|entry| entry.node == self.me && entry.flags.any(down_flags));
         // An older answer may have been in the socket while the others replaced this node.
-        let backs_us = !is_doubted && round_trip < self.config.standstill();
-        let limit = self.config.unreplicated_max;
-        let farthest = self.config.farthest();
+        let backs_us = !is_doubted && round_trip < self.config.standstill_threshold();
+        let unreplicated_max = self.config.unreplicated_max;
+        let round_trip_max = self.config.round_trip_max();
         let node = self.node_mut(sender);
         node.round_trips = [round_trip, node.round_trips[0]];
         // The next answer will take as long as this one.
-        node.backs_until = if backs_us { now + limit + node.round_trip().min(farthest) } else { Mono(0) };
+        let next_round_trip = node.round_trip().min(round_trip_max);
+        node.backs_until = if backs_us { now + unreplicated_max + next_round_trip } else { Mono(0) };
         if is_doubted && self.isolation.unsure_at.is_some() {
             self.isolation.unsure_at = Some(now);
         }
         if self.holds_writes() {
-            self.isolation.looked_at = Mono(0);
+            // This answer may release the writes, so the next check is due at once.
+            self.isolation.checked_at = Mono(0);
         }
     }
 
     // ---- at each timeout --------------------------------------------------------------------------------
 
     pub(crate) fn isolation_wakes_at(&self) -> Option<Mono> {
-        let Isolation { held_at, is_restless, unsure_at, looked_at, .. } = self.isolation;
-        if held_at.is_some() {
-            return Some(looked_at + HOLD_CHECK_PERIOD);
+        let Isolation { writes_held_since, needs_ack_checks, unsure_at, checked_at, .. } = self.isolation;
+        if writes_held_since.is_some() {
+            return Some(checked_at + HOLD_CHECK_PERIOD);
         }
-        let needs_checks = is_restless || unsure_at.is_some();
-        needs_checks.then(|| looked_at + self.config.ack_request_period())
+        let needs_checks = needs_ack_checks || unsure_at.is_some();
+        needs_checks.then(|| checked_at + self.config.ack_request_period())
     }
 
     /// Asks the silent nodes, and accepts writes again once enough have answered. Writes are released only here: packets
@@ -255,23 +267,26 @@ impl Cluster {
         if self.isolation_wakes_at().is_none_or(|at| now < at) {
             return;
         }
-        self.isolation.looked_at = now;
+        self.isolation.checked_at = now;
         self.tend_doubts();
         let lacks_acks = self.isolation.silent_since.is_some() && self.status.followers.count > 0;
         if lacks_acks && now.since(self.isolation.asked_replicas_at) >= self.config.ack_request_period() {
             self.isolation.asked_replicas_at = now;
             self.push(Output::AskReplicas);
         }
-        let Some(held_at) = self.isolation.held_at else { return };
-        if !self.must_hold() {
-            self.isolation.held_at = None;
+        let Some(writes_held_since) = self.isolation.writes_held_since else { return };
+        if !self.must_hold_writes() {
+            self.isolation.writes_held_since = None;
             self.push(Output::ReleaseWrites);
-            if self.isolation.is_told {
-                self.isolation.is_told = false;
+            if self.isolation.has_announced_hold {
+                self.isolation.has_announced_hold = false;
                 self.announce(Event::WritesGoOn);
             }
-        } else if !self.isolation.is_told && !self.health_check.gives_up && now.since(held_at) >= NOTABLE_HOLD {
-            self.isolation.is_told = true;
+        } else if !self.isolation.has_announced_hold
+            && !self.health_check.gives_up_for_disk
+            && now.since(writes_held_since) >= NOTABLE_HOLD
+        {
+            self.isolation.has_announced_hold = true;
             self.announce(Event::WritesWait);
         }
     }
@@ -281,7 +296,7 @@ impl Cluster {
         let now = self.now.mono;
         let silent_for = self.isolation.silent_since.map(|since| now.since(since));
         let is_silent_for = |time: Duration| silent_for.is_some_and(|silence| silence >= time);
-        let is_long_silent = is_silent_for(self.config.standstill().max(self.silence_limit()));
+        let is_long_silent = is_silent_for(self.config.standstill_threshold()) && is_silent_for(self.silence_limit());
         if is_long_silent && self.backed_until() <= now {
             self.isolation.unsure_at = Some(now);
         } else if let Some(at) = self.isolation.unsure_at
@@ -297,21 +312,21 @@ impl Cluster {
     /// Asks the primaries whether they back this node, unless no replica could take over.
     fn ask_primaries(&mut self) {
         let now = self.now.mono;
-        let Some(distance) = self.able_replicas(self.me).map(Node::round_trip).max() else {
+        let Some(replica_distance) = self.able_replicas(self.me).map(Node::round_trip).max() else {
             let isolation = &mut self.isolation;
-            isolation.expected = 0;
+            isolation.expected_replica_count = 0;
             isolation.unsure_at = None;
             if isolation.silent_since.is_some() {
                 isolation.silent_since = Some(now);
             }
             return;
         };
-        self.isolation.distance = distance.min(self.config.farthest());
-        let period =
+        self.isolation.replica_distance = replica_distance.min(self.config.round_trip_max());
+        let ask_period =
             if self.holds_writes() { self.config.ack_request_period() } else { self.config.unreplicated_max / 2 };
-        let needs_backing = self.voters() > self.majority();
-        let is_due = now.since(self.isolation.asked_primaries_at) >= period;
-        if !needs_backing || !is_due || self.health_check.hangs {
+        let needs_backing = self.voter_count() > self.majority();
+        let is_due = now.since(self.isolation.asked_primaries_at) >= ask_period;
+        if !needs_backing || !is_due || self.health_check.data_plane_hangs {
             return;
         }
         self.isolation.asked_primaries_at = now;
@@ -324,12 +339,12 @@ impl Cluster {
     /// Drops the links to primaries that have owed an answer for long. The next tick makes new ones.
     fn renew_links(&mut self) {
         let now = self.now.mono;
-        let is_stuck = |node: &Node| {
+        let owes_old_answer = |node: &Node| {
             let has_old_link = node.link.is_some_and(|link| now.since(link.since) >= LINK_RENEWAL);
             let has_old_ping = node.ping_sent.is_some_and(|ping| now.since(ping.mono) >= LINK_RENEWAL);
             node.is_voter() && has_old_link && has_old_ping
         };
-        for id in self.nodes.ids(is_stuck) {
+        for id in self.nodes.ids(owes_old_answer) {
             self.drop_link(id);
         }
     }
@@ -404,7 +419,7 @@ mod tests {
     fn after_a_standstill_writes_wait_although_every_replica_has_everything() {
         let cluster = &mut primary(false);
         assert!(!report(cluster, 1000, 10, 10));
-        let frozen_until = 1000 + cluster.config.standstill().as_millis() as u64;
+        let frozen_until = 1000 + cluster.config.standstill_threshold().as_millis() as u64;
         assert_eq!(cluster.writable_until(), Some(at(frozen_until)));
         assert!(report(cluster, frozen_until, 10, 10) && report(cluster, frozen_until + 10, 10, 10));
         answer(cluster, frozen_until + 11, &[]);
@@ -440,13 +455,13 @@ mod tests {
     fn the_age_of_the_oldest_write_is_known_however_long_a_replica_is_silent() {
         let mut isolation = Isolation::default();
         for millis in 1..=10_000 {
-            isolation.mark(at(millis), millis, 0);
+            isolation.mark_last_write(at(millis), millis, 0);
         }
-        assert!(isolation.marks.len() < 150 && isolation.marks[0] == Mark { at: at(1), offset: 1 });
-        isolation.mark(at(10_000), 10_000, 5000);
-        let Mark { at: since, offset: end } = isolation.marks[0];
+        assert!(isolation.write_marks.len() < 150 && isolation.write_marks[0] == WriteMark { at: at(1), offset: 1 });
+        isolation.mark_last_write(at(10_000), 10_000, 5000);
+        let WriteMark { at: since, offset: end } = isolation.write_marks[0];
         assert!(end > 5000 && end < 6000 && since == at(end));
-        isolation.mark(at(10_000), 10_000, 10_000);
-        assert!(isolation.marks.is_empty());
+        isolation.mark_last_write(at(10_000), 10_000, 10_000);
+        assert!(isolation.write_marks.is_empty());
     }
 }

@@ -29,18 +29,16 @@ pub(crate) enum Manual {
     Yielding {
         to: NodeId,
         /// No write runs any more, so this node's offset is final.
-        is_quiet: bool,
-        /// When this node gives up.
-        until: Mono,
+        are_writes_paused: bool,
+        gives_up_at: Mono,
     },
     /// This replica wants to replace its primary.
     Taking {
         /// Where the primary's stream ends, in bytes; `None` until the primary has told.
-        goal: Option<u64>,
+        final_offset: Option<u64>,
         /// This node may ask for votes.
-        may_start: bool,
-        /// When this node gives up.
-        until: Mono,
+        may_ask_for_votes: bool,
+        gives_up_at: Mono,
     },
 }
 
@@ -48,7 +46,7 @@ impl Manual {
     /// When to check the stream again, if it is still incomplete at `now`.
     pub(crate) fn wakes_at(&self, now: Mono) -> Option<Mono> {
         match self {
-            Manual::Taking { goal: Some(_), may_start: false, .. } => Some(now + STREAM_CHECK_PERIOD),
+            Manual::Taking { final_offset: Some(_), may_ask_for_votes: false, .. } => Some(now + STREAM_CHECK_PERIOD),
             _ => None,
         }
     }
@@ -56,12 +54,12 @@ impl Manual {
 
 impl Cluster {
     /// Whether the headers of our packets say that writes are paused.
-    pub(crate) fn has_paused(&self) -> bool {
-        matches!(self.manual, Manual::Yielding { is_quiet: true, .. })
+    pub(crate) fn has_paused_writes(&self) -> bool {
+        matches!(self.manual, Manual::Yielding { are_writes_paused: true, .. })
     }
 
     /// Whether this node holds writes back for one of its replicas.
-    pub(crate) fn is_yielding(&self) -> bool {
+    pub(crate) fn is_handing_over(&self) -> bool {
         matches!(self.manual, Manual::Yielding { .. })
     }
 
@@ -71,37 +69,45 @@ impl Cluster {
     }
 
     /// Whether an operator has told this node to replace its primary.
-    pub(crate) fn is_by_hand(&self) -> bool {
+    pub(crate) fn is_taking_over_manually(&self) -> bool {
         matches!(self.manual, Manual::Taking { .. })
     }
 
     /// Whether this node may ask for votes because an operator wants it.
-    pub(crate) fn may_start_by_hand(&self) -> bool {
-        matches!(self.manual, Manual::Taking { may_start: true, .. })
+    pub(crate) fn may_start_manual_election(&self) -> bool {
+        matches!(self.manual, Manual::Taking { may_ask_for_votes: true, .. })
     }
 
     /// Whether the primary holds its writes back for this node, which has the whole stream.
-    pub(crate) fn has_reached_goal(&self) -> bool {
-        let Manual::Taking { goal: Some(goal), .. } = self.manual else { return false };
-        self.has_history() && self.status.offset >= goal
+    pub(crate) fn has_stream_of_paused_primary(&self) -> bool {
+        let Manual::Taking { final_offset: Some(final_offset), .. } = self.manual else { return false };
+        self.has_history() && self.status.offset >= final_offset
     }
 
     /// CLUSTER FAILOVER at a replica whose primary is known.
     pub(crate) fn begin_manual(&mut self, primary: NodeId) {
-        self.start_over(Manual::Taking { goal: None, may_start: false, until: self.now.mono + MANUAL_FAILOVER_TIME });
+        self.restart_failover(Manual::Taking {
+            final_offset: None,
+            may_ask_for_votes: false,
+            gives_up_at: self.now.mono + MANUAL_FAILOVER_TIME,
+        });
         self.announce(Event::ManualAccepted("Manual failover user request accepted."));
         self.send(primary, Body::ManualStart);
     }
 
     /// CLUSTER FAILOVER FORCE.
     pub(crate) fn begin_forced(&mut self) {
-        self.start_over(Manual::Taking { goal: None, may_start: true, until: self.now.mono + MANUAL_FAILOVER_TIME });
+        self.restart_failover(Manual::Taking {
+            final_offset: None,
+            may_ask_for_votes: true,
+            gives_up_at: self.now.mono + MANUAL_FAILOVER_TIME,
+        });
         self.announce(Event::ManualAccepted("Forced failover user request accepted."));
         self.tend_election();
     }
 
     /// Replaces any earlier failover by this manual one.
-    fn start_over(&mut self, manual: Manual) {
+    fn restart_failover(&mut self, manual: Manual) {
         self.end_manual();
         self.manual = manual;
         // The operator's command does not wait for the delay after a failed election.
@@ -110,22 +116,27 @@ impl Cluster {
 
     /// A replica wants to replace this primary.
     pub(crate) fn on_manual_start(&mut self, replica: NodeId) {
+        let is_our_replica = self.nodes[replica].primary() == Some(self.me);
+        if !is_our_replica {
+            return;
+        }
         // Another primary may already own slots that were granted to it. This has to be settled first.
-        if self.nodes[replica].primary() != Some(self.me) || self.is_in_doubt() {
+        if self.is_in_doubt() {
             return;
         }
         self.abort_exports("A replica takes over in a manual failover");
         self.end_manual();
         self.announce(Event::ManualAsked(replica));
-        self.manual = Manual::Yielding { to: replica, is_quiet: false, until: self.now.mono + MANUAL_PAUSE };
+        self.manual =
+            Manual::Yielding { to: replica, are_writes_paused: false, gives_up_at: self.now.mono + MANUAL_PAUSE };
         self.push(Output::PauseWrites);
     }
 
     pub(crate) fn on_writes_paused(&mut self, offset: u64) {
         self.status.offset = offset;
         self.myself_mut().offset = offset;
-        if let Manual::Yielding { to, is_quiet, .. } = &mut self.manual {
-            *is_quiet = true;
+        if let Manual::Yielding { to, are_writes_paused, .. } = &mut self.manual {
+            *are_writes_paused = true;
             let to = *to;
             self.send_heartbeat(to, Heartbeat::Ping);
         }
@@ -133,10 +144,10 @@ impl Cluster {
 
     /// The primary holds its writes back: its stream ends at `offset`.
     pub(crate) fn on_primary_paused(&mut self, offset: u64) {
-        if let Manual::Taking { goal, may_start: false, .. } = &mut self.manual
-            && goal.is_none()
+        if let Manual::Taking { final_offset, may_ask_for_votes: false, .. } = &mut self.manual
+            && final_offset.is_none()
         {
-            *goal = Some(offset);
+            *final_offset = Some(offset);
             self.announce(Event::ManualOffset(offset));
             self.tend_manual();
         }
@@ -145,14 +156,14 @@ impl Cluster {
     /// Continues a manual failover, or gives it up.
     pub(crate) fn tend_manual(&mut self) {
         let now = self.now.mono;
-        let has_reached_goal = self.has_reached_goal();
+        let has_stream_of_paused_primary = self.has_stream_of_paused_primary();
         match &mut self.manual {
-            Manual::Yielding { until, .. } | Manual::Taking { until, .. } if now >= *until => {
+            Manual::Yielding { gives_up_at, .. } | Manual::Taking { gives_up_at, .. } if now >= *gives_up_at => {
                 self.announce(Event::ManualTimedOut);
                 self.end_manual();
             }
-            Manual::Taking { may_start, .. } if has_reached_goal && !*may_start => {
-                *may_start = true;
+            Manual::Taking { may_ask_for_votes, .. } if has_stream_of_paused_primary && !*may_ask_for_votes => {
+                *may_ask_for_votes = true;
                 self.announce(Event::ManualCanStart);
                 self.tend_election();
             }
@@ -162,9 +173,9 @@ impl Cluster {
 
     /// Ends a manual failover, successful or not.
     pub(crate) fn end_manual(&mut self) {
-        let was_yielding = self.is_yielding();
+        let was_handing_over = self.is_handing_over();
         self.manual = Manual::None;
-        if was_yielding {
+        if was_handing_over {
             // Writes must wait for the map with the new owners.
             self.resumes_writes = true;
             // The slot states for our replicas were held back meanwhile.
@@ -180,7 +191,7 @@ impl Cluster {
     }
 
     /// Returns our primary, or the reason why no kind of CLUSTER FAILOVER is possible here.
-    pub(crate) fn may_replace_primary(&self) -> Result<NodeId, &'static str> {
+    pub(crate) fn check_any_failover(&self) -> Result<NodeId, &'static str> {
         if !self.myself().is_replica() {
             return Err("You should send CLUSTER FAILOVER to a replica");
         }
@@ -189,8 +200,8 @@ impl Cluster {
     }
 
     /// The same for CLUSTER FAILOVER without an option, which needs the primary's help.
-    pub(crate) fn may_take_over(&self) -> Result<NodeId, &'static str> {
-        let primary = &self.nodes[self.may_replace_primary()?];
+    pub(crate) fn check_plain_failover(&self) -> Result<NodeId, &'static str> {
+        let primary = &self.nodes[self.check_any_failover()?];
         if primary.is_failed() || !primary.is_linked() {
             return Err("Master is down or failed, please use CLUSTER FAILOVER FORCE");
         }
@@ -199,8 +210,8 @@ impl Cluster {
 
     /// The same for CLUSTER FAILOVER TAKEOVER. A replica that has never synced knows no sync set that could stop it. It would found
     /// another one with its first replica, and the members of the old one would take its snapshot.
-    pub(crate) fn may_skip_election(&self) -> Result<NodeId, &'static str> {
-        let primary = self.may_replace_primary()?;
+    pub(crate) fn check_takeover(&self) -> Result<NodeId, &'static str> {
+        let primary = self.check_any_failover()?;
         if self.status.is_durable && self.has_foreign_data() {
             return Err(
                 "This replica has not synced with its master yet, so it has none of the acknowledged writes. Promote \
@@ -211,8 +222,8 @@ impl Cluster {
     }
 
     /// The same for CLUSTER FAILOVER FORCE, which does not wait for the rest of the primary's data.
-    pub(crate) fn may_force(&self) -> Result<NodeId, &'static str> {
-        let primary = self.may_skip_election()?;
+    pub(crate) fn check_forced_failover(&self) -> Result<NodeId, &'static str> {
+        let primary = self.check_takeover()?;
         if self.has_foreign_data() {
             return Err(
                 "This replica has not synced with its master yet, and still has the data of another shard. To replace \

@@ -32,19 +32,19 @@ use crate::{NodeId, ReplicaStatus};
 #[derive(Debug, Default)]
 pub(crate) struct Quick {
     watches: BTreeMap<NodeId, Watch>,
-    slowness: FadingMaximum,
+    answer_delay: FadingMaximum,
     /// The silence of primaries that were replaced without need.
-    penalty: FadingMaximum,
+    needless_failover_penalty: FadingMaximum,
 }
 
 /// A primary that owes this node an answer.
 #[derive(Debug)]
 struct Watch {
-    since: Mono,
+    silent_since: Mono,
     looked_at: Mono,
-    observed: Duration,
+    observed_silence: Duration,
     /// This node follows it. Otherwise a replica has already waited for [`QUICK_DOUBT`].
-    is_ours: bool,
+    is_our_primary: bool,
     /// The patience has ended, or the primary has failed.
     is_over: bool,
 }
@@ -53,18 +53,20 @@ struct Watch {
 #[derive(Debug, Default)]
 struct FadingMaximum {
     value: Duration,
-    at: Mono,
+    sampled_at: Mono,
 }
 
 impl FadingMaximum {
     fn get(&self, now: Mono, half_life: Duration) -> Duration {
-        let halvings = now.since(self.at).as_secs() / half_life.as_secs();
-        self.value / (1 << halvings.min(31))
+        let halvings = now.since(self.sampled_at).as_secs() / half_life.as_secs();
+        // The divisor is a `u32`.
+        let divisor = 1 << halvings.min(31);
+        self.value / divisor
     }
 
     fn add(&mut self, now: Mono, sample: Duration, half_life: Duration) {
         if sample > self.get(now, half_life) {
-            *self = FadingMaximum { value: sample, at: now };
+            *self = FadingMaximum { value: sample, sampled_at: now };
         }
     }
 }
@@ -72,7 +74,8 @@ impl FadingMaximum {
 impl Watch {
     /// Counts the time since the last look, but at most `longest_step`.
     fn observe(&mut self, now: Mono, longest_step: Duration) {
-        self.observed += now.since(self.looked_at).min(longest_step);
+        let step = now.since(self.looked_at).min(longest_step);
+        self.observed_silence += step;
         self.looked_at = now;
     }
 }
@@ -86,31 +89,38 @@ impl Quick {
 impl Cluster {
     /// How long a primary may be silent before this node suspects it; `None` if only the node timeout counts.
     pub fn patience(&self, now: Mono) -> Option<Duration> {
-        self.config.is_quick().then(|| self.patience_with(self.lead(), now))
+        self.config.is_quick().then(|| self.patience_with(self.shard_primary(), now))
     }
 
     fn patience_with(&self, node: &Node, now: Mono) -> Duration {
-        let Quick { slowness, penalty, .. } = &self.quick;
+        let Quick { answer_delay, needless_failover_penalty, .. } = &self.quick;
         let patience = QUICK_PATIENCE
             + node.round_trip()
-            + slowness.get(now, SLOWNESS_HALF_LIFE)
-            + penalty.get(now, PENALTY_HALF_LIFE);
+            + answer_delay.get(now, SLOWNESS_HALF_LIFE)
+            + needless_failover_penalty.get(now, PENALTY_HALF_LIFE);
         patience.min(self.config.node_timeout)
     }
 
     /// Pings a primary, and begins to count its silence. A replica does this at each tick, and a voter when it hears of a doubt.
-    pub(crate) fn watch(&mut self, id: NodeId) {
+    pub(crate) fn watch_silence(&mut self, id: NodeId) {
         let now = self.now.mono;
         let me = self.myself();
         let node = &self.nodes[id];
-        let is_ours = me.primary() == Some(id);
+        let is_our_primary = me.primary() == Some(id);
         // Before its second answer, the distance of a node is unknown.
-        let is_known = !node.round_trip().is_zero() && node.leads_shard() && node.is_fine();
-        let is_concerned = is_ours || me.is_voter();
-        if !self.config.is_quick() || !is_known || !is_concerned || self.quick.watches.contains_key(&id) {
+        let is_distance_known = !node.round_trip().is_zero();
+        let is_watchable = is_distance_known && node.leads_shard() && node.is_fine();
+        let is_concerned = is_our_primary || me.is_voter();
+        if !self.config.is_quick() || !is_watchable || !is_concerned || self.quick.watches.contains_key(&id) {
             return;
         }
-        let watch = Watch { since: now, looked_at: now, observed: Duration::ZERO, is_ours, is_over: false };
+        let watch = Watch {
+            silent_since: now,
+            looked_at: now,
+            observed_silence: Duration::ZERO,
+            is_our_primary,
+            is_over: false,
+        };
         self.quick.watches.insert(id, watch);
         if self.nodes[id].ping_sent.is_none() {
             self.send_heartbeat(id, Heartbeat::Ping);
@@ -122,9 +132,9 @@ impl Cluster {
         if let Some(primary) = self.myself().primary()
             && let Some(primary) = self.known(primary)
         {
-            self.watch(primary);
+            self.watch_silence(primary);
         }
-        let primary = self.lead();
+        let primary = self.shard_primary();
         let lacks_distance = primary.id != self.me && primary.round_trip().is_zero();
         let can_ping = primary.is_linked() && primary.ping_sent.is_none();
         if self.config.is_quick() && lacks_distance && can_ping {
@@ -161,12 +171,12 @@ impl Cluster {
             watch.is_over = true;
             return;
         }
-        let suspects_after = if watch.is_ours { patience } else { patience.saturating_sub(QUICK_DOUBT) };
+        let suspects_after = if watch.is_our_primary { patience } else { patience.saturating_sub(QUICK_DOUBT) };
         let doubts_after = node.round_trip() + QUICK_DOUBT;
-        if watch.observed >= suspects_after {
+        if watch.observed_silence >= suspects_after {
             watch.is_over = true;
             self.suspect(&[id]);
-        } else if watch.is_ours && watch.observed >= doubts_after && !node.is_late {
+        } else if watch.is_our_primary && watch.observed_silence >= doubts_after && !node.is_late {
             self.node_mut(id).is_late = true;
             let doubt = self.nodes[id].gossip(self.me);
             self.tell_of(vec![doubt], Node::is_voter);
@@ -178,14 +188,14 @@ impl Cluster {
         let Some(mut watch) = self.quick.watches.remove(&id) else { return };
         let now = self.now.mono;
         let node = &self.nodes[id];
-        let silence = now.since(watch.since);
+        let silence = now.since(watch.silent_since);
         let has_failed_needlessly = node.is_failed() && silence < self.config.node_timeout;
         if !watch.is_over {
             watch.observe(now, LONGEST_WATCH_STEP);
-            let delay = watch.observed.saturating_sub(node.round_trip());
-            self.quick.slowness.add(now, delay.min(SLOWNESS_MAX), SLOWNESS_HALF_LIFE);
+            let delay = watch.observed_silence.saturating_sub(node.round_trip());
+            self.quick.answer_delay.add(now, delay.min(SLOWNESS_MAX), SLOWNESS_HALF_LIFE);
         } else if has_failed_needlessly && !self.config.has(Planted::NeverWaitsLonger) {
-            self.quick.penalty.add(now, silence, PENALTY_HALF_LIFE);
+            self.quick.needless_failover_penalty.add(now, silence, PENALTY_HALF_LIFE);
         }
     }
 
@@ -198,7 +208,7 @@ impl Cluster {
     }
 
     /// Whether this replica must give its failed primary the whole node timeout. It may lack writes, and then it could not lead.
-    pub(crate) fn must_be_patient(&self, primary: &Node) -> bool {
+    pub(crate) fn must_await_node_timeout(&self, primary: &Node) -> bool {
         let has_timed_out = primary.silence(self.now.mono) >= self.config.node_timeout;
         let is_lost = primary.is_gone || self.has_resigned(primary) || has_timed_out;
         self.config.is_quick() && !self.has_all_writes() && !is_lost
@@ -206,9 +216,9 @@ impl Cluster {
 
     /// Whether this replica goes on announcing its present offset. A primary that answers nobody may still send its stream. If the offsets
     /// grew meanwhile, each replica would find its own the highest, and they would split the votes.
-    pub(crate) fn keeps_offset(&self, next: &ReplicaStatus) -> bool {
+    pub(crate) fn keeps_announced_offset(&self, next: &ReplicaStatus) -> bool {
         let is_streaming = self.status.is_linked && next.is_linked && self.status.offset > 0;
-        self.config.is_quick() && is_streaming && !self.lead().is_fine() && self.manual == Manual::None
+        self.config.is_quick() && is_streaming && !self.shard_primary().is_fine() && self.manual == Manual::None
     }
 
     /// Whether a node has lately reported itself as failed.

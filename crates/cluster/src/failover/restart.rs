@@ -40,7 +40,7 @@ pub(crate) struct Restart {
     /// This node announces that it saves keys of its shard to disk.
     pub(crate) has_saved_keys: bool,
     /// When that was last true.
-    saved_keys_at: Option<Mono>,
+    had_saved_keys_at: Option<Mono>,
     /// The end of the limited waits of a primary that compares itself with its replicas; `None` after the comparison.
     compares_until: Option<Mono>,
     /// The comparison has found a replica with more data.
@@ -58,8 +58,8 @@ pub(crate) enum Standing {
 }
 
 impl Restart {
-    /// Whether the machine may tick rarely.
-    pub(crate) fn is_calm(&self) -> bool {
+    /// Until then, the machine must tick often.
+    pub(crate) fn has_ended_comparison(&self) -> bool {
         self.compares_until.is_none()
     }
 }
@@ -79,10 +79,10 @@ impl Cluster {
             return;
         }
         let leads = self.myself().leads_shard();
-        self.restart.compares_until = if leads { Some(self.new_deadline()) } else { None };
+        self.restart.compares_until = if leads { Some(self.new_comparison_deadline()) } else { None };
     }
 
-    fn new_deadline(&self) -> Mono {
+    fn new_comparison_deadline(&self) -> Mono {
         self.now.mono + self.config.restart_wait()
     }
 
@@ -95,14 +95,14 @@ impl Cluster {
         let has_changed = node.has_saved_keys != has_saved_keys;
         node.has_saved_keys = has_saved_keys;
         if has_changed && header.primary == Some(self.me) {
-            self.has_news = true;
+            self.has_unsaved_news = true;
         }
     }
 
     // ---- the primary ------------------------------------------------------------------------------------
 
-    pub(crate) fn standing(&self) -> Standing {
-        let Some(until) = self.restart.compares_until else { return Standing::Leads };
+    pub(crate) fn standing_after_restart(&self) -> Standing {
+        let Some(waits_until) = self.restart.compares_until else { return Standing::Leads };
         if !self.myself().leads_shard() {
             return Standing::Leads;
         }
@@ -113,10 +113,10 @@ impl Cluster {
         if self.status.has_data && (self.config.is_durable || self.status.offset == 0) {
             return Standing::Leads;
         }
-        if let Some(replica) = self.compared_replicas().find(|replica| self.must_yield_to(replica, until)) {
+        if let Some(replica) = self.compared_replicas().find(|replica| self.must_yield_to(replica, waits_until)) {
             return Standing::Yields(replica.id);
         }
-        if let Some(replica) = self.compared_replicas().find(|replica| self.must_await(replica, until)) {
+        if let Some(replica) = self.compared_replicas().find(|replica| self.must_await(replica, waits_until)) {
             return Standing::Awaits(replica.id);
         }
         Standing::Leads
@@ -133,46 +133,46 @@ impl Cluster {
         !self.status.has_data && replica.has_saved_keys
     }
 
-    /// `until` is the end of the limited waits.
-    fn must_yield_to(&self, replica: &Node, until: Mono) -> bool {
+    /// `waits_until` is the end of the limited waits.
+    fn must_yield_to(&self, replica: &Node, waits_until: Mono) -> bool {
         let is_ahead = replica.offset > self.status.offset || (replica.offset == 0 && self.may_be_last_copy(replica));
-        let is_worth_waiting = self.now.mono < until || replica.has_saved_keys;
+        let is_worth_waiting = self.now.mono < waits_until || replica.has_saved_keys;
         has_told_offset(replica) && is_ahead && is_worth_waiting
     }
 
-    /// `until` is the end of the limited waits.
-    fn must_await(&self, replica: &Node, until: Mono) -> bool {
+    /// `waits_until` is the end of the limited waits.
+    fn must_await(&self, replica: &Node, waits_until: Mono) -> bool {
         if has_told_offset(replica) {
             return false;
         }
         let now = self.now.mono;
-        let started = self.state.started;
-        let had_failed_before_start = replica.health == Health::Failed { since: started };
-        let may_return_in_time = replica.has_saved_keys && !had_failed_before_start && now < until;
-        let may_answer = replica.is_fine() && (replica.is_heard() || now.since(started) < WRITABLE_DELAY);
+        let started_at = self.state.started;
+        let had_failed_before_start = replica.health == Health::Failed { since: started_at };
+        let may_return_in_time = replica.has_saved_keys && !had_failed_before_start && now < waits_until;
+        let may_answer = replica.is_fine() && (replica.is_heard() || now.since(started_at) < WRITABLE_DELAY);
         self.may_be_last_copy(replica) || may_return_in_time || may_answer
     }
 
     /// Whether this node may accept writes and send snapshots. A primary that has restarted may not, while one of its replicas may
     /// have more data.
     pub fn may_lead(&self) -> bool {
-        self.standing() == Standing::Leads
+        self.standing_after_restart() == Standing::Leads
     }
 
     /// Whether a replica should replace this node.
-    pub(crate) fn yields(&self) -> bool {
-        matches!(self.standing(), Standing::Yields(_))
+    pub(crate) fn yields_to_replica(&self) -> bool {
+        matches!(self.standing_after_restart(), Standing::Yields(_))
     }
 
     pub(crate) fn is_preparing(&self) -> bool {
-        self.status.is_loading || matches!(self.standing(), Standing::Awaits(_))
+        self.status.is_loading || matches!(self.standing_after_restart(), Standing::Awaits(_))
     }
 
     /// Ends the comparison when this node serves data of its own. An empty one may yield as long as it stays empty.
     pub(crate) fn end_comparison(&mut self) {
-        let Some(until) = self.restart.compares_until else { return };
+        let Some(waits_until) = self.restart.compares_until else { return };
         let leads = self.myself().leads_shard();
-        let has_data_or_waited = self.status.has_data || self.now.mono >= until;
+        let has_data_or_waited = self.status.has_data || self.now.mono >= waits_until;
         let serves = self.state.is_ok && has_data_or_waited && self.may_lead();
         if serves || !leads {
             self.restart.compares_until = None;
@@ -184,14 +184,14 @@ impl Cluster {
 
     /// Runs at each tick.
     pub(crate) fn tend_restart(&mut self) {
-        let is_missing = |node: &Node| node.leads_shard() && node.id != self.me && !node.is_heard();
+        let is_unheard_primary = |node: &Node| node.leads_shard() && node.id != self.me && !node.is_heard();
         if self.restart.is_starting {
-            self.restart.is_starting = self.nodes.iter().any(is_missing);
+            self.restart.is_starting = self.nodes.iter().any(is_unheard_primary);
         }
         if self.restart.compares_until.is_none() {
             return;
         }
-        let begins_to_yield = !self.restart.has_yielded && self.yields();
+        let begins_to_yield = !self.restart.has_yielded && self.yields_to_replica();
         if begins_to_yield {
             self.restart.has_yielded = true;
             self.announce(if self.status.has_data { Event::CameBackBehind } else { Event::CameBackEmpty });
@@ -199,7 +199,7 @@ impl Cluster {
         let is_replica_loading = self.replicas(self.me).any(|node| node.is_fine() && node.is_preparing());
         let is_shard_loading = self.status.is_loading || is_replica_loading;
         if begins_to_yield || is_shard_loading || !self.has_majority() {
-            self.restart.compares_until = Some(self.new_deadline());
+            self.restart.compares_until = Some(self.new_comparison_deadline());
         }
         self.end_comparison();
     }
@@ -210,9 +210,9 @@ impl Cluster {
     pub(crate) fn note_own_keys(&mut self) {
         let now = self.now.mono;
         if self.status.has_saved_keys {
-            self.restart.saved_keys_at = Some(now);
+            self.restart.had_saved_keys_at = Some(now);
         }
-        let had_keys = self.restart.saved_keys_at.is_some_and(|at| now.since(at) < KEYS_LINGER);
+        let had_keys = self.restart.had_saved_keys_at.is_some_and(|at| now.since(at) < KEYS_LINGER);
         let has_saved_keys = had_keys && !self.has_foreign_data();
         if self.restart.has_saved_keys == has_saved_keys {
             return;
@@ -226,7 +226,8 @@ impl Cluster {
     /// Another node says that this one owns slots. It is believed if nothing has contradicted it since the start.
     pub(crate) fn recall_election(&mut self, claim: Claim<'_>) {
         let Some(primary) = self.own_primary() else { return };
-        let is_newer = claim.config_epoch > primary.config_epoch.max(self.myself().config_epoch);
+        let highest_known_epoch = primary.config_epoch.max(self.myself().config_epoch);
+        let is_newer = claim.config_epoch > highest_known_epoch;
         let is_about_our_shard = primary.slots == *claim.slots;
         if !is_newer || !is_about_our_shard || primary.claims_heard || self.has_foreign_data() {
             return;
@@ -234,7 +235,7 @@ impl Cluster {
         self.announce(Event::ElectionRecalled);
         self.myself_mut().config_epoch = claim.config_epoch;
         self.current_epoch = self.current_epoch.max(claim.config_epoch);
-        self.restart.compares_until = Some(self.new_deadline());
+        self.restart.compares_until = Some(self.new_comparison_deadline());
         self.replace_primary();
     }
 
@@ -245,22 +246,24 @@ impl Cluster {
         }
         let now = self.now.mono;
         let uptime = now.since(self.state.started);
-        let has_less = !primary.is_preparing() && (primary.offset == 0 || primary.offset < self.status.offset);
-        let has_resigned = has_less && primary.resigned_at.is_some_and(|at| now.since(at) < RESIGNATION_VALIDITY);
+        let has_primary_less_data =
+            !primary.is_preparing() && (primary.offset == 0 || primary.offset < self.status.offset);
+        let has_resigned =
+            has_primary_less_data && primary.resigned_at.is_some_and(|at| now.since(at) < RESIGNATION_VALIDITY);
         let stays_away = !primary.is_heard() && uptime >= self.config.restart_wait();
-        let needs_successor = has_resigned || (stays_away && self.have_most_restarted());
-        let may_have_more = |rival: &Node| {
+        let needs_successor = has_resigned || (stays_away && self.have_most_voters_restarted());
+        let may_have_more_data = |rival: &Node| {
             if rival.is_heard() {
                 rival.is_fine() && rival.is_preparing()
             } else {
                 rival.id != self.me && uptime < self.config.node_timeout
             }
         };
-        needs_successor && !self.replicas(primary.id).any(may_have_more)
+        needs_successor && !self.replicas(primary.id).any(may_have_more_data)
     }
 
     /// Whether a majority of the voters has not seen the whole cluster since its own start.
-    fn have_most_restarted(&self) -> bool {
+    fn have_most_voters_restarted(&self) -> bool {
         let is_starting = |node: &Node| {
             if node.id == self.me {
                 self.restart.is_starting

@@ -43,7 +43,7 @@ impl Cluster {
         if node.has_vote != has_vote {
             node.has_vote = has_vote;
             self.state.is_stale = true;
-            self.has_news = true;
+            self.has_unsaved_news = true;
         }
     }
 
@@ -75,21 +75,21 @@ impl Cluster {
             return has_task;
         }
         // A node that has never been heard may be one of Redis, or have a vote.
-        let is_known = |node: &Node| {
+        let is_accounted_for = |node: &Node| {
             node.id == self.me || node.is_in_handshake() || node.is_failed() || node.counts_all_voters.is_some()
         };
-        has_task && self.nodes.iter().all(is_known) && self.hears_most_voters()
+        has_task && self.nodes.iter().all(is_accounted_for) && self.hears_most_voters()
     }
 
     fn hears_most_voters(&self) -> bool {
-        let answers = |node: &Node| {
+        let is_answering = |node: &Node| {
             let is_heard = node.counts_all_voters.is_some();
             let may_know_us = node.knows_us != Some(false);
             is_heard && node.is_fine() && !node.is_late && may_know_us
         };
         let voters = self.nodes.iter().filter(|node| node.is_voter());
-        let answering = voters.filter(|voter| voter.id == self.me || answers(voter)).count();
-        answering >= self.majority()
+        let answering_count = voters.filter(|voter| voter.id == self.me || is_answering(voter)).count();
+        answering_count >= self.majority()
     }
 
     fn take_vote(&mut self) {

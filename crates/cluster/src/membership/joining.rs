@@ -221,7 +221,7 @@ impl Cluster {
     /// Whether this node belongs to no cluster, and knows none that it could join.
     fn is_alone(&self) -> bool {
         let has_cluster = |node: &Node| node.identity.is_some_and(|identity| identity.cluster.is_some());
-        let is_free = self.membership.cluster.is_none() && self.voters() == 0 && self.myself().is_primary();
+        let is_free = self.membership.cluster.is_none() && self.voter_count() == 0 && self.myself().is_primary();
         is_free && !self.nodes.iter().any(has_cluster)
     }
 

@@ -115,7 +115,10 @@ impl Cluster {
     /// Follows a primary with slots, if ours has none and is gone. The balance may choose another one later.
     fn leave_dissolved_shard(&mut self) {
         let is_gone = |primary: &Node| primary.slots.is_empty() && !primary.is_fine();
-        if !self.is_replica() || !(self.lead().id == self.me || is_gone(self.lead())) || !self.state.is_ok {
+        if !self.is_replica()
+            || !(self.shard_primary().id == self.me || is_gone(self.shard_primary()))
+            || !self.state.is_ok
+        {
             return;
         }
         let leaders = self.nodes.iter().filter(|node| node.leads_shard() && node.is_fine());

@@ -169,7 +169,7 @@ impl Cluster {
             unknown: Vec::new(),
         };
         let now = self.now.mono;
-        let voters = self.voters();
+        let voters = self.voter_count();
         let retirement = &mut self.retirement;
         retirement.has_news |=
             report != retirement.report || (voters != retirement.voters && !report.absent.is_empty());
@@ -184,7 +184,7 @@ impl Cluster {
 
     fn voter_to_retire(&self) -> Option<NodeId> {
         let ours = &self.retirement.report;
-        if ours.due.is_empty() || self.voters() <= FEWEST_VOTERS {
+        if ours.due.is_empty() || self.voter_count() <= FEWEST_VOTERS {
             return None;
         }
         let decides =
@@ -222,7 +222,7 @@ impl Cluster {
     fn drop_retired_voters(&mut self) {
         let mut unknown = self.tally(|report| &report.unknown);
         unknown.retain(|id, _| self.nodes.get(*id).is_some_and(is_absent) && self.myself().primary() != Some(*id));
-        let others = self.voters() - unknown.len();
+        let others = self.voter_count() - unknown.len();
         for (node, _) in unknown.into_iter().filter(|(_, count)| count * 2 > others) {
             self.announce(Event::Member(MemberEvent::Retired(node)));
             self.remove_node(node);

@@ -43,8 +43,8 @@ impl Cluster {
                 self.persist();
                 Answer::Ok
             }
-            Order::Failover => self.may_take_over().map(|primary| self.begin_manual(primary)).into(),
-            Order::FailoverForce => self.may_force().map(|_| self.begin_forced()).into(),
+            Order::Failover => self.check_plain_failover().map(|primary| self.begin_manual(primary)).into(),
+            Order::FailoverForce => self.check_forced_failover().map(|_| self.begin_forced()).into(),
             Order::ExportSlots(offers) => self.start_exports(offers).into(),
             Order::CancelExports => self.cancel_exports().into(),
             Order::Steer(order) => self.steer(order).into(),
@@ -52,8 +52,8 @@ impl Cluster {
             Order::Granted { id, epoch } => self.on_grant(id, epoch),
             Order::Verdict { id, from, slots } => self.verdict(id, from, &slots),
             Order::KillLinks { node, to, from } => self.kill_links(node, to, from).into(),
-            Order::FailoverTakeover => self.may_skip_election().map(|_| self.take_over_by_force()).into(),
-            Order::FailoverUnclean => self.may_replace_primary().map(|_| self.take_over_by_force()).into(),
+            Order::FailoverTakeover => self.check_takeover().map(|_| self.take_over_by_force()).into(),
+            Order::FailoverUnclean => self.check_any_failover().map(|_| self.take_over_by_force()).into(),
         }
     }
 

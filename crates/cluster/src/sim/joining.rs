@@ -99,7 +99,9 @@ impl World {
         self.pass(LOOK)?;
         self.await_sites()?;
         let machine = self.node(host);
-        ensure(machine.is_replica() || machine.lead().slots.is_empty(), || "the new node has taken slots".to_owned())
+        ensure(machine.is_replica() || machine.shard_primary().slots.is_empty(), || {
+            "the new node has taken slots".to_owned()
+        })
     }
 
     /// All hosts stop, and start again with the addresses of others.

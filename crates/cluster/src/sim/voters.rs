@@ -70,7 +70,7 @@ fn a_node_that_restarts_alone_still_counts_all_voters() {
     world.pass(Duration::from_millis(10)).unwrap();
     world.start(3, true);
     let machine = world.node(3);
-    assert_eq!(machine.voters(), 6);
+    assert_eq!(machine.voter_count(), 6);
     let file = machine.to_conf().to_text(false);
     assert_eq!(crate::NodesConf::parse(file.as_bytes()).unwrap().unwrap().voters.len(), 6);
 }
@@ -83,7 +83,7 @@ fn lose_replica_and_join(world: &mut World) {
 }
 
 fn all_count(world: &World, voters: usize) -> bool {
-    world.running().all(|machine| machine.voters() == voters)
+    world.running().all(|machine| machine.voter_count() == voters)
 }
 
 #[test]

@@ -112,7 +112,7 @@ impl Cluster {
             self.is_map_dirty = true;
         }
         self.current_epoch = self.current_epoch.max(claim.config_epoch);
-        self.has_news = true;
+        self.has_unsaved_news = true;
         self.take_over(claim);
     }
 
@@ -121,7 +121,7 @@ impl Cluster {
         if claim.node == self.me {
             return;
         }
-        let lead = self.lead().id;
+        let lead = self.shard_primary().id;
         let won = self.won_by(claim);
         let from_lead = self.nodes[lead].slots.common(&won).len();
         let lost = self.myself().slots.common(&won);
@@ -172,7 +172,7 @@ impl Cluster {
     /// Whether this node may take a greater epoch without votes. It may not while another node may have claimed granted slots, or
     /// while a replica takes over manually: it would defend its slots against their new owner.
     pub(crate) fn may_take_epoch(&self) -> bool {
-        !self.is_in_doubt() && !self.is_yielding()
+        !self.is_in_doubt() && !self.is_handing_over()
     }
 
     /// Claims this node's slots with an epoch that is greater than all known ones.

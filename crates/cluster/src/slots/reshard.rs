@@ -66,7 +66,7 @@ impl Cluster {
     /// Sends the slot states to the replicas if they have changed. During a manual failover the stream must not grow, so this has
     /// to wait.
     pub(crate) fn share_slot_states(&mut self) {
-        if !self.myself().is_primary() || self.is_yielding() {
+        if !self.myself().is_primary() || self.is_handing_over() {
             return;
         }
         let states = self.slot_states();

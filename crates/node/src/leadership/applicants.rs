@@ -13,9 +13,9 @@ use crate::timers::{APPLICANT_VALIDITY, LONGEST_ACK_GAP, LONGEST_FLIGHT};
 
 #[derive(Debug, Default)]
 pub(crate) struct Applicants {
-    asked: BTreeMap<ReplId, LastRequest>,
+    last_requests: BTreeMap<ReplId, LastRequest>,
     /// Members that need a snapshot. They get it when they have left the sync set.
-    outdated: BTreeMap<ReplId, Addr>,
+    outdated_members: BTreeMap<ReplId, Addr>,
     /// Servers with the id of a replica at another address.
     duplicates: BTreeMap<(ReplId, Addr), Duplicate>,
 }
@@ -29,7 +29,7 @@ struct LastRequest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Duplicate {
     /// It may be the same server, which has moved.
-    Suspected { first_asked: Mono },
+    Suspected { first_asked_at: Mono },
     /// Both servers were seen alive.
     Proven,
 }
@@ -37,35 +37,38 @@ enum Duplicate {
 impl Applicants {
     /// A server of our shard asks to follow. `is_outdated` means that it is a member, and needs a snapshot.
     pub(crate) fn add(&mut self, id: ReplId, addr: &Addr, is_outdated: bool, now: Mono) {
-        if self.asked.len() < MEMBERS_MAX || self.asked.contains_key(&id) {
-            self.asked.insert(id, LastRequest { from: addr.clone(), at: now });
+        if self.last_requests.len() < MEMBERS_MAX || self.last_requests.contains_key(&id) {
+            self.last_requests.insert(id, LastRequest { from: addr.clone(), at: now });
         }
         if is_outdated {
-            self.outdated.insert(id, addr.clone());
+            self.outdated_members.insert(id, addr.clone());
         }
     }
 
-    pub(crate) fn recent(&mut self, now: Mono) -> Vec<(ReplId, Addr)> {
-        self.asked.retain(|_, request| now.since(request.at) < APPLICANT_VALIDITY);
-        self.asked.iter().map(|(id, request)| (*id, request.from.clone())).collect()
+    pub(crate) fn forget_old_requests(&mut self, now: Mono) {
+        self.last_requests.retain(|_, request| now.since(request.at) < APPLICANT_VALIDITY);
+    }
+
+    pub(crate) fn addresses(&self) -> Vec<(ReplId, Addr)> {
+        self.last_requests.iter().map(|(id, request)| (*id, request.from.clone())).collect()
     }
 
     /// The members that were refused a snapshot since the last call.
     pub(crate) fn take_outdated(&mut self) -> BTreeMap<ReplId, Addr> {
-        std::mem::take(&mut self.outdated)
+        std::mem::take(&mut self.outdated_members)
     }
 
     /// Requests from before a change of our role say nothing about the present one.
-    pub(crate) fn forget_requests(&mut self) {
-        self.asked.clear();
+    pub(crate) fn forget_all_requests(&mut self) {
+        self.last_requests.clear();
     }
 
-    /// Whether the server at `addr` has the id of another one. `other_lag` is the time since the last message of a replica with
-    /// this id at another address, if there is one.
+    /// Updates the record of the server at `addr`, and returns whether it has the id of another one. `other_lag` is the time
+    /// since the last message of a replica with this id at another address, if there is one.
     ///
     /// That replica may be the same server before it moved, whose link was never closed. Then the link falls silent. Otherwise
     /// the refusal lasts, or the copy would take the place of the original in its next pause.
-    pub(crate) fn check_duplicate(&mut self, id: ReplId, addr: &Addr, other_lag: Option<Duration>, now: Mono) -> bool {
+    pub(crate) fn track_duplicate(&mut self, id: ReplId, addr: &Addr, other_lag: Option<Duration>, now: Mono) -> bool {
         let key = (id, addr.clone());
         let known = self.duplicates.get(&key).copied();
         if known == Some(Duplicate::Proven) {
@@ -75,13 +78,13 @@ impl Applicants {
             self.duplicates.remove(&key);
             return false;
         };
-        if let Some(Duplicate::Suspected { first_asked }) = known {
-            let has_other_spoken_since = now.since(first_asked) > lag + LONGEST_FLIGHT;
+        if let Some(Duplicate::Suspected { first_asked_at }) = known {
+            let has_other_spoken_since = now.since(first_asked_at) > lag + LONGEST_FLIGHT;
             if has_other_spoken_since {
                 self.duplicates.insert(key, Duplicate::Proven);
             }
         } else if self.duplicates.len() < MEMBERS_MAX {
-            self.duplicates.insert(key, Duplicate::Suspected { first_asked: now });
+            self.duplicates.insert(key, Duplicate::Suspected { first_asked_at: now });
         }
         true
     }
@@ -98,7 +101,7 @@ mod tests {
             let addr = Addr { host: "new".into(), port: 1 };
             let mut seconds = (0..).step_by(2).map(|second| Mono(second * 1_000_000));
             lags.map(|lag| {
-                applicants.check_duplicate(ReplId::NONE, &addr, lag.map(Duration::from_secs), seconds.next().unwrap())
+                applicants.track_duplicate(ReplId::NONE, &addr, lag.map(Duration::from_secs), seconds.next().unwrap())
             })
         };
         assert_eq!(verdicts([None; 3]), [false; 3]);

@@ -27,22 +27,22 @@ pub(super) struct Witnesses {
     /// The preferred ones first.
     chosen: Vec<Addr>,
     /// The time at which `chosen` was up to date.
-    looked_at: Mono,
+    chosen_at: Mono,
     /// The nodes of the cluster at that time.
     nodes: BTreeMap<NodeId, Addr>,
     /// The addresses of the nodes that the cluster has forgotten since.
-    forgotten: BTreeSet<Addr>,
+    forgotten_addrs: BTreeSet<Addr>,
 }
 
 impl Witnesses {
     /// Those of `sync-witnesses` come first, then the nodes of other shards, or the Sentinels.
-    pub(super) fn look(&mut self, host: &mut impl Host, now: Mono) -> Vec<Addr> {
-        let is_first_look = self.looked_at == Mono(0);
-        if is_first_look || now.since(self.looked_at) >= WITNESS_SEARCH_PERIOD {
+    pub(super) fn choose(&mut self, host: &mut impl Host, now: Mono) -> Vec<Addr> {
+        let is_first_choice = self.chosen_at == Mono(0);
+        if is_first_choice || now.since(self.chosen_at) >= WITNESS_SEARCH_PERIOD {
             let Candidates { named, sentinels, uses_second_port } = host.candidates();
-            self.looked_at = now;
+            self.chosen_at = now;
             self.chosen = named;
-            let nodes = host.cluster(|cluster| self.look_at(cluster, uses_second_port));
+            let nodes = host.cluster(|cluster| self.survey_cluster(cluster, uses_second_port));
             for addr in nodes.unwrap_or(sentinels) {
                 if self.chosen.len() < WITNESSES_MAX && !self.chosen.contains(&addr) {
                     self.chosen.push(addr);
@@ -55,16 +55,16 @@ impl Witnesses {
 
     /// The voters whose nodes the cluster has forgotten since the last call.
     pub(super) fn forgotten_voters(&mut self, machine: &SyncSet) -> Vec<ReplId> {
-        if self.forgotten.is_empty() {
+        if self.forgotten_addrs.is_empty() {
             return Vec::new();
         }
-        let forgotten = std::mem::take(&mut self.forgotten);
+        let forgotten = std::mem::take(&mut self.forgotten_addrs);
         machine.view().voters.iter().filter(|voter| forgotten.contains(&voter.addr)).map(|voter| voter.id).collect()
     }
 
     /// Notes the nodes of the cluster, and returns those of other shards. Each node prefers those whose ids follow its own, so
     /// that not all shards choose the same ones.
-    fn look_at(&mut self, cluster: &Cluster, uses_second_port: bool) -> Vec<Addr> {
+    fn survey_cluster(&mut self, cluster: &Cluster, uses_second_port: bool) -> Vec<Addr> {
         let own_shard = cluster.shard_id();
         let own_id = cluster.id();
         let mut views = cluster.views();
@@ -82,7 +82,7 @@ impl Witnesses {
             // A node gets another id at the end of its handshake.
             let is_addr_known = self.nodes.values().any(|known| *known == addr);
             if !is_addr_known {
-                self.forgotten.insert(addr);
+                self.forgotten_addrs.insert(addr);
             }
         }
         views.retain(|node| node.shard != own_shard && node.health == Health::Fine);

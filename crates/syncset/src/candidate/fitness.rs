@@ -15,66 +15,67 @@ pub(super) fn is_complete_member(core: &Core, base: &Membership) -> bool {
 
 impl Candidate {
     /// Draws the consequences of the data that the answers show.
-    pub(super) fn compare(&mut self, core: &mut Core, now: Mono) {
-        let relies_on_files = core.basis == Basis::Files && core.report.at.is_some();
-        if relies_on_files && self.answers.know_committed_beyond(core.end()) {
-            core.set_complete(false);
+    pub(super) fn compare_data(&mut self, core: &mut Core, now: Mono) {
+        let relies_on_files = core.completeness_basis == Basis::Files && core.report.at.is_some();
+        if relies_on_files && self.answers.know_committed_beyond(core.data_end()) {
+            core.set_data_complete(false);
         }
-        let is_complete_member = core.is_complete() && self.answers.is_member(core.id());
-        if self.answers.holding().is_none() || is_complete_member {
+        let is_complete_member = core.has_complete_data() && self.answers.is_member(core.id());
+        if self.answers.holding_membership().is_none() || is_complete_member {
             return;
         }
-        let Some(by) = self.server_with_more(core).cloned() else { return };
+        let Some(server_ahead) = self.server_with_more_data(core).cloned() else { return };
         self.outdone_at = Some(now);
         // While answers are missing, a server with even more data may follow, and each round would name both.
-        let have_all_answered = self.answers.missing().next().is_none();
-        let has_named_server = matches!(self.announced, Some(Event::Outdone { .. }));
+        let have_all_answered = self.answers.missing_addresses().next().is_none();
+        let has_named_server = matches!(self.announced_obstacle, Some(Event::Outdone { .. }));
         if have_all_answered || !has_named_server {
-            self.announce_once(core, Event::Outdone { by });
+            self.announce_once(core, Event::Outdone { by: server_ahead });
         }
     }
 
     /// Names the voter whose answer was missing in the round that ends.
-    pub(super) fn name_awaited(&mut self, core: &mut Core) {
-        let Some(voter) = self.awaited(core).cloned() else { return };
+    pub(super) fn announce_awaited_voter(&mut self, core: &mut Core) {
+        let Some(voter) = self.awaited_voter(core).cloned() else { return };
         let is_only_obstacle = self.election.is_none()
-            && self.answers.have_all_lost(core.id(), &core.own_data(), ANY_TERM, &core.report)
-            && self.server_with_more(core).is_none();
+            && self.answers.have_all_lost_data(core.id(), &core.own_data(), ANY_TERM, &core.report)
+            && self.server_with_more_data(core).is_none();
         if is_only_obstacle {
             self.announce_once(core, Event::Misses { voter });
         }
     }
 
-    /// Whether this server has all that a complete member has, or else the most of all that is left. Only answers of this
-    /// term or a later one count.
-    pub(super) fn wins_comparison(&self, core: &Core, now: Mono, base: &Membership, term: u64) -> bool {
-        let own = core.own_data();
-        if self.answers.has_member_with_prefix(base, &own, term) && !core.bugs.has(Planted::NeverCompares) {
+    /// Whether this server has all that a complete member has, or else the most of all that is left. Only answers of
+    /// `min_term` or a later term count.
+    pub(super) fn wins_comparison(&self, core: &Core, now: Mono, base: &Membership, min_term: u64) -> bool {
+        let own_data = core.own_data();
+        if self.answers.has_member_with_prefix(base, &own_data, min_term) && !core.bugs.has(Planted::NeverCompares) {
             return true;
         }
-        let hearing = if core.has_lost_committed() { LONG_HEARING } else { HEARING };
-        let is_hearing_over = now.since(self.since) >= hearing;
+        let hearing_time = if core.has_lost_committed() { LONG_HEARING } else { HEARING };
+        let is_hearing_over = now.since(self.candidate_since) >= hearing_time;
         let was_lately_outdone = self.outdone_at.is_some_and(|at| now.since(at) < OUTDONE_FOR);
-        self.answers.have_all_lost(core.id(), &own, term, &core.report)
+        self.answers.have_all_lost_data(core.id(), &own_data, min_term, &core.report)
             && is_hearing_over
-            && self.awaited(core).is_none()
-            && self.server_with_more(core).is_none()
+            && self.awaited_voter(core).is_none()
+            && self.server_with_more_data(core).is_none()
             && !was_lately_outdone
     }
 
-    fn server_with_more(&self, core: &Core) -> Option<&Addr> {
+    fn server_with_more_data(&self, core: &Core) -> Option<&Addr> {
         let counts = |id| !core.bugs.has(Planted::IgnoresOutsiders) || self.answers.is_member(id);
-        self.answers.server_with_more(core.id(), &core.own_data(), counts)
+        self.answers.server_with_more_data(core.id(), &core.own_data(), counts)
     }
 
     /// A voter that may have the committed writes which this server has lost. It is silent, or still loads its data.
-    fn awaited(&self, core: &Core) -> Option<&Addr> {
+    fn awaited_voter(&self, core: &Core) -> Option<&Addr> {
         if !core.has_lost_committed() || core.bugs.has(Planted::IgnoresOutsiders) {
             return None;
         }
         // A server connects to its primary only after it has loaded its files.
         let may_load = |id| id != core.id() && core.replica(id).is_none();
-        let mut with_unknown_data = self.answers.missing().chain(self.answers.without_data(may_load));
+        let mut with_unknown_data =
+            self.answers.missing_addresses().chain(self.answers.addresses_without_data(may_load));
         with_unknown_data.find(|addr| !core.report.witnesses.contains(addr))
     }
 }

@@ -17,10 +17,11 @@ use crate::planted::Planted;
 use crate::timers::{ANSWER_VALIDITY, REPLACED_AFTER, REPLACED_URGENTLY_AFTER};
 use crate::{Addr, MEMBERS_MAX, Membership, Replica, Request, SILENCE};
 
-/// The number of voters for a sync set with this many `members`, if `available` servers could vote. Four voters survive
+/// The number of voters for a sync set of `member_count` servers, if `available_count` servers could vote. Four voters survive
 /// no more failures than three.
-fn wanted_voters(members: usize, available: usize) -> usize {
-    members.max(if available >= 5 { 5 } else { 3 })
+fn wanted_voter_count(member_count: usize, available_count: usize) -> usize {
+    let count_with_witnesses = if available_count >= 5 { 5 } else { 3 };
+    member_count.max(count_with_witnesses)
 }
 
 /// A voter outside of the sync set.
@@ -33,10 +34,10 @@ struct Spare {
 impl Leader {
     /// `None` if the current membership is the right one.
     pub(super) fn next_membership(&self, core: &Core, now: Mono) -> Option<Membership> {
-        self.without_departed(core)
-            .or_else(|| self.without_replaced(core))
-            .or_else(|| self.without_lagging(core, now))
-            .or_else(|| self.with_joined(core, now))
+        self.without_departed_voter(core)
+            .or_else(|| self.without_replaced_voter(core))
+            .or_else(|| self.without_lagging_members(core, now))
+            .or_else(|| self.with_joined_replica(core, now))
             .or_else(|| self.with_other_voters(core, now))
     }
 
@@ -45,62 +46,62 @@ impl Leader {
     ///
     /// A voter that is merely silent goes only if a new replica takes its place. Otherwise the last one of two servers would
     /// acknowledge writes alone.
-    pub(super) fn without_lost(&self, core: &Core, now: Mono) -> Option<Membership> {
+    pub(super) fn without_lost_voter(&self, core: &Core, now: Mono) -> Option<Membership> {
         if core.bugs.has(Planted::NeedsLeaseToRetire) {
             return None;
         }
-        self.without_departed(core).or_else(|| self.with_room_for_newcomer(core, now))
+        self.without_departed_voter(core).or_else(|| self.with_room_for_newcomer(core, now))
     }
 
     /// Without a silent voter, if a joining replica can take its place.
     fn with_room_for_newcomer(&self, core: &Core, now: Mono) -> Option<Membership> {
-        let is_reached = |id: ReplId| core.replica(id).is_some_and(|replica| self.is_reached(replica));
-        let newcomer = self.joining.iter().copied().find(|id| !self.has_voter(*id) && is_reached(*id))?;
-        let is_silent = |id: ReplId| self.silence(id, now).is_some_and(|time| time >= REPLACED_URGENTLY_AFTER);
+        let has_answered = |id: ReplId| core.replica(id).is_some_and(|replica| self.has_answered_lately(replica));
+        let newcomer = self.joining_replicas.iter().copied().find(|id| !self.has_voter(*id) && has_answered(*id))?;
+        let is_silent = |id: ReplId| self.voter_silence(id, now).is_some_and(|time| time >= REPLACED_URGENTLY_AFTER);
         let silent_voter = self.membership.voters.keys().find(|id| is_silent(**id))?;
-        let next = self.without(core, silent_voter)?;
+        let next = self.without_voter(core, silent_voter)?;
         self.has_majority_since_arrival(&next, newcomer).then_some(next)
     }
 
     /// Whether a majority of the voters of `next` has accepted a request since the acknowledgements of `newcomer` count.
     fn has_majority_since_arrival(&self, next: &Membership, newcomer: ReplId) -> bool {
-        let Some(progress) = self.members.get(&newcomer) else { return false };
-        self.majority_stamp(next).is_some_and(|stamp| stamp >= progress.since)
+        let Some(progress) = self.member_progress.get(&newcomer) else { return false };
+        self.majority_stamp(next).is_some_and(|stamp| stamp >= progress.counted_since)
     }
 
     /// Without a voter that has left, or that an operator has retired.
-    fn without_departed(&self, core: &Core) -> Option<Membership> {
+    fn without_departed_voter(&self, core: &Core) -> Option<Membership> {
         let mut departed = self.membership.voters.keys().filter(|id| self.has_departed(id));
-        departed.find_map(|id| self.without(core, id))
+        departed.find_map(|id| self.without_voter(core, id))
     }
 
     fn has_departed(&self, id: &ReplId) -> bool {
-        self.voters.get(id).is_some_and(|voter| voter.has_left) || self.retired.contains_key(id)
+        self.voters.get(id).is_some_and(|voter| voter.has_left) || self.retired_until.contains_key(id)
     }
 
     /// Withdraws the proposal of a new voter that has departed before it accepted. The voters are those of the previous
     /// membership again, so it doesn't matter whether the proposal holds.
     pub(super) fn without_departed_newcomer(&self, core: &Core) -> Option<Membership> {
-        let previous = self.previous.as_ref()?;
+        let previous = self.previous_membership.as_ref()?;
         let newcomer = self.membership.voters.keys().find(|id| !previous.voters.contains_key(*id))?;
         // A replica that has just loaded our data refuses until its next report. The old voters may have no majority without it.
-        let accepts_soon = core.is_online(*newcomer) && !self.retired.contains_key(newcomer);
+        let accepts_soon = core.is_online(*newcomer) && !self.retired_until.contains_key(newcomer);
         if !self.has_departed(newcomer) || accepts_soon {
             return None;
         }
-        let mut next = self.successor();
+        let mut next = self.next_version();
         next.voters.remove(newcomer);
         next.sync.remove(newcomer);
         Some(next)
     }
 
     /// Without this voter, unless `min-sync-replicas` needs it.
-    fn without(&self, core: &Core, voter: &ReplId) -> Option<Membership> {
-        let mut next = self.successor();
+    fn without_voter(&self, core: &Core, voter: &ReplId) -> Option<Membership> {
+        let mut next = self.next_version();
         next.voters.remove(voter);
         let was_member = next.sync.remove(voter);
         // The acknowledgements of joining replicas count already.
-        let remaining = next.sync.union(&self.joining).filter(|id| *id != voter);
+        let remaining = next.sync.union(&self.joining_replicas).filter(|id| *id != voter);
         // The leader is no replica.
         let replica_count = remaining.count() - 1;
         let is_needed = was_member && replica_count < core.config.min_replicas;
@@ -114,40 +115,41 @@ impl Leader {
         if has_partner {
             return None;
         }
-        let partner = core.report.replicas.iter().find(|replica| replica.is_online && self.is_reached(replica))?;
-        let mut next = self.successor();
+        let partner =
+            core.report.replicas.iter().find(|replica| replica.is_online && self.has_answered_lately(replica))?;
+        let mut next = self.next_version();
         next.voters = [(core.id(), core.config.addr.clone()), (partner.id, partner.addr.clone())].into();
         next.sync = next.voters.keys().copied().collect();
         Some(next)
     }
 
     /// Whether a replica has answered lately at its address.
-    fn is_reached(&self, replica: &Replica) -> bool {
-        self.answered.get(&replica.addr).is_some_and(|answer| answer.by == replica.id)
+    fn has_answered_lately(&self, replica: &Replica) -> bool {
+        self.last_answers.get(&replica.addr).is_some_and(|answer| answer.by == replica.id)
     }
 
-    fn successor(&self) -> Membership {
+    fn next_version(&self) -> Membership {
         Membership { version: self.membership.version + 1, ..self.membership.clone() }
     }
 
     /// Without a voter at whose address another server answers. It has lost its folder, so it never returns.
-    fn without_replaced(&self, core: &Core) -> Option<Membership> {
+    fn without_replaced_voter(&self, core: &Core) -> Option<Membership> {
         let is_replaced = |(id, addr): &(&ReplId, &Addr)| {
-            let is_taken = self.answered.get(*addr).is_some_and(|answer| answer.by != **id);
+            let is_taken = self.last_answers.get(*addr).is_some_and(|answer| answer.by != **id);
             is_taken && self.new_address(core, id, addr).is_none()
         };
         let (id, _) = self.membership.voters.iter().find(is_replaced)?;
-        self.without(core, id)
+        self.without_voter(core, id)
     }
 
     /// Without members that need a snapshot, and without silent ones, if enough others remain.
-    fn without_lagging(&self, core: &Core, now: Mono) -> Option<Membership> {
+    fn without_lagging_members(&self, core: &Core, now: Mono) -> Option<Membership> {
         let needs_snapshot = |member: &ReplId| core.replica(*member).is_some_and(|replica| !replica.is_online);
         // To a leader that hears nothing, all seem silent. It must not remove those that could replace it.
         let majority_silence = now.since(self.majority_stamp(&self.membership)?);
         let is_silent = |member: &ReplId| {
-            let Some(progress) = self.members.get(member) else { return false };
-            progress.is_silent() && majority_silence <= progress.silent / 2
+            let Some(progress) = self.member_progress.get(member) else { return false };
+            progress.is_silent() && majority_silence <= progress.silent_for / 2
         };
         let current = &self.membership.sync;
         let mut sync: BTreeSet<ReplId> = current.iter().copied().filter(|member| !needs_snapshot(member)).collect();
@@ -157,17 +159,18 @@ impl Leader {
                 sync.remove(member);
             }
         }
-        (sync.len() < current.len()).then(|| Membership { sync, ..self.successor() })
+        (sync.len() < current.len()).then(|| Membership { sync, ..self.next_version() })
     }
 
     /// The second step of joining: the replica has everything that is committed. Its acknowledgements have counted since
     /// before the last report, so this remains true.
-    fn with_joined(&self, core: &Core, now: Mono) -> Option<Membership> {
-        let is_ready =
-            |replica: &&Replica| replica.is_online && self.has_committed(core, replica) && self.is_reached(replica);
-        let newcomers = self.joining.iter().filter(|id| !self.membership.sync.contains(*id));
+    fn with_joined_replica(&self, core: &Core, now: Mono) -> Option<Membership> {
+        let is_ready = |replica: &&Replica| {
+            replica.is_online && self.has_all_committed_data(core, replica) && self.has_answered_lately(replica)
+        };
+        let newcomers = self.joining_replicas.iter().filter(|id| !self.membership.sync.contains(*id));
         let replica = newcomers.filter_map(|id| core.replica(*id)).find(is_ready)?;
-        let mut next = self.successor();
+        let mut next = self.next_version();
         let is_voter = next.voters.contains_key(&replica.id);
         if !is_voter
             && let Some(spare) = self.most_silent_spare(now)
@@ -184,28 +187,28 @@ impl Leader {
 
     /// With one voter more or less, or with a new address.
     pub(super) fn with_other_voters(&self, core: &Core, now: Mono) -> Option<Membership> {
-        let mut next = self.successor();
+        let mut next = self.next_version();
         let sync = &self.membership.sync;
         let voters = &self.membership.voters;
         let spare = self.most_silent_spare(now);
-        let reachable = self.reachable_witnesses(core, now);
-        let present = voters.keys().filter(|id| self.is_present(**id, now)).count();
-        let wanted = wanted_voters(sync.len(), present + reachable.len());
-        let missing = wanted.saturating_sub(voters.len());
+        let reachable_witnesses = self.reachable_witnesses(core, now);
+        let present_count = voters.keys().filter(|id| self.is_present(**id, now)).count();
+        let wanted_count = wanted_voter_count(sync.len(), present_count + reachable_witnesses.len());
+        let missing_count = wanted_count.saturating_sub(voters.len());
         if !voters.contains_key(&core.id()) {
             next.voters.insert(core.id(), core.config.addr.clone());
         } else if let Some((id, addr)) = self.moved_voter(core) {
             next.voters.insert(id, addr.clone());
-        } else if voters.len() > wanted
+        } else if voters.len() > wanted_count
             && let Some(spare) = spare
         {
             next.voters.remove(&spare.id);
-        } else if missing > 0 && reachable.len() >= missing {
-            let (id, addr) = &reachable[0];
+        } else if missing_count > 0 && reachable_witnesses.len() >= missing_count {
+            let (id, addr) = &reachable_witnesses[0];
             next.voters.insert(*id, addr.clone());
         } else if let Some(spare) = spare
-            && spare.silence >= self.patience(now)
-            && !reachable.is_empty()
+            && spare.silence >= self.voter_silence_limit(now)
+            && !reachable_witnesses.is_empty()
         {
             next.voters.remove(&spare.id);
         } else {
@@ -227,44 +230,45 @@ impl Leader {
         if let Some(replica) = core.replica(*id) {
             return (replica.addr != *addr).then_some(&replica.addr);
         }
-        let answers_at_old_address = self.answered.get(addr).is_some_and(|answer| answer.by == *id);
+        let answers_at_old_address = self.last_answers.get(addr).is_some_and(|answer| answer.by == *id);
         if answers_at_old_address {
             return None;
         }
-        let (new_addr, _) = self.answered.iter().find(|(_, answer)| answer.by == *id)?;
+        let (new_addr, _) = self.last_answers.iter().find(|(_, answer)| answer.by == *id)?;
         Some(new_addr)
     }
 
     /// The voter outside of the sync set that has been silent for the longest time.
     fn most_silent_spare(&self, now: Mono) -> Option<Spare> {
         let ids = self.membership.voters.keys().copied().filter(|id| !self.membership.sync.contains(id));
-        let spares = ids.filter_map(|id| self.silence(id, now).map(|silence| Spare { id, silence }));
+        let spares = ids.filter_map(|id| self.voter_silence(id, now).map(|silence| Spare { id, silence }));
         spares.max_by_key(|spare| spare.silence)
     }
 
     /// The witnesses that could vote, the preferred ones first.
     fn reachable_witnesses(&self, core: &Core, now: Mono) -> Vec<(ReplId, Addr)> {
-        let mut reachable = Vec::new();
+        let mut reachable_witnesses = Vec::new();
         for addr in &core.report.witnesses {
-            let Some(answer) = self.answered.get(addr) else { continue };
+            let Some(answer) = self.last_answers.get(addr) else { continue };
             let is_recent = now.since(answer.at) < ANSWER_VALIDITY;
             let is_voter = self.membership.voters.contains_key(&answer.by);
-            if is_recent && !is_voter && !self.retired.contains_key(&answer.by) {
-                reachable.push((answer.by, addr.clone()));
+            if is_recent && !is_voter && !self.retired_until.contains_key(&answer.by) {
+                reachable_witnesses.push((answer.by, addr.clone()));
             }
         }
-        reachable
+        reachable_witnesses
     }
 
     /// Whether a voter was heard so lately that it keeps its place.
     fn is_present(&self, voter: ReplId, now: Mono) -> bool {
-        self.silence(voter, now).is_some_and(|silence| silence < self.patience(now))
+        self.voter_silence(voter, now).is_some_and(|silence| silence < self.voter_silence_limit(now))
     }
 
     /// The time for which a silent voter keeps its place.
-    fn patience(&self, now: Mono) -> Duration {
-        let answers = |id: &&ReplId| self.silence(**id, now).is_some_and(|silence| silence < REPLACED_URGENTLY_AFTER);
-        let has_reserve = self.membership.voters.keys().filter(answers).count() > self.membership.majority();
+    fn voter_silence_limit(&self, now: Mono) -> Duration {
+        let is_answering =
+            |id: &&ReplId| self.voter_silence(**id, now).is_some_and(|silence| silence < REPLACED_URGENTLY_AFTER);
+        let has_reserve = self.membership.voters.keys().filter(is_answering).count() > self.membership.majority();
         if has_reserve { REPLACED_AFTER } else { REPLACED_URGENTLY_AFTER }
     }
 
@@ -272,12 +276,15 @@ impl Leader {
     pub(super) fn look_for_witnesses(&self, core: &mut Core, now: Mono) {
         let Membership { shard, sync, voters, .. } = &self.membership;
         // A witness that has lost its votes has a new id, but still its old address.
-        let votes = |at: &Addr| voters.iter().any(|(id, addr)| addr == at && self.is_present(*id, now));
-        let unused: Vec<Addr> = core.report.witnesses.iter().filter(|at| !votes(at)).cloned().collect();
-        let wanted = wanted_voters(sync.len(), voters.len() + unused.len());
-        let has_silent_spare = self.most_silent_spare(now).is_some_and(|spare| spare.silence >= self.patience(now));
-        if voters.len() < wanted || has_silent_spare {
-            for to in unused {
+        let is_voter_address =
+            |witness: &Addr| voters.iter().any(|(id, addr)| addr == witness && self.is_present(*id, now));
+        let unused_witnesses: Vec<Addr> =
+            core.report.witnesses.iter().filter(|addr| !is_voter_address(addr)).cloned().collect();
+        let wanted_count = wanted_voter_count(sync.len(), voters.len() + unused_witnesses.len());
+        let has_silent_spare =
+            self.most_silent_spare(now).is_some_and(|spare| spare.silence >= self.voter_silence_limit(now));
+        if voters.len() < wanted_count || has_silent_spare {
+            for to in unused_witnesses {
                 core.send(to, Request::Ask { shard: *shard });
             }
         }
@@ -301,7 +308,10 @@ mod tests {
         core.report.at = Some(Position { history: id('1'), end: Offset(100) });
         core.report.replicas =
             vec![Replica { id: id('c'), addr: addr('c'), is_online: true, acked: Offset(acked), is_heard: true }];
-        core.vote(now, &Request::Elect { shard: base.shard, term: 2, candidate: id('a'), knows: base.number() });
+        core.ask_own_voter(
+            now,
+            &Request::Elect { shard: base.shard, term: 2, candidate: id('a'), knows: base.number() },
+        );
         let mut leader = Leader::elected(core, now, 2, &base, false);
         assert!(core.on_saved(1));
         leader.on_saved(core, now);

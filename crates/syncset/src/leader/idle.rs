@@ -15,8 +15,8 @@ impl Leader {
             return;
         }
         for voter in self.voters.values_mut() {
-            if voter.stamp == Some(self.last_renewal.at) {
-                voter.heard = now;
+            if voter.accepted_stamp == Some(self.last_renewal.at) {
+                voter.heard_at = now;
             }
         }
     }
@@ -28,9 +28,9 @@ impl Leader {
         self.is_idle = may_be_idle && core.report.is_unused && self.is_settled(core, now);
         let has_woken = was_idle && !self.is_idle;
         // Clients of replicas wait for the news that more is committed.
-        let has_news = was_idle && core.report.committed != self.last_renewal.committed;
-        if has_woken || has_news {
-            self.renew(core, now);
+        let has_committed_more = was_idle && core.report.committed != self.last_renewal.committed_end;
+        if has_woken || has_committed_more {
+            self.renew_promises(core, now);
         }
     }
 
@@ -38,17 +38,18 @@ impl Leader {
     fn is_settled(&self, core: &Core, now: Mono) -> bool {
         let report = &core.report;
         let membership = &self.membership;
-        let has_all =
-            |id: &ReplId| core.replica(*id).is_some_and(|replica| replica.is_online && replica.acked >= core.end());
-        let is_in_force = self.holds && core.closed().is_none();
+        let has_all_data = |id: &ReplId| {
+            core.replica(*id).is_some_and(|replica| replica.is_online && replica.acked >= core.data_end())
+        };
+        let is_membership_in_force = self.membership_holds && core.closed_reason().is_none();
         let is_undisturbed = report.applicants.is_empty() && !report.hands_over;
         let are_replicas_members = report.replicas.iter().all(|replica| membership.sync.contains(&replica.id));
-        let have_members_all = membership.sync.iter().all(|id| *id == core.id() || has_all(id));
+        let have_members_all_data = membership.sync.iter().all(|id| *id == core.id() || has_all_data(id));
         let do_voters_answer = membership.voters.keys().all(|id| self.is_overdue(*id, now) == Some(false));
-        is_in_force
+        is_membership_in_force
             && is_undisturbed
             && are_replicas_members
-            && have_members_all
+            && have_members_all_data
             && do_voters_answer
             && self.next_membership(core, now).is_none()
     }

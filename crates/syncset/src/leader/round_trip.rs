@@ -15,7 +15,7 @@ pub(super) struct RoundTrip {
     shortest: Extreme,
     longest: Extreme,
     /// `None` for [`PROMISE`].
-    promise: Option<Duration>,
+    promise_length: Option<Duration>,
 }
 
 /// The shortest or the longest of the recent samples; `None` before the first one.
@@ -58,13 +58,13 @@ fn promise_for(distance: Duration) -> Duration {
 }
 
 impl RoundTrip {
-    pub(super) fn add(&mut self, now: Mono, took: Duration) {
-        self.shortest.add(now, took, DISTANCE_PERIOD, Duration::min);
-        self.longest.add(now, took, PAUSE_PERIOD, Duration::max);
-        let wanted = promise_for(self.distance());
+    pub(super) fn add(&mut self, now: Mono, round_trip: Duration) {
+        self.shortest.add(now, round_trip, DISTANCE_PERIOD, Duration::min);
+        self.longest.add(now, round_trip, PAUSE_PERIOD, Duration::max);
+        let wanted_length = promise_for(self.distance());
         // The voter stores each longer promise, so the length must not waver.
-        if wanted > self.promise() || wanted <= self.promise() / 2 {
-            self.promise = Some(wanted);
+        if wanted_length > self.promise_length() || wanted_length <= self.promise_length() / 2 {
+            self.promise_length = Some(wanted_length);
         }
     }
 
@@ -73,18 +73,19 @@ impl RoundTrip {
     }
 
     /// The length of the promise to ask for. The promise counts from the request, so one round trip of it is lost.
-    pub(super) fn promise(&self) -> Duration {
-        self.promise.unwrap_or(PROMISE)
+    pub(super) fn promise_length(&self) -> Duration {
+        self.promise_length.unwrap_or(PROMISE)
     }
 
     /// The time after which a server that answers nothing counts as absent.
-    pub(super) fn absence(&self) -> Duration {
+    pub(super) fn absence_limit(&self) -> Duration {
         let pause = self.longest.get(Duration::max).min(PAUSE_MAX);
-        ABSENCE + self.distance().max(pause)
+        let expected_delay = self.distance().max(pause);
+        ABSENCE + expected_delay
     }
 
     /// The time after which a member that answers, but acknowledges nothing, counts as silent.
-    pub(super) fn silence(&self) -> Duration {
+    pub(super) fn silence_limit(&self) -> Duration {
         SILENCE + 2 * self.distance()
     }
 }
@@ -100,7 +101,7 @@ mod tests {
         for (ms, beat) in all.zip(0..) {
             trip.add(Mono(beat * 20_000), Duration::from_millis(ms));
         }
-        (trip.promise().as_millis(), trip.absence().as_millis())
+        (trip.promise_length().as_millis(), trip.absence_limit().as_millis())
     }
 
     #[test]
