@@ -8,19 +8,19 @@ pub struct Header {
     /// By the recorder's clock. A whole batch completes all writes that were acknowledged before this time.
     pub time: UnixMs,
     /// Milliseconds until the last primary had answered. No write of the batch began later.
-    pub spread: u32,
+    pub spread_ms: u32,
     pub kind: Kind,
     /// The slots that FLUSHALL or FLUSHDB empties in this batch, or whose shard has lost its data.
-    pub flushed: Slots,
+    pub flushed_slots: Slots,
     /// The number of databases that a target needs for the entries.
-    pub databases: u32,
+    pub database_count: u32,
     /// Whether a command uses several slots. Only a target with one shard can run it.
     pub spans_slots: bool,
     /// Set if it may have changed.
     pub catalog: Option<Catalog>,
 }
 
-wire!(struct Header { time, spread, kind, flushed, databases, spans_slots, catalog });
+wire!(struct Header { time, spread_ms, kind, flushed_slots, database_count, spans_slots, catalog });
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Kind {

@@ -8,7 +8,7 @@ use quorate_stdx::codec::Wire;
 use quorate_stdx::{Offset, ReplId, Slots, wire};
 
 /// Begins the text of a record. The number is the version of its form.
-const PREFIX: &[u8] = b"quorate-journal-1 ";
+const TEXT_PREFIX: &[u8] = b"quorate-journal-1 ";
 
 /// The last batch that a slot of a target has got. A server whose slots have positions refuses the writes of clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -106,16 +106,16 @@ impl Record {
     pub const FIELD: &str = "quorate-journal";
 
     pub fn to_text(&self) -> Vec<u8> {
-        [PREFIX, &self.encode()].concat()
+        [TEXT_PREFIX, &self.encode()].concat()
     }
 
     pub fn is_text(text: &[u8]) -> bool {
-        text.starts_with(PREFIX)
+        text.starts_with(TEXT_PREFIX)
     }
 
     /// `None` if `text` is no record.
     pub fn parse(text: &[u8]) -> Option<Record> {
-        Record::decode(text.strip_prefix(PREFIX)?)
+        Record::decode(text.strip_prefix(TEXT_PREFIX)?)
     }
 }
 

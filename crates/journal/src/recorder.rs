@@ -18,7 +18,7 @@ use quorate_stdx::{Mono, Now, Offset, ReplId, SLOTS, Slots, UnixMs, wire};
 
 use self::cut::{Cut, Ends};
 pub use self::stream::{Event, Op, Place, StreamId};
-use self::stream::{Marks, Phase, Saved, Stream};
+use self::stream::{Phase, SavedStream, Stream, TransferMarks};
 pub use self::writer::Batch;
 use self::writer::Writer;
 use crate::mistake::Mistake;
@@ -26,20 +26,20 @@ use crate::timers::{COPY_DELAY, POLL_TIMEOUT};
 use crate::{Catalog, Entry, Kind, Service};
 
 /// Most bytes of all streams that wait for a cut.
-const BUFFER: u64 = 32 << 20;
+const MAX_BUFFERED_BYTES: u64 = 32 << 20;
 /// Keys that a failover may lose without counting as a loss of the shard's data.
-const LOST_IN_FAILOVER: u64 = 100;
+const KEYS_LOST_IN_FAILOVER: u64 = 100;
 
-/// A primary's answer. It counts for all polls up to `asked` that the shard has not answered.
+/// A primary's answer. It counts for all polls up to `asked_at` that the shard has not answered.
 #[derive(Debug, Clone)]
 pub struct Answer {
-    pub asked: Mono,
+    pub asked_at: Mono,
     pub offset: Offset,
     pub service: Service,
-    pub keys: u64,
-    pub promoted: Option<Promotion>,
+    pub key_count: u64,
+    pub promotion: Option<Promotion>,
     /// Whether its log says which slots it owns. That of Redis doesn't.
-    pub logs_slots: bool,
+    pub logs_owned_slots: bool,
     pub catalog: Option<Catalog>,
 }
 
@@ -55,20 +55,20 @@ pub struct Promotion {
 pub struct Snapshot {
     pub place: Place,
     /// The history from which the present one has forked.
-    pub previous: Option<ReplId>,
-    pub owns: Slots,
+    pub previous_history: Option<ReplId>,
+    pub owned_slots: Slots,
     /// The open records of transactions.
     pub ledger: Vec<Op>,
     /// The number of its keys. `None` if the journal's readers have them already.
-    pub keys: Option<u64>,
+    pub key_count: Option<u64>,
 }
 
 impl Snapshot {
     /// Whether it replaces the stream `old` with another history and less than half of its keys.
-    fn shows_loss_of(&self, old: &Saved) -> bool {
-        let allowed = if self.previous == Some(old.place.history) { LOST_IN_FAILOVER } else { 0 };
-        let is_replaced = !old.follows.is_empty() && old.follows.are_in(&self.owns);
-        let has_shrunk = self.keys.is_some_and(|keys| keys * 2 + allowed < old.keys);
+    fn shows_loss_of(&self, old: &SavedStream) -> bool {
+        let allowed_loss = if self.previous_history == Some(old.place.history) { KEYS_LOST_IN_FAILOVER } else { 0 };
+        let is_replaced = !old.followed_slots.is_empty() && old.followed_slots.are_in(&self.owned_slots);
+        let has_shrunk = self.key_count.is_some_and(|key_count| key_count * 2 + allowed_loss < old.key_count);
         is_replaced && has_shrunk && old.place.history != self.place.history
     }
 }
@@ -76,20 +76,20 @@ impl Snapshot {
 /// The state from which a recorder resumes after a batch.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Checkpoint {
-    streams: Vec<Saved>,
-    given: Marks,
-    unconfirmed: Slots,
-    is_whole: bool,
+    streams: Vec<SavedStream>,
+    given_slots: TransferMarks,
+    unconfirmed_slots: Slots,
+    is_last_batch_whole: bool,
     time: UnixMs,
 }
 
-wire!(struct Checkpoint { streams, given, unconfirmed, is_whole, time });
+wire!(struct Checkpoint { streams, given_slots, unconfirmed_slots, is_last_batch_whole, time });
 
 #[derive(Clone)]
 struct Poll {
-    asked: Now,
+    asked_at: Now,
     /// When the last answer came.
-    until: Mono,
+    last_answer_at: Mono,
     answers: BTreeMap<StreamId, ShardState>,
 }
 
@@ -114,36 +114,35 @@ impl Poll {
     }
 
     /// The slots that the answering shards serve.
-    fn served(&self) -> Slots {
+    fn served_slots(&self) -> Slots {
         self.services().map(|service| &service.serves).sum()
     }
 }
 
 /// A catalog that waits for the poll of its time.
 struct PendingCatalog {
-    asked: Mono,
+    asked_at: Mono,
     catalog: Catalog,
 }
 
 #[derive(Default)]
 pub struct Recorder {
     streams: BTreeMap<StreamId, Stream>,
-    last_stream: StreamId,
+    last_stream_id: StreamId,
     /// The slots whose data in the journal are still those of a `Give`.
-    given: Marks,
+    given_slots: TransferMarks,
     /// Slots that may be followed from a former owner, until a poll shows that their shard serves them.
-    unconfirmed: Slots,
+    unconfirmed_slots: Slots,
     polls: VecDeque<Poll>,
     /// Polls from before this time can't make a whole batch: the journal has newer data, but maybe not their causes.
-    settled: Mono,
-    /// Whether the last batch is whole.
-    is_whole: bool,
-    whole_as_of: Option<Mono>,
+    polls_valid_since: Mono,
+    is_last_batch_whole: bool,
+    last_whole_poll_at: Option<Mono>,
     /// The next poll was asked after a flush, so it has all writes before that.
     has_seen_flush: bool,
     /// The slots that need a copy.
-    orphans: Slots,
-    orphans_since: Mono,
+    orphaned_slots: Slots,
+    orphaned_since: Mono,
     pending_catalogs: VecDeque<PendingCatalog>,
     newest_catalog: Option<Catalog>,
     writer: Writer,
@@ -152,10 +151,10 @@ pub struct Recorder {
 impl Recorder {
     /// All its streams are disconnected.
     pub fn resume(checkpoint: Checkpoint) -> Recorder {
-        let Checkpoint { streams, given, unconfirmed, is_whole, time } = checkpoint;
-        let mut recorder = Recorder { given, unconfirmed, is_whole, ..Recorder::default() };
+        let Checkpoint { streams, given_slots, unconfirmed_slots, is_last_batch_whole, time } = checkpoint;
+        let mut recorder = Recorder { given_slots, unconfirmed_slots, is_last_batch_whole, ..Recorder::default() };
         for saved in streams {
-            recorder.add(Stream::new(saved, Phase::Disconnected));
+            recorder.add_stream(Stream::new(saved, Phase::Disconnected));
         }
         recorder.writer.set_time(time, Duration::ZERO);
         recorder
@@ -164,7 +163,7 @@ impl Recorder {
     /// Forgets all streams, and writes a base.
     pub fn start_over(&mut self, now: Now) {
         let writer = std::mem::take(&mut self.writer);
-        *self = Recorder { writer, last_stream: self.last_stream, ..Recorder::default() };
+        *self = Recorder { writer, last_stream_id: self.last_stream_id, ..Recorder::default() };
         self.writer.set_time(now.unix, Duration::ZERO);
         self.writer.push(&Entry::Clear { slots: Slots::all(), db: None });
         self.seal(Kind::Base);
@@ -176,23 +175,23 @@ impl Recorder {
     }
 
     /// The time of the poll that has made the last whole batch.
-    pub fn whole_as_of(&self) -> Option<Mono> {
-        self.whole_as_of
+    pub fn last_whole_poll_at(&self) -> Option<Mono> {
+        self.last_whole_poll_at
     }
 
     /// Whether another poll would bring more than a later time.
     pub fn wants_poll(&self) -> bool {
-        !self.is_whole || self.streams.values().any(Stream::has_news)
+        !self.is_last_batch_whole || self.streams.values().any(Stream::has_pending_ops)
     }
 
     /// The time of the oldest poll that has made no batch yet.
-    pub fn oldest_poll(&self) -> Option<Mono> {
-        self.polls.front().map(|poll| poll.asked.mono)
+    pub fn oldest_poll_at(&self) -> Option<Mono> {
+        self.polls.front().map(|poll| poll.asked_at.mono)
     }
 
     /// The slots that no connected stream follows.
-    pub fn missing(&self) -> Slots {
-        let followed = self.followed_by(|_, stream| stream.phase != Phase::Disconnected);
+    pub fn missing_slots(&self) -> Slots {
+        let followed = self.slots_followed_by(|_, stream| stream.phase != Phase::Disconnected);
         Slots::all().without(&followed)
     }
 
@@ -201,33 +200,33 @@ impl Recorder {
     }
 
     /// Whether a stream is still wanted. If not, its driver connects again, and gets a snapshot.
-    pub fn has(&self, id: StreamId) -> bool {
+    pub fn has_stream(&self, id: StreamId) -> bool {
         self.streams.contains_key(&id)
     }
 
     /// Begins a stream with a copy of its shard. [`Recorder::on_keys`] and [`Recorder::on_copied`] follow.
     pub fn on_snapshot(&mut self, now: Now, snapshot: Snapshot) -> StreamId {
-        let slots = snapshot.owns.clone();
-        let has_lost = self.has_lost_data(&snapshot);
+        let slots = snapshot.owned_slots.clone();
+        let has_lost_data = self.has_lost_data(&snapshot);
         self.unfollow(&slots);
         if !Mistake::UnconfirmedCopy.is_planted() {
-            self.unconfirmed = self.unconfirmed.and(&slots);
+            self.unconfirmed_slots = self.unconfirmed_slots.and(&slots);
         }
-        let id = self.add(Stream::new(Saved::of(&snapshot), Phase::Copying));
-        if snapshot.keys.is_some() && !slots.is_empty() {
+        let id = self.add_stream(Stream::new(SavedStream::of(&snapshot), Phase::Copying));
+        if snapshot.key_count.is_some() && !slots.is_empty() {
             self.writer.set_time(now.unix, Duration::ZERO);
-            self.writer.header.flushed = if has_lost { slots.clone() } else { Slots::none() };
+            self.writer.header.flushed_slots = if has_lost_data { slots.clone() } else { Slots::none() };
             self.writer.push(&Entry::Clear { slots, db: None });
-            self.seal(if has_lost { Kind::Loss } else { Kind::Copy });
+            self.seal(if has_lost_data { Kind::Loss } else { Kind::Copy });
         }
         id
     }
 
     /// Takes a batch's worth of a snapshot's keys.
     pub fn on_keys(&mut self, id: StreamId, writes: Vec<Op>) {
-        if self.has(id) {
+        if self.has_stream(id) {
             for write in writes {
-                self.merge_one(id, write);
+                self.merge_op(id, write);
             }
         }
         if !self.writer.is_empty() {
@@ -238,7 +237,7 @@ impl Recorder {
     pub fn on_copied(&mut self, now: Now, id: StreamId) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.phase = Phase::Connected;
-            self.settled = now.mono;
+            self.polls_valid_since = now.mono;
         }
     }
 
@@ -253,17 +252,17 @@ impl Recorder {
     pub fn on_disconnected(&mut self, id: StreamId) {
         match self.streams.get_mut(&id) {
             Some(stream) if stream.phase != Phase::Copying => stream.phase = Phase::Disconnected,
-            _ => self.remove(id),
+            _ => self.remove_stream(id),
         }
     }
 
     /// Finds the stream that a primary with these replication IDs may continue, and the place for its PSYNC.
     pub fn reconnect(&mut self, histories: &[ReplId]) -> Option<(StreamId, Place)> {
-        let fits =
+        let can_continue =
             |stream: &Stream| stream.phase == Phase::Disconnected && histories.contains(&stream.saved.place.history);
-        let (id, stream) = self.streams.iter_mut().rfind(|(_, stream)| fits(stream))?;
+        let (id, stream) = self.streams.iter_mut().rfind(|(_, stream)| can_continue(stream))?;
         // The new primary may lack the events that are not journaled yet.
-        stream.rewind();
+        stream.drop_pending_events();
         Some((*id, stream.saved.place))
     }
 
@@ -277,91 +276,98 @@ impl Recorder {
         stream.saved.place.history = history;
         for poll in &mut self.polls {
             if let Some(shard) = poll.answers.get_mut(&id) {
+                // The old primary may have answered with writes that the new history lacks.
                 shard.offset = shard.offset.min(fork);
             }
         }
     }
 
     /// Begins a poll. The driver asks all primaries next.
-    pub fn poll(&mut self, now: Now) {
-        self.polls.push_back(Poll { asked: now, until: now.mono, answers: BTreeMap::new() });
+    pub fn begin_poll(&mut self, now: Now) {
+        self.polls.push_back(Poll { asked_at: now, last_answer_at: now.mono, answers: BTreeMap::new() });
     }
 
     pub fn on_answer(&mut self, now: Now, id: StreamId, answer: Answer) {
         let Some(Stream { saved, service, .. }) = self.streams.get_mut(&id) else { return };
-        saved.keys = answer.keys;
+        saved.key_count = answer.key_count;
         if *service != answer.service {
             *service = answer.service;
         }
-        if !answer.logs_slots {
-            saved.follows = saved.follows.common(&service.serves);
+        if !answer.logs_owned_slots {
+            saved.followed_slots = saved.followed_slots.common(&service.serves);
         }
-        let mut first_asked = answer.asked;
+        let mut first_asked_at = answer.asked_at;
         for poll in &mut self.polls {
-            if poll.asked.mono > answer.asked || poll.has_answer(id) {
+            if poll.asked_at.mono > answer.asked_at || poll.has_answer(id) {
                 continue;
             }
-            let offset = match answer.promoted {
-                Some(promotion) if poll.asked.mono < promotion.at => promotion.offset,
+            let offset = match answer.promotion {
+                Some(promotion) if poll.asked_at.mono < promotion.at => promotion.offset,
                 _ => answer.offset,
             };
-            poll.until = now.mono;
+            poll.last_answer_at = now.mono;
             poll.answers.insert(id, ShardState { offset, service: service.clone() });
-            first_asked = first_asked.min(poll.asked.mono);
+            first_asked_at = first_asked_at.min(poll.asked_at.mono);
         }
         if let Some(catalog) = answer.catalog
             && self.newest_catalog.as_ref() != Some(&catalog)
         {
-            self.pending_catalogs.push_back(PendingCatalog { asked: first_asked, catalog: catalog.clone() });
+            self.pending_catalogs.push_back(PendingCatalog { asked_at: first_asked_at, catalog: catalog.clone() });
             self.newest_catalog = Some(catalog);
         }
     }
 
     /// Makes all batches that are due.
     pub fn advance(&mut self, now: Now) {
-        while self.cut_next(now) {}
-        let buffered: u64 = self.streams.values().map(Stream::buffered).sum();
-        if buffered > BUFFER {
-            let received = self.streams.iter().map(|(id, stream)| (*id, stream.received())).collect();
-            self.force(now, received);
+        loop {
+            let has_ended_poll = self.try_end_oldest_poll(now);
+            if !has_ended_poll {
+                break;
+            }
+        }
+        let buffered_bytes: u64 = self.streams.values().map(Stream::buffered_bytes).sum();
+        if buffered_bytes > MAX_BUFFERED_BYTES {
+            let received_ends = self.streams.iter().map(|(id, stream)| (*id, stream.received_offset())).collect();
+            self.force_cut(now, received_ends);
         } else if self.polls.front().is_some_and(|poll| self.is_stuck(now, poll)) {
             self.stop_waiting(now);
         }
-        let is_spent = |stream: &Stream| stream.phase == Phase::Disconnected && stream.is_spent();
+        // A new stream of such a shard would lose nothing.
+        let is_spent = |stream: &Stream| stream.phase == Phase::Disconnected && stream.follows_no_slots();
         while let Some((&id, _)) = self.streams.iter().find(|(_, stream)| is_spent(stream)) {
-            self.remove(id);
+            self.remove_stream(id);
         }
     }
 
     fn is_stuck(&self, now: Now, poll: &Poll) -> bool {
-        if now.mono.since(poll.asked.mono) <= POLL_TIMEOUT {
+        if now.mono.since(poll.asked_at.mono) <= POLL_TIMEOUT {
             return false;
         }
         // A poll that only waits for bytes on their way will succeed.
         let is_arriving = poll.answers.iter().any(|(id, shard)| {
             let stream = &self.streams[id];
-            stream.phase == Phase::Connected && stream.received() < shard.offset
+            stream.phase == Phase::Connected && stream.received_offset() < shard.offset
         });
-        !is_arriving || !self.is_complete(poll)
+        !is_arriving || !self.has_all_answers(poll)
     }
 
     /// Ends the oldest poll. Returns false if it has to wait.
-    fn cut_next(&mut self, now: Now) -> bool {
-        let is_new = |poll: &Poll| poll.asked.mono >= self.settled || Mistake::OldPoll.is_planted();
-        let Some(first) = self.polls.iter().position(|poll| is_new(poll) && self.is_complete(poll)) else {
+    fn try_end_oldest_poll(&mut self, now: Now) -> bool {
+        let is_new = |poll: &Poll| poll.asked_at.mono >= self.polls_valid_since || Mistake::OldPoll.is_planted();
+        let Some(usable_index) = self.polls.iter().position(|poll| is_new(poll) && self.has_all_answers(poll)) else {
             return false;
         };
-        self.polls.drain(..first);
-        if !self.has_arrived(&self.polls[0]) {
+        self.polls.drain(..usable_index);
+        if !self.have_events_arrived(&self.polls[0]) {
             return false;
         }
         let poll = self.polls[0].clone();
         let Some(horizon) = self.horizon(&poll) else { return false };
         let Some(mut cut) = Cut::consistent(&self.streams, poll.ends(), &horizon) else { return false };
-        if self.is_whole && cut.has_flush(&self.streams) {
+        if self.is_last_batch_whole && cut.has_flush(&self.streams) {
             if !self.has_seen_flush {
                 self.has_seen_flush = true;
-                self.settled = poll.until;
+                self.polls_valid_since = poll.last_answer_at;
                 self.polls.pop_front();
                 return true;
             }
@@ -375,7 +381,7 @@ impl Recorder {
         self.has_seen_flush = false;
         self.write_cut(now, cut, &poll);
         self.polls.pop_front();
-        self.copy_orphans(now, &poll);
+        self.copy_orphaned_slots(now, &poll);
         true
     }
 
@@ -383,64 +389,64 @@ impl Recorder {
     fn horizon(&self, poll: &Poll) -> Option<Ends> {
         let needs_later_poll = cut::has_records(&self.streams, &poll.ends()) && !Mistake::NoHorizon.is_planted();
         let horizon = if needs_later_poll {
-            self.polls.iter().find(|later| later.asked.mono > poll.until && self.is_complete(later))?
+            self.polls.iter().find(|later| later.asked_at.mono > poll.last_answer_at && self.has_all_answers(later))?
         } else {
             poll
         };
-        self.has_arrived(horizon).then(|| horizon.ends())
+        self.have_events_arrived(horizon).then(|| horizon.ends())
     }
 
     /// Whether every primary has answered that may have taken a write.
-    fn is_complete(&self, poll: &Poll) -> bool {
+    fn has_all_answers(&self, poll: &Poll) -> bool {
         // Thousands of polls may wait for one shard, and counting spares them the work on sets.
         let slot_count: usize = poll.services().map(|service| service.serves.len() + service.imports.len()).sum();
         if slot_count < usize::from(SLOTS) {
             return false;
         }
         // A shard that has given its last slots away still has to deliver their `Give`.
-        let awaited = self.followed_by(|id, stream| stream.phase == Phase::Connected && !poll.has_answer(id));
+        let awaited = self.slots_followed_by(|id, stream| stream.phase == Phase::Connected && !poll.has_answer(id));
         if !awaited.is_empty() {
             return false;
         }
         let imported: Slots = poll.services().map(|service| &service.imports).sum();
-        let unanswered = self.followed_by(|id, _| !poll.has_answer(id));
+        let unanswered = self.slots_followed_by(|id, _| !poll.has_answer(id));
         let moving = imported.without(&unanswered);
-        moving.and(&poll.served()).len() == usize::from(SLOTS)
+        moving.and(&poll.served_slots()).len() == usize::from(SLOTS)
     }
 
-    fn has_arrived(&self, poll: &Poll) -> bool {
-        poll.answers.iter().all(|(id, shard)| self.streams[id].received() >= shard.offset)
+    fn have_events_arrived(&self, poll: &Poll) -> bool {
+        poll.answers.iter().all(|(id, shard)| self.streams[id].received_offset() >= shard.offset)
     }
 
     /// Merges the events of a cut, and ends the batch. It is whole if the poll covers all slots.
     fn write_cut(&mut self, now: Now, cut: Cut, poll: &Poll) {
         for (id, shard) in &poll.answers {
-            let confirmed = shard.service.serves.common(&self.streams[id].saved.follows);
-            self.unconfirmed = self.unconfirmed.without(&confirmed);
+            let confirmed = shard.service.serves.common(&self.streams[id].saved.followed_slots);
+            self.unconfirmed_slots = self.unconfirmed_slots.without(&confirmed);
         }
-        self.writer.set_time(poll.asked.unix, poll.until.since(poll.asked.mono));
+        self.writer.set_time(poll.asked_at.unix, poll.last_answer_at.since(poll.asked_at.mono));
         self.merge(cut);
-        let followed = self.followed_by(|_, _| true);
-        let moving = self.given.slots().without(&followed);
-        let present = self.followed_by(|id, _| poll.has_answer(id)).and(&moving);
-        if present.len() < usize::from(SLOTS) || !self.unconfirmed.is_empty() {
+        let followed: Slots = self.streams.values().map(|stream| &stream.saved.followed_slots).sum();
+        let moving = self.given_slots.slots().without(&followed);
+        let present = self.slots_followed_by(|id, _| poll.has_answer(id)).and(&moving);
+        if present.len() < usize::from(SLOTS) || !self.unconfirmed_slots.is_empty() {
             self.seal_partial(now);
             return;
         }
-        while let Some(due) = self.pending_catalogs.pop_front_if(|pending| pending.asked <= poll.asked.mono) {
+        while let Some(due) = self.pending_catalogs.pop_front_if(|pending| pending.asked_at <= poll.asked_at.mono) {
             self.writer.header.catalog = Some(due.catalog);
         }
-        self.whole_as_of = Some(poll.asked.mono);
+        self.last_whole_poll_at = Some(poll.asked_at.mono);
         self.seal(Kind::Whole);
     }
 
     /// Gives up all polls, and journals the writes that they have found.
     pub(crate) fn stop_waiting(&mut self, now: Now) {
-        self.force(now, self.polls.iter().flat_map(Poll::ends).collect());
+        self.force_cut(now, self.polls.iter().flat_map(Poll::ends).collect());
     }
 
     /// Goes on without the shards or records that are missing.
-    fn force(&mut self, now: Now, ends: Ends) {
+    fn force_cut(&mut self, now: Now, ends: Ends) {
         self.writer.set_time(now.unix, Duration::ZERO);
         self.merge(Cut::forced(&self.streams, ends));
         self.polls.clear();
@@ -448,40 +454,41 @@ impl Recorder {
     }
 
     fn seal_partial(&mut self, now: Now) {
-        self.is_whole = false;
-        self.settled = now.mono;
-        if !self.writer.is_empty() || !self.writer.is_sealed() {
+        self.is_last_batch_whole = false;
+        self.polls_valid_since = now.mono;
+        if !self.writer.is_empty() || self.writer.awaits_checkpoint() {
             self.seal(Kind::Partial);
         }
     }
 
     fn seal(&mut self, kind: Kind) {
-        self.is_whole = kind == Kind::Whole;
+        self.is_last_batch_whole = kind == Kind::Whole;
         let copied = self.streams.values().filter(|stream| stream.phase != Phase::Copying);
         let checkpoint = Checkpoint {
             streams: copied.map(|stream| stream.saved.clone()).collect(),
-            given: self.given.clone(),
-            unconfirmed: self.unconfirmed.clone(),
-            is_whole: self.is_whole,
+            given_slots: self.given_slots.clone(),
+            unconfirmed_slots: self.unconfirmed_slots.clone(),
+            is_last_batch_whole: self.is_last_batch_whole,
             time: self.writer.header.time,
         };
         self.writer.seal(kind, Some(checkpoint));
     }
 
     /// Gives up the streams of the shards that serve slots which they can't continue.
-    fn copy_orphans(&mut self, now: Now, poll: &Poll) {
-        let followed = self.followed_by(|id, _| poll.has_answer(id)).without(&self.unconfirmed);
-        let orphans = if self.is_whole { Slots::none() } else { poll.served().without(&followed) };
-        if orphans != self.orphans {
-            self.orphans = orphans;
-            self.orphans_since = now.mono;
-        } else if !orphans.is_empty() && now.mono.since(self.orphans_since) >= COPY_DELAY {
+    fn copy_orphaned_slots(&mut self, now: Now, poll: &Poll) {
+        let followed = self.slots_followed_by(|id, _| poll.has_answer(id)).without(&self.unconfirmed_slots);
+        let orphaned_slots =
+            if self.is_last_batch_whole { Slots::none() } else { poll.served_slots().without(&followed) };
+        if orphaned_slots != self.orphaned_slots {
+            self.orphaned_slots = orphaned_slots;
+            self.orphaned_since = now.mono;
+        } else if !orphaned_slots.is_empty() && now.mono.since(self.orphaned_since) >= COPY_DELAY {
             for (id, shard) in &poll.answers {
-                if !shard.service.serves.common(&orphans).is_empty() {
-                    self.remove(*id);
+                if !shard.service.serves.common(&orphaned_slots).is_empty() {
+                    self.remove_stream(*id);
                 }
             }
-            self.orphans = Slots::none();
+            self.orphaned_slots = Slots::none();
         }
     }
 
@@ -490,28 +497,28 @@ impl Recorder {
         disconnected.any(|stream| snapshot.shows_loss_of(&stream.saved))
     }
 
-    fn followed_by(&self, is_wanted: impl Fn(StreamId, &Stream) -> bool) -> Slots {
+    fn slots_followed_by(&self, is_wanted: impl Fn(StreamId, &Stream) -> bool) -> Slots {
         let wanted = self.streams.iter().filter(|(id, stream)| is_wanted(**id, stream));
-        wanted.map(|(_, stream)| &stream.saved.follows).sum()
+        wanted.map(|(_, stream)| &stream.saved.followed_slots).sum()
     }
 
     fn unfollow(&mut self, slots: &Slots) {
         for stream in self.streams.values_mut() {
-            stream.saved.follows = stream.saved.follows.without(slots);
+            stream.saved.followed_slots = stream.saved.followed_slots.without(slots);
         }
-        self.given.remove(slots);
+        self.given_slots.remove(slots);
     }
 
-    fn add(&mut self, stream: Stream) -> StreamId {
-        self.last_stream.0 += 1;
-        self.streams.insert(self.last_stream, stream);
-        self.last_stream
+    fn add_stream(&mut self, stream: Stream) -> StreamId {
+        self.last_stream_id.0 += 1;
+        self.streams.insert(self.last_stream_id, stream);
+        self.last_stream_id
     }
 
     /// Gives up a stream, so that its shard is copied again.
-    pub fn remove(&mut self, id: StreamId) {
+    pub fn remove_stream(&mut self, id: StreamId) {
         if let Some(stream) = self.streams.remove(&id) {
-            self.given.remove(&stream.saved.follows);
+            self.given_slots.remove(&stream.saved.followed_slots);
         }
         for poll in &mut self.polls {
             poll.answers.remove(&id);
@@ -530,20 +537,33 @@ mod tests {
         let at = |seconds: u64| Now { mono: Mono(seconds * 1_000_000), unix: UnixMs(seconds as i64 * 1000) };
         let mut recorder = Recorder::default();
         let mut rng = Rng::new(1);
-        let [healthy, frozen] = [Slots::of_range(0, 99), Slots::of_range(100, SLOTS - 1)].map(|owns| {
+        let [healthy, frozen] = [Slots::of_range(0, 99), Slots::of_range(100, SLOTS - 1)].map(|owned_slots| {
             let place = Place { history: ReplId::random(&mut rng), offset: Offset(0), db: 0 };
-            let snapshot = Snapshot { place, previous: None, owns: owns.clone(), ledger: Vec::new(), keys: None };
+            let snapshot = Snapshot {
+                place,
+                previous_history: None,
+                owned_slots: owned_slots.clone(),
+                ledger: Vec::new(),
+                key_count: None,
+            };
             let id = recorder.on_snapshot(at(0), snapshot);
             recorder.on_copied(at(0), id);
-            (id, Service { serves: owns, imports: Slots::none() })
+            (id, Service { serves: owned_slots, imports: Slots::none() })
         });
         for second in 1..=20 {
-            recorder.poll(at(second));
+            recorder.begin_poll(at(second));
             for (id, service) in [&healthy, &frozen].into_iter().take(if second < 20 { 1 } else { 2 }).cloned() {
-                let asked = at(second).mono;
+                let asked_at = at(second).mono;
                 let offset = Offset(0);
-                let answer =
-                    Answer { asked, offset, service, keys: 0, promoted: None, logs_slots: true, catalog: None };
+                let answer = Answer {
+                    asked_at,
+                    offset,
+                    service,
+                    key_count: 0,
+                    promotion: None,
+                    logs_owned_slots: true,
+                    catalog: None,
+                };
                 recorder.on_answer(at(second), id, answer);
             }
             recorder.advance(at(second));

@@ -12,13 +12,13 @@ use quorate_sim::{Outcome, assert_all_pass, assert_caught, assert_reached, asser
 use quorate_stdx::codec::Wire;
 use quorate_stdx::{Mono, Now, Rng, UnixMs, seeds};
 
-use self::source::{ACCOUNTS, Accounts, Change, SHARDS, Source, apply, write};
+use self::source::{ACCOUNTS, Accounts, Change, Migration, SHARDS, Source, apply, write};
 use crate::mistake::{Mistake, PLANTED};
 use crate::{Answer, Checkpoint, Entry, Kind, Op, Place, Recorder, Snapshot, StreamId};
 
 /// Milliseconds with requests and faults, and without them afterwards.
-const BUSY: u64 = 4000;
-const CALM: u64 = 4000;
+const BUSY_MS: u64 = 4000;
+const CALM_MS: u64 = 4000;
 
 enum Sync {
     Begin(Box<Snapshot>),
@@ -31,8 +31,8 @@ struct Connection {
     stream: Option<StreamId>,
     sync: VecDeque<Sync>,
     /// The number of events that have arrived.
-    sent: usize,
-    asked: Option<Mono>,
+    delivered_events: usize,
+    asked_at: Option<Mono>,
     answer: Option<Answer>,
 }
 
@@ -44,8 +44,8 @@ struct World {
     connections: [Option<Connection>; SHARDS],
     checkpoint: Vec<u8>,
     target: Accounts,
-    last_whole: Option<UnixMs>,
-    copies: usize,
+    last_whole_at: Option<UnixMs>,
+    copy_count: usize,
     trace: String,
 }
 
@@ -72,19 +72,27 @@ impl World {
             |(_, place): &(StreamId, Place)| has_backlog && (place.history == shard.history || place.offset <= fork);
         if let Some((id, place)) = self.recorder.reconnect(&[shard.history, previous]).filter(fits) {
             self.recorder.on_continued(id, shard.history, fork);
-            self.connections[at] =
-                Some(Connection { stream: Some(id), sent: place.offset.0 as usize, ..Connection::default() });
+            self.connections[at] = Some(Connection {
+                stream: Some(id),
+                delivered_events: place.offset.0 as usize,
+                ..Connection::default()
+            });
             self.note(format_args!("shard {at} continues"));
             return;
         }
         let place = Place { history: shard.history, offset: shard.end(), db: 0 };
-        let snapshot =
-            Snapshot { place, previous: None, owns: shard.owns.clone(), ledger: shard.ledger.clone(), keys: Some(0) };
+        let snapshot = Snapshot {
+            place,
+            previous_history: None,
+            owned_slots: shard.owns.clone(),
+            ledger: shard.ledger.clone(),
+            key_count: Some(0),
+        };
         let keys =
             shard.accounts.iter().map(|(slot, account)| write(*slot, Change::Set { account: *account })).collect();
         let sync = [Sync::Begin(snapshot.into()), Sync::Keys(keys), Sync::End].into();
-        self.connections[at] = Some(Connection { sync, sent: shard.log.len(), ..Connection::default() });
-        self.copies += 1;
+        self.connections[at] = Some(Connection { sync, delivered_events: shard.log.len(), ..Connection::default() });
+        self.copy_count += 1;
         self.note(format_args!("shard {at} is copied"));
     }
 
@@ -98,21 +106,21 @@ impl World {
             (Some(Sync::Keys(keys)), _) => self.recorder.on_keys(connection.stream?, keys),
             (Some(Sync::End), _) => self.recorder.on_copied(now, connection.stream?),
             (None, 0) => {
-                let end = shard.log.len().saturating_sub(self.rng.below(3) as usize).max(connection.sent);
-                self.recorder.on_events(connection.stream?, shard.log[connection.sent..end].to_vec());
-                connection.sent = end;
+                let end = shard.log.len().saturating_sub(self.rng.below(3) as usize).max(connection.delivered_events);
+                self.recorder.on_events(connection.stream?, shard.log[connection.delivered_events..end].to_vec());
+                connection.delivered_events = end;
             }
             (None, _) if connection.answer.is_some() => {
                 self.recorder.on_answer(now, connection.stream?, connection.answer.take()?)
             }
             (None, _) => {
                 connection.answer = Some(Answer {
-                    asked: connection.asked.take()?,
+                    asked_at: connection.asked_at.take()?,
                     offset: shard.end(),
                     service: shard.service.clone(),
-                    keys: 0,
-                    promoted: shard.fork.map(|fork| fork.promotion),
-                    logs_slots: true,
+                    key_count: 0,
+                    promotion: shard.fork.map(|fork| fork.promotion),
+                    logs_owned_slots: true,
                     catalog: None,
                 });
             }
@@ -120,7 +128,7 @@ impl World {
         Some(())
     }
 
-    fn fault(&mut self) {
+    fn inject_fault(&mut self) {
         let at = self.rng.below(SHARDS as u64) as usize;
         match self.rng.below(14) {
             0..4 => {
@@ -128,7 +136,7 @@ impl World {
                 self.disconnect(at);
             }
             4..7 => self.disconnect(at),
-            7 => _ = self.source.migrate(&mut self.rng, true),
+            7 => self.source.migrate(&mut self.rng, Migration::ByKeys),
             8..10 => self.recorder.stop_waiting(self.now),
             _ => {
                 self.recorder = Recorder::resume(Checkpoint::decode(&self.checkpoint).unwrap());
@@ -139,14 +147,15 @@ impl World {
     }
 
     /// One millisecond of the shards and their connections. A message to or from shard `n` takes about `delays[n]` of them.
-    fn run_shards(&mut self, delays: [u64; SHARDS], outage: u64) {
+    fn run_shards(&mut self, delays: [u64; SHARDS], outage_ms: u64) {
         for (at, delay) in delays.into_iter().enumerate() {
             self.now.mono.0 += 1;
             self.source.step(&mut self.rng, self.now.mono);
-            self.connections[at].take_if(|connection| connection.stream.is_some_and(|id| !self.recorder.has(id)));
+            self.connections[at]
+                .take_if(|connection| connection.stream.is_some_and(|id| !self.recorder.has_stream(id)));
             let is_unlucky = self.one_in(3);
             if !self.source.shards[at].is_up {
-                if self.one_in(outage) {
+                if self.one_in(outage_ms) {
                     self.source.promote(&mut self.rng, self.now.mono, at, is_unlucky);
                     self.note(format_args!("shard {at} fails over, loses its tail: {is_unlucky}"));
                 }
@@ -159,7 +168,7 @@ impl World {
         }
     }
 
-    fn record(&mut self) -> Result<(), String> {
+    fn play_new_batches(&mut self) -> Result<(), String> {
         self.now.mono.0 += 1;
         self.recorder.advance(self.now);
         for batch in self.recorder.take_batches() {
@@ -173,18 +182,18 @@ impl World {
             self.checkpoint = batch.checkpoint.unwrap().encode();
             self.note(format_args!("{:?} batch of {}", batch.header.kind, batch.header.time.0));
             if batch.header.kind == Kind::Whole {
-                self.check(batch.header.time)?;
+                self.check_whole_batch(batch.header.time)?;
             }
         }
         Ok(())
     }
 
-    fn check(&mut self, time: UnixMs) -> Result<(), String> {
+    fn check_whole_batch(&mut self, time: UnixMs) -> Result<(), String> {
         let sum: i64 = self.target.values().map(|account| account.balance).sum();
         if sum != 100 * i64::from(ACCOUNTS) || self.target.len() != usize::from(ACCOUNTS) {
             return Err(format!("wrong data: the batch of {time:?} has the sum {sum}"));
         }
-        self.last_whole = Some(time);
+        self.last_whole_at = Some(time);
         let mut due = self.source.acknowledged.iter().rev().filter(|write| write.at.0 < time.0 as u64 * 1000).take(50);
         match due.find(|write| self.target[&write.slot].writes < write.writes) {
             Some(write) => Err(format!("wrong data: the batch of {time:?} lacks {write:?}")),
@@ -194,38 +203,38 @@ impl World {
 
     fn run(&mut self) -> Result<(), String> {
         let has_faults = !self.one_in(4);
-        let moves = [10, 100, 1000][self.rng.below(3) as usize];
+        let ms_per_migration = [10, 100, 1000][self.rng.below(3) as usize];
         let delays = [(); SHARDS].map(|()| 1 << self.rng.below(5));
-        let outage = [20, 20, 1500][self.rng.below(3) as usize];
+        let outage_ms = [20, 20, 1500][self.rng.below(3) as usize];
         self.recorder.start_over(self.now);
-        for ms in 1..BUSY + CALM {
+        for ms in 1..BUSY_MS + CALM_MS {
             self.now = Now { mono: Mono(ms * 1000), unix: UnixMs(ms as i64) };
             if ms % 10 == 0 && (self.recorder.wants_poll() || ms % 500 == 0) {
-                self.recorder.poll(self.now);
+                self.recorder.begin_poll(self.now);
                 for connection in self.connections.iter_mut().flatten() {
-                    connection.asked = Some(self.now.mono);
+                    connection.asked_at = Some(self.now.mono);
                 }
             }
-            self.run_shards(delays, if ms < BUSY { outage } else { 1 });
-            self.record()?;
-            if ms < BUSY {
+            self.run_shards(delays, if ms < BUSY_MS { outage_ms } else { 1 });
+            self.play_new_batches()?;
+            if ms < BUSY_MS {
                 self.source.transfer(&mut self.rng, self.now.mono);
-                if self.one_in(moves) && (has_faults || self.last_whole.is_some()) {
-                    self.source.migrate(&mut self.rng, false);
+                if self.one_in(ms_per_migration) && (has_faults || self.last_whole_at.is_some()) {
+                    self.source.migrate(&mut self.rng, Migration::WholeSlot);
                 }
                 if has_faults && self.one_in(300) {
-                    self.fault();
+                    self.inject_fault();
                 }
             }
         }
         let source: Accounts = self.source.shards.iter().flat_map(|shard| shard.accounts.clone()).collect();
-        if !self.source.running.is_empty() || self.last_whole.is_none_or(|time| self.now.unix - time > 1000) {
-            return Err(format!("stuck: the last whole batch is of {:?}", self.last_whole));
+        if !self.source.running.is_empty() || self.last_whole_at.is_none_or(|time| self.now.unix - time > 1000) {
+            return Err(format!("stuck: the last whole batch is of {:?}", self.last_whole_at));
         }
         if self.target != source {
             return Err(format!("wrong data: the end is {:?}, and the source has {source:?}", self.target));
         }
-        if !has_faults && self.copies > SHARDS { Err("a needless copy".to_owned()) } else { Ok(()) }
+        if !has_faults && self.copy_count > SHARDS { Err("a needless copy".to_owned()) } else { Ok(()) }
     }
 }
 
@@ -240,8 +249,8 @@ fn play(seed: u64, mistake: Option<Mistake>) -> Outcome {
         connections: Default::default(),
         checkpoint: Vec::new(),
         target: Accounts::new(),
-        last_whole: None,
-        copies: 0,
+        last_whole_at: None,
+        copy_count: 0,
         trace: String::new(),
     };
     (world.run(), world.trace)

@@ -19,13 +19,13 @@ use crate::Registration;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Site {
     /// A random number of the first source, which both sites share. 0 until a new standby has met its source.
-    pub pair: u64,
+    pub pair_id: u64,
     pub term: u64,
     pub role: Role,
     pub origin: Origin,
 }
 
-wire!(struct Site { pair, term, role, origin });
+wire!(struct Site { pair_id, term, role, origin });
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
@@ -34,7 +34,7 @@ pub enum Role {
     Closing,
     /// The journal ends with this batch. This decides a switch.
     Closed {
-        last: u64,
+        last_batch: u64,
     },
     Standby,
     /// It begins the term's journal, and then lets clients write.
@@ -50,7 +50,7 @@ pub enum Role {
 wire!(enum Role {
     1 => Source {},
     2 => Closing {},
-    3 => Closed { last },
+    3 => Closed { last_batch },
     4 => Standby {},
     5 => Opening {},
     6 => Fencing { term, batch },
@@ -84,27 +84,27 @@ impl Role {
     }
 
     /// Whether the site writes the journal of its term.
-    pub fn leads(self) -> bool {
+    pub fn writes_journal(self) -> bool {
         matches!(self, Role::Source | Role::Closing | Role::Closed { .. } | Role::Opening)
     }
 }
 
 impl Site {
-    pub const NEW_STANDBY: Site = Site { pair: 0, term: 0, role: Role::Standby, origin: NO_ORIGIN };
+    pub const NEW_STANDBY: Site = Site { pair_id: 0, term: 0, role: Role::Standby, origin: NO_ORIGIN };
 
     pub fn new_source(random: u64) -> Site {
-        Site { pair: random | 1, term: 1, role: Role::Source, origin: NO_ORIGIN }
+        Site { pair_id: random | 1, term: 1, role: Role::Source, origin: NO_ORIGIN }
     }
 
     /// The ID of a term's journal; never 0.
-    pub fn journal(&self, term: u64) -> u64 {
-        Rng::new(self.pair.wrapping_add(term)).next_u64() | 1
+    pub fn journal_id(&self, term: u64) -> u64 {
+        Rng::new(self.pair_id.wrapping_add(term)).next_u64() | 1
     }
 
     /// Whether `peer` writes the journal that this site plays.
     pub fn follows(&self, peer: &Site) -> bool {
-        let is_same_term = self.pair == peer.pair && self.term == peer.term;
-        self.role == Role::Standby && peer.role.leads() && is_same_term
+        let is_same_term = self.pair_id == peer.pair_id && self.term == peer.term;
+        self.role == Role::Standby && peer.role.writes_journal() && is_same_term
     }
 
     /// The entry that this site's servers keep for its link. It must be there before they accept writes in a new term.
@@ -114,31 +114,31 @@ impl Site {
     }
 
     /// Whether this site must stop the other site's servers itself. `peer` is the last state that it has heard of.
-    pub fn fences(&self, peer: Option<&Site>) -> bool {
+    pub fn must_fence_peer(&self, peer: Option<&Site>) -> bool {
         let is_promoted = self.role == Role::Source && self.term > 1 && self.origin != Origin::Switch;
         is_promoted && peer.is_none_or(|peer| peer.term < self.term)
     }
 
-    /// The next state, given a state that the other site has had. `played` is the last batch that all slots here have.
-    pub fn meet(self, peer: &Site, played: Option<u64>) -> Site {
-        if !peer.role.leads() {
+    /// The next state, given a state that the other site has had. `last_played` is the last batch that all slots here have.
+    pub fn after_meeting(self, peer: &Site, last_played: Option<u64>) -> Site {
+        if !peer.role.writes_journal() {
             return self;
         }
-        let is_new_standby = self.pair == 0;
+        let is_new_standby = self.pair_id == 0;
         if is_new_standby {
             return Site { role: Role::Standby, ..*peer };
         }
-        let has_played_all = matches!(peer.role, Role::Closed { last } if played >= Some(last));
+        let has_played_all = matches!(peer.role, Role::Closed { last_batch } if last_played >= Some(last_batch));
         if self.follows(peer) && has_played_all {
             return Site { term: self.term + 1, role: Role::Opening, origin: Origin::Switch, ..self };
         }
-        let is_peer_newer = self.pair == peer.pair && peer.term > self.term;
+        let is_peer_newer = self.pair_id == peer.pair_id && peer.term > self.term;
         if !is_peer_newer {
             return self;
         }
         let role = match (self.role, peer.origin) {
             (Role::Closed { .. }, Origin::Switch) => Role::Standby,
-            (role, _) if !role.leads() => role,
+            (role, _) if !role.writes_journal() => role,
             (_, Origin::Promotion { term, batch }) if term == self.term => Role::Fencing { term, batch },
             _ => Role::Fencing { term: self.term, batch: 0 },
         };
@@ -146,15 +146,15 @@ impl Site {
     }
 
     /// The state after a forced promotion; `None` if the role allows none. A standby has played its journal up to `batch`.
-    pub fn promote(self, batch: u64) -> Option<Site> {
+    pub fn promoted(self, batch: u64) -> Option<Site> {
         let origin = match self.role {
-            Role::Standby if self.pair != 0 => Origin::Promotion { term: self.term, batch },
+            Role::Standby if self.pair_id != 0 => Origin::Promotion { term: self.term, batch },
             Role::Fenced | Role::Closed { .. } => NO_ORIGIN,
             _ => return None,
         };
         // After a decided switch, the other site may have begun the next term already.
-        let step = if matches!(self.role, Role::Closed { .. }) { 2 } else { 1 };
-        Some(Site { term: self.term + step, role: Role::Opening, origin, ..self })
+        let term_step = if matches!(self.role, Role::Closed { .. }) { 2 } else { 1 };
+        Some(Site { term: self.term + term_step, role: Role::Opening, origin, ..self })
     }
 }
 
@@ -173,7 +173,7 @@ mod tests {
     /// A step that a link takes without the other one.
     fn work(site: Site, succeeds: bool) -> Site {
         let role = match site.role {
-            Role::Closing if succeeds => Role::Closed { last: 7 },
+            Role::Closing if succeeds => Role::Closed { last_batch: 7 },
             Role::Closing | Role::Opening => Role::Source,
             Role::Fencing { .. } => Role::Fenced,
             Role::Fenced => Role::Standby,
@@ -195,10 +195,10 @@ mod tests {
                 let other = &pasts[1 - at];
                 let heard = other[other.len().saturating_sub(1 + rng.below(6) as usize)];
                 pasts[at].push(match rng.below(9) {
-                    0 if promotes => site.promote(3).unwrap_or(site),
+                    0 if promotes => site.promoted(3).unwrap_or(site),
                     1 if site.role == Role::Source && heard.follows(&site) => Site { role: Role::Closing, ..site },
                     2..5 => work(site, rng.below(4) > 0),
-                    _ => site.meet(&heard, Some(6 + rng.below(2))),
+                    _ => site.after_meeting(&heard, Some(6 + rng.below(2))),
                 });
                 let may_write = |past| matches!(now(past).role, Role::Source | Role::Closing | Role::Opening);
                 assert!(promotes || !pasts.iter().all(may_write), "seed {seed}");
@@ -206,13 +206,16 @@ mod tests {
                 // A link that has restarted has heard nothing.
                 let site = now(&pasts[at]);
                 let other = now(&pasts[1 - at]);
-                assert!(!site.fences(None) || yields(other, site.term) == (other.term < site.term), "seed {seed}");
-                assert!(promotes || !site.fences(None), "seed {seed}");
+                assert!(
+                    !site.must_fence_peer(None) || yields(other, site.term) == (other.term < site.term),
+                    "seed {seed}"
+                );
+                assert!(promotes || !site.must_fence_peer(None), "seed {seed}");
             }
             let [mut east, mut west] = [now(&pasts[0]), now(&pasts[1])];
             for _ in 0..8 {
-                let next_east = work(east, true).meet(&west, Some(7));
-                west = work(west, true).meet(&east, Some(7));
+                let next_east = work(east, true).after_meeting(&west, Some(7));
+                west = work(west, true).after_meeting(&east, Some(7));
                 east = next_east;
             }
             assert!(east.follows(&west) || west.follows(&east), "seed {seed}: {east:?} {west:?}");

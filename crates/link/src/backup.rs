@@ -24,7 +24,7 @@ use quorate_stdx::UnixMs;
 use crate::connection::AccessOptions;
 use crate::deployment::Deployment;
 use crate::player::catalog::KeptUsers;
-use crate::timing::{SILENCE, retry};
+use crate::timing::{SILENCE_LIMIT, retry};
 use crate::units::{self, Seeds};
 
 const EXAMPLES: &str = "Examples:
@@ -122,12 +122,14 @@ struct Restore {
     access: AccessOptions,
 }
 
+/// `run` registers under the plain name of its location.
+const RUN_SUFFIX: &str = "";
 /// Follows the name of a backup while `take` runs, which must not end a `run` to the same location.
-const TAKING: &str = "#take";
+const TAKE_SUFFIX: &str = "#take";
 
 impl Source {
     /// The servers know the backup by its location, in a form that fits into INFO.
-    fn open(&self, suffix: &str, file: Option<&std::path::Path>) -> Result<(Arc<Archive>, Arc<Deployment>)> {
+    fn open(&self, suffix: &str, address_file: Option<&std::path::Path>) -> Result<(Arc<Archive>, Arc<Deployment>)> {
         let archive = Archive::open(&self.location)?;
         let mut name = String::new();
         for byte in archive.to_string().bytes() {
@@ -138,7 +140,7 @@ impl Source {
             }
         }
         name += suffix;
-        let servers = Deployment::watch(&self.servers, self.access.access()?, &name, file);
+        let servers = Deployment::watch(&self.servers, self.access.access()?, &name, address_file);
         Ok((Arc::new(archive), servers))
     }
 }
@@ -159,15 +161,16 @@ pub fn run(words: &[OsString]) -> ExitCode {
 }
 
 fn forget(source: &Source) -> Result<()> {
-    let (archive, servers) = source.open("", None)?;
+    let address_file = None;
+    let (archive, servers) = source.open(RUN_SUFFIX, address_file)?;
     servers.await_primaries()?;
-    retry(SILENCE * 2, || {
-        let is_running = servers.servers().iter().any(|server| server.hears_from(&servers.name));
+    retry(SILENCE_LIMIT * 2, || {
+        let is_running = servers.servers().iter().any(|server| server.has_recent_report_of(&servers.name));
         ensure!(!is_running, "the backup to {archive} is running. Stop it first");
         Ok(())
     })?;
     let knew_run = servers.forget(&servers.name)?;
-    let knew_take = servers.forget(&(servers.name.clone() + TAKING))?;
+    let knew_take = servers.forget(&(servers.name.clone() + TAKE_SUFFIX))?;
     ensure!(
         knew_run || knew_take,
         "the servers know no backup to {archive}. quorate status shows those that they expect"

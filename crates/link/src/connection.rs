@@ -8,7 +8,7 @@ use quorate_client::{Client, Reply};
 use quorate_tls::{Encryption, Outgoing};
 use quorate_topology::Address;
 
-use crate::timing::{Lasting, SILENCE};
+use crate::timing::{LastingError, SILENCE_LIMIT};
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct AccessOptions {
@@ -27,7 +27,7 @@ pub(crate) struct Access {
     pub(crate) user: Option<String>,
     pub(crate) master_name: Option<String>,
     /// The variable of the password, for errors.
-    variable: &'static str,
+    password_variable: &'static str,
     password: Option<String>,
     sentinel_password: Option<String>,
     pub(crate) tls: Option<Outgoing>,
@@ -39,17 +39,21 @@ pub(crate) fn secret(variable: &str) -> Option<String> {
 
 impl AccessOptions {
     pub(crate) fn access(&self) -> Result<Access> {
-        self.access_by(&["QUORATE_AUTH", "REDISCLI_AUTH"], "QUORATE_SENTINEL_AUTH")
+        self.access_with_passwords(&["QUORATE_AUTH", "REDISCLI_AUTH"], "QUORATE_SENTINEL_AUTH")
     }
 
     /// With the passwords in these variables.
-    pub(crate) fn access_by(&self, variables: &[&'static str], for_sentinels: &str) -> Result<Access> {
+    pub(crate) fn access_with_passwords(
+        &self,
+        password_variables: &[&'static str],
+        sentinel_variable: &str,
+    ) -> Result<Access> {
         Ok(Access {
             user: self.user.clone(),
             master_name: self.master_name.clone(),
-            variable: variables[0],
-            password: variables.iter().find_map(|variable| secret(variable)),
-            sentinel_password: secret(for_sentinels),
+            password_variable: password_variables[0],
+            password: password_variables.iter().find_map(|variable| secret(variable)),
+            sentinel_password: secret(sentinel_variable),
             tls: self.encryption.outgoing()?,
         })
     }
@@ -60,7 +64,7 @@ pub(crate) fn dial(address: &Address) -> Result<TcpStream> {
         (&*address.host, address.port).to_socket_addrs().with_context(|| format!("can't resolve {address}"))?;
     let mut result = Err(std::io::ErrorKind::AddrNotAvailable.into());
     for candidate in candidates {
-        result = TcpStream::connect_timeout(&candidate, SILENCE);
+        result = TcpStream::connect_timeout(&candidate, SILENCE_LIMIT);
         if result.is_ok() {
             break;
         }
@@ -84,7 +88,7 @@ pub(crate) struct Connection {
     pub(crate) address: Address,
     pub(crate) client: Client,
     socket: TcpStream,
-    variable: &'static str,
+    password_variable: &'static str,
 }
 
 impl Access {
@@ -92,9 +96,10 @@ impl Access {
     pub(crate) fn connect(&self, address: &Address, limit: Duration) -> Result<Connection> {
         let socket = dial(address)?;
         let tls = self.tls.clone().map(|tls| tls.named(&address.host));
-        let client = Client::over(socket.try_clone()?, tls.as_ref(), SILENCE)
+        let client = Client::over(socket.try_clone()?, tls.as_ref(), SILENCE_LIMIT)
             .with_context(|| format!("TLS with {address} fails. Check --cacert, and the port"))?;
-        let mut connection = Connection { address: address.clone(), client, socket, variable: self.variable };
+        let mut connection =
+            Connection { address: address.clone(), client, socket, password_variable: self.password_variable };
         self.log_in(&mut connection)?;
         connection.client.set_limit(limit)?;
         Ok(connection)
@@ -105,20 +110,20 @@ impl Access {
         let user = self.user.as_deref().unwrap_or("default");
         let login = ["AUTH", user, self.password.as_deref().unwrap_or_default()];
         if has_credentials {
-            let is_logged_in = connection.accepts(&login)?;
+            let is_logged_in = connection.try_call(&login)?;
             if is_logged_in {
                 return Ok(());
             }
         }
         // A Sentinel has users of its own, or none.
         if let Some(password) = &self.sentinel_password {
-            let is_logged_in = connection.accepts(&["AUTH", user, password])?;
+            let is_logged_in = connection.try_call(&["AUTH", user, password])?;
             if !is_logged_in {
                 connection.ask(&["AUTH", password])?;
             }
         }
         if has_credentials {
-            let is_usable_sentinel = connection.accepts(&["SENTINEL", "MASTERS"])?;
+            let is_usable_sentinel = connection.try_call(&["SENTINEL", "MASTERS"])?;
             if !is_usable_sentinel {
                 // This turns the server's refusal into the error.
                 connection.call(&login)?;
@@ -135,38 +140,39 @@ impl Connection {
 
     pub(crate) fn send(&mut self, words: &[impl AsRef<[u8]>]) -> Result<()> {
         self.client.push(words);
-        self.client.flush().map_err(|error| self.broken(&error))
+        self.client.flush().map_err(|error| self.describe_io_error(&error))
     }
 
     /// The reply, which may be an error.
     pub(crate) fn ask(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Reply> {
-        self.client.call(words).map_err(|error| self.broken(&error))
+        self.client.call(words).map_err(|error| self.describe_io_error(&error))
     }
 
-    pub(crate) fn accepts(&mut self, words: &[&str]) -> Result<bool> {
+    /// Returns false if the server refuses the command.
+    pub(crate) fn try_call(&mut self, words: &[&str]) -> Result<bool> {
         Ok(!matches!(self.ask(words)?, Reply::Error(_)))
     }
 
     pub(crate) fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Reply> {
         let reply = self.ask(words)?;
-        self.judge(reply)
+        self.require_success(reply)
     }
 
     /// `None` if the server doesn't have the command.
     pub(crate) fn call_if_known(&mut self, words: &[&str]) -> Result<Option<Reply>> {
         match self.ask(words)? {
             Reply::Error(error) if error.starts_with(b"ERR unknown command") => Ok(None),
-            reply => self.judge(reply).map(Some),
+            reply => self.require_success(reply).map(Some),
         }
     }
 
     /// Turns an error reply into an error.
-    pub(crate) fn judge(&self, reply: Reply) -> Result<Reply> {
+    pub(crate) fn require_success(&self, reply: Reply) -> Result<Reply> {
         let Reply::Error(error) = reply else { return Ok(reply) };
-        Err(refusal(&self.address, &String::from_utf8_lossy(&error), self.variable))
+        Err(refusal(&self.address, &String::from_utf8_lossy(&error), self.password_variable))
     }
 
-    pub(crate) fn broken(&self, error: &std::io::Error) -> anyhow::Error {
+    pub(crate) fn describe_io_error(&self, error: &std::io::Error) -> anyhow::Error {
         use std::io::ErrorKind::{ConnectionReset, InvalidData, TimedOut, UnexpectedEof, WouldBlock};
         match error.kind() {
             TimedOut | WouldBlock => anyhow!("{} doesn't answer", self.address),
@@ -182,10 +188,10 @@ pub(crate) fn refusal(address: &Address, error: &str, variable: &str) -> anyhow:
     let text = format!("{address} answers: {}", error.trim_end_matches('.'));
     match error.split(' ').next() {
         Some("NOAUTH" | "WRONGPASS") => {
-            Lasting(format!("{text}. Put the password into {variable}, and check the user")).into()
+            LastingError(format!("{text}. Put the password into {variable}, and check the user")).into()
         }
-        Some("NOPERM") => Lasting(format!("{text}. Give the user this right")).into(),
-        Some("ERR" | "OOM" | "DIVERGED" | "DENIED") => Lasting(text).into(),
+        Some("NOPERM") => LastingError(format!("{text}. Give the user this right")).into(),
+        Some("ERR" | "OOM" | "DIVERGED" | "DENIED") => LastingError(text).into(),
         _ => anyhow!(text),
     }
 }

@@ -21,7 +21,7 @@ use self::facts::{Observer, Report};
 use self::picture::Picture;
 use crate::connection::{Access, Connection};
 use crate::process::spawn;
-use crate::timing::{GRACE, HEARTBEAT, Lasting, RETRY, SILENCE, age, retry};
+use crate::timing::{GRACE, HEARTBEAT, LastingError, RETRY_PAUSE, SILENCE_LIMIT, age, retry};
 use crate::units::Seeds;
 
 /// Its threads end when it is dropped.
@@ -30,13 +30,13 @@ pub(crate) struct Deployment {
     /// The name under which the servers know this backup or link.
     pub(crate) name: String,
     /// Remembers the addresses, for a start at which the seeds are gone.
-    file: Option<PathBuf>,
+    address_file: Option<PathBuf>,
     picture: Mutex<Picture>,
     hurry: Arc<Hurry>,
     health: Mutex<Option<Health>>,
 }
 
-/// Shortens the pauses of the threads after calls of [`Deployment::hurry`].
+/// Shortens the pauses of the threads after calls of [`Deployment::hurry_observers`].
 #[derive(Default)]
 struct Hurry {
     calls: Mutex<Option<Calls>>,
@@ -46,8 +46,8 @@ struct Hurry {
 /// A series of calls that are less than a heartbeat apart.
 #[derive(Clone, Copy)]
 struct Calls {
-    first: Instant,
-    last: Instant,
+    first_at: Instant,
+    last_at: Instant,
 }
 
 impl Hurry {
@@ -55,7 +55,11 @@ impl Hurry {
     fn pause(&self) {
         let mut calls = self.calls.lock();
         let pause = match *calls {
-            Some(Calls { first, last }) if last.elapsed() < HEARTBEAT => (first.elapsed() / 50).clamp(RETRY, HEARTBEAT),
+            Some(Calls { first_at, last_at }) if last_at.elapsed() < HEARTBEAT => {
+                // The pause grows with the length of the trouble.
+                let backoff = first_at.elapsed() / 50;
+                backoff.clamp(RETRY_PAUSE, HEARTBEAT)
+            }
             _ => HEARTBEAT,
         };
         self.begun.wait_for(&mut calls, pause);
@@ -65,7 +69,7 @@ impl Hurry {
 #[derive(Clone)]
 struct Health {
     /// The newest instant that is safe.
-    safe: UnixMs,
+    safe_until: UnixMs,
     /// Why there is no newer one; may be empty.
     problem: String,
 }
@@ -77,9 +81,15 @@ impl Deployment {
         let addresses = picture.addresses();
         let picture = Mutex::new(picture);
         let name = name.to_owned();
-        let file = file.map(Path::to_owned);
-        let deployment =
-            Arc::new(Deployment { access, name, file, picture, hurry: Arc::default(), health: Mutex::default() });
+        let address_file = file.map(Path::to_owned);
+        let deployment = Arc::new(Deployment {
+            access,
+            name,
+            address_file,
+            picture,
+            hurry: Arc::default(),
+            health: Mutex::default(),
+        });
         for address in addresses {
             deployment.observe(address);
         }
@@ -96,8 +106,8 @@ impl Deployment {
         retry(GRACE, || {
             let refusal = self.picture.lock().refusal();
             match refusal {
-                Some(why) => Err(Lasting(why).into()),
-                None => self.all_primaries(),
+                Some(why) => Err(LastingError(why).into()),
+                None => self.primaries_of_all_slots(),
             }
         })
     }
@@ -108,19 +118,19 @@ impl Deployment {
     }
 
     /// The primaries with slots, if they have all.
-    pub(crate) fn all_primaries(&self) -> Result<Vec<Arc<Facts>>> {
+    pub(crate) fn primaries_of_all_slots(&self) -> Result<Vec<Arc<Facts>>> {
         let primaries = Vec::from_iter(self.primaries().into_iter().filter(|primary| !primary.slots.is_empty()));
         let served: Slots = primaries.iter().map(|primary| &primary.slots).sum();
-        self.require_all(&served)?;
+        self.require_all_slots(&served)?;
         Ok(primaries)
     }
 
     /// An error that explains why slots are not `present`, if any are missing.
-    pub(crate) fn require_all(&self, present: &Slots) -> Result<()> {
+    pub(crate) fn require_all_slots(&self, present: &Slots) -> Result<()> {
         let missing = Slots::all().without(present);
         let Some((first, last)) = missing.ranges().first().copied() else { return Ok(()) };
-        self.hurry();
-        let why = self.picture.lock().failure(&missing).map(|why| format!(": {why}")).unwrap_or_default();
+        self.hurry_observers();
+        let why = self.picture.lock().failure_for_slots(&missing).map(|why| format!(": {why}")).unwrap_or_default();
         if present.is_empty() {
             bail!("no primary answers{why}");
         }
@@ -141,28 +151,28 @@ impl Deployment {
     }
 
     /// Looks at the servers often for a moment, because a role may be changing.
-    pub(crate) fn hurry(&self) {
+    pub(crate) fn hurry_observers(&self) {
         let mut calls = self.hurry.calls.lock();
         let now = Instant::now();
         match &mut *calls {
-            Some(series) if now - series.last < HEARTBEAT => series.last = now,
+            Some(series) if now - series.last_at < HEARTBEAT => series.last_at = now,
             _ => {
-                *calls = Some(Calls { first: now, last: now });
+                *calls = Some(Calls { first_at: now, last_at: now });
                 self.hurry.begun.notify_all();
             }
         }
     }
 
-    pub(crate) fn report(&self, safe: UnixMs, problem: Option<&str>) {
-        *self.health.lock() = Some(Health { safe, problem: problem.unwrap_or_default().to_owned() });
+    pub(crate) fn report_health(&self, safe_until: UnixMs, problem: Option<&str>) {
+        *self.health.lock() = Some(Health { safe_until, problem: problem.unwrap_or_default().to_owned() });
     }
 
     /// Makes the shards expect our reports, as far as they don't.
     pub(crate) fn register(&self, registration: &Registration) -> Result<()> {
         for primary in &self.primaries() {
             let is_registered = primary.registration.as_ref() == Some(registration);
-            if primary.is_ours && !primary.slots.is_empty() && !is_registered {
-                let mut connection = self.connect(primary, SILENCE)?;
+            if primary.has_journal_command && !primary.slots.is_empty() && !is_registered {
+                let mut connection = self.connect(primary, SILENCE_LIMIT)?;
                 self.register_at(&mut connection, registration)?;
             }
         }
@@ -179,13 +189,13 @@ impl Deployment {
     pub(crate) fn forget(&self, name: &str) -> Result<bool> {
         let mut was_known = false;
         retry(GRACE, || {
-            self.all_primaries()?;
+            self.primaries_of_all_slots()?;
             for primary in &self.primaries() {
                 let may_know = primary.registration.is_some() || !primary.slots.is_empty();
-                if !primary.is_ours || !may_know {
+                if !primary.has_journal_command || !may_know {
                     continue;
                 }
-                let reply = self.connect(primary, SILENCE)?.call(&["JOURNAL", "FORGET", name])?;
+                let reply = self.connect(primary, SILENCE_LIMIT)?.call(&["JOURNAL", "FORGET", name])?;
                 was_known |= reply == Reply::Int(1);
             }
             Ok(was_known)
@@ -198,10 +208,10 @@ impl Deployment {
         spawn(move || {
             let mut observer = None;
             while let Some(deployment) = deployment.upgrade() {
-                let stays = deployment.look(&address, &mut observer);
+                let is_still_needed = deployment.look(&address, &mut observer);
                 // A sleeping thread must not keep the deployment alive.
                 drop(deployment);
-                if !stays {
+                if !is_still_needed {
                     break;
                 }
                 hurry.pause();
@@ -213,25 +223,25 @@ impl Deployment {
     fn look(self: &Arc<Self>, address: &Address, observer: &mut Option<Observer>) -> bool {
         let facts = self.ask(address, observer);
         let mut picture = self.picture.lock();
-        let new = picture.note(address, facts.map_err(|error| format!("{error:#}")));
-        let stays = picture.retain_if_needed(address);
+        let new_addresses = picture.note_answer(address, facts.map_err(|error| format!("{error:#}")));
+        let is_still_needed = picture.retain_if_needed(address);
         let text = picture.to_text();
         drop(picture);
-        let has_changed = !new.is_empty() || !stays;
-        if has_changed && let Some(file) = &self.file {
+        let has_changed = !new_addresses.is_empty() || !is_still_needed;
+        if has_changed && let Some(file) = &self.address_file {
             // Without the file, the next start has only the seeds.
             let _ = quorate_config::replace::write(file, text.as_bytes());
         }
-        for address in new {
+        for address in new_addresses {
             self.observe(address);
         }
-        stays
+        is_still_needed
     }
 
     /// Keeps the connection in `observer` unless it fails.
     fn ask(&self, address: &Address, observer: &mut Option<Observer>) -> Result<Facts> {
         let health = self.health.lock().clone();
-        let report = health.map(|health| Report { lag: age(health.safe), problem: health.problem });
+        let report = health.map(|health| Report { lag: age(health.safe_until), problem: health.problem });
         let mut connected = match observer.take() {
             Some(connected) => connected,
             None => Observer::connect(&self.access, address)?,

@@ -11,17 +11,18 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Begins an object of a backup, and a file of a spool. The number is the version of the format.
 pub const MAGIC: &[u8] = b"QUORATE-JOURNAL 1\n";
 /// Most bytes of a batch's entries. A server takes no longer request, unless `client-query-buffer-limit` is raised.
-pub(crate) const LONGEST: usize = 2 << 30;
+pub(crate) const MAX_BATCH_BYTES: usize = 2 << 30;
+const ZSTD_LEVEL: i32 = 1;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
     pub position: Position,
     /// The checksum of the batch before it.
-    pub previous: u64,
+    pub previous_checksum: u64,
     pub header: Header,
     pub checksum: u64,
-    /// Bytes of the entries before their compression.
-    pub(crate) length: u32,
+    /// The size of the entries.
+    pub(crate) uncompressed_bytes: u32,
     compressed: Vec<u8>,
 }
 
@@ -52,10 +53,17 @@ pub(crate) fn unseal<'i>(input: &mut &'i [u8]) -> Option<(&'i [u8], u64)> {
 impl Frame {
     /// # Errors
     /// The entries are too long.
-    pub fn new(position: Position, previous: u64, header: Header, entries: &[u8]) -> Result<Frame> {
-        ensure!(entries.len() <= LONGEST, "a batch has more than 2 GiB");
-        let compressed = if entries.is_empty() { Vec::new() } else { zstd::bulk::compress(entries, 1)? };
-        let mut frame = Frame { position, previous, header, checksum: 0, length: entries.len() as u32, compressed };
+    pub fn new(position: Position, previous_checksum: u64, header: Header, entries: &[u8]) -> Result<Frame> {
+        ensure!(entries.len() <= MAX_BATCH_BYTES, "a batch has more than 2 GiB");
+        let compressed = if entries.is_empty() { Vec::new() } else { zstd::bulk::compress(entries, ZSTD_LEVEL)? };
+        let mut frame = Frame {
+            position,
+            previous_checksum,
+            header,
+            checksum: 0,
+            uncompressed_bytes: entries.len() as u32,
+            compressed,
+        };
         frame.checksum = xxh3_64(&frame.payload());
         Ok(frame)
     }
@@ -66,14 +74,14 @@ impl Frame {
 
     /// The batch that this one continues.
     pub(crate) fn previous_id(&self) -> BatchId {
-        BatchId { number: self.position.batch - 1, checksum: self.previous }
+        BatchId { number: self.position.batch - 1, checksum: self.previous_checksum }
     }
 
     fn payload(&self) -> Vec<u8> {
         let mut payload = self.position.encode();
-        self.previous.put(&mut payload);
+        self.previous_checksum.put(&mut payload);
         self.header.put(&mut payload);
-        self.length.put(&mut payload);
+        self.uncompressed_bytes.put(&mut payload);
         payload.extend_from_slice(&self.compressed);
         payload
     }
@@ -82,12 +90,14 @@ impl Frame {
     /// They don't have the announced length.
     pub fn entries(&self) -> Result<Vec<u8>> {
         // Memory grows only with the bytes that really come out.
-        let mut entries = Vec::with_capacity((self.length as usize).min(2 * quorate_journal::Batch::USUAL));
+        let max_reserved_bytes = 2 * quorate_journal::Batch::USUAL_BYTES;
+        let mut entries = Vec::with_capacity(max_reserved_bytes.min(self.uncompressed_bytes as usize));
         if !self.compressed.is_empty() {
             let decoder = zstd::Decoder::with_buffer(&self.compressed[..])?;
-            decoder.take(u64::from(self.length) + 1).read_to_end(&mut entries)?;
+            // One more byte shows that the entries are too long.
+            decoder.take(u64::from(self.uncompressed_bytes) + 1).read_to_end(&mut entries)?;
         }
-        ensure!(entries.len() == self.length as usize, "batch {} has a wrong length", self.position.batch);
+        ensure!(entries.len() == self.uncompressed_bytes as usize, "batch {} has a wrong length", self.position.batch);
         Ok(entries)
     }
 
@@ -121,11 +131,18 @@ impl Wire for Frame {
     fn take(input: &mut &[u8]) -> Option<Frame> {
         let (mut payload, checksum) = unseal(input)?;
         let position = Position::take(&mut payload)?;
-        let previous = u64::take(&mut payload)?;
+        let previous_checksum = u64::take(&mut payload)?;
         let header = Header::take(&mut payload)?;
-        let length = u32::take(&mut payload)?;
-        let is_valid = length as usize <= LONGEST && (1..u64::MAX).contains(&position.batch);
-        is_valid.then(|| Frame { position, previous, header, checksum, length, compressed: payload.to_vec() })
+        let uncompressed_bytes = u32::take(&mut payload)?;
+        let is_valid = uncompressed_bytes as usize <= MAX_BATCH_BYTES && (1..u64::MAX).contains(&position.batch);
+        is_valid.then(|| Frame {
+            position,
+            previous_checksum,
+            header,
+            checksum,
+            uncompressed_bytes,
+            compressed: payload.to_vec(),
+        })
     }
 }
 
@@ -153,7 +170,7 @@ mod tests {
         let catalog =
             (rng.below(2) == 0).then(|| Catalog { functions: vec![b"f".to_vec()], users: vec![b"user a".to_vec()] });
         let time = UnixMs(rng.below(1 << 42) as i64);
-        let header = Header { time, kind: Kind::Whole, flushed: slots, catalog, ..Header::default() };
+        let header = Header { time, kind: Kind::Whole, flushed_slots: slots, catalog, ..Header::default() };
         let position = Position { journal: rng.next_u64(), batch: 1 + rng.below(99) };
         (Frame::new(position, rng.next_u64(), header, &entries).unwrap(), entries)
     }

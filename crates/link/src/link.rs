@@ -29,7 +29,7 @@ use serde_json::json;
 
 use self::channel::Security;
 use self::message::{Order, Report};
-pub(crate) use self::state::STATE;
+pub(crate) use self::state::STATE_FILE;
 use crate::connection::AccessOptions;
 use crate::player::catalog::KeptUsers;
 use crate::units::{self, Seeds, shown_size, shown_time};
@@ -202,24 +202,24 @@ impl Remote {
 }
 
 fn status(report: &Report, as_json: bool) -> Result<()> {
-    let Report { site, other, time, lag_ms, copies, journal_bytes, problem } = report;
+    let Report { site, other_side, whole_at, lag_ms, copied_shards, journal_bytes, problem } = report;
     let role = site.role.name();
     let term = site.term;
     if as_json {
         let json = json!({
-            "role": role, "term": term, "other": other, "lag_ms": lag_ms, "time_ms": time.map(|time| time.0),
-            "copies": copies, "journal_bytes": journal_bytes, "problem": problem,
+            "role": role, "term": term, "other": other_side, "lag_ms": lag_ms, "time_ms": whole_at.map(|time| time.0),
+            "copies": copied_shards, "journal_bytes": journal_bytes, "problem": problem,
         });
         println!("{json}");
     } else {
-        println!("role     {role}, in term {term}\nother    {other}");
+        println!("role     {role}, in term {term}\nother    {other_side}");
         if let Some(lag) = *lag_ms
-            && let Some(time) = *time
+            && let Some(time) = *whole_at
         {
             println!("lag      {:.2} s: the standby has all writes before {}", lag as f64 / 1000.0, shown_time(time));
         }
         println!("journal  {} on disk", shown_size(*journal_bytes));
-        println!("copies   {copies} (full copies of a shard since this link has started)");
+        println!("copies   {copied_shards} (full copies of a shard since this link has started)");
     }
     match problem {
         Some(problem) => bail!("{problem}"),
@@ -229,8 +229,8 @@ fn status(report: &Report, as_json: bool) -> Result<()> {
 
 fn confirm(report: &Report) -> Result<()> {
     ensure!(report.site.role != Role::Source, "nothing was changed: this site is the source already");
-    println!("The other site is {}. It accepts writes until it hears of the promotion.", report.other);
-    if let Some(time) = report.time {
+    println!("The other site is {}. It accepts writes until it hears of the promotion.", report.other_side);
+    if let Some(time) = report.whole_at {
         println!("Its writes after {} may be missing here.", shown_time(time));
     }
     let input = std::io::stdin();

@@ -18,22 +18,22 @@ use quorate_stdx::codec::Wire;
 use crate::connection::Connection;
 use crate::deployment::{Deployment, Facts};
 use crate::frame::Frame;
-use crate::timing::{HEARTBEAT, Lasting, PATIENCE};
+use crate::timing::{HEARTBEAT, LastingError, PATIENCE};
 
-pub(crate) const SPANS_SLOTS: &str = "the source has run a command on keys of several slots, which only a target with one shard \
+pub(crate) const SPANS_SLOTS_ERROR: &str = "the source has run a command on keys of several slots, which only a target with one shard \
                                       can replay. Use one shard, and add the others afterwards";
 
 struct Shard {
     primary: Arc<Facts>,
     connection: Connection,
-    databases: u32,
+    database_count: u32,
     /// `None` for slots that clients may write to.
     positions: Vec<(Option<Position>, Slots)>,
 }
 
 /// The words of JOURNAL APPLY for slots without a position. The second one also requires that they have no keys.
-const OPEN: &str = "OPEN";
-const EMPTY: &str = "EMPTY";
+const OPEN_WORD: &str = "OPEN";
+const EMPTY_WORD: &str = "EMPTY";
 
 /// A JOURNAL APPLY for the slots of a shard that are at `from`.
 struct Step {
@@ -55,32 +55,35 @@ impl Player {
     }
 
     /// Asks the target for the positions again.
-    pub(crate) fn refresh(&mut self) -> Result<()> {
-        let mut before = std::mem::take(&mut self.shards);
+    pub(crate) fn refresh_positions(&mut self) -> Result<()> {
+        let mut old_shards = std::mem::take(&mut self.shards);
         let mut shards = Vec::new();
-        for primary in self.target.all_primaries()? {
+        for primary in self.target.primaries_of_all_slots()? {
             let address = &primary.address;
             let remedy = "It must run this release of Quorate";
-            ensure!(primary.is_ours, Lasting(format!("{address} lacks the command JOURNAL. {remedy}")));
-            let kept = before.extract_if(.., |shard| shard.primary.process == primary.process).next();
+            ensure!(
+                primary.has_journal_command,
+                LastingError(format!("{address} lacks the command JOURNAL. {remedy}"))
+            );
+            let kept = old_shards.extract_if(.., |shard| shard.primary.run_id == primary.run_id).next();
             let mut connection = match kept {
                 Some(shard) => shard.connection,
                 None => self.target.connect(&primary, PATIENCE)?,
             };
             connection.send(&["JOURNAL", "POSITIONS"])?;
             let reply = receive(&self.target, &primary, &mut connection)?;
-            let (databases, positions) = Wire::decode(&reply).context("JOURNAL POSITIONS has an unknown form")?;
-            shards.push(Shard { primary, connection, databases, positions });
+            let (database_count, positions) = Wire::decode(&reply).context("JOURNAL POSITIONS has an unknown form")?;
+            shards.push(Shard { primary, connection, database_count, positions });
         }
         let served: Slots = shards.iter().flat_map(|shard| &shard.positions).map(|(_, slots)| slots).sum();
-        self.target.require_all(&served)?;
+        self.target.require_all_slots(&served)?;
         self.shards = shards;
         Ok(())
     }
 
     fn refresh_if_needed(&mut self) -> Result<()> {
         if self.shards.is_empty() {
-            self.refresh()?;
+            self.refresh_positions()?;
         }
         Ok(())
     }
@@ -98,15 +101,15 @@ impl Player {
     }
 
     /// Fails if the target can't take batches with these needs.
-    pub(crate) fn require(&mut self, databases: u32, spans_slots: bool) -> Result<()> {
+    pub(crate) fn require_support(&mut self, database_count: u32, spans_slots: bool) -> Result<()> {
         self.refresh_if_needed()?;
-        ensure!(!spans_slots || self.shards.len() == 1, Lasting(SPANS_SLOTS.to_owned()));
-        let Some(Shard { primary, .. }) = self.shards.iter().find(|shard| shard.databases < databases) else {
+        ensure!(!spans_slots || self.shards.len() == 1, LastingError(SPANS_SLOTS_ERROR.to_owned()));
+        let Some(Shard { primary, .. }) = self.shards.iter().find(|shard| shard.database_count < database_count) else {
             return Ok(());
         };
         let directive = if primary.cluster.is_some() { "cluster-databases" } else { "databases" };
-        let remedy = format!("Start the target with `{directive} {databases}` or more");
-        bail!(Lasting(format!("{} has too few databases. {remedy}", primary.address)))
+        let remedy = format!("Start the target with `{directive} {database_count}` or more");
+        bail!(LastingError(format!("{} has too few databases. {remedy}", primary.address)))
     }
 
     /// Fails if a shard is open, and has keys.
@@ -117,36 +120,36 @@ impl Player {
             let address = &primary.address;
             let keys = primary.info.keys();
             let remedy = "Name another deployment, or run FLUSHALL there if nobody needs these keys";
-            bail!(Lasting(format!("{address} has {keys} keys, and the target must be empty. {remedy}")));
+            bail!(LastingError(format!("{address} has {keys} keys, and the target must be empty. {remedy}")));
         }
         Ok(())
     }
 
     /// Closes the open slots at `position`, unless they have keys.
-    pub(crate) fn claim(&mut self, position: Position) -> Result<()> {
+    pub(crate) fn close_empty_slots(&mut self, position: Position) -> Result<()> {
         self.refresh_if_needed()?;
-        self.apply(self.steps(|from| from.or(Some(position))), EMPTY)
+        self.apply(self.steps_to(|from| from.or(Some(position))), EMPTY_WORD)
     }
 
     /// Closes the open slots at `position`, even if they have keys.
     pub(crate) fn close_open_slots(&mut self, position: Position) -> Result<()> {
-        self.shift(|from| from.or(Some(position)))
+        self.shift_positions(|from| from.or(Some(position)))
     }
 
     /// Gives all closed slots this position. Open ones stay open.
     pub(crate) fn move_closed_slots(&mut self, position: Position) -> Result<()> {
-        self.shift(|from| from.and(Some(position)))
+        self.shift_positions(|from| from.and(Some(position)))
     }
 
     /// Lets clients write to all slots.
     pub(crate) fn open_all(&mut self) -> Result<()> {
-        self.shift(|_| None)
+        self.shift_positions(|_| None)
     }
 
     /// Gives slots another position without changing their keys.
-    pub(crate) fn shift(&mut self, to: impl Fn(Option<Position>) -> Option<Position>) -> Result<()> {
+    pub(crate) fn shift_positions(&mut self, to: impl Fn(Option<Position>) -> Option<Position>) -> Result<()> {
         self.refresh_if_needed()?;
-        self.apply(self.steps(to), OPEN)
+        self.apply(self.steps_to(to), OPEN_WORD)
     }
 
     /// Applies consecutive batches to the slots that stand right before them. It stops where other slots stand, so that all go on together.
@@ -155,14 +158,14 @@ impl Player {
         let from = Some(Position { batch: first.batch - 1, ..first });
         let positions = self.positions()?;
         let first_reached = frames.iter().position(|frame| positions.contains(&Some(frame.position)));
-        let last = first_reached.unwrap_or(frames.len() - 1);
-        let to = Some(frames[last].position);
-        let mut steps = self.steps(|position| if position == from { to } else { position });
+        let last_index = first_reached.unwrap_or(frames.len() - 1);
+        let to = Some(frames[last_index].position);
+        let mut steps = self.steps_to(|position| if position == from { to } else { position });
         let slots = Vec::from_iter(steps.iter().map(|step| self.shards[step.shard].slots_at(from)));
-        for frame in &frames[..=last] {
-            self.require(frame.header.databases, frame.header.spans_slots)?;
+        for frame in &frames[..=last_index] {
+            self.require_support(frame.header.database_count, frame.header.spans_slots)?;
             let entries = frame.entries()?;
-            for entry in Entry::parse_all(&entries).context(Lasting("a batch has an unknown entry".to_owned()))? {
+            for entry in Entry::parse_all(&entries).context(LastingError("a batch has an unknown entry".to_owned()))? {
                 for (step, slots) in steps.iter_mut().zip(&slots) {
                     let is_for_step = match entry {
                         Entry::Write { slot, .. } => slots.has(slot),
@@ -174,17 +177,17 @@ impl Player {
                 }
             }
         }
-        self.apply(steps, OPEN)
+        self.apply(steps, OPEN_WORD)
     }
 
     /// Gives the replicas a moment to get all that this player has applied.
     pub(crate) fn await_replicas(&mut self) -> Result<()> {
         let mut shards = std::mem::take(&mut self.shards);
-        let limit = (HEARTBEAT / 2).as_millis().to_string();
+        let limit_ms = (HEARTBEAT / 2).as_millis().to_string();
         for Shard { primary, connection, .. } in &mut shards {
             let replicas = primary.info.numbered("slave");
-            let online = replicas.filter(|(_, replica)| replica.contains("state=online")).count();
-            connection.send(&["WAIT", &online.to_string(), &limit])?;
+            let online_replicas = replicas.filter(|(_, replica)| replica.contains("state=online")).count();
+            connection.send(&["WAIT", &online_replicas.to_string(), &limit_ms])?;
         }
         for shard in &mut shards {
             receive(&self.target, &shard.primary, &mut shard.connection)?;
@@ -194,7 +197,7 @@ impl Player {
     }
 
     /// A step without entries for each group of slots whose position changes.
-    fn steps(&self, new_position: impl Fn(Option<Position>) -> Option<Position>) -> Vec<Step> {
+    fn steps_to(&self, new_position: impl Fn(Option<Position>) -> Option<Position>) -> Vec<Step> {
         let mut steps = Vec::new();
         for (shard, Shard { positions, .. }) in self.shards.iter().enumerate() {
             for &(from, _) in positions {
@@ -207,17 +210,18 @@ impl Player {
         steps
     }
 
-    /// The shards work at the same time. `open` is the word for slots without a position.
-    fn apply(&mut self, steps: Vec<Step>, open: &str) -> Result<()> {
+    /// The shards work at the same time. `open_word` is the word for slots without a position.
+    fn apply(&mut self, steps: Vec<Step>, open_word: &str) -> Result<()> {
         let mut shards = std::mem::take(&mut self.shards);
-        let word_of = |position: Option<Position>| position.map_or(open.to_owned(), |position| position.to_string());
+        let word_of =
+            |position: Option<Position>| position.map_or(open_word.to_owned(), |position| position.to_string());
         for Step { shard, from, to, entries } in &steps {
             let from_word = word_of(*from);
             let to_word = word_of(*to);
             let slots = shards[*shard].slots_at(*from).encode();
             let mut words = vec![b"JOURNAL".as_slice(), b"APPLY", &slots, from_word.as_bytes(), to_word.as_bytes()];
             // No server has a lower `proto-max-bulk-len`.
-            words.extend(entries.chunks(Batch::USUAL));
+            words.extend(entries.chunks(Batch::USUAL_BYTES));
             shards[*shard].connection.send(&words)?;
         }
         for step in &steps {
@@ -245,27 +249,27 @@ impl Shard {
 /// `None` if no reply has come within `limit`.
 fn receive_within(connection: &mut Connection, limit: Duration) -> Result<Option<Reply>> {
     match connection.client.receive_within(limit) {
-        Ok(Some(reply)) => connection.judge(reply).map(Some),
+        Ok(Some(reply)) => connection.require_success(reply).map(Some),
         Ok(None) => Ok(None),
-        Err(error) => Err(connection.broken(&error)),
+        Err(error) => Err(connection.describe_io_error(&error)),
     }
 }
 
 /// Waits for a reply, but not for a primary that has been replaced.
 fn receive(target: &Deployment, primary: &Facts, connection: &mut Connection) -> Result<Vec<u8>> {
-    let start = Instant::now();
+    let started_at = Instant::now();
     loop {
         match receive_within(connection, HEARTBEAT / 4) {
             Ok(Some(reply)) => return Ok(crate::connection::bytes(reply)),
             // Both silence and an error may mean a failover.
-            Ok(None) => target.hurry(),
+            Ok(None) => target.hurry_observers(),
             Err(error) => {
-                target.hurry();
+                target.hurry_observers();
                 return Err(error);
             }
         }
-        let is_among = |primaries: &[Arc<Facts>]| primaries.iter().any(|present| present.process == primary.process);
-        let is_replaced = target.all_primaries().is_ok_and(|primaries| !is_among(&primaries));
-        ensure!(!is_replaced && start.elapsed() < PATIENCE, "{} doesn't answer", primary.address);
+        let is_among = |primaries: &[Arc<Facts>]| primaries.iter().any(|present| present.run_id == primary.run_id);
+        let is_replaced = target.primaries_of_all_slots().is_ok_and(|primaries| !is_among(&primaries));
+        ensure!(!is_replaced && started_at.elapsed() < PATIENCE, "{} doesn't answer", primary.address);
     }
 }

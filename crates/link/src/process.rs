@@ -13,8 +13,11 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, anyhow};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-use crate::timing::{SILENCE, now};
+use crate::timing::{SILENCE_LIMIT, now};
 use crate::units::shown_time;
+
+/// The exit status after a second signal.
+const FORCED_EXIT_STATUS: i32 = 1;
 
 pub(crate) fn run<L: clap::Parser>(name: &str, words: &[OsString], perform: fn(L) -> Result<()>) -> ExitCode {
     let mut arguments = vec![OsString::from(name)];
@@ -33,7 +36,7 @@ pub(crate) fn log(text: impl std::fmt::Display) {
 /// Logs a problem when it begins, changes or ends.
 #[derive(Default)]
 pub(crate) struct ProblemLog {
-    last: Option<Logged>,
+    last_logged: Option<Logged>,
 }
 
 struct Logged {
@@ -44,9 +47,9 @@ struct Logged {
 impl ProblemLog {
     /// The text of a problem may change with each slot that moves, so such changes are logged only now and then.
     pub(crate) fn note(&mut self, problem: Option<String>) {
-        if let Some(last) = &self.last {
+        if let Some(last) = &self.last_logged {
             let is_still_behind = last.problem.is_some() && problem.is_some();
-            if last.problem == problem || (is_still_behind && last.at.elapsed() < SILENCE) {
+            if last.problem == problem || (is_still_behind && last.at.elapsed() < SILENCE_LIMIT) {
                 return;
             }
         }
@@ -54,7 +57,7 @@ impl ProblemLog {
             Some(problem) => log(format_args!("Behind: {problem}")),
             None => log("Up to date"),
         }
-        self.last = Some(Logged { problem, at: Instant::now() });
+        self.last_logged = Some(Logged { problem, at: Instant::now() });
     }
 }
 
@@ -71,7 +74,8 @@ pub(crate) fn spawn(work: impl FnOnce() + Send + 'static) -> std::thread::JoinHa
 pub(crate) fn stop_flag() -> Result<Arc<AtomicBool>> {
     let flag = Arc::new(AtomicBool::new(false));
     for signal in [SIGTERM, SIGINT] {
-        signal_hook::flag::register_conditional_shutdown(signal, 1, Arc::clone(&flag))?;
+        // Handlers run in the order of their registration. This one comes first, so it finds the flag set only at a second signal.
+        signal_hook::flag::register_conditional_shutdown(signal, FORCED_EXIT_STATUS, Arc::clone(&flag))?;
         signal_hook::flag::register(signal, Arc::clone(&flag))?;
     }
     Ok(flag)

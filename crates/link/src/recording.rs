@@ -21,10 +21,10 @@ pub(crate) use self::poller::read_catalog;
 use crate::deployment::Deployment;
 use crate::process::spawn;
 use crate::spool::Spool;
-use crate::timing::{Lasting, now};
+use crate::timing::{LastingError, now};
 
 /// Messages that may wait for the driver. One has up to a batch of keys, so this bounds the memory.
-const QUEUE: usize = 16;
+const QUEUE_LENGTH: usize = 16;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Options {
@@ -32,7 +32,7 @@ pub(crate) struct Options {
     /// The readers of a new journal have the data already, and nobody writes before its first whole batch.
     pub(crate) skips_copy: bool,
     /// Whether it stops while the spool is full.
-    pub(crate) is_limited: bool,
+    pub(crate) pauses_when_full: bool,
 }
 
 #[derive(Clone, Default)]
@@ -40,17 +40,17 @@ pub(crate) struct Status {
     /// Why there is no recent whole batch.
     pub(crate) problem: Option<String>,
     /// Only an operator can end the problem.
-    pub(crate) is_lasting: bool,
+    pub(crate) is_problem_lasting: bool,
     pub(crate) is_copying: bool,
     /// The number of shards that it has copied.
-    pub(crate) copies: u64,
+    pub(crate) copied_shards: u64,
     last_whole: Option<WholeBatch>,
 }
 
 #[derive(Clone, Copy)]
 struct WholeBatch {
     /// The time of its poll.
-    asked: Mono,
+    asked_at: Mono,
     number: u64,
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct Recording {
 impl Recording {
     /// Resumes at the end of the spool.
     pub(crate) fn start(source: &Arc<Deployment>, spool: &Arc<Spool>, options: Options) -> Recording {
-        let (inputs, receiver) = crossbeam_channel::bounded(QUEUE);
+        let (inputs, receiver) = crossbeam_channel::bounded(QUEUE_LENGTH);
         let shared = Arc::new(Shared::default());
         let source = Arc::clone(source);
         let spool = Arc::clone(spool);
@@ -84,26 +84,26 @@ impl Recording {
     }
 
     /// Copies all shards again, unless there is a base behind this batch.
-    pub(crate) fn want_base(&self, after: u64) {
-        self.send(Input::WantBase { after });
+    pub(crate) fn request_base(&self, after: u64) {
+        self.send(Input::RequestBase { after });
     }
 
     /// Waits for a whole batch with all writes, functions and users up to now. Returns its number.
-    pub(crate) fn cut(&self, limit: Duration) -> Result<u64> {
-        let asked = now().mono;
+    pub(crate) fn await_cut(&self, limit: Duration) -> Result<u64> {
+        let asked_at = now().mono;
         let deadline = Instant::now() + limit;
         self.send(Input::Cut);
         let mut status = self.shared.status.lock();
         loop {
             if let Some(whole) = status.last_whole
-                && whole.asked >= asked
+                && whole.asked_at >= asked_at
             {
                 return Ok(whole.number);
             }
-            if status.is_lasting
+            if status.is_problem_lasting
                 && let Some(problem) = &status.problem
             {
-                bail!(Lasting(problem.clone()));
+                bail!(LastingError(problem.clone()));
             }
             if Instant::now() > deadline {
                 bail!(status.problem.clone().unwrap_or("a primary doesn't answer".to_owned()));

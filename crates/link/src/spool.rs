@@ -22,106 +22,107 @@ use crate::frame::{BatchId, Frame, MAGIC, seal, strip_magic, unseal};
 use crate::process::create_folder;
 
 /// Bytes after which the next file begins, unless the spool is small.
-const FILE: u64 = 8 << 20;
+const FILE_BYTES: u64 = 8 << 20;
+/// A small spool has smaller files, so that about this many fit into it.
+const MIN_FILES: u64 = 16;
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Stored {
+pub(crate) struct StoredBatch {
     pub(crate) number: u64,
     pub(crate) time: UnixMs,
     pub(crate) kind: Kind,
     pub(crate) checksum: u64,
     /// The number of its file's first batch, and its place in that file.
     file: u64,
-    start: u64,
-    end: u64,
-    /// Bytes of its entries before their compression.
-    length: u32,
+    start_byte: u64,
+    end_byte: u64,
+    /// The size of its entries.
+    uncompressed_bytes: u32,
 }
 
 #[derive(Default)]
 pub(crate) struct Index {
     /// Their numbers have no gaps.
-    batches: VecDeque<Stored>,
-    pub(crate) bytes: u64,
+    batches: VecDeque<StoredBatch>,
+    pub(crate) total_bytes: u64,
     /// That of the last batch; empty for batches that another site has recorded.
     pub(crate) checkpoint: Vec<u8>,
     /// The number of the last base that this process has seen; 0 if there is none.
-    pub(crate) base: u64,
+    pub(crate) last_base: u64,
     /// The same of the last flush.
-    pub(crate) flush: u64,
-    pub(crate) whole: Option<Stored>,
+    pub(crate) last_flush: u64,
+    pub(crate) last_whole: Option<StoredBatch>,
     /// The numbers of the batches of the kind `Loss`.
-    pub(crate) losses: Vec<u64>,
-    open: Option<Arc<File>>,
-    synced: u64,
+    pub(crate) loss_batches: Vec<u64>,
+    last_file: Option<Arc<File>>,
+    last_synced: u64,
 }
 
 impl Index {
-    /// The number before the first batch.
-    pub(crate) fn start(&self) -> u64 {
+    pub(crate) fn number_before_first(&self) -> u64 {
         self.batches.front().map_or(0, |first| first.number - 1)
     }
 
     /// The number of the last batch; 0 if there is none.
-    pub(crate) fn last(&self) -> u64 {
-        self.end().number
+    pub(crate) fn last_number(&self) -> u64 {
+        self.last_id().number
     }
 
     /// The last batch; zeros if there is none.
-    pub(crate) fn end(&self) -> BatchId {
+    pub(crate) fn last_id(&self) -> BatchId {
         let Some(last) = self.batches.back() else { return BatchId::default() };
         BatchId { number: last.number, checksum: last.checksum }
     }
 
     /// Whether it has all batches that follow this one.
-    pub(crate) fn continues(&self, number: u64) -> bool {
-        (self.start()..=self.last()).contains(&number)
+    pub(crate) fn has_all_after(&self, number: u64) -> bool {
+        (self.number_before_first()..=self.last_number()).contains(&number)
     }
 
     /// The bytes of all files but the last one, which can't be removed.
-    pub(crate) fn surplus(&self) -> u64 {
-        self.bytes.saturating_sub(self.batches.back().map_or(0, |last| last.end))
+    pub(crate) fn removable_bytes(&self) -> u64 {
+        self.total_bytes.saturating_sub(self.batches.back().map_or(0, |last| last.end_byte))
     }
 
-    pub(crate) fn get(&self, number: u64) -> Option<&Stored> {
-        let index = number.checked_sub(self.start() + 1)?;
+    pub(crate) fn get(&self, number: u64) -> Option<&StoredBatch> {
+        let index = number.checked_sub(self.number_before_first() + 1)?;
         self.batches.get(index as usize)
     }
 
     /// The last whole batch up to `number`.
-    pub(crate) fn whole_until(&self, number: u64) -> Option<Stored> {
+    pub(crate) fn last_whole_until(&self, number: u64) -> Option<StoredBatch> {
         let count = self.batches.partition_point(|batch| batch.number <= number);
         self.batches.range(..count).rfind(|batch| batch.kind == Kind::Whole).copied()
     }
 
     /// The number of the last batch before `time`.
-    pub(crate) fn before(&self, time: UnixMs) -> u64 {
-        self.start() + self.batches.partition_point(|batch| batch.time < time) as u64
+    pub(crate) fn last_number_before(&self, time: UnixMs) -> u64 {
+        self.number_before_first() + self.batches.partition_point(|batch| batch.time < time) as u64
     }
 
     /// `place` is the range of its bytes in the file.
-    fn add(&mut self, frame: &Frame, file: u64, place: Range<u64>) {
+    fn add_batch(&mut self, frame: &Frame, file: u64, place: Range<u64>) {
         let number = frame.position.batch;
-        let stored = Stored {
+        let stored = StoredBatch {
             number,
             time: frame.header.time,
             kind: frame.header.kind,
             checksum: frame.checksum,
             file,
-            start: place.start,
-            end: place.end,
-            length: frame.length,
+            start_byte: place.start,
+            end_byte: place.end,
+            uncompressed_bytes: frame.uncompressed_bytes,
         };
         match stored.kind {
-            Kind::Base => self.base = number,
-            Kind::Whole => self.whole = Some(stored),
-            Kind::Loss => self.losses.push(number),
+            Kind::Base => self.last_base = number,
+            Kind::Whole => self.last_whole = Some(stored),
+            Kind::Loss => self.loss_batches.push(number),
             Kind::Partial | Kind::Copy => {}
         }
-        if !frame.header.flushed.is_empty() {
-            self.flush = number;
+        if !frame.header.flushed_slots.is_empty() {
+            self.last_flush = number;
         }
-        self.bytes += place.end - place.start;
+        self.total_bytes += place.end - place.start;
         self.batches.push_back(stored);
     }
 }
@@ -129,7 +130,7 @@ impl Index {
 pub(crate) struct Spool {
     pub(crate) journal: u64,
     /// The bytes at which a recorder stops.
-    pub(crate) limit: u64,
+    pub(crate) max_bytes: u64,
     folder: PathBuf,
     index: Mutex<Index>,
     version: Mutex<u64>,
@@ -137,7 +138,7 @@ pub(crate) struct Spool {
 }
 
 /// The numbers that name the entries of a folder, in ascending order.
-fn numbered(folder: &Path, prefix: &str) -> Result<Vec<u64>> {
+fn numbers_in_folder(folder: &Path, prefix: &str) -> Result<Vec<u64>> {
     let names = fs::read_dir(folder).with_context(|| format!("can't read {}", folder.display()))?.flatten();
     let number = |name: &str| u64::from_str_radix(name.strip_prefix(prefix)?, 16).ok();
     let mut numbers = Vec::from_iter(names.filter_map(|entry| number(entry.file_name().to_str()?)));
@@ -146,66 +147,70 @@ fn numbered(folder: &Path, prefix: &str) -> Result<Vec<u64>> {
 }
 
 impl Spool {
+    /// Lets a read go on to the end of a file.
+    pub(crate) const NO_BYTE_LIMIT: usize = usize::MAX;
+
     /// The journals that have a spool in this folder.
     pub(crate) fn list(parent: &Path) -> Result<Vec<u64>> {
-        numbered(parent, "journal-")
+        numbers_in_folder(parent, "journal-")
     }
 
     /// The oldest file goes first, so a crash leaves no gap.
     pub(crate) fn remove(parent: &Path, journal: u64) -> Result<()> {
-        let spool = Spool::at(parent, journal, 0);
+        let max_bytes = 0;
+        let spool = Spool::unloaded(parent, journal, max_bytes);
         spool.clear(&mut spool.index())?;
         fs::remove_dir_all(&spool.folder).with_context(|| format!("can't remove {}", spool.folder.display()))
     }
 
-    fn at(parent: &Path, journal: u64, limit: u64) -> Spool {
+    fn unloaded(parent: &Path, journal: u64, max_bytes: u64) -> Spool {
         let folder = parent.join(format!("journal-{journal:016x}"));
-        Spool { journal, limit, folder, index: Mutex::default(), version: Mutex::new(0), changed: Condvar::new() }
+        Spool { journal, max_bytes, folder, index: Mutex::default(), version: Mutex::new(0), changed: Condvar::new() }
     }
 
-    pub(crate) fn open(parent: &Path, journal: u64, limit: u64) -> Result<Arc<Spool>> {
-        let spool = Spool::at(parent, journal, limit);
+    pub(crate) fn open(parent: &Path, journal: u64, max_bytes: u64) -> Result<Arc<Spool>> {
+        let spool = Spool::unloaded(parent, journal, max_bytes);
         create_folder(&spool.folder)?;
-        let files = numbered(&spool.folder, "batch-")?;
+        let files = numbers_in_folder(&spool.folder, "batch-")?;
         for file in &files {
             let is_last = Some(file) == files.last();
-            spool.load(*file, is_last).with_context(|| {
+            spool.load_file(*file, is_last).with_context(|| {
                 format!("can't use {}. Remove its folder, and the data are copied again", spool.path(*file).display())
             })?;
         }
         Ok(Arc::new(spool))
     }
 
-    fn load(&self, file: u64, is_last: bool) -> Result<()> {
+    fn load_file(&self, file: u64, is_last: bool) -> Result<()> {
         let bytes = fs::read(self.path(file))?;
         let mut index = self.index();
         let is_torn = is_last && (MAGIC.starts_with(&bytes) || bytes[0] == 0);
         let mut rest = if is_torn { &[] } else { strip_magic(&bytes)? };
         let mut group = Vec::new();
         let mut start = MAGIC.len() as u64;
-        let mut kept = 0;
+        let mut kept_bytes = 0;
         while let Some((frame, checkpoint)) = take_stored(&mut rest) {
             let end = (bytes.len() - rest.len()) as u64;
             group.push((frame, start..end));
             start = end;
             let Some(checkpoint) = checkpoint else { continue };
             let (first, _) = &group[0];
-            let continues = index.batches.is_empty() || first.position.batch == index.last() + 1;
+            let continues = index.batches.is_empty() || first.position.batch == index.last_number() + 1;
             ensure!(continues, "a file before it is missing");
             for (frame, place) in group.drain(..) {
-                index.add(&frame, file, place);
+                index.add_batch(&frame, file, place);
             }
             index.checkpoint = checkpoint;
-            kept = end;
+            kept_bytes = end;
         }
-        ensure!(is_last || kept == bytes.len() as u64, "it is damaged at byte {kept}");
-        if kept == 0 {
+        ensure!(is_last || kept_bytes == bytes.len() as u64, "it is damaged at byte {kept_bytes}");
+        if kept_bytes == 0 {
             fs::remove_file(self.path(file))?;
             return Ok(());
         }
         let open = File::options().write(true).open(self.path(file))?;
-        open.set_len(kept)?;
-        index.open = Some(Arc::new(open));
+        open.set_len(kept_bytes)?;
+        index.last_file = Some(Arc::new(open));
         Ok(())
     }
 
@@ -221,94 +226,107 @@ impl Spool {
     pub(crate) fn append(&self, frames: &[Frame], checkpoint: Vec<u8>) -> Result<()> {
         let mut index = self.index();
         let Some(first) = frames.first() else { return Ok(()) };
-        if first.previous_id() != index.end() {
+        if first.previous_id() != index.last_id() {
             ensure!(first.header.kind == Kind::Base, "batch {} doesn't continue the journal", first.position.batch);
             self.clear(&mut index)?;
         }
-        let file_limit = FILE.min(self.limit / 16);
-        let (file, at) = match index.batches.back() {
-            Some(last) if last.end < file_limit => (last.file, last.end),
+        let max_file_bytes = FILE_BYTES.min(self.max_bytes / MIN_FILES);
+        let (file, file_offset) = match index.batches.back() {
+            Some(last) if last.end_byte < max_file_bytes => (last.file, last.end_byte),
             _ => (first.position.batch, 0),
         };
-        let mut bytes = if at == 0 { MAGIC.to_vec() } else { Vec::new() };
+        let mut bytes = if file_offset == 0 { MAGIC.to_vec() } else { Vec::new() };
         let mut places = Vec::new();
-        for (number, frame) in frames.iter().enumerate() {
-            let start = at + bytes.len() as u64;
+        for (frame_index, frame) in frames.iter().enumerate() {
+            let start = file_offset + bytes.len() as u64;
             frame.put(&mut bytes);
-            let ends_group = number + 1 == frames.len();
+            let ends_group = frame_index + 1 == frames.len();
             let trailer = if ends_group { Some(checkpoint.clone()) } else { None };
             seal(&trailer.encode(), &mut bytes);
-            places.push(start..at + bytes.len() as u64);
+            places.push(start..file_offset + bytes.len() as u64);
         }
-        let written = self.write(index.open.clone(), file, at, &bytes);
-        index.open = Some(written.with_context(|| format!("can't write to {}", self.folder.display()))?);
+        let written = self.write(index.last_file.clone(), file, file_offset, &bytes);
+        index.last_file = Some(written.with_context(|| format!("can't write to {}", self.folder.display()))?);
         for (frame, place) in frames.iter().zip(places) {
-            index.add(frame, file, place);
+            index.add_batch(frame, file, place);
         }
         index.checkpoint = checkpoint;
         self.wake();
         Ok(())
     }
 
-    fn write(&self, last: Option<Arc<File>>, file: u64, at: u64, bytes: &[u8]) -> std::io::Result<Arc<File>> {
-        let open = match last {
-            Some(last) if at > 0 => last,
-            last => {
-                if let Some(last) = last {
-                    last.sync_data()?;
+    fn write(
+        &self,
+        last_file: Option<Arc<File>>,
+        file: u64,
+        file_offset: u64,
+        bytes: &[u8],
+    ) -> std::io::Result<Arc<File>> {
+        let open = match last_file {
+            Some(last_file) if file_offset > 0 => last_file,
+            last_file => {
+                if let Some(last_file) = last_file {
+                    last_file.sync_data()?;
                 }
                 let new = File::create(self.path(file))?;
                 quorate_stdx::file::sync_folder(&self.folder)?;
                 Arc::new(new)
             }
         };
-        if let Err(error) = open.write_all_at(bytes, at) {
-            open.set_len(at)?;
+        if let Err(error) = open.write_all_at(bytes, file_offset) {
+            open.set_len(file_offset)?;
             return Err(error);
         }
         Ok(open)
     }
 
-    /// Makes all batches durable. Returns [`Index::end`].
+    /// Makes all batches durable. Returns [`Index::last_id`].
     pub(crate) fn sync(&self) -> Result<BatchId> {
         let mut index = self.index();
-        let end = index.end();
-        if let Some(open) = index.open.clone()
-            && index.synced < end.number
+        let last_id = index.last_id();
+        if let Some(open) = index.last_file.clone()
+            && index.last_synced < last_id.number
         {
             MutexGuard::unlocked(&mut index, || open.sync_data())
                 .with_context(|| format!("can't sync {}", self.folder.display()))?;
-            index.synced = index.synced.max(end.number);
+            // Another thread may have synced later batches while the lock was free.
+            index.last_synced = index.last_synced.max(last_id.number);
         }
-        Ok(end)
+        Ok(last_id)
     }
 
-    /// The batches behind `after`, up to `last`. It stops when they have `enough` bytes, and at the end of a file.
-    pub(crate) fn read(&self, after: u64, last: u64, enough: usize) -> Result<Vec<Frame>> {
+    /// As [`Spool::read`], up to the newest batch.
+    pub(crate) fn read_to_newest(&self, after: u64, enough_bytes: usize) -> Result<Vec<Frame>> {
+        self.read(after, u64::MAX, enough_bytes)
+    }
+
+    /// The batches behind `after`, up to `last`. It stops when they have `enough_bytes`, and at the end of a file.
+    pub(crate) fn read(&self, after: u64, last: u64, enough_bytes: usize) -> Result<Vec<Frame>> {
         let synced = self.sync()?;
         let last = last.min(synced.number);
         let index = self.index();
-        ensure!(index.continues(after), "the batches after {after} are no longer in {}", self.folder.display());
+        ensure!(index.has_all_after(after), "the batches after {after} are no longer in {}", self.folder.display());
         let Some(&first) = index.get(after + 1).filter(|first| first.number <= last) else { return Ok(Vec::new()) };
-        let mut end = first;
-        let mut length = first.length as usize;
-        while let Some(next) = index.get(end.number + 1) {
-            if next.file != first.file || next.number > last || length >= enough {
+        let mut last_read = first;
+        let mut read_bytes = first.uncompressed_bytes as usize;
+        while let Some(next) = index.get(last_read.number + 1) {
+            if next.file != first.file || next.number > last || read_bytes >= enough_bytes {
                 break;
             }
-            end = *next;
-            length += next.length as usize;
+            last_read = *next;
+            read_bytes += next.uncompressed_bytes as usize;
         }
         let path = self.path(first.file);
-        let mut bytes = vec![0; (end.end - first.start) as usize];
+        let mut bytes = vec![0; (last_read.end_byte - first.start_byte) as usize];
+        // Under the lock, no trim can remove the file. Once it is open, the read needs no lock.
         let file = File::open(&path);
         drop(index);
-        file.and_then(|file| file.read_exact_at(&mut bytes, first.start))
+        file.and_then(|file| file.read_exact_at(&mut bytes, first.start_byte))
             .with_context(|| format!("can't read {}", path.display()))?;
         let mut rest = &bytes[..];
         let damaged = || format!("{} is damaged. Stop this process, and remove that folder", path.display());
         let mut frames = Vec::new();
-        for _ in first.number..=end.number {
+        for _ in first.number..=last_read.number {
             let (frame, _) = take_stored(&mut rest).with_context(damaged)?;
             frames.push(frame);
         }
@@ -321,8 +339,8 @@ impl Spool {
     }
 
     /// Waits for a later version, or for `limit`.
-    pub(crate) fn wait(&self, seen: u64, limit: Duration) {
-        self.changed.wait_while_for(&mut self.version.lock(), |version| *version == seen, limit);
+    pub(crate) fn await_change(&self, seen_version: u64, limit: Duration) {
+        self.changed.wait_while_for(&mut self.version.lock(), |version| *version == seen_version, limit);
     }
 
     pub(crate) fn wake(&self) {
@@ -331,15 +349,16 @@ impl Spool {
     }
 
     /// Removes the files that have only batches before `number`. The last file stays, because it has the checkpoint.
-    pub(crate) fn trim(&self, number: u64) -> Result<()> {
+    pub(crate) fn trim_before(&self, number: u64) -> Result<()> {
         let mut index = self.index();
-        let Some(kept) = index.get(number.min(index.synced)).map(|batch| batch.file) else { return Ok(()) };
-        while let Some(&Stored { file, .. }) = index.batches.front()
-            && file < kept
+        let first_kept = number.min(index.last_synced);
+        let Some(first_kept_file) = index.get(first_kept).map(|batch| batch.file) else { return Ok(()) };
+        while let Some(&StoredBatch { file, .. }) = index.batches.front()
+            && file < first_kept_file
         {
             fs::remove_file(self.path(file)).with_context(|| format!("can't remove {}", self.path(file).display()))?;
             while let Some(batch) = index.batches.pop_front_if(|batch| batch.file == file) {
-                index.bytes -= batch.end - batch.start;
+                index.total_bytes -= batch.end_byte - batch.start_byte;
             }
         }
         Ok(())
@@ -347,7 +366,7 @@ impl Spool {
 
     fn clear(&self, index: &mut Index) -> Result<()> {
         *index = Index::default();
-        for file in numbered(&self.folder, "batch-")? {
+        for file in numbers_in_folder(&self.folder, "batch-")? {
             fs::remove_file(self.path(file))?;
         }
         Ok(())
@@ -368,7 +387,7 @@ mod tests {
     use super::*;
 
     fn append(spool: &Spool, count: u64, checkpoint: u8) {
-        let BatchId { number: last, checksum: mut previous } = spool.index().end();
+        let BatchId { number: last, checksum: mut previous } = spool.index().last_id();
         let frames = Vec::from_iter((last + 1..=last + count).map(|batch| {
             let frame = Frame::new(Position { journal: 1, batch }, previous, Header::default(), b"entries").unwrap();
             previous = frame.checksum;
@@ -383,7 +402,7 @@ mod tests {
         let open = || Spool::open(folder.path(), 1, 1 << 20).unwrap();
         let spool = open();
         append(&spool, 1, 7);
-        let first = spool.index().get(1).unwrap().end as usize;
+        let first = spool.index().get(1).unwrap().end_byte as usize;
         append(&spool, 2, 8);
         let bytes = fs::read(spool.path(1)).unwrap();
         for length in (0..bytes.len()).step_by(7) {
@@ -392,7 +411,7 @@ mod tests {
             let kept = usize::from(length >= first);
             assert_eq!(spool.index().checkpoint, vec![7; kept]);
             append(&spool, 1, 9);
-            assert_eq!(open().read(0, u64::MAX, usize::MAX).unwrap().len(), kept + 1);
+            assert_eq!(open().read_to_newest(0, Spool::NO_BYTE_LIMIT).unwrap().len(), kept + 1);
         }
     }
 
@@ -404,8 +423,8 @@ mod tests {
             append(&spool, 2, 0);
         }
         spool.sync().unwrap();
-        spool.trim(4).unwrap();
-        assert_eq!(spool.index().start(), 2);
+        spool.trim_before(4).unwrap();
+        assert_eq!(spool.index().number_before_first(), 2);
         assert!(spool.read(1, 9, 1).is_err());
         fs::remove_file(spool.path(5)).unwrap();
         assert!(Spool::open(folder.path(), 1, 16).is_err());

@@ -6,23 +6,23 @@ use std::time::{Duration, Instant};
 use quorate_stdx::{Mono, Now, UnixMs};
 
 /// The time between two polls while writes arrive, and so between two instants that can be restored.
-pub(crate) const POLL: Duration = Duration::from_millis(10);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The time between two polls, reports or looks at a server while nothing happens.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(1);
 /// The pause before another attempt during a failover or a slot migration.
-pub(crate) const RETRY: Duration = POLL.saturating_mul(2);
+pub(crate) const RETRY_PAUSE: Duration = POLL_INTERVAL.saturating_mul(2);
 /// A server or link that is silent for this time counts as gone. A shorter trouble is not reported.
-pub(crate) const SILENCE: Duration = HEARTBEAT.saturating_mul(3);
+pub(crate) const SILENCE_LIMIT: Duration = HEARTBEAT.saturating_mul(3);
 /// The longest time for which a switch stops the writes before it is decided.
-pub(crate) const CLOSING: Duration = HEARTBEAT.saturating_mul(5);
+pub(crate) const CLOSING_LIMIT: Duration = HEARTBEAT.saturating_mul(5);
 /// The longest wait for a last cut, a last upload, or a standby that catches up.
 pub(crate) const GRACE: Duration = HEARTBEAT.saturating_mul(10);
 /// A location without an upload for this time may get the backup of another deployment. It is three times `--upload-every`.
-pub(crate) const ABANDONED: Duration = GRACE.saturating_mul(3);
+pub(crate) const ABANDONED_AFTER: Duration = GRACE.saturating_mul(3);
 /// The longest wait for a busy server, or for a failover. It is the default of `repl-timeout`.
 pub(crate) const PATIENCE: Duration = HEARTBEAT.saturating_mul(60);
 /// How long a standby keeps played batches, for a shard that loses some in a failover or a restart.
-pub(crate) const REPLAY: Duration = PATIENCE.saturating_mul(10);
+pub(crate) const REPLAY_WINDOW: Duration = PATIENCE.saturating_mul(10);
 /// How long retention spares a journal for a restore that has not ended. Also the longest wait for `link verify`.
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -42,10 +42,14 @@ pub(crate) fn pause(time: Duration) {
 
 /// Repeats `attempt` until it succeeds, or returns its error after `limit`.
 pub(crate) fn retry<T>(limit: Duration, mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let start = Instant::now();
+    let started_at = Instant::now();
     loop {
         match attempt() {
-            Err(error) if start.elapsed() < limit && !error.is::<Lasting>() => pause(RETRY.max(start.elapsed() / 50)),
+            Err(error) if started_at.elapsed() < limit && !error.is::<LastingError>() => {
+                // The pause grows with the length of the trouble.
+                let backoff = started_at.elapsed() / 50;
+                pause(backoff.max(RETRY_PAUSE));
+            }
             result => return result,
         }
     }
@@ -54,4 +58,4 @@ pub(crate) fn retry<T>(limit: Duration, mut attempt: impl FnMut() -> anyhow::Res
 /// An error that only an operator can end.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Lasting(pub(crate) String);
+pub(crate) struct LastingError(pub(crate) String);

@@ -19,7 +19,7 @@ use crate::mistake::Mistake;
 type Streams = BTreeMap<StreamId, Stream>;
 pub(super) type Ends = BTreeMap<StreamId, Offset>;
 
-const ALL: Offset = Offset(u64::MAX);
+const NO_END: Offset = Offset(u64::MAX);
 
 pub(super) struct Cut {
     pub(super) ends: Ends,
@@ -66,29 +66,30 @@ impl Cause {
 impl Cut {
     /// `None` while an `Applied` has not arrived.
     pub(super) fn consistent(streams: &Streams, ends: Ends, horizon: &Ends) -> Option<Cut> {
-        let ends = extend(streams, ends, horizon);
-        let mut committed: BTreeSet<&TxnId> = streams.values().flat_map(|stream| &stream.saved.committed).collect();
-        for op in inside(streams, &ends) {
+        let ends = extend_to_causes(streams, ends, horizon);
+        let mut committed_txns: BTreeSet<&TxnId> =
+            streams.values().flat_map(|stream| &stream.saved.committed_txns).collect();
+        for op in records_inside(streams, &ends) {
             if let Op::Commit(txn) = op {
-                committed.insert(txn);
+                committed_txns.insert(txn);
             }
         }
         let mut pulls = Vec::new();
-        if committed.is_empty() || Mistake::CommitWithoutApplied.is_planted() {
+        if committed_txns.is_empty() || Mistake::CommitWithoutApplied.is_planted() {
             return Some(Cut { ends, pulls });
         }
         for (id, end) in &ends {
             let stream = &streams[id];
             let mut at_cut = stream.saved.clone();
-            for (_, op) in stream.records(*end) {
-                at_cut.follow_ledger(op);
+            for (_, op) in stream.records_until(*end) {
+                at_cut.update_ledger(op);
             }
-            for txn in at_cut.prepared.difference(&at_cut.pulled) {
-                if !committed.contains(txn) {
+            for txn in at_cut.prepared_txns.difference(&at_cut.pulled_txns) {
+                if !committed_txns.contains(txn) {
                     continue;
                 }
                 // After an abort, the decider has lost its commit, and will be copied again.
-                let (event_end, _) = stream.records(ALL).find(|(_, op)| *op == Op::Applied(*txn))?;
+                let (event_end, _) = stream.records_until(NO_END).find(|(_, op)| *op == Op::Applied(*txn))?;
                 pulls.push(Pull { stream: *id, event_end: *event_end, txn: *txn });
             }
         }
@@ -97,49 +98,49 @@ impl Cut {
 
     /// A cut that waits for nothing.
     pub(super) fn forced(streams: &Streams, ends: Ends) -> Cut {
-        Cut { ends: extend(streams, ends, &Ends::new()), pulls: Vec::new() }
+        Cut { ends: extend_to_causes(streams, ends, &Ends::new()), pulls: Vec::new() }
     }
 
     pub(super) fn has_flush(&self, streams: &Streams) -> bool {
-        inside(streams, &self.ends).any(|op| matches!(op, Op::Flush(_)))
+        records_inside(streams, &self.ends).any(|op| matches!(op, Op::Flush(_)))
     }
 }
 
 /// Whether the cut needs a horizon.
 pub(super) fn has_records(streams: &Streams, ends: &Ends) -> bool {
-    inside(streams, ends).next().is_some()
+    records_inside(streams, ends).next().is_some()
 }
 
 /// Ends each stream before its first flush.
 pub(super) fn before_flush(streams: &Streams, mut ends: Ends) -> Ends {
     for (id, end) in &mut ends {
-        if let Some((at, _)) = streams[id].records(*end).find(|(_, op)| matches!(op, Op::Flush(_))) {
-            *end = Offset(at.0 - 1);
+        if let Some((event_end, _)) = streams[id].records_until(*end).find(|(_, op)| matches!(op, Op::Flush(_))) {
+            *end = Offset(event_end.0 - 1);
         }
     }
     ends
 }
 
-fn inside<'s>(streams: &'s Streams, ends: &Ends) -> impl Iterator<Item = &'s Op> {
-    ends.iter().flat_map(|(id, end)| streams[id].records(*end)).map(|(_, op)| op)
+fn records_inside<'s>(streams: &'s Streams, ends: &Ends) -> impl Iterator<Item = &'s Op> {
+    ends.iter().flat_map(|(id, end)| streams[id].records_until(*end)).map(|(_, op)| op)
 }
 
 /// Extends the streams until each record inside has its causes inside.
-fn extend(streams: &Streams, mut ends: Ends, horizon: &Ends) -> Ends {
+fn extend_to_causes(streams: &Streams, mut ends: Ends, horizon: &Ends) -> Ends {
     loop {
-        let needed: BTreeSet<Cause> = inside(streams, &ends).filter_map(Cause::needed_by).collect();
+        let needed: BTreeSet<Cause> = records_inside(streams, &ends).filter_map(Cause::needed_by).collect();
         let is_needed = |op: &Op| Cause::provided_by(op).is_some_and(|cause| needed.contains(&cause));
-        let before = ends.clone();
+        let ends_before = ends.clone();
         for (id, stream) in streams {
-            let limit = horizon.get(id).copied().unwrap_or(ALL);
-            let last_needed = stream.records(limit).filter(|(_, op)| is_needed(op)).last();
-            if let Some((at, _)) = last_needed
-                && ends.get(id).is_none_or(|end| end < at)
+            let limit = horizon.get(id).copied().unwrap_or(NO_END);
+            let last_needed = stream.records_until(limit).filter(|(_, op)| is_needed(op)).last();
+            if let Some((event_end, _)) = last_needed
+                && ends.get(id).is_none_or(|end| end < event_end)
             {
-                ends.insert(*id, *at);
+                ends.insert(*id, *event_end);
             }
         }
-        if ends == before {
+        if ends == ends_before {
             return ends;
         }
     }

@@ -9,11 +9,11 @@ use quorate_stdx::{ReplId, SLOTS, Slots};
 
 use super::Recorder;
 use super::cut::Cut;
-use super::stream::{Event, Op, Saved, StreamId};
+use super::stream::{Event, Op, SavedStream, StreamId};
 use crate::Entry;
 use crate::mistake::Mistake;
 
-type Work = BTreeMap<StreamId, VecDeque<Event>>;
+type EventsByStream = BTreeMap<StreamId, VecDeque<Event>>;
 
 fn next_op(events: &VecDeque<Event>) -> Option<&Op> {
     events.front()?.ops.front()
@@ -21,45 +21,45 @@ fn next_op(events: &VecDeque<Event>) -> Option<&Op> {
 
 impl Recorder {
     pub(super) fn merge(&mut self, cut: Cut) {
-        let mut gives = self.gives_in(&cut);
+        let mut pending_gives = self.gives_in(&cut);
         let mut work = self.take_events(cut);
         while !work.is_empty() {
             let mut has_advanced = false;
             for (id, events) in &mut work {
-                if self.merge_alone(*id, events, &mut gives) {
-                    has_advanced = true;
-                }
+                let has_merged = self.merge_alone(*id, events, &mut pending_gives);
+                has_advanced |= has_merged;
             }
             work.retain(|_, events| !events.is_empty());
             if has_advanced {
                 continue;
             }
-            if !self.merge_together(&mut work) {
+            let has_merged_together = self.merge_together(&mut work);
+            if !has_merged_together {
                 // No real history has such a cycle. The slots then count as taken without proof.
-                gives.clear();
+                pending_gives.clear();
             }
         }
     }
 
     /// The slot migrations whose `Give` is inside the cut.
     fn gives_in(&self, cut: &Cut) -> Vec<ReplId> {
-        let mut gives = Vec::new();
+        let mut pending_gives = Vec::new();
         for (id, end) in &cut.ends {
-            for (_, op) in self.streams[id].records(*end) {
+            for (_, op) in self.streams[id].records_until(*end) {
                 if let Op::Give(transfer, _) = op {
-                    gives.push(**transfer);
+                    pending_gives.push(**transfer);
                 }
             }
         }
-        gives
+        pending_gives
     }
 
-    fn take_events(&mut self, cut: Cut) -> Work {
-        let mut work = Work::new();
+    fn take_events(&mut self, cut: Cut) -> EventsByStream {
+        let mut work = EventsByStream::new();
         for (id, stream) in &mut self.streams {
             let end = cut.ends.get(id).copied().unwrap_or_default();
-            let mut events = stream.take(end);
-            let is_pulled = |op: &Op| matches!(op, Op::Applied(txn) if stream.saved.pulled.contains(txn));
+            let mut events = stream.take_events_until(end);
+            let is_pulled = |op: &Op| matches!(op, Op::Applied(txn) if stream.saved.pulled_txns.contains(txn));
             for event in &mut events {
                 // An earlier cut has the writes of this event, and has left only its `Applied`.
                 if event.ops.iter().any(is_pulled) && !Mistake::AppliedTwice.is_planted() {
@@ -67,28 +67,28 @@ impl Recorder {
                 }
             }
             for pull in cut.pulls.iter().filter(|pull| pull.stream == *id) {
-                let mut event = stream.event(pull.event_end).clone();
+                let mut event = stream.event_ending_at(pull.event_end).clone();
                 event.ops.retain(|op| *op != Op::Applied(pull.txn));
                 events.push_back(event);
-                stream.saved.pulled.insert(pull.txn);
+                stream.saved.pulled_txns.insert(pull.txn);
             }
             work.insert(*id, events);
         }
         work
     }
 
-    /// Merges a stream until it has to wait for another one. `gives` are still to come. Returns whether it got anywhere.
-    fn merge_alone(&mut self, id: StreamId, events: &mut VecDeque<Event>, gives: &mut Vec<ReplId>) -> bool {
+    /// Merges a stream until it has to wait for another one. `pending_gives` are still to come. Returns whether it got anywhere.
+    fn merge_alone(&mut self, id: StreamId, events: &mut VecDeque<Event>, pending_gives: &mut Vec<ReplId>) -> bool {
         let mut has_advanced = false;
         while let Some(event) = events.front_mut() {
             match event.ops.front() {
                 Some(Op::Flush(_) | Op::Swap(..)) => break,
-                Some(Op::Owns(_)) if self.awaits_give(id, gives) => break,
-                Some(Op::Give(transfer, _)) => gives.retain(|pending| *pending != **transfer),
+                Some(Op::Owns(_)) if self.awaits_give(id, pending_gives) => break,
+                Some(Op::Give(transfer, _)) => pending_gives.retain(|pending| *pending != **transfer),
                 _ => {}
             }
             match event.ops.pop_front() {
-                Some(op) => self.merge_one(id, op),
+                Some(op) => self.merge_op(id, op),
                 None => {
                     events.pop_front();
                     self.writer.end_event();
@@ -100,13 +100,13 @@ impl Recorder {
     }
 
     /// Whether the stream has taken slots whose `Give` is still to come.
-    fn awaits_give(&self, id: StreamId, gives: &[ReplId]) -> bool {
-        let taken = &self.streams[&id].saved.taken;
-        gives.iter().any(|transfer| taken.has(transfer))
+    fn awaits_give(&self, id: StreamId, pending_gives: &[ReplId]) -> bool {
+        let taken_slots = &self.streams[&id].saved.taken_slots;
+        pending_gives.iter().any(|transfer| taken_slots.has(transfer))
     }
 
     /// Merges a flush or a swap for all streams that have come to it. Returns whether there was one.
-    fn merge_together(&mut self, work: &mut Work) -> bool {
+    fn merge_together(&mut self, work: &mut EventsByStream) -> bool {
         let waiting = || work.values().filter_map(next_op);
         let flush = waiting().find(|op| matches!(op, Op::Flush(_)));
         let swap = waiting().find(|op| matches!(op, Op::Swap(..)));
@@ -117,17 +117,17 @@ impl Recorder {
                 continue;
             }
             events[0].ops.pop_front();
-            let saved = self.saved(*id);
-            saved.taken = Default::default();
-            slots = slots.and(&saved.follows);
+            let saved = self.saved_stream_mut(*id);
+            saved.taken_slots = Default::default();
+            slots = slots.and(&saved.followed_slots);
         }
-        self.given.remove(&slots);
+        self.given_slots.remove(&slots);
         if slots.is_empty() {
             return true;
         }
         match op {
             Op::Flush(db) => {
-                self.writer.header.flushed = self.writer.header.flushed.and(&slots);
+                self.writer.header.flushed_slots = self.writer.header.flushed_slots.and(&slots);
                 self.writer.push(&Entry::Clear { slots, db });
             }
             Op::Swap(first, second) if slots.len() == usize::from(SLOTS) => {
@@ -138,46 +138,46 @@ impl Recorder {
         true
     }
 
-    pub(super) fn merge_one(&mut self, id: StreamId, op: Op) {
-        let saved = self.saved(id);
+    pub(super) fn merge_op(&mut self, id: StreamId, op: Op) {
+        let saved = self.saved_stream_mut(id);
         match op {
-            Op::Write { slot, .. } if !saved.follows.has(slot) && !Mistake::AnyStream.is_planted() => {
-                saved.taken.remove_one(slot);
+            Op::Write { slot, .. } if !saved.followed_slots.has(slot) && !Mistake::AnyStream.is_planted() => {
+                saved.taken_slots.remove_slot(slot);
             }
             Op::Write { slot, db, request, spans_slots } => {
-                self.given.remove_one(slot);
+                self.given_slots.remove_slot(slot);
                 self.writer.push(&Entry::Write { slot, db, request: &request });
                 self.writer.header.spans_slots |= spans_slots;
             }
             Op::Trim(slots) => {
-                let slots = slots.common(&saved.follows);
+                let slots = slots.common(&saved.followed_slots);
                 self.writer.push(&Entry::Clear { slots, db: None });
             }
             Op::Owns(slots) => self.change_owner(id, slots),
             Op::Give(transfer, slots) => {
-                let slots = slots.common(&saved.follows);
-                self.given.set(*transfer, slots);
+                let slots = slots.common(&saved.followed_slots);
+                self.given_slots.set(*transfer, slots);
             }
-            Op::Take(transfer, slots) => saved.taken.set(*transfer, slots),
-            record => saved.follow_ledger(&record),
+            Op::Take(transfer, slots) => saved.taken_slots.set(*transfer, slots),
+            record => saved.update_ledger(&record),
         }
     }
 
     /// Follows the new slots of a stream, as far as the journal has exactly the data that the shard has taken.
-    fn change_owner(&mut self, id: StreamId, owns: Slots) {
+    fn change_owner(&mut self, id: StreamId, owned_slots: Slots) {
         let saved = &self.streams[&id].saved;
-        let gained = owns.without(&saved.owns);
-        let unchanged = saved.taken.common(&self.given);
+        let gained = owned_slots.without(&saved.owned_slots);
+        let unchanged = saved.taken_slots.common(&self.given_slots);
         let proven = if Mistake::BlindTake.is_planted() { gained.clone() } else { gained.common(&unchanged) };
         self.unfollow(&proven);
-        self.unconfirmed = self.unconfirmed.and(&gained.without(&proven));
-        let saved = self.saved(id);
-        saved.taken.remove(&gained);
-        saved.follows = saved.follows.common(&owns).and(&proven);
-        saved.owns = owns;
+        self.unconfirmed_slots = self.unconfirmed_slots.and(&gained.without(&proven));
+        let saved = self.saved_stream_mut(id);
+        saved.taken_slots.remove(&gained);
+        saved.followed_slots = saved.followed_slots.common(&owned_slots).and(&proven);
+        saved.owned_slots = owned_slots;
     }
 
-    fn saved(&mut self, id: StreamId) -> &mut Saved {
+    fn saved_stream_mut(&mut self, id: StreamId) -> &mut SavedStream {
         &mut self.streams.get_mut(&id).expect("a cut names only present streams").saved
     }
 }

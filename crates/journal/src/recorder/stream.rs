@@ -77,9 +77,9 @@ impl Op {
 
 /// For each slot migration, the slots that have not changed since its `Give` or `Take`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Marks(BTreeMap<ReplId, Slots>);
+pub(super) struct TransferMarks(BTreeMap<ReplId, Slots>);
 
-impl Marks {
+impl TransferMarks {
     pub(super) fn set(&mut self, transfer: ReplId, slots: Slots) {
         self.remove(&slots);
         if !slots.is_empty() {
@@ -91,12 +91,11 @@ impl Marks {
         remove_from_all(&mut self.0, slots);
     }
 
-    pub(super) fn remove_one(&mut self, slot: u16) {
+    pub(super) fn remove_slot(&mut self, slot: u16) {
         let mut has_emptied = false;
         for slots in self.0.values_mut() {
-            if slots.remove(slot) {
-                has_emptied |= slots.is_empty();
-            }
+            let was_marked = slots.remove(slot);
+            has_emptied |= was_marked && slots.is_empty();
         }
         if has_emptied {
             self.0.retain(|_, slots| !slots.is_empty());
@@ -112,7 +111,7 @@ impl Marks {
     }
 
     /// The slots that have the same mark in both, and so the same data.
-    pub(super) fn common(&self, other: &Marks) -> Slots {
+    pub(super) fn common(&self, other: &TransferMarks) -> Slots {
         let mut shared = Slots::none();
         for (transfer, slots) in &self.0 {
             if let Some(other_slots) = other.0.get(transfer) {
@@ -123,63 +122,63 @@ impl Marks {
     }
 }
 
-impl Wire for Marks {
+impl Wire for TransferMarks {
     fn put(&self, out: &mut Vec<u8>) {
         Vec::from_iter(self.0.clone()).put(out);
     }
 
-    fn take(input: &mut &[u8]) -> Option<Marks> {
-        Some(Marks(Vec::take(input)?.into_iter().collect()))
+    fn take(input: &mut &[u8]) -> Option<TransferMarks> {
+        Some(TransferMarks(Vec::take(input)?.into_iter().collect()))
     }
 }
 
 /// The state of a stream at the end of the journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Saved {
+pub(super) struct SavedStream {
     pub(super) place: Place,
     /// The slots that its log claims.
-    pub(super) owns: Slots,
+    pub(super) owned_slots: Slots,
     /// Those of them whose writes go into the journal. No two streams follow one slot.
-    pub(super) follows: Slots,
-    pub(super) taken: Marks,
+    pub(super) followed_slots: Slots,
+    pub(super) taken_slots: TransferMarks,
     /// The open records of transactions.
-    pub(super) prepared: BTreeSet<TxnId>,
-    pub(super) committed: BTreeSet<TxnId>,
+    pub(super) prepared_txns: BTreeSet<TxnId>,
+    pub(super) committed_txns: BTreeSet<TxnId>,
     /// Prepared transactions whose writes are in the journal ahead of their `Applied`.
-    pub(super) pulled: BTreeSet<TxnId>,
+    pub(super) pulled_txns: BTreeSet<TxnId>,
     /// The shard's number of keys at the last poll.
-    pub(super) keys: u64,
+    pub(super) key_count: u64,
 }
 
-wire!(struct Saved { place, owns, follows, taken, prepared, committed, pulled, keys });
+wire!(struct SavedStream { place, owned_slots, followed_slots, taken_slots, prepared_txns, committed_txns, pulled_txns, key_count });
 
-impl Saved {
-    pub(super) fn of(snapshot: &Snapshot) -> Saved {
-        let mut saved = Saved {
+impl SavedStream {
+    pub(super) fn of(snapshot: &Snapshot) -> SavedStream {
+        let mut saved = SavedStream {
             place: snapshot.place,
-            owns: snapshot.owns.clone(),
-            follows: snapshot.owns.clone(),
-            taken: Marks::default(),
-            prepared: BTreeSet::new(),
-            committed: BTreeSet::new(),
-            pulled: BTreeSet::new(),
-            keys: snapshot.keys.unwrap_or(0),
+            owned_slots: snapshot.owned_slots.clone(),
+            followed_slots: snapshot.owned_slots.clone(),
+            taken_slots: TransferMarks::default(),
+            prepared_txns: BTreeSet::new(),
+            committed_txns: BTreeSet::new(),
+            pulled_txns: BTreeSet::new(),
+            key_count: snapshot.key_count.unwrap_or(0),
         };
         for op in &snapshot.ledger {
-            saved.follow_ledger(op);
+            saved.update_ledger(op);
         }
         saved
     }
 
-    pub(super) fn follow_ledger(&mut self, op: &Op) {
+    pub(super) fn update_ledger(&mut self, op: &Op) {
         match op {
-            Op::Prepare(id) => _ = self.prepared.insert(*id),
-            Op::Commit(id) => _ = self.committed.insert(*id),
+            Op::Prepare(id) => _ = self.prepared_txns.insert(*id),
+            Op::Commit(id) => _ = self.committed_txns.insert(*id),
             Op::Applied(id) | Op::Abort(id) => {
-                self.prepared.remove(id);
-                self.pulled.remove(id);
+                self.prepared_txns.remove(id);
+                self.pulled_txns.remove(id);
             }
-            Op::Done(id) => _ = self.committed.remove(id),
+            Op::Done(id) => _ = self.committed_txns.remove(id),
             _ => {}
         }
     }
@@ -193,7 +192,7 @@ pub(super) enum Phase {
 }
 
 pub(super) struct Stream {
-    pub(super) saved: Saved,
+    pub(super) saved: SavedStream,
     pub(super) phase: Phase,
     /// That of its last answer. Waiting polls share its sets while they stay the same.
     pub(super) service: Service,
@@ -203,7 +202,7 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    pub(super) fn new(saved: Saved, phase: Phase) -> Stream {
+    pub(super) fn new(saved: SavedStream, phase: Phase) -> Stream {
         Stream { saved, phase, service: Service::default(), events: VecDeque::new(), records: VecDeque::new() }
     }
 
@@ -213,40 +212,39 @@ impl Stream {
         self.events.push_back(event);
     }
 
-    pub(super) fn rewind(&mut self) {
+    pub(super) fn drop_pending_events(&mut self) {
         self.events.clear();
         self.records.clear();
     }
 
-    pub(super) fn received(&self) -> Offset {
+    pub(super) fn received_offset(&self) -> Offset {
         self.events.back().map_or(self.saved.place.offset, |event| event.end)
     }
 
-    pub(super) fn buffered(&self) -> u64 {
-        self.received().0 - self.saved.place.offset.0
+    pub(super) fn buffered_bytes(&self) -> u64 {
+        self.received_offset().0 - self.saved.place.offset.0
     }
 
-    pub(super) fn has_news(&self) -> bool {
+    pub(super) fn has_pending_ops(&self) -> bool {
         self.events.iter().any(|event| !event.ops.is_empty())
     }
 
-    /// Whether a new stream of its shard would lose nothing.
-    pub(super) fn is_spent(&self) -> bool {
-        self.saved.follows.is_empty()
+    pub(super) fn follows_no_slots(&self) -> bool {
+        self.saved.followed_slots.is_empty()
     }
 
     /// The records of the events that end at `end` or before it.
-    pub(super) fn records(&self, end: Offset) -> impl Iterator<Item = &(Offset, Op)> {
+    pub(super) fn records_until(&self, end: Offset) -> impl Iterator<Item = &(Offset, Op)> {
         self.records.iter().take_while(move |(at, _)| *at <= end)
     }
 
     /// The event that ends at `end`.
-    pub(super) fn event(&self, end: Offset) -> &Event {
+    pub(super) fn event_ending_at(&self, end: Offset) -> &Event {
         &self.events[self.events.partition_point(|event| event.end < end)]
     }
 
     /// Takes the events that end at `end` or before it.
-    pub(super) fn take(&mut self, end: Offset) -> VecDeque<Event> {
+    pub(super) fn take_events_until(&mut self, end: Offset) -> VecDeque<Event> {
         let record_count = self.records.partition_point(|(at, _)| *at <= end);
         self.records.drain(..record_count);
         let event_count = self.events.partition_point(|event| event.end <= end);

@@ -8,7 +8,7 @@ use super::Checkpoint;
 use crate::{Entry, Header, Kind};
 
 /// Bytes after which a batch ends even within a transaction. The readers of a standby may then see a part of it for a moment.
-const LARGEST: usize = 64 << 20;
+const FORCED_SEAL_BYTES: usize = 64 << 20;
 
 pub struct Batch {
     pub header: Header,
@@ -19,7 +19,7 @@ pub struct Batch {
 
 impl Batch {
     /// Bytes after which a batch ends with the present event. A target serves no client while it applies a batch.
-    pub const USUAL: usize = 1 << 20;
+    pub const USUAL_BYTES: usize = 1 << 20;
 }
 
 #[derive(Default)]
@@ -33,20 +33,21 @@ impl Writer {
     /// The times of batches never fall, even if the clock does.
     pub(super) fn set_time(&mut self, time: UnixMs, spread: Duration) {
         self.header.time = self.header.time.max(time);
-        self.header.spread = u32::try_from(spread.as_millis() + 1).unwrap_or(u32::MAX);
+        let rounded_up_ms = spread.as_millis() + 1;
+        self.header.spread_ms = u32::try_from(rounded_up_ms).unwrap_or(u32::MAX);
     }
 
     pub(super) fn push(&mut self, entry: &Entry<'_>) {
-        if self.entries.len() >= LARGEST {
-            self.seal(Kind::Partial, None);
+        if self.entries.len() >= FORCED_SEAL_BYTES {
+            self.seal_without_checkpoint();
         }
-        self.header.databases = self.header.databases.max(entry.databases());
+        self.header.database_count = self.header.database_count.max(entry.databases());
         entry.put(&mut self.entries);
     }
 
     pub(super) fn end_event(&mut self) {
-        if self.entries.len() >= Batch::USUAL {
-            self.seal(Kind::Partial, None);
+        if self.entries.len() >= Batch::USUAL_BYTES {
+            self.seal_without_checkpoint();
         }
     }
 
@@ -54,13 +55,16 @@ impl Writer {
         self.entries.is_empty()
     }
 
-    /// Whether no batch waits for a checkpoint.
-    pub(super) fn is_sealed(&self) -> bool {
-        self.batches.last().is_none_or(|batch| batch.checkpoint.is_some())
+    pub(super) fn awaits_checkpoint(&self) -> bool {
+        self.batches.last().is_some_and(|batch| batch.checkpoint.is_none())
+    }
+
+    fn seal_without_checkpoint(&mut self) {
+        self.seal(Kind::Partial, None);
     }
 
     pub(super) fn seal(&mut self, kind: Kind, checkpoint: Option<Checkpoint>) {
-        let next = Header { time: self.header.time, spread: self.header.spread, ..Header::default() };
+        let next = Header { time: self.header.time, spread_ms: self.header.spread_ms, ..Header::default() };
         let mut header = std::mem::replace(&mut self.header, next);
         header.kind = kind;
         let entries = std::mem::take(&mut self.entries);

@@ -65,7 +65,7 @@ pub(super) struct Shard {
     pub(super) fork: Option<Fork>,
     pub(super) log: Vec<Event>,
     /// The number of events that no failover loses.
-    replicated: usize,
+    replicated_events: usize,
     pub(super) accounts: Accounts,
     pub(super) owns: Slots,
     pub(super) service: Service,
@@ -91,9 +91,16 @@ impl Shard {
         }
         self.log.push(Event { end: self.end().advance(1), db: 0, ops: ops.into() });
         if is_replicated {
-            self.replicated = self.log.len();
+            self.replicated_events = self.log.len();
         }
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Migration {
+    WholeSlot,
+    /// The target takes a write on the way, and no record marks the move.
+    ByKeys,
 }
 
 enum Step {
@@ -111,8 +118,8 @@ pub(super) struct Source {
     pub(super) shards: Vec<Shard>,
     /// The remaining steps of each transaction and migration, the next one last.
     pub(super) running: Vec<Running>,
-    locked: BTreeSet<u16>,
-    pinned: Vec<u16>,
+    locked_slots: BTreeSet<u16>,
+    pinned_slots: Vec<u16>,
     pub(super) acknowledged: Vec<Acknowledged>,
 }
 
@@ -127,7 +134,7 @@ impl Source {
                 history: ReplId::random(rng),
                 fork: None,
                 log: Vec::new(),
-                replicated: 0,
+                replicated_events: 0,
                 accounts: Accounts::new(),
                 owns: slots.and(&rest),
                 service: Service { serves: slots.and(&rest), imports: Slots::none() },
@@ -139,22 +146,28 @@ impl Source {
             shard
         };
         let shards = (0..SHARDS).map(shard).collect();
-        Source { shards, running: Vec::new(), locked: BTreeSet::new(), pinned: Vec::new(), acknowledged: Vec::new() }
+        Source {
+            shards,
+            running: Vec::new(),
+            locked_slots: BTreeSet::new(),
+            pinned_slots: Vec::new(),
+            acknowledged: Vec::new(),
+        }
     }
 
     /// A slot that can take a write now, with its shard.
     fn free_slot(&self, rng: &mut Rng) -> Option<(u16, usize)> {
         let slot = rng.below(ACCOUNTS.into()) as u16;
-        if self.locked.contains(&slot) {
+        if self.locked_slots.contains(&slot) {
             return None;
         }
         let owner = self.shards.iter().position(|shard| shard.is_up && shard.service.serves.has(slot))?;
         Some((slot, owner))
     }
 
-    pub(super) fn transfer(&mut self, rng: &mut Rng, now: Mono) -> Option<()> {
-        let (from, decider) = self.free_slot(rng)?;
-        let (to, voter) = self.free_slot(rng)?;
+    pub(super) fn transfer(&mut self, rng: &mut Rng, now: Mono) {
+        let Some((from, decider)) = self.free_slot(rng) else { return };
+        let Some((to, voter)) = self.free_slot(rng) else { return };
         let amount = 1 + rng.below(1000) as i64;
         let id = TxnId { process: 0, serial: rng.next_u64() };
         let take = write(from, Change::Add { amount: -amount });
@@ -162,7 +175,7 @@ impl Source {
         if decider == voter {
             self.shards[voter].append(vec![take, put], false);
             self.acknowledged.push(Acknowledged { at: now, slot: to, writes: self.shards[voter].accounts[&to].writes });
-            return Some(());
+            return;
         }
         let mut steps = vec![(voter, Step::Log(vec![Op::Prepare(id)]))];
         if rng.below(8) == 0 {
@@ -174,20 +187,21 @@ impl Source {
             steps.push((decider, Step::Log(vec![Op::Done(id)])));
         }
         self.begin(&[from, to], steps);
-        Some(())
     }
 
-    /// Moves a slot as a whole. With `by_keys`, the target takes a write on the way, and no record marks the move.
-    pub(super) fn migrate(&mut self, rng: &mut Rng, by_keys: bool) -> Option<()> {
-        let (slot, from) = self.free_slot(rng).filter(|(slot, _)| !self.pinned.contains(slot))?;
+    pub(super) fn migrate(&mut self, rng: &mut Rng, method: Migration) {
+        let Some((slot, from)) = self.free_slot(rng) else { return };
+        if self.pinned_slots.contains(&slot) {
+            return;
+        }
         let to = (from + 1 + rng.below(SHARDS as u64 - 1) as usize) % SHARDS;
-        self.shards[from].replicated = self.shards[from].log.len();
+        self.shards[from].replicated_events = self.shards[from].log.len();
         let transfer = Box::new(ReplId::random(rng));
         let slots = Slots::of_range(slot, slot);
         let copy = (to, Step::Log(vec![write(slot, Change::Set { account: self.shards[from].accounts[&slot] })]));
         let drop = |shard| (shard, Step::Log(vec![write(slot, Change::Remove)]));
         let mut steps = Vec::new();
-        if by_keys {
+        if method == Migration::ByKeys {
             steps.extend([(from, Step::Own(slot, false)), copy, drop(from)]);
             steps.push((to, Step::Log(vec![write(slot, Change::Add { amount: 0 })])));
             steps.extend([(to, Step::Own(slot, true)), (to, Step::Unlock(slot))]);
@@ -202,31 +216,31 @@ impl Source {
             steps.extend([(owner, Step::Own(slot, true)), (owner, Step::Unlock(slot)), (loser, end), drop(loser)]);
         }
         self.begin(&[slot], steps);
-        Some(())
     }
 
     fn begin(&mut self, slots: &[u16], mut steps: Vec<(usize, Step)>) {
-        self.locked.extend(slots);
-        self.pinned.extend(slots);
+        self.locked_slots.extend(slots);
+        self.pinned_slots.extend(slots);
         steps.extend(slots.iter().map(|slot| (0, Step::Unpin(*slot))));
         steps.reverse();
         self.running.push(Running(steps));
     }
 
     /// Takes the next step of something that runs.
-    pub(super) fn step(&mut self, rng: &mut Rng, now: Mono) -> Option<()> {
+    pub(super) fn step(&mut self, rng: &mut Rng, now: Mono) {
         let index = rng.below(self.running.len() as u64) as usize;
         // An old owner hears late that its slot is gone.
         let is_due = |(at, step): &mut (usize, Step)| {
             self.shards[*at].is_up && (!matches!(step, Step::Own(_, false)) || rng.below(40) == 0)
         };
-        let (at, step) = self.running.get_mut(index)?.0.pop_if(is_due)?;
+        let Some(Running(steps)) = self.running.get_mut(index) else { return };
+        let Some((at, step)) = steps.pop_if(is_due) else { return };
         let shard = &mut self.shards[at];
         let set = |slots: &mut Slots, slot, is_in| if is_in { slots.insert(slot) } else { slots.remove(slot) };
         match step {
             Step::Log(ops) => shard.append(ops, true),
             Step::Unlock(slot) => {
-                self.locked.remove(&slot);
+                self.locked_slots.remove(&slot);
                 self.acknowledged.push(Acknowledged { at: now, slot, writes: shard.accounts[&slot].writes });
             }
             Step::Import(slot, is_on) => _ = set(&mut shard.service.imports, slot, is_on),
@@ -234,14 +248,17 @@ impl Source {
             Step::Own(slot, is_owned) => {
                 set(&mut shard.service.serves, slot, is_owned);
                 shard.service.imports.remove(slot);
-                if set(&mut shard.owns, slot, is_owned) {
+                let has_changed = set(&mut shard.owns, slot, is_owned);
+                if has_changed {
                     shard.append(vec![Op::Owns(shard.owns.clone())], true);
                 }
             }
-            Step::Unpin(slot) => _ = self.pinned.swap_remove(self.pinned.iter().position(|pinned| *pinned == slot)?),
+            Step::Unpin(slot) => {
+                let index = self.pinned_slots.iter().position(|pinned| *pinned == slot).expect("`begin` has pinned it");
+                self.pinned_slots.swap_remove(index);
+            }
         }
         self.running.retain(|running| !running.0.is_empty());
-        Some(())
     }
 
     /// Promotes a replica, which lacks the writes that were not replicated if `loses_tail`.
@@ -249,7 +266,7 @@ impl Source {
         let shard = &mut self.shards[at];
         if loses_tail {
             let mut log = std::mem::take(&mut shard.log);
-            log.truncate(shard.replicated);
+            log.truncate(shard.replicated_events);
             shard.accounts = Accounts::new();
             shard.ledger = Vec::new();
             for event in log {

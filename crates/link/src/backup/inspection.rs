@@ -6,7 +6,7 @@ use quorate_journal::Entry;
 use quorate_stdx::UnixMs;
 use serde_json::json;
 
-use super::listing::{HEAD, Journal, Period, path};
+use super::listing::{HEAD_OBJECT, Journal, Period, path};
 use super::objects::Objects;
 use super::upload::is_gap;
 use crate::frame::{BatchId, Frame};
@@ -14,11 +14,12 @@ use crate::timing::age;
 use crate::units::{shown_size, shown_time};
 
 /// Most flushes in the text of `list`.
-const FLUSHES: usize = 10;
+const MAX_SHOWN_FLUSHES: usize = 10;
 
 /// The times that can be restored.
-fn ranges(journals: &[Journal]) -> Vec<Period> {
-    let mut periods = Vec::from_iter(journals.iter().flat_map(Journal::intact).filter_map(|part| part.whole));
+fn restorable_periods(journals: &[Journal]) -> Vec<Period> {
+    let mut periods =
+        Vec::from_iter(journals.iter().flat_map(Journal::intact_parts).filter_map(|part| part.whole_period));
     periods.sort();
     let mut ranges: Vec<Period> = Vec::new();
     for period in periods {
@@ -32,10 +33,10 @@ fn ranges(journals: &[Journal]) -> Vec<Period> {
 
 pub(super) fn list(archive: &Archive, as_json: bool) -> Result<()> {
     let journals = Journal::usable(archive)?;
-    let ranges = ranges(&journals);
+    let ranges = restorable_periods(&journals);
     let bytes = journals.iter().map(|journal| journal.bytes).sum();
-    let parts = journals.iter().flat_map(Journal::intact);
-    let mut flushes = Vec::from_iter(parts.filter_map(|part| part.flush).map(|time| time.0));
+    let parts = journals.iter().flat_map(Journal::intact_parts);
+    let mut flushes = Vec::from_iter(parts.filter_map(|part| part.last_flush_at).map(|time| time.0));
     flushes.sort_unstable();
     let missing = Vec::from_iter(journals.iter().flat_map(Journal::gaps).map(|gap| gap.text));
     if as_json {
@@ -48,7 +49,7 @@ pub(super) fn list(archive: &Archive, as_json: bool) -> Result<()> {
     for Period { from, to } in &ranges {
         println!("  can restore  {} to {}", shown_time(*from), shown_time(*to));
     }
-    let recent = &flushes[flushes.len().saturating_sub(FLUSHES)..];
+    let recent = &flushes[flushes.len().saturating_sub(MAX_SHOWN_FLUSHES)..];
     for time in recent {
         println!("  flush        {}", shown_time(UnixMs(*time)));
     }
@@ -67,22 +68,22 @@ pub(super) fn problems(archive: &Archive, journal: &Journal) -> Vec<String> {
     let mut problems = Vec::from_iter(journal.gaps().into_iter().map(|gap| gap.text));
 
     if journal.has_damaged_head {
-        problems.push(format!("{} is damaged", path(journal.id, HEAD)));
+        problems.push(format!("{} is damaged", path(journal.id, HEAD_OBJECT)));
     }
     // The first upload may have ended before its head was written.
-    let lacks_head = !journal.has(HEAD) && journal.parts.len() > 1;
+    let lacks_head = !journal.has_object(HEAD_OBJECT) && journal.parts.len() > 1;
     if lacks_head {
-        problems.push(format!("{} is missing", path(journal.id, HEAD)));
+        problems.push(format!("{} is missing", path(journal.id, HEAD_OBJECT)));
     }
     let mut objects = Objects::of(archive, journal);
-    let mut end: Option<BatchId> = None;
+    let mut last_read: Option<BatchId> = None;
     for (index, part) in journal.parts.iter().enumerate() {
-        let follows_gap = end.is_some_and(|end| end.number + 1 < part.first);
+        let follows_gap = last_read.is_some_and(|last_read| last_read.number + 1 < part.first_batch);
         if follows_gap {
-            end = None;
+            last_read = None;
         }
         let damaged = || format!("{} is damaged", path(journal.id, part));
-        let frames = objects.read(index, &mut end);
+        let frames = objects.read(index, &mut last_read);
         let Err(error) = frames.and_then(|frames| check_entries(&frames).with_context(damaged)) else { continue };
         let problem = format!("{error:#}");
         if !problems.contains(&problem) {
@@ -114,7 +115,7 @@ pub(super) fn check(archive: &Archive) -> Result<()> {
     }
     let remedy = "For a new full copy, restart the backup with an empty --dir";
     ensure!(is_intact, "objects in {archive} are damaged or missing. {remedy}");
-    let newest = ranges(&journals).pop().context("nothing can be restored: no full copy is complete")?.to;
+    let newest = restorable_periods(&journals).pop().context("nothing can be restored: no full copy is complete")?.to;
     let objects: usize = journals.iter().map(|journal| journal.parts.len()).sum();
     let bytes = journals.iter().map(|journal| journal.bytes).sum();
     println!("All {objects} objects are intact ({}). The newest instant is {}.", shown_size(bytes), shown_time(newest));

@@ -10,15 +10,15 @@ use quorate_stdx::UnixMs;
 use crate::frame::Frame;
 
 /// Names the last object, so that its loss shows.
-pub(super) const HEAD: &str = "head";
+pub(super) const HEAD_OBJECT: &str = "head";
 /// Retention has begun to delete the journal.
-pub(super) const EXPIRED: &str = "expired";
+pub(super) const EXPIRED_OBJECT: &str = "expired";
 /// Begins the name of a restore's mark, which ends with its time.
-pub(super) const PIN: &str = "restore-";
+pub(super) const PIN_PREFIX: &str = "restore-";
 /// The low bits of a journal's ID are random, and the others are its first time.
 const RANDOM_BITS: u32 = 20;
 
-pub(super) fn new_journal(time: UnixMs) -> u64 {
+pub(super) fn new_journal_id(time: UnixMs) -> u64 {
     let random = rand::random::<u64>() >> (64 - RANDOM_BITS);
     ((time.0 as u64) << RANDOM_BITS) | random
 }
@@ -47,19 +47,19 @@ impl Period {
 /// Batches that are missing from a journal.
 pub(super) struct Gap {
     /// The index of the first part that it makes useless.
-    pub(super) part: usize,
+    pub(super) part_index: usize,
     pub(super) text: String,
 }
 
 /// An object with consecutive batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Part {
-    pub(super) first: u64,
-    pub(super) last: u64,
+    pub(super) first_batch: u64,
+    pub(super) last_batch: u64,
     /// The times of its first and its last whole batch.
-    pub(super) whole: Option<Period>,
+    pub(super) whole_period: Option<Period>,
     /// The time of its last flush.
-    pub(super) flush: Option<UnixMs>,
+    pub(super) last_flush_at: Option<UnixMs>,
 }
 
 impl Part {
@@ -67,10 +67,10 @@ impl Part {
         let headers = || frames.iter().map(|frame| &frame.header);
         let whole = || headers().filter(|header| header.kind == Kind::Whole).map(|header| header.time);
         Some(Part {
-            first: frames.first()?.position.batch,
-            last: frames.last()?.position.batch,
-            whole: Period::between(whole().next(), whole().next_back()),
-            flush: headers().rfind(|header| !header.flushed.is_empty()).map(|header| header.time),
+            first_batch: frames.first()?.position.batch,
+            last_batch: frames.last()?.position.batch,
+            whole_period: Period::between(whole().next(), whole().next_back()),
+            last_flush_at: headers().rfind(|header| !header.flushed_slots.is_empty()).map(|header| header.time),
         })
     }
 
@@ -83,7 +83,12 @@ impl Part {
         }
         let time = |time| (time > 0).then_some(UnixMs(time));
         let whole = Period::between(time(from), time(to));
-        let part = Part { first: first as u64, last: last as u64, whole, flush: time(flush) };
+        let part = Part {
+            first_batch: first as u64,
+            last_batch: last as u64,
+            whole_period: whole,
+            last_flush_at: time(flush),
+        };
         // Another spelling of the same numbers is no object of ours.
         (part.to_string() == name).then_some(part)
     }
@@ -91,9 +96,9 @@ impl Part {
 
 impl std::fmt::Display for Part {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Period { from, to } = self.whole.unwrap_or_default();
-        let flush = self.flush.unwrap_or_default();
-        write!(f, "{:012}-{:012}-{}-{}-{}.qj", self.first, self.last, from.0, to.0, flush.0)
+        let Period { from, to } = self.whole_period.unwrap_or_default();
+        let flush = self.last_flush_at.unwrap_or_default();
+        write!(f, "{:012}-{:012}-{}-{}-{}.qj", self.first_batch, self.last_batch, from.0, to.0, flush.0)
     }
 }
 
@@ -103,7 +108,7 @@ pub(super) struct Journal {
     /// In order. They overlap if an upload was repeated. The last one may be missing from the archive.
     pub(super) parts: Vec<Part>,
     /// The names of all its objects.
-    pub(super) objects: Vec<String>,
+    pub(super) object_names: Vec<String>,
     pub(super) bytes: u64,
     pub(super) has_damaged_head: bool,
 }
@@ -127,12 +132,12 @@ impl Journal {
             }
             let Ok(id) = u64::from_str_radix(folder, 16) else { continue };
             let part = Part::parse(name);
-            if part.is_some() || [HEAD, EXPIRED].contains(&name) || name.starts_with(PIN) {
+            if part.is_some() || [HEAD_OBJECT, EXPIRED_OBJECT].contains(&name) || name.starts_with(PIN_PREFIX) {
                 let journal = journals.entry(id).or_insert_with(|| Journal { id, ..Journal::default() });
                 if let Some(part) = part {
                     journal.parts.push(part);
                 }
-                journal.objects.push(name.to_owned());
+                journal.object_names.push(name.to_owned());
                 journal.bytes += object.bytes;
             }
         }
@@ -142,70 +147,70 @@ impl Journal {
     /// The journals that a restore can use.
     pub(super) fn usable(archive: &Archive) -> Result<Vec<Journal>> {
         let mut journals = Journal::all(archive)?;
-        journals.retain(|journal| !journal.has(EXPIRED) && !journal.parts.is_empty());
+        journals.retain(|journal| !journal.has_object(EXPIRED_OBJECT) && !journal.parts.is_empty());
         ensure!(!journals.is_empty(), "there is no backup in {archive}");
         Ok(journals)
     }
 
     fn with_head(mut self, archive: &Archive) -> Result<Journal> {
-        let Some(text) = archive.get(&path(self.id, HEAD))? else { return Ok(self) };
+        let Some(text) = archive.get(&path(self.id, HEAD_OBJECT))? else { return Ok(self) };
         let Some(head) = Part::parse(String::from_utf8_lossy(&text).trim()) else {
             self.has_damaged_head = true;
             return Ok(self);
         };
         if !self.parts.contains(&head) || !self.gaps().is_empty() {
             // A running backup may have added objects since the list was made.
-            self.objects.clear();
+            self.object_names.clear();
             for object in archive.list(&format!("{:016x}", self.id))? {
                 if let Some((_, name)) = object.name.split_once('/') {
-                    self.objects.push(name.to_owned());
+                    self.object_names.push(name.to_owned());
                 }
             }
-            let parts = self.objects.iter().filter_map(|name| Part::parse(name));
+            let parts = self.object_names.iter().filter_map(|name| Part::parse(name));
             self.parts = parts.filter(|part| *part < head).collect();
             self.parts.push(head);
         }
         Ok(self)
     }
 
-    pub(super) fn has(&self, name: &str) -> bool {
-        self.objects.iter().any(|object| object == name)
+    pub(super) fn has_object(&self, name: &str) -> bool {
+        self.object_names.iter().any(|object| object == name)
     }
 
     pub(super) fn gaps(&self) -> Vec<Gap> {
         let mut gaps = Vec::new();
-        let mut reached = 0;
+        let mut last_reached = 0;
         for (index, part) in self.parts.iter().enumerate() {
-            let next = reached + 1;
+            let next = last_reached + 1;
             let is_last = index + 1 == self.parts.len();
-            if part.first > next {
+            if part.first_batch > next {
                 let name = path(self.id, format_args!("{next:012}-*"));
-                let text = format!("{name} is missing, with the batches {next} to {}", part.first - 1);
-                gaps.push(Gap { part: index, text });
-            } else if is_last && !self.has(&part.to_string()) {
-                gaps.push(Gap { part: index, text: format!("{} is missing", path(self.id, part)) });
+                let text = format!("{name} is missing, with the batches {next} to {}", part.first_batch - 1);
+                gaps.push(Gap { part_index: index, text });
+            } else if is_last && !self.has_object(&part.to_string()) {
+                gaps.push(Gap { part_index: index, text: format!("{} is missing", path(self.id, part)) });
             }
-            reached = reached.max(part.last);
+            last_reached = last_reached.max(part.last_batch);
         }
         gaps
     }
 
     /// The parts before the first gap.
-    pub(super) fn intact(&self) -> &[Part] {
+    pub(super) fn intact_parts(&self) -> &[Part] {
         match self.gaps().first() {
-            Some(gap) => &self.parts[..gap.part],
+            Some(gap) => &self.parts[..gap.part_index],
             None => &self.parts,
         }
     }
 
     /// The first and the last time that it has recorded.
     pub(super) fn span(&self) -> Option<Period> {
-        let periods = self.parts.iter().filter_map(|part| part.whole);
+        let periods = self.parts.iter().filter_map(|part| part.whole_period);
         periods.reduce(|all, period| Period { from: all.from, to: all.to.max(period.to) })
     }
 
     /// The last time that it has recorded, or its start if it has no whole batch.
-    pub(super) fn end(&self) -> UnixMs {
+    pub(super) fn end_time(&self) -> UnixMs {
         self.span().map_or(start_of(self.id), |span| span.to)
     }
 }

@@ -9,13 +9,13 @@ use super::listing::{Journal, Part, path};
 use crate::frame::{BatchId, Frame};
 
 /// Objects that are fetched at the same time. Most have at most 16 MiB.
-const AT_ONCE: usize = 8;
+const PARALLEL_FETCHES: usize = 8;
 
 pub(super) struct Objects<'j> {
     archive: &'j Archive,
     journal: &'j Journal,
     /// Consecutive objects.
-    ahead: VecDeque<Fetched>,
+    prefetched: VecDeque<Fetched>,
 }
 
 struct Fetched {
@@ -26,41 +26,42 @@ struct Fetched {
 
 impl<'j> Objects<'j> {
     pub(super) fn of(archive: &'j Archive, journal: &'j Journal) -> Objects<'j> {
-        Objects { archive, journal, ahead: VecDeque::new() }
+        Objects { archive, journal, prefetched: VecDeque::new() }
     }
 
-    /// The batches of the part at `index` that follow `end`. Moves `end` to the last of them.
-    pub(super) fn read(&mut self, index: usize, end: &mut Option<BatchId>) -> Result<Vec<Frame>> {
+    /// The batches of the part at `index` that follow `last_read`. Moves `last_read` to the last of them.
+    pub(super) fn read(&mut self, index: usize, last_read: &mut Option<BatchId>) -> Result<Vec<Frame>> {
         let journal = self.journal.id;
         let part = self.journal.parts[index];
         let name = path(journal, part);
         let Some(object) = self.fetch(index)? else { bail!("{name} is missing") };
         let mut frames = Frame::parse_object(&object).with_context(|| format!("{name} is damaged"))?;
         ensure!(Part::of(&frames) == Some(part), "{name} is damaged: it has other batches than its name says");
-        if let Some(end) = end {
-            frames.retain(|frame| frame.position.batch > end.number);
+        if let Some(last_read) = last_read {
+            frames.retain(|frame| frame.position.batch > last_read.number);
         }
         for frame in &frames {
-            let fits = frame.position.journal == journal && end.is_none_or(|end| frame.previous_id() == end);
+            let fits =
+                frame.position.journal == journal && last_read.is_none_or(|last_read| frame.previous_id() == last_read);
             ensure!(fits, "{name} is damaged: batch {} doesn't continue the journal", frame.position.batch);
-            *end = Some(frame.id());
+            *last_read = Some(frame.id());
         }
         Ok(frames)
     }
 
     fn fetch(&mut self, index: usize) -> Result<Option<Vec<u8>>> {
-        if self.ahead.front().is_none_or(|next| next.index != index) {
+        if self.prefetched.front().is_none_or(|next| next.index != index) {
             self.fetch_ahead(index);
         }
-        self.ahead.pop_front().expect("the journal has this part").object
+        self.prefetched.pop_front().expect("the journal has this part").object
     }
 
     fn fetch_ahead(&mut self, first: usize) {
         let archive = self.archive;
         let journal = self.journal;
-        self.ahead = std::thread::scope(|scope| {
+        self.prefetched = std::thread::scope(|scope| {
             let mut threads = Vec::new();
-            for (index, part) in journal.parts.iter().enumerate().skip(first).take(AT_ONCE) {
+            for (index, part) in journal.parts.iter().enumerate().skip(first).take(PARALLEL_FETCHES) {
                 let name = path(journal.id, part);
                 threads.push(scope.spawn(move || Fetched { index, object: archive.get(&name) }));
             }

@@ -12,17 +12,17 @@ use quorate_stdx::UnixMs;
 use super::listing::Journal;
 use crate::deployment::Deployment;
 use crate::process::log;
-use crate::timing::{ABANDONED, GRACE, HEARTBEAT, age, pause};
+use crate::timing::{ABANDONED_AFTER, GRACE, HEARTBEAT, age, pause};
 
 /// Has the `run_id` of each server, one in a line.
-const OWNER: &str = "source";
+const OWNER_OBJECT: &str = "source";
 /// Lower than the ID of any journal.
 const NO_JOURNAL: u64 = 0;
 
 #[derive(Default)]
 pub(super) struct Owner {
     /// The servers that this process has last named in the object.
-    noted: Vec<String>,
+    noted_run_ids: Vec<String>,
     last_check: Option<Check>,
 }
 
@@ -32,8 +32,8 @@ struct Check {
     is_ours: bool,
 }
 
-fn processes(source: &Deployment) -> Vec<String> {
-    source.servers().iter().map(|server| server.process.clone()).collect()
+fn run_ids(source: &Deployment) -> Vec<String> {
+    source.servers().iter().map(|server| server.run_id.clone()).collect()
 }
 
 fn refusal(archive: &Archive) -> String {
@@ -45,26 +45,26 @@ impl Owner {
     pub(super) fn claim(&mut self, archive: &Archive, source: &Deployment) -> Result<()> {
         // This only tests the right to list.
         archive.list("0")?;
-        if let Some(time) = self.rival(archive, source, NO_JOURNAL)? {
+        if let Some(time) = self.rival_wrote_at(archive, source, NO_JOURNAL)? {
             log(format_args!("Other servers have just written to {archive}. Waiting to see whether they go on"));
-            for _ in age(time).as_secs()..ABANDONED.as_secs() {
+            for _ in age(time).as_secs()..ABANDONED_AFTER.as_secs() {
                 pause(HEARTBEAT);
-                let newest = self.rival(archive, source, NO_JOURNAL)?;
+                let newest = self.rival_wrote_at(archive, source, NO_JOURNAL)?;
                 ensure!(newest.is_none_or(|newest| newest == time), refusal(archive));
             }
         }
         archive.put("README", b"This is a backup of Quorate. `quorate backup list` shows what it can restore.\n")?;
-        self.note(archive, processes(source))
+        self.note_servers(archive, run_ids(source))
     }
 
-    /// Fails while another deployment has the location. `own` is the last journal that this backup has begun.
-    pub(super) fn keep(&mut self, archive: &Archive, source: &Deployment, own: u64) -> Result<()> {
+    /// Fails while another deployment has the location. `own_journal` is the last journal that this backup has begun.
+    pub(super) fn keep(&mut self, archive: &Archive, source: &Deployment, own_journal: u64) -> Result<()> {
         let is_due = self.last_check.is_none_or(|check| check.at.elapsed() > GRACE);
         // While no server answers, nothing new is recorded.
         if is_due && !source.servers().is_empty() {
-            let is_ours = self.rival(archive, source, own)?.is_none();
+            let is_ours = self.rival_wrote_at(archive, source, own_journal)?.is_none();
             if is_ours {
-                self.note(archive, processes(source))?;
+                self.note_servers(archive, run_ids(source))?;
             }
             self.last_check = Some(Check { at: Instant::now(), is_ours });
         }
@@ -72,23 +72,24 @@ impl Owner {
         Ok(())
     }
 
-    /// The newest instant of another deployment, if that has taken the location since the journal `own` began.
-    fn rival(&mut self, archive: &Archive, source: &Deployment, own: u64) -> Result<Option<UnixMs>> {
-        let object = archive.get(OWNER)?.unwrap_or_default();
+    /// The newest instant of another deployment, if that has taken the location since the journal `own_journal` began.
+    fn rival_wrote_at(&mut self, archive: &Archive, source: &Deployment, own_journal: u64) -> Result<Option<UnixMs>> {
+        let object = archive.get(OWNER_OBJECT)?.unwrap_or_default();
         let named = Vec::from_iter(String::from_utf8_lossy(&object).lines().map(str::to_owned));
-        if processes(source).iter().chain(&self.noted).any(|process| named.contains(process)) {
+        if run_ids(source).iter().chain(&self.noted_run_ids).any(|process| named.contains(process)) {
             return Ok(None);
         }
-        self.noted.clear();
-        let others = Journal::all(archive)?.into_iter().filter(|journal| journal.id > own);
-        let newest = others.map(|journal| journal.end()).max();
-        Ok(newest.filter(|newest| age(*newest) < ABANDONED))
+        // The object no longer has what this process wrote, so the next note must write it again.
+        self.noted_run_ids.clear();
+        let others = Journal::all(archive)?.into_iter().filter(|journal| journal.id > own_journal);
+        let newest = others.map(|journal| journal.end_time()).max();
+        Ok(newest.filter(|newest| age(*newest) < ABANDONED_AFTER))
     }
 
-    fn note(&mut self, archive: &Archive, present: Vec<String>) -> Result<()> {
-        if present != self.noted {
-            archive.put(OWNER, (present.join("\n") + "\n").as_bytes())?;
-            self.noted = present;
+    fn note_servers(&mut self, archive: &Archive, present_run_ids: Vec<String>) -> Result<()> {
+        if present_run_ids != self.noted_run_ids {
+            archive.put(OWNER_OBJECT, (present_run_ids.join("\n") + "\n").as_bytes())?;
+            self.noted_run_ids = present_run_ids;
         }
         Ok(())
     }

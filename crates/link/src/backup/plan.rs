@@ -13,11 +13,10 @@ use crate::units::shown_time;
 
 #[derive(Clone, Default)]
 pub(super) struct Plan {
-    pub(super) last: u64,
+    pub(super) last_batch: u64,
     /// That of the last batch, with the needs and the catalog of all up to it.
     pub(super) header: Header,
-    /// Bytes of all entries.
-    pub(super) bytes: u64,
+    pub(super) entry_bytes: u64,
 }
 
 /// The journal with the newest instant up to `at`.
@@ -40,39 +39,39 @@ pub(super) fn choose(journals: &[Journal], at: Option<UnixMs>) -> Result<&Journa
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     /// Its newest time up to the wanted one.
-    reaches: UnixMs,
+    reaches_until: UnixMs,
     is_intact: bool,
 }
 
 /// `None` if the journal has nothing up to `at`.
 fn rank(journal: &Journal, at: UnixMs) -> Option<Rank> {
-    let intact = || journal.intact().iter().filter_map(|part| part.whole);
+    let intact_periods = || journal.intact_parts().iter().filter_map(|part| part.whole_period);
     // A journal with a gap may have had the instant, and must not silently give way to an older one.
-    let is_beyond_gap = !journal.gaps().is_empty() && intact().all(|period| period.to < at);
+    let is_beyond_gap = !journal.gaps().is_empty() && intact_periods().all(|period| period.to < at);
     if is_beyond_gap {
         if start_of(journal.id) > at {
             return None;
         }
-        return Some(Rank { reaches: journal.span()?.to.min(at), is_intact: false });
+        return Some(Rank { reaches_until: journal.span()?.to.min(at), is_intact: false });
     }
-    let end = intact().filter(|period| period.from <= at).map(|period| period.to).max()?;
-    Some(Rank { reaches: end.min(at), is_intact: true })
+    let end = intact_periods().filter(|period| period.from <= at).map(|period| period.to).max()?;
+    Some(Rank { reaches_until: end.min(at), is_intact: true })
 }
 
 /// A tool flushes a cluster shard by shard. Such a series counts as one flush.
 #[derive(Default)]
 struct Flush {
     slots: Slots,
-    began: UnixMs,
+    began_at: UnixMs,
     /// The last whole batch before it.
-    before: Option<Plan>,
+    plan_before: Option<Plan>,
 }
 
 /// Follows the batches of a journal, and remembers those at which a restore may end.
 #[derive(Default)]
 struct Scan {
     /// Ends with the last batch that was read.
-    read: Plan,
+    so_far: Plan,
     last_whole: Option<Plan>,
     last_flush: Flush,
     /// Each with the number of its batch.
@@ -83,33 +82,37 @@ impl Scan {
     fn add(&mut self, frame: Frame) {
         let number = frame.position.batch;
         let mut header = frame.header;
-        if !header.flushed.is_empty() {
+        if !header.flushed_slots.is_empty() {
             self.add_flush(&header);
         }
         if let Some(catalog) = header.catalog.take() {
             self.catalogs.push((number, catalog));
         }
-        header.databases = header.databases.max(self.read.header.databases);
-        header.spans_slots |= self.read.header.spans_slots;
-        self.read = Plan { last: number, header, bytes: self.read.bytes + u64::from(frame.length) };
-        if self.read.header.kind == Kind::Whole {
-            self.last_whole = Some(self.read.clone());
+        header.database_count = header.database_count.max(self.so_far.header.database_count);
+        header.spans_slots |= self.so_far.header.spans_slots;
+        self.so_far = Plan {
+            last_batch: number,
+            header,
+            entry_bytes: self.so_far.entry_bytes + u64::from(frame.uncompressed_bytes),
+        };
+        if self.so_far.header.kind == Kind::Whole {
+            self.last_whole = Some(self.so_far.clone());
         }
     }
 
     fn add_flush(&mut self, header: &Header) {
         let flush = &mut self.last_flush;
-        let repeats_slots = !flush.slots.common(&header.flushed).is_empty();
-        let is_much_later = header.time - flush.began > PATIENCE.as_millis() as i64;
+        let repeats_slots = !flush.slots.common(&header.flushed_slots).is_empty();
+        let is_much_later = header.time - flush.began_at > PATIENCE.as_millis() as i64;
         if repeats_slots || is_much_later {
-            *flush = Flush { slots: Slots::none(), began: header.time, before: self.last_whole.clone() };
+            *flush = Flush { slots: Slots::none(), began_at: header.time, plan_before: self.last_whole.clone() };
         }
-        flush.slots = flush.slots.and(&header.flushed);
+        flush.slots = flush.slots.and(&header.flushed_slots);
     }
 
     fn into_plan(self, before_flush: bool) -> Option<Plan> {
-        let mut plan = if before_flush { self.last_flush.before? } else { self.last_whole? };
-        let newest = self.catalogs.into_iter().rfind(|(batch, _)| *batch <= plan.last);
+        let mut plan = if before_flush { self.last_flush.plan_before? } else { self.last_whole? };
+        let newest = self.catalogs.into_iter().rfind(|(batch, _)| *batch <= plan.last_batch);
         plan.header.catalog = newest.map(|(_, catalog)| catalog);
         Some(plan)
     }
@@ -117,24 +120,24 @@ impl Scan {
 
 /// The plan for the last whole batch up to `at`, or for the one before the last flush up to then.
 pub(super) fn make(archive: &Archive, journal: &Journal, at: UnixMs, before_flush: bool) -> Result<Option<Plan>> {
-    let part_count = match journal.parts.iter().rposition(|part| part.flush.is_some()) {
+    let part_count = match journal.parts.iter().rposition(|part| part.last_flush_at.is_some()) {
         Some(last_flush) if before_flush => last_flush + 1,
         _ => journal.parts.len(),
     };
     let gaps = journal.gaps();
     let mut scan = Scan::default();
-    let mut end = Some(BatchId::default());
+    let mut last_read = Some(BatchId::default());
     let mut objects = Objects::of(archive, journal);
     for index in 0..part_count {
         let frames = match gaps.first() {
-            Some(gap) if gap.part == index => Err(anyhow!("{}", gap.text)),
-            _ => objects.read(index, &mut end),
+            Some(gap) if gap.part_index == index => Err(anyhow!("{}", gap.text)),
+            _ => objects.read(index, &mut last_read),
         };
-        let reached = scan.last_whole.as_ref().map(|whole| whole.header.time);
-        if frames.is_err() && reached == Some(at) {
+        let reached_until = scan.last_whole.as_ref().map(|whole| whole.header.time);
+        if frames.is_err() && reached_until == Some(at) {
             break;
         }
-        let frames = frames.with_context(|| advice(journal, reached))?;
+        let frames = frames.with_context(|| advice(journal, reached_until))?;
         let is_last = frames.last().is_some_and(|frame| frame.header.time > at);
         for frame in frames.into_iter().take_while(|frame| frame.header.time <= at) {
             scan.add(frame);
@@ -146,10 +149,10 @@ pub(super) fn make(archive: &Archive, journal: &Journal, at: UnixMs, before_flus
     Ok(scan.into_plan(before_flush))
 }
 
-/// `reached` is the time of the last whole batch before the damage.
-fn advice(journal: &Journal, reached: Option<UnixMs>) -> String {
+/// `reached_until` is the time of the last whole batch before the damage.
+fn advice(journal: &Journal, reached_until: Option<UnixMs>) -> String {
     let start = shown_time(start_of(journal.id));
-    match reached {
+    match reached_until {
         Some(time) => format!("only times up to {} can be restored, with --at", shown_time(time)),
         None => format!("the full copy of {start} can't be restored, but earlier ones may be"),
     }

@@ -9,18 +9,18 @@ use quorate_journal::{Batch, Position};
 use quorate_stdx::UnixMs;
 
 use super::Restore;
-use super::listing::{Journal, PIN, path, start_of};
+use super::listing::{Journal, PIN_PREFIX, path, start_of};
 use super::objects::Objects;
 use super::plan::{self, Plan};
 use super::upload::is_gap;
 use crate::deployment::Deployment;
 use crate::frame::Frame;
 use crate::player::Player;
-use crate::timing::{HEARTBEAT, Lasting, PATIENCE, now, retry};
+use crate::timing::{HEARTBEAT, LastingError, PATIENCE, now, retry};
 use crate::units::{shown_size, shown_time};
 
 /// The position of slots that only wait to be opened. Others may be open already, and have keys.
-const DONE: u64 = u64::MAX;
+const DONE_BATCH: u64 = u64::MAX;
 
 pub(super) fn run(options: &Restore) -> Result<()> {
     let archive = Archive::open(&options.location)?;
@@ -36,23 +36,23 @@ pub(super) fn run(options: &Restore) -> Result<()> {
             "the target is a standby, or has a part of another backup. To reuse it, send JOURNAL RELEASE and FLUSHALL to each primary"
         );
     }
-    if let Some(done) = positions.iter().find(|position| position.batch == DONE) {
+    if let Some(done) = positions.iter().find(|position| position.batch == DONE_BATCH) {
         open(&mut player, done.journal)?;
         println!("An earlier restore had all data already. The target accepts writes now.");
         return Ok(());
     }
     player.require_empty()?;
     let Prepared { journal, plan, pin } = prepare(&archive, &journals, options)?;
-    retry(PATIENCE, || player.require(plan.header.databases, plan.header.spans_slots))?;
+    retry(PATIENCE, || player.require_support(plan.header.database_count, plan.header.spans_slots))?;
     let time = shown_time(plan.header.time);
     let is_in_gap = options.at.is_some_and(|at| is_gap(plan.header.time, at));
     if is_in_gap && !options.before_flush {
         println!("The backup has nothing at the time that you named. The last instant before it is {time}.");
     }
     let verb = if positions.is_empty() { "Restoring" } else { "Resuming" };
-    println!("{verb} the state of {time}: {}", shown_size(plan.bytes));
+    println!("{verb} the state of {time}: {}", shown_size(plan.entry_bytes));
     let objects = Objects::of(&archive, journal);
-    let mut replay = Replay { objects, journal, plan: &plan, frames: Vec::new(), shown: Instant::now() };
+    let mut replay = Replay { objects, journal, plan: &plan, frames: Vec::new(), shown_at: Instant::now() };
     let catalog = plan.header.catalog.clone().unwrap_or_default();
     let mut step = || {
         let is_done = replay.step(&mut player)?;
@@ -60,11 +60,11 @@ pub(super) fn run(options: &Restore) -> Result<()> {
             return Ok(false);
         }
         for server in target.servers() {
-            options.users.give(&target, &server, &catalog, &BTreeSet::new())?;
+            options.users.give_catalog(&target, &server, &catalog, &BTreeSet::new())?;
         }
         // A failover may have lost the last batches meanwhile.
         player.await_replicas()?;
-        player.refresh()?;
+        player.refresh_positions()?;
         replay.step(&mut player)
     };
     let mut is_complete = false;
@@ -88,15 +88,16 @@ struct Prepared<'j> {
 /// Finds the journal and the batch at which the restore ends.
 fn prepare<'j>(archive: &Archive, journals: &'j [Journal], options: &Restore) -> Result<Prepared<'j>> {
     let at = options.at.unwrap_or(UnixMs(i64::MAX));
-    let has_flush =
-        |journal: &&Journal| start_of(journal.id) <= at && journal.parts.iter().any(|part| part.flush.is_some());
+    let has_flush = |journal: &&Journal| {
+        start_of(journal.id) <= at && journal.parts.iter().any(|part| part.last_flush_at.is_some())
+    };
     let candidates = if options.before_flush {
         journals.iter().rev().filter(has_flush).collect()
     } else {
         vec![plan::choose(journals, options.at)?]
     };
     for journal in candidates {
-        let pin = path(journal.id, format_args!("{PIN}{}", now().unix.0));
+        let pin = path(journal.id, format_args!("{PIN_PREFIX}{}", now().unix.0));
         let _ = archive.put(&pin, b"");
         println!("Checking up to {} in {archive}", shown_size(journal.bytes));
         let made = plan::make(archive, journal, at, options.before_flush);
@@ -120,7 +121,7 @@ fn prepare<'j>(archive: &Archive, journals: &'j [Journal], options: &Restore) ->
 
 fn open(player: &mut Player, journal: u64) -> Result<()> {
     retry(PATIENCE, || {
-        player.move_closed_slots(Position { journal, batch: DONE })?;
+        player.move_closed_slots(Position { journal, batch: DONE_BATCH })?;
         player.open_all()?;
         player.await_replicas()
     })
@@ -132,15 +133,15 @@ struct Replay<'r> {
     plan: &'r Plan,
     /// The batches of the object that was read last.
     frames: Vec<Frame>,
-    shown: Instant,
+    shown_at: Instant,
 }
 
-/// The first frames up to the batch `last` that have at most [`Batch::USUAL`] bytes together. The first one may have more.
+/// The first frames up to the batch `last` that have at most [`Batch::USUAL_BYTES`] bytes together. The first one may have more.
 fn one_step(frames: &[Frame], last: u64) -> &[Frame] {
     let mut bytes = 0;
     for (index, frame) in frames.iter().enumerate() {
-        bytes += frame.length as usize;
-        let is_too_much = index > 0 && bytes > Batch::USUAL;
+        bytes += frame.uncompressed_bytes as usize;
+        let is_too_much = index > 0 && bytes > Batch::USUAL_BYTES;
         if frame.position.batch > last || is_too_much {
             return &frames[..index];
         }
@@ -152,27 +153,29 @@ impl Replay<'_> {
     /// Plays some batches. Returns true if all slots had the last one already.
     fn step(&mut self, player: &mut Player) -> Result<bool> {
         let start = Position { journal: self.journal.id, batch: 0 };
-        let last = self.plan.last;
-        player.claim(start)?;
+        let last = self.plan.last_batch;
+        player.close_empty_slots(start)?;
         let is_usable = |position: &Position| position.journal == start.journal && position.batch <= last;
         // Slots of a restore to another instant begin again. The first batch empties them.
-        player.shift(|position| position.filter(is_usable).or(Some(start)))?;
+        player.shift_positions(|position| position.filter(is_usable).or(Some(start)))?;
         let lowest = player.lowest_position()?;
         let next = lowest.map_or(1, |position| position.batch + 1);
         if next > last {
             return Ok(true);
         }
         if !self.frames.iter().any(|frame| frame.position.batch == next) {
-            let index = self.journal.parts.iter().position(|part| part.last >= next).expect("the plan has read it");
+            let index =
+                self.journal.parts.iter().position(|part| part.last_batch >= next).expect("the plan has read it");
             // The plan has checked that each object continues the one before it.
-            let mut end = None;
-            self.frames = self.objects.read(index, &mut end).map_err(|error| Lasting(format!("{error:#}")))?;
+            let mut last_read = None;
+            self.frames =
+                self.objects.read(index, &mut last_read).map_err(|error| LastingError(format!("{error:#}")))?;
         }
         let played_count = (next - self.frames[0].position.batch) as usize;
         let frames = &self.frames[played_count..];
         player.play(one_step(frames, last))?;
-        if self.shown.elapsed() >= HEARTBEAT {
-            self.shown = Instant::now();
+        if self.shown_at.elapsed() >= HEARTBEAT {
+            self.shown_at = Instant::now();
             let percent = next * 100 / last;
             println!("  {percent:3} %, batch {next} of {last}, at {}", shown_time(frames[0].header.time));
         }

@@ -7,35 +7,36 @@ use quorate_archive::Archive;
 use quorate_stdx::UnixMs;
 
 use super::inspection::problems;
-use super::listing::{EXPIRED, Journal, PIN, path, start_of};
+use super::listing::{EXPIRED_OBJECT, Journal, PIN_PREFIX, path, start_of};
 use crate::process::log;
 use crate::timing::{DAY, age};
 use crate::units::shown_time;
 
 fn is_pinned(journal: &Journal) -> bool {
-    let mut pin_times = journal.objects.iter().filter_map(|name| name.strip_prefix(PIN)?.parse().ok());
+    let mut pin_times = journal.object_names.iter().filter_map(|name| name.strip_prefix(PIN_PREFIX)?.parse().ok());
     pin_times.any(|time| age(UnixMs(time)) < DAY)
 }
 
-/// The journal that has the oldest instant to keep, and those that end before it does. Journals from `running` on may still grow.
-fn expired(journals: &[Journal], keep: Duration, running: u64) -> Option<(&Journal, Vec<&Journal>)> {
+/// The journal that has the oldest instant to keep, and those that end before it does. Journals from `running_journal` on may still grow.
+fn expired(journals: &[Journal], keep: Duration, running_journal: u64) -> Option<(&Journal, Vec<&Journal>)> {
     let is_old = |time| age(time) > keep;
-    let begins_early =
-        |journal: &&Journal| !journal.has(EXPIRED) && journal.span().is_some_and(|span| is_old(span.from));
-    let oldest_kept = journals.iter().filter(begins_early).max_by_key(|journal| journal.end())?;
+    let begins_early = |journal: &&Journal| {
+        !journal.has_object(EXPIRED_OBJECT) && journal.span().is_some_and(|span| is_old(span.from))
+    };
+    let oldest_kept = journals.iter().filter(begins_early).max_by_key(|journal| journal.end_time())?;
     let is_needless = |old: &&Journal| {
-        let end = old.end();
-        old.id < running && end < oldest_kept.end() && is_old(end) && !is_pinned(old)
+        let end = old.end_time();
+        old.id < running_journal && end < oldest_kept.end_time() && is_old(end) && !is_pinned(old)
     };
     Some((oldest_kept, journals.iter().filter(is_needless).collect()))
 }
 
-pub(super) fn apply(archive: &Archive, keep: Duration, running: u64) -> Result<()> {
+pub(super) fn apply(archive: &Archive, keep: Duration, running_journal: u64) -> Result<()> {
     let journals = Journal::all(archive)?;
-    for journal in journals.iter().filter(|journal| journal.has(EXPIRED)) {
+    for journal in journals.iter().filter(|journal| journal.has_object(EXPIRED_OBJECT)) {
         delete(archive, journal.id)?;
     }
-    let Some((oldest_kept, old)) = expired(&journals, keep, running) else { return Ok(()) };
+    let Some((oldest_kept, old)) = expired(&journals, keep, running_journal) else { return Ok(()) };
     if old.is_empty() {
         return Ok(());
     }
@@ -51,14 +52,14 @@ pub(super) fn apply(archive: &Archive, keep: Duration, running: u64) -> Result<(
 /// The mark comes first and goes last, so a journal that is half deleted doesn't look damaged.
 fn delete(archive: &Archive, id: u64) -> Result<()> {
     let Some(journal) = Journal::find(archive, id)? else { return Ok(()) };
-    if is_pinned(&journal) && !journal.has(EXPIRED) {
+    if is_pinned(&journal) && !journal.has_object(EXPIRED_OBJECT) {
         return Ok(());
     }
-    archive.put(&path(id, EXPIRED), b"")?;
-    for name in journal.objects.iter().filter(|name| *name != EXPIRED) {
+    archive.put(&path(id, EXPIRED_OBJECT), b"")?;
+    for name in journal.object_names.iter().filter(|name| *name != EXPIRED_OBJECT) {
         archive.delete(&path(id, name))?;
     }
-    archive.delete(&path(id, EXPIRED))?;
+    archive.delete(&path(id, EXPIRED_OBJECT))?;
     log(format_args!("Deleted the journal that began at {}", shown_time(start_of(id))));
     Ok(())
 }
@@ -83,10 +84,10 @@ mod tests {
                 let to = rng.below(100);
                 let length = rng.below(3) * rng.below(20);
                 let whole = (rng.below(6) > 0).then(|| Period { from: hours_ago(to + length), to: hours_ago(to) });
-                let part = Part { first: 1, last: 9, whole, flush: None };
-                let pin = format!("{PIN}{}", hours_ago(rng.below(200)).0);
+                let part = Part { first_batch: 1, last_batch: 9, whole_period: whole, last_flush_at: None };
+                let pin = format!("{PIN_PREFIX}{}", hours_ago(rng.below(200)).0);
                 let id = (hours_ago(to + length).0 as u64) << 20 | index;
-                Journal { id, parts: vec![part], objects: vec![part.to_string(), pin], ..Journal::default() }
+                Journal { id, parts: vec![part], object_names: vec![part.to_string(), pin], ..Journal::default() }
             }));
             let keep = rng.below(80);
             let restored = |journals: &[Journal]| {

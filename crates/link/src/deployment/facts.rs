@@ -9,18 +9,16 @@ use quorate_stdx::{Offset, ReplId, Slots};
 use quorate_topology::{Address, Cluster, Info, Journal, Watched, part};
 
 use crate::connection::{Access, Connection};
-use crate::timing::SILENCE;
+use crate::timing::SILENCE_LIMIT;
 
 pub(crate) struct Facts {
-    /// When the server was asked.
-    pub(crate) at: Instant,
+    pub(crate) asked_at: Instant,
     /// Never that of a plain port.
     pub(crate) address: Address,
     pub(crate) info: Info,
-    /// Its `run_id`.
-    pub(crate) process: String,
-    /// It has the command JOURNAL. Redis, Valkey and our earlier releases don't.
-    pub(crate) is_ours: bool,
+    pub(crate) run_id: String,
+    /// False for Redis, Valkey and our earlier releases.
+    pub(crate) has_journal_command: bool,
     pub(crate) is_primary: bool,
     /// All slots outside of a cluster. In a cluster, its own without those that move key by key.
     pub(crate) slots: Slots,
@@ -29,8 +27,8 @@ pub(crate) struct Facts {
     pub(crate) cluster: Option<Cluster>,
     /// Set for a Sentinel.
     pub(crate) watched: Option<Watched>,
-    pub(crate) plain: Option<Address>,
-    pub(super) others: Vec<Address>,
+    pub(crate) plain_address: Option<Address>,
+    pub(super) known_addresses: Vec<Address>,
 }
 
 impl Facts {
@@ -48,14 +46,14 @@ impl Facts {
     }
 
     /// The end of the previous history.
-    pub(crate) fn fork(&self) -> Offset {
+    pub(crate) fn fork_offset(&self) -> Offset {
         Offset(self.info.number("second_repl_offset").saturating_sub(1))
     }
 
     /// Whether the backup or link with this name has just reported to it.
-    pub(crate) fn hears_from(&self, name: &str) -> bool {
+    pub(crate) fn has_recent_report_of(&self, name: &str) -> bool {
         let journals = Journal::list(&self.info);
-        journals.iter().any(|journal| journal.name == name && journal.lag.is_some() && journal.silence < SILENCE)
+        journals.iter().any(|journal| journal.name == name && journal.lag.is_some() && journal.silence < SILENCE_LIMIT)
     }
 }
 
@@ -87,13 +85,13 @@ pub(super) struct Report {
 
 pub(super) struct Observer {
     connection: Connection,
-    is_ours: bool,
+    has_journal_command: bool,
 }
 
 impl Observer {
     /// A plain port hides the roles, so this goes on to its node's normal port.
     pub(super) fn connect(access: &Access, address: &Address) -> Result<Observer> {
-        let mut connection = access.connect(address, SILENCE)?;
+        let mut connection = access.connect(address, SILENCE_LIMIT)?;
         let info = Info::read(&connection.call(&["INFO"])?);
         let fields = PortFields::of(access);
         let plain_port = info.get(fields.plain_port);
@@ -101,20 +99,20 @@ impl Observer {
             let normal_port = info.get(fields.normal_listener).and_then(|listener| part(listener, "port"));
             let normal = normal_port.and_then(|port| Address::of(&address.host, port));
             let Some(normal) = normal else { bail!("{address} is a plain port. Name the server's normal port") };
-            connection = access.connect(&normal, SILENCE)?;
+            connection = access.connect(&normal, SILENCE_LIMIT)?;
         }
         let is_quorate_server = info.get("quorate_version").is_some() && info.get("sentinel_masters").is_none();
         if !is_quorate_server {
-            return Ok(Observer { connection, is_ours: false });
+            return Ok(Observer { connection, has_journal_command: false });
         }
         let help = connection.call_if_known(&["JOURNAL", "HELP"])?;
-        Ok(Observer { connection, is_ours: help.is_some() })
+        Ok(Observer { connection, has_journal_command: help.is_some() })
     }
 
     /// Also delivers the lag and the problem of `name`.
     pub(super) fn look(&mut self, access: &Access, name: &str, report: Option<Report>) -> Result<Facts> {
         let connection = &mut self.connection;
-        let at = Instant::now();
+        let asked_at = Instant::now();
         let info = Info::read(&connection.call(&["INFO"])?);
         let registration = registration_in(&info, name);
         if registration.is_some()
@@ -124,39 +122,39 @@ impl Observer {
         }
         let mut cluster = None;
         let mut watched = None;
-        let mut others = Vec::new();
+        let mut known_addresses = Vec::new();
         if info.get("sentinel_masters").is_some() {
             let group = watched_by(connection, access)?;
             let sentinels = connection.ask(&["SENTINEL", "SENTINELS", &group.name])?;
-            others.extend(Watched::list(&sentinels).into_iter().map(|sentinel| sentinel.primary));
-            others.push(group.primary.clone());
+            known_addresses.extend(Watched::list(&sentinels).into_iter().map(|sentinel| sentinel.primary));
+            known_addresses.push(group.primary.clone());
             watched = Some(group);
         } else if info.flag("cluster_enabled") {
             let nodes = read_cluster(connection)?;
             let members = nodes.members.iter().filter(|member| !member.has("handshake"));
-            others.extend(members.filter_map(|member| member.address.clone()));
+            known_addresses.extend(members.filter_map(|member| member.address.clone()));
             cluster = Some(nodes);
         } else {
             let address_of = |replica| Address::of(part(replica, "ip")?, part(replica, "port")?);
-            others.extend(info.numbered("slave").filter_map(|(_, replica)| address_of(replica)));
+            known_addresses.extend(info.numbered("slave").filter_map(|(_, replica)| address_of(replica)));
             if let Some(primary) = info.primary() {
-                others.push(primary);
+                known_addresses.push(primary);
             }
         }
         let plain_port = info.get(PortFields::of(access).plain_port);
         Ok(Facts {
-            at,
+            asked_at,
             address: connection.address.clone(),
-            process: info.get("run_id").map_or_else(|| connection.address.to_string(), str::to_owned),
-            is_ours: self.is_ours,
+            run_id: info.get("run_id").map_or_else(|| connection.address.to_string(), str::to_owned),
+            has_journal_command: self.has_journal_command,
             is_primary: info.is_primary() && !info.flag("loading"),
             slots: cluster.as_ref().map_or_else(Slots::all, own_slots),
-            plain: plain_port.and_then(|port| Address::of(&connection.address.host, port)),
+            plain_address: plain_port.and_then(|port| Address::of(&connection.address.host, port)),
             info,
             registration,
             cluster,
             watched,
-            others,
+            known_addresses,
         })
     }
 }

@@ -8,26 +8,26 @@ use quorate_stdx::Slots;
 use quorate_topology::Address;
 
 use super::Facts;
-use crate::timing::{PATIENCE, SILENCE};
+use crate::timing::{PATIENCE, SILENCE_LIMIT};
 
 /// Most addresses that get a thread.
-const MOST: usize = 2000;
+const MAX_ADDRESSES: usize = 2000;
 
 struct Node {
     /// Its last answer, even if it has failed since.
     facts: Option<Arc<Facts>>,
     failure: Option<String>,
     /// When a server last named this address.
-    named: Instant,
+    named_at: Instant,
 }
 
 impl Node {
     fn new() -> Node {
-        Node { facts: None, failure: None, named: Instant::now() }
+        Node { facts: None, failure: None, named_at: Instant::now() }
     }
 
-    fn present(&self) -> Option<&Arc<Facts>> {
-        self.facts.as_ref().filter(|facts| self.failure.is_none() && facts.at.elapsed() < SILENCE)
+    fn current_facts(&self) -> Option<&Arc<Facts>> {
+        self.facts.as_ref().filter(|facts| self.failure.is_none() && facts.asked_at.elapsed() < SILENCE_LIMIT)
     }
 }
 
@@ -35,12 +35,12 @@ pub(super) struct Picture {
     seeds: Vec<Address>,
     nodes: BTreeMap<Address, Node>,
     /// The IDs of the cluster's nodes. Another cluster may get the address of one that is gone.
-    members: BTreeSet<String>,
+    member_ids: BTreeSet<String>,
     /// Outside of a cluster: the process that was last taken for the primary.
-    chosen: Option<String>,
+    chosen_run_id: Option<String>,
 }
 
-fn line<'a>(addresses: impl IntoIterator<Item = &'a Address>) -> String {
+fn address_line<'a>(addresses: impl IntoIterator<Item = &'a Address>) -> String {
     Vec::from_iter(addresses.into_iter().map(Address::to_string)).join(" ")
 }
 
@@ -56,16 +56,16 @@ impl Picture {
     /// `remembered` is an earlier [`Picture::to_text`]. It counts only for the same seeds.
     pub(super) fn new(seeds: &[Address], remembered: &str) -> Picture {
         let others = match remembered.split_once('\n') {
-            Some((old_seeds, others)) if old_seeds == line(seeds) => others,
+            Some((old_seeds, others)) if old_seeds == address_line(seeds) => others,
             _ => "",
         };
-        let addresses = others.split_whitespace().filter_map(Address::parse).take(MOST).chain(seeds.to_vec());
+        let addresses = others.split_whitespace().filter_map(Address::parse).take(MAX_ADDRESSES).chain(seeds.to_vec());
         let nodes = addresses.map(|address| (address, Node::new())).collect();
-        Picture { seeds: seeds.to_vec(), nodes, members: BTreeSet::new(), chosen: None }
+        Picture { seeds: seeds.to_vec(), nodes, member_ids: BTreeSet::new(), chosen_run_id: None }
     }
 
     pub(super) fn to_text(&self) -> String {
-        format!("{}\n{}\n", line(&self.seeds), line(self.nodes.keys()))
+        format!("{}\n{}\n", address_line(&self.seeds), address_line(self.nodes.keys()))
     }
 
     pub(super) fn addresses(&self) -> Vec<Address> {
@@ -73,7 +73,7 @@ impl Picture {
     }
 
     /// Takes an answer. Returns the addresses that are new.
-    pub(super) fn note(&mut self, address: &Address, answer: Result<Facts, String>) -> Vec<Address> {
+    pub(super) fn note_answer(&mut self, address: &Address, answer: Result<Facts, String>) -> Vec<Address> {
         let answer = match answer {
             Ok(facts) if self.seeds.contains(address) || self.is_member(&facts) => Ok(Arc::new(facts)),
             Ok(_) => Err(format!("{address} belongs to another deployment")),
@@ -84,32 +84,32 @@ impl Picture {
         let Ok(facts) = answer else { return Vec::new() };
         node.facts = Some(Arc::clone(&facts));
         if let Some(cluster) = &facts.cluster {
-            self.members.extend(cluster.members.iter().map(|member| member.id.clone()));
+            self.member_ids.extend(cluster.members.iter().map(|member| member.id.clone()));
         }
-        let mut new = Vec::new();
-        for other in facts.others.iter().filter(|other| *other != address) {
-            if self.nodes.len() < MOST && !self.nodes.contains_key(other) {
+        let mut new_addresses = Vec::new();
+        for other in facts.known_addresses.iter().filter(|other| *other != address) {
+            if self.nodes.len() < MAX_ADDRESSES && !self.nodes.contains_key(other) {
                 self.nodes.insert(other.clone(), Node::new());
-                new.push(other.clone());
+                new_addresses.push(other.clone());
             }
             if let Some(node) = self.nodes.get_mut(other) {
-                node.named = facts.at;
+                node.named_at = facts.asked_at;
             }
         }
-        new
+        new_addresses
     }
 
     fn is_member(&self, facts: &Facts) -> bool {
         match facts.cluster.as_ref().and_then(|cluster| cluster.myself()) {
-            Some(_) if self.members.is_empty() => facts.registration.is_some() || !facts.is_ours,
-            Some(myself) => self.members.contains(&myself.id),
-            None => self.members.is_empty(),
+            Some(_) if self.member_ids.is_empty() => facts.registration.is_some() || !facts.has_journal_command,
+            Some(myself) => self.member_ids.contains(&myself.id),
+            None => self.member_ids.is_empty(),
         }
     }
 
     /// Forgets an address that a working deployment has not named for a while. Returns whether it stays.
     pub(super) fn retain_if_needed(&mut self, address: &Address) -> bool {
-        if self.seeds.contains(address) || self.nodes[address].named.elapsed() < PATIENCE {
+        if self.seeds.contains(address) || self.nodes[address].named_at.elapsed() < PATIENCE {
             return true;
         }
         let others = self.primaries().into_iter().filter(|primary| primary.address != *address);
@@ -122,17 +122,17 @@ impl Picture {
     }
 
     pub(super) fn servers(&self) -> Vec<Arc<Facts>> {
-        let mut servers = Vec::from_iter(self.present().filter(|facts| facts.watched.is_none()).cloned());
+        let mut servers = Vec::from_iter(self.current_facts().filter(|facts| facts.watched.is_none()).cloned());
         // A server may have several addresses. Its newest answer counts.
-        servers.sort_by(|left, right| left.process.cmp(&right.process).then(right.at.cmp(&left.at)));
-        servers.dedup_by(|left, right| left.process == right.process);
+        servers.sort_by(|left, right| left.run_id.cmp(&right.run_id).then(right.asked_at.cmp(&left.asked_at)));
+        servers.dedup_by(|left, right| left.run_id == right.run_id);
         servers
     }
 
     pub(super) fn primaries(&mut self) -> Vec<Arc<Facts>> {
         let mut claimants = self.servers();
         claimants.retain(|facts| facts.is_primary);
-        if !self.members.is_empty() {
+        if !self.member_ids.is_empty() {
             return primaries_of_cluster(&claimants);
         }
         self.choose_primary(claimants).into_iter().collect()
@@ -140,20 +140,20 @@ impl Picture {
 
     /// Outside of a cluster, only one of the servers that call themselves a primary counts.
     fn choose_primary(&mut self, mut claimants: Vec<Arc<Facts>>) -> Option<Arc<Facts>> {
-        let sentinels = self.present().filter_map(|facts| facts.watched.as_ref());
+        let sentinels = self.current_facts().filter_map(|facts| facts.watched.as_ref());
         if let Some(watched) = sentinels.max_by_key(|watched| watched.epoch) {
-            let named = self.nodes.get(&watched.primary).and_then(Node::present);
-            claimants.retain(|facts| named.is_some_and(|named| named.process == facts.process));
+            let named = self.nodes.get(&watched.primary).and_then(Node::current_facts);
+            claimants.retain(|facts| named.is_some_and(|named| named.run_id == facts.run_id));
         }
         // A primary that waits for the confirmation of Sentinels may be a former one.
         claimants.retain(|facts| facts.info.get("tenure") != Some("held"));
         let best = claimants.into_iter().max_by_key(|facts| {
-            let is_chosen = self.chosen.as_ref() == Some(&facts.process);
+            let is_chosen = self.chosen_run_id.as_ref() == Some(&facts.run_id);
             let has_replicas = facts.info.number("connected_slaves") > 0;
             let offset = facts.info.number("master_repl_offset");
             (has_replicas, is_chosen, offset)
         })?;
-        self.chosen = Some(best.process.clone());
+        self.chosen_run_id = Some(best.run_id.clone());
         Some(best)
     }
 
@@ -167,13 +167,13 @@ impl Picture {
     }
 
     /// The error of a server that may have these slots.
-    pub(super) fn failure(&self, slots: &Slots) -> Option<String> {
+    pub(super) fn failure_for_slots(&self, slots: &Slots) -> Option<String> {
         let may_have = |facts: &Arc<Facts>| facts.is_primary && !facts.slots.common(slots).is_empty();
         let mut owners = self.nodes.values().filter(|node| node.facts.as_ref().is_none_or(may_have));
         owners.find_map(|node| node.failure.clone())
     }
 
-    fn present(&self) -> impl Iterator<Item = &Arc<Facts>> {
-        self.nodes.values().filter_map(Node::present)
+    fn current_facts(&self) -> impl Iterator<Item = &Arc<Facts>> {
+        self.nodes.values().filter_map(Node::current_facts)
     }
 }

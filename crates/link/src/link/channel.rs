@@ -14,13 +14,14 @@ use quorate_topology::Address;
 
 use super::message::{Message, Order};
 use crate::connection::{dial, secret};
-use crate::timing::{DAY, GRACE, PATIENCE, SILENCE};
+use crate::timing::{DAY, GRACE, PATIENCE, SILENCE_LIMIT};
 
 /// The number is the version of the messages.
 const GREETING: &[u8] = b"QUORATE-LINK 1\r\n";
 /// Bytes of a random number, and of an HMAC.
-const TAG: usize = 32;
-const VARIABLE: &str = "QUORATE_LINK_SECRET";
+const TAG_BYTES: usize = 32;
+const MAX_MESSAGE_BYTES: u32 = u32::MAX;
+const SECRET_VARIABLE: &str = "QUORATE_LINK_SECRET";
 
 pub(super) struct Security {
     secret: hmac::Key,
@@ -38,14 +39,14 @@ enum End {
 /// One direction of a channel.
 struct Signer {
     key: hmac::Key,
-    count: u64,
+    message_count: u64,
 }
 
 impl Signer {
     fn sign(&mut self, bytes: &[u8]) -> hmac::Tag {
         let mut context = hmac::Context::with_key(&self.key);
-        self.count += 1;
-        context.update(&self.count.to_le_bytes());
+        self.message_count += 1;
+        context.update(&self.message_count.to_le_bytes());
         context.update(bytes);
         context.sign()
     }
@@ -53,29 +54,28 @@ impl Signer {
 
 pub(super) struct Channel {
     connection: Connection,
-    sent: Signer,
-    received: Signer,
+    send_signer: Signer,
+    receive_signer: Signer,
 }
 
 impl Security {
     pub(super) fn new(outgoing: Option<Outgoing>, incoming: Option<Contexts>) -> Result<Security> {
-        let secret = secret(VARIABLE).filter(|secret| !secret.trim().is_empty());
+        let secret = secret(SECRET_VARIABLE).filter(|secret| !secret.trim().is_empty());
         let secret = secret.with_context(|| {
-            format!("set {VARIABLE} to a long random text, the same for both links and all commands")
+            format!("set {SECRET_VARIABLE} to a long random text, the same for both links and all commands")
         })?;
         Ok(Security { secret: hmac::Key::new(hmac::HMAC_SHA256, secret.trim().as_bytes()), outgoing, incoming })
     }
 
     pub(super) fn dial(&self, address: &Address) -> Result<Channel> {
         let tls = self.outgoing.clone().map(|tls| tls.named(&address.host));
-        let connection = Connection::over(dial(address)?, tls.as_ref(), SILENCE)
+        let connection = Connection::over(dial(address)?, tls.as_ref(), SILENCE_LIMIT)
             .with_context(|| format!("TLS with {address} fails. Check its certificate and the CA"))?;
         let mut channel = self
             .greet(connection, End::Dialler)
             .with_context(|| format!("{address} doesn't answer as a link. Check the port, and TLS"))?;
-        // An empty message with a valid signature proves the secret.
-        let proven = channel.write(b"").and_then(|()| channel.read(0));
-        proven.map_err(|_| anyhow!("the link at {address} has another {VARIABLE}"))?;
+        let proven = channel.write_proof().and_then(|()| channel.read_proof());
+        proven.map_err(|_| anyhow!("the link at {address} has another {SECRET_VARIABLE}"))?;
         channel.connection.set_timeout(GRACE)?;
         Ok(channel)
     }
@@ -84,32 +84,32 @@ impl Security {
     pub(super) fn accept(&self, socket: TcpStream) -> Result<Channel> {
         socket.set_nodelay(true)?;
         let connection = match &self.incoming {
-            Some(contexts) => Connection::encrypted(socket, contexts.accept()?, SILENCE)?,
-            None => Connection::over(socket, None, SILENCE)?,
+            Some(contexts) => Connection::encrypted(socket, contexts.accept()?, SILENCE_LIMIT)?,
+            None => Connection::over(socket, None, SILENCE_LIMIT)?,
         };
         let mut channel = self.greet(connection, End::Listener)?;
-        channel.read(0)?;
-        channel.write(b"")?;
+        channel.read_proof()?;
+        channel.write_proof()?;
         Ok(channel)
     }
 
     fn greet(&self, mut connection: Connection, own_end: End) -> Result<Channel> {
-        let own = [GREETING, &rand::random::<[u8; TAG]>()].concat();
-        let mut other = vec![0; own.len()];
-        connection.write_all(&own)?;
-        connection.read_exact(&mut other)?;
-        ensure!(other.starts_with(GREETING), "its greeting is unknown");
+        let own_greeting = [GREETING, &rand::random::<[u8; TAG_BYTES]>()].concat();
+        let mut other_greeting = vec![0; own_greeting.len()];
+        connection.write_all(&own_greeting)?;
+        connection.read_exact(&mut other_greeting)?;
+        ensure!(other_greeting.starts_with(GREETING), "its greeting is unknown");
         let signer = |from: &[u8], to: &[u8], sender: End| {
             let key = hmac::sign(&self.secret, &[from, to, &[sender as u8]].concat());
-            Signer { key: hmac::Key::new(hmac::HMAC_SHA256, key.as_ref()), count: 0 }
+            Signer { key: hmac::Key::new(hmac::HMAC_SHA256, key.as_ref()), message_count: 0 }
         };
         let other_end = match own_end {
             End::Listener => End::Dialler,
             End::Dialler => End::Listener,
         };
-        let sent = signer(&own, &other, own_end);
-        let received = signer(&other, &own, other_end);
-        Ok(Channel { connection, sent, received })
+        let send_signer = signer(&own_greeting, &other_greeting, own_end);
+        let receive_signer = signer(&other_greeting, &own_greeting, other_end);
+        Ok(Channel { connection, send_signer, receive_signer })
     }
 }
 
@@ -119,7 +119,7 @@ impl Channel {
     }
 
     pub(super) fn receive(&mut self) -> Result<Message> {
-        Message::decode(&self.read(u32::MAX)?).context("the other end runs another release")
+        Message::decode(&self.read(MAX_MESSAGE_BYTES)?).context("the other end runs another release")
     }
 
     /// Sends an order, and waits for its result.
@@ -141,23 +141,34 @@ impl Channel {
         self.send(&Message::Reply { is_done, bytes })
     }
 
+    /// An empty message with a valid signature proves the secret.
+    fn write_proof(&mut self) -> Result<()> {
+        self.write(b"")
+    }
+
+    fn read_proof(&mut self) -> Result<()> {
+        let max_bytes = 0;
+        self.read(max_bytes)?;
+        Ok(())
+    }
+
     fn write(&mut self, bytes: &[u8]) -> Result<()> {
         let length = u32::try_from(bytes.len())?.to_le_bytes();
-        let tag = self.sent.sign(bytes);
+        let tag = self.send_signer.sign(bytes);
         self.connection.write_all(&[&length, bytes, tag.as_ref()].concat())?;
         Ok(())
     }
 
-    fn read(&mut self, most: u32) -> Result<Vec<u8>> {
+    fn read(&mut self, max_bytes: u32) -> Result<Vec<u8>> {
         let mut length = [0; 4];
         let mut bytes = Vec::new();
-        let mut tag = [0; TAG];
+        let mut tag = [0; TAG_BYTES];
         self.connection.read_exact(&mut length)?;
         let length = u32::from_le_bytes(length);
-        ensure!(length <= most, "a message is too long");
+        ensure!(length <= max_bytes, "a message is too long");
         (&mut self.connection).take(length.into()).read_to_end(&mut bytes)?;
         self.connection.read_exact(&mut tag)?;
-        let expected = self.received.sign(&bytes);
+        let expected = self.receive_signer.sign(&bytes);
         let is_signed = aws_lc_rs::constant_time::verify_slices_are_equal(expected.as_ref(), &tag).is_ok();
         ensure!(is_signed, "a message has a wrong signature");
         Ok(bytes)

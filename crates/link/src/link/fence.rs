@@ -7,11 +7,11 @@ use quorate_topology::Address;
 use super::message::Servers;
 use crate::connection::Access;
 use crate::process::log;
-use crate::timing::SILENCE;
+use crate::timing::SILENCE_LIMIT;
 
 /// The server obeys only if it knows the link `name` from a term before `term`. So a stranger at its address is safe.
 pub(super) fn close(access: &Access, address: &Address, name: &str, term: u64) -> Result<()> {
-    let mut connection = access.connect(address, SILENCE)?;
+    let mut connection = access.connect(address, SILENCE_LIMIT)?;
     let closed_slots = connection.call(&["JOURNAL", "FENCE", name, &term.to_string()])?;
     if closed_slots != Reply::Int(0) {
         log(format_args!("Fenced {address}"));

@@ -29,16 +29,16 @@ wire!(enum Message { 1 => Standing { standing }, 2 => Batches { frames }, 3 => O
 pub(super) struct Standing {
     pub(super) site: Site,
     /// Whether the other link is connected to it.
-    pub(super) hears: bool,
+    pub(super) has_incoming_connection: bool,
     /// The last batch on a standby's disk.
-    pub(super) received: BatchId,
+    pub(super) last_stored: BatchId,
     pub(super) progress: Progress,
     pub(super) problem: Option<String>,
 
     pub(super) servers: Servers,
 }
 
-wire!(struct Standing { site, hears, received, progress, problem, servers });
+wire!(struct Standing { site, has_incoming_connection, last_stored, progress, problem, servers });
 
 /// The servers of a site.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -53,14 +53,15 @@ wire!(struct Servers { addresses, link_name });
 /// How far a standby has played the journal of its term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Progress {
-    /// The last batch that all slots have, and the time of the last whole one.
-    pub(super) played: Option<u64>,
-    pub(super) time: Option<UnixMs>,
+    /// The last batch that all slots have.
+    pub(super) last_played: Option<u64>,
+    /// The time of the last whole batch that they have.
+    pub(super) whole_at: Option<UnixMs>,
     /// It can't go on without a base behind this batch.
-    pub(super) wants_base: Option<u64>,
+    pub(super) wants_base_after: Option<u64>,
 }
 
-wire!(struct Progress { played, time, wants_base });
+wire!(struct Progress { last_played, whole_at, wants_base_after });
 
 #[derive(Debug, Clone)]
 pub(super) enum Order {
@@ -111,12 +112,12 @@ wire!(enum Order {
 pub(super) struct Report {
     pub(super) site: Site,
     /// The other side, for people.
-    pub(super) other: String,
-    pub(super) time: Option<UnixMs>,
+    pub(super) other_side: String,
+    pub(super) whole_at: Option<UnixMs>,
     pub(super) lag_ms: Option<u64>,
-    pub(super) copies: u64,
+    pub(super) copied_shards: u64,
     pub(super) journal_bytes: u64,
     pub(super) problem: Option<String>,
 }
 
-wire!(struct Report { site, other, time, lag_ms, copies, journal_bytes, problem });
+wire!(struct Report { site, other_side, whole_at, lag_ms, copied_shards, journal_bytes, problem });

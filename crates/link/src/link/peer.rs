@@ -12,7 +12,7 @@ use super::state::{Link, State};
 use crate::frame::{BatchId, Frame};
 use crate::recording::Recording;
 use crate::spool::Spool;
-use crate::timing::{HEARTBEAT, RETRY, SILENCE, pause};
+use crate::timing::{HEARTBEAT, RETRY_PAUSE, SILENCE_LIMIT, pause};
 
 pub(super) fn keep_sending(link: &Link) {
     let Some(address) = &link.options.peer else { return };
@@ -21,51 +21,59 @@ pub(super) fn keep_sending(link: &Link) {
             Ok(channel) => send(link, channel).context("the connection to the other link has ended"),
             Err(error) => Err(error.context("the other link can't be reached")),
         };
-        link.change(|state| state.problems.broken = ended.err().map(|error| format!("{error:#}")));
+        link.change_state(|state| state.problems.connection = ended.err().map(|error| format!("{error:#}")));
         // The other link is back when it connects.
-        let connections = link.state().connections;
-        link.await_until(HEARTBEAT, |state| state.connections > connections);
-        pause(RETRY);
+        let connections_before = link.state().incoming_connections;
+        link.await_until(HEARTBEAT, |state| state.incoming_connections > connections_before);
+        pause(RETRY_PAUSE);
     }
 }
 
 fn send(link: &Link, mut channel: Channel) -> Result<()> {
-    link.change(|state| state.problems.broken = None);
-    let mut told: Option<Standing> = None;
+    link.change_state(|state| state.problems.connection = None);
+    let mut told_standing: Option<Standing> = None;
     let mut told_at = Instant::now();
-    let mut heard = Instant::now();
+    let mut connected_at = Instant::now();
     let mut last_sent: Option<Position> = None;
     loop {
+        // The sync waits for the disk, so the state is not locked meanwhile.
         let spool = Arc::clone(&link.state().spool);
+        // The version is read before the batches, so the wait below misses no later one.
         let version = spool.version();
-        let received = spool.sync()?;
+        let last_synced = spool.sync()?;
         let state = link.state();
-        if !Arc::ptr_eq(&spool, &state.spool) {
+        // A new role may have brought another spool during the sync, and the standing must not mix the two.
+        let is_spool_replaced = !Arc::ptr_eq(&spool, &state.spool);
+        if is_spool_replaced {
             continue;
         }
-        let standing = standing(link, &state, received);
-        // After a partition, TCP may wait minutes before it sends again.
-        if standing.hears && state.peer.as_ref().is_some_and(|peer| peer.hears) {
-            heard = Instant::now();
+        let standing = own_standing(link, &state, last_synced);
+        let is_connected_both_ways =
+            standing.has_incoming_connection && state.peer.as_ref().is_some_and(|peer| peer.has_incoming_connection);
+        if is_connected_both_ways {
+            connected_at = Instant::now();
         }
-        ensure!(heard.elapsed() < SILENCE, "it doesn't answer. Check that it runs, its --peer, and the network");
-        let standby = state.standby().cloned();
+        // After a partition, TCP may wait minutes before it sends again.
+        ensure!(
+            connected_at.elapsed() < SILENCE_LIMIT,
+            "it doesn't answer. Check that it runs, its --peer, and the network"
+        );
+        let standby = state.connected_standby().cloned();
         let recording = state.recording.clone();
         drop(state);
-        if told.as_ref() != Some(&standing) || told_at.elapsed() >= HEARTBEAT / 2 {
+        if told_standing.as_ref() != Some(&standing) || told_at.elapsed() >= HEARTBEAT / 2 {
             channel.send(&Message::Standing { standing: standing.clone() })?;
-            told = Some(standing);
+            told_standing = Some(standing);
             told_at = Instant::now();
         }
         let mut frames = Vec::new();
         if let Some(standby) = standby {
-            let sent_until = last_sent.filter(|sent| sent.journal == spool.journal).map(|sent| sent.batch);
-            let after = sent_until.max(resume_at(&spool, &standby));
+            let after = send_after(&spool, &standby, last_sent);
             if let Some(recording) = recording {
                 request_base_if_needed(&recording, &spool, &standby, after);
             }
             if let Some(after) = after {
-                frames = spool.read(after, u64::MAX, Batch::USUAL)?;
+                frames = spool.read_to_newest(after, Batch::USUAL_BYTES)?;
             }
         }
         match frames.last() {
@@ -73,19 +81,29 @@ fn send(link: &Link, mut channel: Channel) -> Result<()> {
                 last_sent = Some(Position { journal: spool.journal, batch: last.position.batch });
                 channel.send(&Message::Batches { frames })?;
             }
-            None => spool.wait(version, HEARTBEAT / 2),
+            None => spool.await_change(version, HEARTBEAT / 2),
         }
     }
 }
 
-/// `synced` is the last durable batch of the spool.
-fn standing(link: &Link, state: &State, synced: BatchId) -> Standing {
+/// The batch behind which this connection goes on; `None` if the standby needs a new base.
+fn send_after(spool: &Spool, standby: &Standing, last_sent: Option<Position>) -> Option<u64> {
+    let needed_after = standby_resumes_after(spool, standby);
+    let Some(sent) = last_sent.filter(|sent| sent.journal == spool.journal) else { return needed_after };
+    match needed_after {
+        Some(needed_after) if needed_after > sent.batch => Some(needed_after),
+        // The standby's last word doesn't count the batches that are on their way.
+        _ => Some(sent.batch),
+    }
+}
+
+fn own_standing(link: &Link, state: &State, last_synced: BatchId) -> Standing {
     let problem = state.own_problem();
     let addresses = link.local.addresses().iter().map(ToString::to_string).collect();
     Standing {
         site: state.site,
-        hears: state.connections > 0,
-        received: if state.site.role == Role::Standby { synced } else { BatchId::default() },
+        has_incoming_connection: state.incoming_connections > 0,
+        last_stored: if state.site.role == Role::Standby { last_synced } else { BatchId::default() },
         progress: state.progress,
         problem,
         servers: Servers { addresses, link_name: link.local.name.clone() },
@@ -94,36 +112,40 @@ fn standing(link: &Link, state: &State, synced: BatchId) -> Standing {
 
 /// `resumes_after` is `None` if the spool has nothing with which the standby can go on.
 fn request_base_if_needed(recording: &Recording, spool: &Spool, standby: &Standing, resumes_after: Option<u64>) {
-    let wanted = standby.progress.wants_base;
-    let after = match (resumes_after, wanted) {
-        (None, _) => standby.received.number.max(wanted.unwrap_or(0)),
-        (Some(_), Some(wanted)) if spool.index().base <= wanted => wanted,
+    let wanted_after = standby.progress.wants_base_after;
+    let last_stored = standby.last_stored.number;
+    let after = match (resumes_after, wanted_after) {
+        (None, None) => last_stored,
+        (None, Some(wanted_after)) => wanted_after.max(last_stored),
+        (Some(_), Some(wanted_after)) if spool.index().last_base <= wanted_after => wanted_after,
         _ => return,
     };
-    let start = spool.index().start();
-    recording.want_base(after.max(start));
+    // A base that the spool has dropped is of no use.
+    let last_dropped = spool.index().number_before_first();
+    recording.request_base(after.max(last_dropped));
 }
 
 /// The batch behind which the standby can go on; `None` if it needs a new base.
-fn resume_at(spool: &Spool, standby: &Standing) -> Option<u64> {
+fn standby_resumes_after(spool: &Spool, standby: &Standing) -> Option<u64> {
     let index = spool.index();
-    let BatchId { number, checksum } = standby.received;
+    let BatchId { number, checksum } = standby.last_stored;
     let own_checksum = index.get(number).map_or(0, |batch| batch.checksum);
-    if index.continues(number) && own_checksum == checksum {
+    if index.has_all_after(number) && own_checksum == checksum {
         return Some(number);
     }
-    let has_later_base = index.base > number.max(index.start());
-    has_later_base.then(|| index.base - 1)
+    let is_base_later = index.last_base > number;
+    let is_base_in_spool = index.last_base > index.number_before_first();
+    (is_base_later && is_base_in_spool).then(|| index.last_base - 1)
 }
 
 pub(super) fn receive(link: &Link, mut channel: Channel, first: Standing) -> Result<()> {
     ensure!(first.servers.link_name != link.local.name, "--peer names this link itself");
-    link.change(|state| {
-        state.connections += 1;
+    link.change_state(|state| {
+        state.incoming_connections += 1;
         state.peer = Some(first);
     });
     let ended = keep_receiving(link, &mut channel);
-    link.change(|state| state.connections -= 1);
+    link.change_state(|state| state.incoming_connections -= 1);
     ended
 }
 
@@ -133,22 +155,23 @@ fn keep_receiving(link: &Link, channel: &mut Channel) -> Result<()> {
         let message = channel.receive()?;
         link.require_network()?;
         match message {
-            Message::Standing { standing } => link.change(|state| state.peer = Some(standing)),
-            Message::Batches { frames } => store(link, frames)?,
+            Message::Standing { standing } => link.change_state(|state| state.peer = Some(standing)),
+            Message::Batches { frames } => store_batches(link, frames)?,
             _ => bail!("the other link has sent an order"),
         }
     }
 }
 
 /// An error ends the connection, and the source goes on from the batch that we name next.
-fn store(link: &Link, mut frames: Vec<Frame>) -> Result<()> {
+fn store_batches(link: &Link, mut frames: Vec<Frame>) -> Result<()> {
     // The lock keeps the role, and keeps a second connection out.
     let mut state = link.state();
     let journal = state.spool.journal;
-    let last = state.spool.index().last();
+    let last_stored = state.spool.index().last_number();
     let is_standby = state.site.role == Role::Standby;
-    frames.retain(|frame| is_standby && frame.position.journal == journal && frame.position.batch > last);
-    let stored = state.spool.append(&frames, Vec::new());
-    state.problems.unstored = stored.as_ref().err().map(|error| format!("{error:#}"));
+    frames.retain(|frame| is_standby && frame.position.journal == journal && frame.position.batch > last_stored);
+    let no_checkpoint = Vec::new();
+    let stored = state.spool.append(&frames, no_checkpoint);
+    state.problems.spool = stored.as_ref().err().map(|error| format!("{error:#}"));
     stored
 }

@@ -21,7 +21,7 @@ use crate::player::Player;
 use crate::process::{log, spawn};
 use crate::recording::{Options, Recording};
 use crate::spool::Spool;
-use crate::timing::{CLOSING, GRACE, HEARTBEAT, Lasting, RETRY, SILENCE, pause, retry};
+use crate::timing::{CLOSING_LIMIT, GRACE, HEARTBEAT, LastingError, RETRY_PAUSE, SILENCE_LIMIT, pause, retry};
 
 pub(super) struct Request {
     pub(super) order: Order,
@@ -34,8 +34,8 @@ pub(super) struct Worker {
     player: Player,
     standby: Standby,
     /// When the checks of each second were last done.
-    checked: Option<Instant>,
-    fence: Option<JoinHandle<()>>,
+    checked_at: Option<Instant>,
+    fence_thread: Option<JoinHandle<()>>,
     late_writes: LateWrites,
 }
 
@@ -43,7 +43,7 @@ pub(super) struct Worker {
 #[derive(Default)]
 struct LateWrites {
     /// The last batch that was searched for them.
-    searched: u64,
+    last_searched: u64,
     count: u64,
 }
 
@@ -55,8 +55,8 @@ impl Worker {
             link,
             saved,
             standby: Standby::default(),
-            checked: None,
-            fence: None,
+            checked_at: None,
+            fence_thread: None,
             late_writes: LateWrites::default(),
         }
     }
@@ -76,13 +76,14 @@ impl Worker {
                 Ok(()) => {
                     failing_since = None;
                     self.publish_problem(None);
-                    spool.wait(version, HEARTBEAT);
+                    spool.await_change(version, HEARTBEAT);
                 }
                 Err(error) => {
                     let failing_for = failing_since.get_or_insert_with(Instant::now).elapsed();
-                    let is_worth_telling = error.is::<Lasting>() || failing_for > SILENCE;
+                    let is_worth_telling = error.is::<LastingError>() || failing_for > SILENCE_LIMIT;
                     self.publish_problem(is_worth_telling.then(|| format!("{error:#}")));
-                    pause((failing_for / 20).clamp(RETRY, HEARTBEAT / 2));
+                    let backoff = failing_for / 20;
+                    pause(backoff.clamp(RETRY_PAUSE, HEARTBEAT / 2));
                 }
             }
         }
@@ -92,10 +93,10 @@ impl Worker {
 
     /// Without a failure of the role's work, a refused catalog is the problem.
     fn publish_problem(&self, failure: Option<String>) {
-        let refused = self.standby.refused.as_ref().map(|refusal| refusal.why.clone());
-        let problem = failure.or(refused);
-        if self.link.state().problems.work != problem {
-            self.link.change(|state| state.problems.work = problem);
+        let catalog_refusal = self.standby.catalog_refusal.as_ref().map(|refusal| refusal.why.clone());
+        let problem = failure.or(catalog_refusal);
+        if self.link.state().problems.role_work != problem {
+            self.link.change_state(|state| state.problems.role_work = problem);
         }
     }
 
@@ -114,79 +115,80 @@ impl Worker {
     }
 
     fn take_role(&mut self, role: Role) -> Result<()> {
-        self.enter(Site { role, ..self.saved.site })
+        self.enter_state(Site { role, ..self.saved.site })
     }
 
     /// Stores the next state, and only then shows it to others.
-    fn enter(&mut self, site: Site) -> Result<()> {
+    fn enter_state(&mut self, site: Site) -> Result<()> {
         let link = Arc::clone(&self.link);
         let mut spool = self.spool();
-        let journal = Saved { site, ..self.saved.clone() }.journal();
-        let is_new = journal != spool.journal;
-        if is_new {
+        let journal = Saved { site, ..self.saved.clone() }.journal_id();
+        let is_new_journal = journal != spool.journal;
+        if is_new_journal {
             spool = Spool::open(&link.options.dir, journal, link.options.max_journal)?;
         }
         self.save(|saved| {
             saved.site = site;
-            if is_new {
+            if is_new_journal {
                 saved.catalog = None;
             }
         })?;
         log(format_args!("This site is now: {}, in term {}", site.role.name(), site.term));
-        let mut ended = None;
-        link.change(|state| {
+        let mut ended_recording = None;
+        link.change_state(|state| {
             state.site = site;
             state.spool = spool;
             state.progress = Progress::default();
-            state.problems.work = None;
-            state.problems.unstored = None;
-            let ends_recording = is_new || matches!(site.role, Role::Fencing { .. });
+            state.problems.role_work = None;
+            state.problems.spool = None;
+            let ends_recording = is_new_journal || matches!(site.role, Role::Fencing { .. });
             if ends_recording && let Some(recording) = state.recording.take() {
-                state.copies += recording.status().copies;
-                ended = Some(recording);
+                state.copied_shards += recording.status().copied_shards;
+                ended_recording = Some(recording);
             }
         });
-        if let Some(recording) = ended {
+        // The stop waits for a thread, so it runs outside of the lock.
+        if let Some(recording) = ended_recording {
             recording.stop();
         }
         self.standby = Standby::default();
-        self.checked = None;
+        self.checked_at = None;
         Ok(())
     }
 
     fn step(&mut self) -> Result<()> {
         let state = self.link.state();
         let peer = state.peer.clone();
-        let played = state.progress.played;
+        let last_played = state.progress.last_played;
         drop(state);
         if let Some(peer) = peer {
-            let next = self.saved.site.meet(&peer.site, played);
-            if self.saved.site.pair == 0 && next.pair != 0 {
+            let next = self.saved.site.after_meeting(&peer.site, last_played);
+            if self.saved.site.pair_id == 0 && next.pair_id != 0 {
                 self.require_nothing_to_lose(&next)?;
             }
             if next != self.saved.site {
-                return self.enter(next);
+                return self.enter_state(next);
             }
-            if peer.site.pair == next.pair && peer.servers != self.saved.others {
-                self.save(|saved| saved.others = peer.servers)?;
+            if peer.site.pair_id == next.pair_id && peer.servers != self.saved.other_servers {
+                self.save(|saved| saved.other_servers = peer.servers)?;
             }
         }
         let worked = match self.saved.site.role {
             Role::Source if self.saved.is_migration => self.watch_old_source(),
-            Role::Source | Role::Closed { .. } => self.lead(),
-            Role::Standby => self.follow(),
-            Role::Closing => return self.close(),
-            Role::Opening => return self.open(),
+            Role::Source | Role::Closed { .. } => self.work_as_source(),
+            Role::Standby => self.work_as_standby(),
+            Role::Closing => return self.close_site(),
+            Role::Opening => return self.open_site(),
             Role::Fencing { batch, .. } => return self.set_aside(batch),
-            Role::Fenced => Err(Lasting(self.fenced_text()).into()),
+            Role::Fenced => Err(LastingError(self.fenced_text()).into()),
         };
-        let checked = self.check();
+        let checked = self.repair_if_due();
         worked.and(checked)
     }
 
     /// Repairs what a failover or a restart of a server may have undone.
-    fn check(&mut self) -> Result<()> {
-        if self.checked.is_some_and(|at| at.elapsed() < HEARTBEAT) {
+    fn repair_if_due(&mut self) -> Result<()> {
+        if self.checked_at.is_some_and(|at| at.elapsed() < HEARTBEAT) {
             return Ok(());
         }
         let site = self.saved.site;
@@ -196,36 +198,36 @@ impl Worker {
             Role::Source => {
                 let is_read_only = link.local.primaries().iter().any(|primary| primary.info.flag("journal_read_only"));
                 if is_read_only {
-                    self.release()?;
+                    self.release_own_slots()?;
                 }
             }
             Role::Fenced | Role::Closed { .. } => {
-                self.player.refresh()?;
+                self.player.refresh_positions()?;
                 self.player.close_open_slots(Position::VOID)?;
             }
-            Role::Standby => self.player.refresh()?,
+            Role::Standby => self.player.refresh_positions()?,
             _ => {}
         }
         link.local.register(&site.registration())?;
         for journal in Spool::list(&link.options.dir)? {
-            if journal != self.saved.journal() {
+            if journal != self.saved.journal_id() {
                 Spool::remove(&link.options.dir, journal)?;
             }
         }
-        self.checked = Some(Instant::now());
+        self.checked_at = Some(Instant::now());
         Ok(())
     }
 
     /// Opens the slots that this link has closed. A fence of the other site stays, and so does a restore.
-    fn release(&mut self) -> Result<()> {
+    fn release_own_slots(&mut self) -> Result<()> {
         let site = self.saved.site;
         let near_terms = site.term.saturating_sub(1)..=site.term + 1;
-        let is_ours = |journal| near_terms.clone().any(|term| site.journal(term) == journal);
-        self.player.refresh()?;
-        self.player.shift(|position| position.filter(|position| !is_ours(position.journal)))?;
+        let is_ours = |journal| near_terms.clone().any(|term| site.journal_id(term) == journal);
+        self.player.refresh_positions()?;
+        self.player.shift_positions(|position| position.filter(|position| !is_ours(position.journal)))?;
         let is_fenced = self.player.positions()?.contains(&Some(Position::VOID));
         let why = "the other site was promoted, and has fenced these servers. Connect the links again";
-        ensure!(!is_fenced, Lasting(why.to_owned()));
+        ensure!(!is_fenced, LastingError(why.to_owned()));
         Ok(())
     }
 
@@ -233,77 +235,78 @@ impl Worker {
     fn fence_other_site(&mut self) {
         let site = self.saved.site;
         let link = Arc::clone(&self.link);
-        let others = self.saved.others.clone();
-        let is_due = site.fences(link.state().peer.as_ref().map(|peer| &peer.site));
-        let is_idle = self.fence.as_ref().is_none_or(JoinHandle::is_finished);
+        let other_servers = self.saved.other_servers.clone();
+        let is_due = site.must_fence_peer(link.state().peer.as_ref().map(|peer| &peer.site));
+        let is_idle = self.fence_thread.as_ref().is_none_or(JoinHandle::is_finished);
         if is_due && is_idle && link.require_network().is_ok() {
-            self.fence = Some(spawn(move || fence::close_all(&link.local.access, &others, site.term)));
+            self.fence_thread = Some(spawn(move || fence::close_all(&link.local.access, &other_servers, site.term)));
         }
     }
 
     /// Starts the recording, unless it runs already.
-    fn record(&mut self) -> Arc<Recording> {
+    fn ensure_recording(&mut self) -> Arc<Recording> {
         let mut state = self.link.state();
         let site = self.saved.site;
         let skips_copy = site.role == Role::Opening && site.origin == Origin::Switch;
-        let is_limited = !matches!(site.role, Role::Fencing { .. });
+        let pauses_when_full = !matches!(site.role, Role::Fencing { .. });
         let registration = Registration { kind: "link".to_owned(), term: site.term };
-        let options = Options { registration, skips_copy, is_limited };
+        let options = Options { registration, skips_copy, pauses_when_full };
         let spool = Arc::clone(&state.spool);
         let start = || Arc::new(Recording::start(self.link.source(), &spool, options));
         Arc::clone(state.recording.get_or_insert_with(start))
     }
 
     /// A journal begins only when there is a standby for it.
-    fn lead(&mut self) -> Result<()> {
+    fn work_as_source(&mut self) -> Result<()> {
         let spool = self.spool();
-        let standby = self.link.state().standby().cloned();
-        if standby.is_some() || spool.index().last() > 0 {
-            self.record();
+        let standby = self.link.state().connected_standby().cloned();
+        if standby.is_some() || spool.index().last_number() > 0 {
+            self.ensure_recording();
         }
         let Some(standby) = standby else { return Ok(()) };
         // A promotion may leave batches unplayed, which must then be set aside here. But they must not block a large copy.
-        let is_full = spool.index().bytes > spool.limit / 2;
-        let first_kept = if is_full { standby.received.number } else { standby.progress.played.unwrap_or(0) };
-        spool.trim(first_kept)
+        let is_full = spool.index().total_bytes > spool.max_bytes / 2;
+        let first_kept = if is_full { standby.last_stored.number } else { standby.progress.last_played.unwrap_or(0) };
+        spool.trim_before(first_kept)
     }
 
-    fn close(&mut self) -> Result<()> {
+    fn close_site(&mut self) -> Result<()> {
         let site = self.saved.site;
-        let recording = self.record();
-        let start = Instant::now();
-        let closed = Position { journal: site.journal(site.term + 1), batch: 0 };
+        let recording = self.ensure_recording();
+        let started_at = Instant::now();
+        let closed = Position { journal: site.journal_id(site.term + 1), batch: 0 };
         let player = &mut self.player;
         let spool = Arc::clone(&self.link.state().spool);
-        let last = retry(CLOSING, || {
-            player.refresh()?;
+        let last = retry(CLOSING_LIMIT, || {
+            player.refresh_positions()?;
             player.close_open_slots(closed)?;
             player.await_replicas()?;
-            let last = recording.cut(CLOSING.saturating_sub(start.elapsed()))?;
-            player.refresh()?;
+            let last = recording.await_cut(CLOSING_LIMIT.saturating_sub(started_at.elapsed()))?;
+            // A failover during the cut may have opened slots again.
+            player.refresh_positions()?;
             let positions = player.positions()?;
             ensure!(positions == [Some(closed)], "a shard has failed over, or is being restored");
             spool.sync()?;
             Ok(last)
         });
-        let decided = last.and_then(|last| self.take_role(Role::Closed { last }));
+        let decided = last.and_then(|last| self.take_role(Role::Closed { last_batch: last }));
         let Err(error) = decided else { return Ok(()) };
         self.take_role(Role::Source)?;
-        let released = self.release();
-        self.link.change(|state| state.problems.abandoned = Some(format!("{error:#}")));
+        let released = self.release_own_slots();
+        self.link.change_state(|state| state.problems.abandoned_switch = Some(format!("{error:#}")));
         released
     }
 
-    fn open(&mut self) -> Result<()> {
+    fn open_site(&mut self) -> Result<()> {
         let site = self.saved.site;
-        // With this position in the replicas, a failover loses none of the played batches, and `release` repairs the rest.
-        self.player.refresh()?;
+        // With this position in the replicas, a failover loses none of the played batches, and `release_own_slots` repairs the rest.
+        self.player.refresh_positions()?;
         self.link.local.register(&site.registration())?;
-        let start = Position { journal: site.journal(site.term), batch: 0 };
+        let start = Position { journal: site.journal_id(site.term), batch: 0 };
         self.player.move_closed_slots(start)?;
         self.player.await_replicas()?;
         if site.origin == Origin::Switch {
-            self.record().cut(GRACE)?;
+            self.ensure_recording().await_cut(GRACE)?;
             self.spool().sync()?;
         }
         self.player.open_all()?;
@@ -317,9 +320,9 @@ impl Worker {
         for primary in local.primaries() {
             let _ = fence::close(&local.access, &primary.address, &local.name, term);
         }
-        self.player.refresh()?;
-        self.player.shift(|_| Some(Position::VOID))?;
-        let last = self.record().cut(GRACE)?;
+        self.player.refresh_positions()?;
+        self.player.shift_positions(|_| Some(Position::VOID))?;
+        let last = self.ensure_recording().await_cut(GRACE)?;
         set_aside::write(&self.spool(), after, last, &self.link.options.dir)?;
         self.take_role(Role::Fenced)
     }
@@ -337,15 +340,17 @@ impl Worker {
     fn watch_old_source(&mut self) -> Result<()> {
         let Origin::Promotion { batch, .. } = self.saved.site.origin else { return Ok(()) };
         let spool = self.spool();
-        self.record();
+        self.ensure_recording();
         let late = &mut self.late_writes;
-        for frame in spool.read(late.searched.max(batch), u64::MAX, usize::MAX)? {
+        // The batches up to the promotion have no late writes.
+        let search_after = late.last_searched.max(batch);
+        for frame in spool.read_to_newest(search_after, Spool::NO_BYTE_LIMIT)? {
             late.count += set_aside::count_writes(&frame)?;
-            late.searched = frame.position.batch;
+            late.last_searched = frame.position.batch;
         }
 
         let remedy = "Stop their clients; quorate link end sets these writes aside";
-        ensure!(late.count == 0, Lasting(format!("the old servers have taken writes since the switch. {remedy}")));
+        ensure!(late.count == 0, LastingError(format!("the old servers have taken writes since the switch. {remedy}")));
         Ok(())
     }
 }

@@ -26,18 +26,18 @@ use crate::spool::Spool;
 use crate::timing::{GRACE, HEARTBEAT, now, pause, retry};
 
 /// Most connections that have not proven the secret yet.
-const STRANGERS: usize = 256;
+const MAX_STRANGERS: usize = 256;
 
 pub(super) fn run(options: Serve) -> Result<()> {
-    let security = security(&options)?;
+    let security = load_security(&options)?;
     let folder = options.dir.clone();
     let listen = &options.listen;
     let _lock = lock_folder(&folder)?;
     let stop = stop_flag()?;
-    let found = Saved::load(&folder)?;
-    let saved = found.clone().unwrap_or_else(|| first_state(&options));
+    let loaded = Saved::load(&folder)?;
+    let saved = loaded.clone().unwrap_or_else(|| first_state(&options));
     let is_same_task = saved.is_migration == options.migration.from.is_some();
-    let is_ours = is_same_task && (found.is_some() || Spool::list(&folder)?.is_empty());
+    let is_ours = is_same_task && (loaded.is_some() || Spool::list(&folder)?.is_empty());
     ensure!(
         is_ours && !saved.is_ended,
         "{} belongs to a link that has ended, or to another task. Use an empty --dir",
@@ -46,15 +46,15 @@ pub(super) fn run(options: Serve) -> Result<()> {
     let listener = TcpListener::bind((&*listen.host, listen.port))
         .with_context(|| format!("can't listen at {listen}; see --listen"))?;
     let local =
-        Deployment::watch(&options.servers, options.access.access()?, &saved.name, Some(&folder.join("servers")));
-    let foreign = foreign(&options, &saved.name)?;
+        Deployment::watch(&options.servers, options.access.access()?, &saved.link_name, Some(&folder.join("servers")));
+    let foreign = watch_foreign(&options, &saved.link_name)?;
     // A first start shows mistakes at once. A later one must outlast an outage.
-    if found.is_none() {
-        prepare(&local, foreign.as_deref(), saved.site.role)?;
+    if loaded.is_none() {
+        prepare_servers(&local, foreign.as_deref(), saved.site.role)?;
         saved.store(&folder)?;
     }
     log(format_args!("Listening at {listen} as the {}, in term {}", saved.site.role.name(), saved.site.term));
-    let spool = Spool::open(&folder, saved.journal(), options.max_journal)?;
+    let spool = Spool::open(&folder, saved.journal_id(), options.max_journal)?;
     let state = State {
         site: saved.site,
         spool,
@@ -62,8 +62,8 @@ pub(super) fn run(options: Serve) -> Result<()> {
         progress: Progress::default(),
         problems: Problems::default(),
         peer: None,
-        connections: 0,
-        copies: 0,
+        incoming_connections: 0,
+        copied_shards: 0,
     };
     let link = Arc::new(Link { options, security, local, foreign, state: Mutex::new(state), changed: Condvar::new() });
     let (requests, receiver) = crossbeam_channel::unbounded();
@@ -79,20 +79,20 @@ pub(super) fn run(options: Serve) -> Result<()> {
 
 /// Tells the servers and the log how far the standby is, until a signal comes or the role's thread ends.
 fn keep_reporting(link: &Link, stop: &AtomicBool, worker: &JoinHandle<()>) {
-    let mut safe = now().unix;
-    let mut reported = ProblemLog::default();
+    let mut safe_until = now().unix;
+    let mut problem_log = ProblemLog::default();
     // All state is on disk before it counts, so the threads need no orderly end.
     while !stop.load(Ordering::Relaxed) && !worker.is_finished() {
         pause(HEARTBEAT / 5);
         let report = link.report();
-        if let Some(time) = report.time {
-            safe = time;
+        if let Some(time) = report.whole_at {
+            safe_until = time;
         } else if report.problem.is_none() {
-            safe = now().unix;
+            safe_until = now().unix;
         }
-        link.local.report(safe, report.problem.as_deref());
-        link.source().report(safe, report.problem.as_deref());
-        reported.note(report.problem);
+        link.local.report_health(safe_until, report.problem.as_deref());
+        link.source().report_health(safe_until, report.problem.as_deref());
+        problem_log.note(report.problem);
     }
 }
 
@@ -106,24 +106,24 @@ fn first_state(options: &Serve) -> Saved {
     } else {
         source
     };
-    let name = format!("link-{:08x}", rand::random::<u32>());
+    let link_name = format!("link-{:08x}", rand::random::<u32>());
     Saved {
         site,
-        name,
+        link_name,
         is_migration,
         is_ended: false,
-        others: Servers::default(),
+        other_servers: Servers::default(),
         catalog: None,
-        users: BTreeSet::new(),
+        source_users: BTreeSet::new(),
     }
 }
 
 /// Checks that the servers fit the role, and closes those of a standby.
-fn prepare(local: &Arc<Deployment>, foreign: Option<&Deployment>, role: Role) -> Result<()> {
+fn prepare_servers(local: &Arc<Deployment>, foreign: Option<&Deployment>, role: Role) -> Result<()> {
     let primaries = local.await_primaries()?;
     if let Some(foreign) = foreign {
         let sources = foreign.await_primaries().context("can't use --from")?;
-        let is_own = sources.iter().any(|source| primaries.iter().any(|primary| primary.process == source.process));
+        let is_own = sources.iter().any(|source| primaries.iter().any(|primary| primary.run_id == source.run_id));
         ensure!(!is_own, "--from names the target itself");
     }
     if role == Role::Source {
@@ -135,11 +135,11 @@ fn prepare(local: &Arc<Deployment>, foreign: Option<&Deployment>, role: Role) ->
     let mut player = Player::new(local);
     retry(GRACE, || {
         player.require_empty()?;
-        player.claim(Position::VOID)
+        player.close_empty_slots(Position::VOID)
     })
 }
 
-fn security(options: &Serve) -> Result<Security> {
+fn load_security(options: &Serve) -> Result<Security> {
     let text = |path: &Option<String>| path.as_ref().map(|path| Text::from(path.as_bytes()));
     let certificate = text(&options.link_cert);
     let key = text(&options.link_key);
@@ -151,7 +151,7 @@ fn security(options: &Serve) -> Result<Security> {
     Security::new(contexts.as_ref().map(|contexts| contexts.outgoing().clone()), contexts)
 }
 
-fn foreign(options: &Serve, name: &str) -> Result<Option<Arc<Deployment>>> {
+fn watch_foreign(options: &Serve, name: &str) -> Result<Option<Arc<Deployment>>> {
     let from = &options.migration;
     let file = options.dir.join("from-servers");
     let Some(seeds) = &from.from else { return Ok(None) };
@@ -161,7 +161,7 @@ fn foreign(options: &Serve, name: &str) -> Result<Option<Arc<Deployment>>> {
     let encryption = Encryption { tls: from.from_tls, cacert, cert, key, ..Encryption::default() };
     let master_name = from.from_master_name.clone().or(options.access.master_name.clone());
     let access = AccessOptions { user: from.from_user.clone(), master_name, encryption };
-    let access = access.access_by(&["QUORATE_FROM_AUTH"], "QUORATE_FROM_SENTINEL_AUTH")?;
+    let access = access.access_with_passwords(&["QUORATE_FROM_AUTH"], "QUORATE_FROM_SENTINEL_AUTH")?;
     Ok(Some(Deployment::watch(seeds, access, name, Some(&file))))
 }
 
@@ -170,7 +170,7 @@ fn accept(link: &Arc<Link>, listener: &TcpListener, requests: &Sender<Request>) 
     let strangers = Arc::new(());
     for socket in listener.incoming() {
         let socket = match socket {
-            Ok(socket) if Arc::strong_count(&strangers) <= STRANGERS => socket,
+            Ok(socket) if Arc::strong_count(&strangers) <= MAX_STRANGERS => socket,
             refused => {
                 drop(refused);
                 pause(HEARTBEAT / 10);

@@ -43,13 +43,11 @@ fn is_copy(frame: &Frame) -> bool {
 
 struct Files {
     /// The path of each file without its ending. It is the same in a second attempt.
-    stem: String,
+    path_stem: String,
     paths: Vec<PathBuf>,
-    /// The file of commands.
-    tail: Option<Output<BufWriter<File>>>,
+    command_file: Option<Output<BufWriter<File>>>,
     snapshot: Option<Output<rdb::Writer<File>>>,
-    /// The slots in that snapshot.
-    copied: Slots,
+    snapshot_slots: Slots,
 }
 
 struct Output<W> {
@@ -60,17 +58,18 @@ struct Output<W> {
 /// Saves the batches behind `after`, up to `last`. Returns the files.
 pub(super) fn write(spool: &Spool, mut after: u64, last: u64, parent: &Path) -> Result<Vec<PathBuf>> {
     let folder = parent.join(FOLDER);
-    let start = spool.index().start();
+    let last_dropped = spool.index().number_before_first();
     create_folder(&folder)?;
-    if after < start {
+    if after < last_dropped {
         log(
             "The journal no longer has the first writes that the other site lacks. Take a backup of these servers before a rejoin",
         );
-        after = start;
+        after = last_dropped;
     }
     let time = spool.index().get(after + 1).map_or(now().unix, |batch| batch.time);
-    let stem = format!("{}/{}-link-{:x}", folder.display(), time.seconds(), spool.journal);
-    let mut files = Files { stem, paths: Vec::new(), tail: None, snapshot: None, copied: Slots::none() };
+    let path_stem = format!("{}/{}-link-{:x}", folder.display(), time.seconds(), spool.journal);
+    let mut files =
+        Files { path_stem, paths: Vec::new(), command_file: None, snapshot: None, snapshot_slots: Slots::none() };
     files
         .fill(spool, after, last, &folder)
         .with_context(|| format!("can't set writes aside in {}", folder.display()))?;
@@ -84,14 +83,14 @@ impl Files {
     /// Writes the batches behind `after`, up to `last`, and makes the files in `folder` durable.
     fn fill(&mut self, spool: &Spool, mut after: u64, last: u64, folder: &Path) -> Result<()> {
         while after < last {
-            for frame in spool.read(after, last, Batch::USUAL)? {
+            for frame in spool.read(after, last, Batch::USUAL_BYTES)? {
                 self.add_batch(&frame)?;
                 after = frame.position.batch;
             }
         }
         self.end_snapshot()?;
-        if let Some(tail) = self.tail.take() {
-            tail.writer.into_inner()?.sync_all()?;
+        if let Some(command_file) = self.command_file.take() {
+            command_file.writer.into_inner()?.sync_all()?;
         }
         quorate_stdx::file::sync_folder(folder)?;
         Ok(())
@@ -109,22 +108,22 @@ impl Files {
         Ok(())
     }
 
-    fn create(&mut self, ending: &str) -> Result<File> {
-        let path = PathBuf::from(format!("{}-{}.{ending}", self.stem, self.paths.len() + 1));
+    fn create_file(&mut self, ending: &str) -> Result<File> {
+        let path = PathBuf::from(format!("{}-{}.{ending}", self.path_stem, self.paths.len() + 1));
         self.paths.push(path.clone());
         Ok(File::create(path)?)
     }
 
     fn add_write(&mut self, entry: &Entry<'_>) -> Result<()> {
-        let mut tail = match self.tail.take() {
-            Some(tail) => tail,
-            None => Output { writer: BufWriter::new(self.create("aof")?), selected_db: None },
+        let mut command_file = match self.command_file.take() {
+            Some(command_file) => command_file,
+            None => Output { writer: BufWriter::new(self.create_file("aof")?), selected_db: None },
         };
         let mut bytes = Vec::new();
         if let Entry::Write { db, .. } | Entry::Clear { db: Some(db), .. } = *entry
-            && tail.selected_db != Some(db)
+            && command_file.selected_db != Some(db)
         {
-            tail.selected_db = Some(db);
+            command_file.selected_db = Some(db);
             encode_request(&mut bytes, &["SELECT", &db.to_string()]);
         }
         match entry {
@@ -139,14 +138,14 @@ impl Files {
             // No command flushes only one shard's slots in a deployment of another shape.
             Entry::Clear { slots, .. } => write!(bytes, "#A shard with {} slots was flushed here\r\n", slots.len())?,
         }
-        tail.writer.write_all(&bytes)?;
-        self.tail = Some(tail);
+        command_file.writer.write_all(&bytes)?;
+        self.command_file = Some(command_file);
         Ok(())
     }
 
     fn add_key(&mut self, entry: &Entry<'_>) -> Result<()> {
         if let Entry::Clear { slots, .. } = entry
-            && !slots.common(&self.copied).is_empty()
+            && !slots.common(&self.snapshot_slots).is_empty()
         {
             // These slots are copied again, and a snapshot can have each key only once.
             self.end_snapshot()?;
@@ -162,14 +161,15 @@ impl Files {
         let mut snapshot = match self.snapshot.take() {
             Some(snapshot) => snapshot,
             None => {
-                let file = self.create("rdb")?;
+                let file = self.create_file("rdb")?;
                 Output { writer: rdb::Writer::new(file, Default::default(), &preamble), selected_db: None }
             }
         };
         let writer = &mut snapshot.writer;
         if snapshot.selected_db != Some(db) {
             snapshot.selected_db = Some(db);
-            writer.select_db(db.into(), 0, 0)?;
+            let unknown_count = 0;
+            writer.select_db(db.into(), unknown_count, unknown_count)?;
         }
         let mut requests = Requests::new(request);
         let expiry = |word: &[u8]| String::from_utf8_lossy(word).parse().ok().filter(|at| *at > 0).map(UnixMs);
@@ -183,13 +183,13 @@ impl Files {
             }
             _ => bail!("a copy has an unknown entry"),
         }
-        self.copied.insert(slot);
+        self.snapshot_slots.insert(slot);
         self.snapshot = Some(snapshot);
         Ok(())
     }
 
     fn end_snapshot(&mut self) -> Result<()> {
-        self.copied = Slots::none();
+        self.snapshot_slots = Slots::none();
         if let Some(snapshot) = self.snapshot.take() {
             snapshot.writer.finish()?.sync_all()?;
         }

@@ -26,27 +26,28 @@ use crate::timing::{GRACE, age};
 use crate::units::Seeds;
 
 /// The file in `--dir`.
-pub(crate) const STATE: &str = "link-state";
+pub(crate) const STATE_FILE: &str = "link-state";
 
 #[derive(Clone, PartialEq)]
 pub(super) struct Saved {
     pub(super) site: Site,
     /// The name under which this site's servers know the link.
-    pub(super) name: String,
+    pub(super) link_name: String,
     pub(super) is_migration: bool,
     pub(super) is_ended: bool,
     /// The other site's servers, for a fence.
-    pub(super) others: Servers,
-    /// The last one of the present term, and all users that the source has had.
+    pub(super) other_servers: Servers,
+    /// The last one of the present term.
     pub(super) catalog: Option<Catalog>,
-    pub(super) users: BTreeSet<Vec<u8>>,
+    /// All users that the source has had.
+    pub(super) source_users: BTreeSet<Vec<u8>>,
 }
 
-wire!(struct Saved { site, name, is_migration, is_ended, others, catalog, users });
+wire!(struct Saved { site, link_name, is_migration, is_ended, other_servers, catalog, source_users });
 
 impl Saved {
     pub(super) fn load(folder: &Path) -> Result<Option<Saved>> {
-        let path = folder.join(STATE);
+        let path = folder.join(STATE_FILE);
         let bytes = match std::fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             bytes => bytes.with_context(|| format!("can't read {}", path.display()))?,
@@ -64,32 +65,32 @@ impl Saved {
     pub(super) fn store(&self, folder: &Path) -> Result<()> {
         let mut bytes = MAGIC.to_vec();
         seal(&self.encode(), &mut bytes);
-        replace_file(folder, &bytes).with_context(|| format!("can't write {}", folder.join(STATE).display()))
+        replace_file(folder, &bytes).with_context(|| format!("can't write {}", folder.join(STATE_FILE).display()))
     }
 
     /// Remembers that the source has had the users of this catalog.
     pub(super) fn note_users(&mut self, catalog: &Catalog) {
         for name in users(catalog).into_keys() {
-            self.users.insert(name.to_vec());
+            self.source_users.insert(name.to_vec());
         }
     }
 
     /// The journal that the site writes, plays or sets aside.
-    pub(super) fn journal(&self) -> u64 {
+    pub(super) fn journal_id(&self) -> u64 {
         if self.is_migration {
-            return self.site.journal(1);
+            return self.site.journal_id(1);
         }
         let term = match self.site.role {
             Role::Fencing { term, .. } => term,
             _ => self.site.term,
         };
-        self.site.journal(term)
+        self.site.journal_id(term)
     }
 }
 
-/// Replaces the file [`STATE`] atomically and durably.
+/// Replaces the file [`STATE_FILE`] atomically and durably.
 fn replace_file(folder: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let path = folder.join(STATE);
+    let path = folder.join(STATE_FILE);
     let next = path.with_extension("new");
     let mut file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
     file.write_all(bytes)?;
@@ -104,38 +105,38 @@ pub(super) struct State {
     pub(super) recording: Option<Arc<Recording>>,
     pub(super) progress: Progress,
     pub(super) problems: Problems,
-    /// The last word of the other link, and the number of its open connections to this one.
+    /// The last word of the other link.
     pub(super) peer: Option<Standing>,
-    pub(super) connections: usize,
+    pub(super) incoming_connections: usize,
     /// The shards that earlier recordings have copied.
-    pub(super) copies: u64,
+    pub(super) copied_shards: u64,
 }
 
 #[derive(Default)]
 pub(super) struct Problems {
-    /// The trouble of the role's work, and that of the connections between the links.
-    pub(super) work: Option<String>,
-    pub(super) broken: Option<String>,
+    pub(super) role_work: Option<String>,
+    /// The trouble of the connection on which this link sends.
+    pub(super) connection: Option<String>,
     /// Why the last batches that arrived are not in the spool.
-    pub(super) unstored: Option<String>,
+    pub(super) spool: Option<String>,
     /// Why the last switch was given up.
-    pub(super) abandoned: Option<String>,
+    pub(super) abandoned_switch: Option<String>,
 }
 
 impl State {
     fn connected_peer(&self) -> Option<&Standing> {
-        if self.connections > 0 { self.peer.as_ref() } else { None }
+        if self.incoming_connections > 0 { self.peer.as_ref() } else { None }
     }
 
     /// The other link, if it is connected and plays our journal.
-    pub(super) fn standby(&self) -> Option<&Standing> {
+    pub(super) fn connected_standby(&self) -> Option<&Standing> {
         self.connected_peer().filter(|peer| peer.site.follows(&self.site))
     }
 
     /// The problem that begins at this site.
     pub(super) fn own_problem(&self) -> Option<String> {
         let recorded = self.recording.as_ref().and_then(|recording| recording.status().problem);
-        self.problems.work.clone().or(self.problems.unstored.clone()).or(recorded)
+        self.problems.role_work.clone().or(self.problems.spool.clone()).or(recorded)
     }
 }
 
@@ -171,7 +172,7 @@ impl Link {
     }
 
     /// Changes the state, and wakes all threads that wait for that or for the spool.
-    pub(super) fn change(&self, change: impl FnOnce(&mut State)) {
+    pub(super) fn change_state(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state();
         let spool = Arc::clone(&state.spool);
         change(&mut state);
@@ -182,7 +183,7 @@ impl Link {
 
     /// Wakes all threads that wait for the state or for the spool.
     pub(super) fn wake(&self) {
-        self.change(|_| {});
+        self.change_state(|_| {});
     }
 
     /// Waits until the condition holds. Returns false after `limit`.
@@ -208,17 +209,17 @@ impl Link {
 
     pub(super) fn report(&self) -> Report {
         let state = self.state();
-        let following = state.peer.as_ref().filter(|peer| peer.site.follows(&state.site));
-        let time = following.map_or(state.progress.time, |peer| peer.progress.time);
-        let problem = self.problem(&state).or_else(|| self.why_behind(&state, time).map(str::to_owned));
-        let recent_copies = state.recording.as_ref().map_or(0, |recording| recording.status().copies);
+        let standby = state.peer.as_ref().filter(|peer| peer.site.follows(&state.site));
+        let whole_at = standby.map_or(state.progress.whole_at, |peer| peer.progress.whole_at);
+        let problem = self.problem(&state).or_else(|| self.why_behind(&state, whole_at).map(str::to_owned));
+        let recently_copied = state.recording.as_ref().map_or(0, |recording| recording.status().copied_shards);
         Report {
             site: state.site,
-            other: self.describe_other(&state),
-            time,
-            lag_ms: time.map(|time| age(time).as_millis() as u64),
-            copies: state.copies + recent_copies,
-            journal_bytes: state.spool.index().bytes,
+            other_side: self.describe_other(&state),
+            whole_at,
+            lag_ms: whole_at.map(|time| age(time).as_millis() as u64),
+            copied_shards: state.copied_shards + recently_copied,
+            journal_bytes: state.spool.index().total_bytes,
             problem,
         }
     }
@@ -237,8 +238,9 @@ impl Link {
     /// The most urgent problem of this site, of the way between the sites, or of the other site.
     fn problem(&self, state: &State) -> Option<String> {
         let peer = state.connected_peer();
-        let is_own_first = self.foreign.is_some() || state.problems.work.is_some() || state.problems.unstored.is_some();
-        if !is_own_first && let Some(problem) = between(state, peer) {
+        let is_own_first =
+            self.foreign.is_some() || state.problems.role_work.is_some() || state.problems.spool.is_some();
+        if !is_own_first && let Some(problem) = problem_between_sites(state, peer) {
             return Some(problem);
         }
         if let Some(problem) = state.own_problem() {
@@ -248,13 +250,13 @@ impl Link {
         Some(format!("at the other site, {problem}"))
     }
 
-    /// `time` is that of the last whole batch that the standby has played.
-    fn why_behind(&self, state: &State, time: Option<UnixMs>) -> Option<&'static str> {
+    /// `whole_at` is that of the last whole batch that the standby has played.
+    fn why_behind(&self, state: &State, whole_at: Option<UnixMs>) -> Option<&'static str> {
         if matches!(state.site.role, Role::Fencing { .. }) {
             return Some("the other site was promoted, and this one sets its further writes aside");
         }
-        let is_migrated = self.foreign.is_some() && state.site.role.leads();
-        match time.map(age) {
+        let is_migrated = self.foreign.is_some() && state.site.role.writes_journal();
+        match whole_at.map(age) {
             None if !is_migrated => Some("the standby has reported no complete state yet"),
             Some(lag) if lag > GRACE => {
                 Some("the standby catches up. If the lag grows, the network or the standby is too slow")
@@ -265,19 +267,19 @@ impl Link {
 }
 
 /// The problem that lies between the two sites.
-fn between(state: &State, peer: Option<&Standing>) -> Option<String> {
+fn problem_between_sites(state: &State, peer: Option<&Standing>) -> Option<String> {
     let site = state.site;
-    let broken = state.problems.broken.as_deref();
+    let broken = state.problems.connection.as_deref();
     let text = match peer.map(|peer| peer.site) {
         None if matches!(site.role, Role::Closed { .. }) => {
             "a switch waits for the other link, and this site refuses writes. If the other site is lost, run quorate link promote here"
         }
         None => broken
             .unwrap_or("the other link doesn't connect to this one. Check that it runs, its --peer, and the network"),
-        Some(other) if other.role.leads() && site.role.leads() && other.pair != site.pair => {
+        Some(other) if other.role.writes_journal() && site.role.writes_journal() && other.pair_id != site.pair_id => {
             "both links have begun as a source. Start one with --standby and an empty --dir"
         }
-        Some(other) if other.pair != site.pair && other.pair != 0 && site.pair != 0 => {
+        Some(other) if other.pair_id != site.pair_id && other.pair_id != 0 && site.pair_id != 0 => {
             "the source's link has begun anew, so the standby keeps its data. If that link has a wrong --dir, correct it. Otherwise \
              quorate link rejoin at the standby replaces the data"
         }

@@ -32,11 +32,11 @@ pub(crate) fn users(catalog: &Catalog) -> BTreeMap<&[u8], Vec<&[u8]>> {
     users
 }
 
-/// The requests that turn the users `present` into the users `wanted`, by name. Only users in `former` are deleted.
+/// The requests that turn the users `present` into the users `wanted`, by name. Only users in `former_users` are deleted.
 fn user_requests<'c>(
     present: &'c Catalog,
     wanted: &'c Catalog,
-    former: &BTreeSet<Vec<u8>>,
+    former_users: &BTreeSet<Vec<u8>>,
 ) -> Vec<(&'c [u8], Vec<&'c [u8]>)> {
     let present = users(present);
     let wanted = users(wanted);
@@ -49,7 +49,7 @@ fn user_requests<'c>(
         }
     }
     for &name in present.keys() {
-        if former.contains(name) && !wanted.contains_key(name) {
+        if former_users.contains(name) && !wanted.contains_key(name) {
             requests.push((name, vec![b"ACL".as_slice(), b"DELUSER", name]));
         }
     }
@@ -58,10 +58,11 @@ fn user_requests<'c>(
 
 /// Returns false if the server has no file for its users.
 fn save_users(connection: &mut Connection) -> Result<bool> {
-    if connection.accepts(&["ACL", "SAVE"])? {
+    let is_saved = connection.try_call(&["ACL", "SAVE"])?;
+    if is_saved {
         return Ok(true);
     }
-    connection.accepts(&["CONFIG", "REWRITE"])
+    connection.try_call(&["CONFIG", "REWRITE"])
 }
 
 impl KeptUsers {
@@ -79,13 +80,13 @@ impl KeptUsers {
         Ok(kept)
     }
 
-    /// Gives one server the catalog. It also loses the users in `former` that the catalog doesn't have.
-    pub(crate) fn give(
+    /// Gives one server the catalog. It also loses the users in `former_users` that the catalog doesn't have.
+    pub(crate) fn give_catalog(
         &self,
         target: &Deployment,
         server: &Facts,
         catalog: &Catalog,
-        former: &BTreeSet<Vec<u8>>,
+        former_users: &BTreeSet<Vec<u8>>,
     ) -> Result<()> {
         let mut connection = target.connect(server, GRACE)?;
         let has_slots = server.is_primary && !server.slots.is_empty();
@@ -97,31 +98,32 @@ impl KeptUsers {
         let lines = items(connection.call(&["ACL", "LIST"])?)?.into_iter().map(bytes).collect();
         let present = Catalog { users: lines, ..Catalog::default() };
         let kept = self.names_at(target, &mut connection)?;
-        let mut requests = user_requests(&present, catalog, former);
+        let mut requests = user_requests(&present, catalog, former_users);
         requests.retain(|(name, _)| !kept.contains(*name));
-        let gets_users_from_primaries = server.plain.is_some() && !has_slots;
+        let gets_users_from_primaries = server.plain_address.is_some() && !has_slots;
         if requests.is_empty() || gets_users_from_primaries {
             return Ok(());
         }
         // The plain port stores a change, and brings it to all nodes, also to later ones.
-        if let Some(plain) = &server.plain {
-            connection = target.access.connect(plain, GRACE)?;
+        if let Some(plain_address) = &server.plain_address {
+            connection = target.access.connect(plain_address, GRACE)?;
         }
         let mut result = Ok(());
         for (name, request) in requests {
             let reply = connection.ask(&request)?;
             // The other users are still set, and the first error is returned.
             if result.is_ok()
-                && let Err(error) = connection.judge(reply)
+                && let Err(error) = connection.require_success(reply)
             {
                 let name = name.escape_ascii();
                 result = Err(error.context(format!("can't set the user {name}; --keep-user skips it")));
             }
         }
-        if server.plain.is_some() {
+        if server.plain_address.is_some() {
             return result;
         }
-        if !save_users(&mut connection)? {
+        let is_saved = save_users(&mut connection)?;
+        if !is_saved {
             let address = &server.address;
             log(format_args!("{address} can't save its users, and loses them at a restart. Give it an aclfile"));
         }

@@ -12,16 +12,18 @@ use quorate_resp::{Limits, Parsed, RequestParser, encode_request};
 use quorate_stdx::{SLOTS, Slots};
 use quorate_values::ValueRef;
 
-use crate::timing::Lasting;
+use crate::timing::LastingError;
 
 /// Most bytes of one command or value.
-const LONGEST: usize = crate::frame::LONGEST / 2;
+const MAX_COMMAND_BYTES: usize = crate::frame::MAX_BATCH_BYTES / 2;
+
+/// A request is unknown or malformed.
+struct CantReplay;
 
 pub(super) struct Decoder {
     place: Place,
     is_clustered: bool,
-    /// The beginning of a request.
-    input: Vec<u8>,
+    partial_request: Vec<u8>,
     parser: RequestParser,
     ops: VecDeque<Op>,
     is_in_transaction: bool,
@@ -68,7 +70,10 @@ pub(super) fn write_of(entry: &rdb::Entry<'_>, db: u16) -> anyhow::Result<(Op, u
             write(db, &[b"RESTORE", key, at.as_deref().unwrap_or("0").as_bytes(), &payload, b"REPLACE", b"ABSTTL"])
         }
     };
-    ensure!(length <= LONGEST, Lasting(format!("the key {} has more than 1 GiB. Divide it", key.escape_ascii())));
+    ensure!(
+        length <= MAX_COMMAND_BYTES,
+        LastingError(format!("the key {} has more than 1 GiB. Divide it", key.escape_ascii()))
+    );
     Ok((op, length))
 }
 
@@ -77,7 +82,7 @@ impl Decoder {
         Decoder {
             place,
             is_clustered,
-            input: Vec::new(),
+            partial_request: Vec::new(),
             parser: RequestParser::default(),
             ops: VecDeque::new(),
             is_in_transaction: false,
@@ -87,48 +92,48 @@ impl Decoder {
 
     /// The events that these bytes complete. The error says what the primary has sent.
     pub(super) fn read(&mut self, bytes: &[u8]) -> Result<Vec<Event>, String> {
-        let mut input = std::mem::take(&mut self.input);
+        let mut input = std::mem::take(&mut self.partial_request);
         let mut parser = std::mem::take(&mut self.parser);
         let mut events = Vec::new();
-        let mut at = 0;
+        let mut parsed_bytes = 0;
         input.extend_from_slice(bytes);
         loop {
-            let length = match parser.parse(&input[at..], &Limits::authenticated(LONGEST)) {
-                Parsed::Request(length) if length <= LONGEST => length,
-                Parsed::Incomplete(_) if input.len() - at <= LONGEST => break,
+            let length = match parser.parse(&input[parsed_bytes..], &Limits::authenticated(MAX_COMMAND_BYTES)) {
+                Parsed::Request(length) if length <= MAX_COMMAND_BYTES => length,
+                Parsed::Incomplete(_) if input.len() - parsed_bytes <= MAX_COMMAND_BYTES => break,
                 Parsed::Error(error) => return Err(format!("bytes that are no command: {error}")),
                 _ => return Err("a command of more than 1 GiB".to_owned()),
             };
-            let request = &input[at..at + length];
+            let request = &input[parsed_bytes..parsed_bytes + length];
             let words = Vec::from_iter(parser.arguments(request));
-            if self.follow(&words, request).is_none() {
+            let decoded = self.decode_request(&words, request);
+            if let Err(CantReplay) = decoded {
                 let shown_length = words[0].len().min(64);
                 let name = words[0][..shown_length].escape_ascii();
                 return Err(format!("the command {name}, which Quorate can't replay"));
             }
             parser.clear();
-            at += length;
+            parsed_bytes += length;
             self.place.offset = self.place.offset.advance(length);
             if !self.is_in_transaction {
                 let ops = std::mem::take(&mut self.ops);
                 events.push(Event { end: self.place.offset, db: self.place.db, ops });
             }
         }
-        self.input = if at == 0 { input } else { input[at..].to_vec() };
+        self.partial_request = if parsed_bytes == 0 { input } else { input[parsed_bytes..].to_vec() };
         self.parser = parser;
         Ok(events)
     }
 
-    /// `None` if the request can't be replayed.
-    fn follow(&mut self, words: &[&[u8]], request: &[u8]) -> Option<()> {
+    fn decode_request(&mut self, words: &[&[u8]], request: &[u8]) -> Result<(), CantReplay> {
         if words.is_empty() {
-            return Some(());
+            return Ok(());
         }
-        let Some(spec) = spec_of(words) else { return self.follow_other(words) };
+        let Some(spec) = spec_of(words) else { return self.decode_keyless_request(words) };
         let args = Args::new(words);
         let db = self.place.db;
         let mut slots = spec.keys_of(args).map(slot_of);
-        let slot = slots.next()?;
+        let slot = slots.next().ok_or(CantReplay)?;
         let has_other_slots = slots.any(|other| other != slot);
         let reaches_unnamed_keys = !self.is_clustered && spec.reaches.is_some_and(|reaches| reaches(args));
         let spans_slots = has_other_slots || reaches_unnamed_keys;
@@ -150,16 +155,19 @@ impl Decoder {
             }
             self.ops.push_back(Op::Write { slot, db, request: request.to_vec(), spans_slots });
         }
-        Some(())
+        Ok(())
     }
 
-    /// Follows a command that names no keys.
-    fn follow_other(&mut self, words: &[&[u8]]) -> Option<()> {
-        let number = |at: usize| std::str::from_utf8(words.get(at)?).ok()?.parse::<u16>().ok();
-        let trim = |first_at, last_at| {
-            let first = number(first_at)?;
-            let last = number(last_at).filter(|last| *last < SLOTS)?;
-            Some(Op::Trim(Slots::of_range(first, last)))
+    fn decode_keyless_request(&mut self, words: &[&[u8]]) -> Result<(), CantReplay> {
+        let word = |index: usize| words.get(index).ok_or(CantReplay);
+        let number = |index: usize| -> Result<u16, CantReplay> {
+            let text = std::str::from_utf8(word(index)?).map_err(|_| CantReplay)?;
+            text.parse().map_err(|_| CantReplay)
+        };
+        let trim = |first_index, last_index| {
+            let first = number(first_index)?;
+            let last = number(last_index)?;
+            if last < SLOTS { Ok(Op::Trim(Slots::of_range(first, last))) } else { Err(CantReplay) }
         };
         match &words[0].to_ascii_lowercase()[..] {
             b"select" => self.place.db = number(1)?,
@@ -175,15 +183,16 @@ impl Decoder {
             b"swapdb" => self.ops.push_back(Op::Swap(number(1)?, number(2)?)),
             b"function" => self.has_changed_functions = true,
             b"trimslots" => {
+                // TRIMSLOTS RANGES count first last [first last ...]
                 for at in (3..words.len()).step_by(2) {
                     self.ops.push_back(trim(at, at + 1)?);
                 }
             }
-            b"cluster" if words.get(1)?.eq_ignore_ascii_case(b"flushslot") => self.ops.push_back(trim(2, 2)?),
+            b"cluster" if word(1)?.eq_ignore_ascii_case(b"flushslot") => self.ops.push_back(trim(2, 2)?),
             b"cluster" | b"publish" | b"spublish" | b"replconf" | b"script" => {}
-            _ => return None,
+            _ => return Err(CantReplay),
         }
-        Some(())
+        Ok(())
     }
 }
 

@@ -18,14 +18,16 @@ use crate::deployment::{Deployment, Facts};
 use crate::frame::{BatchId, Frame};
 use crate::process::log;
 use crate::spool::Spool;
-use crate::timing::{GRACE, HEARTBEAT, Lasting, PATIENCE, POLL, REPLAY, RETRY, SILENCE, now, pause};
+use crate::timing::{
+    GRACE, HEARTBEAT, LastingError, PATIENCE, POLL_INTERVAL, REPLAY_WINDOW, RETRY_PAUSE, SILENCE_LIMIT, now, pause,
+};
 use crate::units::shown_size;
 
 pub(super) enum Input {
     /// From the threads of the feed with this number.
     Feed(u64, News),
     Cut,
-    WantBase {
+    RequestBase {
         after: u64,
     },
     Stop,
@@ -38,15 +40,14 @@ struct Feed {
     stream: Option<StreamId>,
     questions: Sender<Question>,
     closers: Vec<Closer>,
-    /// Whether the primary has begun a snapshot for it.
-    has_copied: bool,
+    has_begun_snapshot: bool,
     /// `None` once the rate of writes is measured.
-    measurement: Option<Measurement>,
+    rate_measurement: Option<RateMeasurement>,
 }
 
 /// The time and the offset from which the rate of writes is measured.
 #[derive(Clone, Copy)]
-struct Measurement {
+struct RateMeasurement {
     since: Instant,
     offset: u64,
 }
@@ -56,7 +57,7 @@ struct Failure {
     at: Instant,
     error: anyhow::Error,
     /// It doubles with each snapshot in a row that fails, because those are expensive for the source.
-    pause: Duration,
+    backoff: Duration,
 }
 
 /// The parts of a recording that its driver is given.
@@ -72,14 +73,14 @@ pub(super) struct Driver {
     job: Job,
     recorder: Recorder,
     feeds: BTreeMap<u64, Feed>,
-    last_feed: u64,
+    last_feed_number: u64,
     /// By the primary's process.
-    failures: BTreeMap<String, Failure>,
-    polled: Mono,
+    last_failures: BTreeMap<String, Failure>,
+    polled_at: Mono,
     /// The time of the last request for a cut, or of the last change of functions.
-    urged: Mono,
+    urged_at: Mono,
     /// A base must get a higher number than this.
-    floor: u64,
+    base_floor: u64,
 }
 
 impl Driver {
@@ -88,11 +89,11 @@ impl Driver {
             job,
             recorder: Recorder::default(),
             feeds: BTreeMap::new(),
-            last_feed: 0,
-            failures: BTreeMap::new(),
-            polled: Mono::default(),
-            urged: Mono::default(),
-            floor: 0,
+            last_feed_number: 0,
+            last_failures: BTreeMap::new(),
+            polled_at: Mono::default(),
+            urged_at: Mono::default(),
+            base_floor: 0,
         }
     }
 
@@ -100,8 +101,8 @@ impl Driver {
     pub(super) fn run(mut self, inputs: &Receiver<Input>) {
         while let Err(error) = self.record(inputs) {
             self.feeds.clear();
-            self.publish(Some(&error));
-            let deadline = Instant::now() + SILENCE;
+            self.publish_status(Some(&error));
+            let deadline = Instant::now() + SILENCE_LIMIT;
             while let Ok(input) = inputs.recv_deadline(deadline) {
                 if matches!(input, Input::Stop) {
                     return;
@@ -112,9 +113,10 @@ impl Driver {
 
     fn record(&mut self, inputs: &Receiver<Input>) -> Result<()> {
         // A recording that has paused goes on only when a quarter of the spool is free.
-        self.await_room(self.job.spool.limit / 4 * 3, Duration::ZERO)?;
+        let resume_bytes = self.job.spool.max_bytes / 4 * 3;
+        self.await_room(resume_bytes, Duration::ZERO)?;
         let checkpoint = self.job.spool.index().checkpoint.clone();
-        let start = now().mono;
+        let started_at = now().mono;
         self.recorder = Recorder::default();
         if !checkpoint.is_empty() {
             let checkpoint = Checkpoint::decode(&checkpoint).context("the spool is of a later version")?;
@@ -122,72 +124,77 @@ impl Driver {
         } else if !self.job.options.skips_copy {
             self.recorder.start_over(now());
         }
-        let mut reviewed: Option<Instant> = None;
+        let mut reviewed_at: Option<Instant> = None;
         loop {
-            if reviewed.is_none_or(|at| at.elapsed() >= POLL) {
-                reviewed = Some(Instant::now());
-                self.review(start);
+            if reviewed_at.is_none_or(|at| at.elapsed() >= POLL_INTERVAL) {
+                reviewed_at = Some(Instant::now());
+                self.review_feeds(started_at);
             }
-            let wait = self.poll();
-            let first = inputs.recv_timeout(wait).ok();
-            let queued = inputs.try_iter().take(super::QUEUE);
+            let until_next_poll = self.poll_if_due();
+            let first = inputs.recv_timeout(until_next_poll).ok();
+            let queued = inputs.try_iter().take(super::QUEUE_LENGTH);
             for input in first.into_iter().chain(queued) {
                 match input {
                     Input::Feed(number, news) => self.on_news(number, news),
-                    Input::Cut => self.urged = now().mono,
-                    Input::WantBase { after } => self.on_want_base(after)?,
+                    Input::Cut => self.urged_at = now().mono,
+                    Input::RequestBase { after } => self.on_request_base(after)?,
                     Input::Stop => return Ok(()),
                 }
             }
             self.recorder.advance(now());
-            self.store()?;
-            self.await_room(self.job.spool.limit, SILENCE)?;
+            self.store_batches()?;
+            self.await_room(self.job.spool.max_bytes, SILENCE_LIMIT)?;
         }
     }
 
     /// Lets a copy go no faster than the spool empties. A longer wait would fill the memory of the primaries.
-    fn await_room(&self, most: u64, limit: Duration) -> Result<()> {
-        let start = Instant::now();
-        let size = self.job.spool.limit;
-        while self.job.options.is_limited && self.job.spool.index().surplus() > most {
-            let is_waiting = start.elapsed() < limit;
-            ensure!(is_waiting, "the journal has reached --max-journal ({}), so recording pauses", shown_size(size));
-            pause(RETRY);
+    fn await_room(&self, max_bytes: u64, limit: Duration) -> Result<()> {
+        let started_at = Instant::now();
+        let spool_bytes = self.job.spool.max_bytes;
+        while self.job.options.pauses_when_full && self.job.spool.index().removable_bytes() > max_bytes {
+            let may_wait = started_at.elapsed() < limit;
+            ensure!(
+                may_wait,
+                "the journal has reached --max-journal ({}), so recording pauses",
+                shown_size(spool_bytes)
+            );
+            pause(RETRY_PAUSE);
         }
         Ok(())
     }
 
     /// Asks all primaries if that is due. Returns the time until the next poll.
-    fn poll(&mut self) -> Duration {
-        let is_urged = self.recorder.whole_as_of().is_none_or(|at| at < self.urged);
+    fn poll_if_due(&mut self) -> Duration {
+        let is_urged = self.recorder.last_whole_poll_at().is_none_or(|at| at < self.urged_at);
         let now = now();
         let is_busy = is_urged || self.recorder.wants_poll() || self.is_behind();
-        let interval = if is_busy { POLL } else { HEARTBEAT };
-        if now.mono.since(self.polled) >= interval {
-            self.polled = now.mono;
-            self.recorder.poll(now);
-            let question = Question { asked: now.mono, urged: self.urged };
+        let interval = if is_busy { POLL_INTERVAL } else { HEARTBEAT };
+        if now.mono.since(self.polled_at) >= interval {
+            self.polled_at = now.mono;
+            self.recorder.begin_poll(now);
+            let question = Question { asked_at: now.mono, urged_at: self.urged_at };
             // A poller that has ended has said so.
             for feed in self.feeds.values() {
                 let _ = feed.questions.send(question);
             }
         }
-        (self.polled + interval).since(now.mono)
+        (self.polled_at + interval).since(now.mono)
     }
 
     fn is_behind(&self) -> bool {
-        let has_old_poll = self.recorder.oldest_poll().is_some_and(|at| now().mono.since(at) > HEARTBEAT / 4);
-        has_old_poll || !self.recorder.missing().is_empty()
+        let has_old_poll = self.recorder.oldest_poll_at().is_some_and(|at| now().mono.since(at) > HEARTBEAT / 4);
+        has_old_poll || !self.recorder.missing_slots().is_empty()
     }
 
-    fn on_want_base(&mut self, after: u64) -> Result<()> {
-        self.store()?;
-        if self.job.spool.index().base <= after {
+    fn on_request_base(&mut self, after: u64) -> Result<()> {
+        // A base may still wait in the recorder, and the index must show it.
+        self.store_batches()?;
+        if self.job.spool.index().last_base <= after {
             self.feeds.clear();
-            self.floor = after;
+            self.base_floor = after;
             self.recorder.start_over(now());
         }
-        self.store()
+        self.store_batches()
     }
 
     fn on_news(&mut self, number: u64, news: News) {
@@ -196,27 +203,27 @@ impl Driver {
             (News::Connected(closer), _) => feed.closers.push(closer),
             (News::Failed(error), _) => self.end_feed(number, error),
             (News::Snapshot(snapshot), _) => {
-                if let Some(keys) = snapshot.keys {
+                if let Some(keys) = snapshot.key_count {
                     log(format_args!("Copying about {keys} keys from {}", feed.primary.address));
-                    self.job.shared.status.lock().copies += 1;
+                    self.job.shared.status.lock().copied_shards += 1;
                 }
                 feed.history = snapshot.place.history;
-                feed.has_copied = true;
+                feed.has_begun_snapshot = true;
                 feed.stream = Some(self.recorder.on_snapshot(now(), *snapshot));
             }
             (_, None) => {}
             (News::Continued(history), Some(id)) => {
                 log(format_args!("Continuing at {}", feed.primary.address));
                 feed.history = history;
-                self.recorder.on_continued(id, history, feed.primary.fork());
+                self.recorder.on_continued(id, history, feed.primary.fork_offset());
             }
             (News::Keys(writes), Some(id)) => self.recorder.on_keys(id, writes),
             (News::Copied, Some(id)) => self.recorder.on_copied(now(), id),
             (News::Events(events), Some(id)) => self.recorder.on_events(id, events),
-            (News::Functions, _) => self.urged = now().mono,
+            (News::Functions, _) => self.urged_at = now().mono,
             (News::Unreadable(error), Some(id)) => {
-                feed.has_copied = true;
-                self.recorder.remove(id);
+                feed.has_begun_snapshot = true;
+                self.recorder.remove_stream(id);
                 self.end_feed(number, error);
             }
             (News::Answer(answer), Some(id)) => {
@@ -231,97 +238,111 @@ impl Driver {
         if let Some(id) = feed.stream {
             self.recorder.on_disconnected(id);
         }
-        let before = self.failures.get(&feed.primary.process).map_or(Duration::ZERO, |failure| failure.pause);
-        let (least, most) = if !feed.has_copied {
-            (POLL, HEARTBEAT)
-        } else if error.is::<Lasting>() {
-            (GRACE, REPLAY)
+        let previous_backoff =
+            self.last_failures.get(&feed.primary.run_id).map_or(Duration::ZERO, |failure| failure.backoff);
+        let (min_backoff, max_backoff) = if !feed.has_begun_snapshot {
+            (POLL_INTERVAL, HEARTBEAT)
+        } else if error.is::<LastingError>() {
+            (GRACE, REPLAY_WINDOW)
         } else {
-            (POLL, PATIENCE)
+            (POLL_INTERVAL, PATIENCE)
         };
-        let pause = (before * 2).clamp(least, most);
-        self.failures.insert(feed.primary.process.clone(), Failure { at: Instant::now(), error, pause });
-        self.job.source.hurry();
+        let backoff = (previous_backoff * 2).clamp(min_backoff, max_backoff);
+        self.last_failures.insert(feed.primary.run_id.clone(), Failure { at: Instant::now(), error, backoff });
+        self.job.source.hurry_observers();
     }
 
     /// Ends the feeds of former primaries, and starts those of new ones.
-    fn review(&mut self, start: Mono) {
+    fn review_feeds(&mut self, started_at: Mono) {
         let primaries = self.job.source.primaries();
         for number in Vec::from_iter(self.feeds.keys().copied()) {
             let feed = self.feeds.get_mut(&number).expect("it was just listed");
-            let succeeds = |new: &Arc<Facts>| {
+            let is_successor = |new: &Arc<Facts>| {
                 !new.slots.common(&feed.primary.slots).is_empty() || new.previous_history() == feed.history
             };
-            let present = primaries.iter().find(|primary| primary.process == feed.primary.process);
-            let is_replaced = present.is_none() && primaries.iter().any(succeeds);
+            let present = primaries.iter().find(|primary| primary.run_id == feed.primary.run_id);
+            let is_replaced = present.is_none() && primaries.iter().any(is_successor);
             if let Some(present) = present {
                 feed.primary = Arc::clone(present);
             }
-            let is_given_up = feed.stream.is_some_and(|id| !self.recorder.has(id));
+            let is_given_up = feed.stream.is_some_and(|id| !self.recorder.has_stream(id));
             if is_replaced || is_given_up {
                 let error = anyhow!("{} has other slots now", feed.primary.address);
                 self.end_feed(number, error);
             }
         }
-        self.failures.retain(|_, failure| failure.at.elapsed() < failure.pause + PATIENCE);
+        self.last_failures.retain(|_, failure| failure.at.elapsed() < failure.backoff + PATIENCE);
         for primary in &primaries {
             self.start_feed(primary);
         }
         if self.is_behind() {
-            self.job.source.hurry();
+            self.job.source.hurry_observers();
         }
-        let problem = self.require_recent_whole(&primaries, start).err();
-        self.publish(problem.as_ref());
+        let problem = self.require_recent_whole(&primaries, started_at).err();
+        self.publish_status(problem.as_ref());
     }
 
     fn start_feed(&mut self, primary: &Arc<Facts>) {
         // The target of a first slot migration is followed early, so that it needs no copy when it takes the slots.
-        let is_needed = !primary.slots.is_empty() || (primary.is_ours && primary.info.keys() > 0);
-        let is_due = self.failures.get(&primary.process).is_none_or(|failure| primary.at > failure.at + failure.pause);
-        let has_feed = self.feeds.values().any(|feed| feed.primary.process == primary.process);
+        let is_needed = !primary.slots.is_empty() || (primary.has_journal_command && primary.info.keys() > 0);
+        let is_due = self
+            .last_failures
+            .get(&primary.run_id)
+            .is_none_or(|failure| primary.asked_at > failure.at + failure.backoff);
+        let has_feed = self.feeds.values().any(|feed| feed.primary.run_id == primary.run_id);
         if !is_needed || !is_due || has_feed {
             return;
         }
         let history = primary.history();
-        let previous = primary.previous_history();
-        if primary.slots.is_empty() && self.feeds.values().any(|feed| feed.history == previous) {
+        let previous_history = primary.previous_history();
+        if primary.slots.is_empty() && self.feeds.values().any(|feed| feed.history == previous_history) {
             return;
         }
-        let (stream, place) = self.recorder.reconnect(&[history, previous]).unzip();
+        let (stream, place) = self.recorder.reconnect(&[history, previous_history]).unzip();
         let (questions, receiver) = crossbeam_channel::unbounded();
         let inputs = self.job.inputs.clone();
-        self.last_feed += 1;
-        let number = self.last_feed;
+        self.last_feed_number += 1;
+        let number = self.last_feed_number;
         let primary = Arc::clone(primary);
         let follower = Follower {
             source: Arc::clone(&self.job.source),
             primary: Arc::clone(&primary),
             registration: self.job.options.registration.clone(),
-            skips_copy: self.job.options.skips_copy && self.job.spool.index().last() == 0,
+            skips_copy: self.job.options.skips_copy && self.job.spool.index().last_number() == 0,
             tell: Arc::new(move |news| {
                 inputs.send(Input::Feed(number, news)).map_err(|_| anyhow!("the recording has ended"))
             }),
         };
         follower::start(follower, place, receiver);
-        let measurement = Some(Measurement { since: primary.at, offset: primary.info.number("master_repl_offset") });
-        let feed = Feed { primary, history, stream, questions, closers: Vec::new(), has_copied: false, measurement };
+        let rate_measurement =
+            Some(RateMeasurement { since: primary.asked_at, offset: primary.info.number("master_repl_offset") });
+        let feed = Feed {
+            primary,
+            history,
+            stream,
+            questions,
+            closers: Vec::new(),
+            has_begun_snapshot: false,
+            rate_measurement,
+        };
         self.feeds.insert(number, feed);
     }
 
     /// The error says why there is no recent whole batch.
-    fn require_recent_whole(&self, primaries: &[Arc<Facts>], start: Mono) -> Result<()> {
-        let missing = self.recorder.missing();
-        let mut lacking = primaries.iter().filter(|primary| !primary.slots.common(&missing).is_empty());
-        let failure = lacking.find_map(|primary| self.failures.get(&primary.process)).map(|failure| &failure.error);
+    fn require_recent_whole(&self, primaries: &[Arc<Facts>], started_at: Mono) -> Result<()> {
+        let missing = self.recorder.missing_slots();
+        let mut unfollowed = primaries.iter().filter(|primary| !primary.slots.common(&missing).is_empty());
+        let failure =
+            unfollowed.find_map(|primary| self.last_failures.get(&primary.run_id)).map(|failure| &failure.error);
         if let Some(error) = failure
-            && error.is::<Lasting>()
+            && error.is::<LastingError>()
         {
-            bail!(Lasting(format!("{error:#}")));
+            bail!(LastingError(format!("{error:#}")));
         }
-        let is_first_copy = self.recorder.is_copying() && self.job.spool.index().whole.is_none();
+        let is_first_copy = self.recorder.is_copying() && self.job.spool.index().last_whole.is_none();
         ensure!(!is_first_copy, "the first copy is under way");
-        let last_whole = self.recorder.whole_as_of().unwrap_or(start);
-        if now().mono.since(last_whole) < SILENCE {
+        let last_whole_at = self.recorder.last_whole_poll_at().unwrap_or(started_at);
+        if now().mono.since(last_whole_at) < SILENCE_LIMIT {
             return Ok(());
         }
         if let Some(error) = failure {
@@ -330,46 +351,47 @@ impl Driver {
         if let Some(Feed { primary, .. }) = self.feeds.values().find(|feed| feed.stream.is_none()) {
             bail!("{} has not begun its snapshot yet", primary.address);
         }
-        self.job.source.require_all(&Slots::all().without(&missing))?;
+        self.job.source.require_all_slots(&Slots::all().without(&missing))?;
         ensure!(!self.recorder.is_copying(), "a shard is copied again");
-        self.job.source.all_primaries()?;
+        self.job.source.primaries_of_all_slots()?;
         bail!("a primary is slow to confirm its writes, or they come faster than they can be recorded")
     }
 
-    fn publish(&self, problem: Option<&anyhow::Error>) {
+    fn publish_status(&self, problem: Option<&anyhow::Error>) {
         let mut status = self.job.shared.status.lock();
         status.problem = problem.map(|problem| format!("{problem:#}"));
-        status.is_lasting = problem.is_some_and(anyhow::Error::is::<Lasting>);
+        status.is_problem_lasting = problem.is_some_and(anyhow::Error::is::<LastingError>);
         status.is_copying = self.recorder.is_copying();
         self.job.shared.changed.notify_all();
     }
 
-    fn store(&mut self) -> Result<()> {
-        let BatchId { mut number, checksum: mut previous } = self.job.spool.index().end();
+    fn store_batches(&mut self) -> Result<()> {
+        let BatchId { mut number, checksum: mut previous_checksum } = self.job.spool.index().last_id();
         let mut frames = Vec::new();
-        let mut whole = None;
+        let mut last_whole_number = None;
         for batch in self.recorder.take_batches() {
             if batch.header.kind == Kind::Base {
-                number = number.max(self.floor);
+                number = number.max(self.base_floor);
             }
             number += 1;
             if batch.header.kind == Kind::Whole {
-                whole = Some(number);
+                last_whole_number = Some(number);
             }
             let position = Position { journal: self.job.spool.journal, batch: number };
-            let frame = Frame::new(position, previous, batch.header, &batch.entries)?;
-            previous = frame.checksum;
+            let frame = Frame::new(position, previous_checksum, batch.header, &batch.entries)?;
+            previous_checksum = frame.checksum;
             frames.push(frame);
             if let Some(checkpoint) = batch.checkpoint {
                 self.job.spool.append(&frames, checkpoint.encode())?;
                 frames.clear();
             }
         }
-        if let Some(number) = whole
-            && let Some(asked) = self.recorder.whole_as_of()
+        if let Some(number) = last_whole_number
+            && let Some(asked_at) = self.recorder.last_whole_poll_at()
         {
-            self.failures.retain(|_, failure| failure.error.is::<Lasting>() || failure.at.elapsed() < SILENCE);
-            self.job.shared.status.lock().last_whole = Some(WholeBatch { asked, number });
+            self.last_failures
+                .retain(|_, failure| failure.error.is::<LastingError>() || failure.at.elapsed() < SILENCE_LIMIT);
+            self.job.shared.status.lock().last_whole = Some(WholeBatch { asked_at, number });
             self.job.shared.changed.notify_all();
         }
         Ok(())
@@ -379,17 +401,17 @@ impl Driver {
 impl Feed {
     /// Warns once if the primary's backlog would not cover a restart of this process.
     fn check_backlog(&mut self, offset: u64) {
-        let Some(measurement) = self.measurement else { return };
-        if measurement.since.elapsed() <= PATIENCE {
+        let Some(rate_measurement) = self.rate_measurement else { return };
+        if rate_measurement.since.elapsed() <= PATIENCE {
             return;
         }
-        self.measurement = None;
-        let written = offset.saturating_sub(measurement.offset);
+        self.rate_measurement = None;
+        let written_bytes = offset.saturating_sub(rate_measurement.offset);
         let address = &self.primary.address;
-        if written > self.primary.info.number("repl_backlog_size") {
-            let size = shown_size(written);
+        if written_bytes > self.primary.info.number("repl_backlog_size") {
+            let written_size = shown_size(written_bytes);
             log(format_args!(
-                "{address} writes {size} a minute. Raise its repl-backlog-size to that, or a short break costs a new copy"
+                "{address} writes {written_size} a minute. Raise its repl-backlog-size to that, or a short break costs a new copy"
             ));
         }
     }

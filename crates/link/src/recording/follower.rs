@@ -17,14 +17,15 @@ use super::poller::{Poller, Question};
 use crate::connection::{Closer, refusal};
 use crate::deployment::{Deployment, Facts};
 use crate::process::spawn;
-use crate::timing::{HEARTBEAT, Lasting, PATIENCE, POLL, pause};
+use crate::timing::{HEARTBEAT, LastingError, PATIENCE, POLL_INTERVAL, pause};
 
 /// Bytes to read at a time.
-const PIECE: usize = 256 << 10;
+const READ_BYTES: usize = 256 << 10;
+const MAX_LINE_BYTES: u64 = 1024;
 /// Offset 0 keeps a server without `capa journal` from counting us for WAIT.
 const ACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n$1\r\n0\r\n";
 
-const AFTER_UNREADABLE: &str = "Stop such writes, and delete their keys. A new copy is tried within ten minutes";
+const UNREADABLE_REMEDY: &str = "Stop such writes, and delete their keys. A new copy is tried within ten minutes";
 
 pub(super) enum News {
     Connected(Closer),
@@ -70,19 +71,19 @@ impl Follower {
         // A wrong role or a missing right must show before the primary takes a snapshot.
         let probe = Poller::connect(&self.source, &self.primary, &self.tell)?.probe()?;
         let connection = self.ask_for_stream(place)?;
-        let mut input = BufReader::with_capacity(PIECE, connection);
+        let mut input = BufReader::with_capacity(READ_BYTES, connection);
         let address = &self.primary.address;
         let answer = read_line(&mut input).context("PSYNC got no answer")?;
         let history = |word: &str| ReplId::parse(word.as_bytes()).context("PSYNC names an invalid replication ID");
         let words = Vec::from_iter(answer.split(' '));
         let place = match (words.as_slice(), place) {
-            (["+CONTINUE", id], Some(place)) => {
-                (self.tell)(News::Continued(history(id)?))?;
-                Place { history: history(id)?, ..place }
+            (["+CONTINUE", history_id], Some(place)) => {
+                (self.tell)(News::Continued(history(history_id)?))?;
+                Place { history: history(history_id)?, ..place }
             }
-            (["+FULLRESYNC", id, offset], _) => {
-                let place = Place { history: history(id)?, offset: Offset(offset.parse()?), db: 0 };
-                self.copy(&mut input, place, probe).with_context(|| format!("can't copy {address}"))?
+            (["+FULLRESYNC", history_id, offset], _) => {
+                let place = Place { history: history(history_id)?, offset: Offset(offset.parse()?), db: 0 };
+                self.read_snapshot(&mut input, place, probe).with_context(|| format!("can't copy {address}"))?
             }
             _ => return Err(refusal(address, answer.trim_start_matches('-'), "QUORATE_AUTH")),
         };
@@ -92,13 +93,13 @@ impl Follower {
         start_thread(Arc::clone(&tell), move || {
             Poller::connect(&source, &primary, &tell)?.run(place.history, &questions, &tell)
         });
-        self.follow(input, place).with_context(|| format!("the stream of {address} has ended"))
+        self.follow_stream(input, place).with_context(|| format!("the stream of {address} has ended"))
     }
 
     fn ask_for_stream(&self, place: Option<Place>) -> Result<Connection> {
         let mut connection = self.source.connect(&self.primary, PATIENCE)?;
         (self.tell)(News::Connected(connection.closer()?))?;
-        if self.primary.is_ours {
+        if self.primary.has_journal_command {
             self.source.register_at(&mut connection, &self.registration)?;
         }
         connection.call(&["REPLCONF", "capa", "eof", "capa", "psync2", "capa", "journal"])?;
@@ -107,55 +108,55 @@ impl Follower {
         if self.skips_copy {
             connection.call(&["REPLCONF", "rdb-filter-only", "functions"])?;
         }
-        let id = place.map_or("?".to_owned(), |place| place.history.to_string());
-        let next = place.map_or(-1, |place| place.offset.0 as i64 + 1);
+        let history_id = place.map_or("?".to_owned(), |place| place.history.to_string());
+        let next_offset = place.map_or(-1, |place| place.offset.0 as i64 + 1);
         let mut request = Vec::new();
         let mut connection = connection.client.into_connection();
-        encode_request(&mut request, &["PSYNC", &id, &next.to_string()]);
+        encode_request(&mut request, &["PSYNC", &history_id, &next_offset.to_string()]);
         connection.write_all(&request)?;
         Ok(connection)
     }
 
     /// Reads the snapshot. Returns the place at which the stream begins.
-    fn copy(&self, input: &mut impl BufRead, mut place: Place, probe: Answer) -> Result<Place> {
+    fn read_snapshot(&self, input: &mut impl BufRead, mut place: Place, probe: Answer) -> Result<Place> {
         let framing = read_line(input)?;
         ensure!(framing.starts_with('$'), "it answers {framing}");
         let options = ReadOptions { sanitize: Sanitize::No, ..ReadOptions::default() };
-        let mut reader = rdb::Reader::new(&mut *input, options).map_err(unreadable)?;
-        let mut owns = if probe.logs_slots { Slots::none() } else { probe.service.serves };
+        let mut reader = rdb::Reader::new(&mut *input, options).map_err(snapshot_error)?;
+        let mut owned_slots = if probe.logs_owned_slots { Slots::none() } else { probe.service.serves };
         let mut ledger = Vec::new();
-        let mut item = reader.next().map_err(unreadable)?;
+        let mut item = reader.next().map_err(snapshot_error)?;
         while let Item::Aux { key, value } = item {
             match Op::of_record(&value) {
-                Some(Op::Owns(slots)) => owns = slots,
+                Some(Op::Owns(slots)) => owned_slots = slots,
                 None if key == b"repl-stream-db" => place.db = String::from_utf8_lossy(&value).parse().unwrap_or(0),
                 Some(record) => ledger.push(record),
                 None => {}
             }
-            item = reader.next().map_err(unreadable)?;
+            item = reader.next().map_err(snapshot_error)?;
         }
-        let previous = Some(self.primary.previous_history());
-        let keys = if self.skips_copy { None } else { Some(probe.keys) };
-        (self.tell)(News::Snapshot(Box::new(Snapshot { place, previous, owns, ledger, keys })))?;
+        let previous_history = Some(self.primary.previous_history());
+        let key_count = if self.skips_copy { None } else { Some(probe.key_count) };
+        (self.tell)(News::Snapshot(Box::new(Snapshot { place, previous_history, owned_slots, ledger, key_count })))?;
         let mut db = 0;
         let mut writes = Vec::new();
-        let mut bytes = 0;
+        let mut pending_bytes = 0;
         loop {
             match item {
                 Item::SelectDb(number) => db = u16::try_from(number).context("it has more than 65,536 databases")?,
                 Item::Entry(entry) => {
                     let (write, length) = write_of(&entry, db)?;
                     writes.push(write);
-                    bytes += length;
+                    pending_bytes += length;
                 }
                 Item::End { .. } => break,
                 _ => {}
             }
-            if bytes >= Batch::USUAL {
+            if pending_bytes >= Batch::USUAL_BYTES {
                 (self.tell)(News::Keys(std::mem::take(&mut writes)))?;
-                bytes = 0;
+                pending_bytes = 0;
             }
-            item = reader.next().map_err(unreadable)?;
+            item = reader.next().map_err(snapshot_error)?;
         }
         if let Some(mark) = framing.strip_prefix("$EOF:") {
             input.read_exact(&mut vec![0; mark.len()])?;
@@ -165,23 +166,23 @@ impl Follower {
         Ok(place)
     }
 
-    fn follow(&self, input: BufReader<Connection>, place: Place) -> Result<()> {
+    fn follow_stream(&self, input: BufReader<Connection>, place: Place) -> Result<()> {
         let mut piece = input.buffer().to_vec();
-        let mut count = input.buffer().len();
+        let mut read_bytes = input.buffer().len();
         let mut connection = input.into_inner();
         let mut decoder = Decoder::new(place, self.primary.cluster.is_some());
-        let mut acknowledged: Option<Instant> = None;
-        let mut heard = Instant::now();
-        piece.resize(PIECE, 0);
+        let mut acknowledged_at: Option<Instant> = None;
+        let mut heard_at = Instant::now();
+        piece.resize(READ_BYTES, 0);
         loop {
-            if acknowledged.is_none_or(|at| at.elapsed() >= HEARTBEAT) {
+            if acknowledged_at.is_none_or(|at| at.elapsed() >= HEARTBEAT) {
                 connection.write_all(ACK)?;
-                acknowledged = Some(Instant::now());
+                acknowledged_at = Some(Instant::now());
             }
-            let events = match decoder.read(&piece[..count]) {
+            let events = match decoder.read(&piece[..read_bytes]) {
                 Ok(events) => events,
                 Err(why) => {
-                    let error = Lasting(format!("{} has sent {why}. {AFTER_UNREADABLE}", self.primary.address));
+                    let error = LastingError(format!("{} has sent {why}. {UNREADABLE_REMEDY}", self.primary.address));
                     (self.tell)(News::Unreadable(error.into()))?;
                     return Ok(());
                 }
@@ -193,17 +194,17 @@ impl Follower {
             if !events.is_empty() {
                 (self.tell)(News::Events(events))?;
                 // Each wake-up of this thread costs the primary, so bytes may gather for a moment.
-                if count < PIECE / 16 {
-                    pause(POLL / 5);
+                if read_bytes < READ_BYTES / 16 {
+                    pause(POLL_INTERVAL / 5);
                 }
             }
-            count = match connection.read_within(&mut piece, HEARTBEAT)? {
+            read_bytes = match connection.read_within(&mut piece, HEARTBEAT)? {
                 Some(0) => bail!("the connection is closed"),
-                None if heard.elapsed() > PATIENCE => bail!("it is silent"),
+                None if heard_at.elapsed() > PATIENCE => bail!("it is silent"),
                 None => 0,
-                Some(count) => {
-                    heard = Instant::now();
-                    count
+                Some(read_bytes) => {
+                    heard_at = Instant::now();
+                    read_bytes
                 }
             };
         }
@@ -211,10 +212,10 @@ impl Follower {
 }
 
 /// Another attempt helps only if the connection was at fault.
-fn unreadable(error: rdb::Error) -> anyhow::Error {
+fn snapshot_error(error: rdb::Error) -> anyhow::Error {
     match error {
         rdb::Error::Io { .. } | rdb::Error::Truncated { .. } => error.into(),
-        _ => Lasting(error.to_string()).into(),
+        _ => LastingError(error.to_string()).into(),
     }
 }
 
@@ -223,8 +224,8 @@ fn read_line(input: &mut impl BufRead) -> Result<String> {
     let mut line = String::new();
     while line.trim().is_empty() {
         line.clear();
-        let count = input.take(1024).read_line(&mut line)?;
-        ensure!(count > 0, "the connection is closed");
+        let read_bytes = input.take(MAX_LINE_BYTES).read_line(&mut line)?;
+        ensure!(read_bytes > 0, "the connection is closed");
     }
     Ok(line.trim().to_owned())
 }

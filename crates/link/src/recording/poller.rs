@@ -15,14 +15,14 @@ use crate::timing::{HEARTBEAT, PATIENCE, now};
 
 #[derive(Clone, Copy)]
 pub(super) struct Question {
-    pub(super) asked: Mono,
+    pub(super) asked_at: Mono,
     /// The catalog must be newer than this.
-    pub(super) urged: Mono,
+    pub(super) urged_at: Mono,
 }
 
 pub(super) struct Poller {
     connection: Connection,
-    is_ours: bool,
+    has_journal_command: bool,
     is_clustered: bool,
 }
 
@@ -30,7 +30,11 @@ impl Poller {
     pub(super) fn connect(source: &Deployment, primary: &Facts, tell: &Tell) -> Result<Poller> {
         let connection = source.connect(primary, PATIENCE)?;
         tell(News::Connected(connection.closer()?))?;
-        Ok(Poller { connection, is_ours: primary.is_ours, is_clustered: primary.cluster.is_some() })
+        Ok(Poller {
+            connection,
+            has_journal_command: primary.has_journal_command,
+            is_clustered: primary.cluster.is_some(),
+        })
     }
 
     /// Asks everything once.
@@ -42,32 +46,41 @@ impl Poller {
     }
 
     pub(super) fn run(mut self, history: ReplId, questions: &Receiver<Question>, tell: &Tell) -> Result<()> {
-        let mut catalog_at = None;
+        let mut catalog_read_at = None;
         while let Ok(first) = questions.recv() {
             // One answer counts for all earlier polls.
             let question = questions.try_iter().last().unwrap_or(first);
-            let (present, mut answer) = self.ask(question.asked)?;
-            ensure!(present == history, "{} has a new replication ID", self.connection.address);
-            let is_old = |at: Mono| at < question.urged || question.asked.since(at) >= HEARTBEAT;
-            if answer.service.serves.has(0) && catalog_at.is_none_or(is_old) {
+            let (present_history, mut answer) = self.ask(question.asked_at)?;
+            ensure!(present_history == history, "{} has a new replication ID", self.connection.address);
+            let is_old = |at: Mono| at < question.urged_at || question.asked_at.since(at) >= HEARTBEAT;
+            if answer.service.serves.has(0) && catalog_read_at.is_none_or(is_old) {
                 answer.catalog = Some(read_catalog(&mut self.connection)?);
-                catalog_at = Some(question.asked);
+                catalog_read_at = Some(question.asked_at);
             }
             tell(News::Answer(Box::new(answer)))?;
         }
         Ok(())
     }
 
-    fn ask(&mut self, asked: Mono) -> Result<(ReplId, Answer)> {
-        let sent = now().mono;
-        let reply = if self.is_ours { self.ask_ours()? } else { self.ask_foreign()? };
+    fn ask(&mut self, asked_at: Mono) -> Result<(ReplId, Answer)> {
+        let sent_at = now().mono;
+        let reply = if self.has_journal_command { self.poll_by_journal()? } else { self.poll_by_info()? };
         let PollReply { history, offset, promoted, service, keys } = reply;
-        let promoted =
-            promoted.map(|age| Promotion { at: Mono(sent.0.saturating_sub(age.micros)), offset: age.offset });
-        Ok((history, Answer { asked, offset, service, keys, promoted, logs_slots: self.is_ours, catalog: None }))
+        let promotion =
+            promoted.map(|age| Promotion { at: Mono(sent_at.0.saturating_sub(age.micros)), offset: age.offset });
+        let answer = Answer {
+            asked_at,
+            offset,
+            service,
+            key_count: keys,
+            promotion,
+            logs_owned_slots: self.has_journal_command,
+            catalog: None,
+        };
+        Ok((history, answer))
     }
 
-    fn ask_ours(&mut self) -> Result<PollReply> {
+    fn poll_by_journal(&mut self) -> Result<PollReply> {
         let reply = self.connection.call(&["JOURNAL", "POLL"])?;
         let address = &self.connection.address;
         PollReply::decode(&bytes(reply))
@@ -75,7 +88,7 @@ impl Poller {
     }
 
     /// The slots are read last, so a slot that has left before the offset is not among them.
-    fn ask_foreign(&mut self) -> Result<PollReply> {
+    fn poll_by_info(&mut self) -> Result<PollReply> {
         let connection = &mut self.connection;
         let info = Info::read(&connection.call(&["INFO", "replication"])?);
         ensure!(info.is_primary(), "{} is no primary now", connection.address);

@@ -8,10 +8,10 @@ use crate::link::message::Order;
 use crate::link::set_aside;
 use crate::link::verify::Reader;
 use crate::spool::Spool;
-use crate::timing::{GRACE, Lasting, SILENCE, retry};
+use crate::timing::{GRACE, LastingError, SILENCE_LIMIT, retry};
 use crate::units::shown_time;
 
-const NOT_WHOLE: &str =
+const NOT_WHOLE_ERROR: &str =
     "the standby has no consistent state: its copy is not complete. --partial opens it with the keys that it has";
 
 /// How far a standby plays before it opens.
@@ -28,13 +28,13 @@ impl Worker {
         let role = self.saved.site.role;
         match (order, role) {
             (Order::Switch, Role::Standby) if self.saved.is_migration => {
-                let last = self.record().cut(GRACE).context("nothing was changed")?;
-                let played = self.catch_up(Until::LastWhole)?;
-                ensure!(played >= last, "nothing was changed; quorate link status shows why the target is behind");
+                let last = self.ensure_recording().await_cut(GRACE).context("nothing was changed")?;
+                let last_played = self.catch_up(Until::LastWhole)?;
+                ensure!(last_played >= last, "nothing was changed; quorate link status shows why the target is behind");
                 self.promote(Until::LastWhole)
             }
             (Order::Switch, Role::Source) if !self.saved.is_migration => {
-                self.link.state().problems.abandoned = None;
+                self.link.state().problems.abandoned_switch = None;
                 self.take_role(Role::Closing)?;
                 Ok(String::new())
             }
@@ -54,17 +54,17 @@ impl Worker {
     fn catch_up(&mut self, until: Until) -> Result<u64> {
         let spool = self.spool();
         // The first step fixes the goal, because batches may keep arriving.
-        let mut goal = None;
-        retry(GRACE, || self.player.refresh())?;
+        let mut goal_batch = None;
+        retry(GRACE, || self.player.refresh_positions())?;
         let mut step = || {
-            let Some(played) = self.locate(&spool)? else {
-                ensure!(until == Until::LastReceived, Lasting(NOT_WHOLE.to_owned()));
+            let Some(last_played) = self.align_positions(&spool)? else {
+                ensure!(until == Until::LastReceived, LastingError(NOT_WHOLE_ERROR.to_owned()));
                 return Ok(Some(0));
             };
-            let end = self.last_to_play(&spool, played, until)?;
-            let last = *goal.get_or_insert(end);
-            let played = self.play(&spool, played, last)?;
-            Ok((played >= last).then_some(last))
+            let end = self.last_to_play(&spool, last_played, until)?;
+            let last = *goal_batch.get_or_insert(end);
+            let last_played = self.play(&spool, last_played, last)?;
+            Ok((last_played >= last).then_some(last))
         };
         loop {
             if let Some(last) = retry(GRACE, &mut step)? {
@@ -73,51 +73,51 @@ impl Worker {
         }
     }
 
-    fn last_to_play(&self, spool: &Spool, played: u64, until: Until) -> Result<u64> {
+    fn last_to_play(&self, spool: &Spool, last_played: u64, until: Until) -> Result<u64> {
         if until == Until::LastReceived {
-            return Ok(spool.index().last());
+            return Ok(spool.index().last_number());
         }
-        if let Some(whole) = self.last_whole(spool, played) {
+        if let Some(whole) = self.last_whole(spool, last_played) {
             return Ok(whole.number);
         }
         // Right after a switch, the data are whole without any batch.
-        let is_start = played == 0 && self.saved.site.origin == Origin::Switch;
-        ensure!(is_start, Lasting(NOT_WHOLE.to_owned()));
+        let is_start = last_played == 0 && self.saved.site.origin == Origin::Switch;
+        ensure!(is_start, LastingError(NOT_WHOLE_ERROR.to_owned()));
         Ok(0)
     }
 
     fn promote(&mut self, until: Until) -> Result<String> {
         let site = self.saved.site;
         let batch = if site.role == Role::Standby { self.catch_up(until).context("nothing was changed")? } else { 0 };
-        let time = self.spool().index().whole_until(batch).map(|whole| shown_time(whole.time));
+        let time = self.spool().index().last_whole_until(batch).map(|whole| shown_time(whole.time));
         // A standby that has never met its source begins a pair of its own.
-        let is_alone = site.pair == 0;
+        let is_alone = site.pair_id == 0;
         let site = if is_alone { Site { role: site.role, ..Site::new_source(rand::random()) } } else { site };
         let refusal = || format!("nothing was changed: the role of this site is {}", site.role.name());
-        let promoted = site.promote(batch).with_context(refusal)?;
-        self.enter(promoted)?;
-        let kept = match (until, time) {
+        let promoted = site.promoted(batch).with_context(refusal)?;
+        self.enter_state(promoted)?;
+        let loss_text = match (until, time) {
             (Until::LastReceived, _) => " Keys and parts of transactions may be missing.".to_owned(),
             (Until::LastWhole, Some(time)) => format!(" Nothing is lost that was acknowledged before {time}."),
             (Until::LastWhole, None) => String::new(),
         };
-        let next = if self.saved.is_migration {
+        let other_side_text = if self.saved.is_migration {
             "The old servers still accept writes, and quorate link status reports any."
         } else if is_alone {
             "This link has never met the other site, and can't fence it. Stop that site yourself."
         } else {
             "The other site accepts writes until this link reaches it."
         };
-        Ok(format!("This site accepts writes now.{kept}\n{next}"))
+        Ok(format!("This site accepts writes now.{loss_text}\n{other_side_text}"))
     }
 
     fn rejoin(&mut self) -> Result<String> {
         let site = self.saved.site;
         let peer = self.link.state().peer.as_ref().map(|peer| peer.site);
         // A source that has begun anew has another pair, which this site joins.
-        let new_source = peer.filter(|peer| peer.pair != site.pair && peer.role.leads());
+        let new_source = peer.filter(|peer| peer.pair_id != site.pair_id && peer.role.writes_journal());
         retry(GRACE, || {
-            self.player.refresh()?;
+            self.player.refresh_positions()?;
             self.player.close_open_slots(Position::VOID)
         })?;
         // The users of a fenced site have come from its own time as the source, so the new source decides about them.
@@ -125,13 +125,13 @@ impl Worker {
             let catalog = Reader::new(&self.link.local).catalog()?;
             self.save(|saved| saved.note_users(&catalog))?;
         }
-        self.enter(Site { role: Role::Standby, ..new_source.unwrap_or(site) })?;
-        self.standby.accepted = self.spool().index().last();
+        self.enter_state(Site { role: Role::Standby, ..new_source.unwrap_or(site) })?;
+        self.standby.last_accepted = self.spool().index().last_number();
         Ok("This site is the standby, and takes the data of the source. quorate link status shows when it has them."
             .to_owned())
     }
 
-    fn end(&mut self, open: bool) -> Result<String> {
+    fn end(&mut self, opens_servers: bool) -> Result<String> {
         let site = self.saved.site;
         let link = std::sync::Arc::clone(&self.link);
         let is_settled = matches!(site.role, Role::Source | Role::Standby | Role::Fenced);
@@ -140,14 +140,14 @@ impl Worker {
         let is_migrated = self.saved.is_migration && site.role == Role::Source;
         if is_migrated && let Origin::Promotion { batch, .. } = site.origin {
             // The old servers may be gone already.
-            let cut = self.record().cut(SILENCE);
-            let last = cut.unwrap_or_else(|_| self.spool().index().last());
+            let cut = self.ensure_recording().await_cut(SILENCE_LIMIT);
+            let last = cut.unwrap_or_else(|_| self.spool().index().last_number());
             let files = set_aside::write(&self.spool(), batch, last, &link.options.dir)?;
             for file in files {
                 text += &format!("\nLater changes at the old servers are in {}.", file.display());
             }
         }
-        if open && !site.role.leads() {
+        if opens_servers && !site.role.writes_journal() {
             if site.role == Role::Standby {
                 let whole = self.catch_up(Until::LastWhole);
                 if whole.is_err() {
@@ -156,7 +156,7 @@ impl Worker {
                 }
             }
             retry(GRACE, || self.player.open_all())?;
-        } else if !site.role.leads() {
+        } else if !site.role.writes_journal() {
             text += " The servers refuse writes. To open them, send JOURNAL RELEASE to each primary, at the port that \
                      quorate status shows.";
         }
@@ -164,14 +164,14 @@ impl Worker {
         if let Some(recording) = recording {
             recording.stop();
         }
-        link.local.forget(&self.saved.name)?;
+        link.local.forget(&self.saved.link_name)?;
         if let Some(foreign) = &link.foreign
-            && foreign.all_primaries().is_ok()
+            && foreign.primaries_of_all_slots().is_ok()
         {
-            foreign.forget(&self.saved.name)?;
+            foreign.forget(&self.saved.link_name)?;
         }
         self.save(|saved| saved.is_ended = true)?;
-        Spool::remove(&link.options.dir, self.saved.journal())?;
+        Spool::remove(&link.options.dir, self.saved.journal_id())?;
         Ok(text)
     }
 }

@@ -18,15 +18,15 @@ use crate::recording::{read_catalog, slot_of};
 use crate::timing::{GRACE, PATIENCE, retry};
 
 /// Keys of one step. Each step costs two round trips between the sites.
-const PAGE: usize = 4000;
+const KEYS_PER_STEP: usize = 4000;
 /// Keys whose values a server may have to hold for us at a time.
-const PIPELINE: usize = 32;
+const KEYS_PER_PIPELINE: usize = 32;
 
 /// The scan of one primary.
 struct Scan {
     primary: Arc<Facts>,
     /// The databases that are left, the present one last.
-    dbs: Vec<u16>,
+    remaining_dbs: Vec<u16>,
     cursor: Vec<u8>,
 }
 
@@ -34,26 +34,26 @@ pub(in crate::link) struct Reader {
     servers: Arc<Deployment>,
     /// By process.
     connections: BTreeMap<String, Connection>,
-    scanned: Slots,
+    scanned_slots: Slots,
     scan: Option<Scan>,
 }
 
 impl Reader {
     pub(in crate::link) fn new(servers: &Arc<Deployment>) -> Reader {
-        Reader { servers: Arc::clone(servers), connections: BTreeMap::new(), scanned: Slots::none(), scan: None }
+        Reader { servers: Arc::clone(servers), connections: BTreeMap::new(), scanned_slots: Slots::none(), scan: None }
     }
 
     /// A connection is kept only if `work` succeeds.
     fn with_connection<T>(&mut self, primary: &Facts, work: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
-        let mut connection = match self.connections.remove(&primary.process) {
+        let mut connection = match self.connections.remove(&primary.run_id) {
             Some(connection) => connection,
             None => self.servers.connect(primary, GRACE)?,
         };
         let result = work(&mut connection);
         if result.is_ok() {
-            self.connections.insert(primary.process.clone(), connection);
+            self.connections.insert(primary.run_id.clone(), connection);
         } else {
-            self.servers.hurry();
+            self.servers.hurry_observers();
         }
         result
     }
@@ -61,7 +61,7 @@ impl Reader {
     fn at_owner_of_slot_0<T>(&mut self, work: impl Fn(&Deployment, &mut Connection) -> Result<T>) -> Result<T> {
         let servers = Arc::clone(&self.servers);
         retry(PATIENCE, || {
-            let primaries = servers.all_primaries()?;
+            let primaries = servers.primaries_of_all_slots()?;
             let primary =
                 primaries.into_iter().find(|primary| primary.slots.has(0)).context("slot 0 has no primary")?;
             self.with_connection(&primary, |connection| work(&servers, connection))
@@ -79,22 +79,22 @@ impl Reader {
     /// The next keys; `None` at the end. After a failover or a slot migration, the scan of these slots begins again.
     pub(super) fn scan(&mut self) -> Result<Option<Vec<Key>>> {
         retry(PATIENCE, || {
-            let primaries = self.servers.all_primaries()?;
-            let next = primaries.iter().find(|primary| !primary.slots.are_in(&self.scanned));
+            let primaries = self.servers.primaries_of_all_slots()?;
+            let next = primaries.iter().find(|primary| !primary.slots.are_in(&self.scanned_slots));
             let mut scan = match (self.scan.take(), next) {
                 (Some(scan), _) => scan,
                 (None, None) => return Ok(None),
                 (None, Some(primary)) => {
                     let reply = self.with_connection(primary, |connection| connection.call(&["INFO", "keyspace"]))?;
                     let info = Info::read(&reply);
-                    let dbs = info.numbered("db").map(|(db, _)| db as u16).collect();
-                    Scan { primary: Arc::clone(primary), dbs, cursor: b"0".to_vec() }
+                    let remaining_dbs = info.numbered("db").map(|(db, _)| db as u16).collect();
+                    Scan { primary: Arc::clone(primary), remaining_dbs, cursor: b"0".to_vec() }
                 }
             };
-            let wanted = scan.primary.slots.without(&self.scanned);
+            let wanted_slots = scan.primary.slots.without(&self.scanned_slots);
             let mut keys = Vec::new();
-            while keys.len() < PAGE
-                && let Some(&db) = scan.dbs.last()
+            while keys.len() < KEYS_PER_STEP
+                && let Some(&db) = scan.remaining_dbs.last()
             {
                 let reply = self.with_connection(&scan.primary, |connection| {
                     connection.call(&["SELECT", &db.to_string()])?;
@@ -102,25 +102,25 @@ impl Reader {
                 })?;
                 let Ok([cursor, names]) = <[Reply; 2]>::try_from(reply) else { bail!("SCAN has an unknown reply") };
                 let names = items(names)?.into_iter().map(bytes);
-                keys.extend(names.filter(|name| wanted.has(slot_of(name))).map(|name| Key { db, name }));
+                keys.extend(names.filter(|name| wanted_slots.has(slot_of(name))).map(|name| Key { db, name }));
                 scan.cursor = bytes(cursor);
                 if scan.cursor == b"0" {
-                    scan.dbs.pop();
+                    scan.remaining_dbs.pop();
                 }
             }
-            let is_done = scan.dbs.is_empty();
-            let mut covered = wanted;
+            let is_done = scan.remaining_dbs.is_empty();
+            let mut covered_slots = wanted_slots;
             if is_done && scan.primary.cluster.is_some() {
                 // The slots that we know may be a second old, and their keys may have left meanwhile.
                 let cluster = self.with_connection(&scan.primary, read_cluster)?;
-                covered = covered.common(&own_slots(&cluster));
+                covered_slots = covered_slots.common(&own_slots(&cluster));
             }
-            if covered.is_empty() {
-                self.servers.hurry();
+            if covered_slots.is_empty() {
+                self.servers.hurry_observers();
                 bail!("{} has other slots now", scan.primary.address);
             }
             if is_done {
-                self.scanned = self.scanned.and(&covered);
+                self.scanned_slots = self.scanned_slots.and(&covered_slots);
             } else {
                 self.scan = Some(scan);
             }
@@ -132,11 +132,12 @@ impl Reader {
     pub(super) fn digests(&mut self, keys: &[Key], horizon: UnixMs) -> Result<Vec<Option<u64>>> {
         retry(PATIENCE, || {
             let mut digests = vec![None; keys.len()];
-            for primary in self.servers.all_primaries()? {
-                let mut own = Vec::from_iter(keys.iter().zip(&mut digests).map(|(key, digest)| Lookup { key, digest }));
-                own.retain(|lookup| primary.slots.has(slot_of(&lookup.key.name)));
-                for of_db in own.chunk_by_mut(|left, right| left.key.db == right.key.db) {
-                    self.with_connection(&primary, |connection| read(connection, of_db, horizon))?;
+            for primary in self.servers.primaries_of_all_slots()? {
+                let mut lookups =
+                    Vec::from_iter(keys.iter().zip(&mut digests).map(|(key, digest)| Lookup { key, digest }));
+                lookups.retain(|lookup| primary.slots.has(slot_of(&lookup.key.name)));
+                for of_db in lookups.chunk_by_mut(|left, right| left.key.db == right.key.db) {
+                    self.with_connection(&primary, |connection| read_digests(connection, of_db, horizon))?;
                 }
             }
             Ok(digests)
@@ -151,13 +152,13 @@ struct Lookup<'l> {
 }
 
 /// Finds the digests of keys in one database.
-fn read(connection: &mut Connection, lookups: &mut [Lookup<'_>], horizon: UnixMs) -> Result<()> {
+fn read_digests(connection: &mut Connection, lookups: &mut [Lookup<'_>], horizon: UnixMs) -> Result<()> {
     match connection.ask(&["SELECT", &lookups[0].key.db.to_string()])? {
         // A database that doesn't exist has no keys.
         Reply::Error(error) if error.starts_with(b"ERR") => return Ok(()),
-        reply => connection.judge(reply)?,
+        reply => connection.require_success(reply)?,
     };
-    for pipeline in lookups.chunks_mut(PIPELINE) {
+    for pipeline in lookups.chunks_mut(KEYS_PER_PIPELINE) {
         for Lookup { key, .. } in &*pipeline {
             connection.client.push(&[b"DUMP".as_slice(), &key.name]);
             connection.client.push(&[b"PEXPIRETIME".as_slice(), &key.name]);
@@ -166,7 +167,9 @@ fn read(connection: &mut Connection, lookups: &mut [Lookup<'_>], horizon: UnixMs
         for lookup in pipeline {
             let value = connection.client.receive()?;
             let expiry = connection.client.receive()?;
-            if let (Reply::Bulk(payload), Reply::Int(expiry)) = (connection.judge(value)?, connection.judge(expiry)?) {
+            if let (Reply::Bulk(payload), Reply::Int(expiry)) =
+                (connection.require_success(value)?, connection.require_success(expiry)?)
+            {
                 let name = lookup.key.name.escape_ascii();
                 *lookup.digest =
                     digest(&payload, expiry, horizon).with_context(|| format!("can't read the key {name}"))?;
