@@ -90,7 +90,7 @@ pub fn set_name(session: &mut Session, name: &[u8]) -> Outcome {
         return Err(INVALID_NAME);
     }
     session.name = name.to_vec();
-    session.observes = observers::is_name(name);
+    session.is_observer = observers::is_name(name);
     Ok(())
 }
 
@@ -150,13 +150,13 @@ fn sync_replication(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn reply(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.is(2, "ON") {
-        cx.session.replies = ReplyMode::On;
+        cx.session.reply_mode = ReplyMode::On;
         cx.reply().ok();
     } else if args.is(2, "OFF") {
-        cx.session.replies = ReplyMode::Off;
+        cx.session.reply_mode = ReplyMode::Off;
     } else if args.is(2, "SKIP") {
-        if cx.session.replies != ReplyMode::Off {
-            cx.session.replies = ReplyMode::Skip;
+        if cx.session.reply_mode != ReplyMode::Off {
+            cx.session.reply_mode = ReplyMode::Skip;
         }
     } else {
         return Err(CommandError::Syntax);

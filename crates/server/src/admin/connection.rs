@@ -72,7 +72,7 @@ fn ping(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         super::journal::on_ping(cx, text);
     }
     // A Sentinel's first PING arrives before its connection is set aside. A PONG would end the failover.
-    if cx.session.observes
+    if cx.session.is_observer
         && let Some(error) = cx.data.commit_point.complaint(cx.data)
     {
         return Err(error);
@@ -120,7 +120,7 @@ fn quit(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 /// Authenticates the client if name and password are right. `word` is the name of its command, for the ACL log.
 fn let_in(cx: &mut Cx<'_, '_>, word: &[u8], user: &[u8], password: &[u8]) -> Outcome {
     if user == NODE_USER && cx.data.is_clustered && Secrets::of(&cx.data.config.load()).accept_password(password) {
-        cx.session.trust();
+        cx.session.become_superuser();
         return Ok(());
     }
     // In a transaction that changes users, this thread's own copy is outdated.
@@ -130,7 +130,7 @@ fn let_in(cx: &mut Cx<'_, '_>, word: &[u8], user: &[u8], password: &[u8]) -> Out
         guard::note(cx.data, cx.client, &cx.session, Reason::Auth, context, word, user);
         return Err(WRONG_LOGIN);
     };
-    cx.session.let_in(known, &published);
+    cx.session.log_in_as(known, &published);
     Ok(())
 }
 
@@ -237,7 +237,7 @@ fn reset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     session.db = Db(0);
     session.protocol = Protocol::Resp2;
     session.name.clear();
-    session.replies = ReplyMode::On;
+    session.reply_mode = ReplyMode::On;
     session.no_evict = false;
     session.no_touch = false;
     session.is_import_source = false;
@@ -247,6 +247,6 @@ fn reset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         session.kind = Kind::Normal;
         cx.data.monitors.remove(cx.client.id);
     }
-    session.greet(&cx.data.published());
+    session.become_default_user(&cx.data.published());
     cx.simple("RESET")
 }

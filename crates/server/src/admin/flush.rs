@@ -66,13 +66,13 @@ fn flush(cx: &mut Cx<'_, '_>, db: Db, lazily: bool) {
     let flushed: Flushed = cx.access.exclusive().flush(db);
     if cx.data.waiters.anybody_minds_loss() {
         let awaited = cx.access.exclusive().awaited_keys();
-        cx.local.ready.extend(awaited.into_iter().filter(|(of, _)| *of == db));
+        cx.local.ready_keys.extend(awaited.into_iter().filter(|(of, _)| *of == db));
     }
     cx.local.effects.changed(flushed.keys());
     if lazily || cx.origin == Origin::Replication {
         cx.data.space.reclaim().tables(flushed);
     } else {
-        cx.local.flushed.push(flushed);
+        cx.local.flushed_databases.push(flushed);
     }
 }
 
@@ -122,7 +122,7 @@ fn settle_watched(cx: &mut Cx<'_, '_>, swapped: [Db; 2]) {
 
 fn swapdb(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     // The plain port swaps the databases of all shards in one transaction, or those of the only one.
-    if cx.data.is_clustered && cx.origin != Origin::Replication && !cx.local.by_slot {
+    if cx.data.is_clustered && cx.origin != Origin::Replication && !cx.local.logs_by_slot {
         return Err(CommandError::text("ERR SWAPDB is not allowed in cluster mode"));
     }
     let [first, second] = swapped_databases(args, cx.data.space.databases())?;
@@ -134,7 +134,7 @@ fn swapdb(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let exclusive = cx.access.exclusive();
     exclusive.swap(first, second);
     // Clients that wait for a key may find it now. They are served after this command in the log.
-    cx.local.ready.extend(exclusive.awaited_keys());
+    cx.local.ready_keys.extend(exclusive.awaited_keys());
     cx.local.effects.changed(1);
     cx.ok()
 }

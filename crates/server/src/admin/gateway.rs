@@ -67,7 +67,7 @@ fn open(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if !secrets.is_empty() && !secrets.accept(Prover::Gateway, challenges, args.at(4)) {
         return Err(CommandError::text("NOPERM A link must prove cluster-secret. Give all nodes the same one"));
     }
-    cx.session.trust();
+    cx.session.become_superuser();
     cx.session.node_login = NodeLogin::Open;
     let run_id = cx.data.run_id;
     let mut reply = cx.reply();

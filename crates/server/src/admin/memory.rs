@@ -59,7 +59,7 @@ fn usage(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let is_client = cx.origin == Origin::Client;
     let slots = || view.held_slots();
     if is_client && intents::postpones(cx.data, &cx.local.published, cx.client, &mut cx.session, slots) {
-        cx.local.after = After::Again;
+        cx.local.after_command = After::Again;
         return Ok(());
     }
     let bytes = view.peek(db, key).map(|entry| entry.sampled_bytes(samples));

@@ -134,7 +134,7 @@ fn migrate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut link = Link::to(&data.migrations, &request, tls).map_err(Broken::into_error)?;
     let mut view = cx.access.view_unless(slots(), cx.scope, gives_up).ok_or_else(|| data.scripts.busy_error())?;
     let is_locked = intents::postpones(data, &local.published, cx.client, &mut cx.session, || view.held_slots());
-    local.after = if is_locked { After::Again } else { local.after };
+    local.after_command = if is_locked { After::Again } else { local.after_command };
     let is_committed =
         if is_locked { Ok(false) } else { is_committed(data, local, &mut cx.session, cx.origin, deadline) };
     if !matches!(is_committed, Ok(true)) {
@@ -188,16 +188,16 @@ fn is_committed(
 ) -> Result<bool, CommandError> {
     const UNCONFIRMED: CommandError =
         CommandError::text("TRYAGAIN The replicas have not confirmed all writes yet, so no key was sent");
-    if !data.commit_point.is_on() || session.durability.waits == Some(false) {
+    if !data.commit_point.is_on() || session.durability.waits_for_replicas == Some(false) {
         return Ok(true);
     }
     if origin != Origin::Client {
         // A transaction or a script can't wait.
-        let is_committed = local.total.is_none() && data.commit_point.lets(data, data.replog.end());
+        let is_committed = local.total_effects.is_none() && data.commit_point.may_show_log(data, data.replog.end());
         return if is_committed { Ok(true) } else { Err(UNCONFIRMED) };
     }
     let deadline = deadline.unwrap_or(data.mono() + COMMIT_TIMEOUT);
-    if data.commit_point.lets_export(data, deadline) {
+    if data.commit_point.try_begin_export(data, deadline) {
         return Ok(true);
     }
     if data.mono() >= deadline {
@@ -205,7 +205,7 @@ fn is_committed(
     }
     session.durability.export_deadline = Some(deadline);
     session.blocked = Some(Blocked::OnPause);
-    local.after = After::Again;
+    local.after_command = After::Again;
     Ok(false)
 }
 

@@ -30,7 +30,7 @@ pub fn answer(asked: &Asked<'_>, args: Args<'_>, out: &mut Vec<u8>) -> bool {
         return false;
     }
     // A network thread refuses commands that the user may not run, and logs them.
-    let limits = asked.client.limits.lock().clone();
+    let limits = asked.client.restricted_user.lock().clone();
     if limits.is_some_and(|user| guard::check(&user, command, args).is_err()) {
         return false;
     }
@@ -41,7 +41,7 @@ pub fn answer(asked: &Asked<'_>, args: Args<'_>, out: &mut Vec<u8>) -> bool {
     if let Err(error) = result {
         refuse(out, asked.protocol, asked.stats, &error.wire());
     }
-    *asked.client.aside.lock() = Some(LastRequest { at: asked.server.mono(), command });
+    *asked.client.last_request_aside.lock() = Some(LastRequest { at: asked.server.mono(), command });
     true
 }
 

@@ -104,7 +104,7 @@ fn unsubscribe(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
 
 fn publish(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     // The first hello on a Sentinel's connection comes before the connection is set aside.
-    if cx.session.observes && args.at(1) == CHANNEL.as_bytes() {
+    if cx.session.is_observer && args.at(1) == CHANNEL.as_bytes() {
         observed::hear(cx.server(), args.at(2));
     }
     cx.session.durability.shows_data |= args.at(1) != CHANNEL.as_bytes();
@@ -122,7 +122,13 @@ fn spublish(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 /// Forwards a message to our replicas, or in a cluster to the other nodes.
 fn pass_on(cx: &mut Cx<'_, '_>, args: Args<'_>, sharded: bool) {
     match cx.data.is_clustered {
-        true => cx.local.publish_to_cluster(cx.data, cx.session.durability.waits, sharded, args.at(1), args.at(2)),
+        true => cx.local.publish_to_cluster(
+            cx.data,
+            cx.session.durability.waits_for_replicas,
+            sharded,
+            args.at(1),
+            args.at(2),
+        ),
         // Sentinels also send their hellos to each replica.
         false if args.at(1) == CHANNEL.as_bytes() && cx.server().is_closed() => {}
         false => cx.local.effects.tell(),

@@ -76,7 +76,7 @@ fn replicaof(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.is(1, "no") && args.is(2, "one") {
         return give(cx, Order::Lead);
     }
-    follow(cx, args, if cx.session.observes { Authority::Automatic } else { Authority::Operator })
+    follow(cx, args, if cx.session.is_observer { Authority::Automatic } else { Authority::Operator })
 }
 
 /// REJOIN [host port [NEWSHARD]]
@@ -244,7 +244,7 @@ fn synchronise(cx: &mut Cx<'_, '_>, asks: Asks) -> Outcome {
         return Err(CommandError::text("ERR no file descriptor is left for a replica, raise 'maxclients'"));
     };
     // Earlier replies that are not sent yet must precede the output of the link.
-    let pending = cx.out.split_off(std::mem::take(&mut cx.session.sent));
+    let pending = cx.out.split_off(std::mem::take(&mut cx.session.sent_len));
     cx.out.clear();
     if let Some(stream) = cx.session.socket.tcp()
         && cx.data.config.load().replication.disable_tcp_nodelay
@@ -320,13 +320,13 @@ fn replconf(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 /// The offset that a client's WAIT waits for. The client may have written to our former primary through the same
 /// connection, if that relays it. So the offset is at least that of our promotion.
 fn written(cx: &Cx<'_, '_>) -> Offset {
-    let own = if cx.session.written == BUFFERED { cx.data.replog.end() } else { cx.session.written };
+    let own = if cx.session.last_write_end == BUFFERED { cx.data.replog.end() } else { cx.session.last_write_end };
     cx.server().history.load().previous().map_or(own, |(_, promoted_at)| promoted_at.max(own))
 }
 
 fn wait(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let has_handed_over = matches!(&cx.server().published().role, Role::Replica(replica) if replica.has_handed_over);
-    if has_handed_over && cx.session.written > Offset(0) {
+    if has_handed_over && cx.session.last_write_end > Offset(0) {
         // The client can't be relayed. This server only knows that its successor has the client's writes.
         args.int(1)?;
         timeout(cx, args, 2)?;

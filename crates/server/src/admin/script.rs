@@ -12,7 +12,7 @@ use crate::admin::declaration::{Declaration, TO_ALL_NODES, command, container, h
 use crate::admin::reply::error;
 use crate::data::request::blocked;
 use crate::data::request::call::functions::ServerRun;
-use crate::data::request::call::{Access, After, Cx, log_total};
+use crate::data::request::call::{Access, After, Cx, log_total_effects};
 use crate::data::request::gates::PRIMARY_DOWN;
 use crate::data::request::script_host::{Keys, Rules, ScriptHost};
 use crate::data::request::trial;
@@ -120,7 +120,7 @@ fn refused_by(cx: &Cx<'_, '_>, reads_only: bool, flags: Option<Declared>) -> Opt
     if reads_only && flags.is_some_and(|flags| !flags.no_writes) {
         return Some(CommandError::text("ERR Can not execute a script with write flag using *_ro command."));
     }
-    if flags.is_some_and(|flags| flags.no_cluster) && cx.data.is_clustered && !cx.local.by_slot {
+    if flags.is_some_and(|flags| flags.no_cluster) && cx.data.is_clustered && !cx.local.logs_by_slot {
         return Some(CommandError::text("ERR Can not run script on cluster, 'no-cluster' flag is set."));
     }
     if cx.local.published.refuses_stale() && !flags.is_some_and(|flags| flags.allow_stale) {
@@ -155,12 +155,12 @@ pub(super) fn run(
     let is_loner = interpreter.is_loner(&id);
     match cx.access {
         Access::Active(_) if is_loner => {
-            cx.local.after = After::Again;
+            cx.local.after_command = After::Again;
             return Ok(());
         }
         Access::Exclusive(_) if cx.origin == Origin::Client => {
             trial::begin(cx);
-            trial::admits(cx, cx.command, args);
+            trial::try_admit(cx, cx.command, args);
         }
         _ => {}
     }
@@ -170,9 +170,9 @@ pub(super) fn run(
     // A script may change these for itself.
     let db = cx.session.db;
     let protocol = cx.session.protocol;
-    let call = Call { keys, argv, protocol, reply_limit: cx.limit.saturating_sub(cx.out.len()) };
+    let call = Call { keys, argv, protocol, reply_limit: cx.output_limit.saturating_sub(cx.out.len()) };
     if cx.origin == Origin::Client {
-        cx.local.total.clear();
+        cx.local.total_effects.clear();
     }
     let mut reply = std::mem::take(&mut cx.local.script_reply);
     interpreter.run.begin(program.kind());
@@ -183,15 +183,15 @@ pub(super) fn run(
         cx.local.script_reply = reply;
         return Err(cx.data.scripts.busy_error());
     };
-    if host.meets_intent() {
+    if host.postpone_if_locked() {
         host.session.protocol = protocol;
         drop(host);
         interpreter.end(&cx.data.memory, &mut cx.local.meter, &cx.data.trackers);
         cx.local.script_reply = reply;
-        cx.local.after = After::Again;
+        cx.local.after_command = After::Again;
         return Ok(());
     }
-    host.show(command, args, origin);
+    host.show_to_monitors(command, args, origin);
     if matches!(host.keys, Keys::Held(_)) {
         host.local.mute_without_log(host.data);
     }
@@ -219,11 +219,11 @@ fn conclude(
     match outcome {
         Finished::Again { spans: true } => {
             intents::coordinate(&mut cx.session);
-            cx.local.after = After::Again;
+            cx.local.after_command = After::Again;
         }
         Finished::Again { spans: false } => {
             interpreter.note_loner(id);
-            cx.local.after = After::Again;
+            cx.local.after_command = After::Again;
         }
         Finished::Done { .. } if cx.origin == Origin::Client && !trial::end(cx) => {}
         Finished::Done { later } => {
@@ -245,25 +245,25 @@ enum Finished {
 
 /// Ends a script while its slots are still locked. Its effects are logged as one transaction, or undone.
 fn finish(mut host: ScriptHost<'_, '_>, loner: Option<&ScriptId>, interpreter: &mut Interpreter) -> Finished {
-    if host.state.again {
+    if host.state.must_run_again {
         host.take_back();
-        return Finished::Again { spans: host.state.spans };
+        return Finished::Again { spans: host.state.spans_shards };
     }
     if host.state.is_aborted {
         host.take_back();
         return Finished::Done { later: Vec::new() };
     }
     if let Some(id) = loner
-        && host.state.harmless
+        && host.state.is_harmless
     {
         interpreter.note_harmless(id);
     }
-    host.reveal();
+    host.reveal_held_back();
     let ScriptHost { data, local, keys, .. } = host;
     match keys {
         Keys::Held(mut view) => {
             view.keep_changes();
-            log_total(data, local);
+            log_total_effects(data, local);
             Finished::Done { later: blocked::serve(data, local, &mut view) }
         }
         Keys::Exclusive(_) | Keys::Remote => Finished::Done { later: Vec::new() },
@@ -274,7 +274,7 @@ fn finish(mut host: ScriptHost<'_, '_>, loner: Option<&ScriptId>, interpreter: &
 fn answer(cx: &mut Cx<'_, '_>, end: End, reply: &[u8]) {
     cx.reply().raw(reply);
     if let End::Error { counted } = end {
-        cx.local.after = After::Failed;
+        cx.local.after_command = After::Failed;
         let is_void = cx.local.trial.as_ref().is_some_and(|trial| trial.is_stopped())
             || cx.local.remote.as_ref().is_some_and(|remote| remote.is_over());
         if !counted && !is_void {
@@ -284,7 +284,7 @@ fn answer(cx: &mut Cx<'_, '_>, end: End, reply: &[u8]) {
     }
     // A script that ran with exclusive access is logged here. Within a transaction, the transaction does this.
     if cx.origin == Origin::Client && matches!(cx.access, Access::Exclusive(_)) {
-        log_total(cx.data, cx.local);
+        log_total_effects(cx.data, cx.local);
     }
 }
 

@@ -14,7 +14,7 @@ const NO_NODE: CommandError = CommandError::text("NOPERM Only other nodes may se
 pub(super) fn share(cx: &mut Cx<'_, '_>, subjects: impl IntoIterator<Item = Subject>) {
     let server = cx.server();
     if let Some(front) = cx.session.front_mut() {
-        front.settings = server.shared.record(server, subjects).into();
+        front.changed_settings = server.shared.record(server, subjects).into();
     }
 }
 

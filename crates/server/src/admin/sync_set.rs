@@ -65,7 +65,7 @@ pub(super) fn admit(server: &Server, replica: &Introduction, ip: &str, needs_all
         needs_all,
         other_lag,
         view: view.as_deref(),
-        lease: server.commit_point.lease(server),
+        lease: server.commit_point.use_lease(server),
         is_clustered: server.is_clustered,
     };
     server.commit_point.leadership().admit(&application, server.mono()).map_err(CommandError::text)?;
@@ -157,7 +157,7 @@ fn info(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let thread = thread(cx)?;
     let own = thread.member();
     let view = thread.view();
-    let closed = cx.data.commit_point.closed();
+    let closed = cx.data.commit_point.closed_reason();
     let mut reply = cx.reply();
     reply.map(8);
     reply.field("id").bulk(own.as_bytes());

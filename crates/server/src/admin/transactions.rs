@@ -17,7 +17,7 @@ use crate::data::push::monitors;
 use crate::data::push::tracking;
 use crate::data::request::blocked;
 use crate::data::request::call::{
-    After, Cx, End, Job, Local, gather_effects, log_notices, log_total, run_data, write_error,
+    After, Cx, End, Job, Local, gather_effects, log_notices, log_total_effects, run_data, write_error,
 };
 use crate::data::request::guard;
 use crate::data::request::nested::run_nested;
@@ -81,21 +81,21 @@ fn watch(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     };
     // A draft may have changed the keys already, and its commit would not tell a later watch.
     if intents::postpones(cx.data, &cx.local.published, cx.client, &mut cx.session, || view.held_slots()) {
-        cx.local.after = After::Again;
+        cx.local.after_command = After::Again;
         return Ok(());
     }
     let watch = cx.session.watch.get_or_insert_default();
     for key in args.from(1) {
-        if view.is_watched_by(db, key, &watch.flag) {
+        if view.is_watched_by(db, key, &watch.changed_flag) {
             continue;
         }
         // An expired key is removed now, if this server may do that. Its removal must not count as a later change.
         view.settle(db, key);
         // If an expired key remains, its removal does not count as a change either.
         let expired = view.peek_raw(db, key).is_some() && view.peek(db, key).is_none();
-        view.watch(db, key, &watch.flag);
+        view.watch(db, key, &watch.changed_flag);
         watch.keys.push(WatchedKey { db, key: (*key).into(), was_expired: expired });
-        watch.bytes += key.len();
+        watch.key_bytes += key.len();
     }
     if view.has_notices() {
         log_notices(cx.data, &mut view, cx.local);
@@ -125,13 +125,13 @@ fn only_changes_role(queue: &[Queued]) -> bool {
 fn exec(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     // A change of roles must not turn the errors of a refused transaction into an unknown outcome.
     let is_exempt = |transaction: &Transaction| {
-        transaction.broken || (cx.session.watch.is_none() && only_changes_role(&transaction.queue))
+        transaction.is_broken || (cx.session.watch.is_none() && only_changes_role(&transaction.queue))
     };
     cx.session.durability.shows_data |= !cx.session.transaction.as_deref().is_some_and(is_exempt);
     let Some(transaction) = cx.session.transaction.take() else {
         return Err(CommandError::text("ERR EXEC without MULTI"));
     };
-    if transaction.broken {
+    if transaction.is_broken {
         forget_watched(cx);
         return Err(CommandError::text("EXECABORT Transaction discarded because of previous errors."));
     }
@@ -143,7 +143,7 @@ fn exec(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     } else {
         exec_exclusively(cx, queue)
     }
-    if cx.local.after == After::Again {
+    if cx.local.after_command == After::Again {
         cx.session.transaction = Some(transaction);
     }
     Ok(())
@@ -186,7 +186,7 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
     };
     if intents::postpones(data, &local.published, cx.client, session, || view.held_slots()) {
         session.watch = watch;
-        local.after = After::Again;
+        local.after_command = After::Again;
         return;
     }
     let is_aborted = end_watch(watch.as_deref(), &mut view);
@@ -195,7 +195,7 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
         cx.reply().null_array();
         return;
     }
-    local.total.clear();
+    local.total_effects.clear();
     local.mute_without_log(data);
     let mut load = TransactionLoad::new(cx.out.len());
     quorate_resp::push_multibulk(cx.out, queue.len());
@@ -214,7 +214,7 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
             db: session.db,
             protocol: session.protocol,
             origin: nested(cx.origin),
-            limit: cx.limit,
+            output_limit: cx.output_limit,
         };
         let started = local.ticker.now();
         let end = run_data(&mut view, local, &job, cx.out);
@@ -223,7 +223,7 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
         }
         let verdict = if matches!(end, End::Failed) { Verdict::Failed } else { Verdict::Done };
         let elapsed = local.ticker.since(started);
-        local.called(queued.command, elapsed, verdict);
+        local.count_call(queued.command, elapsed, verdict);
         if local.published.measures_load {
             local.published.note_load(job.spec, args, load.next(job.spec, args, elapsed, cx.out.len()));
         }
@@ -233,7 +233,7 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
         gather_effects(&mut view, local, session.db, args);
     }
     local.unmute();
-    log_total(data, local);
+    log_total_effects(data, local);
     let later = blocked::serve(data, local, &mut view);
     drop(view);
     local.effects.clear();
@@ -248,7 +248,7 @@ fn end_watch(watch: Option<&Watch>, view: &mut KeyView<'_>) -> bool {
     let Some(watch) = watch else { return false };
     let changed = has_changed(watch, view);
     for WatchedKey { db, key, .. } in &watch.keys {
-        view.unwatch(*db, key, &watch.flag);
+        view.unwatch(*db, key, &watch.changed_flag);
     }
     changed
 }
@@ -257,7 +257,7 @@ fn end_watch(watch: Option<&Watch>, view: &mut KeyView<'_>) -> bool {
 fn give_way(data: &Data, local: &mut Local, origin: Origin, out: &mut Vec<u8>) {
     if origin == Origin::Replication {
         // The transaction comes from our primary, so it has to run here too. It is tried again later.
-        local.after = After::Again;
+        local.after_command = After::Again;
         return;
     }
     let text = format!("EXECABORT Transaction discarded because of: {}", data.scripts.busy_error());
@@ -276,7 +276,7 @@ fn denied(data: &Data, client: &Client, session: &Session, command: &Command, ar
 
 /// Whether a watched key has changed, or expired since it was watched.
 fn has_changed(watch: &Watch, view: &KeyView<'_>) -> bool {
-    watch.flag.load(std::sync::atomic::Ordering::Acquire)
+    watch.changed_flag.load(std::sync::atomic::Ordering::Acquire)
         || watch.keys.iter().any(|WatchedKey { db, key, was_expired }| {
             !was_expired && view.peek_raw(*db, key).is_some() && view.peek(*db, key).is_none()
         })
@@ -293,7 +293,7 @@ fn exec_exclusively(cx: &mut Cx<'_, '_>, queue: &[Queued]) {
     if queue.iter().any(|queued| queued.command.spec.flags.has(Flags::SCRIPT)) {
         trial::begin(cx);
     }
-    cx.local.total.clear();
+    cx.local.total_effects.clear();
     let mut load = TransactionLoad::new(cx.out.len());
     quorate_resp::push_multibulk(cx.out, queue.len());
     for queued in queue {
@@ -314,7 +314,7 @@ fn exec_exclusively(cx: &mut Cx<'_, '_>, queue: &[Queued]) {
     cx.session.watch = watch;
     if trial::end(cx) {
         forget_watched(cx);
-        log_total(cx.data, cx.local);
+        log_total_effects(cx.data, cx.local);
         cx.local.effects.clear();
     }
 }

@@ -16,7 +16,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::control::server::Server;
 use crate::control::shutdown;
-use crate::data::network::listen::{By, ListenError, Listeners, Which};
+use crate::data::network::listen::{AcceptedBy, ListenError, ListenerSet, Listeners};
 use crate::os::log;
 
 const WAKE: Token = Token(0);
@@ -50,7 +50,7 @@ impl Acceptor {
         let registry = poll.registry().try_clone().context("can't duplicate the epoll instance")?;
         let mut listeners = Listeners::new(registry);
         let config = server.config.load();
-        if let Err(ListenError { error, port }) = listeners.open(&config, Which::All) {
+        if let Err(ListenError { error, port }) = listeners.open(&config, ListenerSet::All) {
             let kind = if port == config.tls.port && port != config.network.port { "tls" } else { "tcp" };
             if port > 0 {
                 log::warning(&format!("Failed listening on port {port} ({kind}), aborting."));
@@ -87,17 +87,17 @@ impl Acceptor {
             let server = Arc::clone(&self.server);
             let listeners = server.acceptor.listeners.get().expect("it was set when the acceptor was opened");
             if left_waiting {
-                listeners.lock().accept(&server, None, By::Acceptor);
+                listeners.lock().accept(&server, None, AcceptedBy::Acceptor);
             }
             for event in &events {
                 match event.token() {
                     WAKE => {}
                     TERM => self.signal(0, "SIGTERM"),
                     INT => self.signal(1, "SIGINT"),
-                    token => listeners.lock().accept(&server, Some(token), By::Acceptor),
+                    token => listeners.lock().accept(&server, Some(token), AcceptedBy::Acceptor),
                 }
             }
-            left_waiting = listeners.lock().is_behind();
+            left_waiting = listeners.lock().has_unaccepted();
             if shutdown::step(&server) == shutdown::Step::End {
                 listeners.lock().close();
                 server.relay.see_off();

@@ -7,7 +7,7 @@ use quorate_config::{Apply, Change, ChangeError, Config};
 use quorate_tls::Contexts;
 
 use crate::control::server::Server;
-use crate::data::network::listen::Which;
+use crate::data::network::listen::ListenerSet;
 use crate::data::published::Role;
 use crate::os::log;
 use crate::os::process;
@@ -46,12 +46,12 @@ fn apply_one(server: &Server, old: &Config, new: &Config, apply: Apply, directiv
             std::env::set_current_dir(folder).map_err(|error| ChangeError::failed(directive, process::plain(&error)))
         }
         Apply::Listen => {
-            let which = if old.network.bind == new.network.bind { Which::Plain } else { Which::All };
+            let which = if old.network.bind == new.network.bind { ListenerSet::Plain } else { ListenerSet::All };
             server.acceptor.listen_elsewhere((old, new), which, directive)
         }
         Apply::ListenTls => {
             read_certificates(server, new, directive)?;
-            server.acceptor.listen_elsewhere((old, new), Which::Tls, directive)
+            server.acceptor.listen_elsewhere((old, new), ListenerSet::Tls, directive)
         }
         Apply::Tls => read_certificates(server, new, directive),
         Apply::Log => {

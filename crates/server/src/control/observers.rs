@@ -223,7 +223,7 @@ impl Observers {
                 self.server.lease.submit(&self.server, lease::Input::Closed { by });
             }
         }
-        let back = ReturnHandoff { input: connection.input, out: connection.out, ended };
+        let back = ReturnHandoff { input: connection.input, out: connection.out, has_ended: ended };
         self.server.mail(connection.client.worker, Mail::Back { client: id, back });
     }
 }

@@ -252,7 +252,7 @@ fn connect(server: &Server, poll: &Poll, address: SocketAddr, batch: &Batch) -> 
     let stream = dial::begin_to_connect(address, config.network.source_address.as_ref())?;
     let socket = server.outgoing(stream, config.tls.replication)?;
     let wire = crate::os::link::Link::new(socket, false, poll.registry(), Token(batch.client.id.0 as usize))?;
-    Ok(Link::new(wire, &config, batch.settings.as_replication))
+    Ok(Link::new(wire, &config, batch.settings.is_replication_user))
 }
 
 fn note_refusal(server: &Server, why: &io::Error) {

@@ -109,7 +109,7 @@ impl Server {
     /// Whether this primary waits for its Sentinels after a restart, or the sync set keeps it from leading. Then its offset is
     /// compared with those of other servers, and must not grow.
     pub fn is_closed(&self) -> bool {
-        self.is_unconfirmed.load(Ordering::Relaxed) || self.commit_point.closed().is_some()
+        self.is_unconfirmed.load(Ordering::Relaxed) || self.commit_point.closed_reason().is_some()
     }
 
     /// The published state, for the parts of the node.

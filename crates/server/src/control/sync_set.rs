@@ -54,7 +54,7 @@ pub struct SyncSetThread {
     /// The shard that the file has named at the start.
     first_shard: Option<ReplId>,
     /// The thread takes them when it starts.
-    saved: Mutex<Option<(VotesFile, Saved)>>,
+    initial_state: Mutex<Option<(VotesFile, Saved)>>,
     proof: Proof,
     /// The machine knows whether the files were intact, and its file has everything that it wants stored.
     is_stored: AtomicBool,
@@ -65,9 +65,9 @@ pub struct SyncSetThread {
     /// The last state, for INFO and SYNCSET INFO.
     view: ArcSwapOption<View>,
     /// Sentinels, which can vote without having data, and when each was last heard.
-    witnesses: Mutex<BTreeMap<Addr, Mono>>,
+    sentinels_heard_at: Mutex<BTreeMap<Addr, Mono>>,
     /// The last refusal of our login by a possible voter.
-    refusal: Mutex<Option<LoginRefusal>>,
+    login_refusal: Mutex<Option<LoginRefusal>>,
 }
 
 struct LoginRefusal {
@@ -93,14 +93,14 @@ impl SyncSetThread {
             member: file.member(),
             first_shard: saved.shard,
             proof: Proof::new(file.member(), file.is_inherited()),
-            saved: Mutex::new(Some((file, saved))),
+            initial_state: Mutex::new(Some((file, saved))),
             is_stored: AtomicBool::new(false),
             sender,
             inputs,
             orders: Mutex::default(),
             view: ArcSwapOption::empty(),
-            witnesses: Mutex::default(),
-            refusal: Mutex::default(),
+            sentinels_heard_at: Mutex::default(),
+            login_refusal: Mutex::default(),
         }))
     }
 
@@ -122,15 +122,15 @@ impl SyncSetThread {
     pub fn missing_vote(&self, now: Mono) -> Option<String> {
         let view = self.view()?;
         let is_silent = |voter: &&VoterView| voter.silent_for.is_some_and(|time| time >= MISSED_AFTER);
-        let answering = view.voters.len() - view.voters.iter().filter(is_silent).count();
-        if let Some(refusal) = &*self.refusal.lock()
+        let answering_count = view.voters.len() - view.voters.iter().filter(is_silent).count();
+        if let Some(refusal) = &*self.login_refusal.lock()
             && now < refusal.until
-            && answering < 3
+            && answering_count < 3
         {
             return Some(refusal.text.clone());
         }
         let majority = view.voters.len() / 2 + 1;
-        if answering > majority {
+        if answering_count > majority {
             return None;
         }
         let Addr { host, port } = &view.voters.iter().find(is_silent)?.addr;
@@ -160,7 +160,7 @@ impl SyncSetThread {
 
     /// The dataset is loaded, up to this position. Call it before the first role.
     pub fn on_loaded(&self, storage: &Storage, loaded: Option<(ReplId, Offset)>) {
-        let is_intact = self.proof.take(storage, loaded);
+        let is_intact = self.proof.take_over_record(storage, loaded);
         self.order(Input::Loaded { is_intact });
     }
 
@@ -188,12 +188,12 @@ impl SyncSetThread {
 
     /// Whether a Sentinel has sent a hello from this address.
     fn is_sentinel(&self, addr: &Addr) -> bool {
-        self.witnesses.lock().contains_key(addr)
+        self.sentinels_heard_at.lock().contains_key(addr)
     }
 
     /// A Sentinel has sent a hello from this address.
     pub fn add_witness(&self, host: &str, port: u16, now: Mono) {
-        let mut witnesses = self.witnesses.lock();
+        let mut witnesses = self.sentinels_heard_at.lock();
         let addr = Addr { host: host.to_owned(), port };
         if witnesses.len() < WITNESSES_MAX || witnesses.contains_key(&addr) {
             witnesses.insert(addr, now);

@@ -35,7 +35,7 @@ fn drop_slow_replicas(server: &Arc<Server>) {
     let published = server.published();
     let limit = published.replica_output_limit(server.replog.backlog_size());
     for link in server.replicas.all().iter() {
-        if link.exceeds(&server.replog, &limit, server.mono()) {
+        if link.check_limit_exceeded(&server.replog, &limit, server.mono()) {
             crate::os::log::warning(&format!(
                 "Client id={} flags=S scheduled to be closed ASAP for overcoming of output buffer limits.",
                 link.client.0

@@ -180,7 +180,7 @@ impl Driver {
         let server = Arc::clone(&self.node.server);
         let store = &self.node.store;
         let term = store.leads().then(|| Term {
-            role_changes: server.commit_point.roles(),
+            role_changes: server.commit_point.role_changes(),
             ledger_replacements: server.txn.replacements(),
             interrupted_batches: store.interruptions,
         });

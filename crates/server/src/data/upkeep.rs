@@ -245,7 +245,7 @@ impl Upkeep {
         let data = &self.data;
         let now = self.data.mono();
         if data.fence.holds(now, || data.drivers().renew_fence(now)) != self.local.published.held {
-            self.local.hold_or_release(&mut self.scope);
+            self.local.toggle_write_hold(&mut self.scope);
         }
     }
 

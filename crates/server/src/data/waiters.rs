@@ -236,7 +236,7 @@ pub fn begin(
         Some(words) => words.clone(),
         None => args.words().iter().map(|word| word.to_vec()).collect(),
     };
-    let tracks_reads = session.tracking.as_ref().is_some_and(|tracking| tracking.remembers());
+    let tracks_reads = session.tracking.as_ref().is_some_and(|tracking| tracking.remembers_reads());
     let waiter = Arc::new(Waiter {
         ticket,
         client: client.id,

@@ -151,19 +151,19 @@ impl Aof {
     /// The offset up to which the log is on disk; `None` while the files do not hold the dataset.
     pub fn durable_offset(&self) -> Option<Offset> {
         let is_on = self.state.lock().phase == Phase::On;
-        is_on.then(|| Offset(self.marks.durable().wrapping_sub(self.marks.shift.load(Ordering::Relaxed))))
+        is_on.then(|| Offset(self.marks.durable_mark().wrapping_sub(self.marks.mark_shift.load(Ordering::Relaxed))))
     }
 
     /// Makes sure that the log is written or synced. A network thread calls this at the end of a turn, before it sends
     /// replies.
     #[cold]
     pub fn hand_on(&self, storage: &Storage) {
-        let mark = self.marks.mark(&storage.replog);
-        if self.marks.holds() {
-            if self.marks.durable() < mark {
+        let mark = self.marks.end_mark(&storage.replog);
+        if self.marks.holds_replies_back() {
+            if self.marks.durable_mark() < mark {
                 self.marks.wake_syncer();
             }
-        } else if self.marks.written.load(Ordering::Acquire) < mark && self.may_write(storage.mono()) {
+        } else if self.marks.written_mark.load(Ordering::Acquire) < mark && self.may_write(storage.mono()) {
             self.write(storage);
         }
     }
@@ -193,8 +193,8 @@ impl Aof {
             }
             writer.write(&storage.replog, timestamps.then(crate::os::clock::unix_now))
         });
-        let shift = self.marks.shift.load(Ordering::Relaxed);
-        self.marks.written.store(writer.upto().0.wrapping_add(shift), Ordering::Release);
+        let shift = self.marks.mark_shift.load(Ordering::Relaxed);
+        self.marks.written_mark.store(writer.upto().0.wrapping_add(shift), Ordering::Release);
         self.size.store(writer.total_size(), Ordering::Relaxed);
         match result {
             Ok(()) => true,
@@ -217,7 +217,7 @@ impl Aof {
 
     /// Tells the waiting network threads to check their replies again.
     fn tell(&self, storage: &Storage) {
-        for worker in self.marks.take_waiting() {
+        for worker in self.marks.take_waiting_workers() {
             storage.mail(worker, Mail::Durable);
         }
     }
@@ -226,8 +226,9 @@ impl Aof {
     fn settle(&self, storage: &Storage) {
         let config = storage.config.load();
         let is_on = self.state.lock().phase == Phase::On;
-        let held = self.marks.holds.swap(is_on && config.append_only.fsync == Fsync::Always, Ordering::AcqRel);
-        if held && !self.marks.holds() {
+        let held =
+            self.marks.holds_replies_back.swap(is_on && config.append_only.fsync == Fsync::Always, Ordering::AcqRel);
+        if held && !self.marks.holds_replies_back() {
             self.tell(storage);
         }
         self.marks.wake_syncer();
@@ -236,9 +237,9 @@ impl Aof {
     /// Writes the rest of the log before another history begins in it, or before it ends. The calling thread has
     /// exclusive access.
     pub fn before_restart(&self, storage: &Storage) {
-        if self.marks.follows() {
+        if self.marks.follows_log() {
             self.write(storage);
-            if self.marks.holds() {
+            if self.marks.holds_replies_back() {
                 self.sync(storage);
             }
         }
@@ -249,8 +250,8 @@ impl Aof {
         let replog = &storage.replog;
         let mut slot = self.writer.lock();
         if let Some(writer) = &mut *slot {
-            let mark = self.marks.written.load(Ordering::Relaxed);
-            self.marks.shift.store(mark.wrapping_sub(replog.end().0), Ordering::Relaxed);
+            let mark = self.marks.written_mark.load(Ordering::Relaxed);
+            self.marks.mark_shift.store(mark.wrapping_sub(replog.end().0), Ordering::Relaxed);
             writer.restart(replog, &storage.position_lines());
         }
         drop(slot);
@@ -262,7 +263,7 @@ impl Aof {
 
     /// Records the new replication ID or lineage in the file. The calling thread has exclusive access.
     pub fn renamed(&self, storage: &Storage) {
-        if !self.marks.follows() {
+        if !self.marks.follows_log() {
             return;
         }
         self.write(storage);
@@ -286,10 +287,10 @@ impl Aof {
 
     /// Notes that the files have the log up to its present end, and follow it from there.
     fn begin_following(&self, storage: &Storage) {
-        let mark = self.marks.mark(&storage.replog);
-        self.marks.written.store(mark, Ordering::Release);
-        self.marks.durable.store(mark, Ordering::Release);
-        self.marks.follows.store(true, Ordering::Release);
+        let mark = self.marks.end_mark(&storage.replog);
+        self.marks.written_mark.store(mark, Ordering::Release);
+        self.marks.durable_mark.store(mark, Ordering::Release);
+        self.marks.follows_log.store(true, Ordering::Release);
     }
 
     fn stop_following(&self, storage: &Storage) {
@@ -301,7 +302,7 @@ impl Aof {
             writer.end(&storage.replog);
         }
         storage.replog.keep_notes(false);
-        self.marks.follows.store(false, Ordering::Release);
+        self.marks.follows_log.store(false, Ordering::Release);
         self.settle(storage);
         self.tell(storage);
     }
@@ -340,7 +341,7 @@ impl Aof {
         match (config.append_only.enabled, phase) {
             (true, Phase::Off) => self.begin(storage),
             (false, Phase::Begun | Phase::On | Phase::Awaited) => {
-                if self.marks.follows() {
+                if self.marks.follows_log() {
                     self.write(storage);
                     self.sync(storage);
                 }
@@ -371,7 +372,7 @@ impl Aof {
 
     /// Writes and syncs the rest of the log before the process ends. Returns whether that worked; an error is logged.
     pub fn flush(&self, storage: &Storage) -> bool {
-        if !self.marks.follows() {
+        if !self.marks.follows_log() {
             return true;
         }
         log::notice("Calling fsync() on the AOF file.");
@@ -380,8 +381,10 @@ impl Aof {
 
     pub fn figures(&self, storage: &Storage) -> Figures {
         let state = self.state.lock();
-        let buffered = match self.marks.follows() {
-            true => self.marks.mark(&storage.replog).saturating_sub(self.marks.written.load(Ordering::Acquire)),
+        let buffered = match self.marks.follows_log() {
+            true => {
+                self.marks.end_mark(&storage.replog).saturating_sub(self.marks.written_mark.load(Ordering::Acquire))
+            }
             false => 0,
         };
         Figures {

@@ -93,7 +93,7 @@ pub(crate) fn write_verdict(
 
 pub(super) fn log(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut log = cx.data.acl_log.lock();
-    answer_log(&mut ReplyWriter::within(cx.out, cx.session.protocol, cx.limit), &mut log, args)
+    answer_log(&mut ReplyWriter::within(cx.out, cx.session.protocol, cx.output_limit), &mut log, args)
 }
 
 /// Answers ACL LOG.

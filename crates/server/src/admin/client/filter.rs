@@ -170,7 +170,7 @@ impl<'a> Property<'a> {
             }
             Property::Capabilities(wanted) => wanted.is_empty() || session.routing.redirect,
             Property::Database(db) => session.db == db,
-            Property::Age(seconds) => now.mono.since(session.since).as_secs() >= seconds,
+            Property::Age(seconds) => now.mono.since(session.connected_at).as_secs() >= seconds,
             Property::Idle(seconds) => shown("idle").parse::<u64>().is_ok_and(|idle| idle >= seconds),
         }
     }

@@ -16,7 +16,7 @@ fn each(cx: &mut Cx<'_, '_>, filter: &Filter<'_>, mut work: impl FnMut(&Arc<Clie
     let now = cx.now;
     let is_plain = cx.session.plain.is_some();
     // A Sentinel closes clients so that they look for the new primary. Those of the plain port need not.
-    let sees_fronts = is_plain || !cx.session.observes;
+    let sees_fronts = is_plain || !cx.session.is_observer;
     let clients = cx.data.clients.all();
     let mut everyone = cx.everyone();
     for client in clients {

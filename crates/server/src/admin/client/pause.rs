@@ -51,7 +51,7 @@ fn blocked_guest(cx: &mut Cx<'_, '_>, front: ClientId) -> Option<ClientId> {
     let clients = cx.data.clients.all();
     let mut everyone = cx.everyone();
     let waits =
-        |session: &Session| session.blocked.is_some() && session.guest().is_some_and(|guest| guest.front == front.0);
+        |session: &Session| session.blocked.is_some() && session.guest().is_some_and(|guest| guest.front_id == front.0);
     clients.iter().find(|client| waits(&everyone.session(client))).map(|client| client.id)
 }
 

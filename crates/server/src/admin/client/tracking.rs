@@ -125,13 +125,13 @@ pub(super) fn tracking(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         if !cx.local.published.broadcasts {
             // Every thread must report its changes before this client gets its reply.
             let Access::Exclusive(_) = cx.access else {
-                cx.local.after = After::Again;
+                cx.local.after_command = After::Again;
                 return Ok(());
             };
             cx.data.publish(|published| published.broadcasts = true);
         }
     }
-    let caching = before.is_some_and(|tracking| tracking.caching);
+    let has_sent_caching = before.is_some_and(|tracking| tracking.has_sent_caching);
     let mut prefixes = cx.session.tracking.take().map(|tracking| tracking.prefixes).unwrap_or_default();
     for prefix in added.iter() {
         prefixes.insert(prefix);
@@ -139,7 +139,15 @@ pub(super) fn tracking(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let redirect = options.redirect;
     let noloop = options.noloop;
     let queue = cx.data.trackers.begin(cx.client.id, cx.client.worker, &added);
-    cx.session.tracking = Some(Box::new(Tracking { mode, redirect, broken: false, noloop, caching, prefixes, queue }));
+    cx.session.tracking = Some(Box::new(Tracking {
+        mode,
+        redirect,
+        is_redirect_broken: false,
+        noloop,
+        has_sent_caching,
+        prefixes,
+        queue,
+    }));
     cx.ok()
 }
 
@@ -154,7 +162,7 @@ pub(super) fn caching(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if tracking.mode != mode {
         return Err(error(format!("CLIENT CACHING {word} is only valid when tracking is enabled in {option} mode.")));
     }
-    tracking.caching = true;
+    tracking.has_sent_caching = true;
     cx.ok()
 }
 
@@ -174,13 +182,13 @@ pub(super) fn trackinginfo(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
             Mode::Broadcast => (Some("bcast"), ""),
         };
         flags.extend(mode);
-        if tracking.caching {
+        if tracking.has_sent_caching {
             flags.push(caching);
         }
         if tracking.noloop {
             flags.push("noloop");
         }
-        if tracking.broken {
+        if tracking.is_redirect_broken {
             flags.push("broken_redirect");
         }
         prefixes.extend(tracking.prefixes.iter().map(<[u8]>::to_vec));

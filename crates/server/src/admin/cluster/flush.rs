@@ -83,5 +83,5 @@ pub(crate) fn remove_keys(cx: &mut Cx<'_, '_>, slot: Slot, dbs: impl Iterator<It
         }
     }
     // Clients that wait for entries of a removed stream get an error.
-    cx.local.ready.extend(view.take_ready());
+    cx.local.ready_keys.extend(view.take_ready());
 }

@@ -137,7 +137,7 @@ pub(super) fn establish(cx: &mut Cx<'_, '_>, id: TransferId, from: NodeId, slots
     give(cx, Order::ImportSlots { id, from, slots, is_empty })?;
     cx.session.kind = Kind::Importer;
     cx.session.routing.import = Some(id);
-    cx.session.replies = ReplyMode::Off;
+    cx.session.reply_mode = ReplyMode::Off;
     Ok(())
 }
 

@@ -35,7 +35,8 @@ pub(super) fn key_slot(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 /// Lets the reply wait for replicas. A primary that has never had a replica has accepted no write, and tools must be able to
 /// see that it is empty.
 fn note_keys_shown(cx: &mut Cx<'_, '_>) {
-    cx.session.durability.shows_data |= cx.data.commit_point.closed() != Some(quorate_syncset::Closed::NeedsReplica);
+    cx.session.durability.shows_data |=
+        cx.data.commit_point.closed_reason() != Some(quorate_syncset::Closed::NeedsReplica);
 }
 
 pub(super) fn count_keys(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {

@@ -80,7 +80,7 @@ fn sync_set(lines: &mut Lines, server: &Server, set: &SyncSetThread) {
     let view = set.view();
     let members = |view: &SyncSetView| (view.sync.len(), view.lagging.len());
     let (count, lagging) = view.as_deref().map_or((0, 0), members);
-    let reason = match commit_point.closed() {
+    let reason = match commit_point.closed_reason() {
         Some(why) => why.word(),
         None if lagging > 0 => "lagging_member",
         None => "none",
@@ -99,7 +99,7 @@ fn sync_set(lines: &mut Lines, server: &Server, set: &SyncSetThread) {
             lines.field("sync_repl_obstacle", obstacle);
         }
     }
-    let committed = commit_point.committed().unwrap_or_else(|| server.replog.end());
+    let committed = commit_point.committed_offset().unwrap_or_else(|| server.replog.end());
     lines.field("sync_repl_committed_offset", committed.0);
     lines.field("sync_repl_waiting_clients", server.sum(|stats| stats.gauges.held.get()));
     lines.field("sync_repl_waits", server.sum(|stats| stats.replica_waits.get()));

@@ -11,7 +11,7 @@ use quorate_stdx::codec::Wire as _;
 use super::{require_writable, term, word};
 use crate::admin::cluster::remove_keys;
 use crate::data::journal;
-use crate::data::request::call::{Cx, End, Job, gather, gather_effects, gather_notices, log_total, run_data};
+use crate::data::request::call::{Cx, End, Job, gather, gather_effects, gather_notices, log_total_effects, run_data};
 use crate::data::request::nested::run_nested;
 use crate::data::request::{dispatch, gates};
 use crate::data::table::Runner;
@@ -36,10 +36,10 @@ pub(super) fn apply(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     drop(view);
     let scope =
         Scope { expiry: Expiry::Ignore, rng: cx.scope.rng.clone(), acting: cx.scope.acting.clone(), ..*cx.scope };
-    cx.local.total.clear();
-    cx.local.by_slot = cx.data.is_clustered;
+    cx.local.total_effects.clear();
+    cx.local.logs_by_slot = cx.data.is_clustered;
     let played = play_all(cx, &scope, &slots, &entries);
-    cx.local.by_slot = false;
+    cx.local.logs_by_slot = false;
     let reached = if played.is_ok() { to } else { Some(Position::VOID) };
     log_position(cx, slots, reached);
     played.map_err(|why| CommandError::Bytes(format!("DIVERGED {}", why.trim_end()).into_bytes()))?;
@@ -83,7 +83,7 @@ pub(super) fn functions(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     require_writable(cx)?;
     let restored = run(cx, Db(0), &[b"FUNCTION", b"RESTORE", args.at(2), b"FLUSH"]);
     cx.local.effects.clear();
-    log_total(cx.data, cx.local);
+    log_total_effects(cx.data, cx.local);
     restored.map_err(|why| CommandError::Bytes(why.trim_end().into()))?;
     cx.ok()
 }
@@ -125,14 +125,14 @@ fn log_position(cx: &mut Cx<'_, '_>, slots: Slots, position: Option<Position>) {
     let record = Record::Reach { slots, position };
     let mut journal = cx.data.journal.lock();
     if journal.logged.follow(&record) {
-        let last_db = cx.local.total.recorded().last().map(|(db, _)| db);
+        let last_db = cx.local.total_effects.recorded().last().map(|(db, _)| db);
         let db = last_db.or(cx.data.replog.selected()).unwrap_or_default();
-        cx.local.total.record_wire(db, &journal::request(&record));
+        cx.local.total_effects.record_wire(db, &journal::request(&record));
     }
     let is_standby = journal.is_standby();
     drop(journal);
     cx.local.effects.clear();
-    log_total(cx.data, cx.local);
+    log_total_effects(cx.data, cx.local);
     if is_standby != cx.local.published.is_standby {
         cx.local.stats.dirty.add(1);
         cx.data.publish(|_| {});
@@ -193,7 +193,8 @@ fn write(cx: &mut Cx<'_, '_>, scope: &Scope, slots: &Slots, db: Db, request: &[u
         Runner::Data(run) if is_within => run,
         _ => return Err(format!("{} needs more than the keys of these slots", command.full_name)),
     };
-    let job = Job { spec, run, args, db, protocol: Protocol::Resp2, origin: Origin::Replication, limit: usize::MAX };
+    let job =
+        Job { spec, run, args, db, protocol: Protocol::Resp2, origin: Origin::Replication, output_limit: usize::MAX };
     let start = cx.out.len();
     let mut view = cx.access.exclusive().view(scope);
     let end = run_data(&mut view, cx.local, &job, cx.out);
@@ -208,10 +209,10 @@ fn write(cx: &mut Cx<'_, '_>, scope: &Scope, slots: &Slots, db: Db, request: &[u
     } else {
         gather_notices(&mut view, cx.local);
         if cx.data.replog.is_on() {
-            cx.local.total.record_wire(db, request);
+            cx.local.total_effects.record_wire(db, request);
         }
     }
-    cx.local.ready.extend(view.take_ready());
+    cx.local.ready_keys.extend(view.take_ready());
     Ok(())
 }
 

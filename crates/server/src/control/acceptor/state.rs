@@ -6,7 +6,7 @@ use mio::{Token, Waker};
 use parking_lot::Mutex;
 use quorate_config::{ChangeError, Config};
 
-use crate::data::network::listen::{By, ListenError, Listeners, Which};
+use crate::data::network::listen::{AcceptedBy, ListenError, ListenerSet, Listeners};
 use crate::data::state::Data;
 use crate::os::log;
 
@@ -28,9 +28,9 @@ impl AcceptorHandle {
     /// Accepts at this listener for the only network thread. After an error, the main thread tries again.
     pub fn accept_for_network_thread(&self, data: &Data, listener: Token) {
         let Some(mut listeners) = self.listeners.get().map(Mutex::lock) else { return };
-        let was_behind = listeners.is_behind();
-        listeners.accept(data, Some(listener), By::NetworkThread);
-        if listeners.is_behind() && !was_behind {
+        let was_behind = listeners.has_unaccepted();
+        listeners.accept(data, Some(listener), AcceptedBy::NetworkThread);
+        if listeners.has_unaccepted() && !was_behind {
             self.wake();
         }
     }
@@ -49,7 +49,7 @@ impl AcceptorHandle {
     pub fn listen_elsewhere(
         &self,
         (old, new): (&Config, &Config),
-        which: Which,
+        which: ListenerSet,
         directive: &str,
     ) -> Result<(), ChangeError> {
         let Some(listeners) = self.listeners.get() else { return Ok(()) };

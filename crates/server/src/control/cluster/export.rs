@@ -550,7 +550,7 @@ impl Work<'_> {
 
     /// With `sync-replication`, only a leader has all acknowledged writes, and the target may show only committed ones.
     fn may_give(&self, upto: Offset) -> bool {
-        !self.server.commit_point.is_on() || self.server.commit_point.lets(self.server, upto)
+        !self.server.commit_point.is_on() || self.server.commit_point.may_show_log(self.server, upto)
     }
 
     fn say(&mut self, news: ExportNews) {

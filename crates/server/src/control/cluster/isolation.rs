@@ -18,7 +18,7 @@ pub(super) fn follow(fence: &WriteFence, machine: &Cluster) {
 pub(super) fn followers(data: &Data) -> Followers {
     let written = data.replog.written();
     let links = data.replicas.all();
-    let online = links.iter().filter(|link| link.counts());
-    let reports = online.filter_map(|link| Some((link.acked(), link.heard()?)));
+    let online = links.iter().filter(|link| link.counts_as_replica());
+    let reports = online.filter_map(|link| Some((link.acked_offset(), link.progressed_at()?)));
     quorate_node::cluster::followers(reports, written, data.idle.is_idle())
 }

@@ -44,19 +44,19 @@ pub(super) enum Progress {
 
 impl Link {
     /// `wire` may still be connecting.
-    pub(super) fn new(wire: Wire, config: &Config, as_replication: bool) -> Link {
+    pub(super) fn new(wire: Wire, config: &Config, is_replication_user: bool) -> Link {
         let mut link = Link {
             wire,
             input: Vec::new(),
             framer: Framer::of_replies(),
             expected: VecDeque::new(),
             offset: None,
-            settings: ConnectionSettings { as_replication, ..ConnectionSettings::FRESH },
+            settings: ConnectionSettings { is_replication_user, ..ConnectionSettings::FRESH },
             scripts: HashSet::new(),
             watches: false,
             has_ended_writing: false,
         };
-        let (user, password) = match as_replication {
+        let (user, password) = match is_replication_user {
             true => (config.replication.user.as_ref(), config.replication.password.as_ref()),
             false => (None, config.security.password.as_ref()),
         };
@@ -106,7 +106,7 @@ impl Link {
         self.wire.output.append(&mut batch.requests);
         self.expected.extend(&batch.replies);
         self.watches = batch.leaves_watch;
-        if batch.selects {
+        if batch.may_select_db {
             // No database has this number, so the next batch selects its own.
             self.settings.db = Db(!0);
         }

@@ -33,7 +33,7 @@ impl Host for ServerHost<'_> {
     }
 
     fn acknowledgeable(&self, applied: Offset) -> Offset {
-        self.0.commit_point.acknowledgeable(self.0, applied)
+        self.0.commit_point.acknowledgeable_offset(self.0, applied)
     }
 
     fn tell_lease(&mut self, input: lease::Input) {

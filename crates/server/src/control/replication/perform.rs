@@ -157,7 +157,7 @@ impl Inner {
             }
             P::FullResync { replica, id, at, line } => {
                 let Some(link) = peer(replica) else { return };
-                let is_held = link.hold(&server.replog, at);
+                let is_held = link.try_hold_log(&server.replog, at);
                 if !is_held {
                     server.condemn(link.client);
                 } else if line {
@@ -178,7 +178,7 @@ impl Inner {
             P::StreamFrom { replica, from } => {
                 let Some(link) = peer(replica) else { return };
                 // The log may have moved on since the decision. Then the replica reconnects and asks again.
-                let is_held = link.hold(&server.replog, from);
+                let is_held = link.try_hold_log(&server.replog, from);
                 if is_held {
                     link.go_online(&server.replog);
                 } else {
@@ -207,7 +207,7 @@ impl Inner {
                 }
             }
             P::WaitOver { id, local, replicas, why } => self.end_wait(server, id, local, replicas, why),
-            P::GoodReplicas(count) => server.replicas.set_good(count),
+            P::GoodReplicas(count) => server.replicas.set_good_count(count),
         }
     }
 

@@ -157,7 +157,7 @@ impl Control {
                 && primary.has_history
             {
                 primary.offset = held.end;
-                primary.read = Offset(held.end.0 + storage.stream.unapplied.load(Ordering::Relaxed));
+                primary.read = Offset(held.end.0 + storage.stream.unapplied_bytes.load(Ordering::Relaxed));
             }
         }
         view

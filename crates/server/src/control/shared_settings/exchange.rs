@@ -154,7 +154,7 @@ fn connect(server: &Server, to: &Address) -> io::Result<Option<Client>> {
     let tls = contexts.as_ref().filter(|_| is_encrypted).map(|contexts| contexts.outgoing());
     let mut client = Client::over(dial::connect(&config, &to.host, to.port, STEP_TIMEOUT)?, tls, STEP_TIMEOUT)?;
     let mut login = Login::new(&config, Purpose::Commands);
-    client.push_bytes(login.first());
+    client.push_bytes(login.first_requests());
     loop {
         client.flush()?;
         match login.on_reply(&client.receive()?) {

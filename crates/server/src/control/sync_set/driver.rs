@@ -17,7 +17,7 @@ use crate::control::server::Server;
 /// Starts the thread; returns `None` if `sync-replication` is off.
 pub fn start(server: &Arc<Server>, seed: u64) -> Option<std::io::Result<JoinHandle<()>>> {
     let thread = server.sync_set.as_ref()?;
-    let (file, saved) = thread.saved.lock().take().expect("the thread starts once");
+    let (file, saved) = thread.initial_state.lock().take().expect("the thread starts once");
     let store = match Store::start(&server.data, file) {
         Ok(store) => store,
         Err(error) => return Some(Err(error)),
@@ -48,10 +48,11 @@ fn run(server: &Arc<Server>, thread: &SyncSetThread, store: Store, saved: Saved,
         }
         part.tick(host);
         wake_if_used(server, &mut part);
+        // The wait for an input has taken time.
         let now = server.mono();
         if part.is_beat_due(now) {
             if part.is_loaded() {
-                thread.proof.tend(server);
+                thread.proof.write_if_synced(server);
             }
             part.beat(host, now);
             thread.view.store(Some(Arc::new(part.view())));

@@ -21,7 +21,7 @@ pub(super) struct VotesFile {
     path: PathBuf,
     member: ReplId,
     /// The lock lasts while the file is open. `None` while the file can't be opened for writing.
-    locked: Option<File>,
+    locked_file: Option<File>,
     /// A server of the first release has written it last.
     is_inherited: bool,
 }
@@ -36,7 +36,7 @@ impl VotesFile {
     pub(super) fn open(path: &Path, seed: u64) -> Result<(VotesFile, Saved), String> {
         // CONFIG SET dir must not separate the votes from their lock.
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        let locked = match lock(&path) {
+        let locked_file = match lock(&path) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 return Err(format!(
                     "Another process uses {}. Give each one a folder of its own (dir)",
@@ -47,7 +47,7 @@ impl VotesFile {
             Ok(file) => Some(file),
         };
         crate::persist::leftovers::clean_beside(&path);
-        let text = match &locked {
+        let text = match &locked_file {
             Some(file) => replace::read_locked(file),
             None => replace::read(&path),
         };
@@ -65,7 +65,7 @@ impl VotesFile {
             Ok(Some(content)) => content,
             Ok(None) | Err(_) => (ReplId::random(&mut Rng::new(seed)), Saved::default()),
         };
-        let mut file = VotesFile { path, member, locked, is_inherited };
+        let mut file = VotesFile { path, member, locked_file, is_inherited };
         if is_new {
             // If this fails, so does the first vote, which reports it.
             let _ = file.write(&saved);
@@ -87,9 +87,9 @@ impl VotesFile {
 
     /// Replaces the file. Afterwards the votes are durable.
     pub(super) fn write(&mut self, saved: &Saved) -> io::Result<()> {
-        let locked = match &mut self.locked {
+        let locked = match &mut self.locked_file {
             Some(locked) => locked,
-            None => self.locked.insert(lock(&self.path)?),
+            None => self.locked_file.insert(lock(&self.path)?),
         };
         let text = format!("{MEMBER}{}\n{}", self.member, saved.to_text());
         replace::write_locked(&self.path, text.as_bytes(), locked)

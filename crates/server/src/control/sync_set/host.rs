@@ -34,13 +34,13 @@ pub(super) struct ServerHost<'a> {
     member: Member,
     voters: Voters,
     /// The steps of each network thread at the last report.
-    steps: Vec<i64>,
+    steps_at_last_report: Vec<i64>,
 }
 
 impl<'a> ServerHost<'a> {
     pub(super) fn new(server: &'a Arc<Server>, thread: &'a SyncSetThread, store: Store) -> ServerHost<'a> {
         let voters = Voters::new(server, thread.sender.clone());
-        ServerHost { server, thread, store, member: server.space.join(), voters, steps: Vec::new() }
+        ServerHost { server, thread, store, member: server.space.join(), voters, steps_at_last_report: Vec::new() }
     }
 
     fn order(&mut self, order: Order) {
@@ -63,8 +63,8 @@ impl Host for ServerHost<'_> {
         // Read before the acknowledgements: then each thread that took a step since has read them.
         let threads = server.workers.get().into_iter().flatten();
         let steps: Vec<i64> = threads.clone().map(|thread| thread.stats.steps.get()).collect();
-        let idles: Vec<bool> = threads.map(|thread| thread.stats.idles.get() != 0).collect();
-        let has_read = |worker: usize| idles[worker] || self.steps.get(worker) != steps.get(worker);
+        let is_idle: Vec<bool> = threads.map(|thread| thread.stats.idles.get() != 0).collect();
+        let has_read = |worker: usize| is_idle[worker] || self.steps_at_last_report.get(worker) != steps.get(worker);
         let view = server.control.view(server);
         let replica_of = |link: &Arc<Link>| {
             let peer = view.replicas.iter().find(|peer| peer.id.0 == link.client.0)?;
@@ -72,15 +72,15 @@ impl Host for ServerHost<'_> {
                 id: link.member?,
                 addr: peer.addr.clone(),
                 is_online: link.is_online() && !link.is_broken(),
-                acked: link.confirmed(server.disk.holds()),
+                acked: link.confirmed_offset(server.disk.holds_replies_back()),
                 is_heard: has_read(link.worker),
             })
         };
         let replicas = server.replicas.all().iter().filter_map(replica_of).collect();
-        self.steps = steps;
-        let committed = server.commit_point.committed();
+        self.steps_at_last_report = steps;
+        let committed = server.commit_point.committed_offset();
         let has_log = view.backlog.is_some();
-        let is_used = server.commit_point.take_use();
+        let is_used = server.commit_point.take_lease_use();
         Data { history: view.history, offset: view.offset, has_log, committed, replicas, is_used }
     }
 
@@ -89,7 +89,7 @@ impl Host for ServerHost<'_> {
     }
 
     fn durable_end(&self) -> Option<Offset> {
-        self.server.disk.holds().then(|| self.server.aof.durable_offset().unwrap_or_default())
+        self.server.disk.holds_replies_back().then(|| self.server.aof.durable_offset().unwrap_or_default())
     }
 
     fn primary(&self) -> Option<Addr> {
@@ -100,7 +100,7 @@ impl Host for ServerHost<'_> {
     fn candidates(&mut self) -> Candidates {
         let config = self.server.config.load();
         let now = self.server.mono();
-        let mut sentinels = self.thread.witnesses.lock();
+        let mut sentinels = self.thread.sentinels_heard_at.lock();
         sentinels.retain(|_, heard| now.since(*heard) < WITNESS_FOR);
         let named = config.replication.witnesses.iter().map(|at| Addr { host: at.host.clone(), port: at.port });
         Candidates {
@@ -127,7 +127,7 @@ impl Host for ServerHost<'_> {
     }
 
     fn saved(&self) -> u64 {
-        self.store.saved()
+        self.store.saved_number()
     }
 
     fn perform(&mut self, action: Action) {
@@ -139,9 +139,9 @@ impl Host for ServerHost<'_> {
                 quorate_resp::push_bulk(&mut bytes, reply.to_text().as_bytes());
                 server.mail_client(ClientId(by.0), |client| Mail::Answer { client, reply: bytes });
             }
-            Action::Rule(rule) => Everyone::run(&mut self.member, |_| server.commit_point.apply(server, rule)),
-            Action::Lease { until } => server.commit_point.extend(server, until),
-            Action::Committed(upto) => server.commit_point.follow(server, upto),
+            Action::Rule(rule) => Everyone::run(&mut self.member, |_| server.commit_point.apply_rule(server, rule)),
+            Action::Lease { until } => server.commit_point.extend_lease(server, until),
+            Action::Committed(upto) => server.commit_point.on_primary_committed(server, upto),
             Action::Follow(order) => self.order(order),
             Action::Resume => {
                 log::warning("This server and its primary follow each other. It has led last, so it leads again");

@@ -36,7 +36,7 @@ const FILE: &str = "sync-set.proof";
 pub(super) struct Proof {
     path: PathBuf,
     /// The first words of a record: our id and the identity of our folder.
-    owner: String,
+    owner_prefix: String,
     /// The last process was of the first release.
     is_inherited: bool,
     state: Mutex<State>,
@@ -56,6 +56,15 @@ enum State {
 fn waits_for_disk(config: &Config) -> bool {
     let settings = &config.append_only;
     settings.enabled && settings.fsync == Fsync::Always && !settings.no_fsync_on_rewrite
+}
+
+/// If acknowledgements wait for the disk, none leaves until `synced` is written.
+fn withhold_acks_if_syncing(storage: &Storage, config: &Config) {
+    if waits_for_disk(config) {
+        storage.commit_point.withhold_acks();
+    } else {
+        storage.commit_point.allow_acks();
+    }
 }
 
 /// Tells a folder from its copies, and from a later one with the same name.
@@ -97,23 +106,23 @@ impl Proof {
         crate::persist::leftovers::clean_beside(&path);
         Proof {
             path,
-            owner: format!("{member} {}", identity(Path::new("."))),
+            owner_prefix: format!("{member} {}", identity(Path::new("."))),
             is_inherited,
             state: Mutex::new(State::Absent),
         }
     }
 
     fn synced_prefix(&self, config: &Config) -> String {
-        format!("{} synced {} ", self.owner, identity(Folder::of(config).path()))
+        format!("{} synced {} ", self.owner_prefix, identity(Folder::of(config).path()))
     }
 
     fn stopped_prefix(&self, history: ReplId) -> String {
-        format!("{} stopped {history} ", self.owner)
+        format!("{} stopped {history} ", self.owner_prefix)
     }
 
     /// Whether the record of the last process holds for the dataset that was loaded up to `loaded`. Call this before the
     /// first acknowledgement.
-    pub(super) fn take(&self, storage: &Storage, loaded: Option<(ReplId, Offset)>) -> bool {
+    pub(super) fn take_over_record(&self, storage: &Storage, loaded: Option<(ReplId, Offset)>) -> bool {
         let config = storage.config.load();
         let mut state = self.state.lock();
         let bytes = replace::read(&self.path).unwrap_or_default();
@@ -129,34 +138,34 @@ impl Proof {
         if !stays_true {
             self.revoke(&mut state);
         }
-        storage.commit_point.withhold_acks(waits_for_disk(&config));
+        withhold_acks_if_syncing(storage, &config);
         let is_inferred = self.is_inherited && waits_for_disk(&config) && loaded.is_some();
         is_synced || is_stopped || is_inferred
     }
 
     /// Writes `synced` if it has become true. The machine must have stored any earlier loss.
-    pub(super) fn tend(&self, storage: &Storage) {
+    pub(super) fn write_if_synced(&self, storage: &Storage) {
         let mut state = self.state.lock();
         let config = storage.config.load();
         if !waits_for_disk(&config) {
-            storage.commit_point.withhold_acks(false);
+            storage.commit_point.allow_acks();
             return;
         }
-        if !storage.disk.holds() {
+        if !storage.disk.holds_replies_back() {
             return;
         }
         if *state == State::Absent {
-            *state = State::Due(storage.disk.mark(&storage.replog));
+            *state = State::Due(storage.disk.end_mark(&storage.replog));
         }
-        if let State::Due(mark) = *state
-            && storage.disk.durable() >= mark
+        if let State::Due(due_mark) = *state
+            && storage.disk.durable_mark() >= due_mark
             && let Some(offset) = storage.aof.durable_offset()
         {
             *state = State::Written;
-            self.write(&format!("{}{offset}\n", self.synced_prefix(&config)));
+            self.write_record(&format!("{}{offset}\n", self.synced_prefix(&config)));
         }
         if *state == State::Written {
-            storage.commit_point.withhold_acks(false);
+            storage.commit_point.allow_acks();
         }
     }
 
@@ -171,7 +180,7 @@ impl Proof {
     pub(super) fn on_replaced(&self, storage: &Storage) {
         let mut state = self.state.lock();
         self.revoke(&mut state);
-        storage.commit_point.withhold_acks(waits_for_disk(&storage.config.load()));
+        withhold_acks_if_syncing(storage, &storage.config.load());
     }
 
     /// Writes `stopped`. All other threads have ended, and the machine has stored any loss.
@@ -182,11 +191,11 @@ impl Proof {
                 Some(durable_end) if is_synced => durable_end,
                 _ => end,
             };
-            self.write(&format!("{}{end}\n", self.stopped_prefix(history)));
+            self.write_record(&format!("{}{end}\n", self.stopped_prefix(history)));
         }
     }
 
-    fn write(&self, text: &str) {
+    fn write_record(&self, text: &str) {
         if let Err(error) = replace::write(&self.path, text.as_bytes()) {
             log::warning(&format!(
                 "Can't write {}: {}. After a restart, this server can't show that it has all acknowledged writes",

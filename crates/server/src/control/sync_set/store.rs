@@ -33,14 +33,15 @@ struct Shared {
     data: Arc<Data>,
     file: Mutex<VotesFile>,
     /// The number of the state in the file.
-    saved: AtomicU64,
+    saved_number: AtomicU64,
 }
 
 impl Store {
     /// # Errors
     /// The operating system has no thread left.
     pub(super) fn start(data: &Arc<Data>, file: VotesFile) -> io::Result<Store> {
-        let shared = Arc::new(Shared { data: Arc::clone(data), file: Mutex::new(file), saved: AtomicU64::new(0) });
+        let shared =
+            Arc::new(Shared { data: Arc::clone(data), file: Mutex::new(file), saved_number: AtomicU64::new(0) });
         let for_writer = Arc::clone(&shared);
         let writer = Writer::start("sync-set-conf", move |state| for_writer.save(&state))?;
         Ok(Store { shared, writer })
@@ -56,8 +57,8 @@ impl Store {
         self.writer.write(NumberedState { number, saved });
     }
 
-    pub(super) fn saved(&self) -> u64 {
-        self.shared.saved.load(Ordering::Acquire)
+    pub(super) fn saved_number(&self) -> u64 {
+        self.shared.saved_number.load(Ordering::Acquire)
     }
 }
 
@@ -77,9 +78,9 @@ impl Shared {
     fn write(&self, call: DiskCall, number: u64, saved: &Saved) -> bool {
         let written = self.data.disk.watch.during(call, || {
             let mut file = self.file.lock();
-            if self.saved.load(Ordering::Acquire) < number {
+            if self.saved_number.load(Ordering::Acquire) < number {
                 file.write(saved)?;
-                self.saved.store(number, Ordering::Release);
+                self.saved_number.store(number, Ordering::Release);
             }
             io::Result::Ok(())
         });

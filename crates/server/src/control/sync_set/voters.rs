@@ -41,13 +41,13 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 /// Pause after a refusal that only an operator can end.
 const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 /// The beginnings of such refusals. Redis' Sentinels, for example, don't know SYNCSET.
-const LASTING: [&str; 2] = ["ERR unknown command", "DENIED"];
+const LASTING_REFUSALS: [&str; 2] = ["ERR unknown command", "DENIED"];
 /// Those that are about our login.
-const NO_LOGIN: [&str; 3] = ["NOAUTH", "NOPERM", "WRONGPASS"];
+const LOGIN_REFUSALS: [&str; 3] = ["NOAUTH", "NOPERM", "WRONGPASS"];
 /// A connection without requests for this time is closed.
 const IDLE_LIFETIME: Duration = Duration::from_secs(10);
 /// Requests that wait for the thread. More are dropped, and the machine repeats them.
-const QUEUE: usize = 8;
+const QUEUE_MAX: usize = 8;
 /// Maximum number of connections.
 const VOTERS_MAX: usize = 64;
 
@@ -74,7 +74,7 @@ impl Voters {
         if self.links.len() >= VOTERS_MAX && !self.links.contains_key(&to) {
             self.links.clear();
         }
-        let (link, requests) = bounded(QUEUE);
+        let (link, requests) = bounded(QUEUE_MAX);
         // The channel is empty, so there is room.
         let _ = link.try_send(request);
         let server = Arc::clone(&self.server);
@@ -94,14 +94,14 @@ impl Voters {
 struct Link {
     client: Client,
     /// Our address on this connection, and that of the voter.
-    own: IpAddr,
-    peer: IpAddr,
+    own_ip: IpAddr,
+    peer_ip: IpAddr,
     /// The error of the login, if it failed.
-    refusal: Option<String>,
+    login_refusal: Option<String>,
     /// The requests that wait for their replies.
     unanswered: VecDeque<Unanswered>,
     /// The voter is of the first release.
-    is_basic: bool,
+    is_first_release: bool,
 }
 
 struct Unanswered {
@@ -132,8 +132,8 @@ impl From<io::Error> for Failure {
 /// Sends the requests to one voter until there are none for a while.
 fn talk(server: &Server, to: &Addr, requests: &Receiver<Request>, replies: &Sender<Input>) {
     log::never_wait();
-    let mut rests_until = Mono(0);
-    let mut told = String::new();
+    let mut paused_until = Mono(0);
+    let mut reported_error = String::new();
     let mut last_config = None;
     while let Ok(request) = requests.recv_timeout(IDLE_LIFETIME) {
         if server.stopping.load(Ordering::Acquire) {
@@ -143,7 +143,7 @@ fn talk(server: &Server, to: &Addr, requests: &Receiver<Request>, replies: &Send
         let config = server.config.load_full();
         let is_same_config = last_config.as_ref().is_some_and(|last| Arc::ptr_eq(last, &config));
         last_config = Some(config);
-        if server.mono() < rests_until && is_same_config {
+        if server.mono() < paused_until && is_same_config {
             continue;
         }
         let pause = match use_connection(server, to, request, requests, replies) {
@@ -152,9 +152,9 @@ fn talk(server: &Server, to: &Addr, requests: &Receiver<Request>, replies: &Send
                 log::verbose(&format!("Voter {}:{} doesn't answer: {error}", to.host, to.port));
                 RECONNECT_PAUSE
             }
-            Err(Failure::Refused(error)) => on_refused(server, to, error, &mut told),
+            Err(Failure::Refused(error)) => on_refused(server, to, error, &mut reported_error),
         };
-        rests_until = server.mono() + pause;
+        paused_until = server.mono() + pause;
     }
 }
 
@@ -174,10 +174,10 @@ fn use_connection(
     })
 }
 
-/// Tells the operator of a refusal, unless it is `told` already. Returns the pause before the next attempt.
-fn on_refused(server: &Server, to: &Addr, error: String, told: &mut String) -> Duration {
-    let is_about_login = NO_LOGIN.iter().any(|start| error.starts_with(start));
-    let is_lasting = is_about_login || LASTING.iter().any(|start| error.starts_with(start));
+/// Tells the operator of a refusal, unless it is `reported_error` already. Returns the pause before the next attempt.
+fn on_refused(server: &Server, to: &Addr, error: String, reported_error: &mut String) -> Duration {
+    let is_about_login = LOGIN_REFUSALS.iter().any(|start| error.starts_with(start));
+    let is_lasting = is_about_login || LASTING_REFUSALS.iter().any(|start| error.starts_with(start));
     let remedy = if !is_about_login {
         "Voters are servers and Sentinels of Quorate that let this server run SYNCSET VOTE"
     } else if is_sentinel(server, to) {
@@ -187,15 +187,15 @@ fn on_refused(server: &Server, to: &Addr, error: String, told: &mut String) -> D
     };
     let text =
         format!("{}:{} doesn't vote for this shard: {}. {remedy}", to.host, to.port, error.trim_end_matches('.'));
-    if *told != error {
+    if *reported_error != error {
         log::notice(&text);
-        *told = error;
+        *reported_error = error;
     }
     if is_about_login && let Some(thread) = &server.sync_set {
         // The text quotes another server, and becomes one line of INFO.
         let line = text.replace(char::is_control, " ");
         let until = server.mono() + 2 * REFUSED_PAUSE;
-        *thread.refusal.lock() = Some(LoginRefusal { text: line, until });
+        *thread.login_refusal.lock() = Some(LoginRefusal { text: line, until });
         server.commit_point.leadership().explain(&text);
     }
     if is_lasting { REFUSED_PAUSE } else { RECONNECT_PAUSE }
@@ -212,9 +212,9 @@ fn connect(server: &Server, to: &Addr) -> Result<Link, Failure> {
     let stream = dial::connect(&config, &to.host, to.port, LOGIN_TIMEOUT)?;
     let peer = stream.peer_addr()?;
     let mut client = Client::over(stream, tls, LOGIN_TIMEOUT)?;
-    let refusal = log_in(&mut client, &config, is_sentinel(server, to))?;
-    let own = own_address(peer)?;
-    Ok(Link { client, own, peer: peer.ip(), refusal, unanswered: VecDeque::new(), is_basic: false })
+    let login_refusal = log_in(&mut client, &config, is_sentinel(server, to))?;
+    let own_ip = own_address(peer)?;
+    Ok(Link { client, own_ip, peer_ip: peer.ip(), login_refusal, unanswered: VecDeque::new(), is_first_release: false })
 }
 
 fn is_sentinel(server: &Server, addr: &Addr) -> bool {
@@ -300,7 +300,7 @@ impl Link {
                 None if waited >= REPLY_TIMEOUT => return Err(io::Error::from(io::ErrorKind::TimedOut).into()),
                 None => {}
             }
-            for request in requests.try_iter().take(QUEUE) {
+            for request in requests.try_iter().take(QUEUE_MAX) {
                 self.send(server, request)?;
             }
         }
@@ -312,9 +312,9 @@ impl Link {
             return Ok(());
         }
         if let Request::Propose { membership, .. } = &mut request {
-            locate(membership, self.own);
+            locate(membership, self.own_ip);
         }
-        let request = if self.is_basic { request.basic() } else { request };
+        let request = if self.is_first_release { request.basic() } else { request };
         self.client.push(&["SYNCSET", "VOTE", &request.to_text()]);
         self.unanswered.push_back(Unanswered { request, sent_at: server.mono() });
         self.client.flush()
@@ -329,18 +329,18 @@ impl Link {
                 let text = String::from_utf8_lossy(&text);
                 let mut reply = Reply::parse(&text).map_err(|error| invalid(error.to_string()))?;
                 if let Verdict::Known { membership: Some(membership), .. } = &mut reply.verdict {
-                    locate(membership, self.peer);
+                    locate(membership, self.peer_ip);
                 }
                 Ok(Some(reply))
             }
             Answer::Error(error) if error.starts_with(UNKNOWN_REQUEST.as_bytes()) && !is_basic(&request) => {
-                self.is_basic = true;
+                self.is_first_release = true;
                 self.send(server, request)?;
                 Ok(None)
             }
             Answer::Error(error) => {
                 let error = String::from_utf8_lossy(&error).into_owned();
-                let text = match &self.refusal {
+                let text = match &self.login_refusal {
                     Some(refusal) => format!("{error} (after {refusal})"),
                     None => error,
                 };

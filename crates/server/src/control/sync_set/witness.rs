@@ -98,7 +98,7 @@ fn run(file: &Path, jobs: &Receiver<Job>) {
     let mut ballot = Ballot::open(file);
     loop {
         let results = match &ballot {
-            Ok(ballot) => ballot.results.clone(),
+            Ok(ballot) => ballot.write_results.clone(),
             Err(_) => never(),
         };
         select! {
@@ -109,6 +109,7 @@ fn run(file: &Path, jobs: &Receiver<Job>) {
             }
             recv(jobs) -> job => {
                 let Ok(job) = job else { return };
+                // The file may be usable by now.
                 if ballot.is_err() {
                     ballot = Ballot::open(file);
                 }
@@ -128,12 +129,12 @@ struct Ballot {
     voter: Voter,
     started: Uptime,
     writer: Writer<NumberedState>,
-    results: Receiver<Written>,
+    write_results: Receiver<Written>,
     /// The number of the last state that the writer has got.
-    last_state: u64,
+    last_state_number: u64,
     /// That state could not be written, so the next request tries again.
-    has_failed: bool,
-    held: HeldAnswers<PendingReply>,
+    has_write_failed: bool,
+    held_answers: HeldAnswers<PendingReply>,
 }
 
 impl Ballot {
@@ -142,28 +143,36 @@ impl Ballot {
         // If this server had data of a shard, it doesn't note any more what happens to them.
         saved.is_complete = false;
         let voter = Voter::new(file.member(), saved, Mono(0));
-        let (report, results) = unbounded();
-        let mut disk = Disk { file, has_failed: false, has_left: false };
+        let (report, write_results) = unbounded();
+        let mut disk = Disk { file, has_write_failed: false, has_left_shard: false };
         let write = move |NumberedState { number, saved }| {
             let result = disk.write(saved);
             // Sending fails only after the end of the witness.
             let _ = report.send(Written { number, result });
         };
         let writer = Writer::start("witness-file", write).map_err(no_thread)?;
-        let held = HeldAnswers::default();
-        Ok(Ballot { voter, started: Uptime::start(), writer, results, last_state: 0, has_failed: false, held })
+        let held_answers = HeldAnswers::default();
+        Ok(Ballot {
+            voter,
+            started: Uptime::start(),
+            writer,
+            write_results,
+            last_state_number: 0,
+            has_write_failed: false,
+            held_answers,
+        })
     }
 
     fn answer(&mut self, request: &Request, asker: Asker) {
         let (reply, must_store) = self.voter.handle_without_data(self.started.now(), request);
-        if must_store || self.has_failed {
+        if must_store || self.has_write_failed {
             self.save();
         }
         if must_store {
-            self.held.on_changed(request.shard(), self.last_state);
+            self.held_answers.on_changed(request.shard(), self.last_state_number);
         }
         let pending = PendingReply { text: reply.to_text(), asker };
-        if let Some(PendingReply { text, asker }) = self.held.pass(request.shard(), pending) {
+        if let Some(PendingReply { text, asker }) = self.held_answers.pass(request.shard(), pending) {
             asker(Ok(text));
         }
     }
@@ -171,26 +180,26 @@ impl Ballot {
     fn leave_shard(&mut self) {
         if let Some(shard) = self.voter.leave_shard() {
             self.save();
-            self.held.on_changed(shard, self.last_state);
+            self.held_answers.on_changed(shard, self.last_state_number);
         }
     }
 
     fn save(&mut self) {
-        self.last_state += 1;
-        self.has_failed = false;
-        self.writer.write(NumberedState { number: self.last_state, saved: self.voter.saved().clone() });
+        self.last_state_number += 1;
+        self.has_write_failed = false;
+        self.writer.write(NumberedState { number: self.last_state_number, saved: self.voter.saved().clone() });
     }
 
     fn on_written(&mut self, Written { number, result }: Written) {
-        self.has_failed = result.is_err() && number == self.last_state;
+        self.has_write_failed = result.is_err() && number == self.last_state_number;
         match result {
             Ok(()) => {
-                for PendingReply { text, asker } in self.held.on_saved(number) {
+                for PendingReply { text, asker } in self.held_answers.on_saved(number) {
                     asker(Ok(text));
                 }
             }
             Err(error) => {
-                for PendingReply { asker, .. } in self.held.on_failed(number) {
+                for PendingReply { asker, .. } in self.held_answers.on_failed(number) {
                     asker(Err(error.clone()));
                 }
             }
@@ -202,21 +211,21 @@ impl Ballot {
 struct Disk {
     file: VotesFile,
     /// The last attempt to write the file has failed.
-    has_failed: bool,
+    has_write_failed: bool,
     /// The file was deleted, so only the votes are written again.
-    has_left: bool,
+    has_left_shard: bool,
 }
 
 impl Disk {
     fn write(&mut self, saved: Saved) -> Result<(), String> {
         // An operator may have deleted the file. It must not come back with the old shard.
         if !self.file.path().exists() {
-            self.has_left = true;
+            self.has_left_shard = true;
         }
-        let saved = if self.has_left { Saved { votes: saved.votes, ..Saved::default() } } else { saved };
+        let saved = if self.has_left_shard { Saved { votes: saved.votes, ..Saved::default() } } else { saved };
         let written = self.file.write(&saved);
-        let had_failed = self.has_failed;
-        self.has_failed = written.is_err();
+        let had_failed = self.has_write_failed;
+        self.has_write_failed = written.is_err();
         let Err(error) = written else { return Ok(()) };
         let text = format!("Can't write {}: {}", self.file.path().display(), plain(&error));
         if !had_failed {

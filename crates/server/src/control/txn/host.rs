@@ -150,7 +150,7 @@ impl Node {
     fn is_committed(&self, mark: Mark) -> bool {
         let server = &self.server;
         if server.commit_point.is_on() {
-            return server.commit_point.lets(server, mark.offset);
+            return server.commit_point.may_show_log(server, mark.offset);
         }
         !mark.binds_others
             || server.replicas.count_acked(Offset(0)) == 0
@@ -232,8 +232,8 @@ impl Host for Node {
             return false;
         }
         let server = &self.server;
-        let on_disk = mark.offset.0.wrapping_add(server.disk.shift.load(std::sync::atomic::Ordering::Relaxed));
-        let awaits_disk = !server.disk.has(on_disk) && server.disk.await_durable(DRIVER, on_disk);
+        let on_disk = mark.offset.0.wrapping_add(server.disk.mark_shift.load(std::sync::atomic::Ordering::Relaxed));
+        let awaits_disk = !server.disk.allows_replies_at(on_disk) && server.disk.await_durable(DRIVER, on_disk);
         if self.is_committed(mark) {
             return !awaits_disk;
         }
@@ -241,7 +241,7 @@ impl Host for Node {
             self.wants_acks = true;
         }
         // An acknowledgement may have come before this thread was on the list.
-        server.commit_point.wait(DRIVER);
+        server.commit_point.add_waiting_worker(DRIVER);
         self.is_committed(mark) && !awaits_disk
     }
 

@@ -136,7 +136,7 @@ impl Links {
         let mut link =
             Link::new(data.outgoing(stream, config.tls.cluster)?, false, self.poll.registry(), Token(to.0 as usize))?;
         let login = Login::new(&config, login::Purpose::Commands);
-        link.output = login.first().to_vec();
+        link.output = login.first_requests().to_vec();
         Ok(Connection {
             link,
             login: Some(PendingLogin { login, queued: Vec::new() }),

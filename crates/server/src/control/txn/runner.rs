@@ -130,7 +130,7 @@ fn without_gates(published: &Published) -> Published {
 impl Runner {
     fn new(data: Arc<Data>, number: usize, results: Results) -> Runner {
         let mut local = Local::new(data.published(), data.txn.statistics_of(number), DRIVER);
-        local.by_slot = true;
+        local.logs_by_slot = true;
         Runner { client: private_client(&data), data, results, local, generation: u64::MAX }
     }
 
@@ -145,7 +145,7 @@ impl Runner {
         let job = Arc::clone(&task.job);
         let exchange = Arc::new(Mutex::new(Exchange::new(task, results.clone())));
         let (client, mut session) = client.split();
-        session.trust();
+        session.become_superuser();
         session.db = job.db;
         session.protocol = job.protocol;
         session.peer = job.asker.peer();
@@ -161,14 +161,26 @@ impl Runner {
         let command = exec();
         local.remote = Some(Arc::clone(&exchange) as _);
         let out = &mut reply;
-        let limit = job.limit;
-        let mut cx = Cx { data, client, session, access, scope, local, net: None, out, limit, now, origin, command };
+        let mut cx = Cx {
+            data,
+            client,
+            session,
+            access,
+            scope,
+            local,
+            net: None,
+            out,
+            output_limit: job.limit,
+            now,
+            origin,
+            command,
+        };
         run_calls(&mut cx, &job, &exchange);
         let db = cx.session.db;
         let nanos = cx.local.ticker.since(started);
         local.remote = None;
         if job.kind == JobKind::Transaction {
-            local.called(exec(), nanos, Verdict::Done);
+            local.count_call(exec(), nanos, Verdict::Done);
         }
         local.meter.tell(&data.memory);
 

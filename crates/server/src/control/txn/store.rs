@@ -21,7 +21,7 @@ use super::query::{Key, Write};
 use crate::data::clients::sessions::Private;
 use crate::data::published::{Loading, Role};
 use crate::data::push::{pubsub, tracking};
-use crate::data::request::call::{Access, End, Job, Local, gather_effects, log_total, run_data};
+use crate::data::request::call::{Access, End, Job, Local, gather_effects, log_total_effects, run_data};
 use crate::data::request::{blocked, dispatch};
 use crate::data::state::Data;
 use crate::data::table::{Command, Runner};
@@ -65,7 +65,7 @@ impl Store {
         let now = data.now();
         let scope = published.scope(now.unix, Rng::new(rand::random()));
         let mut local = Local::new(published, data.txn.statistics_of(0), DRIVER);
-        local.by_slot = true;
+        local.logs_by_slot = true;
         Store {
             storage,
             member: data.space.join(),
@@ -100,7 +100,7 @@ impl Store {
     pub(super) fn leave(&mut self) {
         self.pass_messages_on();
         let data = &self.data;
-        if data.disk.follows() {
+        if data.disk.follows_log() {
             data.drivers().write_log();
         }
         data.replicas.flush(&data.replog);
@@ -120,9 +120,11 @@ impl Store {
         let data = &self.data;
         let point = &self.data.commit_point;
         if point.is_on() && !self.messages.is_empty() {
-            point.wait(DRIVER);
+            point.add_waiting_worker(DRIVER);
         }
-        while let Some(held) = self.messages.pop_front_if(|held| !point.is_on() || point.lets(data, held.log_end)) {
+        while let Some(held) =
+            self.messages.pop_front_if(|held| !point.is_on() || point.may_show_log(data, held.log_end))
+        {
             let packet::Published { sharded, channel, message } = held.packet;
             data.drivers().publish_to_cluster(sharded, &channel, &message);
         }
@@ -134,7 +136,7 @@ impl Store {
 
     /// Counts a command that this thread has coordinated.
     pub(super) fn count(&self, command: &Command) {
-        self.local.called(command, 0, crate::data::stats::Verdict::Done);
+        self.local.count_call(command, 0, crate::data::stats::Verdict::Done);
     }
 
     pub(super) fn is_paused(&self) -> bool {
@@ -280,14 +282,14 @@ fn resolve(args: Args<'_>) -> Option<(&'static Command, Slot)> {
 
 fn job<'j>(command: &'static Command, args: Args<'j>, db: Db, protocol: Protocol, origin: Origin) -> Job<'j> {
     let Runner::Data(run) = command.runner else { unreachable!("the caller has checked the command") };
-    Job { spec: command.spec, run, args, db, protocol, origin, limit: usize::MAX }
+    Job { spec: command.spec, run, args, db, protocol, origin, output_limit: usize::MAX }
 }
 
 /// Adds an effect to those of the whole. Applies it first, unless a draft has done so.
 fn take_effect(view: &mut KeyView<'_>, local: &mut Local, slot: Slot, write: &Write, is_applied: bool) {
     let Write::Effect { db, request } = write else { return };
     match is_applied || apply(view, local, slot, Db(*db), request) {
-        true => local.total.record_wire(Db(*db), request),
+        true => local.total_effects.record_wire(Db(*db), request),
         false => log::warning(&format!("A write of a transaction over shards has failed in slot {}", slot.index())),
     }
 }
@@ -297,11 +299,11 @@ fn append(data: &Data, local: &mut Local, record: Option<Record>) {
     if let Some(record) = record {
         let mut ping = Vec::new();
         encode_request(&mut ping, &[b"PING", &record.to_text()[..]]);
-        let db = local.total.recorded().last().map(|(db, _)| db).or(data.replog.selected());
-        local.total.record_wire(db.unwrap_or_default(), &ping);
+        let db = local.total_effects.recorded().last().map(|(db, _)| db).or(data.replog.selected());
+        local.total_effects.record_wire(db.unwrap_or_default(), &ping);
         data.txn.follow(data, record);
     }
-    log_total(data, local);
+    log_total_effects(data, local);
 }
 
 /// Runs an effect as a replica would. Returns whether that has succeeded.
@@ -325,7 +327,7 @@ pub(super) fn run_for_writes(
     (db, protocol, origin): (Db, Protocol, Origin),
     (reply, limit): (&mut Vec<u8>, usize),
 ) -> (u64, Option<Vec<Piece>>) {
-    run_data(view, local, &Job { limit, ..job(command, args, db, protocol, origin) }, reply);
+    run_data(view, local, &Job { output_limit: limit, ..job(command, args, db, protocol, origin) }, reply);
     gather_effects(view, local, db, args);
     let dirty = local.effects.dirty();
     local.effects.clear();
@@ -338,8 +340,8 @@ fn take_writes(local: &mut Local) -> Option<Vec<Piece>> {
         let (_, slot) = resolve(Args::new(&Requests::new(request).read()?.words))?;
         Some(Write::Effect { db: db.0, request: request.to_vec() }.piece(slot))
     };
-    let effects: Option<Vec<Piece>> = local.total.recorded().map(effect).collect();
-    local.total.clear();
+    let effects: Option<Vec<Piece>> = local.total_effects.recorded().map(effect).collect();
+    local.total_effects.clear();
     let events = local.events.take().into_iter().map(|event| {
         Write::Event { key: Key::new(event.db, &event.key), class: event.class.0, name: event.name.into() }
             .piece(Slot::of(&event.key))

@@ -7,29 +7,29 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 /// Largest buffer to keep when all of its bytes have been applied, bytes.
-const KEPT: usize = 1 << 20;
+const KEPT_BYTES: usize = 1 << 20;
 
 /// A queue of bytes. Those that have been applied stay at its front for a while.
 #[derive(Debug, Default)]
 pub struct ApplyBuffer {
     /// Shared while a piece of it is being applied.
     bytes: Arc<Vec<u8>>,
-    applied: usize,
+    applied_len: usize,
     /// Bytes left of the piece that `begin` started.
-    due: usize,
+    piece_bytes_left: usize,
     /// Bytes at the start of that piece, until one of them is applied. They may be only the beginning of a request.
-    stuck: usize,
+    stuck_len: usize,
 }
 
 impl ApplyBuffer {
     pub fn new(bytes: Vec<u8>) -> ApplyBuffer {
-        ApplyBuffer { bytes: Arc::new(bytes), applied: 0, due: 0, stuck: 0 }
+        ApplyBuffer { bytes: Arc::new(bytes), applied_len: 0, piece_bytes_left: 0, stuck_len: 0 }
     }
 
     /// Number of bytes that were not applied yet.
     #[inline]
     pub fn len(&self) -> usize {
-        self.bytes.len() - self.applied
+        self.bytes.len() - self.applied_len
     }
 
     #[inline]
@@ -40,12 +40,12 @@ impl ApplyBuffer {
     /// The bytes that were not applied yet.
     #[inline]
     pub fn rest(&self) -> &[u8] {
-        &self.bytes[self.applied..]
+        &self.bytes[self.applied_len..]
     }
 
     /// The number of bytes to hold: `usual`, or more until a long request is complete.
     pub fn room(&self, usual: usize) -> usize {
-        usual.max(2 * self.stuck)
+        usual.max(2 * self.stuck_len)
     }
 
     pub fn heap_bytes(&self) -> usize {
@@ -55,9 +55,9 @@ impl ApplyBuffer {
     pub fn push(&mut self, bytes: &[u8]) {
         let all = Arc::make_mut(&mut self.bytes);
         // This never moves more bytes than were applied since the last move.
-        if self.applied >= all.len() - self.applied {
-            all.drain(..self.applied);
-            self.applied = 0;
+        if self.applied_len >= all.len() - self.applied_len {
+            all.drain(..self.applied_len);
+            self.applied_len = 0;
         }
         all.extend_from_slice(bytes);
     }
@@ -65,28 +65,28 @@ impl ApplyBuffer {
     /// Starts a piece of `piece` bytes, and returns all bytes that were not applied yet. The piece also includes the
     /// rest of the request in which it ends.
     pub fn begin(&mut self, piece: usize) -> Due {
-        self.stuck = self.len();
-        self.due = piece;
-        Due { bytes: Arc::clone(&self.bytes), from: self.applied }
+        self.stuck_len = self.len();
+        self.piece_bytes_left = piece;
+        Due { bytes: Arc::clone(&self.bytes), from: self.applied_len }
     }
 
     /// The first request is complete, and only waits.
     pub fn postpone(&mut self) {
-        self.stuck = 0;
+        self.stuck_len = 0;
     }
 
     /// Marks `count` more bytes as applied. Returns true at the end of the piece.
     #[inline]
     pub fn advance(&mut self, count: usize) -> bool {
         debug_assert!(count <= self.len());
-        self.applied += count;
-        self.stuck = 0;
-        if self.is_empty() && self.heap_bytes() > KEPT {
+        self.applied_len += count;
+        self.stuck_len = 0;
+        if self.is_empty() && self.heap_bytes() > KEPT_BYTES {
             self.bytes = Arc::default();
-            self.applied = 0;
+            self.applied_len = 0;
         }
-        self.due = self.due.saturating_sub(count);
-        self.due == 0
+        self.piece_bytes_left = self.piece_bytes_left.saturating_sub(count);
+        self.piece_bytes_left == 0
     }
 }
 
@@ -124,15 +124,15 @@ mod tests {
             }
             buffer.advance(count);
         }
-        assert!(buffer.heap_bytes() < KEPT, "what has been applied is given up");
+        assert!(buffer.heap_bytes() < KEPT_BYTES, "what has been applied is given up");
     }
 
     #[test]
     fn a_long_buffer_leaves_no_room_behind() {
         let mut buffer = ApplyBuffer::default();
-        buffer.push(&vec![7; 4 * KEPT]);
-        buffer.advance(4 * KEPT);
-        assert!(buffer.is_empty() && buffer.heap_bytes() < KEPT);
+        buffer.push(&vec![7; 4 * KEPT_BYTES]);
+        buffer.advance(4 * KEPT_BYTES);
+        assert!(buffer.is_empty() && buffer.heap_bytes() < KEPT_BYTES);
         buffer.push(b"x");
         assert_eq!(buffer.rest(), b"x");
     }

@@ -30,11 +30,11 @@ use crate::data::table::Command;
 pub use crate::os::socket::Socket;
 
 /// Overhead of a subscribed or watched name in the lists of the server and of the client, bytes.
-const NAME_OVERHEAD: usize = 32;
+const NAME_OVERHEAD_BYTES: usize = 32;
 
 /// Bytes of a parser's memory that don't count for its client. The parser is outside the session while a command runs,
 /// and the client's memory must not change by that.
-const UNCOUNTED: usize = 1 << 10;
+const UNCOUNTED_PARSER_BYTES: usize = 1 << 10;
 
 /// Bytes that the allocator takes for a buffer of this size: it has four size classes for each doubling.
 fn allocated(bytes: usize) -> usize {
@@ -54,11 +54,11 @@ pub struct Client {
     /// The index of the network thread that owns it.
     pub worker: usize,
     /// The client is to be closed. The owning thread does that at its next check.
-    pub condemned: AtomicBool,
+    pub is_condemned: AtomicBool,
     /// Its last request that the observers' thread has answered.
-    pub aside: Mutex<Option<LastRequest>>,
+    pub last_request_aside: Mutex<Option<LastRequest>>,
     /// The user whose rules the observers' thread applies to it; `None` if that user may do everything.
-    pub limits: Mutex<Option<Arc<User>>>,
+    pub restricted_user: Mutex<Option<Arc<User>>>,
     pub(super) cell: SessionCell,
 }
 
@@ -71,15 +71,22 @@ pub struct LastRequest {
 impl Client {
     /// `owner` is the owner of the thread that serves the client.
     pub fn new(id: ClientId, worker: usize, owner: Owner, session: Session) -> Arc<Client> {
-        let condemned = AtomicBool::new(false);
-        let aside = Mutex::default();
-        let limits = Mutex::default();
-        Arc::new(Client { id, worker, condemned, aside, limits, cell: SessionCell::new(owner, session) })
+        let is_condemned = AtomicBool::new(false);
+        let last_request_aside = Mutex::default();
+        let restricted_user = Mutex::default();
+        Arc::new(Client {
+            id,
+            worker,
+            is_condemned,
+            last_request_aside,
+            restricted_user,
+            cell: SessionCell::new(owner, session),
+        })
     }
 
     /// Makes the owning thread close the client when it next checks it.
     pub fn condemn(&self) {
-        self.condemned.store(true, Ordering::Release);
+        self.is_condemned.store(true, Ordering::Release);
     }
 }
 
@@ -181,10 +188,10 @@ pub enum ReplyMode {
 #[derive(Default)]
 pub struct Watch {
     /// Raised by the thread that changes one of them.
-    pub flag: WatchFlag,
+    pub changed_flag: WatchFlag,
     pub keys: Vec<WatchedKey>,
     /// Bytes of the keys' names.
-    pub bytes: usize,
+    pub key_bytes: usize,
 }
 
 pub struct WatchedKey {
@@ -292,29 +299,29 @@ pub struct Session {
     pub peer: Peer,
     /// Its place among `maxclients`; `None` if it needs none.
     pub permit: Option<ConnectionPermit>,
-    pub since: Mono,
+    pub connected_at: Mono,
     /// When the server last read from it.
     pub active_at: Mono,
     /// Input that was not run yet, usually an incomplete request.
     pub input: Vec<u8>,
     /// More input is in the inbox of the owning thread, and none of it was run.
-    pub arrived: bool,
+    pub has_input_in_inbox: bool,
     /// The last input ended within a long argument, or was long itself. So the next one is read at once, not in pieces.
-    pub sends_long: bool,
+    pub sends_long_requests: bool,
     pub parser: RequestParser,
-    /// Output; the first `sent` bytes have been sent.
+    /// Output; the first `sent_len` bytes have been sent.
     pub out: Vec<u8>,
-    pub sent: usize,
+    pub sent_len: usize,
     /// Long strings that belong into `out`; see `worker/lent.rs`.
     pub lent: Lent,
     /// It is on the owning thread's list of clients to write to.
     pub queued_for_write: bool,
     /// The socket is full; epoll reports when it takes more.
     pub write_blocked: bool,
-    pub excess: Excess,
+    pub output_excess: Excess,
     pub durability: Durability,
     /// The client has closed its side, which no further event will report. Its input and its socket may hold requests to run.
-    pub has_ended: bool,
+    pub has_input_ended: bool,
     /// Set when the connection is to end.
     pub closing: Option<Closing>,
     pub protocol: Protocol,
@@ -330,28 +337,28 @@ pub struct Session {
     pub library: ClientLibrary,
     pub kind: Kind,
     /// It has the name of a Sentinel's connection; see `control/observers.rs`.
-    pub observes: bool,
+    pub is_observer: bool,
     /// The observers' thread serves it now.
-    pub aside: bool,
-    pub replies: ReplyMode,
+    pub is_set_aside: bool,
+    pub reply_mode: ReplyMode,
     /// Set between MULTI and EXEC or DISCARD.
     pub transaction: Option<Box<Transaction>>,
     /// Set by WATCH.
     pub watch: Option<Box<Watch>>,
     /// The interest with which it is counted; see `worker/gauges.rs`.
-    pub counted: Interest,
+    pub counted_interest: Interest,
     pub blocked: Option<Blocked>,
     /// Set by CLIENT TRACKING.
     pub tracking: Option<Box<Tracking>>,
     /// Bytes by which `out` has grown for invalidation messages that were not sent yet.
-    pub stale_bytes: usize,
+    pub invalidation_bytes: usize,
     pub subscriptions: Subscriptions,
     /// The description that a replica gives of itself (REPLCONF).
     pub introduction: Option<Box<Introduction>>,
     /// Set for connections of kind [`Kind::Primary`].
     pub upstream: Option<Box<Upstream>>,
     /// Offset in the replication log behind the client's last write; WAIT waits for it.
-    pub written: Offset,
+    pub last_write_end: Offset,
     pub last_command: Option<&'static Command>,
     /// Set by CLIENT NO-EVICT.
     pub no_evict: bool,
@@ -361,7 +368,7 @@ pub struct Session {
     pub is_import_source: bool,
     pub routing: RoutingState,
     /// Set by CLIENT MAINT_NOTIFICATIONS ON.
-    pub maintenance: Option<Endpoint>,
+    pub maintenance_endpoint: Option<Endpoint>,
     /// It was told to connect to another server (MOVING).
     pub is_moving: bool,
     /// Set once a request of it has been relayed to a new primary.
@@ -372,10 +379,10 @@ pub struct Session {
     pub spanning: Option<Arc<()>>,
     pub node_login: NodeLogin,
     /// Bytes that it contributes to its thread's sum for `maxmemory-clients`.
-    pub weight: usize,
+    pub weighed_bytes: usize,
     pub traffic: Traffic,
     /// Commands since it connected.
-    pub commands: u64,
+    pub command_count: u64,
 }
 
 /// How far another node has come with its login.
@@ -406,20 +413,20 @@ impl Session {
             socket,
             peer,
             permit: None,
-            since: now,
+            connected_at: now,
             active_at: now,
             input: Vec::new(),
-            arrived: false,
-            sends_long: false,
+            has_input_in_inbox: false,
+            sends_long_requests: false,
             parser: RequestParser::default(),
             out: Vec::new(),
-            sent: 0,
+            sent_len: 0,
             lent: Lent::default(),
             queued_for_write: false,
             write_blocked: false,
-            excess: Excess::None,
+            output_excess: Excess::None,
             durability: Durability::default(),
-            has_ended: false,
+            has_input_ended: false,
             closing: None,
             protocol: Protocol::Resp2,
             db: Db(0),
@@ -429,33 +436,33 @@ impl Session {
             name: Vec::new(),
             library: ClientLibrary::default(),
             kind: Kind::Normal,
-            observes: false,
-            aside: false,
-            replies: ReplyMode::On,
+            is_observer: false,
+            is_set_aside: false,
+            reply_mode: ReplyMode::On,
             transaction: None,
             watch: None,
-            counted: Interest::default(),
+            counted_interest: Interest::default(),
             blocked: None,
             tracking: None,
-            stale_bytes: 0,
+            invalidation_bytes: 0,
             subscriptions: Subscriptions::default(),
             introduction: None,
             upstream: None,
-            written: Offset(0),
+            last_write_end: Offset(0),
             last_command: None,
             no_evict: false,
             no_touch: false,
             is_import_source: false,
             routing: RoutingState::default(),
-            maintenance: None,
+            maintenance_endpoint: None,
             is_moving: false,
             relay: None,
             plain: None,
             spanning: None,
             node_login: NodeLogin::None,
-            weight: 0,
+            weighed_bytes: 0,
             traffic: Traffic::default(),
-            commands: 0,
+            command_count: 0,
         }
     }
 
@@ -478,9 +485,9 @@ impl Session {
     }
 
     /// The words of the blocking request with which a client of the plain port waits elsewhere; none if it doesn't.
-    pub fn awaited(&self) -> &[Vec<u8>] {
+    pub fn awaited_request(&self) -> &[Vec<u8>] {
         match self.front() {
-            Some(front) if front.is_blocked() || self.spanning.is_some() => &front.blocking,
+            Some(front) if front.is_blocked() || self.spanning.is_some() => &front.blocking_request,
             _ => &[],
         }
     }
@@ -503,28 +510,28 @@ impl Session {
     }
 
     /// Makes it a connection of the default user, which may still have to log in.
-    pub fn greet(&mut self, published: &Published) {
+    pub fn become_default_user(&mut self, published: &Published) {
         self.authenticated = !published.needs_auth;
         self.user = Some(Arc::clone(published.users.default_user()));
-        self.judge(published.needs_auth);
+        self.update_unrestricted(published.needs_auth);
     }
 
     /// Logs it in as `user`.
-    pub fn let_in(&mut self, user: &Arc<User>, published: &Published) {
+    pub fn log_in_as(&mut self, user: &Arc<User>, published: &Published) {
         self.authenticated = true;
         self.user = Some(Arc::clone(user));
-        self.judge(published.needs_auth);
+        self.update_unrestricted(published.needs_auth);
     }
 
     /// Makes it a connection of the server itself, which may do everything.
-    pub fn trust(&mut self) {
+    pub fn become_superuser(&mut self) {
         self.authenticated = true;
         self.unrestricted = true;
         self.user = None;
     }
 
     /// Updates `unrestricted` after a change of the user or of its rules.
-    pub fn judge(&mut self, needs_auth: bool) {
+    pub fn update_unrestricted(&mut self, needs_auth: bool) {
         let may_begin = self.authenticated || !needs_auth;
         self.unrestricted = may_begin && self.user.as_ref().is_none_or(|user| user.is_unrestricted());
     }
@@ -541,7 +548,7 @@ impl Session {
 
     /// The commands of its open transaction; none if it has no transaction.
     #[inline]
-    pub fn queued(&self) -> &[Queued] {
+    pub fn queued_commands(&self) -> &[Queued] {
         match &self.transaction {
             Some(transaction) => &transaction.queue,
             None => &[],
@@ -550,24 +557,24 @@ impl Session {
 
     /// Number of keys that it watches.
     #[inline]
-    pub fn watched_keys(&self) -> usize {
+    pub fn watched_key_count(&self) -> usize {
         self.watch.as_ref().map_or(0, |watch| watch.keys.len())
     }
 
     #[inline]
     pub fn interest(&self) -> Interest {
-        Interest { listens: self.is_subscriber(), watches: self.watched_keys() > 0 }
+        Interest { listens: self.is_subscriber(), watches: self.watched_key_count() > 0 }
     }
 
     /// Bytes of memory that it takes (`tot-mem` of CLIENT LIST).
     pub fn heap_bytes(&self) -> usize {
-        let entry = size_of::<Box<[u8]>>() + NAME_OVERHEAD;
+        let entry = size_of::<Box<[u8]>>() + NAME_OVERHEAD_BYTES;
         let watched_entry = entry + size_of::<Db>();
-        let watched = self.watch.as_ref().map_or(0, |watch| watch.bytes + watch.keys.len() * watched_entry);
+        let watched = self.watch.as_ref().map_or(0, |watch| watch.key_bytes + watch.keys.len() * watched_entry);
         size_of::<Session>()
             + allocated(self.input.capacity())
             + self.upstream.as_ref().map_or(0, |upstream| upstream.unapplied.heap_bytes())
-            + allocated(self.parser.heap_bytes().saturating_sub(UNCOUNTED))
+            + allocated(self.parser.heap_bytes().saturating_sub(UNCOUNTED_PARSER_BYTES))
             + allocated(self.out.capacity())
             + self.transaction.as_ref().map_or(0, |transaction| transaction.bytes)
             + watched
@@ -595,37 +602,38 @@ impl Session {
 
     /// Whether nothing in its state concerns a plain command: see `worker/plain.rs`.
     #[inline]
-    pub fn is_plain(&self) -> bool {
+    pub fn suits_short_path(&self) -> bool {
         self.kind == Kind::Normal
             && self.unrestricted
             && self.transaction.is_none()
             && self.tracking.is_none()
-            && self.replies == ReplyMode::On
+            && self.reply_mode == ReplyMode::On
             && !self.is_subscriber()
     }
 
     /// Records that all present output may be sent.
-    pub fn clear_output(&mut self) {
-        let cleared = self.traffic.bytes_out + self.pending() as u64;
-        self.durability.clear(cleared);
+    pub fn mark_output_cleared(&mut self) {
+        let cleared_bytes_out = self.traffic.bytes_out + self.unsent_len() as u64;
+        self.durability.mark_cleared(cleared_bytes_out);
     }
 
-    /// Removes the output that has come since [`Session::clear_output`], and returns it.
+    /// Removes the output that has come since [`Session::mark_output_cleared`], and returns it.
     pub fn take_uncleared(&mut self) -> Vec<u8> {
-        let cleared_unsent = self.durability.cleared.saturating_sub(self.traffic.bytes_out) as usize;
-        let cleared_end = self.sent + cleared_unsent.min(self.pending());
+        let cleared_unsent = self.durability.cleared_bytes_out.saturating_sub(self.traffic.bytes_out) as usize;
+        let kept_unsent = cleared_unsent.min(self.unsent_len());
+        let cleared_end = self.sent_len + kept_unsent;
         self.out.split_off(cleared_end)
     }
 
     /// Whether it is a Sentinel's connection that gets no messages but hellos. These show no data.
     pub fn hears_only_hellos(&self) -> bool {
         let hello = (subscriptions::Kind::Channel, quorate_sentinel::hello::CHANNEL.as_bytes());
-        self.observes && self.subscriptions.iter().all(|subscription| subscription == hello)
+        self.is_observer && self.subscriptions.iter().all(|subscription| subscription == hello)
     }
 
     /// Bytes of output that were not sent yet.
-    pub fn pending(&self) -> usize {
-        self.out.len() + self.lent.len() - self.sent
+    pub fn unsent_len(&self) -> usize {
+        self.out.len() + self.lent.len() - self.sent_len
     }
 
     /// Makes `out` the whole output.
@@ -637,18 +645,18 @@ impl Session {
     /// Whether the socket may take output. None leaves after a reply was cut, because parts of it are missing.
     #[inline]
     pub fn may_write(&self) -> bool {
-        !self.write_blocked && self.excess != Excess::Fatal
+        !self.write_blocked && self.output_excess != Excess::Fatal
     }
 
-    /// Writes until the socket is full, or has taken at least `enough` bytes. Returns their number; `None` if the connection is broken.
+    /// Writes until the socket is full, or has taken at least `enough_bytes`. Returns their number; `None` if the connection is broken.
     #[inline]
-    pub fn write_up_to(&mut self, enough: usize) -> Option<usize> {
+    pub fn write_up_to(&mut self, enough_bytes: usize) -> Option<usize> {
         let mut written = 0;
-        while self.pending() > 0 && written < enough && self.may_write() {
-            match (&self.socket).write(&self.out[self.sent..]) {
+        while self.unsent_len() > 0 && written < enough_bytes && self.may_write() {
+            match (&self.socket).write(&self.out[self.sent_len..]) {
                 Ok(0) => return None,
                 Ok(count) => {
-                    self.sent += count;
+                    self.sent_len += count;
                     written += count;
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => self.write_blocked = true,
@@ -663,7 +671,7 @@ impl Session {
     /// Frees the output of a client that is closed.
     pub fn discard_output(&mut self) {
         self.out = Vec::new();
-        self.sent = 0;
+        self.sent_len = 0;
         self.lent = Lent::default();
     }
 

@@ -16,27 +16,27 @@ pub fn is_printable(name: &[u8]) -> bool {
 }
 
 /// Size of the first reply buffer of a Redis client, in bytes. Redis puts further replies into a list.
-const FIRST_BUFFER: usize = 16 << 10;
+const FIRST_BUFFER_BYTES: usize = 16 << 10;
 
-/// Describes a client as a line of CLIENT LIST. `under_way` is the length in bytes of the request that is being run; 0
+/// Describes a client as a line of CLIENT LIST. `running_request_len` is the length in bytes of the request that is being run; 0
 /// if it is unknown.
-pub fn describe(client: &Client, session: &Session, now: Now, under_way: usize) -> String {
+pub fn describe(client: &Client, session: &Session, now: Now, running_request_len: usize) -> String {
     let mut line = String::with_capacity(512);
     let address = session.peer.remote();
     let local = session.peer.local();
     let name = String::from_utf8_lossy(&session.name);
     let multi = session.transaction.as_ref().map_or(-1, |transaction| transaction.queue.len() as i64);
     // While a connection was set aside, another thread has recorded its last command.
-    let aside = client.aside.lock().filter(|request| request.at > session.active_at);
+    let aside = client.last_request_aside.lock().filter(|request| request.at > session.active_at);
     let active_at = aside.map_or(session.active_at, |request| request.at);
     let last_command = aside.map(|request| request.command).or(session.last_command);
     let command = last_command.map_or("NULL", |command| command.full_name.as_str());
     // A command counts when it has ended.
-    let is_running = under_way > 0 || is_waiting(session);
+    let is_running = running_request_len > 0 || is_waiting(session);
     // Operators look for slow readers by `omem`. As in Redis, it is 0 while the first buffer has room for the replies.
-    let fits_first_buffer = session.pending() <= FIRST_BUFFER;
-    let buffered = if fits_first_buffer { session.pending() } else { 0 };
-    let listed = session.pending() - buffered;
+    let fits_first_buffer = session.unsent_len() <= FIRST_BUFFER_BYTES;
+    let buffered = if fits_first_buffer { session.unsent_len() } else { 0 };
+    let listed = session.unsent_len() - buffered;
     let parsed = session.parser.parsed().min(session.input.len());
     let protocol = match session.protocol {
         Protocol::Resp2 => 2,
@@ -51,15 +51,15 @@ pub fn describe(client: &Client, session: &Session, now: Now, under_way: usize) 
          tot-net-in={net_in} tot-net-out={net_out} tot-cmds={commands}",
         id = client.id.0,
         fd = std::os::fd::AsRawFd::as_raw_fd(&session.socket),
-        age = now.mono.since(session.since).as_secs(),
+        age = now.mono.since(session.connected_at).as_secs(),
         idle = now.mono.since(active_at).as_secs(),
         flags = flags(session),
         db = session.db.0,
         sub = session.subscriptions.of(subscriptions::Kind::Channel).len(),
         psub = session.subscriptions.of(subscriptions::Kind::Pattern).len(),
         ssub = session.subscriptions.of(subscriptions::Kind::Shard).len(),
-        watch = session.watched_keys(),
-        qbuf = session.input.len() - parsed + under_way,
+        watch = session.watched_key_count(),
+        qbuf = session.input.len() - parsed + running_request_len,
         qbuf_free = session.input.capacity() - session.input.len(),
         multi_mem = session.transaction.as_ref().map_or(0, |transaction| transaction.bytes),
         capacity = session.out.capacity(),
@@ -71,7 +71,7 @@ pub fn describe(client: &Client, session: &Session, now: Now, under_way: usize) 
         lib_ver = String::from_utf8_lossy(&session.library.version),
         net_in = session.traffic.bytes_in,
         net_out = session.traffic.bytes_out,
-        commands = session.commands.saturating_sub(u64::from(is_running)),
+        commands = session.command_count.saturating_sub(u64::from(is_running)),
     );
     line
 }
@@ -93,9 +93,9 @@ fn flags(session: &Session) -> String {
         ('x', session.transaction.is_some()),
         ('b', is_waiting(session)),
         ('t', tracking.is_some()),
-        ('R', tracking.is_some_and(|tracking| tracking.broken)),
+        ('R', tracking.is_some_and(|tracking| tracking.is_redirect_broken)),
         ('B', tracking.is_some_and(|tracking| tracking.mode == Mode::Broadcast)),
-        ('d', session.watch.as_ref().is_some_and(|watch| watch.flag.load(Ordering::Acquire))),
+        ('d', session.watch.as_ref().is_some_and(|watch| watch.changed_flag.load(Ordering::Acquire))),
         ('c', session.closing.is_some()),
         ('U', matches!(session.peer, Peer::Unix(_))),
         ('r', session.routing.readonly),

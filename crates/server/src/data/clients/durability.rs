@@ -9,68 +9,69 @@ pub struct Durability {
     /// Its unsent replies may show data, or confirm a change.
     pub shows_data: bool,
     /// One of its unsent replies is about a change of this session.
-    pub has_changed: bool,
+    pub has_session_changed: bool,
     /// The output up to this value of `bytes_out` may be sent. It is kept up to date only while replies may be held back.
-    pub cleared: u64,
+    pub cleared_bytes_out: u64,
     /// Its MIGRATE waits for a commit until then.
     pub export_deadline: Option<Mono>,
     /// Whether its replies wait for replicas (CLIENT SYNC-REPLICATION); `None` does as the directive says.
-    pub waits: Option<bool>,
+    pub waits_for_replicas: Option<bool>,
     /// Whether unsent replies from before its last choice wait for replicas all the same. They wait for the disk in any case.
     /// `None` if none of them may show data.
-    pub still_waits: Option<bool>,
+    pub earlier_replies_wait: Option<bool>,
     /// Number of changes of our role when it connected or last got data (`CommitPoint::may_serve`).
-    pub roles: u64,
+    pub role_changes: u64,
 }
 
 /// Replies that are held back.
 #[derive(Debug, Clone, Copy)]
 pub struct Held {
     /// The disk must have the replication log up to this mark (`persist::aof`).
-    pub disk: Option<u64>,
+    pub disk_mark: Option<u64>,
     /// The log must be committed up to here.
-    pub committed: Option<Offset>,
+    pub commit_offset: Option<Offset>,
     /// The length of the output when it was held back. Everything behind it has come later.
-    pub output: usize,
-    /// `CommitPoint::roles` when the replies were made.
-    pub roles: u64,
+    pub output_len: usize,
+    /// `CommitPoint::role_changes` when the replies were made.
+    pub role_changes: u64,
     pub since: Mono,
 }
 
 impl Durability {
-    /// Records that the output up to `cleared` may be sent, and that there is no more.
+    /// Records that the output up to `cleared_bytes_out` may be sent, and that there is no more.
     #[inline]
-    pub fn clear(&mut self, cleared: u64) {
-        self.cleared = cleared;
+    pub fn mark_cleared(&mut self, cleared_bytes_out: u64) {
+        self.cleared_bytes_out = cleared_bytes_out;
         self.shows_data = false;
-        self.still_waits = None;
-        self.has_changed = false;
+        self.earlier_replies_wait = None;
+        self.has_session_changed = false;
     }
 
-    /// Whether its unsent replies wait for replicas. `by_default` is `sync-replication`.
+    /// Whether its unsent replies wait for replicas. `waits_by_default` is `sync-replication`.
     #[inline]
-    pub fn awaits_replicas(&self, by_default: bool) -> bool {
-        self.shows_data && (self.still_waits == Some(true) || self.waits.unwrap_or(by_default))
+    pub fn awaits_replicas(&self, waits_by_default: bool) -> bool {
+        self.shows_data
+            && (self.earlier_replies_wait == Some(true) || self.waits_for_replicas.unwrap_or(waits_by_default))
     }
 
     /// Whether its unsent replies wait for the disk with `appendfsync always`.
     pub fn awaits_disk(&self) -> bool {
-        self.shows_data || self.still_waits.is_some() || self.waits.is_some()
+        self.shows_data || self.earlier_replies_wait.is_some() || self.waits_for_replicas.is_some()
     }
 
     /// Chooses whether its replies wait for replicas. Earlier requests of the same pipeline are answered as before.
-    pub fn choose_waits(&mut self, waits: Option<bool>, by_default: bool) {
+    pub fn choose_waits(&mut self, waits: Option<bool>, waits_by_default: bool) {
         if self.shows_data {
-            self.shows_data = self.awaits_replicas(by_default);
-            self.still_waits = Some(self.shows_data);
+            self.shows_data = self.awaits_replicas(waits_by_default);
+            self.earlier_replies_wait = Some(self.shows_data);
         }
-        self.waits = waits;
+        self.waits_for_replicas = waits;
     }
 
     /// Lets a client of the plain port stay after a change of our role, unless it has output from before. It reads no replica's keys.
-    pub fn outlast_role(&mut self, roles: u64) {
+    pub fn outlast_role(&mut self, role_changes: u64) {
         if !self.shows_data {
-            self.roles = roles;
+            self.role_changes = role_changes;
         }
     }
 }

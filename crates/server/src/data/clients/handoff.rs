@@ -43,7 +43,7 @@ pub struct ReturnHandoff {
     /// Replies that were not sent.
     pub out: Vec<u8>,
     /// The connection is closed.
-    pub ended: bool,
+    pub has_ended: bool,
 }
 
 /// The link to our primary, as the network thread that applies its stream sees it.
@@ -82,7 +82,7 @@ pub struct Batch {
     /// Keys are watched after this batch.
     pub leaves_watch: bool,
     /// The requests may select another database.
-    pub selects: bool,
+    pub may_select_db: bool,
     /// It would do harm to run the requests twice.
     pub may_write: bool,
 }
@@ -97,7 +97,7 @@ impl Batch {
             replies: Vec::new(),
             needs_watch,
             leaves_watch: needs_watch,
-            selects: false,
+            may_select_db: false,
             may_write: false,
         }
     }

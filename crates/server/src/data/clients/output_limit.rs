@@ -45,23 +45,23 @@ pub fn most_pending(published: &Published, session: &Session) -> usize {
 /// The length that a client's buffer may reach, in bytes.
 #[inline]
 pub fn of(published: &Published, session: &Session) -> usize {
-    most_pending(published, session).saturating_add(session.sent)
+    most_pending(published, session).saturating_add(session.sent_len)
 }
 
-/// The same if [`Session::is_plain`] is known to hold.
+/// The same if [`Session::suits_short_path`] is known to hold.
 #[inline(always)]
 pub fn of_plain_client(published: &Published, session: &Session) -> usize {
-    published.most_pending.of(session.no_evict).saturating_add(session.sent)
+    published.most_pending.of(session.no_evict).saturating_add(session.sent_len)
 }
 
-/// Marks a client whose reply was cut for closing. Frees its output behind the first `kept` bytes, of which none is sent.
+/// Marks a client whose reply was cut for closing. Frees its output behind the first `kept_len` bytes, of which none is sent.
 #[cold]
-pub fn on_cut(session: &mut Session, kept: usize) {
+pub fn on_cut(session: &mut Session, kept_len: usize) {
     session.lent = Lent::default();
-    session.out.truncate(kept.max(session.sent));
+    session.out.truncate(kept_len.max(session.sent_len));
     session.out.shrink_to_fit();
     session.closing = Some(Closing::Now);
-    session.excess = Excess::Fatal;
+    session.output_excess = Excess::Fatal;
 }
 
 /// Counts and logs a client that is closed for its output.

@@ -27,11 +27,11 @@ pub enum Target {
 pub struct Front {
     pub task: Task,
     /// The words of its last request that has left for another node or the driver. Empty unless that may block.
-    pub blocking: Box<[Vec<u8>]>,
+    pub blocking_request: Box<[Vec<u8>]>,
     /// The keys that were invalidated since then; `None` stands for all. They may belong behind its reply, if it spans shards.
-    pub invalidated: Option<Vec<Box<[u8]>>>,
-    /// The requests up to this value of `Session::commands` don't run as one transaction.
-    pub unbundled_until: u64,
+    pub invalidated_keys: Option<Vec<Box<[u8]>>>,
+    /// The requests up to this value of `Session::command_count` don't run as one transaction.
+    pub last_unbundled_request: u64,
     pub attempt: Attempt,
     /// When a request last got LOADING. The requests that had arrived by then have waited as long.
     pub gave_up_at: Option<Mono>,
@@ -41,29 +41,29 @@ pub struct Front {
     /// Number of changes of `profile`.
     pub profile_version: u32,
     /// No command has changed the session since `profile` was made.
-    pub is_described: bool,
+    pub is_profile_current: bool,
     /// The user that `profile` describes.
-    pub user: Option<Arc<User>>,
+    pub profile_user: Option<Arc<User>>,
     /// A random number for the current set of watched keys; never 0.
-    pub watch: u64,
+    pub watch_number: u64,
     /// A guest that has written is gone, so the next WAIT can confirm nothing.
     pub has_lost_writer: bool,
     /// A request on several shards has written, so WAIT asks each primary about its whole log.
     pub has_written_anywhere: bool,
     /// The current request has closed its own connection, which ends behind the reply.
-    pub closes: bool,
+    pub closes_after_reply: bool,
     /// The directives and users that the current request has changed, as arguments of GATEWAY ADOPT.
-    pub settings: Box<[Vec<u8>]>,
+    pub changed_settings: Box<[Vec<u8>]>,
     /// Its socket may hold input that was not read.
-    pub has_unread: bool,
+    pub has_unread_input: bool,
 }
 
 impl Front {
     /// Records a request that leaves this thread.
     pub fn note_sent(&mut self, flags: Flags, args: Args<'_>) {
         let words = if flags.has(Flags::BLOCKING) { args.words() } else { &[] };
-        self.blocking = words.iter().map(|word| word.to_vec()).collect();
-        self.invalidated = Some(Vec::new());
+        self.blocking_request = words.iter().map(|word| word.to_vec()).collect();
+        self.invalidated_keys = Some(Vec::new());
     }
 
     /// Whether it waits for keys or replicas at an owner.
@@ -84,10 +84,10 @@ pub struct GuestHandle {
     /// Its stream on that link. No other guest of this thread ever has the same one.
     pub number: u64,
     /// The version of the profile that it has.
-    pub profile: u32,
+    pub profile_version: u32,
     pub has_written: bool,
     /// The number of the last set of which it has watched keys.
-    pub watch: u64,
+    pub watch_number: u64,
 }
 
 /// The reason why a front is blocked.
@@ -112,16 +112,16 @@ pub enum Task {
 /// The history of the request at the start of a front's input.
 #[derive(Default)]
 pub struct Attempt {
-    /// `Session::commands` before that request. With another count, this is the history of an earlier one.
-    pub request: u64,
+    /// `Session::command_count` before that request. With another count, this is the history of an earlier one.
+    pub request_number: u64,
     /// When it first had to wait.
-    pub since: Option<Mono>,
+    pub waiting_since: Option<Mono>,
     /// The statistics count it as delayed.
     pub has_waited: bool,
     /// How often it was routed again.
-    pub repeats: u32,
+    pub reroute_count: u32,
     /// The node to which its keys have moved ahead of their slot.
-    pub asks: Option<Address>,
+    pub ask_address: Option<Address>,
     /// The owner has asked for the sources of its scripts.
     pub sends_scripts: bool,
     pub outcome: Option<Outcome>,
@@ -142,8 +142,8 @@ pub struct SentBatch {
     pub guest: GuestHandle,
     pub sent_at: Mono,
     /// Their length in the front's input, in bytes.
-    pub len: usize,
-    pub count: u64,
+    pub input_len: usize,
+    pub request_count: u64,
     /// It is harmless to run them twice.
     pub is_repeatable: bool,
     pub is_blocking: bool,
@@ -156,15 +156,15 @@ pub struct SentBatch {
 pub struct Gather {
     pub kind: GatherKind,
     pub merge: Merge,
-    pub began: Mono,
+    pub began_at: Mono,
     /// In RESP; empty if the nodes only have to confirm earlier messages.
     pub request: Vec<u8>,
     /// The request for nodes of an earlier release that don't know `request`; empty if all do.
-    pub fallback: Vec<u8>,
+    pub fallback_request: Vec<u8>,
     /// A change of subscriptions that precedes the request.
     pub listen: Option<Listen>,
     /// The keys of WATCH. Each part gets those of its node, and `request` is only the command's name.
-    pub watched: Vec<(Target, Box<[u8]>)>,
+    pub watched_keys: Vec<(Target, Box<[u8]>)>,
     pub parts: Vec<Part>,
 }
 
@@ -194,8 +194,8 @@ pub struct Part {
     pub state: PartState,
     pub answer: Answer,
     pub coverage: u64,
-    /// Its node gets [`Gather::fallback`].
-    pub is_old: bool,
+    /// Its node gets [`Gather::fallback_request`].
+    pub gets_fallback: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -212,17 +212,17 @@ pub enum PartState {
 /// Requests of a pipeline that several owners are running side by side.
 pub struct Scatter {
     pub requests: Vec<Scattered>,
-    pub since: Mono,
+    pub began_at: Mono,
     /// The replies, as they have arrived.
     pub replies: Vec<u8>,
     /// The batches that are under way.
     pub shares: Vec<Share>,
     /// The next round has only this request.
-    pub asks: Option<MovedRequest>,
+    pub moved_request: Option<MovedRequest>,
     /// An owner has handed requests back, so the next round must not follow at once.
     pub must_wait: bool,
     /// A guest was lost with a write.
-    pub is_unknown: bool,
+    pub has_unknown_outcome: bool,
 }
 
 /// A request whose key has moved to another node ahead of its slot.
@@ -246,7 +246,7 @@ pub struct Share {
     pub guest: u64,
     pub link: usize,
     /// The indices of its requests that have no reply yet.
-    pub waiting: VecDeque<usize>,
+    pub unanswered: VecDeque<usize>,
 }
 
 /// The session in which an owner runs the requests of a front.
@@ -256,9 +256,9 @@ pub struct Guest {
     pub link: u64,
     pub stream: u64,
     /// The ID of its front.
-    pub front: u64,
+    pub front_id: u64,
     /// It has a batch whose end was not reported yet.
-    pub is_running: bool,
+    pub is_running_batch: bool,
     /// The current request was not done, and goes back to the gateway with the rest of the batch.
     pub stop: Option<Stop>,
     /// Its input is a blocked request that runs again, and no longer the one that the gateway has sent.
@@ -267,12 +267,12 @@ pub struct Guest {
     pub has_scripts: bool,
     pub is_for_any_node: bool,
     /// Its client caches the keys that the batch reads.
-    pub caches: bool,
+    pub caches_reads: bool,
     pub coverage: u64,
     /// Number of the set of keys that it watches.
-    pub watch: u64,
+    pub watch_number: u64,
     /// All keys that its client watches, also at other nodes, if the batch is an EXEC.
-    pub watched: Vec<(Db, Box<[u8]>)>,
+    pub watched_keys: Vec<(Db, Box<[u8]>)>,
     /// Set if a request of the batch has run on several shards.
     pub span: Option<Span>,
     /// It has had a subscription, or has tracked keys.

@@ -8,13 +8,13 @@ use quorate_stdx::Mono;
 #[derive(Debug)]
 pub struct RelayState {
     /// Identifies the handover that the rest belongs to: the end of its `failover-relay-time`.
-    pub handover: Mono,
+    pub relays_until: Mono,
     /// The new primary has not accepted the client, so this server answers it like any replica.
     pub is_refused: bool,
-    /// The number of a request (`Session::commands`) that runs here, because the new primary has done its part.
-    pub runs_here: Option<u64>,
+    /// The number of a request (`Session::command_count`) that runs here, because the new primary has done its part.
+    pub local_request_number: Option<u64>,
     /// The batch that the new primary is running.
-    pub under_way: Option<UnderWay>,
+    pub batch_under_way: Option<UnderWay>,
 }
 
 /// The changes to a session when the new primary has answered a batch. Until then its requests stay in the input, so a
@@ -22,11 +22,11 @@ pub struct RelayState {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct UnderWay {
     /// Bytes of the input that the batch answers; 0 if its request also runs here.
-    pub len: usize,
+    pub input_len: usize,
     /// The batch is the client's transaction.
     pub is_transaction: bool,
     /// The database that this transaction selects.
-    pub selects: Option<Db>,
+    pub selected_db: Option<Db>,
 }
 
 /// What the relay does with a reply of the new primary.
@@ -45,13 +45,13 @@ pub enum ReplyUse {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectionSettings {
     /// Its user is that of replication. Otherwise it is the default user.
-    pub as_replication: bool,
+    pub is_replication_user: bool,
     pub protocol: Protocol,
     pub db: Db,
     /// CLIENT NO-TOUCH.
     pub no_touch: bool,
     /// CLIENT SYNC-REPLICATION.
-    pub waits: Option<bool>,
+    pub waits_for_replicas: Option<bool>,
     /// CLIENT SETNAME.
     pub name: Vec<u8>,
 }
@@ -59,17 +59,18 @@ pub struct ConnectionSettings {
 impl ConnectionSettings {
     /// The settings of a new connection.
     pub const FRESH: ConnectionSettings = ConnectionSettings {
-        as_replication: true,
+        is_replication_user: true,
         protocol: Protocol::Resp2,
         db: Db(0),
         no_touch: false,
-        waits: None,
+        waits_for_replicas: None,
         name: Vec::new(),
     };
 
     /// Whether requests lead from these settings to `next`. None takes CLIENT SYNC-REPLICATION back, as RESET does.
     pub fn can_change_to(&self, next: &ConnectionSettings) -> bool {
-        self.as_replication == next.as_replication && (self.waits.is_none() || next.waits.is_some())
+        self.is_replication_user == next.is_replication_user
+            && (self.waits_for_replicas.is_none() || next.waits_for_replicas.is_some())
     }
 
     /// Passes the requests that lead from these settings to `next`, each with the use of its reply.
@@ -84,8 +85,8 @@ impl ConnectionSettings {
         if self.no_touch != next.no_touch {
             ask(&[b"CLIENT", b"NO-TOUCH", on_or_off(next.no_touch)], ReplyUse::Drop);
         }
-        if self.waits != next.waits
-            && let Some(waits) = next.waits
+        if self.waits_for_replicas != next.waits_for_replicas
+            && let Some(waits) = next.waits_for_replicas
         {
             // A client that relies on durable replies must not lose them.
             let reply = if waits { ReplyUse::Check } else { ReplyUse::Drop };

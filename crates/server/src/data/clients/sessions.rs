@@ -229,14 +229,14 @@ pub struct Presence {
     member: Member,
     owner: Owner,
     /// `owner` while the thread is active, otherwise [`Owner::NONE`].
-    active: Owner,
+    active_owner: Owner,
     /// Set while the thread is quiet and may still use its sessions.
-    busy: Option<StillBusy>,
+    busy_script: Option<StillBusy>,
 }
 
 impl Presence {
     pub fn new(member: Member) -> Presence {
-        Presence { member, owner: Owner::new(), active: Owner::NONE, busy: None }
+        Presence { member, owner: Owner::new(), active_owner: Owner::NONE, busy_script: None }
     }
 
     /// The owner of the clients whose sessions this thread can use.
@@ -248,7 +248,7 @@ impl Presence {
     /// If the thread is quiet, or doesn't own the client.
     #[inline]
     pub fn session<'s>(&'s mut self, client: &'s Client) -> SessionMut<'s> {
-        if client.cell.owner != self.active {
+        if client.cell.owner != self.active_owner {
             self.check_quiet_use(client);
         }
         // SAFETY: only this thread has this token. It is active, so no other thread has exclusive access; or a busy
@@ -259,7 +259,7 @@ impl Presence {
 
     #[cold]
     fn check_quiet_use(&self, client: &Client) {
-        assert!(self.busy.is_some() && client.cell.owner == self.owner, "a quiet thread uses no session");
+        assert!(self.busy_script.is_some() && client.cell.owner == self.owner, "a quiet thread uses no session");
     }
 
     /// The session of a client, together with the keyspace.
@@ -268,7 +268,7 @@ impl Presence {
     /// If the thread is quiet, or doesn't own the client.
     #[inline]
     pub fn split<'s>(&'s mut self, client: &'s Client) -> (SessionMut<'s>, &'s mut Locker) {
-        assert!(client.cell.owner == self.active, "a quiet thread uses neither sessions nor keys");
+        assert!(client.cell.owner == self.active_owner, "a quiet thread uses neither sessions nor keys");
         // SAFETY: as in `Presence::session`. The `Locker` can't make the thread quiet.
         (unsafe { client.cell.get() }, &mut self.member)
     }
@@ -277,7 +277,7 @@ impl Presence {
     /// If the thread is quiet.
     #[inline]
     pub fn locker(&mut self) -> &mut Locker {
-        assert!(self.active != Owner::NONE, "a quiet thread uses no keys");
+        assert!(self.active_owner != Owner::NONE, "a quiet thread uses no keys");
         &mut self.member
     }
 
@@ -291,17 +291,17 @@ impl Presence {
     /// had exclusive access for `timeout`.
     #[inline]
     pub fn enter_within(&mut self, timeout: Duration) -> bool {
-        self.busy = None;
+        self.busy_script = None;
         let has_entered = self.member.enter_within(timeout);
-        self.active = if has_entered { self.owner } else { Owner::NONE };
+        self.active_owner = if has_entered { self.owner } else { Owner::NONE };
         has_entered
     }
 
     /// Becomes quiet.
     #[inline]
     pub fn leave(&mut self) {
-        self.active = Owner::NONE;
-        self.busy = None;
+        self.active_owner = Owner::NONE;
+        self.busy_script = None;
         self.member.leave();
     }
 
@@ -311,13 +311,13 @@ impl Presence {
     /// access except perhaps the script's own, and the commands of a busy script use no session but its client's. The
     /// script stays busy for as long as `busy` lives.
     pub fn rest_beside(&mut self, busy: StillBusy) {
-        assert!(self.active == Owner::NONE, "an active thread needs no busy script");
-        self.busy = Some(busy);
+        assert!(self.active_owner == Owner::NONE, "an active thread needs no busy script");
+        self.busy_script = Some(busy);
     }
 
     /// The sessions of all clients of this thread, while it is quiet beside a busy script.
     pub fn neighbours(&mut self) -> Neighbours<'_> {
-        assert!(self.busy.is_some(), "a quiet thread uses no session");
+        assert!(self.busy_script.is_some(), "a quiet thread uses no session");
         Neighbours { owner: self.owner, _own: None }
     }
 
@@ -332,7 +332,7 @@ impl Presence {
         self.leave();
         let result =
             self.member.exclusively_and_stay_unless(gives_up, |exclusive| work(&mut Everyone { exclusive, own: None }));
-        self.active = if result.is_some() { self.owner } else { Owner::NONE };
+        self.active_owner = if result.is_some() { self.owner } else { Owner::NONE };
         result
     }
 }

@@ -30,11 +30,11 @@ pub struct Tracking {
     /// The client that gets the messages in its place.
     pub redirect: Option<ClientId>,
     /// The client of `redirect` is gone.
-    pub broken: bool,
+    pub is_redirect_broken: bool,
     /// It gets no messages about its own changes (NOLOOP).
     pub noloop: bool,
     /// It has sent CLIENT CACHING, which applies to the next command.
-    pub caching: bool,
+    pub has_sent_caching: bool,
     /// The prefixes of broadcast mode.
     pub prefixes: Prefixes,
     pub queue: Arc<Queue>,
@@ -42,11 +42,11 @@ pub struct Tracking {
 
 impl Tracking {
     /// Whether to record the keys that the client reads now.
-    pub fn remembers(&self) -> bool {
+    pub fn remembers_reads(&self) -> bool {
         match self.mode {
             Mode::Read => true,
-            Mode::OptIn => self.caching,
-            Mode::OptOut => !self.caching,
+            Mode::OptIn => self.has_sent_caching,
+            Mode::OptOut => !self.has_sent_caching,
             Mode::Broadcast => false,
         }
     }

@@ -9,7 +9,7 @@ use crate::data::table::Command;
 pub struct Transaction {
     pub queue: Vec<Queued>,
     /// A command could not be queued, so EXEC will refuse.
-    pub broken: bool,
+    pub is_broken: bool,
     /// Bytes of the queue and of all arguments.
     pub bytes: usize,
 }

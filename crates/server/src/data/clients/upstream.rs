@@ -10,17 +10,17 @@ pub struct Upstream {
     pub link: LinkId,
     /// Requests of an incomplete transaction. They enter the replication log together with the rest, because a broken
     /// link resumes at the log's end.
-    pub held: Vec<u8>,
-    /// Offsets of the SELECT requests in `held`.
-    pub selects: Vec<usize>,
+    pub open_transaction: Vec<u8>,
+    /// Offsets of the SELECT requests in `open_transaction`.
+    pub select_offsets: Vec<usize>,
     /// When the replication machine last heard that the primary is alive.
-    pub noted_at: Mono,
+    pub reported_alive_at: Mono,
     /// Bytes of the stream that were read and not applied yet.
     pub unapplied: ApplyBuffer,
     /// The primary has closed the connection: no more bytes come.
-    pub ended: bool,
+    pub has_ended: bool,
     /// The last offset that was acknowledged for `sync-replication`.
-    pub acked: Offset,
+    pub acked_offset: Offset,
 }
 
 impl Upstream {
@@ -28,12 +28,12 @@ impl Upstream {
     pub fn new(link: LinkId, now: Mono, early: Vec<u8>) -> Box<Upstream> {
         Box::new(Upstream {
             link,
-            held: Vec::new(),
-            selects: Vec::new(),
-            noted_at: now,
+            open_transaction: Vec::new(),
+            select_offsets: Vec::new(),
+            reported_alive_at: now,
             unapplied: ApplyBuffer::new(early),
-            ended: false,
-            acked: Offset(0),
+            has_ended: false,
+            acked_offset: Offset(0),
         })
     }
 }

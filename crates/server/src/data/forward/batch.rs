@@ -18,7 +18,7 @@ use crate::data::request::dispatch::resolve;
 use crate::data::table::Command;
 
 /// No further request joins a batch of this size, in bytes.
-pub(super) const BATCH_MAX: usize = 256 << 10;
+pub(super) const BATCH_MAX_BYTES: usize = 256 << 10;
 /// A request follows this many hints of owners without a delay. Two nodes with different maps could send it to and fro.
 const HINTS_AT_ONCE: u32 = 3;
 
@@ -48,19 +48,21 @@ impl Gateway<'_> {
     /// Sends the batch of a front that is [`Task::Ready`].
     pub(super) fn send_batch(&mut self, link: usize) {
         if !self.links.outgoing[link].is_open() {
-            self.wait();
+            self.reroute_later();
             return;
         }
-        if self.try_scatter() {
+        let is_scattered = self.try_scatter();
+        if is_scattered {
             return;
         }
-        if self.try_bundle() {
+        let is_bundled = self.try_bundle();
+        if is_bundled {
             return;
         }
-        let guest = self.guest_at(link);
+        let guest = self.ensure_guest_at(link);
         let input = std::mem::take(&mut self.session.input);
         let (sent, sources) = self.collect_batch(guest, &input);
-        if sent.is_blocking && self.session.has_ended {
+        if sent.is_blocking && self.session.has_input_ended {
             // The client is gone, so a popped element would be lost.
             self.session.closing = Some(Closing::AfterReplies);
             self.resume();
@@ -73,22 +75,22 @@ impl Gateway<'_> {
             && let Some(watch) = &self.session.watch
         {
             watched = watch.keys.iter().map(|watched| (watched.db.0, &*watched.key)).collect();
-            is_watch_broken = self.has_watch_moved(guest, &watched) || watch.flag.load(Ordering::Acquire);
+            is_watch_broken = self.has_watch_moved(guest, &watched) || watch.changed_flag.load(Ordering::Acquire);
         }
         let sends_scripts = self.front.attempt.sends_scripts;
         let scripts = sends_scripts.then(|| sources.iter().map(|source| &**source).collect());
         let batch = Batch {
-            is_asking: self.front.attempt.asks.is_some(),
+            is_asking: self.front.attempt.ask_address.is_some(),
             is_watch_broken,
             scripts,
             queue: queue.as_deref(),
-            requests: &input[..sent.len],
+            requests: &input[..sent.input_len],
             watched,
             ..self.empty_batch()
         };
         self.links.outgoing[link].wire.send(guest.number, &Message::Run(batch));
         self.session.input = input;
-        self.begin(Task::Batch(sent));
+        self.begin_task(Task::Batch(sent));
     }
 
     /// Whether all watched keys are at the node of `guest` now, although it is not the only guest that has watched them. A guest of
@@ -97,7 +99,7 @@ impl Gateway<'_> {
         let target = &self.links.outgoing[guest.link].target;
         let owns_all = watched.iter().all(|(_, key)| self.links.topology.owner(Slot::of(key)) == Some(target));
         let is_unexpected = |known: &GuestHandle| {
-            let has_watched = known.watch == self.front.watch;
+            let has_watched = known.watch_number == self.front.watch_number;
             if known.number == guest.number { !has_watched } else { has_watched }
         };
         owns_all && self.front.guests.iter().any(is_unexpected)
@@ -108,8 +110,8 @@ impl Gateway<'_> {
         let mut sent = SentBatch {
             guest,
             sent_at: self.now,
-            len: 0,
-            count: 0,
+            input_len: 0,
+            request_count: 0,
             is_repeatable: true,
             is_blocking: false,
             has_replied: false,
@@ -118,19 +120,19 @@ impl Gateway<'_> {
         let mut requests = Requests::new(input);
         let mut sources = Vec::new();
         let must_go_alone = self.must_go_alone();
-        while sent.len < BATCH_MAX {
-            if sent.count > 0 {
+        while sent.input_len < BATCH_MAX_BYTES {
+            if sent.request_count > 0 {
                 // The first request has passed the limits already, which may have changed since.
                 requests.limits = Limits::authenticated(self.local.published.settings.max_string);
             }
             let Some(Request { words, bytes }) = requests.read() else { break };
             let args = Args::new(&words);
             let Ok(command) = resolve(args) else { break };
-            if sent.count > 0 && !self.may_follow(guest, command, args) {
+            if sent.request_count > 0 && !self.may_follow(guest, command, args) {
                 break;
             }
-            sent.len += bytes.len();
-            sent.count += 1;
+            sent.input_len += bytes.len();
+            sent.request_count += 1;
             self.session.last_command = Some(command);
             sent.is_repeatable &= is_repeatable(command);
             sent.is_blocking = command.spec.flags.has(Flags::BLOCKING);
@@ -154,9 +156,9 @@ impl Gateway<'_> {
 
     /// Whether a state applies only to the next request, so that no other one may join its batch.
     pub(super) fn must_go_alone(&self) -> bool {
-        self.session.replies != ReplyMode::On
-            || self.session.tracking.as_ref().is_some_and(|tracking| tracking.caching)
-            || self.front.attempt.asks.is_some()
+        self.session.reply_mode != ReplyMode::On
+            || self.session.tracking.as_ref().is_some_and(|tracking| tracking.has_sent_caching)
+            || self.front.attempt.ask_address.is_some()
             || self.front.attempt.sends_scripts
     }
 
@@ -182,16 +184,16 @@ impl Gateway<'_> {
     pub(super) fn end_batch(&mut self, sent: SentBatch, end: End) {
         let mut done_len = 0;
         if end.again.is_empty() {
-            done_len = sent.len.saturating_sub(end.rest as usize);
+            done_len = sent.input_len.saturating_sub(end.rest as usize);
         } else {
-            self.session.input.splice(..sent.len, end.again);
+            self.session.input.splice(..sent.input_len, end.again);
         }
         if done_len > 0 {
             self.session.input.drain(..done_len);
             if let Some(guest) = self.front.guests.iter_mut().find(|guest| guest.number == sent.guest.number) {
                 guest.has_written |= !sent.is_repeatable;
             }
-            let count = if done_len == sent.len { sent.count } else { 1 };
+            let count = if done_len == sent.input_len { sent.request_count } else { 1 };
             self.local.stats.gateway.forwarded.add(count as i64);
             if sent.is_exec {
                 self.session.transaction = None;
@@ -214,29 +216,29 @@ impl Gateway<'_> {
         let attempt = &mut self.front.attempt;
         let is_hint = matches!(stop, Stop::Ask(_) | Stop::Follows(_));
         // After the first few hints, every second one has a delay.
-        if is_hint && attempt.repeats >= HINTS_AT_ONCE && attempt.repeats % 2 == 1 {
-            self.wait();
+        if is_hint && attempt.reroute_count >= HINTS_AT_ONCE && attempt.reroute_count % 2 == 1 {
+            self.reroute_later();
             return;
         }
         match stop {
             Stop::Wait | Stop::Spans => {
-                self.wait();
+                self.reroute_later();
                 return;
             }
-            Stop::Ask(address) => attempt.asks = Some(address),
+            Stop::Ask(address) => attempt.ask_address = Some(address),
             Stop::Follows(primary) => self.links.topology.on_follows(&self.links.outgoing[link].target, primary),
             Stop::NoScript => attempt.sends_scripts = true,
             Stop::Refused(error) => attempt.outcome = Some(Outcome::Refused(error)),
         }
-        attempt.repeats += 1;
+        attempt.reroute_count += 1;
         self.resume();
     }
 
     /// The guest of the batch is gone, and has not reported its end.
     pub(super) fn lose_batch(&mut self, sent: &SentBatch) {
         if sent.is_repeatable && !sent.has_replied {
-            self.front.attempt.since.get_or_insert(sent.sent_at);
-            self.wait();
+            self.front.attempt.waiting_since.get_or_insert(sent.sent_at);
+            self.reroute_later();
             return;
         }
         self.local.stats.gateway.unknown.add(1);

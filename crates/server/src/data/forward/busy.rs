@@ -28,13 +28,13 @@ impl Links {
             link.wire.is_readable = true;
         }
         self.read_incoming(|| Message::Pong);
-        for arrived in std::mem::take(&mut self.arrived) {
+        for arrived in std::mem::take(&mut self.arrived_messages) {
             if let Ok(Message::Run(batch)) = Message::decode(&arrived.message)
                 && let Some(link) = self.incoming.get_mut(&arrived.link)
             {
                 answer_busy(data, &mut link.wire, arrived.stream, &batch);
             } else {
-                self.arrived.push_back(arrived);
+                self.arrived_messages.push_back(arrived);
             }
         }
         for link in self.incoming.values_mut() {

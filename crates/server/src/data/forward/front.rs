@@ -54,7 +54,7 @@ impl Worker {
     ) -> Step {
         let args = Args::new(words);
         if let Some(key_place) = place
-            && let Some(command) = self.simply_here(client, args, key_place)
+            && let Some(command) = self.simple_local_command(client, args, key_place)
         {
             return dispatch::resolved(&mut self.thread, client, Request { command, args, raw, place });
         }
@@ -67,7 +67,7 @@ impl Worker {
                 gateway::with(&mut self.thread, client, |gateway| gateway.renew_guests());
                 step
             }
-            Some(Decision::RunFirst(policy)) => self.run_first(client, words, policy),
+            Some(Decision::RunFirst(policy)) => self.run_here_then_spread(client, words, policy),
             Some(Decision::Spans(command)) => spanning::on_request(&mut self.thread, client, command, args),
         }
     }
@@ -75,11 +75,13 @@ impl Worker {
     /// The command, if it is the most common request of a front: one on a single key of this node. [`Gateway::decide`] would only
     /// say `Run`.
     #[inline]
-    fn simply_here(&mut self, client: &Client, args: Args<'_>, place: Place) -> Option<&'static Command> {
+    fn simple_local_command(&mut self, client: &Client, args: Args<'_>, place: Place) -> Option<&'static Command> {
         let Thread { data, presence, local, .. } = &mut self.thread;
         let mut session = presence.session(client);
         let is_here = placement::is_settled_here(&local.published, std::iter::once(place.slot))
-            && session.front().is_some_and(|front| front.attempt.outcome.is_none() && front.attempt.asks.is_none())
+            && session
+                .front()
+                .is_some_and(|front| front.attempt.outcome.is_none() && front.attempt.ask_address.is_none())
             && session.transaction.is_none()
             && session.tracking.is_none();
         if !is_here {
@@ -92,7 +94,7 @@ impl Worker {
         if !is_simple {
             return None;
         }
-        session.durability.outlast_role(data.commit_point.roles());
+        session.durability.outlast_role(data.commit_point.role_changes());
         Some(command)
     }
 
@@ -104,14 +106,14 @@ impl Worker {
         raw: Option<&[u8]>,
         place: Option<Place>,
     ) -> Step {
-        self.thread.local.by_slot = self.thread.data.is_clustered;
+        self.thread.local.logs_by_slot = self.thread.data.is_clustered;
         let is_tracking = self.thread.presence.session(client).tracking.is_some();
         let step = if is_tracking {
             self.dispatch_tracked(client, words, raw, place)
         } else {
             dispatch::request(&mut self.thread, client, words, raw, place)
         };
-        self.thread.local.by_slot = false;
+        self.thread.local.logs_by_slot = false;
         step
     }
 
@@ -123,24 +125,24 @@ impl Worker {
     }
 
     /// Runs a request here, and keeps its reply until the other nodes have answered too.
-    fn run_first(&mut self, client: &Arc<Client>, words: &[&[u8]], policy: Policy) -> Step {
+    fn run_here_then_spread(&mut self, client: &Arc<Client>, words: &[&[u8]], policy: Policy) -> Step {
         let mut session = self.thread.presence.session(client);
         let start = session.out.len();
-        let mode = std::mem::replace(&mut session.replies, ReplyMode::On);
+        let mode = std::mem::replace(&mut session.reply_mode, ReplyMode::On);
         let step = self.run_words_here(client, words);
         let mut session = self.thread.presence.session(client);
-        session.replies = mode;
-        if step == Step::Postponed || session.excess == Excess::Fatal {
+        session.reply_mode = mode;
+        if step == Step::Postponed || session.output_excess == Excess::Fatal {
             return step;
         }
         // The request counts when it is answered.
-        session.commands -= 1;
+        session.command_count -= 1;
         let reply = session.out.split_off(start);
         // A client that has closed itself gets its reply afterwards.
         let closing = session.closing.take();
         gateway::with(&mut self.thread, client, |gateway| {
-            gateway.front.is_described = false;
-            gateway.front.closes = closing.is_some();
+            gateway.front.is_profile_current = false;
+            gateway.front.closes_after_reply = closing.is_some();
             gateway.spread(policy, words, reply);
         });
         Step::Postponed
@@ -151,9 +153,9 @@ impl Gateway<'_> {
     /// Closes all guests, and makes those anew that the client needs to listen.
     fn renew_guests(&mut self) {
         for guest in self.front.guests.clone() {
-            self.dismiss(guest.number);
+            self.dismiss_guest(guest.number);
         }
-        self.front.is_described = false;
+        self.front.is_profile_current = false;
         self.keep_listening();
     }
 
@@ -167,7 +169,7 @@ impl Gateway<'_> {
         }
         self.session.last_command = Some(command);
         if command.changes_session {
-            self.front.is_described = false;
+            self.front.is_profile_current = false;
         }
         let policy = policy(self.data.is_clustered, command, args);
         if let Some(error) = self.refusal(command, policy, args) {
@@ -179,11 +181,11 @@ impl Gateway<'_> {
             if placement::is_settled_here(published, std::iter::empty()) && !has_other_shards(published) {
                 return Decision::Run;
             }
-            self.session.commands += 1;
+            self.session.command_count += 1;
             dispatch::queue(self.local, self.session, command, args);
             return Decision::Made(Step::Done);
         }
-        if self.links.topology.primaries.len() > 1 && placement::saves_all(command, args) {
+        if self.links.topology.primaries.len() > 1 && placement::saves_all_shards(command, args) {
             return Decision::Spans(command);
         }
         match policy {
@@ -278,7 +280,7 @@ impl Gateway<'_> {
     }
 
     fn refuse(&mut self, command: &'static Command, error: CommandError) -> Decision {
-        self.session.commands += 1;
+        self.session.command_count += 1;
         self.local.stats.rejected(command);
         if command.spec.special == Special::Exec {
             self.session.watch = None;
@@ -294,13 +296,13 @@ impl Gateway<'_> {
 
     /// Ends a request that has been at other nodes.
     fn conclude(&mut self, command: &'static Command, outcome: Outcome) -> Decision {
-        if self.front.closes {
-            self.front.closes = false;
+        if self.front.closes_after_reply {
+            self.front.closes_after_reply = false;
             self.session.closing = Some(Closing::AfterReplies);
         }
         match outcome {
             Outcome::Reply(reply) => {
-                self.write(&reply);
+                self.write_replies(&reply);
                 self.count_answered(1);
                 Decision::Made(Step::Done)
             }
@@ -311,7 +313,7 @@ impl Gateway<'_> {
 
     fn decide_exec(&mut self, command: &'static Command, args: Args<'_>) -> Decision {
         let Some(transaction) = &mut self.session.transaction else { return Decision::Run };
-        if transaction.broken {
+        if transaction.is_broken {
             // The gates of a replica would complain about its writes instead.
             transaction.queue.clear();
             return Decision::Run;
@@ -349,7 +351,7 @@ impl Gateway<'_> {
     fn route(&mut self, command: &'static Command, args: Args<'_>, slots: &SlotSet) -> Decision {
         let needs =
             if command.plain.is_some() { Needs::default() } else { placement::needs(self.session, command, args) };
-        let placement = match &self.front.attempt.asks {
+        let placement = match &self.front.attempt.ask_address {
             Some(address) => Placement::At(Target::At(address.clone())),
             None => self.place(needs, slots),
         };
@@ -365,10 +367,10 @@ impl Gateway<'_> {
         };
         match reach {
             Reach::Usable(link) => {
-                self.links.ready.push(self.client.id);
-                self.begin(Task::Ready(link));
+                self.links.ready_fronts.push(self.client.id);
+                self.begin_task(Task::Ready(link));
             }
-            Reach::Soon | Reach::No => self.wait(),
+            Reach::Soon | Reach::No => self.reroute_later(),
         }
         Decision::Made(Step::Postponed)
     }

@@ -48,13 +48,13 @@ pub(super) fn with<R>(thread: &mut Thread, client: &Client, work: impl FnOnce(&m
         Plain::Front(front) => {
             let links = &mut *net.links;
             let now = now.mono;
-            if !links.topology.is_of(basis(&local.published)) {
+            if !links.topology.is_made_from(basis(&local.published)) {
                 links.topology.follow(basis(&local.published), &data.config.load());
             }
-            if front.attempt.request != session.commands {
-                front.attempt = Attempt { request: session.commands, ..Attempt::default() };
+            if front.attempt.request_number != session.command_count {
+                front.attempt = Attempt { request_number: session.command_count, ..Attempt::default() };
             }
-            session.durability.outlast_role(data.commit_point.roles());
+            session.durability.outlast_role(data.commit_point.role_changes());
             let dialer = Dialer { data, registry: net.poll.registry(), worker: net.index, now };
             let mut gateway = Gateway { data, links, dialer, local, now, client, session: &mut session, front };
             Some(work(&mut gateway))
@@ -89,16 +89,16 @@ impl Gateway<'_> {
     }
 
     /// Blocks the client until [`Gateway::resume`].
-    pub(super) fn begin(&mut self, task: Task) {
+    pub(super) fn begin_task(&mut self, task: Task) {
         self.session.blocked = Some(Blocked::OnLink);
         self.front.task = task;
-        self.links.is_restless = true;
+        self.links.needs_early_sweep = true;
     }
 
     /// Lets the client go on with its input before the turn ends.
     pub(super) fn resume(&mut self) {
         self.front.task = Task::None;
-        self.links.resumed.push(self.client.id);
+        self.links.resumed_fronts.push(self.client.id);
     }
 
     pub(super) fn wait_limit(&self) -> Duration {
@@ -111,41 +111,42 @@ impl Gateway<'_> {
     }
 
     /// Routes the next request again after a delay, or refuses it if it has waited long enough. Nothing of it was done.
-    pub(super) fn wait(&mut self) {
-        let limit = self.wait_limit();
+    pub(super) fn reroute_later(&mut self) {
+        let wait_limit = self.wait_limit();
         let attempt = &mut self.front.attempt;
         if !attempt.has_waited {
             attempt.has_waited = true;
             self.local.stats.gateway.waits.add(1);
         }
-        let since = *attempt.since.get_or_insert(self.now);
-        let deadline = since + limit;
+        let waiting_since = *attempt.waiting_since.get_or_insert(self.now);
+        let deadline = waiting_since + wait_limit;
         let has_waited_behind_another = self.front.gave_up_at.is_some_and(|at| self.session.active_at < at);
         if self.now >= deadline || has_waited_behind_another {
             self.give_up();
             return;
         }
-        let doublings = attempt.repeats.min(8);
-        let delay = (BACKOFF_MIN * (1 << doublings)).min(BACKOFF_MAX);
+        let doublings = attempt.reroute_count.min(8);
+        let backoff = BACKOFF_MIN * (1 << doublings);
+        let delay = backoff.min(BACKOFF_MAX);
         let at = deadline.min(self.now + delay);
-        attempt.repeats += 1;
-        attempt.asks = None;
+        attempt.reroute_count += 1;
+        attempt.ask_address = None;
         self.links.timers.insert(Timer { at, front: self.client.id });
-        self.begin(Task::Waiting);
+        self.begin_task(Task::Waiting);
     }
 
     /// Answers the next request with LOADING. Nothing of it was done.
     pub(super) fn give_up(&mut self) {
-        let error = self.time_out();
+        let error = self.count_timeout();
         self.front.attempt.outcome = Some(Outcome::Refused(error));
-        self.begin(Task::None);
+        self.begin_task(Task::None);
         self.resume();
     }
 
     /// Counts a request that has waited in vain, and returns its error.
-    pub(super) fn time_out(&mut self) -> Vec<u8> {
+    pub(super) fn count_timeout(&mut self) -> Vec<u8> {
         let mut primary_links = self.links.topology.primaries.iter().filter_map(|target| self.links.find(target));
-        let is_refused = primary_links.any(|link| self.links.outgoing[link].failure.starts_with("the login"));
+        let is_refused = primary_links.any(|link| self.links.outgoing[link].last_failure.starts_with("the login"));
         let why = if is_refused {
             "a node refuses the link of this one. See the log"
         } else {
@@ -158,28 +159,28 @@ impl Gateway<'_> {
     }
 
     /// Appends replies, unless CLIENT REPLY forbids it. They have passed the exit of their owner, so they don't wait again.
-    pub(super) fn write(&mut self, replies: &[u8]) {
-        if self.session.replies == ReplyMode::On {
+    pub(super) fn write_replies(&mut self, replies: &[u8]) {
+        if self.session.reply_mode == ReplyMode::On {
             self.session.out.extend_from_slice(replies);
         }
     }
 
     /// Records that `count` requests are answered.
     pub(super) fn count_answered(&mut self, count: u64) {
-        self.session.commands += count;
-        self.front.attempt = Attempt { request: self.session.commands, ..Attempt::default() };
-        if self.session.replies == ReplyMode::Skip {
-            self.session.replies = ReplyMode::On;
+        self.session.command_count += count;
+        self.front.attempt = Attempt { request_number: self.session.command_count, ..Attempt::default() };
+        if self.session.reply_mode == ReplyMode::Skip {
+            self.session.reply_mode = ReplyMode::On;
         }
         if self.session.transaction.is_none()
             && let Some(tracking) = &mut self.session.tracking
         {
-            tracking.caching = false;
+            tracking.has_sent_caching = false;
         }
     }
 
     /// The client's guest at the other end of an open link, with the present profile.
-    pub(super) fn guest_at(&mut self, link: usize) -> GuestHandle {
+    pub(super) fn ensure_guest_at(&mut self, link: usize) -> GuestHandle {
         self.update_profile();
         let known = self.front.guests.iter().position(|guest| guest.link == link);
         let at = match known {
@@ -190,8 +191,8 @@ impl Gateway<'_> {
         let profile = &self.front.profile;
         let version = self.front.profile_version;
         let wire = &mut self.links.outgoing[link].wire;
-        if guest.profile != version {
-            guest.profile = version;
+        if guest.profile_version != version {
+            guest.profile_version = version;
             wire.outbox.send(guest.number, |out| out.extend_from_slice(profile));
         }
         // The front itself is the listener on this node.
@@ -205,7 +206,7 @@ impl Gateway<'_> {
     fn add_guest(&mut self, link: usize) -> usize {
         let number = self.links.next_number();
         self.links.outgoing[link].fronts.insert(number, self.client.id);
-        self.front.guests.push(GuestHandle { link, number, profile: 0, has_written: false, watch: 0 });
+        self.front.guests.push(GuestHandle { link, number, profile_version: 0, has_written: false, watch_number: 0 });
         self.front.guests.len() - 1
     }
 
@@ -213,12 +214,12 @@ impl Gateway<'_> {
     fn update_profile(&mut self) {
         let session = &*self.session;
         let front = &mut *self.front;
-        let has_same_user = front.user.as_ref().map(Arc::as_ptr) == session.user.as_ref().map(Arc::as_ptr);
-        if front.is_described && has_same_user {
+        let has_same_user = front.profile_user.as_ref().map(Arc::as_ptr) == session.user.as_ref().map(Arc::as_ptr);
+        if front.is_profile_current && has_same_user {
             return;
         }
-        front.is_described = true;
-        front.user = session.user.clone();
+        front.is_profile_current = true;
+        front.profile_user = session.user.clone();
         let rules = session.user.as_deref().map(|user| {
             let mut user = user.clone();
             user.set_password(None);
@@ -247,25 +248,25 @@ impl Gateway<'_> {
             db: session.db.0,
             is_resp3: session.protocol == Protocol::Resp3,
             no_touch: session.no_touch,
-            waits: session.durability.waits,
-            caches: session.tracking.as_ref().is_some_and(|tracking| tracking.remembers()),
-            watch: if session.watch.is_some() { self.front.watch } else { 0 },
+            waits: session.durability.waits_for_replicas,
+            caches: session.tracking.as_ref().is_some_and(|tracking| tracking.remembers_reads()),
+            watch: if session.watch.is_some() { self.front.watch_number } else { 0 },
             ..Batch::default()
         }
     }
 
     /// Closes a guest, and gives up everything that only it knew. Its owner may still run the batch that it has.
-    pub(super) fn dismiss(&mut self, number: u64) {
+    pub(super) fn dismiss_guest(&mut self, number: u64) {
         let Some(at) = self.front.guests.iter().position(|guest| guest.number == number) else { return };
         let guest = self.front.guests.swap_remove(at);
         self.links.outgoing[guest.link].close_guest(number);
         self.front.has_lost_writer |= guest.has_written;
-        if guest.watch == self.front.watch
+        if guest.watch_number == self.front.watch_number
             && let Some(watch) = &self.session.watch
         {
-            watch.flag.store(true, Ordering::Release);
+            watch.changed_flag.store(true, Ordering::Release);
         }
-        self.links.is_restless = true;
+        self.links.needs_early_sweep = true;
         self.invalidate_all();
     }
 
@@ -273,7 +274,7 @@ impl Gateway<'_> {
     pub(super) fn after_span(&mut self, span: Span) {
         self.front.has_written_anywhere |= span.has_written;
         // The owners send invalidations on other links than their answers, so they can overtake the reply.
-        let invalidated = self.front.invalidated.take();
+        let invalidated = self.front.invalidated_keys.take();
         match (span.reads, invalidated) {
             (Reads::None, _) => {}
             (Reads::Tracked, Some(keys)) if keys.is_empty() => {}
@@ -287,9 +288,9 @@ impl Gateway<'_> {
 
     /// Tells a client that tracks keys that its copies of these are stale.
     pub(super) fn invalidate(&mut self, keys: &[&[u8]]) {
-        if let Some(known) = &mut self.front.invalidated {
+        if let Some(known) = &mut self.front.invalidated_keys {
             if known.len() + keys.len() > INVALIDATED_MAX {
-                self.front.invalidated = None;
+                self.front.invalidated_keys = None;
             } else {
                 known.extend(keys.iter().copied().map(Box::from));
             }
@@ -299,7 +300,7 @@ impl Gateway<'_> {
 
     /// Tells a client that tracks keys that all of its copies may be stale.
     pub(super) fn invalidate_all(&mut self) {
-        self.front.invalidated = None;
+        self.front.invalidated_keys = None;
         tracking::tell_keys(self.data, self.session, None);
     }
 
@@ -316,7 +317,7 @@ impl Gateway<'_> {
             let Some(link) = self.links.find(&self.links.topology.primaries[at]) else { continue };
             let needs_guest = link != OWN || tracks;
             if needs_guest && self.links.is_usable(link) {
-                self.guest_at(link);
+                self.ensure_guest_at(link);
             }
         }
     }

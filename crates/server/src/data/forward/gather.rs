@@ -20,7 +20,7 @@ fn unsent_part(target: Target) -> Part {
         Target::Own => "this node".to_owned(),
         Target::At(address) => address.to_string(),
     };
-    Part { target, state: PartState::Unsent, answer: Answer { node, reply: None }, coverage: 0, is_old: false }
+    Part { target, state: PartState::Unsent, answer: Answer { node, reply: None }, coverage: 0, gets_fallback: false }
 }
 
 /// A part whose reply is known from the start.
@@ -87,22 +87,22 @@ impl Gateway<'_> {
         Gather {
             kind,
             merge,
-            began: self.now,
+            began_at: self.now,
             request,
-            fallback: Vec::new(),
+            fallback_request: Vec::new(),
             listen: None,
-            watched: Vec::new(),
+            watched_keys: Vec::new(),
             parts: Vec::new(),
         }
     }
 
     /// A request that has changed settings reaches the other nodes as their new values. A node that misses them gets them later.
     fn gather_at_nodes(&mut self, merge: Merge, words: &[&[u8]]) -> Gather {
-        let settings = std::mem::take(&mut self.front.settings);
+        let settings = std::mem::take(&mut self.front.changed_settings);
         let mut gather = self.new_gather(GatherKind::Nodes, merge, words);
         if !settings.is_empty() {
             self.data.drivers().await_saved_settings();
-            gather.fallback = std::mem::take(&mut gather.request);
+            gather.fallback_request = std::mem::take(&mut gather.request);
             let mut adopt = vec![b"GATEWAY".to_vec(), b"ADOPT".to_vec()];
             adopt.extend(settings);
             encode_request(&mut gather.request, &adopt);
@@ -133,8 +133,8 @@ impl Gateway<'_> {
             _ => self.gather_wait(command, args),
         };
         match gather {
-            Some(gather) => self.advance(Box::new(gather)),
-            None => self.wait(),
+            Some(gather) => self.advance_gather(Box::new(gather)),
+            None => self.reroute_later(),
         }
     }
 
@@ -177,7 +177,7 @@ impl Gateway<'_> {
             if is_new {
                 let owner = self.links.topology.owner(Slot::of(key))?;
                 gather.add([owner.clone()]);
-                gather.watched.push((owner.clone(), key.into()));
+                gather.watched_keys.push((owner.clone(), key.into()));
             }
         }
         for part in &gather.parts {
@@ -185,9 +185,9 @@ impl Gateway<'_> {
         }
         if self.session.watch.is_none() {
             self.session.watch = Some(Box::default());
-            self.front.watch = rand::random_range(1..u64::MAX);
+            self.front.watch_number = rand::random_range(1..u64::MAX);
         }
-        if gather.watched.is_empty() {
+        if gather.watched_keys.is_empty() {
             gather.parts.push(answered_part(b"+OK\r\n".to_vec()));
         }
         Some(gather)
@@ -198,7 +198,7 @@ impl Gateway<'_> {
         let mut gather = self.new_gather(GatherKind::Wait, Merge::Min, args.words());
         let writers = self.front.guests.iter().filter(|guest| guest.has_written);
         gather.add(writers.map(|guest| self.links.outgoing[guest.link].target.clone()));
-        if self.session.written > Offset(0) {
+        if self.session.last_write_end > Offset(0) {
             gather.add([Target::Own]);
         }
         if self.front.has_written_anywhere {
@@ -253,12 +253,12 @@ impl Gateway<'_> {
         if !is_final {
             gather.add(targets);
         }
-        self.advance(Box::new(gather));
+        self.advance_gather(Box::new(gather));
     }
 
     /// Sends the parts whose links are ready, gives up those that take too long, and merges the replies when all have ended.
-    pub(super) fn advance(&mut self, mut gather: Box<Gather>) {
-        let waited = self.now.since(gather.began);
+    pub(super) fn advance_gather(&mut self, mut gather: Box<Gather>) {
+        let waited = self.now.since(gather.began_at);
         let is_late = gather.kind == GatherKind::Quick && waited >= self.short_wait();
         for at in 0..gather.parts.len() {
             let state = match gather.parts[at].state {
@@ -275,7 +275,7 @@ impl Gateway<'_> {
                     Reach::Soon | Reach::No => PartState::NotDone,
                 },
                 PartState::Sent(number) if is_late || self.is_overdue(&gather, number) => {
-                    self.dismiss(number);
+                    self.dismiss_guest(number);
                     PartState::Unknown
                 }
                 state => state,
@@ -284,9 +284,9 @@ impl Gateway<'_> {
         }
         let is_under_way = gather.parts.iter().any(|part| matches!(part.state, PartState::Unsent | PartState::Sent(_)));
         if is_under_way {
-            self.begin(Task::Gather(gather));
+            self.begin_task(Task::Gather(gather));
         } else {
-            self.finish(*gather);
+            self.finish_gather(*gather);
         }
     }
 
@@ -295,29 +295,29 @@ impl Gateway<'_> {
         let only_reads = matches!(gather.kind, GatherKind::Read { .. });
         let guest = self.front.guests.iter().find(|guest| guest.number == number);
         let is_silent = guest.is_some_and(|guest| !self.links.is_usable(guest.link));
-        only_reads && is_silent && self.now.since(gather.began) >= self.wait_limit()
+        only_reads && is_silent && self.now.since(gather.began_at) >= self.wait_limit()
     }
 
     /// Returns the number of the guest.
     fn send_part(&mut self, gather: &Gather, part: &Part, link: usize) -> u64 {
-        let number = self.guest_at(link).number;
+        let number = self.ensure_guest_at(link).number;
         let covers_all = gather.kind == GatherKind::Wait && self.front.has_written_anywhere;
         let guest = self.front.guests.iter_mut().find(|guest| guest.number == number);
         let target = &self.links.outgoing[link].target;
-        let watched_there = gather.watched.iter().filter(|(owner, _)| owner == target);
+        let watched_there = gather.watched_keys.iter().filter(|(owner, _)| owner == target);
         let keys: Vec<&[u8]> = watched_there.map(|(_, key)| &**key).collect();
         let mut watch = Vec::new();
         if let Some(guest) = guest {
             guest.has_written |= gather.kind == GatherKind::Write || covers_all;
             if !keys.is_empty() {
-                guest.watch = self.front.watch;
+                guest.watch_number = self.front.watch_number;
                 let command_name: &[u8] = &gather.request;
                 let words = [&[command_name], keys.as_slice()].concat();
                 encode_request(&mut watch, &words);
             }
         }
-        let written_here = if link == OWN { self.session.written.0 } else { 0 };
-        let request = if part.is_old { &gather.fallback } else { &gather.request };
+        let written_here = if link == OWN { self.session.last_write_end.0 } else { 0 };
+        let request = if part.gets_fallback { &gather.fallback_request } else { &gather.request };
         let batch = Batch {
             is_for_any_node: gather.kind == GatherKind::Nodes,
             written: if covers_all { u64::MAX } else { written_here },
@@ -340,7 +340,7 @@ impl Gateway<'_> {
             part.state = PartState::Unknown;
             part.answer.reply = None;
         }
-        self.advance(gather);
+        self.advance_gather(gather);
     }
 
     /// A guest has ended its part.
@@ -359,27 +359,27 @@ impl Gateway<'_> {
                 _ => {}
             }
             let is_unknown_command = reply_starts_with(part, b"-ERR unknown subcommand");
-            if is_unknown_command && !part.is_old && !gather.fallback.is_empty() {
+            if is_unknown_command && !part.gets_fallback && !gather.fallback_request.is_empty() {
                 part.state = PartState::Unsent;
                 part.answer.reply = None;
-                part.is_old = true;
+                part.gets_fallback = true;
             }
             gather.add(replicas.into_iter().map(Target::At));
         }
-        self.advance(gather);
+        self.advance_gather(gather);
     }
 
-    fn finish(&mut self, mut gather: Gather) {
+    fn finish_gather(&mut self, mut gather: Gather) {
         if gather.must_begin_again() {
-            self.front.attempt.since.get_or_insert(gather.began);
-            self.wait();
+            self.front.attempt.waiting_since.get_or_insert(gather.began_at);
+            self.reroute_later();
             return;
         }
         if let Some(watch) = &mut self.session.watch
             && !gather.has_error()
         {
-            for (_, key) in gather.watched.drain(..) {
-                watch.bytes += key.len();
+            for (_, key) in gather.watched_keys.drain(..) {
+                watch.key_bytes += key.len();
                 watch.keys.push(WatchedKey { db: self.session.db, key, was_expired: false });
             }
         }
@@ -404,7 +404,7 @@ impl Gateway<'_> {
         };
         self.front.attempt.outcome = Some(outcome);
         self.local.stats.gateway.forwarded.add(1);
-        self.begin(Task::None);
+        self.begin_task(Task::None);
         self.resume();
     }
 
@@ -413,7 +413,7 @@ impl Gateway<'_> {
         let has_failed = |guest: &GuestHandle| gather.has_failed_at(&self.links.outgoing[guest.link].target);
         let failed: Vec<GuestHandle> = self.front.guests.iter().copied().filter(has_failed).collect();
         for guest in failed {
-            self.dismiss(guest.number);
+            self.dismiss_guest(guest.number);
         }
     }
 
@@ -426,7 +426,7 @@ impl Gateway<'_> {
             self.front.has_written_anywhere = false;
         }
         if gather.has_failed_at(&Target::Own) {
-            self.session.written = Offset(0);
+            self.session.last_write_end = Offset(0);
         }
         let has_lost_writer = std::mem::take(&mut self.front.has_lost_writer);
         if have_all_answered && !has_lost_writer {

@@ -41,14 +41,14 @@ use crate::data::txn::{KnownGuest, KnownWatch};
 use crate::data::users;
 
 /// An empty output buffer of a guest keeps at most this much memory, in bytes. A client may have a guest on each shard.
-const KEPT: usize = 4 << 10;
+const KEPT_BYTES: usize = 4 << 10;
 
 /// Lets the steps of requests on several shards find what a guest watches and tracks now.
 fn announce(data: &Data, client: &Client, session: &Session) {
     let Some(guest) = session.guest() else { return };
-    let watch = session.watch.as_ref().map(|watch| KnownWatch::new(guest.watch, &watch.flag));
+    let watch = session.watch.as_ref().map(|watch| KnownWatch::new(guest.watch_number, &watch.changed_flag));
     let known = KnownGuest { client: client.id, tracks: session.tracking.is_some(), watch };
-    data.txn.guests.note(guest.front, known);
+    data.txn.guests.note(guest.front_id, known);
 }
 
 impl Worker {
@@ -71,8 +71,8 @@ impl Worker {
             }
             (Message::Run(batch), Some(guest)) => {
                 begin_batch(&mut self.thread, &guest, &batch)?;
-                self.thread.net.links.touched.push(guest.id);
-                self.go_on(&guest);
+                self.thread.net.links.touched_guests.push(guest.id);
+                self.resume_requests(&guest);
             }
             (Message::Close, Some(guest)) => self.close(&guest),
             // The gateway has not heard yet that the guest is closed.
@@ -101,7 +101,7 @@ impl Worker {
         let peer = Peer::Inet { remote, local: incoming.ends.map_or(remote, |ends| ends.own) };
         let mut session = Session::new(socket, peer, now.mono);
         session.write_blocked = true;
-        session.plain = Some(Box::new(Plain::Guest(Guest { link, stream, front: profile.id, ..Guest::default() })));
+        session.plain = Some(Box::new(Plain::Guest(Guest { link, stream, front_id: profile.id, ..Guest::default() })));
         let client = net.register(data, session)?;
         net.links.incoming.get_mut(&link)?.guests.insert(stream, client.id);
         local.stats.gateway.guests.add(1);
@@ -111,7 +111,7 @@ impl Worker {
     fn describe_guest(&mut self, client: &Arc<Client>, profile: &Profile<'_>) -> Result<(), Malformed> {
         let Thread { data, presence, .. } = &mut self.thread;
         let mut session = presence.session(client);
-        session.trust();
+        session.become_superuser();
         if let Some(described) = profile.user {
             let Some(user) = user_of(data, described) else {
                 crate::os::log::warning(
@@ -142,8 +142,15 @@ impl Worker {
         }
         // Each batch says whether the client caches its keys.
         let mode = if prefixes.is_empty() { Mode::OptIn } else { Mode::Broadcast };
-        let tracking =
-            Tracking { mode, redirect: None, broken: false, noloop: wanted.noloop, caching: false, prefixes, queue };
+        let tracking = Tracking {
+            mode,
+            redirect: None,
+            is_redirect_broken: false,
+            noloop: wanted.noloop,
+            has_sent_caching: false,
+            prefixes,
+            queue,
+        };
         session.tracking = Some(Box::new(tracking));
         session.guest_mut().ok_or(Malformed)?.has_pushes = true;
         announce(data, client, &session);
@@ -172,11 +179,11 @@ impl Worker {
         let mut session = presence.session(client);
         let start = session.out.len();
         let stop = stop_before_gates(data, &local.published, &session, command, args);
-        let caches = session.guest().is_some_and(|guest| guest.caches);
+        let caches = session.guest().is_some_and(|guest| guest.caches_reads);
         if let Some(tracking) = &mut session.tracking {
-            tracking.caching = caches;
+            tracking.has_sent_caching = caches;
         }
-        if stop.is_none() && spanning::is_needed(&local.published, &session, command, args) {
+        if stop.is_none() && spanning::must_coordinate(&local.published, &session, command, args) {
             return spanning::on_request(&mut self.thread, client, command, args);
         }
         let step = match command.spec.split {
@@ -211,12 +218,12 @@ impl Worker {
         let Some(stop) = redirection.or(stop) else { return step };
         session.out.truncate(start);
         hand_back(&mut session, stop);
-        net.links.touched.push(client.id);
+        net.links.touched_guests.push(client.id);
         Step::Postponed
     }
 
     /// Moves the output of a guest to its link. Nothing holds that output back any more.
-    pub(crate) fn pass_output(&mut self, client: &Arc<Client>) {
+    pub(crate) fn pass_output_to_link(&mut self, client: &Arc<Client>) {
         let Thread { data, presence, net, .. } = &mut self.thread;
         let mut session = presence.session(client);
         let Session { plain, out, .. } = &mut *session;
@@ -225,32 +232,32 @@ impl Worker {
         if link.wire.is_full() {
             if !guest.is_stalled {
                 guest.is_stalled = true;
-                link.stalled.push(client.id);
+                link.stalled_guests.push(client.id);
             }
             return;
         }
         link.wire.send(guest.stream, &Message::Output { has_pushes: guest.has_pushes, bytes: out });
-        net.links.touched.push(client.id);
+        net.links.touched_guests.push(client.id);
         session.traffic.bytes_out += session.out.len() as u64;
         session.out.clear();
-        session.out.shrink_to(KEPT);
+        session.out.shrink_to(KEPT_BYTES);
         tracking::sent(data, &mut session);
     }
 
     /// Tells the gateway if the batch of a guest has ended, and all of its replies are in the link.
-    pub(super) fn end_if_done(&mut self, id: ClientId) {
+    pub(super) fn end_batch_if_done(&mut self, id: ClientId) {
         let Some(client) = self.thread.client(id) else { return };
         let Thread { data, presence, net, .. } = &mut self.thread;
         let mut session = presence.session(&client);
         let has_run = session.input.is_empty() && session.blocked.is_none();
-        let is_flushed = session.pending() == 0 && session.durability.held.is_none() && session.closing.is_none();
+        let is_flushed = session.unsent_len() == 0 && session.durability.held.is_none() && session.closing.is_none();
         let db = session.db.0;
         let Some(guest) = session.guest_mut() else { return };
         let has_ended = has_run || guest.stop.is_some();
-        if !guest.is_running || !has_ended || !is_flushed {
+        if !guest.is_running_batch || !has_ended || !is_flushed {
             return;
         }
-        guest.is_running = false;
+        guest.is_running_batch = false;
         let link = guest.link;
         let stream = guest.stream;
         let has_new_request = guest.has_new_request;
@@ -321,7 +328,7 @@ fn stop_before_gates(
     {
         // Another node may have changed a key whose slot is not safely here.
         let has_left = watch.keys.iter().any(|watched| !is_settled(&routing.map, Slot::of(&watched.key)));
-        watch.flag.fetch_or(has_left, Ordering::AcqRel);
+        watch.changed_flag.fetch_or(has_left, Ordering::AcqRel);
     }
     let may_lack_script = !guest.has_scripts && matches!(command.runner, Runner::Server);
     if may_lack_script && scripts_of(session, command, args).iter().any(|id| !data.scripts.exists(id)) {
@@ -390,18 +397,18 @@ fn begin_batch(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Resul
     let Thread { data, presence, local, scope, now, .. } = thread;
     let (mut session, locker) = presence.split(client);
     let guest = session.guest_mut().ok_or(Malformed)?;
-    if guest.is_running {
+    if guest.is_running_batch {
         return Err(Malformed);
     }
-    guest.is_running = true;
+    guest.is_running_batch = true;
     guest.has_new_request = false;
     guest.coverage = 0;
     guest.has_scripts = batch.scripts.is_some();
     guest.is_for_any_node = batch.is_for_any_node;
-    guest.caches = batch.caches;
-    guest.watched = batch.watched.iter().map(|(db, key)| (Db(*db), Box::from(*key))).collect();
-    if guest.watch != batch.watch {
-        guest.watch = batch.watch;
+    guest.caches_reads = batch.caches;
+    guest.watched_keys = batch.watched.iter().map(|(db, key)| (Db(*db), Box::from(*key))).collect();
+    if guest.watch_number != batch.watch {
+        guest.watch_number = batch.watch;
         if let Some(watch) = session.watch.take() {
             dispatch::unwatch(&watch, &mut Access::Active(locker), scope);
         }
@@ -418,8 +425,8 @@ fn begin_batch(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Resul
     session.routing.asking = batch.is_asking;
     session.active_at = now.mono;
     let written = if batch.written == u64::MAX { data.replog.end() } else { Offset(batch.written) };
-    session.written = session.written.max(written);
-    if session.durability.waits != batch.waits {
+    session.last_write_end = session.last_write_end.max(written);
+    if session.durability.waits_for_replicas != batch.waits {
         session.durability.choose_waits(batch.waits, data.commit_point.is_on());
         if batch.waits == Some(true) {
             // The next sweep counts exactly.
@@ -432,7 +439,7 @@ fn begin_batch(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Resul
     if let Some(queue) = batch.queue {
         session.transaction = Some(Box::new(decode_transaction(queue)));
         if batch.watch != 0 && (batch.is_watch_broken || has_lost_watch(&local.published, &session, batch)) {
-            session.watch.get_or_insert_default().flag.store(true, Ordering::Release);
+            session.watch.get_or_insert_default().changed_flag.store(true, Ordering::Release);
         }
     }
     if batch.requests.is_empty()
@@ -460,9 +467,9 @@ fn decode_transaction(queue: &[u8]) -> Transaction {
     while let Some(Request { words, .. }) = requests.read() {
         match dispatch::resolve(Args::new(&words)) {
             Ok(command) => transaction.push(command, &words),
-            Err(_) => transaction.broken = true,
+            Err(_) => transaction.is_broken = true,
         }
     }
-    transaction.broken |= !requests.rest().is_empty();
+    transaction.is_broken |= !requests.rest().is_empty();
     transaction
 }

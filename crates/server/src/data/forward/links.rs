@@ -28,8 +28,8 @@ pub const OWN: usize = 0;
 /// The stream of pings and their answers. No guest has this number.
 pub const PING_STREAM: u64 = 0;
 /// The tokens of links begin here, far above the IDs of clients.
-const OUTGOING: usize = 1 << 62;
-const INCOMING: usize = 1 << 61;
+const FIRST_OUTGOING_TOKEN: usize = 1 << 62;
+const FIRST_INCOMING_TOKEN: usize = 1 << 61;
 /// Longest time for the connection and the login.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay before the next try doubles with each failure, between these bounds.
@@ -38,7 +38,7 @@ const RETRY_MAX: Duration = Duration::from_millis(500);
 /// The place of a link that nobody has wanted for this long is used again.
 const REUSED_AFTER: Duration = Duration::from_secs(60);
 /// No reply of a login is longer, in bytes.
-const LOGIN_MAX: usize = 16 << 10;
+const LOGIN_REPLY_MAX_BYTES: usize = 16 << 10;
 
 pub enum State {
     Down,
@@ -54,11 +54,11 @@ pub struct Outgoing {
     pub wire: Wire,
     pub state: State,
     /// When the state last changed.
-    since: Mono,
+    state_since: Mono,
     /// Tries that have failed since it was last open.
-    pub failures: u32,
+    pub failure_count: u32,
     /// The reason of the last failure.
-    pub failure: String,
+    pub last_failure: String,
     pub liveness: Liveness,
     pub health: Health,
     /// The other end is this process, under an address that another node has named.
@@ -74,12 +74,12 @@ pub struct Incoming {
     /// `None` for the link in memory.
     pub ends: Option<Ends>,
     /// The time for which this thread has listened in vain.
-    pub silence: Duration,
+    pub silent_for: Duration,
     pub is_broken: bool,
     /// The guest of each stream.
     pub guests: HashMap<u64, ClientId>,
     /// Guests whose output waits for room.
-    pub stalled: Vec<ClientId>,
+    pub stalled_guests: Vec<ClientId>,
 }
 
 /// The addresses of an incoming link.
@@ -119,21 +119,21 @@ pub struct Links {
     pub is_used: bool,
     pub topology: Topology,
     pub outgoing: Vec<Outgoing>,
-    places: HashMap<Target, usize>,
+    index_of_target: HashMap<Target, usize>,
     pub incoming: HashMap<u64, Incoming>,
     /// Messages from gateways that were read and not handled yet.
-    pub arrived: VecDeque<Arrived>,
+    pub arrived_messages: VecDeque<Arrived>,
     /// Fronts whose next requests go to a link.
-    pub ready: Vec<ClientId>,
+    pub ready_fronts: Vec<ClientId>,
     /// Fronts that go on with their input.
-    pub resumed: Vec<ClientId>,
+    pub resumed_fronts: Vec<ClientId>,
     /// Guests whose batch may have ended.
-    pub touched: Vec<ClientId>,
+    pub touched_guests: Vec<ClientId>,
     pub timers: BTreeSet<Timer>,
     /// A link has opened or failed, so waiting requests may go on.
-    pub has_changed: bool,
+    pub has_link_changed: bool,
     /// A request may need a timeout, so the thread sweeps often.
-    pub is_restless: bool,
+    pub needs_early_sweep: bool,
     pub swept_at: Option<Mono>,
     last_number: u64,
 }
@@ -144,9 +144,9 @@ impl Outgoing {
             state: if target == Target::Own { State::Open } else { State::Down },
             target,
             wire: Wire::default(),
-            since: now,
-            failures: 0,
-            failure: String::new(),
+            state_since: now,
+            failure_count: 0,
+            last_failure: String::new(),
             liveness: Liveness::new(now),
             health: Health::Fine,
             is_loop: false,
@@ -158,8 +158,8 @@ impl Outgoing {
         matches!(self.state, State::Open)
     }
 
-    pub fn takes_too_long(&self, now: Mono) -> bool {
-        matches!(self.state, State::Opening(_)) && now.since(self.since) > LOGIN_TIMEOUT
+    pub fn is_login_overdue(&self, now: Mono) -> bool {
+        matches!(self.state, State::Opening(_)) && now.since(self.state_since) > LOGIN_TIMEOUT
     }
 
     /// `is_busy` says whether a request waits for the owner.
@@ -172,24 +172,26 @@ impl Outgoing {
 
     /// Tells the owner to close a guest, unless the link has failed since the guest was made.
     pub fn close_guest(&mut self, number: u64) {
-        if self.fronts.remove(&number).is_some() {
+        let was_known = self.fronts.remove(&number).is_some();
+        if was_known {
             self.wire.send(number, &Message::Close);
         }
     }
 
     /// How long the link stays down before the next try.
     fn retry_delay(&self) -> Duration {
-        if self.failures == 0 {
+        if self.failure_count == 0 {
             return Duration::ZERO;
         }
-        let doublings = self.failures.min(8);
-        (RETRY_MIN * (1 << doublings)).min(RETRY_MAX)
+        let doublings = self.failure_count.min(8);
+        let backoff = RETRY_MIN * (1 << doublings);
+        backoff.min(RETRY_MAX)
     }
 
     /// Closes the link. The caller tells the fronts of its guests.
     pub fn fail(&mut self, why: String, now: Mono) {
         if let Target::At(address) = &self.target
-            && why != self.failure
+            && why != self.last_failure
         {
             // Only a refusal needs an operator. Others report a dead node.
             let write = if why.starts_with("the login") { log::warning } else { log::verbose };
@@ -197,10 +199,10 @@ impl Outgoing {
         }
         self.wire = Wire::default();
         self.state = State::Down;
-        self.since = now;
+        self.state_since = now;
         self.health = Health::Fine;
-        self.failures = self.failures.saturating_add(1);
-        self.failure = why;
+        self.failure_count = self.failure_count.saturating_add(1);
+        self.last_failure = why;
     }
 
     /// Reads the socket, and goes on with the login if it is under way.
@@ -216,7 +218,7 @@ impl Outgoing {
             let bytes = &mut self.wire.inbox.bytes;
             let (reply, len) = match parse_reply(bytes) {
                 Ok(Some(parsed)) => parsed,
-                Ok(None) if bytes.len() < LOGIN_MAX => break,
+                Ok(None) if bytes.len() < LOGIN_REPLY_MAX_BYTES => break,
                 _ => return Err("the login has failed: the other end doesn't speak RESP".to_owned()),
             };
             bytes.drain(..len);
@@ -227,9 +229,9 @@ impl Outgoing {
                 Next::Done => {
                     self.is_loop = login.run_id == data.run_id.as_bytes();
                     self.state = State::Open;
-                    self.since = now;
-                    self.failures = 0;
-                    self.failure = String::new();
+                    self.state_since = now;
+                    self.failure_count = 0;
+                    self.last_failure = String::new();
                     self.liveness = Liveness::new(now);
                     self.health = Health::Fine;
                 }
@@ -265,15 +267,19 @@ impl Links {
     }
 
     pub fn token_of_incoming(number: u64) -> Token {
-        Token(INCOMING + number as usize)
+        Token(FIRST_INCOMING_TOKEN + number as usize)
     }
 
     /// Records an event that is for no client.
     #[cold]
     pub fn on_event(&mut self, event: &Event) {
         let wire = match event.token().0 {
-            token @ OUTGOING.. => self.outgoing.get_mut(token - OUTGOING).map(|link| &mut link.wire),
-            token @ INCOMING.. => self.incoming.get_mut(&((token - INCOMING) as u64)).map(|link| &mut link.wire),
+            token @ FIRST_OUTGOING_TOKEN.. => {
+                self.outgoing.get_mut(token - FIRST_OUTGOING_TOKEN).map(|link| &mut link.wire)
+            }
+            token @ FIRST_INCOMING_TOKEN.. => {
+                self.incoming.get_mut(&((token - FIRST_INCOMING_TOKEN) as u64)).map(|link| &mut link.wire)
+            }
             _ => None,
         };
         if let Some(wire) = wire
@@ -286,7 +292,7 @@ impl Links {
     }
 
     pub fn find(&self, target: &Target) -> Option<usize> {
-        if *target == Target::Own { Some(OWN) } else { self.places.get(target).copied() }
+        if *target == Target::Own { Some(OWN) } else { self.index_of_target.get(target).copied() }
     }
 
     pub fn is_usable(&self, index: usize) -> bool {
@@ -306,13 +312,13 @@ impl Links {
         let link = &mut self.outgoing[index];
         if let Target::At(address) = target
             && matches!(link.state, State::Down)
-            && dialer.now.since(link.since) >= link.retry_delay()
+            && dialer.now.since(link.state_since) >= link.retry_delay()
         {
             dialer.dial(index, link, address);
-            self.is_restless = true;
+            self.needs_early_sweep = true;
         }
         match link.state {
-            State::Resolving | State::Opening(_) if link.failures == 0 => Reach::Soon,
+            State::Resolving | State::Opening(_) if link.failure_count == 0 => Reach::Soon,
             _ => Reach::No,
         }
     }
@@ -320,26 +326,27 @@ impl Links {
     /// Lets the next [`Links::reach`] try at once, and count as the first try.
     pub fn reset_failures(&mut self, target: &Target) {
         if let Some(index) = self.find(target) {
-            self.outgoing[index].failures = 0;
+            self.outgoing[index].failure_count = 0;
         }
     }
 
     fn add(&mut self, target: &Target, now: Mono) -> usize {
-        let is_forgotten = |link: &Outgoing| matches!(link.state, State::Down) && now.since(link.since) > REUSED_AFTER;
+        let is_forgotten =
+            |link: &Outgoing| matches!(link.state, State::Down) && now.since(link.state_since) > REUSED_AFTER;
         let link = Outgoing::new(target.clone(), now);
         let index = self.outgoing.iter().position(is_forgotten).unwrap_or(self.outgoing.len());
         match self.outgoing.get_mut(index) {
             Some(place) => {
                 let forgotten = std::mem::replace(place, link);
-                self.places.remove(&forgotten.target);
+                self.index_of_target.remove(&forgotten.target);
             }
             None => self.outgoing.push(link),
         }
-        self.places.insert(target.clone(), index);
+        self.index_of_target.insert(target.clone(), index);
         index
     }
 
-    /// Reads the links from gateways, answers their pings, and queues their other messages in `arrived`.
+    /// Reads the links from gateways, answers their pings, and queues their other messages in `arrived_messages`.
     pub fn read_incoming(&mut self, answer: impl Fn() -> Message<'static>) {
         for (number, link) in &mut self.incoming {
             let len_before = link.wire.inbox.bytes.len();
@@ -351,12 +358,12 @@ impl Links {
                 continue;
             }
             if inbox.bytes.len() > len_before {
-                link.silence = Duration::ZERO;
+                link.silent_for = Duration::ZERO;
             }
             let drained = inbox.drain(|stream, message| {
                 match stream {
                     PING_STREAM => outbox.send(PING_STREAM, |out| answer().encode(out)),
-                    _ => self.arrived.push_back(Arrived { link: *number, stream, message: message.to_vec() }),
+                    _ => self.arrived_messages.push_back(Arrived { link: *number, stream, message: message.to_vec() }),
                 }
                 Ok(())
             });
@@ -366,12 +373,12 @@ impl Links {
 
     /// Whether the next turn must follow at once.
     pub fn has_work(&self) -> bool {
-        let has_room = |link: &Incoming| !link.stalled.is_empty() && !link.wire.is_full();
-        !self.arrived.is_empty()
-            || !self.ready.is_empty()
-            || !self.resumed.is_empty()
-            || self.has_changed
-            || self.topology.has_moved
+        let has_room = |link: &Incoming| !link.stalled_guests.is_empty() && !link.wire.is_full();
+        !self.arrived_messages.is_empty()
+            || !self.ready_fronts.is_empty()
+            || !self.resumed_fronts.is_empty()
+            || self.has_link_changed
+            || self.topology.have_keys_moved
             || self.outgoing.iter().any(|link| link.wire.has_work())
             || self.incoming.values().any(|link| link.is_broken || link.wire.has_work() || has_room(link))
     }
@@ -396,7 +403,7 @@ impl Dialer<'_> {
         let data = self.data.clone();
         let address = address.clone();
         let worker = self.worker;
-        let failures = link.failures;
+        let failures = link.failure_count;
         let look_up = move || {
             // A server may listen on only one of its name's addresses.
             let addresses = dial::resolve(&address.host, address.port);
@@ -414,10 +421,10 @@ impl Dialer<'_> {
         match self.open(index, address, &config) {
             Ok(mut connection) => {
                 let login = Login::new(&config, Purpose::Link);
-                connection.output.extend_from_slice(login.first());
+                connection.output.extend_from_slice(login.first_requests());
                 link.wire.link = Some(connection);
                 link.state = State::Opening(Box::new(login));
-                link.since = self.now;
+                link.state_since = self.now;
             }
             Err(error) => link.fail(error.to_string(), self.now),
         }
@@ -429,6 +436,6 @@ impl Dialer<'_> {
         let is_encrypted = if self.data.is_clustered { config.tls.cluster } else { config.tls.replication };
         let socket = self.data.outgoing(stream, is_encrypted)?;
         let is_open = false;
-        Link::new(socket, is_open, self.registry, Token(OUTGOING + index))
+        Link::new(socket, is_open, self.registry, Token(FIRST_OUTGOING_TOKEN + index))
     }
 }

@@ -144,10 +144,10 @@ pub enum Next {
 pub struct Login {
     purpose: Purpose,
     secrets: Secrets,
-    first: Vec<u8>,
+    first_requests: Vec<u8>,
     awaits_auth: bool,
     own_challenge: [u8; 16],
-    challenge: Option<Vec<u8>>,
+    peer_challenge: Option<Vec<u8>>,
     /// The `run_id` of the other end, when the login is done.
     pub run_id: Vec<u8>,
 }
@@ -155,26 +155,26 @@ pub struct Login {
 impl Login {
     pub fn new(config: &Config, purpose: Purpose) -> Login {
         let secrets = Secrets::of(config);
-        let mut first = Vec::new();
+        let mut first_requests = Vec::new();
         let password = if secrets.is_empty() { config.replication.password.as_ref() } else { None };
         if let Some(password) = password {
-            encode_request(&mut first, &[b"AUTH", user_name(config), password.reveal()]);
+            encode_request(&mut first_requests, &[b"AUTH", user_name(config), password.reveal()]);
         }
-        encode_request(&mut first, &[&b"GATEWAY"[..], b"HELLO", VERSION]);
+        encode_request(&mut first_requests, &[&b"GATEWAY"[..], b"HELLO", VERSION]);
         let awaits_auth = password.is_some();
         let own_challenge = rand::random();
-        Login { purpose, secrets, first, awaits_auth, own_challenge, challenge: None, run_id: Vec::new() }
+        Login { purpose, secrets, first_requests, awaits_auth, own_challenge, peer_challenge: None, run_id: Vec::new() }
     }
 
     /// The bytes to send when the connection is established.
-    pub fn first(&self) -> &[u8] {
-        &self.first
+    pub fn first_requests(&self) -> &[u8] {
+        &self.first_requests
     }
 
     /// # Errors
     /// The login has failed for this reason.
     pub fn on_reply(&mut self, reply: &Reply) -> Result<Next, String> {
-        match (reply, &self.challenge) {
+        match (reply, &self.peer_challenge) {
             (Reply::Error(text), _) => Err(String::from_utf8_lossy(text).into_owned()),
             _ if self.awaits_auth => {
                 self.awaits_auth = false;
@@ -185,7 +185,7 @@ impl Login {
                 let purpose: &[u8] = if self.purpose == Purpose::Link { b"LINK" } else { b"COMMANDS" };
                 let mut request = Vec::new();
                 encode_request(&mut request, &[b"GATEWAY", &b"OPEN"[..], purpose, &self.own_challenge, &proof]);
-                self.challenge = Some(challenge.clone());
+                self.peer_challenge = Some(challenge.clone());
                 Ok(Next::Send(request))
             }
             (Reply::Array(items), Some(challenge)) if let [Reply::Bulk(run_id), Reply::Bulk(proof)] = &items[..] => {

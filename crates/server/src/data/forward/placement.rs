@@ -128,7 +128,7 @@ pub(super) fn slots(session: &Session, command: &Command, args: Args<'_>) -> Slo
 }
 
 /// Whether a request is the BGSAVE for which all shards save one instant.
-pub fn saves_all(command: &Command, args: Args<'_>) -> bool {
+pub fn saves_all_shards(command: &Command, args: Args<'_>) -> bool {
     command.spec.special == Special::BgSave && args.len() == 1
 }
 

@@ -47,7 +47,7 @@ impl Gateway<'_> {
         match &mut self.front.task {
             Task::Batch(sent) if sent.guest.number == guest => {
                 sent.has_replied = true;
-                self.write(bytes);
+                self.write_replies(bytes);
             }
             Task::Scatter(scatter) => {
                 let has_written = scatter.on_replies(guest, bytes);
@@ -100,7 +100,7 @@ impl Gateway<'_> {
     /// The owner has closed a guest, or its link is broken.
     pub(super) fn on_lost(&mut self, guest: u64) {
         // A profile that was on its way may have made the guest anew.
-        self.dismiss(guest);
+        self.dismiss_guest(guest);
         match std::mem::take(&mut self.front.task) {
             Task::Batch(sent) if sent.guest.number == guest => self.lose_batch(&sent),
             Task::Gather(gather) => self.lose_part(gather, guest),
@@ -109,30 +109,30 @@ impl Gateway<'_> {
         }
     }
 
-    /// Runs at each sweep, and when a link or the topology has changed. `has_moved` says that some keys have a new primary.
-    pub(super) fn sweep(&mut self, has_moved: bool) {
-        if has_moved {
+    /// Runs at each sweep, and when a link or the topology has changed. `have_keys_moved` says that some keys have a new primary.
+    pub(super) fn sweep(&mut self, have_keys_moved: bool) {
+        if have_keys_moved {
             self.invalidate_all();
         }
         match std::mem::take(&mut self.front.task) {
-            Task::Gather(gather) => self.advance(gather),
+            Task::Gather(gather) => self.advance_gather(gather),
             Task::Scatter(scatter) => self.sweep_scattered(scatter),
             Task::Batch(sent) if self.is_batch_overdue(&sent) => {
-                self.dismiss(sent.guest.number);
+                self.dismiss_guest(sent.guest.number);
                 self.give_up();
             }
             task => self.front.task = task,
         }
         self.keep_listening();
         let needs_timeout = !matches!(self.front.task, Task::None) && !self.front.is_blocked();
-        self.links.is_restless |= needs_timeout;
+        self.links.needs_early_sweep |= needs_timeout;
     }
 
     /// Whether a batch that may run twice has waited long enough for a silent node.
     fn is_batch_overdue(&self, sent: &SentBatch) -> bool {
         let may_give_up = sent.is_repeatable && !sent.has_replied;
-        let since = self.front.attempt.since.unwrap_or(sent.sent_at);
-        may_give_up && !self.links.is_usable(sent.guest.link) && self.now.since(since) >= self.wait_limit()
+        let waiting_since = self.front.attempt.waiting_since.unwrap_or(sent.sent_at);
+        may_give_up && !self.links.is_usable(sent.guest.link) && self.now.since(waiting_since) >= self.wait_limit()
     }
 }
 

@@ -11,7 +11,7 @@ use quorate_route::{Batch, Message, Policy, Stop};
 
 use crate::data::clients::client::Closing;
 use crate::data::clients::plain::{MovedRequest, Scatter, Scattered, Share, Target, Task};
-use crate::data::forward::batch::BATCH_MAX;
+use crate::data::forward::batch::BATCH_MAX_BYTES;
 use crate::data::forward::gateway::Gateway;
 use crate::data::forward::links::Reach;
 use crate::data::forward::placement::{self, cluster_policy, is_repeatable};
@@ -28,7 +28,7 @@ impl Gateway<'_> {
         let mut input = Requests::new(&self.session.input);
         let mut at = 0;
         input.limits = Limits::authenticated(self.local.published.settings.max_string);
-        while at < BATCH_MAX
+        while at < BATCH_MAX_BYTES
             && let Some(Request { words, bytes }) = input.read()
             && let Some((command, slot)) = self.simple_request(Args::new(&words))
         {
@@ -41,15 +41,15 @@ impl Gateway<'_> {
         if requests.iter().all(|request| self.links.topology.owner(request.slot) == first_owner) {
             return false;
         }
-        let since = self.front.attempt.since.unwrap_or(self.now);
+        let began_at = self.front.attempt.waiting_since.unwrap_or(self.now);
         let scatter = Scatter {
             requests,
-            since,
+            began_at,
             replies: Vec::new(),
             shares: Vec::new(),
-            asks: None,
+            moved_request: None,
             must_wait: false,
-            is_unknown: false,
+            has_unknown_outcome: false,
         };
         self.send_round(Box::new(scatter));
         true
@@ -80,7 +80,7 @@ impl Gateway<'_> {
 
     /// Sends the requests that have no reply yet to those of their owners that work.
     fn send_round(&mut self, mut scatter: Box<Scatter>) {
-        let asked = scatter.asks.take();
+        let asked = scatter.moved_request.take();
         // Each link with the indices of its requests.
         let mut batches: Vec<(usize, Vec<usize>)> = Vec::new();
         for (index, request) in scatter.requests.iter().enumerate() {
@@ -100,7 +100,7 @@ impl Gateway<'_> {
             }
         }
         for (link, indices) in batches {
-            let guest = self.guest_at(link).number;
+            let guest = self.ensure_guest_at(link).number;
             let mut requests = Vec::new();
             for &index in &indices {
                 let range = scatter.requests[index].bytes.clone();
@@ -108,23 +108,23 @@ impl Gateway<'_> {
             }
             let batch = Batch { is_asking: asked.is_some(), requests: &requests, ..self.empty_batch() };
             self.links.outgoing[link].wire.send(guest, &Message::Run(batch));
-            scatter.shares.push(Share { guest, link, waiting: indices.into() });
+            scatter.shares.push(Share { guest, link, unanswered: indices.into() });
         }
-        self.begin(Task::Scatter(scatter));
+        self.begin_task(Task::Scatter(scatter));
     }
 
     /// A guest has ended its share. With a `stop`, it has handed back the requests that have no reply.
     pub(super) fn end_share(&mut self, mut scatter: Box<Scatter>, guest: u64, stop: Option<Stop>) {
         let Some(share) = scatter.take_share(guest) else {
-            self.begin(Task::Scatter(scatter));
+            self.begin_task(Task::Scatter(scatter));
             return;
         };
         match stop {
-            Some(Stop::Ask(address)) if let Some(&first) = share.waiting.front() => {
-                scatter.asks = Some(MovedRequest { index: first, address });
+            Some(Stop::Ask(address)) if let Some(&first) = share.unanswered.front() => {
+                scatter.moved_request = Some(MovedRequest { index: first, address });
             }
             Some(Stop::Refused(error)) => {
-                for &index in &share.waiting {
+                for &index in &share.unanswered {
                     scatter.refuse(index, &error);
                 }
             }
@@ -137,11 +137,11 @@ impl Gateway<'_> {
     /// A guest is gone, and has not reported the end of its share.
     pub(super) fn lose_share(&mut self, mut scatter: Box<Scatter>, guest: u64) {
         let Some(share) = scatter.take_share(guest) else {
-            self.begin(Task::Scatter(scatter));
+            self.begin_task(Task::Scatter(scatter));
             return;
         };
         if !scatter.is_repeatable(&share) {
-            scatter.is_unknown = true;
+            scatter.has_unknown_outcome = true;
         }
         self.go_on_scattered(scatter);
     }
@@ -152,7 +152,7 @@ impl Gateway<'_> {
         if self.is_late(&scatter)
             && let Some(&Share { guest, .. }) = scatter.shares.iter().find(is_lost)
         {
-            self.dismiss(guest);
+            self.dismiss_guest(guest);
             self.lose_share(scatter, guest);
             return;
         }
@@ -163,14 +163,15 @@ impl Gateway<'_> {
     }
 
     fn is_late(&self, scatter: &Scatter) -> bool {
-        self.now.since(scatter.since) >= self.wait_limit()
+        self.now.since(scatter.began_at) >= self.wait_limit()
     }
 
     /// Ends the requests or begins the next round, unless a share is under way. After a refusal, a round needs a sweep.
     fn go_on_scattered(&mut self, mut scatter: Box<Scatter>) {
-        let needs_round = !scatter.is_unknown && scatter.requests.iter().any(|request| request.reply.is_none());
+        let needs_round =
+            !scatter.has_unknown_outcome && scatter.requests.iter().any(|request| request.reply.is_none());
         if !scatter.shares.is_empty() || (needs_round && scatter.must_wait) {
-            self.begin(Task::Scatter(scatter));
+            self.begin_task(Task::Scatter(scatter));
         } else if !needs_round {
             self.finish_scattered(&scatter);
         } else if self.is_late(&scatter) {
@@ -185,7 +186,7 @@ impl Gateway<'_> {
     fn time_out_scattered(&mut self, scatter: &mut Scatter) {
         for index in 0..scatter.requests.len() {
             if scatter.requests[index].reply.is_none() {
-                let error = self.time_out();
+                let error = self.count_timeout();
                 scatter.refuse(index, &error);
             }
         }
@@ -194,9 +195,9 @@ impl Gateway<'_> {
     fn finish_scattered(&mut self, scatter: &Scatter) {
         for request in &scatter.requests {
             let Some(reply) = request.reply.clone() else { break };
-            self.write(&scatter.replies[reply]);
+            self.write_replies(&scatter.replies[reply]);
         }
-        if scatter.is_unknown {
+        if scatter.has_unknown_outcome {
             self.local.stats.gateway.unknown.add(1);
             self.session.closing = Some(Closing::AfterReplies);
         }
@@ -216,7 +217,7 @@ impl Scatter {
 
     /// Whether it is harmless to send the unanswered requests of a share again.
     fn is_repeatable(&self, share: &Share) -> bool {
-        share.waiting.iter().all(|index| self.requests[*index].is_repeatable)
+        share.unanswered.iter().all(|index| self.requests[*index].is_repeatable)
     }
 
     /// Takes whole replies of a guest. Returns whether one of them is for a write.
@@ -229,7 +230,7 @@ impl Scatter {
         Framer::of_replies().feed(bytes, |frame| {
             let reply = start..base + frame.end;
             start = reply.end;
-            if let Some(index) = share.waiting.pop_front() {
+            if let Some(index) = share.unanswered.pop_front() {
                 self.requests[index].reply = Some(reply);
                 has_written |= !self.requests[index].is_repeatable;
             }

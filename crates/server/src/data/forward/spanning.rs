@@ -26,21 +26,21 @@ use crate::data::txn::intents::has_other_shards;
 use crate::data::txn::{Asker, Call, Event, Job, JobKind, Spanned, Watched};
 
 /// Whether a guest must coordinate a request, as far as that is known before it runs.
-pub(super) fn is_needed(published: &Published, session: &Session, command: &Command, args: Args<'_>) -> bool {
+pub(super) fn must_coordinate(published: &Published, session: &Session, command: &Command, args: Args<'_>) -> bool {
     let Some(guest) = session.guest() else { return false };
     if command.has_one_key_first || !has_other_shards(published) {
         return false;
     }
-    let is_broken = session.transaction.as_ref().is_some_and(|transaction| transaction.broken);
+    let is_broken = session.transaction.as_ref().is_some_and(|transaction| transaction.is_broken);
     if is_broken || !placement::cluster_policy(command, args).may_span() {
         return false;
     }
-    let watches_elsewhere = guest.watched.iter().any(|(_, key)| !is_here(published, Slot::of(key)));
+    let watches_elsewhere = guest.watched_keys.iter().any(|(_, key)| !is_here(published, Slot::of(key)));
     if watches_elsewhere || placement::needs(session, command, args).all_shards {
         return true;
     }
     let Some(routing) = &published.cluster else { return false };
-    let watched = SlotSet::of_keys(guest.watched.iter().map(|(_, key)| &**key));
+    let watched = SlotSet::of_keys(guest.watched_keys.iter().map(|(_, key)| &**key));
     let slots = placement::slots(session, command, args).union(watched);
     // With one slot, the gateway only has an old map.
     let has_several = slots.iter().nth(1).is_some();
@@ -52,7 +52,7 @@ pub fn on_request(thread: &mut Thread, client: &Arc<Client>, command: &'static C
     let Thread { data, presence, local, .. } = thread;
     let mut session = presence.session(client);
     local.stats.gateway.spanning.add(1);
-    session.commands += 1;
+    session.command_count += 1;
     session.last_command = Some(command);
     if let Some(front) = session.front_mut() {
         front.note_sent(command.spec.flags, args);
@@ -108,17 +108,17 @@ struct WatchBroken;
 
 /// The keys that the client watches, if there are any.
 fn take_watched(session: &mut Session) -> Result<Option<Watched>, WatchBroken> {
-    let has_changed = session.watch.as_ref().is_some_and(|watch| watch.flag.load(Ordering::Acquire));
+    let has_changed = session.watch.as_ref().is_some_and(|watch| watch.changed_flag.load(Ordering::Acquire));
     let watched = match session.plain.as_deref_mut().ok_or(WatchBroken)? {
         Plain::Front(front) => {
             let keys = match session.watch.take() {
                 Some(watch) => watch.keys.into_iter().map(|watched| (watched.db, watched.key)).collect(),
                 None => Vec::new(),
             };
-            Watched { number: front.watch, keys }
+            Watched { number: front.watch_number, keys }
         }
         // A guest's own watch must last until the owners have checked it. Its next batch ends it.
-        Plain::Guest(guest) => Watched { number: guest.watch, keys: std::mem::take(&mut guest.watched) },
+        Plain::Guest(guest) => Watched { number: guest.watch_number, keys: std::mem::take(&mut guest.watched_keys) },
     };
     if has_changed {
         return Err(WatchBroken);
@@ -135,10 +135,10 @@ pub(super) fn submit(
     watched: Option<Watched>,
 ) {
     let alive = Arc::new(());
-    let front = session.guest().map_or(client.id.0, |guest| guest.front);
+    let front = session.guest().map_or(client.id.0, |guest| guest.front_id);
     let caches = match session.guest() {
-        Some(guest) => guest.caches,
-        None => session.tracking.as_ref().is_some_and(|tracking| tracking.remembers()),
+        Some(guest) => guest.caches_reads,
+        None => session.tracking.as_ref().is_some_and(|tracking| tracking.remembers_reads()),
     };
     let noloop = session.tracking.as_ref().is_some_and(|tracking| tracking.noloop);
     let job = Job {
@@ -191,7 +191,7 @@ impl Worker {
             Spanned::Unknown => session.closing = Some(Closing::AfterReplies),
         }
         gateway::with(&mut self.thread, &client, |gateway| gateway.count_answered(0));
-        self.thread.net.links.touched.push(client.id);
-        self.go_on(&client);
+        self.thread.net.links.touched_guests.push(client.id);
+        self.resume_requests(&client);
     }
 }

@@ -42,7 +42,7 @@ pub struct Topology {
     /// Outside of a cluster: this node or the one that it follows, and then the primary of each, as far as known.
     chain: Vec<Target>,
     /// Some keys have a new primary since the thread last cleared this flag.
-    pub has_moved: bool,
+    pub have_keys_moved: bool,
 }
 
 /// The address at which other nodes reach a node of a cluster; `None` if it is unknown.
@@ -59,7 +59,7 @@ pub fn followed(config: &Config) -> Option<Address> {
 
 impl Topology {
     #[inline]
-    pub fn is_of(&self, basis: Basis<'_>) -> bool {
+    pub fn is_made_from(&self, basis: Basis<'_>) -> bool {
         self.has_map(basis.map) && self.standing == basis.standing
     }
 
@@ -114,7 +114,7 @@ impl Topology {
             }
             owners.push(index);
         }
-        self.has_moved |= primaries != self.primaries || owners != self.owners;
+        self.have_keys_moved |= primaries != self.primaries || owners != self.owners;
         self.primaries = primaries;
         self.owners = owners;
     }
@@ -158,7 +158,7 @@ impl Topology {
     fn use_end_of_chain(&mut self) {
         if self.owners.is_empty() && self.primaries.first() != self.chain.last() {
             self.primaries = self.chain.last().into_iter().cloned().collect();
-            self.has_moved = true;
+            self.have_keys_moved = true;
         }
     }
 

@@ -23,11 +23,11 @@ use crate::os::clock::unix_now;
 use crate::os::link::Link;
 use crate::os::log;
 
-const SWEEP: Duration = Duration::from_millis(100);
+const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// An owner closes the link of a gateway that is silent for this long. Its blocked guests would take elements that nobody gets.
-const GATEWAY_SILENCE: Duration = Duration::from_secs(15);
+const GATEWAY_SILENCE_MAX: Duration = Duration::from_secs(15);
 /// A longer time between two sweeps means that this thread has stood still, which says nothing about a gateway.
-const STALL: Duration = Duration::from_secs(2);
+const STALL_AFTER: Duration = Duration::from_secs(2);
 /// A script that has become busy answers pings within this time.
 const BUSY_MARGIN: Duration = Duration::from_secs(1);
 
@@ -49,7 +49,7 @@ impl Worker {
             return Duration::ZERO;
         }
         let until_timer = links.timers.first().map_or(Duration::MAX, |timer| timer.at.since(now));
-        if links.is_restless { until_timer.min(SWEEP) } else { until_timer }
+        if links.needs_early_sweep { until_timer.min(SWEEP_INTERVAL) } else { until_timer }
     }
 
     /// Handles the messages that have arrived, and sends the next batches.
@@ -58,8 +58,8 @@ impl Worker {
         let Thread { data, local, net, now, .. } = &mut self.thread;
         let links = &mut *net.links;
         let now = now.mono;
-        let is_due = links.swept_at.is_none_or(|at| now.since(at) >= SWEEP);
-        if is_due || !links.topology.is_of(basis(&local.published)) {
+        let is_due = links.swept_at.is_none_or(|at| now.since(at) >= SWEEP_INTERVAL);
+        if is_due || !links.topology.is_made_from(basis(&local.published)) {
             links.topology.follow(basis(&local.published), &data.config.load());
         }
         if let Some(own) = links.incoming.get_mut(&(OWN as u64)) {
@@ -69,7 +69,7 @@ impl Worker {
             self.read_outgoing(index);
         }
         let links = &mut *self.thread.net.links;
-        if is_due || links.has_changed || links.topology.has_moved {
+        if is_due || links.has_link_changed || links.topology.have_keys_moved {
             self.sweep_links(is_due);
         }
         self.run_fronts();
@@ -83,13 +83,13 @@ impl Worker {
             && at <= now
         {
             links.timers.pop_first();
-            links.resumed.push(front);
+            links.resumed_fronts.push(front);
         }
-        for id in std::mem::take(&mut links.resumed) {
+        for id in std::mem::take(&mut links.resumed_fronts) {
             self.resume_front(id);
-            self.thread.make_way();
+            self.thread.yield_and_refresh();
         }
-        for id in std::mem::take(&mut self.thread.net.links.ready) {
+        for id in std::mem::take(&mut self.thread.net.links.ready_fronts) {
             let Some(client) = self.thread.client(id) else { continue };
             gateway::with(&mut self.thread, &client, |gateway| {
                 if let Task::Ready(link) = gateway.front.task {
@@ -107,13 +107,13 @@ impl Worker {
             return;
         }
         front.task = Task::None;
-        let has_unread = std::mem::take(&mut front.has_unread);
+        let has_unread = std::mem::take(&mut front.has_unread_input);
         if matches!(session.blocked, Some(Blocked::OnLink)) {
             session.blocked = None;
         }
         // The parser may have begun with a request that has left the input since.
         session.parser = quorate_resp::RequestParser::default();
-        self.go_on(&client);
+        self.resume_requests(&client);
         if has_unread && self.thread.net.clients.contains(id) {
             self.read(&client, PeerSide::Open);
         }
@@ -129,12 +129,12 @@ impl Worker {
         let answer_to_ping =
             || Message::End(End { stop: guest::stop_unless_leading(data, published), ..End::default() });
         links.read_incoming(answer_to_ping);
-        while let Some(Arrived { link, stream, message }) = self.thread.net.links.arrived.pop_front() {
+        while let Some(Arrived { link, stream, message }) = self.thread.net.links.arrived_messages.pop_front() {
             if self.on_gateway(link, stream, &message) == Err(Malformed) {
                 log::warning("Closing a link for the plain port: the gateway has sent an invalid message");
                 self.close_incoming(link);
             }
-            self.thread.make_way();
+            self.thread.yield_and_refresh();
         }
         let mut broken = Vec::new();
         let mut stalled = Vec::new();
@@ -143,7 +143,7 @@ impl Worker {
                 broken.push(*number);
             }
             if !link.wire.is_full() {
-                stalled.append(&mut link.stalled);
+                stalled.append(&mut link.stalled_guests);
             }
         }
         for number in broken {
@@ -161,8 +161,8 @@ impl Worker {
     /// Reports the batches that have ended, and writes to the sockets.
     #[inline(never)]
     pub(crate) fn flush_links(&mut self) {
-        while let Some(id) = self.thread.net.links.touched.pop() {
-            self.end_if_done(id);
+        while let Some(id) = self.thread.net.links.touched_guests.pop() {
+            self.end_batch_if_done(id);
         }
         let links = &mut *self.thread.net.links;
         for link in links.incoming.values_mut() {
@@ -198,7 +198,7 @@ impl Worker {
             }
             let has_become_usable = !was_usable && link.health == Health::Fine;
             let mut inbox = std::mem::take(&mut link.wire.inbox);
-            net.links.has_changed |= has_become_usable;
+            net.links.has_link_changed |= has_become_usable;
             let drained = inbox.drain(|stream, message| self.on_owner(index, stream, message));
             if drained.is_err() {
                 failure = Some("the other node has sent an invalid message".to_owned());
@@ -236,7 +236,7 @@ impl Worker {
             self.thread.local.stats.gateway.broken_links.add(1);
         }
         // Only requests that wait for the first try care about a further failure.
-        links.has_changed |= link.failures == 0;
+        links.has_link_changed |= link.failure_count == 0;
         link.fail(why, self.thread.now.mono);
         let fronts = std::mem::take(&mut link.fronts);
         if links.topology.primaries.contains(&link.target) {
@@ -263,28 +263,28 @@ impl Worker {
     fn sweep_links(&mut self, is_regular: bool) {
         let links = &mut *self.thread.net.links;
         let now = self.thread.now.mono;
-        let has_moved = std::mem::take(&mut links.topology.has_moved);
-        let has_changed = std::mem::take(&mut links.has_changed);
-        if has_changed || has_moved {
+        let have_keys_moved = std::mem::take(&mut links.topology.have_keys_moved);
+        let has_link_changed = std::mem::take(&mut links.has_link_changed);
+        if has_link_changed || have_keys_moved {
             let timers = std::mem::take(&mut links.timers);
-            links.resumed.extend(timers.into_iter().map(|timer| timer.front));
+            links.resumed_fronts.extend(timers.into_iter().map(|timer| timer.front));
         }
         let mut listened_for = Duration::ZERO;
         if is_regular {
-            if let Some(last_sweep) = links.swept_at {
-                listened_for = now.since(last_sweep).min(STALL);
+            if let Some(last_sweep_at) = links.swept_at {
+                listened_for = now.since(last_sweep_at).min(STALL_AFTER);
             }
             links.swept_at = Some(now);
         }
-        links.is_restless = false;
+        links.needs_early_sweep = false;
         let mut busy_links = BTreeSet::new();
-        let mut waiting = 0;
+        let mut waiting_count = 0;
         let clients: Vec<_> = self.thread.net.clients.values().cloned().collect();
         for client in clients {
             let swept_front = gateway::with(&mut self.thread, &client, |gateway| {
-                gateway.sweep(has_moved);
+                gateway.sweep(have_keys_moved);
                 match &gateway.front.task {
-                    Task::Waiting => waiting += 1,
+                    Task::Waiting => waiting_count += 1,
                     Task::Batch(sent) if !sent.is_blocking => {
                         busy_links.insert(sent.guest.link);
                     }
@@ -297,7 +297,7 @@ impl Worker {
                 self.sweep_guest(&client);
             }
         }
-        self.thread.local.stats.gateway.waiting.set(waiting);
+        self.thread.local.stats.gateway.waiting.set(waiting_count);
         self.check_links(&busy_links, listened_for);
     }
 
@@ -306,7 +306,7 @@ impl Worker {
     fn sweep_guest(&mut self, client: &Arc<Client>) {
         let Thread { presence, local, net, .. } = &mut self.thread;
         let mut session = presence.session(client);
-        if !session.guest().is_some_and(|guest| guest.is_running) {
+        if !session.guest().is_some_and(|guest| guest.is_running_batch) {
             return;
         }
         let is_paused_by_operator = local.published.pause.is_some_and(|pause| unix_now() < pause.until);
@@ -317,7 +317,7 @@ impl Worker {
             guest::hand_back(&mut session, Stop::Wait);
         }
         // A busy script may have answered it meanwhile.
-        net.links.touched.push(client.id);
+        net.links.touched_guests.push(client.id);
         self.queue_write(client);
     }
 
@@ -339,7 +339,7 @@ impl Worker {
         };
         let mut failed = Vec::new();
         for (index, link) in links.outgoing.iter_mut().enumerate().skip(OWN + 1) {
-            if link.takes_too_long(now) {
+            if link.is_login_overdue(now) {
                 failed.push((index, "the other node doesn't accept it"));
             } else if link.is_open() && link.health != Health::Dead {
                 let is_busy = busy_links.contains(&index);
@@ -358,15 +358,15 @@ impl Worker {
             }
         }
         for link in links.incoming.values_mut().filter(|link| link.ends.is_some()) {
-            link.silence += listened_for;
-            link.is_broken |= link.silence > GATEWAY_SILENCE;
+            link.silent_for += listened_for;
+            link.is_broken |= link.silent_for > GATEWAY_SILENCE_MAX;
         }
         for (index, why) in failed {
             self.fail_outgoing(index, why.to_owned());
         }
         let outgoing = &self.thread.net.links.outgoing;
-        let open = outgoing.iter().skip(OWN + 1).filter(|link| link.is_open()).count();
-        self.thread.local.stats.gateway.links.set(open as i64);
+        let open_count = outgoing.iter().skip(OWN + 1).filter(|link| link.is_open()).count();
+        self.thread.local.stats.gateway.links.set(open_count as i64);
     }
 
     /// Connects a link whose host has been resolved.
@@ -392,7 +392,7 @@ impl Worker {
             && let Peer::Inet { remote, local } = session.peer
         {
             let mut incoming = Incoming { ends: Some(Ends { own: local, gateway: remote }), ..Incoming::default() };
-            link.output.extend_from_slice(&session.out[session.sent..]);
+            link.output.extend_from_slice(&session.out[session.sent_len..]);
             incoming.wire.link = Some(link);
             incoming.wire.is_readable = true;
             incoming.wire.inbox.bytes = std::mem::take(&mut session.input);
@@ -415,7 +415,7 @@ impl Worker {
             }
             Plain::Guest(guest) => {
                 stats.guests.add(-1);
-                self.thread.data.txn.guests.forget(client.id, guest.front);
+                self.thread.data.txn.guests.forget(client.id, guest.front_id);
                 if guest.is_monitor {
                     self.thread.data.monitors.remove(client.id);
                 }

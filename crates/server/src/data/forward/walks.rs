@@ -96,8 +96,8 @@ impl Worker {
     pub(super) fn walk_for_guest(&mut self, client: &Arc<Client>, words: &[&[u8]], kind: Shards) -> Step {
         let start = self.thread.presence.session(client).out.len();
         let step = self.run_words_here(client, words);
-        let Thread { data, presence, local, scope, interrupted, .. } = &mut self.thread;
-        if *interrupted {
+        let Thread { data, presence, local, scope, is_interrupted, .. } = &mut self.thread;
+        if *is_interrupted {
             return step;
         }
         let (mut session, locker) = presence.split(client);

@@ -7,11 +7,11 @@ use quorate_route::{Inbox, Message, Outbox};
 use crate::os::link::Link;
 
 /// Bytes to read from a socket at once.
-const READ: usize = 64 << 10;
+const READ_BYTES: usize = 64 << 10;
 /// Bytes to read from a link, or to write to it, before the others have their turn.
-const TURN: usize = 1 << 20;
+const TURN_BYTES: usize = 1 << 20;
 /// A link with this many unsent bytes takes no more requests or replies.
-const FULL: usize = 16 << 20;
+const FULL_BYTES: usize = 16 << 20;
 
 #[derive(Default)]
 pub struct Wire {
@@ -31,7 +31,7 @@ impl Wire {
     }
 
     pub fn is_full(&self) -> bool {
-        self.outbox.len() >= FULL
+        self.outbox.len() >= FULL_BYTES
     }
 
     /// Whether there is something to read or to write that no event will announce.
@@ -52,8 +52,8 @@ impl Wire {
             self.is_readable = false;
             return Ok(());
         };
-        while self.is_readable && count < TURN {
-            bytes.reserve(READ);
+        while self.is_readable && count < TURN_BYTES {
+            bytes.reserve(READ_BYTES);
             let room = bytes.capacity() - bytes.len();
             match link.socket.read_behind(bytes) {
                 Ok(0) => return Err(io::Error::new(ErrorKind::UnexpectedEof, "the other node has closed it")),
@@ -74,7 +74,7 @@ impl Wire {
         let Some(link) = &mut self.link else { return Ok(()) };
         link.flush()?;
         let mut count = 0;
-        while link.unsent() == 0 && !self.outbox.is_empty() && count < TURN {
+        while link.unsent() == 0 && !self.outbox.is_empty() && count < TURN_BYTES {
             self.outbox.take(&mut link.output);
             count += link.output.len();
             link.flush()?;

@@ -30,7 +30,7 @@ fn is_evictable(client: &Client, session: &Session) -> bool {
     output_limit::applies(session)
         && !session.no_evict
         && session.closing.is_none()
-        && !client.condemned.load(Ordering::Acquire)
+        && !client.is_condemned.load(Ordering::Acquire)
 }
 
 /// Memory of all clients as last reported by their threads, bytes.
@@ -51,7 +51,7 @@ pub fn make_room(data: &Data, published: &Published, everyone: &mut Everyone<'_,
         let mut session = everyone.session(client);
         weigh(data, client, &mut session);
         if is_evictable(client, &session) {
-            victims.push((session.weight, client));
+            victims.push((session.weighed_bytes, client));
         }
     }
     victims.sort_by_key(|(weight, _)| std::cmp::Reverse(*weight));
@@ -84,6 +84,6 @@ pub fn weigh(data: &Data, client: &Client, session: &mut Session) {
     let Some(worker) = data.workers.get().and_then(|workers| workers.get(client.worker)) else { return };
     let weight =
         if output_limit::applies(session) && session.closing != Some(Closing::Now) { session.heap_bytes() } else { 0 };
-    worker.stats.gauges.client_bytes.add(weight as i64 - session.weight as i64);
-    session.weight = weight;
+    worker.stats.gauges.client_bytes.add(weight as i64 - session.weighed_bytes as i64);
+    session.weighed_bytes = weight;
 }

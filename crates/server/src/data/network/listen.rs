@@ -46,7 +46,7 @@ pub const FIRST_LISTENER: Token = Token(1 << 63);
 
 /// The thread that accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum By {
+pub enum AcceptedBy {
     Acceptor,
     /// The only network thread. It takes its mail afterwards.
     NetworkThread,
@@ -68,7 +68,7 @@ enum Listener {
     },
 }
 
-struct Open {
+struct OpenListener {
     /// It is never reused.
     token: Token,
     listener: Listener,
@@ -92,7 +92,7 @@ pub struct ListenError {
 
 /// The TCP listeners that a call affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Which {
+pub enum ListenerSet {
     /// The listeners of `port`.
     Plain,
     /// The listeners of `tls-port`.
@@ -100,12 +100,12 @@ pub enum Which {
     All,
 }
 
-impl Which {
+impl ListenerSet {
     fn covers(self, listener: &Listener) -> bool {
         match listener {
-            Listener::Tcp(_) => self != Which::Tls,
-            Listener::Tls(_) => self != Which::Plain,
-            Listener::Gateway { .. } => self == Which::All,
+            Listener::Tcp(_) => self != ListenerSet::Tls,
+            Listener::Tls(_) => self != ListenerSet::Plain,
+            Listener::Gateway { .. } => self == ListenerSet::All,
             Listener::Unix { .. } => false,
         }
     }
@@ -115,11 +115,11 @@ impl Which {
 pub struct Listeners {
     /// The polls that watch them. The kernel wakes the first one whose thread waits, and the last is the acceptor's.
     polls: Vec<Registry>,
-    open: Vec<Open>,
+    open: Vec<OpenListener>,
     next_token: usize,
-    taken: Arc<AtomicUsize>,
+    permits_taken: Arc<AtomicUsize>,
     next_worker: usize,
-    is_behind: bool,
+    has_unaccepted: bool,
 }
 
 impl Listeners {
@@ -129,9 +129,9 @@ impl Listeners {
             polls: vec![registry],
             open: Vec::new(),
             next_token: FIRST_LISTENER.0,
-            taken: Arc::default(),
+            permits_taken: Arc::default(),
             next_worker: 0,
-            is_behind: false,
+            has_unaccepted: false,
         }
     }
 
@@ -149,7 +149,7 @@ impl Listeners {
         Ok(())
     }
 
-    fn watch(&self, open: &Open) -> io::Result<()> {
+    fn watch(&self, open: &OpenListener) -> io::Result<()> {
         let flags = epoll::EventFlags::IN | epoll::EventFlags::ET | epoll::EventFlags::EXCLUSIVE;
         let token = epoll::EventData::new_u64(open.token.0 as u64);
         for poll in &self.polls {
@@ -159,8 +159,8 @@ impl Listeners {
     }
 
     /// Whether connections may be left waiting because of an error, such as a lack of file descriptors.
-    pub fn is_behind(&self) -> bool {
-        self.is_behind
+    pub fn has_unaccepted(&self) -> bool {
+        self.has_unaccepted
     }
 
     pub fn is_empty(&self) -> bool {
@@ -172,17 +172,17 @@ impl Listeners {
     ///
     /// # Errors
     /// An address that isn't optional can't be bound. The error contains the port, and the reason is in the log.
-    pub fn open(&mut self, config: &Config, which: Which) -> Result<(), ListenError> {
+    pub fn open(&mut self, config: &Config, which: ListenerSet) -> Result<(), ListenError> {
         let mut opened = Vec::new();
-        if which != Which::Tls {
+        if which != ListenerSet::Tls {
             let bound = bind_all(config.network.port, config)?;
             opened.extend(bound.into_iter().map(Listener::Tcp));
         }
-        if which != Which::Plain {
+        if which != ListenerSet::Plain {
             let bound = bind_all(config.tls.port, config)?;
             opened.extend(bound.into_iter().map(Listener::Tls));
         }
-        if which == Which::All {
+        if which == ListenerSet::All {
             let bound = bind_all(config.plain.port, config)?;
             opened.extend(bound.into_iter().map(|listener| Listener::Gateway { listener, is_encrypted: false }));
             let bound = bind_all(config.plain.tls_port, config)?;
@@ -200,7 +200,7 @@ impl Listeners {
             }
         }
         for listener in opened {
-            let open = Open { token: Token(self.next_token), listener, keepalive: config.network.keepalive };
+            let open = OpenListener { token: Token(self.next_token), listener, keepalive: config.network.keepalive };
             self.next_token += 1;
             self.watch(&open).map_err(|error| ListenError { error, port: config.network.port })?;
             self.open.push(open);
@@ -209,13 +209,13 @@ impl Listeners {
     }
 
     /// Closes the listeners in `which`. Their connections stay open.
-    pub fn close_some(&mut self, which: Which) {
+    pub fn close_some(&mut self, which: ListenerSet) {
         self.open.retain(|open| !which.covers(&open.listener));
     }
 
     /// Closes all listeners, and removes the file of the Unix socket unless another server has replaced it.
     pub fn close(&mut self) {
-        for Open { listener, .. } in self.open.drain(..) {
+        for OpenListener { listener, .. } in self.open.drain(..) {
             // The socket is still open, so no newer file can have its inode.
             if let Listener::Unix { path, file, .. } = &listener
                 && file_id(path.as_path()).is_ok_and(|found| found == *file)
@@ -227,20 +227,20 @@ impl Listeners {
         }
     }
 
-    /// Accepts all connections that wait at one listener, or at all listeners if `only` is `None`.
-    pub fn accept(&mut self, data: &Data, only: Option<Token>, by: By) {
-        if only.is_none() {
-            self.is_behind = false;
+    /// Accepts all connections that wait at one listener, or at all listeners if `only_listener` is `None`.
+    pub fn accept(&mut self, data: &Data, only_listener: Option<Token>, by: AcceptedBy) {
+        if only_listener.is_none() {
+            self.has_unaccepted = false;
         }
         for index in 0..self.open.len() {
-            if only.is_none_or(|token| token == self.open[index].token) {
+            if only_listener.is_none_or(|token| token == self.open[index].token) {
                 self.accept_all(data, index, by);
             }
         }
     }
 
-    /// Accepts all connections that wait at the listener with this index. An error sets `is_behind`.
-    fn accept_all(&mut self, data: &Data, index: usize, by: By) {
+    /// Accepts all connections that wait at the listener with this index. An error sets `has_unaccepted`.
+    fn accept_all(&mut self, data: &Data, index: usize, by: AcceptedBy) {
         loop {
             let accepted = match &self.open[index].listener {
                 Listener::Tcp(listener) | Listener::Gateway { listener, is_encrypted: false } => {
@@ -276,7 +276,7 @@ impl Listeners {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
                     log::warning(&format!("Accepting client connection: {}", plain(&error)));
-                    self.is_behind = true;
+                    self.has_unaccepted = true;
                     return;
                 }
             }
@@ -284,10 +284,10 @@ impl Listeners {
     }
 
     /// Passes a connection of the listener with this index to a network thread, or refuses it.
-    fn admit(&mut self, data: &Data, socket: Socket, peer: Peer, index: usize, by: By) {
+    fn admit(&mut self, data: &Data, socket: Socket, peer: Peer, index: usize, by: AcceptedBy) {
         let config = data.config.load();
         data.clients.accepted.fetch_add(1, Ordering::Relaxed);
-        let permit = ConnectionPermit::take(&self.taken, config.clients.max as usize);
+        let permit = ConnectionPermit::take(&self.permits_taken, config.clients.max as usize);
         if permit.is_none() || !descriptors::is_for_clients(&socket) {
             drop(permit);
             data.clients.rejected.fetch_add(1, Ordering::Relaxed);
@@ -302,7 +302,7 @@ impl Listeners {
                 return;
             }
         }
-        let Open { listener, keepalive, .. } = &self.open[index];
+        let OpenListener { listener, keepalive, .. } = &self.open[index];
         if *keepalive != config.network.keepalive
             && let Some(stream) = socket.tcp()
         {
@@ -312,7 +312,7 @@ impl Listeners {
         let is_plain = matches!(listener, Listener::Gateway { .. });
         let mail = Mail::Adopt { socket, peer, permit, refusal: is_denied.then_some(DENIED), is_plain };
         let workers = data.workers.get().expect("all threads are known");
-        if by == By::NetworkThread {
+        if by == AcceptedBy::NetworkThread {
             workers[0].mailbox.leave(mail);
             return;
         }
@@ -359,8 +359,8 @@ fn refuse(mut socket: &Socket, text: &str) {
 
 fn keep_alive(socket: &RawSocket, interval: Option<Duration>) -> io::Result<()> {
     let Some(interval) = interval else { return socket.set_keepalive(false) };
-    let probes = (interval / 3).max(Duration::from_secs(1));
-    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(interval).with_interval(probes).with_retries(3))
+    let probe_interval = (interval / 3).max(Duration::from_secs(1));
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(interval).with_interval(probe_interval).with_retries(3))
 }
 
 /// Binds a port at all addresses of `bind`; at none if the port is 0.
@@ -523,10 +523,10 @@ mod tests {
     fn an_optional_address_may_be_missing_and_another_may_not() {
         let port = free_port();
         let (_poll, mut all) = listeners();
-        all.open(&config(&format!("port {port}\nbind -192.0.2.1 127.0.0.1")), Which::All).unwrap();
+        all.open(&config(&format!("port {port}\nbind -192.0.2.1 127.0.0.1")), ListenerSet::All).unwrap();
         assert_eq!(all.open.len(), 1);
         let (_poll, mut none) = listeners();
-        assert!(none.open(&config(&format!("port {port}\nbind 192.0.2.1")), Which::All).is_err());
+        assert!(none.open(&config(&format!("port {port}\nbind 192.0.2.1")), ListenerSet::All).is_err());
         assert!(none.is_empty());
     }
 
@@ -536,10 +536,10 @@ mod tests {
         let wanted = config(&format!("port {port}\nbind 127.0.0.1"));
         let (_first_poll, mut first) = listeners();
         let (_second_poll, mut second) = listeners();
-        first.open(&wanted, Which::All).unwrap();
-        assert!(second.open(&wanted, Which::All).is_err());
-        first.close_some(Which::All);
-        second.open(&wanted, Which::All).unwrap();
+        first.open(&wanted, ListenerSet::All).unwrap();
+        assert!(second.open(&wanted, ListenerSet::All).is_err());
+        first.close_some(ListenerSet::All);
+        second.open(&wanted, ListenerSet::All).unwrap();
     }
 
     #[test]
@@ -547,7 +547,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("s");
         let (_poll, mut all) = listeners();
-        all.open(&config(&format!("port 0\nunixsocket {}\nunixsocketperm 600", path.display())), Which::All).unwrap();
+        all.open(&config(&format!("port 0\nunixsocket {}\nunixsocketperm 600", path.display())), ListenerSet::All)
+            .unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         all.close();
         assert!(!path.exists());
@@ -559,9 +560,9 @@ mod tests {
         let path = folder.path().join("s");
         let with = |group: &str| config(&format!("port 0\nunixsocket {}\nunixsocketgroup {group}", path.display()));
         let (_poll, mut all) = listeners();
-        assert!(all.open(&with("no-such-group"), Which::All).is_err() && !path.exists());
+        assert!(all.open(&with("no-such-group"), ListenerSet::All).is_err() && !path.exists());
         // Only root may give a file to a group that is not its own.
-        let group = all.open(&with("daemon"), Which::All).ok().map(|_| std::fs::metadata(&path).unwrap().gid());
+        let group = all.open(&with("daemon"), ListenerSet::All).ok().map(|_| std::fs::metadata(&path).unwrap().gid());
         assert_eq!(group, rustix::process::geteuid().is_root().then(|| group::id_of(b"daemon").unwrap()));
     }
 
@@ -573,13 +574,13 @@ mod tests {
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
         let (_first_poll, mut first) = listeners();
         let (_second_poll, mut second) = listeners();
-        first.open(&wanted, Which::All).unwrap();
-        let ListenError { error, .. } = second.open(&wanted, Which::All).unwrap_err();
+        first.open(&wanted, ListenerSet::All).unwrap();
+        let ListenError { error, .. } = second.open(&wanted, ListenerSet::All).unwrap_err();
         assert!(error.to_string().contains("another process listens on it"), "{error}");
         std::os::unix::net::UnixStream::connect(&path).unwrap();
         first.close();
         std::fs::write(&path, "text").unwrap();
-        assert!(second.open(&wanted, Which::All).is_err());
+        assert!(second.open(&wanted, ListenerSet::All).is_err());
         assert_eq!(std::fs::read(&path).unwrap(), b"text");
     }
 
@@ -590,9 +591,9 @@ mod tests {
         let wanted = config(&format!("port 0\nunixsocket {}", path.display()));
         let (_first_poll, mut first) = listeners();
         let (_second_poll, mut second) = listeners();
-        first.open(&wanted, Which::All).unwrap();
+        first.open(&wanted, ListenerSet::All).unwrap();
         std::fs::remove_file(&path).unwrap();
-        second.open(&wanted, Which::All).unwrap();
+        second.open(&wanted, ListenerSet::All).unwrap();
         first.close();
         std::os::unix::net::UnixStream::connect(&path).unwrap();
     }

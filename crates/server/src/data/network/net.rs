@@ -50,7 +50,7 @@ use crate::data::stats::Statistics;
 use crate::data::table::{Command, Runner};
 
 /// Bytes to read from one client before the others have their turn.
-const READ: usize = 16 << 10;
+const BUSY_READ_BYTES: usize = 16 << 10;
 
 pub struct Net {
     pub index: usize,
@@ -62,13 +62,13 @@ pub struct Net {
     /// Input that was read and not run yet.
     pub(crate) inbox: Inbox,
     /// Our primary, if bytes of its stream were read and wait to be applied.
-    pub follows_on: Option<Arc<Client>>,
+    pub unfinished_primary: Option<Arc<Client>>,
     /// Requests of a client are being run.
-    pub is_serving: bool,
+    pub is_running_requests: bool,
     /// Mark of the replication log behind all writes that were answered; `None` until `serve_busy` has looked it up.
-    pub(crate) answered_at: Option<u64>,
+    pub(crate) answered_disk_mark: Option<u64>,
     /// Mail that came while a script was busy.
-    postponed: VecDeque<Mail>,
+    postponed_mail: VecDeque<Mail>,
 }
 
 impl Net {
@@ -80,24 +80,24 @@ impl Net {
             clients: ClientTable::default(),
             links: Box::default(),
             inbox: Inbox::new(),
-            follows_on: None,
-            is_serving: false,
-            answered_at: None,
-            postponed: VecDeque::new(),
+            unfinished_primary: None,
+            is_running_requests: false,
+            answered_disk_mark: None,
+            postponed_mail: VecDeque::new(),
         }
     }
 
     /// Takes the next mail, postponed mail first.
-    pub fn mail(&mut self, data: &Data) -> Option<Mail> {
-        self.postponed.pop_front().or_else(|| self.fresh_mail(data))
+    pub fn take_mail(&mut self, data: &Data) -> Option<Mail> {
+        self.postponed_mail.pop_front().or_else(|| self.take_fresh_mail(data))
     }
 
     /// Whether there is postponed mail. The poll does not report it.
-    pub fn has_postponed(&self) -> bool {
-        !self.postponed.is_empty()
+    pub fn has_postponed_mail(&self) -> bool {
+        !self.postponed_mail.is_empty()
     }
 
-    fn fresh_mail(&self, data: &Data) -> Option<Mail> {
+    fn take_fresh_mail(&self, data: &Data) -> Option<Mail> {
         let workers = data.workers.get().expect("all threads are known");
         workers[self.index].mailbox.take()
     }
@@ -105,10 +105,10 @@ impl Net {
     /// Makes a client of a connection. Returns `None`, after a warning in the log, if the poll refuses its socket.
     pub fn register(&mut self, data: &Data, mut session: Session) -> Option<Arc<Client>> {
         match session.kind {
-            Kind::Primary => session.trust(),
-            _ => session.greet(&data.published()),
+            Kind::Primary => session.become_superuser(),
+            _ => session.become_default_user(&data.published()),
         }
-        session.durability.roles = data.commit_point.roles();
+        session.durability.role_changes = data.commit_point.role_changes();
         let id = if session.front().is_some() { data.next_plain_id() } else { data.clients.next_id() };
         if session.guest().is_none()
             && let Err(error) = self.listen_to(id, &mut session)
@@ -124,14 +124,14 @@ impl Net {
 
     /// Makes the session of a connection to the plain port a front.
     pub fn make_front(&mut self, session: &mut Session, local: &Local) {
-        self.links.begin(session.since);
+        self.links.begin(session.connected_at);
         session.plain = Some(Box::new(Plain::Front(Default::default())));
         local.stats.gateway.clients.add(1);
     }
 
     /// Makes a client of the connection to our primary. `early` is the part of its stream that has been read already.
     /// Returns `None` if the link has ended meanwhile.
-    pub fn follow(
+    pub fn register_primary(
         &mut self,
         data: &Data,
         socket: Socket,
@@ -146,7 +146,7 @@ impl Net {
         let mut session = Session::new(socket, peer, now.mono);
         session.kind = Kind::Primary;
         session.authenticated = true;
-        session.replies = ReplyMode::Off;
+        session.reply_mode = ReplyMode::Off;
         session.db = data.stream.db();
         session.upstream = Some(Upstream::new(upstream.link, now.mono, early));
         let client = self.register(data, session)?;
@@ -176,13 +176,13 @@ impl Net {
         // first.
         data.replicas.flush(&data.replog);
         tracking::pass_on(data);
-        if data.disk.follows() {
+        if data.disk.follows_log() {
             data.drivers().write_log();
         }
-        let mark = *self.answered_at.get_or_insert_with(|| data.disk.mark(&data.replog));
-        let is_on_disk = data.disk.has(mark);
-        let by_default = data.commit_point.is_on();
-        let is_committed = data.commit_point.lets(data, data.replog.end());
+        let disk_mark = *self.answered_disk_mark.get_or_insert_with(|| data.disk.end_mark(&data.replog));
+        let is_on_disk = data.disk.allows_replies_at(disk_mark);
+        let waits_by_default = data.commit_point.is_on();
+        let is_committed = data.commit_point.may_show_log(data, data.replog.end());
         self.links.serve_busy(data, now.mono);
         // Input that was read but not run comes before the bytes that are still in the sockets.
         self.inbox.put_back(&mut sessions);
@@ -192,14 +192,14 @@ impl Net {
             release_if_free(data, &mut session);
             // The stream of our primary must not stay in the connection's buffers.
             if session.kind == Kind::Primary {
-                stream::read_ahead(data, &mut session, local, now, &mut vec![0; READ], PeerSide::Open);
-                self.follows_on = Some(Arc::clone(client));
+                stream::read_ahead(data, &mut session, local, now, &mut vec![0; BUSY_READ_BYTES], PeerSide::Open);
+                self.unfinished_primary = Some(Arc::clone(client));
             }
-            let has_same_role = session.durability.roles == data.commit_point.roles();
+            let has_same_role = session.durability.role_changes == data.commit_point.role_changes();
             let is_current = has_same_role || local.published.role == Role::Primary;
-            let awaits_replicas = session.durability.awaits_replicas(by_default) && !(is_committed && is_current);
+            let awaits_replicas = session.durability.awaits_replicas(waits_by_default) && !(is_committed && is_current);
             let may_flush = is_on_disk && !awaits_replicas;
-            if session.kind != Kind::Normal || session.aside || session.closing == Some(Closing::Now) {
+            if session.kind != Kind::Normal || session.is_set_aside || session.closing == Some(Closing::Now) {
                 continue;
             }
             let takes_requests = session.blocked.is_none() && session.closing.is_none();
@@ -219,7 +219,7 @@ impl Net {
 
     /// Takes new connections from the mailbox, and postpones all other mail.
     fn adopt_while_busy(&mut self, data: &Data, local: &Local, now: Now) {
-        while let Some(mail) = self.fresh_mail(data) {
+        while let Some(mail) = self.take_fresh_mail(data) {
             match mail {
                 Mail::Adopt { socket, peer, permit, refusal, is_plain } => {
                     let mut session = Session::new(socket, peer, now.mono);
@@ -232,9 +232,9 @@ impl Net {
                 }
                 // Read its stream now: it must not stay in the connection's buffers until the script ends.
                 Mail::Follow { socket, peer, input, upstream } => {
-                    self.follows_on = self.follow(data, socket, peer, input, &upstream, now);
+                    self.unfinished_primary = self.register_primary(data, socket, peer, input, &upstream, now);
                 }
-                other => self.postponed.push_back(other),
+                other => self.postponed_mail.push_back(other),
             }
         }
     }
@@ -243,10 +243,11 @@ impl Net {
 /// Ends the wait of held replies that may be sent. The thread handles the mail about this only after the script.
 fn release_if_free(data: &Data, session: &mut Session) {
     // Output that has come since, such as a message, must wait for later writes.
-    let is_free = |held: Held| held.output == session.out.len() && data.commit_point.judge(data, held) == Fate::Send;
+    let is_free =
+        |held: Held| held.output_len == session.out.len() && data.commit_point.judge(data, held) == Fate::Send;
     if session.durability.held.is_some_and(is_free) {
         session.durability.held = None;
-        session.clear_output();
+        session.mark_output_cleared();
         if matches!(session.blocked, Some(Blocked::OnDisk)) {
             session.blocked = None;
         }
@@ -262,12 +263,12 @@ fn serve(
     scope: &Scope,
     now: Now,
 ) -> bool {
-    let before = session.input.len();
-    session.input.resize(before + READ, 0);
+    let len_before = session.input.len();
+    session.input.resize(len_before + BUSY_READ_BYTES, 0);
     let Session { socket, input, .. } = &mut **session;
-    let result = (&*socket).read(&mut input[before..]);
+    let result = (&*socket).read(&mut input[len_before..]);
     let count = result.as_ref().copied().unwrap_or(0);
-    session.input.truncate(before + count);
+    session.input.truncate(len_before + count);
     match result {
         Ok(0) => return false,
         Ok(_) => session.active_at = now.mono,
@@ -316,11 +317,11 @@ fn flush(stats: &Statistics, session: &mut Session) -> bool {
     }
     let Some(written) = session.write_up_to(usize::MAX) else { return false };
     stats.bytes_out.add(written as i64);
-    if session.pending() == 0 {
+    if session.unsent_len() == 0 {
         session.out.clear();
-        session.sent = 0;
+        session.sent_len = 0;
     }
-    session.closing.is_none() || session.pending() > 0
+    session.closing.is_none() || session.unsent_len() > 0
 }
 
 /// Runs one of the few commands that need no data, or refuses.
@@ -340,9 +341,9 @@ fn answer(
             return;
         }
     };
-    session.commands += 1;
+    session.command_count += 1;
     session.last_command = Some(command);
-    let needs_no_data = matches!(command.runner, Runner::Server) && is_possible(data, session, command, args);
+    let needs_no_data = matches!(command.runner, Runner::Server) && runs_without_data(data, session, command, args);
     if !needs_no_data {
         refuse(local, session, Some(command), &data.scripts.busy_error());
         return;
@@ -374,7 +375,7 @@ fn answer(
         net: None,
         out: &mut out,
         // These commands have short replies, and each round ends with a write.
-        limit: usize::MAX,
+        output_limit: usize::MAX,
         now,
         origin: Origin::Client,
         command,
@@ -386,7 +387,7 @@ fn answer(
 }
 
 /// Whether the command needs no data.
-fn is_possible(data: &Data, session: &Session, command: &Command, args: Args<'_>) -> bool {
+fn runs_without_data(data: &Data, session: &Session, command: &Command, args: Args<'_>) -> bool {
     if command.spec.group == Group::Scripting {
         return command.spec.flags.has(Flags::ALLOW_BUSY) && session.transaction.is_none();
     }

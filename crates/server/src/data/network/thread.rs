@@ -40,7 +40,7 @@ pub struct Thread {
     generation: u64,
     /// A client's requests were interrupted, so that another thread can have exclusive access: see
     /// `worker/requests.rs`.
-    pub interrupted: bool,
+    pub is_interrupted: bool,
 }
 
 impl Thread {
@@ -65,7 +65,7 @@ impl Thread {
             scope: published.scope(now.unix, Rng::new(seed)),
             now,
             generation,
-            interrupted: false,
+            is_interrupted: false,
             data,
         }
     }
@@ -90,7 +90,7 @@ impl Thread {
     /// Lets another thread have exclusive access.
     #[cold]
     pub fn step_aside(&mut self) {
-        self.local.ended = None;
+        self.local.last_command_ended_at = None;
         self.presence.leave();
         self.enter();
     }
@@ -100,7 +100,7 @@ impl Thread {
     pub fn refresh(&mut self) {
         self.now = self.data.now();
         self.scope.now = self.now.unix;
-        self.local.saw_busy = self.data.scripts.is_busy();
+        self.local.saw_busy_script = self.data.scripts.is_busy();
         let generation = self.data.generation.load(Ordering::Acquire);
         if generation != self.generation {
             self.generation = generation;
@@ -110,15 +110,15 @@ impl Thread {
         }
         let data = &self.data;
         let now = self.now.mono;
-        let holds = data.fence.holds(now, || data.drivers().renew_fence(now));
-        if holds != self.local.published.held {
-            self.local.hold_or_release(&mut self.scope);
+        let holds_writes = data.fence.holds(now, || data.drivers().renew_fence(now));
+        if holds_writes != self.local.published.held {
+            self.local.toggle_write_hold(&mut self.scope);
         }
     }
 
     /// Adopts a new published state, if there is one.
     #[inline]
-    pub fn keep_up(&mut self) {
+    pub fn refresh_if_stale(&mut self) {
         if self.data.generation.load(Ordering::Relaxed) != self.generation {
             self.refresh();
         }
@@ -127,11 +127,11 @@ impl Thread {
     /// Lets another thread have exclusive access, if one wants it, and adopts a new published state. Called between two
     /// pieces of work.
     #[inline]
-    pub fn make_way(&mut self) {
+    pub fn yield_and_refresh(&mut self) {
         if self.presence.is_in_the_way() {
             self.step_aside();
         }
-        self.keep_up();
+        self.refresh_if_stale();
     }
 
     /// Runs `work` with exclusive access to the keyspace and to all sessions. The thread is active before and after it.
@@ -145,7 +145,7 @@ impl Thread {
         work: impl FnOnce(Parts<'_>, &mut Everyone<'_, '_>) -> R,
     ) -> Option<R> {
         // The wait for the other threads does not count as the command's duration.
-        self.local.ended = None;
+        self.local.last_command_ended_at = None;
         let data = &self.data;
         let local = &mut self.local;
         let scope = &mut self.scope;
@@ -160,10 +160,10 @@ impl Thread {
             local.published.update(scope);
             work(Parts { data, local, scope, now, net: Some(net) }, everyone)
         });
-        self.local.flushed.clear();
-        self.local.ended = None;
+        self.local.flushed_databases.clear();
+        self.local.last_command_ended_at = None;
         if result.is_none() {
-            let is_active = self.enter_again();
+            let is_active = self.try_enter_again();
             if !is_active {
                 return None;
             }
@@ -175,15 +175,15 @@ impl Thread {
     /// Becomes active after it gave up waiting for exclusive access. Returns false if a busy script prevents that
     /// during a client's request.
     #[cold]
-    fn enter_again(&mut self) -> bool {
-        if !self.net.is_serving {
+    fn try_enter_again(&mut self) -> bool {
+        if !self.net.is_running_requests {
             self.enter();
             return true;
         }
         while !self.presence.enter_within(TURN_WAIT_IN_REQUEST) {
             if let Some(busy) = self.data.scripts.while_busy() {
                 self.presence.rest_beside(busy);
-                self.interrupted = true;
+                self.is_interrupted = true;
                 return false;
             }
         }

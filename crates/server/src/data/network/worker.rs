@@ -47,7 +47,7 @@ use crate::data::network::listen::FIRST_LISTENER;
 use crate::data::network::thread::Thread;
 use crate::data::push::tracking;
 use crate::data::replication::appender::BUFFERED;
-use crate::data::request::ahead::{Ahead, TOGETHER};
+use crate::data::request::ahead::{Ahead, GROUP_REQUESTS};
 use crate::data::request::dispatch;
 use crate::data::request::route;
 use crate::data::state::Data;
@@ -62,13 +62,13 @@ use ring::Ring;
 /// Token of the mailbox's waker. The token of a client is its ID.
 const MAIL: Token = Token(usize::MAX);
 /// Bytes to read from a socket at once.
-const READ: usize = 64 << 10;
+const READ_BYTES: usize = 64 << 10;
 /// The same for a client that sends long requests. One that fits needs no second read, and no buffer of its own.
-const LONG_READ: usize = 4 * READ;
+const LONG_READ_BYTES: usize = 4 * READ_BYTES;
 /// Interval between two sweeps over the thread's clients.
-const SWEEP: Duration = Duration::from_millis(100);
+const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// The same on a thread that is almost idle.
-const QUIET_SWEEP: Duration = Duration::from_secs(1);
+const QUIET_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// A thread with at most this many commands since the last sweep is almost idle: each replica reports once a second.
 const QUIET_COMMANDS: i64 = 2;
 
@@ -81,38 +81,38 @@ pub struct Worker {
     ring: Option<Ring>,
     /// Clients whose sockets the ring will read together. No command runs while there are any, so their sessions stay as
     /// they were.
-    batch: Vec<Readable>,
+    read_batch: Vec<Readable>,
     /// Clients with output to write at the end of the turn.
-    writes: Vec<Arc<Client>>,
+    clients_to_write: Vec<Arc<Client>>,
     /// Clients whose replies wait for an fsync or for replicas.
-    held: Vec<Arc<Client>>,
+    held_clients: Vec<Arc<Client>>,
     /// Messages for other nodes of the cluster that wait for replicas, turn by turn.
     held_messages: durable::HeldMessages,
     /// The connection to our primary, if this thread applies its stream.
-    primary: Option<Arc<Client>>,
+    primary_to_ack: Option<Arc<Client>>,
     /// Clients whose invalidation messages have come before the reply of their blocked request.
-    early_notes: Vec<ClientId>,
+    clients_with_early_notes: Vec<ClientId>,
     /// When blocked clients time out, the earliest first.
     deadlines: BTreeSet<Timeout>,
-    scratch: Box<[u8]>,
+    scratch_buffer: Box<[u8]>,
     /// Requests found ahead in the input of one client. It is taken out for each client, and a box is cheap to move.
-    ahead: Option<Box<Ahead>>,
+    client_ahead: Option<Box<Ahead>>,
     /// The same for a group of clients.
     group_ahead: Ahead,
     swept_at: Mono,
     gauged_at: Mono,
     /// The last sweep found something to check again soon.
-    restless: bool,
+    needs_early_sweep: bool,
     /// Number of commands at the last sweep.
-    swept_commands: i64,
+    commands_at_sweep: i64,
     /// Number of changes to keys at the last turn.
-    changes: i64,
+    changes_at_last_turn: i64,
     /// Commands, bytes read and bytes written per second.
     rates: [Rate; 3],
     /// Bytes to reserve for an incomplete request; 0 if none.
-    wanted: usize,
+    bytes_to_reserve: usize,
     /// Bytes by which the thread's clients have grown since it last compared the sum of all with `maxmemory-clients`.
-    grown: usize,
+    grown_bytes: usize,
     /// The sweep after which evicting clients did not make enough room. The thread tries again after the next sweep.
     evicted_in_vain_at: Option<Mono>,
 }
@@ -134,24 +134,24 @@ impl Worker {
         }
         Worker {
             ring,
-            batch: Vec::with_capacity(TOGETHER),
-            writes: Vec::new(),
-            held: Vec::new(),
+            read_batch: Vec::with_capacity(GROUP_REQUESTS),
+            clients_to_write: Vec::new(),
+            held_clients: Vec::new(),
             held_messages: durable::HeldMessages::new(),
-            primary: None,
-            early_notes: Vec::new(),
+            primary_to_ack: None,
+            clients_with_early_notes: Vec::new(),
             deadlines: BTreeSet::new(),
-            scratch: vec![0; LONG_READ].into_boxed_slice(),
-            ahead: None,
+            scratch_buffer: vec![0; LONG_READ_BYTES].into_boxed_slice(),
+            client_ahead: None,
             group_ahead: Ahead::default(),
             swept_at: thread.now.mono,
             gauged_at: thread.now.mono,
-            restless: false,
-            swept_commands: 0,
-            changes: 0,
+            needs_early_sweep: false,
+            commands_at_sweep: 0,
+            changes_at_last_turn: 0,
             rates: Default::default(),
-            wanted: 0,
-            grown: 0,
+            bytes_to_reserve: 0,
+            grown_bytes: 0,
             evicted_in_vain_at: None,
             thread,
         }
@@ -160,7 +160,7 @@ impl Worker {
     pub fn run(mut self) {
         let mut events = MioEvents::with_capacity(1024);
         while !self.thread.data.stopping.load(Ordering::Acquire) {
-            let timeout = self.timeout();
+            let timeout = self.poll_timeout();
             self.thread.local.stats.idles.set(1);
             let polled = self.thread.net.poll.poll(&mut events, Some(timeout));
             self.thread.local.stats.idles.set(0);
@@ -180,63 +180,64 @@ impl Worker {
     }
 
     /// How long to wait for events: until the next deadline, but no longer than the interval between two sweeps.
-    fn timeout(&self) -> Duration {
-        if self.thread.net.follows_on.is_some() || self.thread.net.has_postponed() {
+    fn poll_timeout(&self) -> Duration {
+        if self.thread.net.unfinished_primary.is_some() || self.thread.net.has_postponed_mail() {
             return Duration::ZERO;
         }
-        let commands_since_sweep = self.thread.local.stats.processed.get() - self.swept_commands;
-        let is_quiet = !self.restless && commands_since_sweep <= QUIET_COMMANDS;
-        let mut sweep = if is_quiet { QUIET_SWEEP } else { SWEEP };
+        let commands_since_sweep = self.thread.local.stats.processed.get() - self.commands_at_sweep;
+        let is_quiet = !self.needs_early_sweep && commands_since_sweep <= QUIET_COMMANDS;
+        let mut longest_wait = if is_quiet { QUIET_SWEEP_INTERVAL } else { SWEEP_INTERVAL };
         if self.thread.net.links.is_used {
-            sweep = sweep.min(self.timeout_of_links());
+            longest_wait = longest_wait.min(self.timeout_of_links());
         }
-        let Some(first) = self.deadlines.first() else { return sweep };
+        let Some(first) = self.deadlines.first() else { return longest_wait };
         let millis_left = first.at - self.thread.data.now().unix.0;
-        sweep.min(Duration::from_millis(u64::try_from(millis_left).unwrap_or(0)))
+        let until_deadline = Duration::from_millis(u64::try_from(millis_left).unwrap_or(0));
+        longest_wait.min(until_deadline)
     }
 
     fn turn(&mut self, events: &MioEvents) {
         self.thread.enter();
         self.thread.local.stats.steps.add(1);
         self.thread.refresh();
-        let roles = self.thread.data.commit_point.roles();
-        while let Some(mail) = self.thread.net.mail(&self.thread.data) {
-            self.deliver(mail);
+        let role_changes = self.thread.data.commit_point.role_changes();
+        while let Some(mail) = self.thread.net.take_mail(&self.thread.data) {
+            self.deliver_mail(mail);
         }
         self.serve_sockets(events);
-        if let Some(client) = self.thread.net.follows_on.take() {
-            self.follow_on(&client, PeerSide::Open);
+        if let Some(client) = self.thread.net.unfinished_primary.take() {
+            self.follow_primary(&client, PeerSide::Open);
         }
         if self.thread.net.links.is_used {
             self.run_links();
         }
         // A change of role here would make the outcome of all durable requests of this turn unknown.
         if !self.thread.data.commit_point.is_on() {
-            self.thread.make_way();
+            self.thread.yield_and_refresh();
         }
         self.answer_timed_out();
         self.sweep();
         self.hand_log_on();
         let data = &self.thread.data;
         tracking::pass_on(data);
-        let may_hold = data.disk.holds() || self.may_await_replicas();
+        let may_hold = data.disk.holds_replies_back() || self.may_await_replicas();
         self.put_off_early_notes();
         if may_hold {
-            self.hold_replies(roles);
+            self.hold_replies(role_changes);
         }
         self.report_memory();
-        self.write_all();
+        self.write_all_replies();
         if self.thread.net.links.is_used {
             self.flush_links();
         }
-        if self.grown > 0 {
+        if self.grown_bytes > 0 {
             self.evict_clients();
         }
         self.report_memory();
         self.thread.presence.leave();
         let changes = self.thread.local.stats.dirty.get();
-        if changes != self.changes {
-            self.changes = changes;
+        if changes != self.changes_at_last_turn {
+            self.changes_at_last_turn = changes;
             self.thread.data.on_change();
         }
     }
@@ -255,7 +256,8 @@ impl Worker {
             };
             if event.is_readable() || event.is_error() {
                 let side = if event.is_read_closed() { PeerSide::Closed } else { PeerSide::Open };
-                if self.may_join_batch(&client) {
+                let may_join = self.prepare_to_join_batch(&client);
+                if may_join {
                     self.join_batch(client, side);
                     continue;
                 }
@@ -263,7 +265,7 @@ impl Worker {
                 self.receive(&client, side);
             }
             if event.is_writable() {
-                self.writable(&client);
+                self.on_writable(&client);
             }
         }
         self.receive_batch();
@@ -274,15 +276,15 @@ impl Worker {
     #[inline]
     fn hand_log_on(&mut self) {
         let Thread { data, presence, local, .. } = &mut self.thread;
-        if data.disk.follows() {
+        if data.disk.follows_log() {
             data.drivers().write_log();
         }
         let end = data.replicas.flush(&data.replog);
         if local.appender.take_buffered() {
-            for client in &self.writes {
+            for client in &self.clients_to_write {
                 let mut session = presence.session(client);
-                if session.written == BUFFERED {
-                    session.written = end;
+                if session.last_write_end == BUFFERED {
+                    session.last_write_end = end;
                 }
             }
         }
@@ -295,14 +297,14 @@ impl Worker {
         self.thread.local.meter.used(&self.thread.data.memory);
     }
 
-    fn deliver(&mut self, mail: Mail) {
+    fn deliver_mail(&mut self, mail: Mail) {
         match mail {
             Mail::Adopt { socket, peer, permit, refusal, is_plain } => {
-                self.adopt(socket, peer, permit, refusal, is_plain)
+                self.adopt_connection(socket, peer, permit, refusal, is_plain)
             }
             Mail::Link(client) => self.adopt_link(client),
             Mail::Resolved { link, found } => self.on_resolved(link, found),
-            Mail::AdoptOwn(socket) => self.adopt_own(socket),
+            Mail::AdoptOwn(socket) => self.adopt_own_connection(socket),
             Mail::Message { clients, message } => self.pass_message(&clients, &message),
             Mail::Maintenance(notice) => self.pass_notice(&notice),
             Mail::Stale(client) => self.on_stale(client),
@@ -314,41 +316,44 @@ impl Worker {
                 });
             }
             Mail::ShardChannelMoved { client, name } => self.end_shard_channel(client, &name),
-            Mail::Monitored { client, line } => self.pass_line(client, &line),
+            Mail::Monitored { client, line } => self.pass_monitor_line(client, &line),
             Mail::Output { client, bytes } => self.write_to(client, |session| session.out.extend_from_slice(&bytes)),
             Mail::Follow { socket, peer, input, upstream } => {
                 let Thread { data, net, now, .. } = &mut self.thread;
-                let primary = net.follow(data, socket, peer, input, &upstream, *now);
+                let primary = net.register_primary(data, socket, peer, input, &upstream, *now);
                 if let Some(client) = primary {
-                    self.follow_on(&client, PeerSide::Open);
+                    self.follow_primary(&client, PeerSide::Open);
                 }
             }
             Mail::NoReplica { client, line } => self.refuse_replica(client, &line),
-            Mail::Served { client, ticket, reply } => self.served(client, ticket, &reply),
-            Mail::Cut(client) => self.write_to(client, |session| output_limit::on_cut(session, 0)),
+            Mail::Served { client, ticket, reply } => self.on_served(client, ticket, &reply),
+            Mail::Cut(client) => {
+                let kept_len = 0;
+                self.write_to(client, |session| output_limit::on_cut(session, kept_len));
+            }
             Mail::Denied { client, reason, object, user } => self.note_denied(client, reason, &object, &user),
             Mail::Answer { client, reply } => self.take_answer(client, &reply),
             Mail::Look(client) => {
                 let Some(client) = self.thread.client(client) else { return };
-                if client.condemned.load(Ordering::Acquire) {
+                if client.is_condemned.load(Ordering::Acquire) {
                     self.close(&client);
                 } else {
-                    self.go_on(&client);
+                    self.resume_requests(&client);
                 }
             }
-            Mail::Back { client, back } => self.take_back(client, back),
+            Mail::Back { client, back } => self.take_back_from_observers(client, back),
             Mail::Relay(client) => self.relay(client),
             Mail::Relayed { client, replies, end } => self.take_relayed(client, &replies, end),
-            Mail::Repeat { client, request } => self.repeat(client, request),
+            Mail::Repeat { client, request } => self.repeat_request(client, request),
             Mail::Again(waiter) => self.ask_again(&waiter),
             Mail::Observe(_) | Mail::ResetStatistics => {}
             Mail::Durable => {
-                self.release();
+                self.release_held_replies();
                 self.acknowledge_durable();
             }
-            Mail::Turn { client, turn } => self.take_turn(client, turn),
+            Mail::Turn { client, turn } => self.retry_postponed(client, turn),
             Mail::Spanned { client, spanned } => self.on_spanned(client, spanned),
-            Mail::Resume => self.resume(),
+            Mail::Resume => self.resume_paused_clients(),
         }
     }
 
@@ -358,7 +363,7 @@ impl Worker {
         let mut session = self.thread.presence.session(&client);
         session.kind = Kind::Normal;
         session.out.extend_from_slice(line);
-        self.go_on(&client);
+        self.resume_requests(&client);
     }
 
     /// Gives a client the reply for which it has waited.
@@ -370,11 +375,11 @@ impl Worker {
             self.thread.local.stats.gauges.blocked.add(-1);
             dispatch::append_reply(&mut session, reply);
         }
-        self.go_on(&client);
+        self.resume_requests(&client);
     }
 
     /// Sends the requests that wait for the end of a pause through the gates again.
-    fn resume(&mut self) {
+    fn resume_paused_clients(&mut self) {
         let clients: Vec<_> = self.thread.net.clients.values().cloned().collect();
         for client in &clients {
             self.end_pause(client);
@@ -387,7 +392,7 @@ impl Worker {
         if matches!(session.blocked, Some(Blocked::OnPause)) {
             session.blocked = None;
             self.thread.local.stats.gauges.blocked.add(-1);
-            self.go_on(client);
+            self.resume_requests(client);
         }
     }
 
@@ -395,7 +400,7 @@ impl Worker {
     fn write_to(&mut self, client: ClientId, change: impl FnOnce(&mut Session)) {
         let Some(client) = self.thread.client(client) else { return };
         let mut session = self.thread.presence.session(&client);
-        if session.aside {
+        if session.is_set_aside {
             // Another thread writes to the socket.
             return;
         }
@@ -403,7 +408,7 @@ impl Worker {
         self.on_output(&client);
     }
 
-    fn adopt(
+    fn adopt_connection(
         &mut self,
         socket: Socket,
         peer: Peer,
@@ -424,15 +429,15 @@ impl Worker {
         }
     }
 
-    fn adopt_own(&mut self, socket: Socket) {
+    fn adopt_own_connection(&mut self, socket: Socket) {
         let session = Session::new(socket, Peer::Unix(String::new()), self.thread.now.mono);
         if let Some(client) = self.thread.net.register(&self.thread.data, session) {
-            self.thread.presence.session(&client).trust();
+            self.thread.presence.session(&client).become_superuser();
             self.read(&client, PeerSide::Open);
         }
     }
 
-    fn served(&mut self, client: ClientId, ticket: Ticket, reply: &[u8]) {
+    fn on_served(&mut self, client: ClientId, ticket: Ticket, reply: &[u8]) {
         let Some(client) = self.thread.client(client) else { return };
         let is_guest = self.thread.presence.session(&client).guest().is_some();
         if is_guest
@@ -472,7 +477,7 @@ impl Worker {
             _ => {}
         }
         dispatch::append_reply(&mut session, reply);
-        self.go_on(&client);
+        self.resume_requests(&client);
     }
 
     fn leave_queues(
@@ -486,11 +491,11 @@ impl Worker {
         if let Some(at) = until {
             self.deadlines.remove(&Timeout { at, client: client.id });
         }
-        let mut view = self.thread.presence.locker().view(slots, &self.thread.scope);
+        let mut locked = self.thread.presence.locker().view(slots, &self.thread.scope);
         for (db, key) in keys {
-            view.forget(*db, key, ticket);
+            locked.forget(*db, key, ticket);
         }
-        drop(view);
+        drop(locked);
         self.thread.data.waiters.remove(ticket);
     }
 
@@ -521,7 +526,7 @@ impl Worker {
                 self.leave_queues(&client, ticket, until, slots, &keys);
             }
             dispatch::append_reply(&mut self.thread.presence.session(&client), &reply);
-            self.go_on(&client);
+            self.resume_requests(&client);
         }
     }
 }

@@ -113,7 +113,9 @@ impl Notice {
     /// Writes the message behind the pending output of a client. Does nothing if the client doesn't listen, or can't use
     /// the message.
     pub fn write(&self, session: &mut Session) {
-        let Some(endpoint) = session.maintenance.filter(|_| session.protocol == Protocol::Resp3) else { return };
+        let Some(endpoint) = session.maintenance_endpoint.filter(|_| session.protocol == Protocol::Resp3) else {
+            return;
+        };
         // An operator who sends FAILOVER and then INFO wants to see this server.
         let administers = |flags: Flags| flags.any(Flags::ADMIN.and(Flags::DANGEROUS));
         let moves = matches!(self.event, Event::Moving(_));
@@ -239,7 +241,7 @@ impl Maintenance {
 
     /// Lets a client listen. `None` ends that.
     pub fn listen(&self, session: &mut Session, endpoint: Option<Endpoint>) {
-        let before = std::mem::replace(&mut session.maintenance, endpoint);
+        let before = std::mem::replace(&mut session.maintenance_endpoint, endpoint);
         match (before, endpoint) {
             (None, Some(_)) => self.listeners.fetch_add(1, Ordering::Relaxed),
             (Some(_), None) => self.listeners.fetch_sub(1, Ordering::Relaxed),

@@ -44,7 +44,7 @@ pub fn end(data: &Data, session: &mut Session) {
 /// Counts a client's messages as sent, after its output buffer was emptied or freed.
 #[cold]
 pub fn sent(data: &Data, session: &mut Session) {
-    data.trackers.release(std::mem::take(&mut session.stale_bytes));
+    data.trackers.release(std::mem::take(&mut session.invalidation_bytes));
 }
 
 /// Writes the message that these keys are stale; `None` means all keys. Writes nothing to a client whose protocol has
@@ -54,7 +54,7 @@ fn write(data: &Data, session: &mut Session, is_redirected: bool, keys: Option<&
     let about = (if session.guest().is_some() { Protocol::Resp3 } else { session.protocol }, session.is_subscriber());
     write_to(&mut session.out, about, is_redirected, keys);
     let grown = session.out.capacity() - before;
-    session.stale_bytes += grown;
+    session.invalidation_bytes += grown;
     data.trackers.charge(grown);
 }
 
@@ -107,7 +107,7 @@ pub fn tell_keys(data: &Data, session: &mut Session, keys: Option<&[&[u8]]>) {
             data.mail(target.worker, Mail::Redirected { client: target.id, keys });
         }
         None => {
-            tracking.broken = true;
+            tracking.is_redirect_broken = true;
             if protocol == Protocol::Resp3 {
                 let id = tracking.redirect.map_or(0, |id| id.0);
                 let mut reply = ReplyWriter::new(&mut session.out, protocol);
@@ -149,7 +149,7 @@ pub fn pass_on_serving(data: &Data, served: Option<ClientId>) {
 #[cold]
 pub fn remember(view: &mut KeyView<'_>, client: &Client, session: &Session, command: &Command, args: Args<'_>) {
     let is_script = command.spec.group == Group::Scripting;
-    let remembers = session.tracking.as_ref().is_some_and(|tracking| tracking.remembers());
+    let remembers = session.tracking.as_ref().is_some_and(|tracking| tracking.remembers_reads());
     // The commands of a script are recorded one by one.
     if is_script || !remembers || !command.spec.flags.has(Flags::READONLY) {
         return;
@@ -203,7 +203,7 @@ mod tests {
     fn tracking(client: u64, mode: Mode, noloop: bool) -> Tracking {
         let prefixes = Prefixes::default();
         let queue = Trackers::default().begin(ClientId(client), 0, &prefixes);
-        Tracking { mode, redirect: None, broken: false, noloop, caching: false, prefixes, queue }
+        Tracking { mode, redirect: None, is_redirect_broken: false, noloop, has_sent_caching: false, prefixes, queue }
     }
 
     #[test]

@@ -10,24 +10,24 @@ pub const BUFFERED: Offset = Offset(u64::MAX);
 #[derive(Default)]
 pub struct Appender {
     /// The index of the thread, if it buffers its writes.
-    buffer: Option<usize>,
+    buffering_thread: Option<usize>,
     /// Number of appends so far.
-    pub appends: u64,
+    pub append_count: u64,
     /// The offset behind the last one, or [`BUFFERED`].
-    pub last: Offset,
+    pub last_end: Offset,
     has_buffered: bool,
 }
 
 impl Appender {
     /// For one of several network threads. A single one has nobody to wait for, and would only copy its writes twice.
     pub fn buffering(thread: usize) -> Appender {
-        Appender { buffer: Some(thread), ..Appender::default() }
+        Appender { buffering_thread: Some(thread), ..Appender::default() }
     }
 
     /// `view` covers the slots that the request changes.
     #[inline]
     pub fn append(&mut self, log: &ReplicationLog, view: &KeyView<'_>, db: Db, request: &[u8]) {
-        let end = if let Some(thread) = self.buffer
+        let end = if let Some(thread) = self.buffering_thread
             && let Some(slot) = view.only_slot()
         {
             log.append_buffered(thread, slot, db, request)
@@ -35,7 +35,7 @@ impl Appender {
             Some(log.append(db, request))
         };
         self.has_buffered |= end.is_none();
-        self.note(end.unwrap_or(BUFFERED));
+        self.note_append(end.unwrap_or(BUFFERED));
     }
 
     /// Appends the effects of one command as a whole.
@@ -52,14 +52,14 @@ impl Appender {
             return;
         }
         let end = log.append_all(requests);
-        self.note(end);
+        self.note_append(end);
     }
 
     /// Records an append that has ended at this offset.
     #[inline]
-    pub fn note(&mut self, end: Offset) {
-        self.appends += 1;
-        self.last = end;
+    pub fn note_append(&mut self, end: Offset) {
+        self.append_count += 1;
+        self.last_end = end;
     }
 
     /// Whether a write was buffered since the last call.

@@ -30,7 +30,7 @@ use crate::data::clients::durability::Held;
 use crate::data::mail::Mail;
 use crate::data::state::Data;
 
-/// The value of `committed` while no replica is needed.
+/// The value of `committed_offset` while no replica is needed.
 const ALL: u64 = u64::MAX;
 
 /// See the module's text.
@@ -40,27 +40,27 @@ pub struct CommitPoint {
     member: Option<ReplId>,
     leadership: Mutex<Leadership>,
     /// Everything before this offset of the log is committed.
-    committed: AtomicU64,
+    committed_offset: AtomicU64,
     /// Replies may be sent until then, in microseconds of the server's clock.
-    lease: AtomicU64,
+    lease_until: AtomicU64,
     /// The replicas whose acknowledgements count; `None` while this server may not lead.
-    replicas: ArcSwapOption<BTreeSet<ReplId>>,
+    needed_replicas: ArcSwapOption<BTreeSet<ReplId>>,
     /// This replica acknowledges nothing, because its files don't have its data yet.
     withholds_acks: AtomicBool,
     /// This server is a primary.
-    leads: AtomicBool,
+    is_primary: AtomicBool,
     /// This replica receives the stream of a primary without the directive.
-    follows_plain: AtomicBool,
+    follows_plain_primary: AtomicBool,
     /// Number of changes of our role.
-    roles: AtomicU64,
+    role_changes: AtomicU64,
     /// Something has needed the lease since the sync set's last report.
-    is_used: AtomicBool,
+    is_lease_used: AtomicBool,
     /// The sync set lets the lease lapse, and its thread has not been woken yet.
     is_idle: AtomicBool,
     /// A postponed request waits for the next commit.
     has_postponed: AtomicBool,
     /// Network threads that keep replies.
-    waiting: Mutex<Vec<usize>>,
+    waiting_workers: Mutex<Vec<usize>>,
 }
 
 /// What to do with replies that were held back.
@@ -76,12 +76,12 @@ impl CommitPoint {
     /// `identity` is our id in the sync set and that of our shard; `None` if `sync-replication` is off. `leads` says whether
     /// the server starts as a primary.
     pub fn new(identity: Option<(ReplId, Option<ReplId>)>, leads: bool) -> CommitPoint {
-        let lease = if leads { 0 } else { u64::MAX };
+        let lease_until = if leads { 0 } else { u64::MAX };
         CommitPoint {
             member: identity.map(|(member, _)| member),
             leadership: Mutex::new(Leadership::new(identity, None)),
-            lease: AtomicU64::new(lease),
-            leads: AtomicBool::new(leads),
+            lease_until: AtomicU64::new(lease_until),
+            is_primary: AtomicBool::new(leads),
             ..CommitPoint::default()
         }
     }
@@ -101,18 +101,18 @@ impl CommitPoint {
         self.leadership.lock()
     }
 
-    /// Replies may be sent until then.
-    pub fn lease(&self, data: &Data) -> Mono {
-        if !self.is_used.load(Ordering::SeqCst) {
-            self.is_used.store(true, Ordering::SeqCst);
+    /// Records that the lease is needed, and returns the time until which replies may be sent.
+    pub fn use_lease(&self, data: &Data) -> Mono {
+        if !self.is_lease_used.load(Ordering::SeqCst) {
+            self.is_lease_used.store(true, Ordering::SeqCst);
             self.end_idleness(data);
         }
-        Mono(self.lease.load(Ordering::Acquire))
+        Mono(self.lease_until.load(Ordering::Acquire))
     }
 
     /// Whether something has needed the lease since the last call.
-    pub fn take_use(&self) -> bool {
-        self.is_used.swap(false, Ordering::SeqCst)
+    pub fn take_lease_use(&self) -> bool {
+        self.is_lease_used.swap(false, Ordering::SeqCst)
     }
 
     /// Records whether the sync set's thread must be woken for the next use or commit.
@@ -120,9 +120,9 @@ impl CommitPoint {
         self.is_idle.store(is_idle, Ordering::SeqCst);
     }
 
-    /// Whether that has not happened yet.
+    /// Whether the sync set's thread still waits to be woken, and nothing has needed the lease.
     pub fn is_idle(&self) -> bool {
-        self.is_idle.load(Ordering::SeqCst) && !self.is_used.load(Ordering::SeqCst)
+        self.is_idle.load(Ordering::SeqCst) && !self.is_lease_used.load(Ordering::SeqCst)
     }
 
     fn end_idleness(&self, data: &Data) {
@@ -133,93 +133,100 @@ impl CommitPoint {
 
     /// The part of the stream up to `applied` that this replica may acknowledge. With `appendfsync always`, its disk must have
     /// it, whatever the settings of its primary are.
-    pub fn acknowledgeable(&self, data: &Data, applied: Offset) -> Offset {
+    pub fn acknowledgeable_offset(&self, data: &Data, applied: Offset) -> Offset {
         if self.withholds_acks.load(Ordering::Acquire) {
             return Offset(0);
         }
-        if self.is_on() && data.disk.holds() {
+        if self.is_on() && data.disk.holds_replies_back() {
             let on_disk = data.drivers().durable_offset().unwrap_or_default();
             return applied.min(on_disk);
         }
         applied
     }
 
-    pub fn withhold_acks(&self, withholds: bool) {
-        self.withholds_acks.store(withholds, Ordering::Release);
+    pub fn withhold_acks(&self) {
+        self.withholds_acks.store(true, Ordering::Release);
+    }
+
+    pub fn allow_acks(&self) {
+        self.withholds_acks.store(false, Ordering::Release);
     }
 
     /// Everything before this offset is committed; `None` if no replica is needed.
-    pub fn committed(&self) -> Option<Offset> {
-        match self.committed.load(Ordering::Acquire) {
+    pub fn committed_offset(&self) -> Option<Offset> {
+        match self.committed_offset.load(Ordering::Acquire) {
             ALL => None,
             upto => Some(Offset(upto)),
         }
     }
 
     /// Whether replies may be sent that show the log up to `end`.
-    pub fn lets(&self, data: &Data, end: Offset) -> bool {
+    pub fn may_show_log(&self, data: &Data, end: Offset) -> bool {
         if !self.is_on() {
             // The primary of a replica has the same data.
-            return !self.leads.load(Ordering::Acquire) || data.replicas.count_acked(end) > 0;
+            return !self.is_primary.load(Ordering::Acquire) || data.replicas.count_acked(end) > 0;
         }
-        let is_committed =
-            self.committed.load(Ordering::Acquire) >= end.0 || self.follows_plain.load(Ordering::Acquire);
+        let is_committed = self.committed_offset.load(Ordering::Acquire) >= end.0
+            || self.follows_plain_primary.load(Ordering::Acquire);
         // The lease comes first, so that its renewal and the acknowledgements take the same round trip.
-        let lease = self.lease(data);
-        is_committed && data.mono() < lease
+        let lease_until = self.use_lease(data);
+        is_committed && data.mono() < lease_until
     }
 
     /// Number of changes of our role so far.
-    pub fn roles(&self) -> u64 {
-        self.roles.load(Ordering::Acquire)
+    pub fn role_changes(&self) -> u64 {
+        self.role_changes.load(Ordering::Acquire)
     }
 
-    /// Whether a connection may get data. `bound` is the value of `roles` when it last got some, or connected. A client
+    /// Whether a connection may get data. `seen_role_changes` is their number when it last got some, or connected. A client
     /// that asked a primary doesn't expect the old data of a replica. So it must connect again if this server has become
     /// one.
-    pub fn may_serve(&self, bound: &mut u64, leads: bool) -> bool {
-        if leads {
-            *bound = self.roles();
-        }
-        !self.is_on() || *bound == self.roles()
+    pub fn may_serve(&self, seen_role_changes: u64) -> bool {
+        !self.is_on() || seen_role_changes == self.role_changes()
     }
 
-    /// The hold for replies made now. `output` is their length, with everything that is sent before them.
-    pub fn hold(&self, now: Mono, disk: Option<u64>, committed: Option<Offset>, output: usize) -> Held {
-        Held { disk, committed, output, roles: self.roles.load(Ordering::Acquire), since: now }
+    /// The hold for replies made now. `output_len` is their length, with everything that is sent before them.
+    pub fn hold(&self, now: Mono, disk_mark: Option<u64>, commit_offset: Option<Offset>, output_len: usize) -> Held {
+        Held {
+            disk_mark,
+            commit_offset,
+            output_len,
+            role_changes: self.role_changes.load(Ordering::Acquire),
+            since: now,
+        }
     }
 
     /// Decides about replies that were held back.
     pub fn judge(&self, data: &Data, held: Held) -> Fate {
-        if let Some(end) = held.committed {
+        if let Some(end) = held.commit_offset {
             // A promoted replica keeps its log, so its replies can wait until it has committed that.
-            let changes = self.roles() - held.roles;
-            let harmless_changes = if self.leads.load(Ordering::Acquire) { 1 } else { 0 };
-            if changes > harmless_changes {
+            let role_changes = self.role_changes() - held.role_changes;
+            let harmless_changes = if self.is_primary.load(Ordering::Acquire) { 1 } else { 0 };
+            if role_changes > harmless_changes {
                 return Fate::Unknown;
             }
-            if !self.lets(data, end) {
+            if !self.may_show_log(data, end) {
                 let is_late = data.mono().since(held.since) >= UNKNOWN_AFTER;
                 return if is_late { Fate::Unknown } else { Fate::Wait };
             }
         }
-        match held.disk {
-            Some(mark) if !data.disk.has(mark) => Fate::Wait,
+        match held.disk_mark {
+            Some(disk_mark) if !data.disk.allows_replies_at(disk_mark) => Fate::Wait,
             _ => Fate::Send,
         }
     }
 
     /// Registers a network thread that keeps replies. Afterwards the thread must check them once more.
-    pub fn wait(&self, worker: usize) {
-        let mut waiting = self.waiting.lock();
+    pub fn add_waiting_worker(&self, worker: usize) {
+        let mut waiting = self.waiting_workers.lock();
         if !waiting.contains(&worker) {
             waiting.push(worker);
         }
     }
 
     /// Makes the waiting network threads check their replies.
-    fn wake(&self, data: &Data) {
-        for worker in std::mem::take(&mut *self.waiting.lock()) {
+    fn wake_waiting(&self, data: &Data) {
+        for worker in std::mem::take(&mut *self.waiting_workers.lock()) {
             data.mail(worker, Mail::Durable);
         }
         if take_flag(&self.has_postponed) {
@@ -231,22 +238,22 @@ impl CommitPoint {
     ///
     /// No offset is known for a single key, so the whole log must be committed. If it is not, other writes are held back until
     /// `deadline`, or it never would be. Postponed requests are resumed with the next commit, and at the deadline.
-    pub fn lets_export(&self, data: &Data, deadline: Mono) -> bool {
+    pub fn try_begin_export(&self, data: &Data, deadline: Mono) -> bool {
         self.has_postponed.store(true, Ordering::SeqCst);
-        let lets = self.lets(data, data.replog.end());
-        let holds = !lets && data.mono() < deadline;
-        if holds {
-            _ = data.fence.decide(HoldReason::Export, holds, Some(deadline));
+        let may_export = self.may_show_log(data, data.replog.end());
+        let holds_writes = !may_export && data.mono() < deadline;
+        if holds_writes {
+            _ = data.fence.decide(HoldReason::Export, holds_writes, Some(deadline));
         } else {
             self.end_export(data);
         }
-        lets
+        may_export
     }
 
-    /// Releases the writes that [`CommitPoint::lets_export`] has held back.
+    /// Releases the writes that [`CommitPoint::try_begin_export`] has held back.
     pub fn end_export(&self, data: &Data) {
-        let holds = false;
-        let was_held = data.fence.decide(HoldReason::Export, holds, None);
+        let holds_writes = false;
+        let was_held = data.fence.decide(HoldReason::Export, holds_writes, None);
         if was_held {
             data.mail_all(|| Mail::Resume);
         }
@@ -255,108 +262,109 @@ impl CommitPoint {
     /// A replica has reported how much it has.
     pub fn on_acked(&self, data: &Data) {
         if self.is_on() {
-            self.count(data);
+            self.count_acks(data);
         } else {
-            self.wake(data);
+            self.wake_waiting(data);
         }
     }
 
     /// Counts the acknowledgements of the replicas. The calling thread is active, so the rule doesn't change meanwhile.
-    fn count(&self, data: &Data) {
-        let replicas = self.replicas.load();
+    fn count_acks(&self, data: &Data) {
+        let replicas = self.needed_replicas.load();
         let Some(needed) = replicas.as_deref().filter(|needed| !needed.is_empty()) else { return };
         let links = data.replicas.all();
-        let on_disk = data.disk.holds();
+        let needs_disk = data.disk.holds_replies_back();
         let confirmed_by = |id: &ReplId| {
             let its_links = links.iter().filter(|link| link.member == Some(*id) && link.is_online());
-            its_links.map(|link| link.confirmed(on_disk)).max().unwrap_or_default()
+            its_links.map(|link| link.confirmed_offset(needs_disk)).max().unwrap_or_default()
         };
         let Offset(upto) = needed.iter().map(confirmed_by).min().unwrap_or_default();
-        let before = self.committed.fetch_max(upto, Ordering::AcqRel);
-        if before < upto {
-            self.wake(data);
+        let committed_before = self.committed_offset.fetch_max(upto, Ordering::AcqRel);
+        if committed_before < upto {
+            self.wake_waiting(data);
             self.end_idleness(data);
         }
     }
 
     /// Puts a rule in force. The calling thread has exclusive access.
-    pub fn apply(&self, data: &Data, rule: Rule) {
-        let before = self.committed.load(Ordering::Acquire);
+    pub fn apply_rule(&self, data: &Data, rule: Rule) {
+        let committed_before = self.committed_offset.load(Ordering::Acquire);
         // While no replica was needed, replies may have shown everything.
-        let shown = if before == ALL { data.replog.end().0 } else { before };
-        let holds = match &rule {
+        let shown_end = if committed_before == ALL { data.replog.end().0 } else { committed_before };
+        let holds_writes = match &rule {
             Rule::Open { replicas, .. } => {
-                let committed = if replicas.is_empty() { ALL } else { shown };
-                self.committed.store(committed, Ordering::Release);
-                self.replicas.store(Some(Arc::new(replicas.clone())));
+                let committed = if replicas.is_empty() { ALL } else { shown_end };
+                self.committed_offset.store(committed, Ordering::Release);
+                self.needed_replicas.store(Some(Arc::new(replicas.clone())));
                 false
             }
             Rule::Closed(why) => {
-                self.committed.store(shown, Ordering::Release);
-                self.replicas.store(None);
+                self.committed_offset.store(shown_end, Ordering::Release);
+                self.needed_replicas.store(None);
                 let follows = *why == Closed::Follows;
-                let lease = if follows { u64::MAX } else { 0 };
-                self.lease.store(lease, Ordering::Release);
+                let lease_until = if follows { u64::MAX } else { 0 };
+                self.lease_until.store(lease_until, Ordering::Release);
                 !follows
             }
         };
-        let was_held = data.fence.decide(HoldReason::SyncSet, holds, None);
+        let was_held = data.fence.decide(HoldReason::SyncSet, holds_writes, None);
         self.leadership().on_rule(&rule, data.mono());
-        self.count(data);
-        self.wake(data);
-        if was_held && !holds {
+        self.count_acks(data);
+        self.wake_waiting(data);
+        if was_held && !holds_writes {
             data.mail_all(|| Mail::Resume);
         }
     }
 
     /// Lets replies be sent until `until`.
-    pub fn extend(&self, data: &Data, until: Mono) {
-        let before = self.lease.fetch_max(until.0, Ordering::AcqRel);
-        if before <= data.mono().0 {
-            self.wake(data);
+    pub fn extend_lease(&self, data: &Data, until: Mono) {
+        let old_lease_until = self.lease_until.fetch_max(until.0, Ordering::AcqRel);
+        let had_expired = old_lease_until <= data.mono().0;
+        if had_expired {
+            self.wake_waiting(data);
         }
     }
 
     /// Our primary reports that everything before `upto` is committed.
-    pub fn follow(&self, data: &Data, upto: Offset) {
-        let before = self.committed.fetch_max(upto.0, Ordering::AcqRel);
+    pub fn on_primary_committed(&self, data: &Data, upto: Offset) {
+        let before = self.committed_offset.fetch_max(upto.0, Ordering::AcqRel);
         if before < upto.0 {
-            self.wake(data);
+            self.wake_waiting(data);
         }
     }
 
     /// The stream of our primary has begun or ended. `is_plain` says that it flows, and that the primary lacks the directive.
     pub fn on_stream(&self, data: &Data, is_plain: bool) {
-        self.follows_plain.store(is_plain, Ordering::Release);
+        self.follows_plain_primary.store(is_plain, Ordering::Release);
         if is_plain {
-            self.wake(data);
+            self.wake_waiting(data);
         }
     }
 
     /// Our role has changed. The calling thread has exclusive access.
     pub fn on_role(&self, data: &Data, leads: bool) {
-        self.follows_plain.store(false, Ordering::Release);
-        let has_led = self.leads.swap(leads, Ordering::AcqRel);
+        self.follows_plain_primary.store(false, Ordering::Release);
+        let has_led = self.is_primary.swap(leads, Ordering::AcqRel);
         let has_changed = leads != has_led;
         if has_changed {
-            self.roles.fetch_add(1, Ordering::AcqRel);
+            self.role_changes.fetch_add(1, Ordering::AcqRel);
         }
         let rule = self.leadership().on_role(leads, has_changed);
         match rule {
-            Some(rule) => self.apply(data, rule),
-            None => self.wake(data),
+            Some(rule) => self.apply_rule(data, rule),
+            None => self.wake_waiting(data),
         }
     }
 
     /// The log begins anew with another history. The calling thread has exclusive access.
     pub fn on_new_log(&self) {
-        if self.committed.load(Ordering::Acquire) != ALL {
-            self.committed.store(0, Ordering::Release);
+        if self.committed_offset.load(Ordering::Acquire) != ALL {
+            self.committed_offset.store(0, Ordering::Release);
         }
     }
 
     /// See [`Leadership::closed`].
-    pub fn closed(&self) -> Option<Closed> {
+    pub fn closed_reason(&self) -> Option<Closed> {
         self.leadership().closed()
     }
 

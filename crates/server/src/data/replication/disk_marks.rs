@@ -18,47 +18,47 @@ use super::disk_watch::{DiskState, DiskWatch};
 #[derive(Default)]
 pub struct DiskMarks {
     /// Whether the log is written to a file.
-    pub follows: AtomicBool,
+    pub follows_log: AtomicBool,
     /// Whether replies wait for the disk.
-    pub holds: AtomicBool,
+    pub holds_replies_back: AtomicBool,
     /// The mark up to which the log is written to the file.
-    pub written: AtomicU64,
+    pub written_mark: AtomicU64,
     /// The mark up to which the log is on disk.
-    pub durable: AtomicU64,
+    pub durable_mark: AtomicU64,
     /// Added to an offset of the log, wrapping, to get its mark. Changes only while a thread has exclusive access.
-    pub shift: AtomicU64,
+    pub mark_shift: AtomicU64,
     /// The thread that syncs the file.
     pub syncer: OnceLock<Thread>,
     pub watch: DiskWatch,
     /// Network threads that keep replies until more of the log is on disk.
-    waiting: Mutex<Vec<usize>>,
+    waiting_workers: Mutex<Vec<usize>>,
 }
 
 impl DiskMarks {
     /// Whether the log is written to a file. If not, network threads have nothing to do for it.
     #[inline]
-    pub fn follows(&self) -> bool {
-        self.follows.load(Ordering::Relaxed)
+    pub fn follows_log(&self) -> bool {
+        self.follows_log.load(Ordering::Relaxed)
     }
 
     #[inline]
-    pub fn holds(&self) -> bool {
-        self.holds.load(Ordering::Relaxed)
+    pub fn holds_replies_back(&self) -> bool {
+        self.holds_replies_back.load(Ordering::Relaxed)
     }
 
     /// Whether the disk hangs. The observers' thread asks often enough for all others.
     pub fn state(&self, now: Mono) -> DiskState {
-        self.watch.look(now, self.holds())
+        self.watch.look(now, self.holds_replies_back())
     }
 
     /// The mark of the log's end.
-    pub fn mark(&self, replog: &ReplicationLog) -> u64 {
-        replog.end().0.wrapping_add(self.shift.load(Ordering::Relaxed))
+    pub fn end_mark(&self, replog: &ReplicationLog) -> u64 {
+        replog.end().0.wrapping_add(self.mark_shift.load(Ordering::Relaxed))
     }
 
     /// The mark up to which the log is on disk.
-    pub fn durable(&self) -> u64 {
-        self.durable.load(Ordering::Acquire)
+    pub fn durable_mark(&self) -> u64 {
+        self.durable_mark.load(Ordering::Acquire)
     }
 
     pub fn wake_syncer(&self) {
@@ -71,7 +71,7 @@ impl DiskMarks {
     /// wait any more.
     #[must_use = "if it returns false, the thread must send its replies itself"]
     pub fn await_durable(&self, worker: usize, mark: u64) -> bool {
-        let mut waiting = self.waiting.lock();
+        let mut waiting = self.waiting_workers.lock();
         if !waiting.contains(&worker) {
             waiting.push(worker);
         }
@@ -79,16 +79,16 @@ impl DiskMarks {
         self.wake_syncer();
         // The order matters: the syncing thread publishes its progress first, and then reads the list of waiting
         // threads.
-        self.holds() && self.durable() < mark
+        self.holds_replies_back() && self.durable_mark() < mark
     }
 
     /// Whether replies that wait for `mark` may be sent.
-    pub fn has(&self, mark: u64) -> bool {
-        self.durable() >= mark || !self.holds()
+    pub fn allows_replies_at(&self, mark: u64) -> bool {
+        self.durable_mark() >= mark || !self.holds_replies_back()
     }
 
     /// Takes the network threads that wait. The caller tells them to check their replies again.
-    pub fn take_waiting(&self) -> Vec<usize> {
-        std::mem::take(&mut *self.waiting.lock())
+    pub fn take_waiting_workers(&self) -> Vec<usize> {
+        std::mem::take(&mut *self.waiting_workers.lock())
     }
 }

@@ -39,8 +39,8 @@ pub enum DiskState {
 
 #[derive(Default)]
 pub struct DiskWatch {
-    begun: [AtomicU64; CALLS.len()],
-    ended: [AtomicU64; CALLS.len()],
+    begun_calls: [AtomicU64; CALLS.len()],
+    ended_calls: [AtomicU64; CALLS.len()],
     seen: Mutex<Seen>,
 }
 
@@ -62,9 +62,9 @@ struct Pending {
 impl DiskWatch {
     /// Counts `work` as one call.
     pub fn during<R>(&self, call: DiskCall, work: impl FnOnce() -> R) -> R {
-        self.begun[call as usize].fetch_add(1, Ordering::Relaxed);
+        self.begun_calls[call as usize].fetch_add(1, Ordering::Relaxed);
         let result = work();
-        self.ended[call as usize].fetch_add(1, Ordering::Relaxed);
+        self.ended_calls[call as usize].fetch_add(1, Ordering::Relaxed);
         result
     }
 
@@ -72,11 +72,12 @@ impl DiskWatch {
     pub fn look(&self, now: Mono, syncs_each_write: bool) -> DiskState {
         let mut seen = self.seen.lock();
         let looked_away = now.since(seen.looked_at) > LOOKED_AWAY;
+        // Another thread may have looked with a later time.
         seen.looked_at = now.max(seen.looked_at);
         let mut state = DiskState::Works;
         for (call, pending) in CALLS.into_iter().zip(&mut seen.pending) {
-            let ended = self.ended[call as usize].load(Ordering::Relaxed);
-            let begun = self.begun[call as usize].load(Ordering::Relaxed);
+            let ended = self.ended_calls[call as usize].load(Ordering::Relaxed);
+            let begun = self.begun_calls[call as usize].load(Ordering::Relaxed);
             if begun <= ended {
                 *pending = None;
                 continue;

@@ -23,7 +23,7 @@ use crate::data::stats::Traffic;
 use quorate_replog::{Position, ReplicationLog};
 
 /// Bytes to write to one replica before the next one has its turn.
-const TURN: usize = 1 << 20;
+const TURN_BYTES: usize = 1 << 20;
 /// Most pieces of the log in one write.
 const MOST_SLICES: usize = 64;
 
@@ -35,7 +35,7 @@ pub struct Link {
     /// Its id in the sync set, if it has one.
     pub member: Option<ReplId>,
     /// With `appendfsync always`, it acknowledges only what its disk has.
-    sync_disk: bool,
+    acks_only_from_disk: bool,
     /// It is a server, but no cluster node of ours.
     pub may_be_valkey: bool,
     /// It records the stream for a journal, and is no replica.
@@ -52,13 +52,13 @@ pub struct Link {
     online: AtomicBool,
     broken: AtomicBool,
     /// Offset up to which the replica has applied the stream, by its own report.
-    acked: AtomicU64,
+    acked_offset: AtomicU64,
     /// Offset up to which the replica has the stream on disk, by its own report.
-    fsynced: AtomicU64,
-    /// When `acked` last grew, in microseconds of the server's clock; 0 before the first report.
-    heard: AtomicU64,
+    fsynced_offset: AtomicU64,
+    /// When `acked_offset` last grew, in microseconds of the server's clock; 0 before the first report.
+    progressed_at: AtomicU64,
     /// Since when its backlog exceeds the soft limit, in microseconds of the server's clock; 0 if it doesn't.
-    over_soft_limit: AtomicU64,
+    over_soft_limit_since: AtomicU64,
     /// Counts the bytes written to all replicas.
     traffic: Arc<Traffic>,
 }
@@ -80,7 +80,7 @@ impl Link {
             client: client.id,
             worker: client.worker,
             member: introduction.member,
-            sync_disk: introduction.sync_disk,
+            acks_only_from_disk: introduction.sync_disk,
             may_be_valkey: !introduction.names_node && introduction.port != 0,
             is_recorder: introduction.is_recorder,
             socket,
@@ -89,18 +89,18 @@ impl Link {
             lines: Mutex::new(pending),
             online: AtomicBool::new(false),
             broken: AtomicBool::new(false),
-            acked: AtomicU64::new(0),
-            fsynced: AtomicU64::new(0),
-            heard: AtomicU64::new(0),
-            over_soft_limit: AtomicU64::new(0),
+            acked_offset: AtomicU64::new(0),
+            fsynced_offset: AtomicU64::new(0),
+            progressed_at: AtomicU64::new(0),
+            over_soft_limit_since: AtomicU64::new(0),
             traffic: Arc::clone(traffic),
         })
     }
 
     /// The end of the writes that count as its own in the sync set. A replica of the first release acknowledges writes before its
-    /// disk has them. So if our own replies wait for the disk (`on_disk`), its disk counts instead.
-    pub fn confirmed(&self, on_disk: bool) -> Offset {
-        if on_disk && !self.sync_disk { self.fsynced() } else { self.acked() }
+    /// disk has them. So if our own replies wait for the disk (`needs_disk`), its disk counts instead.
+    pub fn confirmed_offset(&self, needs_disk: bool) -> Offset {
+        if needs_disk && !self.acks_only_from_disk { self.fsynced_offset() } else { self.acked_offset() }
     }
 
     /// Whether the replica gets the stream.
@@ -109,7 +109,7 @@ impl Link {
     }
 
     /// Whether it gets the stream, and its acknowledgements mean that a server has the data.
-    pub fn counts(&self) -> bool {
+    pub fn counts_as_replica(&self) -> bool {
         self.is_online() && !self.is_recorder
     }
 
@@ -119,7 +119,7 @@ impl Link {
     }
 
     /// Keeps the log from `from` on for this replica. Returns false if that part is gone.
-    pub fn hold(&self, replog: &ReplicationLog, from: Offset) -> bool {
+    pub fn try_hold_log(&self, replog: &ReplicationLog, from: Offset) -> bool {
         if let Some(position) = self.position.get() {
             return position.get() == from;
         }
@@ -127,7 +127,7 @@ impl Link {
         self.position.set(position).is_ok()
     }
 
-    /// Starts the stream at the position that [`Link::hold`] has set.
+    /// Starts the stream at the position that [`Link::try_hold_log`] has set.
     pub fn go_online(&self, replog: &ReplicationLog) {
         self.online.store(true, Ordering::Release);
         self.flush(replog);
@@ -150,7 +150,7 @@ impl Link {
                 }
                 Ok(count) => {
                     lines.drain(..count);
-                    self.count(count);
+                    self.count_sent(count);
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -183,7 +183,7 @@ impl Link {
                 }
                 Ok(count) => {
                     bytes = &bytes[count..];
-                    self.count(count);
+                    self.count_sent(count);
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => self.wait_writable(stop)?,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -208,36 +208,37 @@ impl Link {
 
     /// Records the offsets that the replica reports `now`.
     pub fn acknowledge(&self, applied: Offset, fsynced: Option<Offset>, now: Mono) {
-        let before = self.acked.fetch_max(applied.0, Ordering::AcqRel);
+        let before = self.acked_offset.fetch_max(applied.0, Ordering::AcqRel);
         let has_grown = before < applied.0;
-        if has_grown || self.heard().is_none() {
-            self.heard.store(now.0.max(1), Ordering::Release);
+        if has_grown || self.progressed_at().is_none() {
+            // 0 stands for never.
+            self.progressed_at.store(now.0.max(1), Ordering::Release);
         }
         if let Some(fsynced) = fsynced {
-            self.fsynced.fetch_max(fsynced.0, Ordering::AcqRel);
+            self.fsynced_offset.fetch_max(fsynced.0, Ordering::AcqRel);
         }
     }
 
     /// Offset up to which the replica has applied the stream.
-    pub fn acked(&self) -> Offset {
-        Offset(self.acked.load(Ordering::Acquire))
+    pub fn acked_offset(&self) -> Offset {
+        Offset(self.acked_offset.load(Ordering::Acquire))
     }
 
     /// When the replica last acknowledged something new; `None` if it never has.
-    pub fn heard(&self) -> Option<Mono> {
-        match self.heard.load(Ordering::Acquire) {
+    pub fn progressed_at(&self) -> Option<Mono> {
+        match self.progressed_at.load(Ordering::Acquire) {
             0 => None,
             micros => Some(Mono(micros)),
         }
     }
 
     /// Offset up to which the replica has the stream on disk.
-    pub fn fsynced(&self) -> Offset {
-        Offset(self.fsynced.load(Ordering::Acquire))
+    pub fn fsynced_offset(&self) -> Offset {
+        Offset(self.fsynced_offset.load(Ordering::Acquire))
     }
 
     /// Bytes of the log that its socket has not taken yet.
-    pub fn backlog(&self, replog: &ReplicationLog) -> u64 {
+    pub fn backlog_bytes(&self, replog: &ReplicationLog) -> u64 {
         let Some(position) = self.position.get() else { return 0 };
         replog.end().0.saturating_sub(position.get().0)
     }
@@ -249,8 +250,8 @@ impl Link {
 
     #[inline]
     fn flush_to(&self, replog: &ReplicationLog, end: Offset) {
-        let behind = self.is_online() && self.position.get().is_some_and(|position| position.get() < end);
-        if (behind || self.has_lines.load(Ordering::Relaxed)) && !self.is_broken() {
+        let is_behind = self.is_online() && self.position.get().is_some_and(|position| position.get() < end);
+        if (is_behind || self.has_lines.load(Ordering::Relaxed)) && !self.is_broken() {
             self.write_stream(replog, end);
         }
     }
@@ -264,8 +265,8 @@ impl Link {
             return;
         }
         let mut written = 0;
-        while written < TURN && position.get() < end && !self.is_broken() {
-            let stretch = replog.collected_stretch(position, TURN);
+        while written < TURN_BYTES && position.get() < end && !self.is_broken() {
+            let stretch = replog.collected_stretch(position, TURN_BYTES);
             if stretch.is_empty() {
                 return;
             }
@@ -278,7 +279,7 @@ impl Link {
                 }
                 Ok(count) => {
                     written += count;
-                    self.count(count);
+                    self.count_sent(count);
                     position.set(position.get().advance(count));
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
@@ -291,7 +292,7 @@ impl Link {
         }
     }
 
-    fn count(&self, written: usize) {
+    fn count_sent(&self, written: usize) {
         self.traffic.sent.fetch_add(written as u64, Ordering::Relaxed);
     }
 
@@ -300,19 +301,24 @@ impl Link {
         self.broken.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the backlog exceeds the hard limit, or has exceeded the soft limit for too long.
-    pub fn exceeds(&self, replog: &ReplicationLog, limit: &crate::data::published::OutputLimit, now: Mono) -> bool {
-        let behind = usize::try_from(self.backlog(replog)).unwrap_or(usize::MAX);
-        if limit.hard > 0 && behind > limit.hard {
+    /// Whether the backlog exceeds the hard limit, or has exceeded the soft limit for too long. Records since when it does.
+    pub fn check_limit_exceeded(
+        &self,
+        replog: &ReplicationLog,
+        limit: &crate::data::published::OutputLimit,
+        now: Mono,
+    ) -> bool {
+        let backlog_bytes = usize::try_from(self.backlog_bytes(replog)).unwrap_or(usize::MAX);
+        if limit.hard > 0 && backlog_bytes > limit.hard {
             return true;
         }
-        if limit.soft == 0 || behind <= limit.soft {
-            self.over_soft_limit.store(0, Ordering::Relaxed);
+        if limit.soft == 0 || backlog_bytes <= limit.soft {
+            self.over_soft_limit_since.store(0, Ordering::Relaxed);
             return false;
         }
-        match self.over_soft_limit.load(Ordering::Relaxed) {
+        match self.over_soft_limit_since.load(Ordering::Relaxed) {
             0 => {
-                self.over_soft_limit.store(now.0.max(1), Ordering::Relaxed);
+                self.over_soft_limit_since.store(now.0.max(1), Ordering::Relaxed);
                 false
             }
             since => now.since(Mono(since)).as_secs() >= limit.seconds,
@@ -324,7 +330,7 @@ impl Link {
 pub struct Replicas {
     links: ArcSwap<Vec<Arc<Link>>>,
     /// Number of replicas with a low lag, for `min-replicas-to-write`.
-    good: AtomicUsize,
+    good_count: AtomicUsize,
     /// Number of replicas that were closed because of `client-output-buffer-limit`.
     pub overflows: AtomicU64,
     /// Also counts what we read as a replica.
@@ -379,28 +385,28 @@ impl Replicas {
     }
 
     /// Continues to write after a replica's socket was full.
-    pub fn writable(&self, client: ClientId, replog: &ReplicationLog) {
+    pub fn on_writable(&self, client: ClientId, replog: &ReplicationLog) {
         if let Some(link) = self.get(client) {
             link.flush(replog);
         }
     }
 
     /// Number of replicas with a low lag (`min-replicas-max-lag`).
-    pub fn good(&self) -> usize {
-        self.good.load(Ordering::Relaxed)
+    pub fn good_count(&self) -> usize {
+        self.good_count.load(Ordering::Relaxed)
     }
 
-    pub fn set_good(&self, count: usize) {
-        self.good.store(count, Ordering::Relaxed);
+    pub fn set_good_count(&self, count: usize) {
+        self.good_count.store(count, Ordering::Relaxed);
     }
 
     /// Number of replicas that have applied the stream up to `goal`.
     pub fn count_acked(&self, goal: Offset) -> usize {
-        self.links.load().iter().filter(|link| link.counts() && link.acked() >= goal).count()
+        self.links.load().iter().filter(|link| link.counts_as_replica() && link.acked_offset() >= goal).count()
     }
 
     /// Number of replicas that have the stream up to `goal` on disk.
     pub fn count_fsynced(&self, goal: Offset) -> usize {
-        self.links.load().iter().filter(|link| link.counts() && link.fsynced() >= goal).count()
+        self.links.load().iter().filter(|link| link.counts_as_replica() && link.fsynced_offset() >= goal).count()
     }
 }

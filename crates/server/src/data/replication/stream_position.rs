@@ -8,7 +8,7 @@ use quorate_keyspace::Db;
 pub struct StreamPosition {
     db: AtomicU16,
     /// Number of bytes that were read but not applied yet.
-    pub unapplied: AtomicU64,
+    pub unapplied_bytes: AtomicU64,
     /// Time at which the stream last began or ended, in microseconds of the server's clock; 0 for never.
     pub changed_at: AtomicU64,
 }

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use crate::data::table::{Command, table};
 
 /// Requests to look at together: enough to hide one wait for memory, few enough to stay in the L1 cache.
-pub(crate) const TOGETHER: usize = 16;
+pub(crate) const GROUP_REQUESTS: usize = 16;
 /// Keys after which no further request is looked at, for the same reasons.
 const MOST_KEYS: usize = 48;
 
@@ -35,8 +35,8 @@ struct Foreseen {
     at: usize,
     len: usize,
     /// Range of its words in `Ahead::spans`. Those spans are relative to `at`.
-    first: u32,
-    behind: u32,
+    spans_start: u32,
+    spans_end: u32,
     keyed: Option<Keyed>,
 }
 
@@ -94,16 +94,16 @@ impl Ahead {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.requests.len() == TOGETHER || self.places.len() >= MOST_KEYS
+        self.requests.len() == GROUP_REQUESTS || self.places.len() >= MOST_KEYS
     }
 
     /// Finds requests in `input` from `at` on until it is full. Calls `prefetch` with the place of each of their keys.
     pub(crate) fn find(&mut self, db: Db, input: &[u8], mut at: usize, prefetch: impl Fn(Place)) {
         let table = table();
         while !self.is_full() {
-            let first = self.spans.len();
+            let spans_start = self.spans.len();
             let Some(len) = find_whole(&input[at..], &mut self.spans) else { return };
-            let spans = &self.spans[first..];
+            let spans = &self.spans[spans_start..];
             let raw = &input[at..];
             let mut note_key = |key: &[u8]| {
                 let place = Place::of(db, key);
@@ -130,9 +130,9 @@ impl Ahead {
                 _ => None,
             };
             // These numbers are small: there are few requests, of few words.
-            let first = first as u32;
-            let behind = self.spans.len() as u32;
-            self.requests.push(Foreseen { at, len, first, behind, keyed });
+            let spans_start = spans_start as u32;
+            let spans_end = self.spans.len() as u32;
+            self.requests.push(Foreseen { at, len, spans_start, spans_end, keyed });
             at += len;
         }
     }
@@ -148,13 +148,13 @@ impl Ahead {
     pub(crate) fn take<'a>(&'a mut self, input: &'a [u8], at: usize) -> Option<Next<'a>> {
         let request = self.requests.get(self.next).filter(|request| request.at == at)?;
         self.next += 1;
-        let spans = &self.spans[request.first as usize..request.behind as usize];
+        let spans = &self.spans[request.spans_start as usize..request.spans_end as usize];
         Some(Next { raw: &input[at..at + request.len], spans, keyed: request.keyed })
     }
 
-    /// Skips to the request with index `behind`. Those before it have run, or their client was closed or blocked.
-    pub(crate) fn skip_to(&mut self, behind: usize) {
-        self.next = behind;
+    /// Skips to the request with this index. Those before it have run, or their client was closed or blocked.
+    pub(crate) fn skip_to(&mut self, index: usize) {
+        self.next = index;
     }
 
     /// Number of requests found, including those that were taken.

@@ -39,12 +39,12 @@ fn serve_ready(
     data: &Arc<Data>,
     local: &mut Local,
     view: &mut KeyView<'_>,
-    mut ready: smallvec::SmallVec<[(Db, Box<[u8]>); 1]>,
+    mut ready_keys: smallvec::SmallVec<[(Db, Box<[u8]>); 1]>,
 ) -> Vec<Late> {
     let mut later = Vec::new();
     // Serving a request may make another key ready (BLMOVE), so repeat this until there is none.
-    while !ready.is_empty() {
-        for (db, key) in std::mem::take(&mut ready) {
+    while !ready_keys.is_empty() {
+        for (db, key) in std::mem::take(&mut ready_keys) {
             // Remove the key now if it has expired meanwhile, and not at the next access.
             view.settle(db, &key);
             if view.has_notices() {
@@ -55,7 +55,7 @@ fn serve_ready(
                 later.push(late);
             }
         }
-        ready = view.take_ready();
+        ready_keys = view.take_ready();
     }
     later
 }
@@ -99,7 +99,7 @@ pub fn serve_noted(data: &Arc<Data>, local: &mut Local, exclusive: &mut Exclusiv
     // since.
     let scope = Scope { now: data.now().unix, rng: scope.rng.clone(), acting: scope.acting.clone(), ..*scope };
     let mut view = exclusive.view(&scope);
-    for (db, key) in std::mem::take(&mut local.ready) {
+    for (db, key) in std::mem::take(&mut local.ready_keys) {
         view.signal(db, &key);
     }
     let later = serve(data, local, &mut view);
@@ -179,14 +179,14 @@ fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter
         return;
     }
     let Waiter { command, db, protocol, limit, .. } = **waiter;
-    let job = Job { spec: command.spec, run, args, db, protocol, origin: Origin::Client, limit };
+    let job = Job { spec: command.spec, run, args, db, protocol, origin: Origin::Client, output_limit: limit };
     let mut reply = Vec::new();
-    let began = Instant::now();
+    let began_at = Instant::now();
     // The changes of this request are not those of the client whose command made the key ready.
     let acting = view.scope().acting.replace(0);
-    let by_slot = std::mem::replace(&mut local.by_slot, data.is_clustered);
+    let logged_by_slot = std::mem::replace(&mut local.logs_by_slot, data.is_clustered);
     let end = run_data(view, local, &job, &mut reply);
-    local.by_slot = by_slot;
+    local.logs_by_slot = logged_by_slot;
     view.scope().acting.set(acting);
     if let Some(holder) = waiter.holder
         && command.spec.flags.has(Flags::READONLY)
@@ -203,10 +203,10 @@ fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter
         waiter.over.store(false, Ordering::Release);
         return;
     }
-    slow::note_served(data, local, waiter.command, args, nanos(began.elapsed()), &waiter.sender);
+    slow::note_served(data, local, waiter.command, args, nanos(began_at.elapsed()), &waiter.sender);
     if local.published.measures_load {
         // The request has counted when it blocked.
-        let load = Load { nanos: nanos(began.elapsed()), bytes_in: 0, bytes_out: reply.len() as u64 };
+        let load = Load { nanos: nanos(began_at.elapsed()), bytes_in: 0, bytes_out: reply.len() as u64 };
         local.published.note_load(waiter.command.spec, args, load);
     }
     if let End::Failed = end {

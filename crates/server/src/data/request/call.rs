@@ -38,18 +38,18 @@ pub struct Local {
     /// Effects of the current command.
     pub effects: Effects,
     /// Effects of the current transaction or script as a whole.
-    pub total: Effects,
+    pub total_effects: Effects,
     /// Keyspace events of the current command.
     pub events: Events,
     /// Keys that may serve blocked clients, once the current command is in the replication log.
-    pub ready: Vec<(Db, Box<[u8]>)>,
+    pub ready_keys: Vec<(Db, Box<[u8]>)>,
     /// Contents of flushed databases. The thread frees them when it no longer has exclusive access.
-    pub flushed: Vec<Flushed>,
+    pub flushed_databases: Vec<Flushed>,
     /// The published state (settings, role, users ...), as this thread last saw it.
     pub published: Arc<Published>,
     pub ticker: Ticker,
     /// End of the last command, if the next one follows at once: it is then also that one's start.
-    pub ended: Option<Tick>,
+    pub last_command_ended_at: Option<Tick>,
     pub meter: Meter,
     pub stats: Arc<Statistics>,
     /// The thread's index among the network threads.
@@ -60,17 +60,17 @@ pub struct Local {
     /// Reply of the current script.
     pub script_reply: Vec<u8>,
     /// How to continue after a command of the server, besides sending its reply.
-    pub after: After,
+    pub after_command: After,
     /// Messages of this turn for other nodes of the cluster. They wait like its replies.
     pub bus_messages: Vec<quorate_cluster::packet::Published>,
     /// A script was busy when the thread last checked.
-    pub saw_busy: bool,
+    pub saw_busy_script: bool,
     /// Memory was over `maxmemory` before the current request, and there was nothing to evict.
-    pub no_room: bool,
+    pub is_out_of_memory: bool,
     /// The current request may use several slots of a cluster, so its effects are logged slot by slot.
-    pub by_slot: bool,
+    pub logs_by_slot: bool,
     /// The current command is that of a script which doesn't read the reply.
-    pub is_unread: bool,
+    pub is_reply_unread: bool,
     /// Set while the commands of a request on several shards run.
     pub remote: Option<Arc<dyn Remote>>,
     /// Set while a request with exclusive access may still be taken back.
@@ -123,7 +123,7 @@ impl Local {
     /// Writes no effects down until [`Local::unmute`], if nothing reads the log. The caller must hold its slots meanwhile: a new
     /// reader gets the changes from its snapshot, which needs those locks first.
     pub fn mute_without_log(&mut self, data: &Data) {
-        self.set_heard(data.replog.is_on() || self.by_slot);
+        self.set_heard(data.replog.is_on() || self.logs_by_slot);
     }
 
     pub fn unmute(&mut self) {
@@ -134,12 +134,12 @@ impl Local {
     pub fn discard_effects(&mut self) {
         self.events.take();
         self.effects.clear();
-        self.total.clear();
+        self.total_effects.clear();
     }
 
     fn set_heard(&mut self, heard: bool) {
         self.effects.set_heard(heard);
-        self.total.set_heard(heard);
+        self.total_effects.set_heard(heard);
     }
 
     /// Replaces the thread's copy of the published state.
@@ -150,7 +150,7 @@ impl Local {
 
     /// Starts or stops holding writes back, as the write fence demands.
     #[cold]
-    pub fn hold_or_release(&mut self, scope: &mut Scope) {
+    pub fn toggle_write_hold(&mut self, scope: &mut Scope) {
         let mut published = Published { held: !self.published.held, ..Published::clone(&self.published) };
         published.settle();
         published.update(scope);
@@ -174,24 +174,24 @@ impl Local {
         events.mask = published.notify;
         Local {
             effects: Effects::default(),
-            total: Effects::default(),
+            total_effects: Effects::default(),
             events,
-            ready: Vec::new(),
-            flushed: Vec::new(),
+            ready_keys: Vec::new(),
+            flushed_databases: Vec::new(),
             ticker: Ticker::new(),
-            ended: None,
+            last_command_ended_at: None,
             meter: Meter::new(),
             published,
             stats,
             worker,
             interpreter: None,
             script_reply: Vec::new(),
-            after: After::Nothing,
+            after_command: After::Nothing,
             bus_messages: Vec::new(),
-            saw_busy: false,
-            no_room: false,
-            by_slot: false,
-            is_unread: false,
+            saw_busy_script: false,
+            is_out_of_memory: false,
+            logs_by_slot: false,
+            is_reply_unread: false,
             remote: None,
             trial: None,
             appender: Appender::default(),
@@ -225,7 +225,7 @@ impl Local {
 
     /// Counts a command that has run, with its duration in nanoseconds.
     #[inline]
-    pub fn called(&self, command: &Command, nanos: u64, verdict: Verdict) {
+    pub fn count_call(&self, command: &Command, nanos: u64, verdict: Verdict) {
         self.stats.called(command, nanos, verdict);
         if self.published.track_latency {
             self.stats.of(command).durations.record(nanos);
@@ -315,7 +315,7 @@ pub struct Cx<'a, 'b> {
     /// The buffer for replies.
     pub out: &'a mut Vec<u8>,
     /// The length in bytes beyond which `out` is cut; see `clients/output_limit.rs`.
-    pub limit: usize,
+    pub output_limit: usize,
     pub now: Now,
     /// The source of the command: a client, a script or the replication stream.
     pub origin: Origin,
@@ -325,7 +325,7 @@ pub struct Cx<'a, 'b> {
 impl<'b> Cx<'_, 'b> {
     #[inline]
     pub fn reply(&mut self) -> ReplyWriter<'_> {
-        ReplyWriter::within(self.out, self.session.protocol, self.limit)
+        ReplyWriter::within(self.out, self.session.protocol, self.output_limit)
     }
 
     /// All sessions, during exclusive access.
@@ -358,8 +358,8 @@ pub struct Job<'j> {
     pub db: Db,
     pub protocol: Protocol,
     pub origin: Origin,
-    /// As [`Cx::limit`].
-    pub limit: usize,
+    /// As [`Cx::output_limit`].
+    pub output_limit: usize,
 }
 
 /// The outcome of a data command.
@@ -377,9 +377,9 @@ pub enum End {
 pub fn run_data(view: &mut KeyView<'_>, local: &mut Local, job: &Job<'_>, out: &mut Vec<u8>) -> End {
     view.set_writes(job.spec.flags.has(Flags::WRITE));
     let lent = None;
-    let is_plain_port = local.by_slot;
+    let is_plain_port = local.logs_by_slot;
     let end = run_lending(view, local, job, out, lent, is_plain_port);
-    if local.by_slot || local.published.logs_by_slot {
+    if local.logs_by_slot || local.published.logs_by_slot {
         crate::data::forward::by_slot::rewrite(view, &mut local.effects, job.spec, job.db, job.args);
     }
     end
@@ -402,7 +402,7 @@ fn run_lending(
         now: view.scope().now,
         db: job.db,
         keys: view,
-        reply: ReplyWriter::within(out, job.protocol, job.limit),
+        reply: ReplyWriter::within(out, job.protocol, job.output_limit),
         lent,
         effects: &mut local.effects,
         events: &mut local.events,
@@ -441,9 +441,9 @@ pub fn log_effects(data: &Data, view: &mut KeyView<'_>, local: &mut Local, db: D
     if view.has_notices() {
         log_notices(data, view, local);
     }
-    let dirty = local.effects.dirty();
-    if dirty > 0 {
-        local.stats.dirty.add(dirty as i64);
+    let change_count = local.effects.dirty();
+    if change_count > 0 {
+        local.stats.dirty.add(change_count as i64);
     }
     if !data.replog.is_on() {
         return;
@@ -475,7 +475,7 @@ fn log_aside(data: &Data, local: &mut Local, args: Args<'_>, raw: Option<&[u8]>)
             data.replog.append_aside(&wire)
         }
     };
-    local.appender.note(end);
+    local.appender.note_append(end);
 }
 
 /// Propagates the removal of expired keys, and reports their events and those of new keys.
@@ -549,28 +549,28 @@ pub fn gather_notices(view: &mut KeyView<'_>, local: &mut Local) {
         return;
     }
     for gone in tell_notices(view, local) {
-        local.total.record(gone.db, &gone.words(b"DEL"));
+        local.total_effects.record(gone.db, &gone.words(b"DEL"));
     }
 }
 
 /// As [`gather_effects`], for a command that used no keys.
 pub fn gather(local: &mut Local, db: Db, args: Args<'_>) {
     if local.effects.is_verbatim() || local.effects.is_told() {
-        local.total.record(db, args.words());
+        local.total_effects.record(db, args.words());
     } else {
         for (db, wire) in local.effects.recorded() {
-            local.total.record_wire(db, wire);
+            local.total_effects.record_wire(db, wire);
         }
     }
 }
 
 /// Appends the effects of a transaction or script to the replication log, as a whole.
-pub fn log_total(data: &Data, local: &mut Local) {
-    if data.replog.is_on() && local.total.recorded().len() > 0 {
-        let end = data.replog.append_all(local.total.recorded());
-        local.appender.note(end);
+pub fn log_total_effects(data: &Data, local: &mut Local) {
+    if data.replog.is_on() && local.total_effects.recorded().len() > 0 {
+        let end = data.replog.append_all(local.total_effects.recorded());
+        local.appender.note_append(end);
     }
-    local.total.clear();
+    local.total_effects.clear();
 }
 
 /// A command that runs, with the state when it began.
@@ -578,22 +578,22 @@ struct Began<'r> {
     command: &'static Command,
     args: Args<'r>,
     origin: Origin,
-    started: Tick,
-    /// [`Appender::appends`] at that time.
-    appends: u64,
+    started_at: Tick,
+    /// [`Appender::append_count`] at that time.
+    append_count: u64,
 }
 
 /// Updates the statistics, MONITOR, the slow log and keyspace events after a command. Returns its duration in
 /// nanoseconds.
 #[inline]
 fn account(data: &Arc<Data>, session: &mut Session, local: &mut Local, began: Began<'_>, verdict: Verdict) -> u64 {
-    let Began { command, args, origin, started, appends } = began;
-    let ended = local.ticker.now();
-    local.ended = Some(ended);
-    let nanos = local.ticker.between(started, ended);
-    local.called(command, nanos, verdict);
-    if local.appender.appends != appends {
-        session.written = local.appender.last;
+    let Began { command, args, origin, started_at, append_count } = began;
+    let ended_at = local.ticker.now();
+    local.last_command_ended_at = Some(ended_at);
+    let nanos = local.ticker.between(started_at, ended_at);
+    local.count_call(command, nanos, verdict);
+    if local.appender.append_count != append_count {
+        session.last_write_end = local.appender.last_end;
     }
     monitors::show(data, session, command, args, origin);
     slow::note(data, session, local, command, args, nanos);
@@ -616,8 +616,8 @@ pub fn call_plain(
 ) -> bool {
     let Parts { data, local, scope, .. } = parts;
     let Request { command, args, raw, .. } = request;
-    let started = local.ended.take().unwrap_or_else(|| local.ticker.now());
-    let appends = local.appender.appends;
+    let started_at = local.last_command_ended_at.take().unwrap_or_else(|| local.ticker.now());
+    let append_count = local.appender.append_count;
     let Some(mut view) = locker.view_of(place.slot, scope, || data.scripts.is_busy()) else { return false };
     view.set_known_hash(args.at(1), place);
     let spec = command.spec;
@@ -626,8 +626,8 @@ pub fn call_plain(
     let origin = Origin::Client;
     // A new log reader gets this change from its snapshot, which needs this slot's lock first.
     local.effects.set_heard(data.replog.is_on());
-    let limit = output_limit::of_plain_client(&local.published, session);
-    let job = Job { spec, run, args, db, protocol, origin, limit };
+    let output_limit = output_limit::of_plain_client(&local.published, session);
+    let job = Job { spec, run, args, db, protocol, origin, output_limit };
     // The plain port reads and rewrites the replies in its buffers.
     let lent = if session.plain.is_none() { Some(&mut session.lent) } else { None };
     // The settings of the plain port differ only in a cluster, which has no short path.
@@ -649,9 +649,10 @@ pub fn call_plain(
         }
     }
     let verdict = if matches!(end, End::Failed) { Verdict::Failed } else { Verdict::Done };
-    account(data, session, local, Began { command, args, origin, started, appends }, verdict);
-    if session.out.len() > limit {
-        output_limit::on_cut(session, 0);
+    account(data, session, local, Began { command, args, origin, started_at, append_count }, verdict);
+    if session.out.len() > output_limit {
+        let kept_len = 0;
+        output_limit::on_cut(session, kept_len);
     }
     true
 }

@@ -65,15 +65,15 @@ pub fn resolved(thread: &mut Thread, client: &Arc<Client>, request: Request<'_>)
     let Thread { data, presence, local, scope, now, net, .. } = thread;
     let (mut session, locker) = presence.split(client);
     let Request { command, args, .. } = request;
-    session.commands += 1;
+    session.command_count += 1;
     session.last_command = Some(command);
-    if local.saw_busy
+    if local.saw_busy_script
         && let Some(error) = kept_by_busy_script(data, command, args)
     {
         return reject(local, &mut session, command, &error);
     }
     let room = local.make_room(data, locker, scope);
-    local.no_room = room == Room::None;
+    local.is_out_of_memory = room == Room::None;
     let if_present = match admit(data, client, local, &mut session, command, args) {
         Ok(if_present) => if_present,
         Err(step) => {
@@ -90,10 +90,10 @@ pub fn resolved(thread: &mut Thread, client: &Arc<Client>, request: Request<'_>)
     if !needs_exclusive(&session, command, args) && !if_present {
         let parts = Parts { data, local, scope, now: *now, net: Some(net) };
         run(parts, client, session, Access::Active(locker), request);
-        if thread.local.after != After::Again {
+        if thread.local.after_command != After::Again {
             return Step::Done;
         }
-        thread.local.after = After::Nothing;
+        thread.local.after_command = After::Nothing;
         if matches!(thread.presence.session(client).blocked, Some(Blocked::OnPause)) {
             return Step::Postponed;
         }
@@ -103,7 +103,7 @@ pub fn resolved(thread: &mut Thread, client: &Arc<Client>, request: Request<'_>)
         let mut session = thread.presence.session(client);
         refuse(&mut thread.local, &mut session, Some(command), &thread.data.scripts.busy_error());
     }
-    let after = std::mem::take(&mut thread.local.after);
+    let after = std::mem::take(&mut thread.local.after_command);
     if after == After::Again { Step::Postponed } else { Step::Done }
 }
 
@@ -124,10 +124,10 @@ fn admit(
     {
         return Err(reject(local, session, command, &error));
     }
-    let asked = Asked { args, no_room: local.no_room };
+    let asked = Asked { args, is_out_of_memory: local.is_out_of_memory };
     match gates::pass(data, &local.published, session, command, asked) {
         Gate::Open => Ok(false),
-        Gate::OpenIfPresent => Ok(!route::looks_itself(command)),
+        Gate::OpenIfPresent => Ok(!route::checks_its_own_keys(command)),
         Gate::Elsewhere(error) => {
             local.stats.rejected(command);
             send_elsewhere(local, session, command, &error);
@@ -239,7 +239,7 @@ fn run(
         let is_postponed =
             intents::postpones_exclusive(data, &local.published, client, &mut session, (command.spec, args));
         if is_postponed {
-            local.after = After::Again;
+            local.after_command = After::Again;
             return;
         }
     }
@@ -254,7 +254,7 @@ fn run(
     }
     let mut out = std::mem::take(&mut session.out);
     let start = out.len();
-    let mode = session.replies;
+    let mode = session.reply_mode;
     let is_import = session.kind == Kind::Importer || (local.published.imports && session.is_import_source);
     let import_scope;
     // The source of slots or of an import reports when one of its keys has expired.
@@ -264,7 +264,7 @@ fn run(
     } else {
         scope
     };
-    let limit = output_limit::of(&local.published, &session);
+    let output_limit = output_limit::of(&local.published, &session);
     let mut cx = Cx {
         data,
         client,
@@ -274,17 +274,17 @@ fn run(
         local,
         net,
         out: &mut out,
-        limit,
+        output_limit,
         now,
         origin: Origin::Client,
         command,
     };
     cx.call_at(args, raw, place);
-    if local.after != After::Again {
+    if local.after_command != After::Again {
         drop_unwanted_reply(&mut session, command, mode, &mut out, start);
     }
     session.out = out;
-    if session.out.len() > limit {
+    if session.out.len() > output_limit {
         output_limit::on_cut(&mut session, start);
     }
 }
@@ -299,21 +299,21 @@ fn drop_unwanted_reply(session: &mut Session, command: &Command, mode: ReplyMode
         }
         out.truncate(start.min(out.len()));
     }
-    let mut kept = start;
+    let mut kept_len = start;
     if session.kind == Kind::Importer {
-        kept = answered_importer(session, command, out, start);
+        kept_len = answered_importer(session, command, out, start);
     }
     // Subscription messages are no replies, and are always sent.
     if command.spec.name.ends_with("subscribe") {
-        kept = out.len();
+        kept_len = out.len();
     }
     // CLIENT REPLY ON is answered even if this reply was to be skipped.
-    if mode == ReplyMode::On || session.replies == ReplyMode::On {
+    if mode == ReplyMode::On || session.reply_mode == ReplyMode::On {
         return;
     }
-    out.truncate(kept);
+    out.truncate(kept_len);
     if mode == ReplyMode::Skip {
-        session.replies = ReplyMode::On;
+        session.reply_mode = ReplyMode::On;
     }
 }
 
@@ -364,7 +364,7 @@ pub fn append_reply(session: &mut Session, reply: &[u8]) {
 
 /// The same for a reply that shows only data which other nodes have committed.
 pub fn append_committed_reply(session: &mut Session, reply: &[u8]) {
-    if session.replies == ReplyMode::On {
+    if session.reply_mode == ReplyMode::On {
         session.out.extend_from_slice(reply);
     }
 }
@@ -472,7 +472,7 @@ fn answer_error(local: &mut Local, session: &mut Session, command: Option<&Comma
         return;
     }
     if let Some(transaction) = &mut session.transaction {
-        transaction.broken = true;
+        transaction.is_broken = true;
     }
     let is_wanted = take_reply_mode(session);
     if is_wanted || session.kind == Kind::Importer {
@@ -493,11 +493,11 @@ fn answer_error(local: &mut Local, session: &mut Session, command: Option<&Comma
 
 /// Whether the client gets this reply. Ends CLIENT REPLY SKIP.
 fn take_reply_mode(session: &mut Session) -> bool {
-    if session.replies == ReplyMode::Skip {
-        session.replies = ReplyMode::On;
+    if session.reply_mode == ReplyMode::Skip {
+        session.reply_mode = ReplyMode::On;
         return false;
     }
-    session.replies == ReplyMode::On && session.kind != Kind::Replica
+    session.reply_mode == ReplyMode::On && session.kind != Kind::Replica
 }
 
 /// Whether to queue a command: a transaction is open, and the command doesn't control it.
@@ -555,6 +555,6 @@ pub fn unwatch(watch: &Watch, access: &mut Access<'_, '_>, scope: &Scope) {
     let slots = SlotSet::of_keys(watch.keys.iter().map(|watched| &*watched.key));
     let mut view = access.view(slots, scope);
     for WatchedKey { db, key, .. } in &watch.keys {
-        view.unwatch(*db, key, &watch.flag);
+        view.unwatch(*db, key, &watch.changed_flag);
     }
 }

@@ -24,7 +24,7 @@ use crate::os::clock::unix_now;
 
 /// Bytes sent to an unauthenticated client before it is disconnected. That is enough for about a hundred thousand
 /// NOAUTH errors. A client that reads none of them can't leave more than that in the sockets on the way.
-const STRANGERS_TOTAL: u64 = 4 << 20;
+const STRANGERS_TOTAL_BYTES: u64 = 4 << 20;
 
 /// Shortest time between two warnings about HTTP requests. A web page can send any number of them.
 const HTTP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -84,7 +84,7 @@ pub enum Gate {
 pub struct Asked<'a> {
     pub args: Args<'a>,
     /// Memory is over `maxmemory`, and nothing can be evicted.
-    pub no_room: bool,
+    pub is_out_of_memory: bool,
 }
 
 /// Runs all checks.
@@ -117,7 +117,7 @@ pub fn pass(data: &Data, published: &Published, session: &mut Session, command: 
 /// Whether neither a lack of memory nor the kind of its client can keep a request from running.
 #[inline(always)]
 fn is_ordinary(session: &Session, asked: Asked<'_>) -> bool {
-    !asked.no_room && !session.is_subscriber() && session.kind == Kind::Normal
+    !asked.is_out_of_memory && !session.is_subscriber() && session.kind == Kind::Normal
 }
 
 /// The error for a command that a directive forbids.
@@ -160,7 +160,7 @@ pub fn turn_away(published: &Published, session: &mut Session, command: &Command
     if !session.is_stranger(published) || command.spec.flags.has(Flags::NO_AUTH) {
         return None;
     }
-    if session.traffic.bytes_out > STRANGERS_TOTAL {
+    if session.traffic.bytes_out > STRANGERS_TOTAL_BYTES {
         session.closing = Some(Closing::AfterReplies);
     }
     Some(CommandError::text("NOAUTH Authentication required."))
@@ -239,7 +239,7 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
     if session.kind == Kind::Primary {
         return Gate::Open;
     }
-    let Asked { args, no_room } = asked;
+    let Asked { args, is_out_of_memory } = asked;
     let flags = effective_flags(data, command, args);
     let has = |flag| flags.has(flag) || exec_runs_any(data, session, command, flag);
     let writes = has(Flags::WRITE);
@@ -250,7 +250,7 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
     if published.is_standby && changes_standby(data, session, command, args) {
         return Gate::Refused(STANDBY);
     }
-    if no_room && has(Flags::DENY_OOM) && !runs_nothing(session, command) {
+    if is_out_of_memory && has(Flags::DENY_OOM) && !runs_nothing(session, command) {
         return Gate::Refused(OUT_OF_MEMORY);
     }
     let only_listens = session.protocol == quorate_resp::Protocol::Resp2 && session.is_subscriber();
@@ -294,16 +294,17 @@ fn pass_pauses(
     is_read: impl Fn() -> bool,
 ) -> Gate {
     // The hello message of a Sentinel may be what ends the pause.
-    let is_hello = session.observes && command.spec.split == Split::Message { is_sharded: false };
+    let is_hello = session.is_observer && command.spec.split == Split::Message { is_sharded: false };
     // Clients whose replies don't wait may read old data.
-    let reads = session.durability.waits != Some(false) && is_read();
+    let reads = session.durability.waits_for_replicas != Some(false) && is_read();
     if published.held
         && let Some(gate) = pass_sync_set(data, may_write && !is_hello, reads)
     {
         return gate;
     }
     // A change of roles would make the outcome of a read unknown whose reply waits for replicas.
-    let may_be_held = published.handover && reads && session.durability.waits.unwrap_or(data.commit_point.is_on());
+    let may_be_held =
+        published.handover && reads && session.durability.waits_for_replicas.unwrap_or(data.commit_point.is_on());
     // A primary that has returned empty would deny keys that its replicas have.
     let may_lack_data = published.held && reads && data.is_unconfirmed.load(Ordering::Relaxed) && data.space.is_empty();
     let may_hide_keys = published.awaits_clock() && is_read();
@@ -311,7 +312,7 @@ fn pass_pauses(
     if !published.is_paused(waits_like_a_write) {
         return Gate::Open;
     }
-    let is_exempt = session.kind == Kind::Replica || is_hello || is_awaited(data, published, session);
+    let is_exempt = session.kind == Kind::Replica || is_hello || is_held_for_own_migrate(data, published, session);
     if is_exempt { Gate::Open } else { Gate::Wait }
 }
 
@@ -334,13 +335,13 @@ fn pass_sync_set(data: &Data, writes: bool, reads: bool) -> Option<Gate> {
     match data.commit_point.refusal(data) {
         Some(error) if writes || reads => Some(Gate::Refused(error)),
         // The reply would wait anyway, and could no longer become a refusal.
-        _ if reads && data.commit_point.closed().is_some() => Some(Gate::Wait),
+        _ if reads && data.commit_point.closed_reason().is_some() => Some(Gate::Wait),
         _ => None,
     }
 }
 
 /// Whether writes are held back only for the MIGRATE of this client.
-fn is_awaited(data: &Data, published: &Published, session: &Session) -> bool {
+fn is_held_for_own_migrate(data: &Data, published: &Published, session: &Session) -> bool {
     session.durability.export_deadline.is_some()
         && session.last_command.is_some_and(|command| command.spec.special == Special::Migrate)
         && !published.handover
@@ -367,12 +368,12 @@ fn exec_runs_any(data: &Data, session: &Session, command: &Command, flag: Flags)
 /// The queued commands that this command would run: none unless it is EXEC.
 #[inline]
 fn run_by_exec<'s>(session: &'s Session, command: &Command) -> &'s [Queued] {
-    if command.spec.special == Special::Exec { session.queued() } else { &[] }
+    if command.spec.special == Special::Exec { session.queued_commands() } else { &[] }
 }
 
 /// Whether it is an EXEC after the change of a watched key.
 fn runs_nothing(session: &Session, command: &Command) -> bool {
-    let is_broken = session.watch.as_ref().is_some_and(|watch| watch.flag.load(Ordering::Acquire));
+    let is_broken = session.watch.as_ref().is_some_and(|watch| watch.changed_flag.load(Ordering::Acquire));
     is_broken && command.spec.special == Special::Exec
 }
 
@@ -426,7 +427,7 @@ pub(crate) fn refuse_any_write(
     if reports_disk_errors && let Some(why) = &published.append_failure {
         return Some(CommandError::Text(Cow::Owned(format!("MISCONF Errors writing to the AOF file: {why}"))));
     }
-    if is_primary && writes && published.min_replicas > 0 && data.replicas.good() < published.min_replicas {
+    if is_primary && writes && published.min_replicas > 0 && data.replicas.good_count() < published.min_replicas {
         return Some(CommandError::text("NOREPLICAS Not enough good replicas to write."));
     }
     if let Role::Replica(replica) = &published.role

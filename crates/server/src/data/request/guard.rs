@@ -201,9 +201,9 @@ pub fn note(
 ) {
     let unknown_request_len = 0;
     let description = describe(client, session, data.now(), unknown_request_len);
-    let most = usize::try_from(data.config.load().security.acl_log_len_max).unwrap_or(usize::MAX);
-    let now = u64::try_from(unix_now().0).unwrap_or(0);
-    data.acl_log.lock().note((reason, context), object, user, description, now, most);
+    let max_entries = usize::try_from(data.config.load().security.acl_log_len_max).unwrap_or(usize::MAX);
+    let now_ms = u64::try_from(unix_now().0).unwrap_or(0);
+    data.acl_log.lock().note((reason, context), object, user, description, now_ms, max_entries);
 }
 
 /// The ACL LOG context of this session.
@@ -212,7 +212,7 @@ pub fn context_of(session: &Session) -> Context {
 }
 
 /// The user whose rules apply while the observers' thread serves the client; `None` if the user may do everything.
-pub fn limits_of(session: &Session) -> Option<Arc<User>> {
+pub fn restricted_user_of(session: &Session) -> Option<Arc<User>> {
     if session.unrestricted { None } else { session.user.clone() }
 }
 

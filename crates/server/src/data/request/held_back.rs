@@ -16,11 +16,11 @@ const MOST_CALLS: usize = 4096;
 #[derive(Default)]
 pub struct HeldBack {
     /// The number of changes.
-    pub dirty: u64,
+    pub change_count: u64,
     calls: SmallVec<[Call; 8]>,
     messages: Vec<Message>,
     /// For MONITOR.
-    pub lines: Vec<Vec<u8>>,
+    pub monitor_lines: Vec<Vec<u8>>,
 }
 
 /// A command that has run.
@@ -64,14 +64,21 @@ impl Trial {
     }
 
     /// Lends the undo to the view of the next command on keys.
-    pub fn lend(&mut self, view: &mut KeyView<'_>, published: &Published, db: Db, command: &Command, args: Args<'_>) {
+    pub fn lend_undo(
+        &mut self,
+        view: &mut KeyView<'_>,
+        published: &Published,
+        db: Db,
+        command: &Command,
+        args: Args<'_>,
+    ) {
         view.resume_undo(self.undo.take().expect("each command returns it"));
         if command.spec.flags.has(Flags::WRITE) {
             add_inverses(view, db, command.spec, args, &published.settings.limits);
         }
     }
 
-    pub fn take_from(&mut self, view: &mut KeyView<'_>) {
+    pub fn take_undo_from(&mut self, view: &mut KeyView<'_>) {
         view.end_inverses();
         self.undo = view.take_undo();
     }
@@ -79,11 +86,11 @@ impl Trial {
 
 impl HeldBack {
     #[inline]
-    pub fn count(&mut self, local: &Local, command: &'static Command, nanos: u64, verdict: Verdict) {
+    pub fn count_call(&mut self, local: &Local, command: &'static Command, nanos: u64, verdict: Verdict) {
         self.calls.push(Call { command, nanos, verdict });
         if self.calls.len() >= MOST_CALLS {
             for Call { command, nanos, verdict } in self.calls.drain(..) {
-                local.called(command, nanos, verdict);
+                local.count_call(command, nanos, verdict);
             }
         }
     }
@@ -97,12 +104,12 @@ impl HeldBack {
     /// `waits` is the client's choice of CLIENT SYNC-REPLICATION.
     #[inline]
     pub fn reveal(&mut self, data: &Data, local: &mut Local, waits: Option<bool>) {
-        local.stats.dirty.add(self.dirty as i64);
-        self.dirty = 0;
+        local.stats.dirty.add(self.change_count as i64);
+        self.change_count = 0;
         for Call { command, nanos, verdict } in self.calls.drain(..) {
-            local.called(command, nanos, verdict);
+            local.count_call(command, nanos, verdict);
         }
-        for line in std::mem::take(&mut self.lines) {
+        for line in std::mem::take(&mut self.monitor_lines) {
             data.monitors.send(data, &line);
         }
         for Message { channel, payload, is_sharded } in std::mem::take(&mut self.messages) {

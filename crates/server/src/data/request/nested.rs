@@ -14,7 +14,7 @@ use crate::data::table::{Command, DataRun, Runner};
 
 /// Runs a command within the context of another one. Its effects are added to those of the whole.
 pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>, origin: Origin, readers: Readers) {
-    if cx.local.by_slot
+    if cx.local.logs_by_slot
         && let Some(error) = placement::refusal(command, args)
     {
         write_error(cx.out, cx.out.len(), &error, &cx.local.stats);
@@ -25,12 +25,12 @@ pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>
         return;
     }
     if cx.local.trial.is_some() {
-        let may_run = trial::admits(cx, command, args);
+        let may_run = trial::try_admit(cx, command, args);
         if !may_run {
             return;
         }
     }
-    let started = cx.local.ticker.now();
+    let started_at = cx.local.ticker.now();
     let verdict = match command.runner {
         Runner::Data(run) => run_on_keys(cx, command, run, args, origin, readers),
         Runner::Server => {
@@ -46,16 +46,16 @@ pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>
         }
         Runner::Container => unreachable!("a container is resolved to its subcommand before it is queued"),
     };
-    let elapsed = cx.local.ticker.since(started);
-    slow::note(cx.data, &cx.session, cx.local, command, args, elapsed);
+    let nanos = cx.local.ticker.since(started_at);
+    slow::note(cx.data, &cx.session, cx.local, command, args, nanos);
     let Some(mut trial) = cx.local.trial.take() else {
-        cx.local.called(command, elapsed, verdict);
+        cx.local.count_call(command, nanos, verdict);
         monitors::show(cx.data, &cx.session, command, args, origin);
         return;
     };
-    trial.held_back.count(cx.local, command, elapsed, verdict);
+    trial.held_back.count_call(cx.local, command, nanos, verdict);
     if monitors::shows(cx.data, command) {
-        trial.held_back.lines.push(monitors::line(&cx.session, command, args, origin));
+        trial.held_back.monitor_lines.push(monitors::line(&cx.session, command, args, origin));
     }
     cx.local.trial = Some(trial);
 }
@@ -71,10 +71,11 @@ fn run_on_keys(
 ) -> Verdict {
     let db = cx.session.db;
     let local = &mut *cx.local;
-    let job = Job { spec: command.spec, run, args, db, protocol: cx.session.protocol, origin, limit: cx.limit };
+    let job =
+        Job { spec: command.spec, run, args, db, protocol: cx.session.protocol, origin, output_limit: cx.output_limit };
     let mut view = cx.access.view(SlotSet::None, cx.scope);
     if let Some(trial) = &mut local.trial {
-        trial.lend(&mut view, &local.published, db, command, args);
+        trial.lend_undo(&mut view, &local.published, db, command, args);
     }
     let end = run_data(&mut view, local, &job, cx.out);
     if cx.session.tracking.is_some() {
@@ -82,15 +83,15 @@ fn run_on_keys(
     }
     match &mut local.trial {
         Some(trial) => {
-            trial.take_from(&mut view);
-            trial.held_back.dirty += local.effects.dirty();
+            trial.take_undo_from(&mut view);
+            trial.held_back.change_count += local.effects.dirty();
         }
         None => local.stats.dirty.add(local.effects.dirty() as i64),
     }
     local.effects.restrict(readers, db, args.words());
     gather_effects(&mut view, local, db, args);
     // Waiting clients are served when the whole is in the log, so their commands follow it.
-    local.ready.extend(view.take_ready());
+    local.ready_keys.extend(view.take_ready());
     if matches!(end, End::Failed) { Verdict::Failed } else { Verdict::Done }
 }
 
@@ -108,7 +109,7 @@ fn run_on_server(
     let outer_command = std::mem::replace(&mut cx.command, command);
     let outer_origin = std::mem::replace(&mut cx.origin, origin);
     if command.changes_session && origin != Origin::Script {
-        cx.session.durability.has_changed = true;
+        cx.session.durability.has_session_changed = true;
     }
     let outcome = cx.run_function(args);
     cx.command = outer_command;
@@ -116,7 +117,7 @@ fn run_on_server(
     if let Err(error) = &outcome {
         write_error(cx.out, start, error, &cx.local.stats);
     }
-    let after = std::mem::take(&mut cx.local.after);
+    let after = std::mem::take(&mut cx.local.after_command);
     let has_failed = after == After::Failed || outcome.is_err();
     cx.local.stats.dirty.add(cx.local.effects.dirty() as i64);
     cx.local.effects.restrict(readers, db, args.words());

@@ -62,9 +62,10 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
     let mut key_slots = KeySlots::default();
     let mut changes_database = false;
     if spec.special == Special::Exec {
-        let is_only_pubsub = session.queued().iter().all(|queued| queued.command.spec.flags.has(Flags::PUBSUB));
+        let is_only_pubsub =
+            session.queued_commands().iter().all(|queued| queued.command.spec.flags.has(Flags::PUBSUB));
         asked.readonly |= is_only_pubsub;
-        for queued in session.queued() {
+        for queued in session.queued_commands() {
             let words = queued.words();
             let queued_args = Args::new(&words);
             asked.writes |= writes(data, queued.command, queued_args);
@@ -84,8 +85,8 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
     let may_write = asked.writes || spec.flags.has(Flags::MAY_REPLICATE);
     // The target may have the slot already. Durable writes promise that no read is old.
     let may_wait = may_write || data.commit_point.is_on();
-    let other_port = routing.speaks_otherwise(&session.socket);
-    let verdict = match decide(routing, command, slot, asked, other_port) {
+    let needs_other_port = routing.speaks_otherwise(&session.socket);
+    let verdict = match decide(routing, command, slot, asked, needs_other_port) {
         Verdict::Refused(_) if session.plain.is_some() => judge_plain(routing, session, command, args),
         // A node that has sent the client here may know the next map already. Both would redirect it to each other.
         Verdict::Refused(_) if data.drivers().await_newer_map() => Verdict::Held,
@@ -157,7 +158,7 @@ pub fn slots_of(session: &Session, command: &Command, args: Args<'_>) -> SlotSet
     if command.spec.special != Special::Exec {
         return SlotSet::of_keys(routed_keys(command, args).into_iter().map(|index| args.at(index)));
     }
-    let queue = session.queued().iter();
+    let queue = session.queued_commands().iter();
     SlotSet::of_keys(queue.flat_map(|queued| {
         let words = queued.words();
         routed_keys(queued.command, Args::new(&words)).into_iter().map(move |index| words[index])
@@ -282,12 +283,12 @@ pub fn routed_otherwise(spec: &Spec) -> Option<Keys> {
     }
 }
 
-/// `other_port` is [`Routing::speaks_otherwise`].
-fn decide(routing: &Routing, command: &Command, slot: Slot, asked: Asked, other_port: bool) -> Verdict {
+/// `needs_other_port` is [`Routing::speaks_otherwise`].
+fn decide(routing: &Routing, command: &Command, slot: Slot, asked: Asked, needs_other_port: bool) -> Verdict {
     let number = slot.index() as u16;
     let is_pubsub = command.spec.flags.has(Flags::PUBSUB);
     if routing.map.owner(number).is_none() {
-        return Verdict::Refused(routing.unserved(number, other_port));
+        return Verdict::Refused(routing.unserved(number, needs_other_port));
     }
     if !routing.map.is_ok {
         let is_allowed = if is_pubsub { routing.pubsub_when_down } else { routing.reads_when_down };
@@ -306,7 +307,7 @@ fn decide(routing: &Routing, command: &Command, slot: Slot, asked: Asked, other_
         Route::Here => Verdict::Here,
         Route::HereIfPresent if is_pubsub => Verdict::Here,
         Route::HereIfPresent => Verdict::IfPresent,
-        elsewhere => Verdict::Refused(error(routing, number, elsewhere, other_port)),
+        elsewhere => Verdict::Refused(error(routing, number, elsewhere, needs_other_port)),
     }
 }
 
@@ -319,19 +320,19 @@ pub fn absent<'k>(
     keys: impl Iterator<Item = &'k [u8]>,
 ) -> Option<CommandError> {
     let mut slot = 0;
-    let mut count = 0;
-    let mut present = 0;
+    let mut key_count = 0;
+    let mut present_count = 0;
     for key in keys {
         slot = Slot::of(key).index() as u16;
-        count += 1;
+        key_count += 1;
         if view.peek(session.db, key).is_some() {
-            present += 1;
+            present_count += 1;
         }
     }
-    if count == 0 || !routing.map.is_moving(slot) {
+    if key_count == 0 || !routing.map.is_moving(slot) {
         return None;
     }
-    match routing.map.route_moving(slot, count, present) {
+    match routing.map.route_moving(slot, key_count, present_count) {
         Route::Here => None,
         elsewhere => Some(error(routing, slot, elsewhere, routing.speaks_otherwise(&session.socket))),
     }
@@ -365,7 +366,7 @@ pub fn absent_exclusively(
 ) -> Option<CommandError> {
     let routing = published.cluster.as_ref().filter(|routing| routing.map.has_moving())?;
     if matches!(session.kind, Kind::Primary | Kind::Importer)
-        || looks_itself(command)
+        || checks_its_own_keys(command)
         || command.spec.special == Special::Migrate
     {
         return None;
@@ -384,7 +385,7 @@ fn absent_of_any(
     if command.spec.special != Special::Exec {
         return absent(routing, view, session, command.spec.keys_of(args));
     }
-    let queue = session.queued().iter();
+    let queue = session.queued_commands().iter();
     let keys: Vec<&[u8]> = queue
         .flat_map(|queued| {
             let words = queued.words();
@@ -396,7 +397,7 @@ fn absent_of_any(
 }
 
 /// Whether a command checks for its keys itself, under its own locks.
-pub fn looks_itself(command: &Command) -> bool {
+pub fn checks_its_own_keys(command: &Command) -> bool {
     matches!(command.runner, Runner::Data(_))
 }
 
@@ -404,14 +405,14 @@ pub fn looks_itself(command: &Command) -> bool {
 pub const NOT_LOCAL: CommandError =
     CommandError::text("ERR Script attempted to access a non local key in a cluster node");
 
-/// The error if a script may not call a command with these keys. `single` is set if all of the script's keys must be in
+/// The error if a script may not call a command with these keys. `script_slot` is set if all of the script's keys must be in
 /// one slot; it holds the slot of those used so far.
 pub fn elsewhere_for_script(
     routing: &Routing,
     session: &Session,
     command: &Command,
     args: Args<'_>,
-    single: Option<&mut Option<Slot>>,
+    script_slot: Option<&mut Option<Slot>>,
 ) -> Option<CommandError> {
     const CROSS: CommandError =
         CommandError::text("ERR Script attempted to access keys that do not hash to the same slot");
@@ -445,9 +446,8 @@ pub fn elsewhere_for_script(
         Route::Here | Route::HereIfPresent => {}
         _ => return Some(NOT_LOCAL),
     }
-    let script_slot = single?;
-    let first = *script_slot.get_or_insert(slot);
-    if slot == first { None } else { Some(CROSS) }
+    let first_slot = *script_slot?.get_or_insert(slot);
+    if slot == first_slot { None } else { Some(CROSS) }
 }
 
 /// Unblocks the clients that wait for keys which another node serves now, and all clients if the cluster is down.
@@ -469,7 +469,7 @@ pub fn after_change(data: &Arc<Data>) {
             Some(node) => Route::Moved(node),
             None => Route::Unserved,
         };
-        let other_port = is_encrypted != routing.encrypted;
-        Some(error(routing, number, route, other_port))
+        let needs_other_port = is_encrypted != routing.encrypted;
+        Some(error(routing, number, route, needs_other_port))
     });
 }

@@ -37,7 +37,7 @@ use crate::data::txn::intents;
 
 /// A script may read more than its client may get: more by all memory in use, and by this many bytes. A buffer that
 /// doubles takes up to three times its length, until the allocator returns the earlier ones.
-const BEYOND_LIMIT: usize = 16 << 20;
+const BEYOND_LIMIT_BYTES: usize = 16 << 20;
 const TOO_LONG: CommandError =
     CommandError::text("ERR The reply to this command is far beyond the client's output limit. Ask for less at a time");
 /// A shutdown stops a script that has run for this time, even if `busy-reply-threshold` is longer.
@@ -79,39 +79,39 @@ pub struct ScriptHost<'h, 'b> {
     pub keys: Keys<'h, 'b>,
     /// The command that runs the script (EVAL, FCALL ...).
     call: Args<'h>,
-    pub declared: SlotSet,
+    pub declared_slots: SlotSet,
     pub rules: Rules,
     pub run: Arc<Run>,
     net: Option<&'h mut Net>,
     /// Most bytes in the reply to one of the script's commands.
-    limit: usize,
+    reply_limit: usize,
     pub state: State,
 }
 
 /// The part of the host that changes while the script runs.
 pub struct State {
-    started: Instant,
-    began: Mono,
+    started_at: Instant,
+    request_began_at: Mono,
     /// The value of `busy-reply-threshold`.
-    threshold: Duration,
+    busy_threshold: Duration,
     /// Set once the script has run for longer than that.
     busy: Option<Busy>,
     /// When this thread last served its other clients.
-    looked_at: Option<Instant>,
+    served_others_at: Option<Instant>,
     readers: Readers,
-    wrote: bool,
+    has_written: bool,
     /// Memory was over `maxmemory` when the script began, and nothing could be evicted.
     short_of_memory: bool,
     /// The slot of the script's keys, in a cluster.
     slot: Option<Slot>,
     /// The script has to run again, with exclusive access.
-    pub again: bool,
+    pub must_run_again: bool,
     /// It has to run again on several shards.
-    pub spans: bool,
+    pub spans_shards: bool,
     /// A shutdown has stopped the script, and its changes can be taken back.
     pub is_aborted: bool,
     /// The script has done nothing so far that needs exclusive access.
-    pub harmless: bool,
+    pub is_harmless: bool,
     held_back: HeldBack,
 }
 
@@ -120,7 +120,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
     pub fn new(
         cx: &'h mut Cx<'_, 'b>,
         call: Args<'h>,
-        declared: SlotSet,
+        declared_slots: SlotSet,
         rules: Rules,
         run: Arc<Run>,
     ) -> Option<ScriptHost<'h, 'b>> {
@@ -128,17 +128,17 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             Access::Active(member) => {
                 let data = cx.data;
                 let gives_up = || cx.origin == Origin::Client && data.scripts.is_busy();
-                let mut view = member.view_unless(declared.clone(), cx.scope, gives_up)?;
+                let mut view = member.view_unless(declared_slots.clone(), cx.scope, gives_up)?;
                 view.keep_undo();
                 Keys::Held(view)
             }
             Access::Exclusive(exclusive) => Keys::Exclusive(exclusive),
             Access::Withheld => Keys::Remote,
         };
-        let slot = declared.iter().next();
+        let slot = declared_slots.iter().next();
         // As for every other request, memory that is about to be freed counts as room.
-        let short_of_memory = cx.local.published.memory.max > 0 && cx.local.no_room;
-        let limit = cx.limit.saturating_add(BEYOND_LIMIT + cx.data.memory.used() as usize);
+        let short_of_memory = cx.local.published.memory.max > 0 && cx.local.is_out_of_memory;
+        let reply_limit = cx.output_limit.saturating_add(BEYOND_LIMIT_BYTES + cx.data.memory.used() as usize);
         cx.session.protocol = Protocol::Resp2;
         Some(ScriptHost {
             data: cx.data,
@@ -149,36 +149,36 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             now: None,
             keys,
             call,
-            declared,
+            declared_slots,
             rules,
             run,
             net: cx.net.as_deref_mut(),
-            limit,
+            reply_limit,
             state: State {
-                started: Instant::now(),
-                began: cx.now.mono,
-                threshold: cx.data.config.load().busy_reply_threshold.0,
+                started_at: Instant::now(),
+                request_began_at: cx.now.mono,
+                busy_threshold: cx.data.config.load().busy_reply_threshold.0,
                 busy: None,
-                looked_at: None,
+                served_others_at: None,
                 readers: Readers::All,
-                wrote: false,
+                has_written: false,
                 short_of_memory,
                 slot,
-                again: false,
-                spans: false,
+                must_run_again: false,
+                spans_shards: false,
                 is_aborted: false,
-                harmless: true,
+                is_harmless: true,
                 held_back: HeldBack::default(),
             },
         })
     }
 
     /// Postpones the script if a transaction over shards has locked one of the slots that it holds. Returns whether it did.
-    pub fn meets_intent(&mut self) -> bool {
+    pub fn postpone_if_locked(&mut self) -> bool {
         if !matches!(self.keys, Keys::Held(_)) {
             return false;
         }
-        let held_slots = || self.declared.clone();
+        let held_slots = || self.declared_slots.clone();
         intents::postpones(self.data, &self.local.published, self.client, &mut self.session, held_slots)
     }
 
@@ -187,7 +187,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
     fn abort(&mut self) -> Stop {
         match self.keys {
             Keys::Held(_) => self.state.is_aborted = true,
-            Keys::Exclusive(_) if self.state.wrote => self.data.drivers().exit_in_script(),
+            Keys::Exclusive(_) if self.state.has_written => self.data.drivers().exit_in_script(),
             Keys::Exclusive(_) | Keys::Remote => {}
         }
         Stop::Shutdown
@@ -202,8 +202,8 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
     }
 
     /// Publishes everything that was held back.
-    pub fn reveal(&mut self) {
-        self.state.held_back.reveal(self.data, self.local, self.session.durability.waits);
+    pub fn reveal_held_back(&mut self) {
+        self.state.held_back.reveal(self.data, self.local, self.session.durability.waits_for_replicas);
     }
 
     /// Marks a slow script as busy, and regularly serves the other clients of this thread.
@@ -213,35 +213,35 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             crate::os::log::warning(&format!(
                 "Slow script detected: still in execution after {} milliseconds. You can try killing the script using \
                  the {} command.",
-                self.state.started.elapsed().as_millis(),
+                self.state.started_at.elapsed().as_millis(),
                 if self.run.kind() == Kind::Function { "FUNCTION KILL" } else { "SCRIPT KILL" },
             ));
             let script = BusyScript {
                 kind: self.run.kind(),
                 name: self.call.at(1).to_vec(),
                 words: self.call.words().iter().map(|word| word.to_vec()).collect(),
-                since: self.state.started,
+                since: self.state.started_at,
             };
             self.state.busy = Some(Busy::begin(Arc::clone(self.data), Arc::clone(&self.run), script));
         }
-        let is_time = self.state.looked_at.is_none_or(|at| at.elapsed() >= Duration::from_millis(20));
+        let is_time = self.state.served_others_at.is_none_or(|at| at.elapsed() >= Duration::from_millis(20));
         if let Some(net) = &mut self.net
             && is_time
         {
             let now = self.data.now();
             net.serve_busy(self.data, self.session.neighbours(), self.local, self.scope, now);
-            self.state.looked_at = Some(Instant::now());
+            self.state.served_others_at = Some(Instant::now());
         }
     }
 
     /// Shows the command that runs the script to MONITOR, before the script's own commands.
-    pub fn show(&mut self, command: &'static Command, args: Args<'_>, origin: Origin) {
+    pub fn show_to_monitors(&mut self, command: &'static Command, args: Args<'_>, origin: Origin) {
         if self.data.monitors.any() {
             let line = monitors::line(&self.session, command, args, origin);
             if matches!(self.keys, Keys::Held(_)) {
-                self.state.held_back.lines.push(line);
+                self.state.held_back.monitor_lines.push(line);
             } else if let Some(trial) = &mut self.local.trial {
-                trial.held_back.lines.push(line);
+                trial.held_back.monitor_lines.push(line);
             } else {
                 self.data.monitors.send(self.data, &line);
             }
@@ -249,7 +249,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
     }
 
     /// Finds the command that `args` name, and checks that the script may call it.
-    fn permit(&mut self, args: Args<'_>) -> Result<&'static Command, CommandError> {
+    fn permitted_command(&mut self, args: Args<'_>) -> Result<&'static Command, CommandError> {
         let command = match resolve(args) {
             Ok(command) => command,
             Err(error) => {
@@ -263,7 +263,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
                 return Err(CommandError::text(text));
             }
         };
-        if let Some(error) = self.deny(command, args).or_else(|| self.refuse(command)) {
+        if let Some(error) = self.acl_error(command, args).or_else(|| self.refusal(command)) {
             self.local.stats.rejected(command);
             return Err(error);
         }
@@ -271,7 +271,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
     }
 
     /// The error if the ACL rules of the script's client forbid the command.
-    fn deny(&self, command: &'static Command, args: Args<'_>) -> Option<CommandError> {
+    fn acl_error(&self, command: &'static Command, args: Args<'_>) -> Option<CommandError> {
         if self.session.unrestricted {
             return None;
         }
@@ -279,7 +279,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         Some(guard::explain(self.data, self.client, &self.session, command, args, refusal, Context::Lua))
     }
 
-    fn refuse(&self, command: &'static Command) -> Option<CommandError> {
+    fn refusal(&self, command: &'static Command) -> Option<CommandError> {
         let flags = command.spec.flags;
         let writes = flags.has(Flags::WRITE);
         if flags.has(Flags::NO_SCRIPT) && !self.data.knobs.disable_deny_scripts.load(Ordering::Relaxed) {
@@ -296,13 +296,13 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         }
         // A script that has begun to write may continue.
         if writes
-            && !self.state.wrote
+            && !self.state.has_written
             && let Some(error) = gates::refuse_write(self.data, published, command, writes)
         {
             return Some(error);
         }
         let lacks_memory = self.state.short_of_memory && !self.rules.allow_oom;
-        if lacks_memory && !self.state.wrote && flags.has(Flags::DENY_OOM) {
+        if lacks_memory && !self.state.has_written && flags.has(Flags::DENY_OOM) {
             return Some(gates::OUT_OF_MEMORY);
         }
         if published.refuses_stale() && !flags.has(Flags::STALE) {
@@ -313,13 +313,13 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
 
     /// The error if another node of the cluster serves the command's keys.
     #[cold]
-    fn elsewhere(&mut self, command: &'static Command, args: Args<'_>) -> Option<CommandError> {
+    fn routing_error(&mut self, command: &'static Command, args: Args<'_>) -> Option<CommandError> {
         let routing = Arc::clone(self.local.published.cluster.as_ref()?);
         if self.session.kind == client::Kind::Primary {
             return None;
         }
-        let single = if self.rules.single_slot { Some(&mut self.state.slot) } else { None };
-        if let Some(error) = route::elsewhere_for_script(&routing, &self.session, command, args, single) {
+        let script_slot = if self.rules.single_slot { Some(&mut self.state.slot) } else { None };
+        if let Some(error) = route::elsewhere_for_script(&routing, &self.session, command, args, script_slot) {
             return Some(error);
         }
         // A script has exclusive access if its slot is being migrated.
@@ -330,10 +330,10 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
     }
 
     /// Whether the script could run a command while other threads run too.
-    fn stays_within(&mut self, command: &'static Command, args: Args<'_>) -> bool {
+    fn check_stays_within(&mut self, command: &'static Command, args: Args<'_>) -> bool {
         let spec = command.spec;
         match command.runner {
-            Runner::Data(_) => self.stays_within_slots(command, args),
+            Runner::Data(_) => self.check_stays_within_slots(command, args),
             Runner::Server => {
                 let is_inert = spec.flags.has(Flags::NO_EFFECT) && spec.keys.is_empty();
                 is_inert || matches!(spec.split, Split::Message { .. })
@@ -342,23 +342,23 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         }
     }
 
-    /// The same for a data command: it needs only the declared slots, and can be taken back. Also sets `spans`.
+    /// The same for a data command: it needs only the declared slots, and can be taken back. Also sets `spans_shards`.
     #[inline]
-    fn stays_within_slots(&mut self, command: &'static Command, args: Args<'_>) -> bool {
+    fn check_stays_within_slots(&mut self, command: &'static Command, args: Args<'_>) -> bool {
         let spec = command.spec;
         let db = self.session.db;
         let published = &self.local.published;
         let reaches_far = spec.flags.has(Flags::WALKS) || spec.needs_exclusive(args);
         let may_span = !published.fast_path && intents::may_span(published, &self.session);
         let slots = SlotSet::of_keys(spec.keys_of(args));
-        self.state.spans = if may_span {
+        self.state.spans_shards = if may_span {
             let has_known_keys = !reaches_far && !spec.keys.is_empty();
             let is_local = has_known_keys && slots.iter().all(|slot| trial::is_here(published, slot));
             !is_local
         } else {
             false
         };
-        if reaches_far || self.state.spans || !self.declared.covers(&slots) {
+        if reaches_far || self.state.spans_shards || !self.declared_slots.covers(&slots) {
             return false;
         }
         if !spec.flags.has(Flags::WRITE) {
@@ -377,11 +377,11 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         let db = self.session.db;
         let Keys::Held(view) = &mut self.keys else { unreachable!("the caller has checked") };
         let protocol = self.session.protocol;
-        let limit = self.limit;
-        let job = Job { spec: command.spec, run, args, db, protocol, origin: Origin::Script, limit };
+        let output_limit = self.reply_limit;
+        let job = Job { spec: command.spec, run, args, db, protocol, origin: Origin::Script, output_limit };
         let end = run_data(view, self.local, &job, reply);
         view.end_inverses();
-        self.state.held_back.dirty += self.local.effects.dirty();
+        self.state.held_back.change_count += self.local.effects.dirty();
         self.local.effects.restrict(self.state.readers, db, args.words());
         if self.session.tracking.is_some() {
             tracking::remember(view, self.client, &self.session, command, args);
@@ -424,7 +424,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
     fn context<'c>(&'c mut self, command: &'static Command, out: &'c mut Vec<u8>) -> Cx<'c, 'b> {
         let now = match command.runner {
             Runner::Server => *self.now.get_or_insert_with(|| self.data.now()),
-            _ => Now { mono: self.state.began, unix: self.scope.now },
+            _ => Now { mono: self.state.request_began_at, unix: self.scope.now },
         };
         let access = match &mut self.keys {
             Keys::Held(_) | Keys::Remote => Access::Withheld,
@@ -439,7 +439,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             local: self.local,
             net: None,
             out,
-            limit: self.limit,
+            output_limit: self.reply_limit,
             now,
             origin: Origin::Script,
             command,
@@ -458,16 +458,16 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             run_nested(&mut cx, command, args, Origin::Script, readers);
             return;
         }
-        let started = self.local.ticker.now();
+        let started_at = self.local.ticker.now();
         let verdict = match command.runner {
             Runner::Data(run) => self.run_held(command, run, args, reply),
             Runner::Server | Runner::Container => self.run_without_data(command, args, reply),
         };
-        let elapsed = self.local.ticker.since(started);
-        self.state.held_back.count(self.local, command, elapsed, verdict);
-        slow::note(self.data, &self.session, self.local, command, args, elapsed);
+        let nanos = self.local.ticker.since(started_at);
+        self.state.held_back.count_call(self.local, command, nanos, verdict);
+        slow::note(self.data, &self.session, self.local, command, args, nanos);
         if monitors::shows(self.data, command) {
-            self.state.held_back.lines.push(monitors::line(&self.session, command, args, Origin::Script));
+            self.state.held_back.monitor_lines.push(monitors::line(&self.session, command, args, Origin::Script));
         }
     }
 }
@@ -475,7 +475,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
 impl Host for ScriptHost<'_, '_> {
     fn call(&mut self, argv: &[&[u8]], reply: &mut Vec<u8>) {
         let args = Args::new(argv);
-        let command = match self.permit(args) {
+        let command = match self.permitted_command(args) {
             Ok(command) => command,
             Err(error) => {
                 write_error(reply, 0, &error, &self.local.stats);
@@ -484,29 +484,32 @@ impl Host for ScriptHost<'_, '_> {
         };
         if !self.local.published.fast_path
             && !intents::may_span(&self.local.published, &self.session)
-            && let Some(error) = self.elsewhere(command, args)
+            && let Some(error) = self.routing_error(command, args)
         {
             self.local.stats.rejected(command);
             write_error(reply, 0, &error, &self.local.stats);
             return;
         }
-        if self.state.harmless && !self.stays_within(command, args) {
-            self.state.harmless = false;
-            self.state.again = matches!(self.keys, Keys::Held(_));
+        if self.state.is_harmless {
+            let stays_within = self.check_stays_within(command, args);
+            if !stays_within {
+                self.state.is_harmless = false;
+                self.state.must_run_again = matches!(self.keys, Keys::Held(_));
+            }
         }
-        if command.spec.flags.has(Flags::WRITE) && !self.state.again && !matches!(self.keys, Keys::Remote) {
+        if command.spec.flags.has(Flags::WRITE) && !self.state.must_run_again && !matches!(self.keys, Keys::Remote) {
             // A script that was killed a moment ago ends at its next check.
             let may_write = self.run.may_write();
             if may_write {
-                self.state.wrote = true;
+                self.state.has_written = true;
             }
         }
-        if self.state.again || self.run.is_killed() {
+        if self.state.must_run_again || self.run.is_killed() {
             reply.extend_from_slice(b"-ERR the script ends here\r\n");
             return;
         }
         self.run(command, args, reply);
-        if reply.len() > self.limit {
+        if reply.len() > self.reply_limit {
             write_error(reply, 0, &TOO_LONG, &self.local.stats);
             reply.shrink_to_fit();
             // The next such reply would not reuse the freed pages, and add its own.
@@ -517,9 +520,9 @@ impl Host for ScriptHost<'_, '_> {
     }
 
     fn call_unread(&mut self, argv: &[&[u8]], reply: &mut Vec<u8>) {
-        self.local.is_unread = true;
+        self.local.is_reply_unread = true;
         self.call(argv, reply);
-        self.local.is_unread = false;
+        self.local.is_reply_unread = false;
     }
 
     fn set_protocol(&mut self, protocol: Protocol) {
@@ -547,7 +550,7 @@ impl Host for ScriptHost<'_, '_> {
     }
 
     fn should_stop(&mut self) -> Option<Stop> {
-        if self.state.again || self.local.trial.as_ref().is_some_and(|trial| trial.is_stopped()) {
+        if self.state.must_run_again || self.local.trial.as_ref().is_some_and(|trial| trial.is_stopped()) {
             return Some(Stop::Again);
         }
         if let Some(remote) = &self.local.remote {
@@ -557,11 +560,11 @@ impl Host for ScriptHost<'_, '_> {
             }
             return remote.is_over().then_some(Stop::Again);
         }
-        let elapsed = self.state.started.elapsed();
+        let elapsed = self.state.started_at.elapsed();
         if elapsed < progress::SCRIPT_MAX {
             self.local.stats.steps.add(1);
         }
-        if elapsed >= self.state.threshold {
+        if elapsed >= self.state.busy_threshold {
             self.be_busy();
         }
         if self.run.is_killed() {

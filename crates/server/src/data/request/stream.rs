@@ -44,12 +44,12 @@ const DRAINS_FOR: Duration = Duration::from_secs(1);
 /// wait: the old primary has held its writes back, and we have its whole stream.
 const DRAINED_AFTER: Duration = Duration::from_millis(50);
 /// Bytes to read at once from the rest of the stream.
-const PIECE: usize = 64 << 10;
+const PIECE_BYTES: usize = 64 << 10;
 /// The least and the most bytes of the stream to read before they are applied.
-const READ_AHEAD_MIN: u64 = 1 << 20;
-const READ_AHEAD_MAX: u64 = 64 << 20;
+const READ_AHEAD_MIN_BYTES: u64 = 1 << 20;
+const READ_AHEAD_MAX_BYTES: u64 = 64 << 20;
 /// They may take this part of `maxmemory`. Their buffer can be four times as large while it grows.
-const READ_AHEAD_PART: u64 = 32;
+const READ_AHEAD_DIVISOR: u64 = 32;
 /// Interval at which the replication machine hears that the stream flows.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -62,7 +62,7 @@ pub fn request(thread: &mut Thread, client: &Arc<Client>, words: &[&[u8]], raw: 
         append(data, &mut session, raw, Matter::Aside);
         return Step::Done;
     }
-    let may_apply = check_form(data, raw, &mut session);
+    let may_apply = ensure_array_form(data, raw, &mut session);
     if !may_apply {
         return Step::Done;
     }
@@ -165,7 +165,7 @@ fn apply_exclusively(
         append(data, &mut session, raw, Matter::Aside);
         return;
     }
-    let may_apply = check_form(data, raw, &mut session);
+    let may_apply = ensure_array_form(data, raw, &mut session);
     if !may_apply {
         return;
     }
@@ -184,7 +184,7 @@ fn apply_exclusively(
 fn read_more(socket: &Socket, input: &mut Vec<u8>, timeout: Duration) -> bool {
     // The second try follows the wait.
     for _ in 0..2 {
-        input.reserve(PIECE);
+        input.reserve(PIECE_BYTES);
         match socket.read_behind(input) {
             Ok(0) => return false,
             Ok(_) => return true,
@@ -209,11 +209,11 @@ pub fn give_up(data: &Arc<Data>, session: &mut Session, failure: Failure) {
     session.closing = Some(Closing::Now);
     let Some(upstream) = &mut session.upstream else { return };
     // The beginning of a transaction was not applied either.
-    upstream.held = Vec::new();
-    upstream.selects = Vec::new();
+    upstream.open_transaction = Vec::new();
+    upstream.select_offsets = Vec::new();
     let link = upstream.link;
-    let Failure { why, partly } = failure;
-    data.drivers().submit(Input::Replica(replica::Input::Unapplied { link, why, partly }));
+    let Failure { why, is_partly_done } = failure;
+    data.drivers().submit(Input::Replica(replica::Input::Unapplied { link, why, partly: is_partly_done }));
 }
 
 /// Ends the link because the primary has sent bytes that are no request.
@@ -275,7 +275,7 @@ fn is_getack(words: &[&[u8]]) -> bool {
 /// Ends the link unless a request is an array, as every request of a primary is. Returns whether the link is still open.
 /// These very bytes go into our replication log, and so into the append-only file and to our replicas, which could not
 /// read another form there.
-fn check_form(data: &Arc<Data>, raw: &[u8], session: &mut Session) -> bool {
+fn ensure_array_form(data: &Arc<Data>, raw: &[u8], session: &mut Session) -> bool {
     if session.closing.is_some() {
         return false;
     }
@@ -292,88 +292,88 @@ pub fn append(data: &Data, session: &mut Session, raw: &[u8], matter: Matter) {
     let db = session.db;
     let in_transaction = session.transaction.is_some();
     let Some(upstream) = &mut session.upstream else { return };
-    if in_transaction || !upstream.held.is_empty() {
+    if in_transaction || !upstream.open_transaction.is_empty() {
         if matter == Matter::Select {
-            upstream.selects.push(upstream.held.len());
+            upstream.select_offsets.push(upstream.open_transaction.len());
         }
-        upstream.held.extend_from_slice(raw);
+        upstream.open_transaction.extend_from_slice(raw);
     }
     if in_transaction {
         return;
     }
-    if upstream.held.is_empty() {
+    if upstream.open_transaction.is_empty() {
         match matter {
             Matter::Data => data.replog.append_raw(raw),
             Matter::Select => data.replog.append_selecting(raw, &[0], db),
             Matter::Aside => data.replog.append_aside(raw),
         };
     } else {
-        data.replog.append_selecting(&upstream.held, &upstream.selects, db);
-        upstream.held = Vec::new();
-        upstream.selects = Vec::new();
+        data.replog.append_selecting(&upstream.open_transaction, &upstream.select_offsets, db);
+        upstream.open_transaction = Vec::new();
+        upstream.select_offsets = Vec::new();
     }
     data.stream.select(db);
 }
 
 /// Reads the stream from the socket until it is empty or enough is buffered. Only the thread that owns the client may call
-/// this. It provides `room`, a buffer to read into.
+/// this. It provides `buffer` to read into.
 ///
-/// Returns whether the buffer is full. Then the socket may have more bytes, for which no event comes.
+/// Returns whether enough is buffered. Then the socket may have more bytes, for which no event comes.
 pub fn read_ahead(
     data: &Arc<Data>,
     session: &mut Session,
     local: &Local,
     now: Now,
-    room: &mut [u8],
+    buffer: &mut [u8],
     side: PeerSide,
 ) -> bool {
     let Some(upstream) = &mut session.upstream else { return false };
-    let most = match local.published.memory.max {
-        0 => READ_AHEAD_MAX,
-        max => (max / READ_AHEAD_PART).clamp(READ_AHEAD_MIN, READ_AHEAD_MAX),
+    let max_unapplied = match local.published.memory.max {
+        0 => READ_AHEAD_MAX_BYTES,
+        max => (max / READ_AHEAD_DIVISOR).clamp(READ_AHEAD_MIN_BYTES, READ_AHEAD_MAX_BYTES),
     };
-    let most = upstream.unapplied.room(most as usize);
-    let mut came = 0;
-    while !upstream.ended && upstream.unapplied.len() < most {
-        match (&session.socket).read(room) {
+    let max_unapplied = upstream.unapplied.room(max_unapplied as usize);
+    let mut read_len = 0;
+    while !upstream.has_ended && upstream.unapplied.len() < max_unapplied {
+        match (&session.socket).read(buffer) {
             Ok(count @ 1..) => {
-                upstream.unapplied.push(&room[..count]);
-                came += count;
+                upstream.unapplied.push(&buffer[..count]);
+                read_len += count;
                 local.stats.reads.add(1);
                 // A short read means that the socket is empty, and that the next bytes raise a new event. The end of
                 // the connection raises none if it came together with these bytes.
-                if count < room.len() && side == PeerSide::Open {
+                if count < buffer.len() && side == PeerSide::Open {
                     break;
                 }
             }
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-            Ok(0) | Err(_) => upstream.ended = true,
+            Ok(0) | Err(_) => upstream.has_ended = true,
         }
     }
-    if came > 0 {
-        session.traffic.bytes_in += came as u64;
+    if read_len > 0 {
+        session.traffic.bytes_in += read_len as u64;
         session.active_at = now.mono;
-        data.replicas.traffic.received.fetch_add(came as u64, Ordering::Relaxed);
-        if now.mono.since(upstream.noted_at) >= REPORT_INTERVAL {
-            upstream.noted_at = now.mono;
+        data.replicas.traffic.received.fetch_add(read_len as u64, Ordering::Relaxed);
+        if now.mono.since(upstream.reported_alive_at) >= REPORT_INTERVAL {
+            upstream.reported_alive_at = now.mono;
             data.drivers().submit(Input::Replica(replica::Input::Heard { link: upstream.link, read: 0 }));
         }
     }
     note_unapplied(data, upstream);
-    !upstream.ended && upstream.unapplied.len() >= most
+    !upstream.has_ended && upstream.unapplied.len() >= max_unapplied
 }
 
 /// Tells our primary how much of its stream we have. Its clients wait for that with `sync-replication`, so it can't wait
 /// for the next regular acknowledgement.
 pub fn acknowledge(data: &Data, session: &mut Session) {
     let Some(upstream) = &mut session.upstream else { return };
-    let applied = data.commit_point.acknowledgeable(data, data.replog.end());
-    let fsynced = if data.disk.follows() { data.drivers().durable_offset() } else { None };
-    if applied == upstream.acked {
+    let applied = data.commit_point.acknowledgeable_offset(data, data.replog.end());
+    let fsynced = if data.disk.follows_log() { data.drivers().durable_offset() } else { None };
+    if applied == upstream.acked_offset {
         return;
     }
-    upstream.acked = applied;
+    upstream.acked_offset = applied;
     let mut request = Vec::new();
     ToPrimary::Ack { applied, fsynced }.encode(&mut request);
     let written = (&session.socket).write(&request).unwrap_or(0);
@@ -385,7 +385,7 @@ pub fn acknowledge(data: &Data, session: &mut Session) {
 
 /// Publishes for INFO how many bytes of the stream were read and not applied yet.
 pub fn note_unapplied(data: &Data, upstream: &Upstream) {
-    data.stream.unapplied.store(upstream.unapplied.len() as u64, Ordering::Relaxed);
+    data.stream.unapplied_bytes.store(upstream.unapplied.len() as u64, Ordering::Relaxed);
 }
 
 /// How keys expire for requests of the stream: only the primary decides that.

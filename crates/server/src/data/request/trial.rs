@@ -46,16 +46,16 @@ fn conclude(cx: &mut Cx<'_, '_>, trial: Trial) -> bool {
     view.resume_undo(undo.expect("each command returns it"));
     let Some(obstacle) = obstacle else {
         view.keep_changes();
-        held_back.reveal(cx.data, cx.local, cx.session.durability.waits);
+        held_back.reveal(cx.data, cx.local, cx.session.durability.waits_for_replicas);
         return true;
     };
     view.take_back();
     drop(view);
     cx.local.discard_effects();
-    cx.local.ready.clear();
+    cx.local.ready_keys.clear();
     cx.out.truncate(output_before);
     cx.session.db = db_before;
-    cx.local.after = After::Again;
+    cx.local.after_command = After::Again;
     if intents::may_span(&cx.local.published, &cx.session) {
         intents::coordinate(&mut cx.session);
     } else {
@@ -74,8 +74,8 @@ pub fn is_here(published: &Published, slot: Slot) -> bool {
     published.cluster.as_ref().is_none_or(|routing| routing.map.is_ours(number) && !routing.map.is_moving(number))
 }
 
-/// Whether a command of the request may run. If not, it has got a reply that nobody will see.
-pub fn admits(cx: &mut Cx<'_, '_>, command: &Command, args: Args<'_>) -> bool {
+/// Records the slots of a command of the request, and returns whether it may run. If not, it has got a reply that nobody will see.
+pub fn try_admit(cx: &mut Cx<'_, '_>, command: &Command, args: Args<'_>) -> bool {
     let spec = command.spec;
     let may_span = intents::may_span(&cx.local.published, &cx.session);
     let Some(trial) = cx.local.trial.as_deref_mut() else { return true };

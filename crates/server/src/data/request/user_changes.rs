@@ -60,14 +60,14 @@ fn update_user(data: &Data, published: &Published, client: &Client, session: &mu
     let Some(user) = published.users.get(before.name()) else { return false };
     let has_changed = !Arc::ptr_eq(user, before);
     if has_changed {
-        if listens_to_more(session, user) || awaits_more(session, user) {
+        if has_forbidden_subscription(session, user) || awaits_forbidden_request(session, user) {
             return false;
         }
         session.user = Some(Arc::clone(user));
     }
     // The change of another user may still decide whether clients must log in.
-    session.judge(published.needs_auth);
-    *client.limits.lock() = guard::limits_of(session);
+    session.update_unrestricted(published.needs_auth);
+    *client.restricted_user.lock() = guard::restricted_user_of(session);
     if has_changed {
         data.waiters.set_user(client.id, session.user.as_ref());
     }
@@ -75,13 +75,13 @@ fn update_user(data: &Data, published: &Published, client: &Client, session: &mu
 }
 
 /// Whether a client of the plain port waits elsewhere with a request that this user may not send.
-fn awaits_more(session: &Session, user: &User) -> bool {
-    let words: Vec<&[u8]> = session.awaited().iter().map(Vec::as_slice).collect();
+fn awaits_forbidden_request(session: &Session, user: &User) -> bool {
+    let words: Vec<&[u8]> = session.awaited_request().iter().map(Vec::as_slice).collect();
     let command = words.first().and_then(|name| table().find(name));
     command.is_some_and(|command| guard::check(user, command, Args::new(&words)).is_err())
 }
 
 /// Whether a client has a subscription that this user may not have.
-fn listens_to_more(session: &Session, user: &User) -> bool {
+fn has_forbidden_subscription(session: &Session, user: &User) -> bool {
     session.subscriptions.iter().any(|(kind, name)| !user.may_listen(name, kind == Kind::Pattern))
 }

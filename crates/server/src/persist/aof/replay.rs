@@ -21,7 +21,7 @@ use quorate_stdx::{Lineage, Now, Offset, ReplId, Rng};
 use crate::data::clients::client::{Kind, Peer, ReplyMode, Session, Socket};
 use crate::data::clients::sessions::Private;
 use crate::data::memory::defrag;
-use crate::data::request::ahead::{Ahead, TOGETHER, Words};
+use crate::data::request::ahead::{Ahead, GROUP_REQUESTS, Words};
 use crate::data::request::call::{Access, After, Cx, Local};
 use crate::data::request::dispatch;
 use crate::data::request::stream;
@@ -111,8 +111,8 @@ impl<'a, 'b> Player<'a, 'b> {
         let (socket, other_end) = UnixStream::pair()?;
         let mut session = Session::new(Socket::Unix(socket), Peer::Unix(String::new()), storage.mono());
         session.kind = Kind::Primary;
-        session.trust();
-        session.replies = ReplyMode::Off;
+        session.become_superuser();
+        session.reply_mode = ReplyMode::Off;
         let mut scope = storage.published().scope(storage.now().unix, Rng::new(0));
         scope.expiry = stream::EXPIRY;
         Ok(Player {
@@ -223,7 +223,7 @@ impl<'a, 'b> Player<'a, 'b> {
         let mut fresh: Vec<u8> = Vec::new();
         let mut next_settling = at;
         loop {
-            if count.is_multiple_of(TOGETHER as u64) {
+            if count.is_multiple_of(GROUP_REQUESTS as u64) {
                 self.prefetch(reader.input().buffer());
             }
             let item = match reader.next() {
@@ -404,13 +404,13 @@ impl<'a, 'b> Player<'a, 'b> {
                 local: &mut *local,
                 net: None,
                 out: &mut *reply,
-                limit: usize::MAX,
+                output_limit: usize::MAX,
                 now,
                 origin,
                 command,
             }
             .call_at(args, None, key_place);
-            std::mem::take(&mut local.after) == After::Again
+            std::mem::take(&mut local.after_command) == After::Again
         };
         let again = match &mut self.place {
             Place::Exclusive(exclusive) => call(Access::Exclusive(exclusive)),
@@ -425,7 +425,7 @@ impl<'a, 'b> Player<'a, 'b> {
             }
         };
         debug_assert!(!again, "a command with exclusive access never runs again");
-        self.local.flushed.clear();
+        self.local.flushed_databases.clear();
         Ok(())
     }
 }

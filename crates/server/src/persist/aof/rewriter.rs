@@ -377,7 +377,7 @@ fn moment(
     if aof.phase() != phase || current.is_cancelled() {
         return Err(ErrorKind::Interrupted.into());
     }
-    if aof.marks.follows() && !aof.write(storage) {
+    if aof.marks.follows_log() && !aof.write(storage) {
         return Err(io::Error::other("can't write to the append-only file; an earlier log line has the reason"));
     }
     let mut writer = aof.writer.lock();

@@ -257,7 +257,7 @@ fn write_base(storage: &Storage, exclusive: &mut Exclusive<'_>, folder: &Folder,
 
 /// Replaces the dataset by the content of the files (DEBUG LOADAOF). The error is a text for the log.
 pub fn reload(storage: &Arc<Storage>, exclusive: &mut Exclusive<'_>) -> Result<(), String> {
-    if storage.disk.follows() && !storage.aof.write(storage) {
+    if storage.disk.follows_log() && !storage.aof.write(storage) {
         return Err("can't write to the append-only file; an earlier log line has the reason".to_owned());
     }
     let folder = Aof::folder(storage);

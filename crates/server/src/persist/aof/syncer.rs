@@ -42,12 +42,12 @@ impl Syncer {
         let storage = Arc::clone(&self.storage);
         let aof = &storage.aof;
         while !storage.stopping.load(Ordering::Acquire) {
-            if aof.marks.follows() {
+            if aof.marks.follows_log() {
                 self.turn();
             }
-            let due = aof.marks.holds() && aof.marks.durable() < aof.marks.mark(&storage.replog);
+            let due = aof.marks.holds_replies_back() && aof.marks.durable_mark() < aof.marks.end_mark(&storage.replog);
             if !due {
-                std::thread::park_timeout(if aof.marks.follows() {
+                std::thread::park_timeout(if aof.marks.follows_log() {
                     WRITE_CHECK_INTERVAL
                 } else {
                     CHECK_INTERVAL_WITHOUT_FILE
@@ -61,19 +61,19 @@ impl Syncer {
         let aof = &storage.aof;
         let settings = storage.config.load().append_only.clone();
         let mut fine = true;
-        if aof.marks.written.load(Ordering::Acquire) < aof.marks.mark(&storage.replog) {
+        if aof.marks.written_mark.load(Ordering::Acquire) < aof.marks.end_mark(&storage.replog) {
             fine = aof.write(&storage);
         }
-        let is_behind = aof.marks.durable() < aof.marks.written.load(Ordering::Acquire);
+        let is_behind = aof.marks.durable_mark() < aof.marks.written_mark.load(Ordering::Acquire);
         let is_due = match settings.fsync {
             Fsync::Always => is_behind,
             Fsync::EverySecond => is_behind && self.synced_at.elapsed() >= Duration::from_secs(1),
             Fsync::No => false,
         };
         let is_spared = settings.no_fsync_on_rewrite && storage.persistence.is_walking();
-        if fine && is_due && is_spared && aof.marks.holds() {
+        if fine && is_due && is_spared && aof.marks.holds_replies_back() {
             // With `no-appendfsync-on-rewrite`, replies wait only until the log is written.
-            aof.marks.durable.fetch_max(aof.marks.written.load(Ordering::Acquire), Ordering::AcqRel);
+            aof.marks.durable_mark.fetch_max(aof.marks.written_mark.load(Ordering::Acquire), Ordering::AcqRel);
             aof.tell(&storage);
         } else if fine && is_due && !is_spared {
             self.synced_at = Instant::now();
@@ -88,7 +88,7 @@ impl Syncer {
         let aof = &self.storage.aof;
         let failure = aof.failure.lock().clone();
         let Some(failure) = failure else { return };
-        if aof.marks.holds() {
+        if aof.marks.holds_replies_back() {
             log::warning("Can't recover from AOF write error when the AOF fsync policy is 'always'. Exiting...");
             std::process::exit(1);
         }
@@ -107,7 +107,7 @@ impl Aof {
     pub(super) fn sync(&self, storage: &Storage) -> bool {
         let writer = self.writer.lock();
         let Some((files, written)) =
-            writer.as_ref().map(|writer| (writer.unsynced(), self.marks.written.load(Ordering::Acquire)))
+            writer.as_ref().map(|writer| (writer.unsynced(), self.marks.written_mark.load(Ordering::Acquire)))
         else {
             return true;
         };
@@ -120,7 +120,7 @@ impl Aof {
                 if let Some(writer) = &mut *self.writer.lock() {
                     writer.synced(&files);
                 }
-                self.marks.durable.fetch_max(written, Ordering::AcqRel);
+                self.marks.durable_mark.fetch_max(written, Ordering::AcqRel);
                 self.tell(storage);
                 true
             }

@@ -269,16 +269,16 @@ fn marks_go_on_when_the_log_starts_over() {
     let folder = tempfile::tempdir().unwrap();
     let server = started(folder.path());
     log(&server, 0, &["SET", "a", "1"]);
-    let before = server.disk.mark(&server.replog);
+    let before = server.disk.end_mark(&server.replog);
     server.space.join().exclusively(|_| {
         server.aof.before_restart(&server);
         server.replog.restart_at(Offset(7));
         server.aof.after_restart(&server);
     });
-    assert!(server.disk.mark(&server.replog) >= before);
+    assert!(server.disk.end_mark(&server.replog) >= before);
     log(&server, 0, &["SET", "b", "2"]);
     assert!(server.aof.write(&server) && server.aof.sync(&server));
-    assert_eq!(server.disk.durable(), server.disk.mark(&server.replog));
+    assert_eq!(server.disk.durable_mark(), server.disk.end_mark(&server.replog));
     assert_eq!(server.aof.durable_offset(), Some(server.replog.end()));
     let again = started(folder.path());
     assert_eq!(dataset(&again), ["0/a=1", "0/b=2"]);
@@ -314,7 +314,7 @@ fn a_dataset_that_is_replaced_leaves_the_files_as_they_are_until_there_is_anothe
         server.aof.suspend(&server);
         server.replog.close();
     });
-    assert_eq!((server.aof.phase(), server.disk.follows()), (Phase::Awaited, false));
+    assert_eq!((server.aof.phase(), server.disk.follows_log()), (Phase::Awaited, false));
     let path = folder.path().join("appendonly.aof.1.incr.aof");
     assert!(fs::read(&path).unwrap().ends_with(b"$1\r\n1\r\n"), "what had been logged is in the file");
     member.exclusively(|_| {

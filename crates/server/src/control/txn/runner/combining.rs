@@ -139,7 +139,7 @@ fn run_on_copies(
         let place = (cx.session.db, cx.session.protocol, origin);
         let mut writes = None;
         if install(&mut view, cx, copies).is_some() {
-            (_, writes) = store::run_for_writes(&mut view, cx.local, (command, args), place, (cx.out, cx.limit));
+            (_, writes) = store::run_for_writes(&mut view, cx.local, (command, args), place, (cx.out, cx.output_limit));
         }
         drop(view);
         for db in Vec::from_iter(exclusive.space().databases_in_use(false)) {

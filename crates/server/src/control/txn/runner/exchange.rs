@@ -16,7 +16,7 @@ use crate::control::txn::Done;
 use crate::control::txn::query::{Action, Answer, Gate, REPLY_TOO_LONG, SaveStep, Step, borrowed, error_reply};
 use crate::control::txn::sequence::{self, Notes, Sequence, Setting, Source};
 use crate::control::txn::work::source_of;
-use crate::data::forward::placement::saves_all;
+use crate::data::forward::placement::saves_all_shards;
 use crate::data::request::call::{After, Cx, Remote, write_error};
 use crate::data::request::route::named_destination;
 use crate::data::request::slow;
@@ -111,7 +111,7 @@ impl Exchange {
     ) {
         let map = Arc::clone(&self.task.map);
         let start = cx.out.len();
-        let setting = self.setting(&map, (cx.session.db, cx.session.protocol), cx.limit);
+        let setting = self.setting(&map, (cx.session.db, cx.session.protocol), cx.output_limit);
         if self.over.is_none() {
             self.refusal = None;
             self.has_changed = false;
@@ -171,8 +171,8 @@ impl Exchange {
         let is_taken = sequence::takes(&self.task.map, command, args);
         // The answer to a script's first write decides about the gates of all later ones.
         let has_written = matches!(self.source, Source::Script { has_written: true, .. });
-        if is_taken && cx.local.is_unread && self.task.may_batch && has_written && self.swapped.is_empty() {
-            self.add_to_batch(Call::new(command, args), cx.session.db, cx.limit);
+        if is_taken && cx.local.is_reply_unread && self.task.may_batch && has_written && self.swapped.is_empty() {
+            self.add_to_batch(Call::new(command, args), cx.session.db, cx.output_limit);
             cx.reply().null();
             return true;
         }
@@ -185,7 +185,7 @@ impl Exchange {
         let is_ours = is_taken
             || has_keys
             || matches!(spec.split, Split::Shards(_))
-            || (self.source == Source::Client && saves_all(command, args));
+            || (self.source == Source::Client && saves_all_shards(command, args));
         if is_ours {
             self.unless_over(cx, |exchange, cx, setting| {
                 exchange.check_swapped(setting.db, command, args)?;
@@ -290,7 +290,7 @@ fn run_here(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>, orig
     let outer = (std::mem::replace(&mut cx.command, command), std::mem::replace(&mut cx.origin, origin));
     let outcome = cx.run_function(args);
     (cx.command, cx.origin) = outer;
-    let has_failed = std::mem::take(&mut cx.local.after) == After::Failed || outcome.is_err();
+    let has_failed = std::mem::take(&mut cx.local.after_command) == After::Failed || outcome.is_err();
     match (outcome, command.spec.special) {
         (Err(error), _) => write_error(cx.out, start, &error, &cx.local.stats),
         // No replica and no file has the writes of a transaction before its end.
@@ -301,7 +301,7 @@ fn run_here(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>, orig
         (Ok(()), _) => {}
     }
     let nanos = cx.local.ticker.since(started);
-    cx.local.called(command, nanos, if has_failed { Verdict::Failed } else { Verdict::Done });
+    cx.local.count_call(command, nanos, if has_failed { Verdict::Failed } else { Verdict::Done });
     slow::note(cx.data, &cx.session, cx.local, command, args, nanos);
 }
 

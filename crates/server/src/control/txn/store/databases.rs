@@ -37,7 +37,7 @@ pub(super) fn kind_of(request: &[u8]) -> Option<Shards> {
 fn standing(data: &Data, published: &Published) -> impl PartialEq + use<> {
     let map = published.cluster.as_ref().map(|routing| Arc::as_ptr(&routing.map));
     let may_write = published.role == Role::Primary && published.loading == Loading::No && !published.is_paused(true);
-    (data.commit_point.roles(), data.txn.replacements(), map, may_write)
+    (data.commit_point.role_changes(), data.txn.replacements(), map, may_write)
 }
 
 impl Store {
@@ -82,7 +82,7 @@ impl Store {
                         local: &mut self.local,
                         net: None,
                         out: &mut reply,
-                        limit: order.limit,
+                        output_limit: order.limit,
                         now: self.now,
                         origin: Origin::Transaction,
                         command: order.command,
@@ -144,14 +144,25 @@ impl Store {
                 let local = &mut *local;
                 let out = &mut Vec::new();
                 let now = *now;
-                let limit = usize::MAX;
                 // Unlike an effect, a swap must see which keys have expired.
                 let scope = &local.published.scope(now.unix, Rng::new(0));
-                let mut cx =
-                    Cx { data, client, session, access, scope, local, net: None, out, limit, now, origin, command };
+                let mut cx = Cx {
+                    data,
+                    client,
+                    session,
+                    access,
+                    scope,
+                    local,
+                    net: None,
+                    out,
+                    output_limit: usize::MAX,
+                    now,
+                    origin,
+                    command,
+                };
                 run_nested(&mut cx, command, args, origin, Readers::All);
             }
-            ready.append(&mut local.ready);
+            ready.append(&mut local.ready_keys);
             append(data, local, record);
             true
         };
@@ -176,7 +187,7 @@ fn walk(
     let mut run = |args: Args<'_>| {
         let mut reply = Vec::new();
         let job = job(order.command, args, order.db, order.protocol, Origin::Transaction);
-        run_data(view, local, &Job { limit: order.limit, ..job }, &mut reply);
+        run_data(view, local, &Job { output_limit: order.limit, ..job }, &mut reply);
         reply
     };
     let mut reply = Vec::new();

@@ -267,7 +267,7 @@ impl Store {
             let has_failed = matches!(&answer, Answer::Reply { bytes, .. } if bytes.starts_with(b"-"));
             let nanos = self.local.ticker.since(started);
             let verdict = if has_failed { Verdict::Failed } else { Verdict::Done };
-            draft.held_back.count(&self.local, command, nanos, verdict);
+            draft.held_back.count_call(&self.local, command, nanos, verdict);
         }
         Ok(answer)
     }
@@ -318,7 +318,7 @@ impl Store {
                     spec.keys_of(args).next().and_then(|key| version_of(view.peek(db, key).map(|entry| entry.value())));
             }
             view.add_to_drafts();
-            draft.held_back.dirty += dirty;
+            draft.held_back.change_count += dirty;
             has_changed = dirty > 0;
             draft.add(writes.ok_or(MALFORMED)?);
         } else {
@@ -336,7 +336,7 @@ impl Store {
         }
         if self.data.monitors.any() {
             let source = if origin == Origin::Script { "lua".to_owned() } else { address() };
-            draft.held_back.lines.push(monitors::line_from(&source, db, command, args));
+            draft.held_back.monitor_lines.push(monitors::line_from(&source, db, command, args));
         }
         Ok(Answer::Reply { bytes, version, is_untracked, has_changed })
     }
@@ -399,7 +399,7 @@ impl Store {
                 draft.resume(&mut view, &mut self.local, scopes, &SlotSet::One(slot));
                 let is_applied = apply(&mut view, &mut self.local, slot, Db(*db), request);
                 view.add_to_drafts();
-                draft.held_back.dirty += is_applied.then_some(1).ok_or(MALFORMED)?;
+                draft.held_back.change_count += is_applied.then_some(1).ok_or(MALFORMED)?;
             }
             Write::Event { .. } => {}
             Write::Message { channel, is_sharded, .. } => {

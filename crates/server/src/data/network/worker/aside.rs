@@ -22,20 +22,20 @@ impl Worker {
         let Ok(handoff) = ObserverHandoff::of(client, &session) else { return };
         // This succeeds: the poll has known the socket since it connected.
         let _ = session.socket.source().deregister(self.thread.net.poll.registry());
-        session.aside = true;
-        *client.limits.lock() = guard::limits_of(&session);
+        session.is_set_aside = true;
+        *client.restricted_user.lock() = guard::restricted_user_of(&session);
         self.thread.data.pubsub.relocate(&session, Listener { client: client.id, worker: OBSERVERS });
         self.thread.data.mail(OBSERVERS, Mail::Observe(Box::new(handoff)));
     }
 
     /// Serves a client again that the observers' thread has returned.
-    pub(super) fn take_back(&mut self, id: ClientId, back: ReturnHandoff) {
+    pub(super) fn take_back_from_observers(&mut self, id: ClientId, back: ReturnHandoff) {
         // It may have been closed meanwhile.
         let Some(client) = self.thread.client(id) else { return };
         let mut session = self.thread.presence.session(&client);
-        session.aside = false;
+        session.is_set_aside = false;
         self.thread.data.pubsub.relocate(&session, Listener { client: id, worker: client.worker });
-        if back.ended {
+        if back.has_ended {
             self.close(&client);
             return;
         }
@@ -47,7 +47,7 @@ impl Worker {
         session.active_at = self.thread.now.mono;
         session.out.extend_from_slice(&back.out);
         session.input = back.input;
-        self.go_on(&client);
+        self.resume_requests(&client);
         self.read(&client, PeerSide::Open);
     }
 }
@@ -57,15 +57,15 @@ fn is_at_rest(session: &Session) -> bool {
     session.authenticated
         && session.kind == Kind::Normal
         && session.plain.is_none()
-        && session.replies == ReplyMode::On
+        && session.reply_mode == ReplyMode::On
         && session.transaction.is_none()
         && session.watch.is_none()
         && session.tracking.is_none()
         && session.blocked.is_none()
         && session.closing.is_none()
         && session.input.is_empty()
-        && !session.arrived
+        && !session.has_input_in_inbox
         && !session.parser.is_midway()
-        && session.pending() == 0
-        && !session.aside
+        && session.unsent_len() == 0
+        && !session.is_set_aside
 }

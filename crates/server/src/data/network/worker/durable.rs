@@ -6,7 +6,7 @@
 //!
 //! This is the one exit for everything that depends on data. All output of a turn passes [`Worker::hold_replies`] before it is
 //! written: replies, messages, the last output of a connection that closes, and messages for the cluster bus. Output is
-//! *cleared* there or in [`Worker::release`]. Output that is never cleared is removed.
+//! *cleared* there or in [`Worker::release_held_replies`]. Output that is never cleared is removed.
 //!
 //! A client that waits is not served meanwhile, and its next requests stay in its buffer. So its replies keep their
 //! order, and a client that sends without pause is answered once per fsync or acknowledgement.
@@ -51,46 +51,46 @@ impl Worker {
         self.thread.data.commit_point.is_on() || self.thread.local.stats.gauges.cautious.get() > 0
     }
 
-    /// Holds the replies of this turn back if they must wait. `roles` is the number of changes of our role before the turn.
+    /// Holds the replies of this turn back if they must wait. `role_changes` is the number of changes of our role before the turn.
     #[cold]
-    pub(super) fn hold_replies(&mut self, roles: u64) {
+    pub(super) fn hold_replies(&mut self, role_changes: u64) {
         let data = Arc::clone(&self.thread.data);
         if !self.thread.local.bus_messages.is_empty() {
-            self.hold_messages(&data, roles);
+            self.hold_messages(&data, role_changes);
         }
-        let unsynced_mark = mark_to_await(&data).filter(|mark| !data.disk.has(*mark));
-        let by_default = data.commit_point.is_on();
+        let unsynced_mark = disk_mark_to_await(&data).filter(|mark| !data.disk.allows_replies_at(*mark));
+        let waits_by_default = data.commit_point.is_on();
         let may_wait = self.may_await_replicas();
         // A turn without such replies must not count as a use of the lease.
         let uncommitted_end = LazyCell::new(|| end_to_await(&data));
-        if self.writes.is_empty() || (unsynced_mark.is_none() && !may_wait) {
+        if self.clients_to_write.is_empty() || (unsynced_mark.is_none() && !may_wait) {
             return;
         }
         let now = data.mono();
         // A replica in a cluster redirects clients. But replies of this turn may be from its time as the primary.
-        let redirects = data.is_clustered && roles == data.commit_point.roles();
+        let redirects = data.is_clustered && role_changes == data.commit_point.role_changes();
         let leads = self.thread.local.published.role == Role::Primary || redirects;
         let mut ready_clients = Vec::new();
         let mut needs_acks = false;
-        for client in std::mem::take(&mut self.writes) {
+        for client in std::mem::take(&mut self.clients_to_write) {
             let mut session = self.thread.presence.session(&client);
             session.copy_lent();
-            if session.durability.awaits_replicas(by_default) {
+            if session.durability.awaits_replicas(waits_by_default) {
                 close_if_role_lost(&data, &self.thread.local, &mut session, leads);
             }
             // A reply without data may be part of what the replicas need to come back.
-            let awaits_replicas = may_wait && session.durability.awaits_replicas(by_default);
-            let end = if awaits_replicas { *uncommitted_end } else { None };
+            let awaits_replicas = may_wait && session.durability.awaits_replicas(waits_by_default);
+            let commit_offset = if awaits_replicas { *uncommitted_end } else { None };
             // Nor does it wait for the disk: a late vote lets a lease expire, and operators must be able to ask about a hung disk.
-            let mark = if session.durability.awaits_disk() { unsynced_mark } else { None };
-            let must_wait = mark.is_some() || end.is_some();
+            let disk_mark = if session.durability.awaits_disk() { unsynced_mark } else { None };
+            let must_wait = disk_mark.is_some() || commit_offset.is_some();
             let closes_now = session.closing == Some(Closing::Now);
             if must_wait && closes_now {
                 session.take_uncleared();
             }
             if !must_wait || closes_now {
                 if session.durability.held.is_none() {
-                    session.clear_output();
+                    session.mark_output_cleared();
                 }
                 ready_clients.push(client);
                 continue;
@@ -99,15 +99,16 @@ impl Worker {
             session.blocked.get_or_insert(Blocked::OnDisk);
             // Output that comes while a client waits is held back again when the first part has been sent.
             if session.durability.held.is_none() {
-                session.durability.held = Some(data.commit_point.hold(now, mark, end, session.out.len()));
-                self.held.push(Arc::clone(&client));
-                if end.is_some() && !by_default {
+                session.durability.held =
+                    Some(data.commit_point.hold(now, disk_mark, commit_offset, session.out.len()));
+                self.held_clients.push(Arc::clone(&client));
+                if commit_offset.is_some() && !waits_by_default {
                     needs_acks = true;
                 }
             }
             self.enforce_limits(&client);
         }
-        self.writes = ready_clients;
+        self.clients_to_write = ready_clients;
         if needs_acks {
             // Without `sync-replication`, replicas acknowledge writes only once a second by themselves.
             data.drivers().submit(Input::Primary(primary::Input::AcksWanted));
@@ -116,31 +117,31 @@ impl Worker {
     }
 
     /// Holds this turn's messages for the cluster bus back. Drops them if our role has changed during the turn.
-    fn hold_messages(&mut self, data: &Data, roles: u64) {
-        let mark = mark_to_await(data);
+    fn hold_messages(&mut self, data: &Data, role_changes: u64) {
+        let disk_mark = disk_mark_to_await(data);
         let output_len = 0;
-        let held = data.commit_point.hold(data.mono(), mark, Some(data.replog.end()), output_len);
+        let held = data.commit_point.hold(data.mono(), disk_mark, Some(data.replog.end()), output_len);
         let messages = std::mem::take(&mut self.thread.local.bus_messages);
-        if roles == data.commit_point.roles() {
+        if role_changes == data.commit_point.role_changes() {
             self.held_messages.push_back(TurnMessages { held, messages });
-            self.await_release(mark);
+            self.await_release(disk_mark);
         }
     }
 
-    /// Arranges that this thread hears when replies can be sent. `mark` is the last one that they wait for.
-    fn await_release(&mut self, mark: Option<u64>) {
-        self.thread.local.stats.gauges.held.set(self.held.len() as i64);
-        if self.held.is_empty() && self.held_messages.is_empty() {
+    /// Arranges that this thread hears when replies can be sent. `disk_mark` is the last one that they wait for.
+    fn await_release(&mut self, disk_mark: Option<u64>) {
+        self.thread.local.stats.gauges.held.set(self.held_clients.len() as i64);
+        if self.held_clients.is_empty() && self.held_messages.is_empty() {
             return;
         }
         let data = Arc::clone(&self.thread.data);
         let worker = self.thread.local.worker;
         let may_wait = self.may_await_replicas();
         if may_wait {
-            data.commit_point.wait(worker);
+            data.commit_point.add_waiting_worker(worker);
         }
-        let is_on_disk = match mark {
-            Some(mark) => !data.disk.await_durable(worker, mark),
+        let is_on_disk = match disk_mark {
+            Some(disk_mark) => !data.disk.await_durable(worker, disk_mark),
             None => false,
         };
         // The disk or a replica may have caught up since the replies were held. No mail would tell us: it was sent
@@ -156,7 +157,7 @@ impl Worker {
         if self.held_messages.front().is_some_and(|turn| is_decided(turn.held)) {
             return true;
         }
-        self.held.iter().any(|client| presence.session(client).durability.held.is_none_or(is_decided))
+        self.held_clients.iter().any(|client| presence.session(client).durability.held.is_none_or(is_decided))
     }
 
     /// Sends the messages for the cluster bus that need not wait any more, and drops those of an unknown outcome. Returns the
@@ -175,99 +176,104 @@ impl Worker {
             }
             self.held_messages.pop_front();
         }
-        self.held_messages.back().and_then(|turn| turn.held.disk)
+        self.held_messages.back().and_then(|turn| turn.held.disk_mark)
     }
 
     /// Sends the replies that need not wait any more.
     #[cold]
-    pub(super) fn release(&mut self) {
+    pub(super) fn release_held_replies(&mut self) {
         let data = Arc::clone(&self.thread.data);
         let now = data.mono();
-        let mut last_mark = self.release_messages();
-        for client in std::mem::take(&mut self.held) {
+        let mut last_disk_mark = self.release_messages();
+        for client in std::mem::take(&mut self.held_clients) {
             if !self.thread.net.clients.contains(client.id) {
                 continue;
             }
             let stats = &self.thread.local.stats;
             let mut session = self.thread.presence.session(&client);
             let held = session.durability.held;
-            let mut later = Vec::new();
+            let mut later_output = Vec::new();
             match held.map(|held| data.commit_point.judge(&data, held)) {
                 Some(Fate::Wait) => {
-                    last_mark = last_mark.max(held.and_then(|held| held.disk));
-                    let is_open = match session.excess {
+                    let disk_mark = held.and_then(|held| held.disk_mark);
+                    // `None` is less than any mark.
+                    last_disk_mark = last_disk_mark.max(disk_mark);
+                    let is_open = match session.output_excess {
                         Excess::None => true,
                         Excess::Soft(_) | Excess::Fatal => self.enforce_limits(&client),
                     };
                     if is_open {
-                        self.held.push(client);
+                        self.held_clients.push(client);
                     }
                     continue;
                 }
-                Some(Fate::Unknown) => disclaim(stats, &mut session),
-                Some(Fate::Send) => later = take_later(&mut session),
+                Some(Fate::Unknown) => replace_uncleared_by_errors(stats, &mut session),
+                Some(Fate::Send) => later_output = take_later_output(&mut session),
                 // It was released during a busy script. Its later output has not been judged yet.
-                None => later = session.take_uncleared(),
+                None => later_output = session.take_uncleared(),
             }
             if let Some(held) = held
-                && held.committed.is_some()
+                && held.commit_offset.is_some()
             {
                 stats.replica_waits.add(1);
                 stats.replica_wait_micros.add(now.since(held.since).as_micros() as i64);
             }
             session.durability.held = None;
-            session.clear_output();
+            session.mark_output_cleared();
             if matches!(session.blocked, Some(Blocked::OnDisk)) {
                 session.blocked = None;
             }
-            let has_ended = std::mem::take(&mut session.has_ended);
+            let has_input_ended = std::mem::take(&mut session.has_input_ended);
             // Send at once: at the end of the turn they would have to wait for later writes of other clients.
-            if later.is_empty() {
-                self.send(&client);
+            if later_output.is_empty() {
+                self.send_replies(&client);
             } else {
                 let is_open = self.send_part(&client);
                 if is_open {
                     let mut session = self.thread.presence.session(&client);
-                    session.out.extend_from_slice(&later);
+                    session.out.extend_from_slice(&later_output);
                     session.durability.shows_data = !session.hears_only_hellos();
                 }
             }
             if self.thread.net.clients.contains(client.id) {
-                self.go_on(&client);
-                if has_ended {
+                self.resume_requests(&client);
+                if has_input_ended {
                     self.read(&client, PeerSide::Closed);
                 }
             }
         }
-        self.await_release(last_mark);
+        self.await_release(last_disk_mark);
     }
 }
 
 /// The mark of the log's end, if replies wait for the disk.
-fn mark_to_await(data: &Data) -> Option<u64> {
-    data.disk.holds().then(|| data.disk.mark(&data.replog))
+fn disk_mark_to_await(data: &Data) -> Option<u64> {
+    data.disk.holds_replies_back().then(|| data.disk.end_mark(&data.replog))
 }
 
 /// The end of the log, if replies that show it must still wait for replicas or for the lease.
 fn end_to_await(data: &Data) -> Option<Offset> {
     let end = data.replog.end();
-    if data.commit_point.lets(data, end) { None } else { Some(end) }
+    if data.commit_point.may_show_log(data, end) { None } else { Some(end) }
 }
 
 /// Ends the connection of a client that has asked a primary, if this server has become a replica and doesn't relay it.
 fn close_if_role_lost(data: &Data, local: &Local, session: &mut Session, leads: bool) {
-    let may_serve = data.commit_point.may_serve(&mut session.durability.roles, leads);
-    if !may_serve && !relay::keeps(data, &local.published, session) {
-        disclaim(&local.stats, session);
+    if leads {
+        session.durability.role_changes = data.commit_point.role_changes();
+    }
+    let may_serve = data.commit_point.may_serve(session.durability.role_changes);
+    if !may_serve && !relay::keeps_client(data, &local.published, session) {
+        replace_uncleared_by_errors(&local.stats, session);
         session.closing.get_or_insert(Closing::AfterReplies);
     }
 }
 
 /// Removes the output that has come since the rest was held back, and returns it. It waits for later writes. If the rest
 /// waited with it, a client that gets messages all the time would never get any.
-fn take_later(session: &mut Session) -> Vec<u8> {
+fn take_later_output(session: &mut Session) -> Vec<u8> {
     match session.durability.held {
-        Some(held) if held.output < session.out.len() => session.out.split_off(held.output),
+        Some(held) if held.output_len < session.out.len() => session.out.split_off(held.output_len),
         _ => Vec::new(),
     }
 }
@@ -277,19 +283,19 @@ fn take_later(session: &mut Session) -> Vec<u8> {
 /// The connection is closed if the replies can't be told from messages, and if the client could be wrong about its state. After
 /// an error for MULTI, for example, it would not expect that its next requests are only queued.
 #[cold]
-fn disclaim(stats: &Statistics, session: &mut Session) {
+fn replace_uncleared_by_errors(stats: &Statistics, session: &mut Session) {
     let output = session.take_uncleared();
     let has_messages = session.is_subscriber() && session.protocol == Protocol::Resp2;
-    let count = if has_messages { None } else { count_replies(&output) };
-    for _ in 0..count.unwrap_or(0) {
+    let reply_count = if has_messages { None } else { count_replies(&output) };
+    for _ in 0..reply_count.unwrap_or(0) {
         stats.error(UNCOMMITTED.as_bytes());
         session.reply().error(UNCOMMITTED.as_bytes());
     }
-    let has_state = session.durability.has_changed || session.transaction.is_some() || session.watch.is_some();
-    if count.is_none() || has_state {
+    let has_state = session.durability.has_session_changed || session.transaction.is_some() || session.watch.is_some();
+    if reply_count.is_none() || has_state {
         session.closing.get_or_insert(Closing::AfterReplies);
     }
-    session.clear_output();
+    session.mark_output_cleared();
 }
 
 /// `None` if the bytes hold anything but whole replies.

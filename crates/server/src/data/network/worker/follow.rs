@@ -6,19 +6,19 @@ use std::sync::Arc;
 use crate::data::clients::client::{Client, PeerSide};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::inbox::is_condemned;
-use crate::data::network::worker::{READ, Worker};
+use crate::data::network::worker::{READ_BYTES, Worker};
 use crate::data::request::ahead::Ahead;
 use crate::data::request::stream;
 
 /// Bytes of the stream to apply before the thread reads from the socket again.
-const PIECE: usize = 64 << 10;
+const PIECE_BYTES: usize = 64 << 10;
 /// Bytes of the stream to apply before other clients have their turn.
-const TURN: usize = 256 << 10;
+const TURN_BYTES: usize = 256 << 10;
 
 impl Worker {
     /// Reads the stream of our primary and applies some of it.
-    pub(super) fn follow_on(&mut self, client: &Arc<Client>, side: PeerSide) {
-        let mut applied = 0;
+    pub(super) fn follow_primary(&mut self, client: &Arc<Client>, side: PeerSide) {
+        let mut applied_in_turn = 0;
         loop {
             let Thread { data, presence, local, now, .. } = &mut self.thread;
             let mut session = presence.session(client);
@@ -26,31 +26,32 @@ impl Worker {
                 self.close(client);
                 return;
             }
-            let is_full = stream::read_ahead(data, &mut session, local, *now, &mut self.scratch[..READ], side);
+            let is_full =
+                stream::read_ahead(data, &mut session, local, *now, &mut self.scratch_buffer[..READ_BYTES], side);
             if session.blocked.is_some() {
                 return;
             }
-            let used = self.apply(client);
-            if std::mem::take(&mut self.thread.interrupted) {
+            let applied_len = self.apply_stream_piece(client);
+            if std::mem::take(&mut self.thread.is_interrupted) {
                 self.thread.step_aside();
                 self.thread.refresh();
             }
-            applied += used;
+            applied_in_turn += applied_len;
             let session = self.thread.presence.session(client);
             let Some(upstream) = &session.upstream else { return };
             let is_blocked = session.blocked.is_some();
-            let can_apply_more = used > 0 && !upstream.unapplied.is_empty();
+            let can_apply_more = applied_len > 0 && !upstream.unapplied.is_empty();
             let has_more = !is_blocked && (is_full || can_apply_more);
-            let is_finished = upstream.ended && !has_more && !is_blocked;
+            let is_finished = upstream.has_ended && !has_more && !is_blocked;
             if session.closing.is_some() || is_finished {
                 self.close(client);
                 return;
             }
-            if !has_more || applied >= TURN {
+            if !has_more || applied_in_turn >= TURN_BYTES {
                 if self.thread.data.commit_point.is_on() {
                     self.acknowledge(client);
                 }
-                self.thread.net.follows_on = has_more.then(|| Arc::clone(client));
+                self.thread.net.unfinished_primary = has_more.then(|| Arc::clone(client));
                 self.queue_write(client);
                 return;
             }
@@ -62,11 +63,11 @@ impl Worker {
     fn acknowledge(&mut self, client: &Arc<Client>) {
         let data = &self.thread.data;
         stream::acknowledge(data, &mut self.thread.presence.session(client));
-        if data.disk.holds() {
-            self.primary = Some(Arc::clone(client));
+        if data.disk.holds_replies_back() {
+            self.primary_to_ack = Some(Arc::clone(client));
             data.drivers().write_log();
-            let mark = data.disk.mark(&data.replog);
-            let must_wait = data.disk.await_durable(self.thread.local.worker, mark);
+            let disk_mark = data.disk.end_mark(&data.replog);
+            let must_wait = data.disk.await_durable(self.thread.local.worker, disk_mark);
             if !must_wait {
                 self.acknowledge_durable();
             }
@@ -76,26 +77,26 @@ impl Worker {
     /// Acknowledges the part of the stream that has come to disk.
     pub(super) fn acknowledge_durable(&mut self) {
         let is_connected = |client: &mut Arc<Client>| self.thread.net.clients.contains(client.id);
-        let Some(client) = self.primary.take_if(is_connected) else {
+        let Some(client) = self.primary_to_ack.take_if(is_connected) else {
             return;
         };
         let data = &self.thread.data;
-        let mark = data.disk.mark(&data.replog);
-        if !data.disk.has(mark) {
-            let must_wait = data.disk.await_durable(self.thread.local.worker, mark);
+        let disk_mark = data.disk.end_mark(&data.replog);
+        if !data.disk.allows_replies_at(disk_mark) {
+            let must_wait = data.disk.await_durable(self.thread.local.worker, disk_mark);
             if must_wait {
-                self.primary = Some(Arc::clone(&client));
+                self.primary_to_ack = Some(Arc::clone(&client));
             }
         }
         // This comes last. Otherwise no acknowledgement would follow an fsync that has ended in between.
         stream::acknowledge(data, &mut self.thread.presence.session(&client));
     }
 
-    /// Applies the next requests that wait, about [`PIECE`] bytes. Returns the number of bytes applied.
-    fn apply(&mut self, client: &Arc<Client>) -> usize {
+    /// Applies the next requests that wait, about [`PIECE_BYTES`]. Returns the number of bytes applied.
+    fn apply_stream_piece(&mut self, client: &Arc<Client>) -> usize {
         let mut session = self.thread.presence.session(client);
         let Some(upstream) = &mut session.upstream else { return 0 };
-        let bytes = upstream.unapplied.begin(PIECE);
+        let bytes = upstream.unapplied.begin(PIECE_BYTES);
         let used = self.run_requests(client, &bytes, 0, &mut Ahead::default());
         let mut session = self.thread.presence.session(client);
         let is_blocked = session.blocked.is_some();

@@ -12,20 +12,24 @@ use std::sync::atomic::Ordering;
 use quorate_stdx::Now;
 
 use crate::data::clients::client::{Blocked, Client, Closing, Kind, PeerSide, Session};
-use crate::data::network::inbox::{Arrival, INBOX, Inbox};
+use crate::data::network::inbox::{Arrival, INBOX_BYTES, Inbox};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::ring;
-use crate::data::network::worker::{LONG_READ, READ, Worker};
-use crate::data::request::ahead::{Ahead, TOGETHER};
+use crate::data::network::worker::{LONG_READ_BYTES, READ_BYTES, Worker};
+use crate::data::request::ahead::{Ahead, GROUP_REQUESTS};
 use crate::data::stats::Statistics;
 use crate::os::log;
 
 /// Bytes of the inbox for each client that the ring reads. With a power of two, all requests would compete for the same
 /// lines of the CPU's cache.
-pub(super) const SHARE: usize = 16_000;
-const _: () = assert!(TOGETHER <= ring::BATCH && TOGETHER * SHARE <= INBOX && 4 * READ <= INBOX);
+pub(super) const SHARE_BYTES: usize = 16_000;
+const _: () = assert!(
+    GROUP_REQUESTS <= ring::BATCH_OPERATIONS
+        && GROUP_REQUESTS * SHARE_BYTES <= INBOX_BYTES
+        && 4 * READ_BYTES <= INBOX_BYTES
+);
 /// A client of the plain port whose request is at another node is not read while its input has this many bytes.
-const FORWARDED_MAX: usize = READ;
+const FORWARDED_MAX_BYTES: usize = READ_BYTES;
 
 /// A client whose socket the ring will read.
 pub(super) struct Readable {
@@ -34,9 +38,9 @@ pub(super) struct Readable {
 }
 
 impl Worker {
-    /// Whether the ring can read a client's input. It needs the whole inbox, so earlier input runs first.
+    /// Returns whether the ring can read a client's input. It needs the whole inbox, so earlier input runs first.
     #[inline]
-    pub(super) fn may_join_batch(&mut self, client: &Client) -> bool {
+    pub(super) fn prepare_to_join_batch(&mut self, client: &Client) -> bool {
         if self.ring.is_none() || !suits_ring(client, &self.thread.presence.session(client)) {
             return false;
         }
@@ -50,8 +54,8 @@ impl Worker {
     /// Lets the ring read a client's input together with that of the next clients.
     #[inline]
     pub(super) fn join_batch(&mut self, client: Arc<Client>, side: PeerSide) {
-        self.batch.push(Readable { client, side });
-        if self.batch.len() == TOGETHER {
+        self.read_batch.push(Readable { client, side });
+        if self.read_batch.len() == GROUP_REQUESTS {
             self.receive_by_ring();
         }
     }
@@ -59,9 +63,9 @@ impl Worker {
     /// Reads the input of the clients that have joined the batch.
     #[inline]
     pub(super) fn receive_batch(&mut self) {
-        if self.batch.len() > 1 {
+        if self.read_batch.len() > 1 {
             self.receive_by_ring();
-        } else if let Some(Readable { client, side }) = self.batch.pop() {
+        } else if let Some(Readable { client, side }) = self.read_batch.pop() {
             self.receive(&client, side);
         }
     }
@@ -70,15 +74,15 @@ impl Worker {
     fn receive_by_ring(&mut self) {
         let Some(ring) = &mut self.ring else { return };
         let Thread { presence, local, net, .. } = &mut self.thread;
-        let mut batch = std::mem::take(&mut self.batch);
+        let mut batch = std::mem::take(&mut self.read_batch);
         let sockets = batch.iter().map(|readable| presence.session(&readable.client).socket.as_raw_fd());
         let buffer = Arc::get_mut(&mut net.inbox.buffer).expect("a group is run to its end before the next is read");
-        let results = ring.receive(sockets.zip(buffer.chunks_exact_mut(SHARE)));
+        let results = ring.receive(sockets.zip(buffer.chunks_exact_mut(SHARE_BYTES)));
         local.stats.batches.add(1);
         for (index, Readable { client, side }) in batch.drain(..).enumerate() {
-            self.note_arrival(client, results.get(index), index * SHARE, SHARE, side);
+            self.note_arrival(client, results.get(index), index * SHARE_BYTES, SHARE_BYTES, side);
         }
-        self.batch = batch;
+        self.read_batch = batch;
         self.run_arrivals();
     }
 
@@ -88,18 +92,18 @@ impl Worker {
         let Thread { presence, net, .. } = &mut self.thread;
         let session = presence.session(client);
         if session.kind == Kind::Primary {
-            self.follow_on(client, side);
+            self.follow_primary(client, side);
             return;
         }
-        if !session.input.is_empty() || session.sends_long || is_condemned(client, &session) {
+        if !session.input.is_empty() || session.sends_long_requests || is_condemned(client, &session) {
             self.read(client, side);
             return;
         }
         let inbox = &mut net.inbox;
-        let from = inbox.filled;
+        let from = inbox.filled_len;
         let buffer = Arc::get_mut(&mut inbox.buffer).expect("a group is run to its end before the next is read");
-        let result = (&session.socket).read(&mut buffer[from..from + READ]);
-        self.note_arrival(Arc::clone(client), result, from, READ, side);
+        let result = (&session.socket).read(&mut buffer[from..from + READ_BYTES]);
+        self.note_arrival(Arc::clone(client), result, from, READ_BYTES, side);
         if is_full(&self.thread.net.inbox) {
             self.run_arrivals();
         }
@@ -118,13 +122,13 @@ impl Worker {
         let Thread { presence, local, now, .. } = &mut self.thread;
         let mut session = presence.session(&client);
         let received = note_read(&mut session, result, &local.stats, *now);
-        session.arrived = matches!(received, Received::Bytes(_));
-        let Some(count) = self.follow_up(&client, received) else { return };
+        session.has_input_in_inbox = matches!(received, Received::Bytes(_));
+        let Some(count) = self.act_on_received(&client, received) else { return };
         let to = from + count;
-        let more = count == room || side == PeerSide::Closed;
+        let must_read_again = count == room || side == PeerSide::Closed;
         let inbox = &mut self.thread.net.inbox;
-        inbox.filled = to;
-        inbox.arrivals.push_back(Arrival { client, from, to, foreseen: 0, more, side });
+        inbox.filled_len = to;
+        inbox.arrivals.push_back(Arrival { client, from, to, foreseen_count: 0, must_read_again, side });
     }
 
     /// Runs the input of all clients in the inbox.
@@ -136,12 +140,12 @@ impl Worker {
         }
         while let Some(arrival) = self.thread.net.inbox.arrivals.pop_front() {
             self.run_arrival(&arrival, &buffer, &mut ahead);
-            ahead.skip_to(arrival.foreseen);
-            self.thread.make_way();
+            ahead.skip_to(arrival.foreseen_count);
+            self.thread.yield_and_refresh();
         }
         ahead.clear();
         self.group_ahead = ahead;
-        self.thread.net.inbox.filled = 0;
+        self.thread.net.inbox.filled_len = 0;
     }
 
     fn look_ahead_at(&mut self, buffer: &[u8], ahead: &mut Ahead) {
@@ -151,7 +155,7 @@ impl Worker {
             if session.may_be_foreseen() {
                 ahead.find(session.db, &buffer[..arrival.to], arrival.from, |place| locker.prefetch_slot(place));
             }
-            arrival.foreseen = ahead.len();
+            arrival.foreseen_count = ahead.len();
         }
         presence.locker().prefetch_keys(ahead.places());
     }
@@ -164,14 +168,14 @@ impl Worker {
             self.close(client);
             return;
         }
-        if std::mem::take(&mut session.arrived) {
+        if std::mem::take(&mut session.has_input_in_inbox) {
             self.run_fresh(client, &buffer[..arrival.to], arrival.from, ahead);
         } else {
             // A script was busy meanwhile, and the input was moved to the client's own buffer.
             self.run_buffered(client);
         }
         let may_read = self.finish_run(client);
-        if may_read && arrival.more {
+        if may_read && arrival.must_read_again {
             self.read(client, arrival.side);
         }
     }
@@ -186,25 +190,26 @@ impl Worker {
                 return;
             }
             let is_fresh = session.input.is_empty();
-            let is_backed_up =
-                !is_fresh && matches!(session.blocked, Some(Blocked::OnLink)) && session.input.len() >= FORWARDED_MAX;
+            let is_backed_up = !is_fresh
+                && matches!(session.blocked, Some(Blocked::OnLink))
+                && session.input.len() >= FORWARDED_MAX_BYTES;
             if is_backed_up && let Some(front) = session.front_mut() {
-                front.has_unread = true;
+                front.has_unread_input = true;
                 self.put_off_read(client, side);
                 return;
             }
             let room = if !is_fresh {
                 reserve_room(&mut session.input)
-            } else if session.sends_long {
-                LONG_READ
+            } else if session.sends_long_requests {
+                LONG_READ_BYTES
             } else {
-                READ
+                READ_BYTES
             };
             let result = if is_fresh {
-                let result = (&session.socket).read(&mut self.scratch[..room]);
-                let is_short = matches!(result, Ok(count) if count < SHARE);
+                let result = (&session.socket).read(&mut self.scratch_buffer[..room]);
+                let is_short = matches!(result, Ok(count) if count < SHARE_BYTES);
                 if is_short {
-                    session.sends_long = false;
+                    session.sends_long_requests = false;
                 }
                 result
             } else {
@@ -212,12 +217,12 @@ impl Worker {
                 socket.read_behind(input)
             };
             let received = note_read(&mut session, result, &local.stats, *now);
-            let Some(count) = self.follow_up(client, received) else { return };
+            let Some(count) = self.act_on_received(client, received) else { return };
             if is_fresh {
                 // Run requests from the scratch buffer, and copy only an incomplete rest.
-                let scratch = std::mem::take(&mut self.scratch);
+                let scratch = std::mem::take(&mut self.scratch_buffer);
                 self.run_fresh(client, &scratch[..count], 0, &mut Ahead::default());
-                self.scratch = scratch;
+                self.scratch_buffer = scratch;
             } else {
                 self.run_buffered(client);
             }
@@ -235,7 +240,7 @@ impl Worker {
     fn put_off_read(&mut self, client: &Arc<Client>, side: PeerSide) {
         let mut session = self.thread.presence.session(client);
         if side == PeerSide::Closed {
-            session.has_ended = true;
+            session.has_input_ended = true;
             // Close a blocked client that has gone, or its pop would lose an element.
             if !is_forwarding(&session) {
                 self.close(client);
@@ -247,7 +252,7 @@ impl Worker {
 
     /// Finishes a client whose requests have been run as far as possible. Returns whether more may be read from it now.
     fn finish_run(&mut self, client: &Arc<Client>) -> bool {
-        let is_evicted = self.weigh_input(client);
+        let is_evicted = self.close_if_evicted(client);
         if is_evicted {
             return false;
         }
@@ -257,7 +262,7 @@ impl Worker {
 
     /// Writes to the client or closes it, as the result of a read demands. Returns the number of bytes to run, if any.
     #[inline]
-    fn follow_up(&mut self, client: &Arc<Client>, received: Received) -> Option<usize> {
+    fn act_on_received(&mut self, client: &Arc<Client>, received: Received) -> Option<usize> {
         match received {
             Received::Bytes(count) => return Some(count),
             Received::Nothing => {}
@@ -270,23 +275,23 @@ impl Worker {
 
 /// Whether the group must be run before another client is read.
 fn is_full(inbox: &Inbox) -> bool {
-    inbox.arrivals.len() == TOGETHER || INBOX - inbox.filled < READ
+    inbox.arrivals.len() == GROUP_REQUESTS || INBOX_BYTES - inbox.filled_len < READ_BYTES
 }
 
 /// Whether the next bytes of a client's socket begin a request and may go to the inbox as they are, and nothing waits
 /// for the socket to become writable.
 #[inline]
 fn suits_ring(client: &Client, session: &Session) -> bool {
-    let is_ordinary = session.kind == Kind::Normal && !session.socket.is_encrypted() && !session.sends_long;
+    let is_ordinary = session.kind == Kind::Normal && !session.socket.is_encrypted() && !session.sends_long_requests;
     is_ordinary && !session.write_blocked && session.input.is_empty() && !is_condemned(client, session)
 }
 
 #[inline]
 pub(super) fn is_condemned(client: &Client, session: &Session) -> bool {
-    session.closing == Some(Closing::Now) || client.condemned.load(Ordering::Acquire)
+    session.closing == Some(Closing::Now) || client.is_condemned.load(Ordering::Acquire)
 }
 
-/// Updates the session after a read from its socket. [`Worker::follow_up`] does the rest.
+/// Updates the session after a read from its socket. [`Worker::act_on_received`] does the rest.
 #[inline(always)]
 fn note_read(session: &mut Session, result: io::Result<usize>, stats: &Statistics, now: Now) -> Received {
     match result {
@@ -321,9 +326,9 @@ fn note_read(session: &mut Session, result: io::Result<usize>, stats: &Statistic
 #[cold]
 fn at_end(session: &mut Session) -> Received {
     if matches!(session.blocked, Some(Blocked::OnDisk)) || is_forwarding(session) {
-        session.has_ended = true;
+        session.has_input_ended = true;
         Received::Nothing
-    } else if session.pending() > 0 && session.kind == Kind::Normal {
+    } else if session.unsent_len() > 0 && session.kind == Kind::Normal {
         // The client may have closed only its own side, and still wait for replies. One that is blocked gets a single write, because
         // it must not pop an element later.
         session.closing = Some(if session.blocked.is_none() { Closing::AfterReplies } else { Closing::Now });
@@ -341,7 +346,7 @@ fn is_forwarding(session: &Session) -> bool {
         Some(Blocked::OnLink) => !front.is_blocked(),
         // A transaction over shards may still hold the slot, also one of this client.
         Some(Blocked::OnPause) => true,
-        _ => session.spanning.is_some() && session.awaited().is_empty(),
+        _ => session.spanning.is_some() && session.awaited_request().is_empty(),
     }
 }
 
@@ -370,10 +375,10 @@ fn log_tls_error(session: &Session, error: &io::Error) {
 }
 
 /// Room behind the present input, bytes. If there is none, it reserves a quarter of the input's length, at least
-/// [`READ`] bytes. It reserves no more, because it counts as the client's memory.
+/// [`READ_BYTES`]. It reserves no more, because it counts as the client's memory.
 fn reserve_room(input: &mut Vec<u8>) -> usize {
     if input.capacity() == input.len() {
-        input.reserve_exact(READ.max(input.len() / 4));
+        input.reserve_exact(READ_BYTES.max(input.len() / 4));
     }
     input.capacity() - input.len()
 }

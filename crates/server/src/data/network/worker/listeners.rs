@@ -21,7 +21,7 @@ impl Worker {
         for &id in clients {
             let Some(client) = self.thread.client(id) else { continue };
             let mut session = self.thread.presence.session(&client);
-            if session.aside {
+            if session.is_set_aside {
                 let clients = vec![id];
                 let message = Arc::clone(message);
                 self.thread.data.mail(OBSERVERS, Mail::Message { clients, message });
@@ -35,7 +35,7 @@ impl Worker {
                 continue;
             }
             if session.front().is_some() {
-                session.durability.outlast_role(self.thread.data.commit_point.roles());
+                session.durability.outlast_role(self.thread.data.commit_point.role_changes());
             }
             // The message may tell of a change.
             if !session.hears_only_hellos() {
@@ -62,7 +62,7 @@ impl Worker {
     }
 
     /// Writes a line of MONITOR.
-    pub(super) fn pass_line(&mut self, client: ClientId, bytes: &[u8]) {
+    pub(super) fn pass_monitor_line(&mut self, client: ClientId, bytes: &[u8]) {
         let leads = self.thread.local.published.role == Role::Primary;
         self.write_to(client, |session| match session.plain.as_deref() {
             // A replica would show the writes of its primary a second time.

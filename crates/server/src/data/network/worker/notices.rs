@@ -10,11 +10,11 @@ impl Worker {
         let clients: Vec<_> = self.thread.net.clients.values().cloned().collect();
         for client in clients {
             let mut session = self.thread.presence.session(&client);
-            if session.maintenance.is_none() || session.aside {
+            if session.maintenance_endpoint.is_none() || session.is_set_aside {
                 continue;
             }
             notice.write(&mut session);
-            self.weigh(&client);
+            self.weigh_client(&client);
             self.queue_write(&client);
         }
     }

@@ -9,20 +9,20 @@ use crate::data::clients::client::{Client, Closing, Excess, Kind, Session};
 use crate::data::clients::output_limit;
 use crate::data::mail::Mail;
 use crate::data::network::thread::Thread;
-use crate::data::network::worker::ring::BATCH;
-use crate::data::network::worker::{READ, Worker, lent};
+use crate::data::network::worker::ring::BATCH_OPERATIONS;
+use crate::data::network::worker::{READ_BYTES, Worker, lent};
 use crate::data::published::Published;
 use crate::data::push::tracking;
 
 /// Bytes to write to a client before the others have their turn. It is an eighth of the client's output if that is
 /// more.
-const WRITE: usize = 1 << 20;
+const TURN_WRITE_BYTES: usize = 1 << 20;
 /// Output that may be pending for an unauthenticated client, bytes.
-const STRANGERS_OUTPUT: usize = 1024;
+const STRANGERS_OUTPUT_BYTES: usize = 1024;
 /// Replies that may be pending for such a client before a write, bytes. A client with more is closed before anything is
 /// written, because it could make the sockets on the way hold megabytes. Redis' limit is as high, including the
 /// client's own buffer.
-const STRANGERS_REPLIES: usize = (16 << 10) + STRANGERS_OUTPUT;
+const STRANGERS_REPLY_BYTES: usize = (16 << 10) + STRANGERS_OUTPUT_BYTES;
 
 /// The output of a client while it is outside of its session.
 struct TakenOutput<'a> {
@@ -35,9 +35,9 @@ impl Worker {
     #[inline]
     pub(crate) fn queue_write(&mut self, client: &Arc<Client>) {
         let mut session = self.thread.presence.session(client);
-        if !session.queued_for_write && (session.pending() > 0 || session.closing.is_some()) {
+        if !session.queued_for_write && (session.unsent_len() > 0 || session.closing.is_some()) {
             session.queued_for_write = true;
-            self.writes.push(Arc::clone(client));
+            self.clients_to_write.push(Arc::clone(client));
         }
     }
 
@@ -45,39 +45,39 @@ impl Worker {
     #[inline]
     pub(super) fn on_output(&mut self, client: &Arc<Client>) {
         let session = self.thread.presence.session(client);
-        if session.pending() > STRANGERS_REPLIES && is_over_hard_limit(&self.thread.local.published, &session) {
+        if session.unsent_len() > STRANGERS_REPLY_BYTES && is_over_hard_limit(&self.thread.local.published, &session) {
             self.enforce_limits(client);
             return;
         }
-        self.weigh(client);
+        self.weigh_client(client);
         self.queue_write(client);
     }
 
     /// Writes the replies of this turn. The thread calls it once in each turn, so it also counts the turns.
-    pub(super) fn write_all(&mut self) {
+    pub(super) fn write_all_replies(&mut self) {
         self.thread.local.stats.turns.add(1);
-        let mut writes = std::mem::take(&mut self.writes);
-        for group in writes.chunks(BATCH) {
+        let mut clients = std::mem::take(&mut self.clients_to_write);
+        for group in clients.chunks(BATCH_OPERATIONS) {
             if group.len() > 1 {
                 self.send_by_ring(group);
             }
             for client in group {
-                self.send(client);
+                self.send_replies(client);
             }
         }
-        writes.clear();
+        clients.clear();
         // Clients with more to write have queued again. The list keeps its memory.
-        writes.append(&mut self.writes);
-        self.writes = writes;
+        clients.append(&mut self.clients_to_write);
+        self.clients_to_write = clients;
     }
 
-    /// Writes the replies of ordinary clients with one system call, if there is a ring. [`Worker::send`] must follow for
+    /// Writes the replies of ordinary clients with one system call, if there is a ring. [`Worker::send_replies`] must follow for
     /// each client. It writes any rest, and meets any error again.
     fn send_by_ring(&mut self, group: &[Arc<Client>]) {
         let Some(ring) = &mut self.ring else { return };
         let Thread { presence, local, .. } = &mut self.thread;
         // Only one session can be borrowed at a time, so the buffers leave their sessions meanwhile.
-        let mut taken = SmallVec::<[_; BATCH]>::new();
+        let mut taken = SmallVec::<[_; BATCH_OPERATIONS]>::new();
         let mut has_lent = false;
         for client in group {
             let mut session = presence.session(client);
@@ -89,17 +89,17 @@ impl Worker {
             }
         }
         let results = ring.send(taken.iter().map(|output| (output.socket, &output.out[..])));
-        let mut sum = 0;
+        let mut total_written = 0;
         for (index, TakenOutput { client, out, .. }) in taken.iter_mut().enumerate() {
             let mut session = presence.session(client);
             let written = results.get(index).unwrap_or(0);
             std::mem::swap(out, &mut session.out);
-            session.sent = written;
+            session.sent_len = written;
             session.traffic.bytes_out += written as u64;
-            sum += written;
+            total_written += written;
         }
-        local.stats.bytes_out.add(sum as i64);
-        if sum > 0 {
+        local.stats.bytes_out.add(total_written as i64);
+        if total_written > 0 {
             local.stats.batches.add(1);
         }
         if has_lent {
@@ -109,17 +109,17 @@ impl Worker {
 
     /// Writes a client's replies. If none is left, the client may be closed or set aside.
     #[inline]
-    pub(super) fn send(&mut self, client: &Arc<Client>) {
+    pub(super) fn send_replies(&mut self, client: &Arc<Client>) {
         let is_open = self.send_part(client);
         if !is_open {
             return;
         }
         let session = self.thread.presence.session(client);
-        if session.pending() > 0 {
+        if session.unsent_len() > 0 {
             self.check_output(client);
         } else if session.closing.is_some() {
             self.close(client);
-        } else if session.observes {
+        } else if session.is_observer {
             self.set_aside(client);
         }
     }
@@ -129,7 +129,7 @@ impl Worker {
     pub(super) fn send_part(&mut self, client: &Arc<Client>) -> bool {
         let mut session = self.thread.presence.session(client);
         session.queued_for_write = false;
-        if session.pending() > STRANGERS_REPLIES && is_over_hard_limit(&self.thread.local.published, &session) {
+        if session.unsent_len() > STRANGERS_REPLY_BYTES && is_over_hard_limit(&self.thread.local.published, &session) {
             // Check before writing: the socket might take some of it.
             return self.enforce_limits(client);
         }
@@ -143,14 +143,14 @@ impl Worker {
                 return false;
             }
         }
-        self.weigh(client);
+        self.weigh_client(client);
         let session = self.thread.presence.session(client);
         if session.closing == Some(Closing::Now) {
             self.close(client);
             return false;
         }
-        if session.pending() > 0 && session.durability.held.is_none() && session.guest().is_some() {
-            self.pass_output(client);
+        if session.unsent_len() > 0 && session.durability.held.is_none() && session.guest().is_some() {
+            self.pass_output_to_link(client);
         }
         true
     }
@@ -166,11 +166,11 @@ impl Worker {
         session.discard_output();
         // Reads return the bytes that have arrived, and then the end of the connection.
         session.socket.shut();
-        session.has_ended = true;
+        session.has_input_ended = true;
         self.thread.data.mail(client.worker, Mail::Look(client.id));
     }
 
-    pub(super) fn writable(&mut self, client: &Arc<Client>) {
+    pub(super) fn on_writable(&mut self, client: &Arc<Client>) {
         let mut session = self.thread.presence.session(client);
         session.write_blocked = false;
         if session.socket.advance().is_err() {
@@ -179,7 +179,7 @@ impl Worker {
         }
         if session.kind == Kind::Replica {
             let data = &self.thread.data;
-            data.replicas.writable(client.id, &data.replog);
+            data.replicas.on_writable(client.id, &data.replog);
         }
         self.queue_write(client);
     }
@@ -197,20 +197,20 @@ impl Worker {
         let Thread { presence, local, now, .. } = &mut self.thread;
         let mut session = presence.session(client);
         let limit = output_limit::of_class(&local.published, &session);
-        let pending = session.pending();
-        let is_over_soft = limit.soft > 0 && pending > limit.soft;
-        session.excess = match session.excess {
+        let unsent_len = session.unsent_len();
+        let is_over_soft = limit.soft > 0 && unsent_len > limit.soft;
+        session.output_excess = match session.output_excess {
             Excess::Fatal => Excess::Fatal,
             _ if !is_over_soft => Excess::None,
             Excess::None => Excess::Soft(now.mono),
             Excess::Soft(since) => Excess::Soft(since),
         };
         let is_soft_for_long =
-            matches!(session.excess, Excess::Soft(since) if now.mono.since(since).as_secs() >= limit.seconds);
-        let is_over_hard = limit.hard > 0 && pending > limit.hard;
-        let is_much_for_stranger = session.is_stranger(&local.published) && pending > STRANGERS_OUTPUT;
+            matches!(session.output_excess, Excess::Soft(since) if now.mono.since(since).as_secs() >= limit.seconds);
+        let is_over_hard = limit.hard > 0 && unsent_len > limit.hard;
+        let is_much_for_stranger = session.is_stranger(&local.published) && unsent_len > STRANGERS_OUTPUT_BYTES;
         if is_soft_for_long || is_over_hard || is_much_for_stranger {
-            session.excess = Excess::Fatal;
+            session.output_excess = Excess::Fatal;
             self.close(client);
             return false;
         }
@@ -222,17 +222,17 @@ impl Worker {
 #[inline]
 pub(super) fn may_write_whole(published: &Published, session: &Session) -> bool {
     let may_write = session.may_write() && session.durability.held.is_none() && !session.socket.is_encrypted();
-    let is_whole = session.sent == 0 && (1..=WRITE).contains(&session.out.len());
+    let is_whole = session.sent_len == 0 && (1..=TURN_WRITE_BYTES).contains(&session.out.len());
     may_write && is_whole && !is_over_hard_limit(published, session)
 }
 
 /// Whether a client's pending output exceeds its hard limit.
 pub(super) fn is_over_hard_limit(published: &Published, session: &Session) -> bool {
     let hard = output_limit::of_class(published, session).hard;
-    if hard > 0 && session.pending() > hard {
+    if hard > 0 && session.unsent_len() > hard {
         return true;
     }
-    session.pending() > STRANGERS_REPLIES && session.is_stranger(published)
+    session.unsent_len() > STRANGERS_REPLY_BYTES && session.is_stranger(published)
 }
 
 /// Writes the output until the socket is full or the others have their turn. Returns false if the connection is broken.
@@ -240,23 +240,23 @@ fn write(thread: &mut Thread, client: &Client) -> bool {
     let Thread { data, presence, local, .. } = thread;
     let mut session = presence.session(client);
     let session = &mut *session;
-    let enough = WRITE.max(session.out.len() / 8);
-    let Some(written) = session.write_up_to(enough) else { return false };
+    let enough_bytes = TURN_WRITE_BYTES.max(session.out.len() / 8);
+    let Some(written) = session.write_up_to(enough_bytes) else { return false };
     local.stats.bytes_out.add(written as i64);
     local.stats.writes.add(1);
-    if session.pending() == 0 {
+    if session.unsent_len() == 0 {
         session.out.clear();
-        session.sent = 0;
-        if session.out.capacity() > READ || session.stale_bytes > 0 {
+        session.sent_len = 0;
+        if session.out.capacity() > READ_BYTES || session.invalidation_bytes > 0 {
             session.out = Vec::new();
-            if session.stale_bytes > 0 {
+            if session.invalidation_bytes > 0 {
                 local.tell_freed(&data.memory);
                 tracking::sent(data, session);
             }
         }
-    } else if session.sent > session.out.len() / 2 {
-        session.out.drain(..session.sent);
-        session.sent = 0;
+    } else if session.sent_len > session.out.len() / 2 {
+        session.out.drain(..session.sent_len);
+        session.sent_len = 0;
     }
     true
 }

@@ -26,7 +26,7 @@ pub(super) fn run_plain(parts: Parts<'_>, session: &mut Session, locker: &mut Lo
         return false;
     }
     let Some(run) = command.plain else { return false };
-    if !parts.local.published.fast_path || parts.local.saw_busy || !session.is_plain() {
+    if !parts.local.published.fast_path || parts.local.saw_busy_script || !session.suits_short_path() {
         return false;
     }
     let mut words = [&[][..]; MOST_WORDS];
@@ -42,7 +42,7 @@ pub(super) fn run_plain(parts: Parts<'_>, session: &mut Session, locker: &mut Lo
     if !has_run {
         return false;
     }
-    session.commands += 1;
+    session.command_count += 1;
     session.last_command = Some(command);
     true
 }

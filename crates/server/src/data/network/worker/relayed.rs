@@ -32,7 +32,7 @@ impl Worker {
         // The role has changed again since the request passed the gates.
         session.blocked = None;
         local.stats.gauges.blocked.add(-1);
-        self.go_on(&client);
+        self.resume_requests(&client);
     }
 
     /// Takes whole replies of the new primary. `end` comes with the last ones of a batch.
@@ -41,8 +41,8 @@ impl Worker {
         let Some(client) = self.thread.client(id) else { return };
         let mut session = self.thread.presence.session(&client);
         // The new primary has held them as long as the client needs. A command that has blocked here has shown nothing.
-        if session.pending() == 0 && session.durability.held.is_none() {
-            session.clear_output();
+        if session.unsent_len() == 0 && session.durability.held.is_none() {
+            session.mark_output_cleared();
         }
         dispatch::append_committed_reply(&mut session, replies);
         if let Some(end) = end {
@@ -50,8 +50,8 @@ impl Worker {
             session.blocked = None;
             self.thread.local.stats.gauges.blocked.add(-1);
         }
-        self.weigh(&client);
-        self.go_on(&client);
+        self.weigh_client(&client);
+        self.resume_requests(&client);
     }
 
     /// Runs the request of a blocked client again.
@@ -63,8 +63,8 @@ impl Worker {
             Some(Blocked::OnKeys { ticket, until, slots, keys }) if ticket == waiter.ticket => {
                 self.thread.local.stats.gauges.blocked.add(-1);
                 self.leave_queues(&client, ticket, until, slots, &keys);
-                self.put_first(&client, waiter.request(self.thread.now.unix));
-                self.go_on(&client);
+                self.put_request_first(&client, waiter.request(self.thread.now.unix));
+                self.resume_requests(&client);
             }
             other => session.blocked = other,
         }
@@ -72,18 +72,18 @@ impl Worker {
 
     /// Runs a request in place of the one for whose answer a client waits.
     #[cold]
-    pub(super) fn repeat(&mut self, id: ClientId, request: Vec<u8>) {
+    pub(super) fn repeat_request(&mut self, id: ClientId, request: Vec<u8>) {
         let Some(client) = self.thread.client(id) else { return };
         let was_blocked = self.thread.presence.session(&client).blocked.take().is_some();
         if was_blocked {
             self.thread.local.stats.gauges.blocked.add(-1);
-            self.put_first(&client, request);
-            self.go_on(&client);
+            self.put_request_first(&client, request);
+            self.resume_requests(&client);
         }
     }
 
     /// Puts a request before those that a client has sent meanwhile.
-    fn put_first(&mut self, client: &Client, mut request: Vec<u8>) {
+    fn put_request_first(&mut self, client: &Client, mut request: Vec<u8>) {
         let mut session = self.thread.presence.session(client);
         request.append(&mut session.input);
         session.input = request;
@@ -98,10 +98,10 @@ impl Worker {
 /// Applies the end of a batch to its session.
 fn end_batch(session: &mut Session, last_replies: &[u8], end: BatchEnd) {
     let Some(state) = &mut session.relay else { return };
-    let done = state.under_way.take().unwrap_or_default();
+    let batch = state.batch_under_way.take().unwrap_or_default();
     let phase = match end {
-        BatchEnd::Answered(_) if done.len == 0 => {
-            state.runs_here = Some(session.commands + 1);
+        BatchEnd::Answered(_) if batch.input_len == 0 => {
+            state.local_request_number = Some(session.command_count + 1);
             return;
         }
         BatchEnd::Answered(phase) => phase,
@@ -114,15 +114,15 @@ fn end_batch(session: &mut Session, last_replies: &[u8], end: BatchEnd) {
             return;
         }
     };
-    session.input.drain(..done.len);
-    if session.replies == ReplyMode::Skip {
-        session.replies = ReplyMode::On;
+    session.input.drain(..batch.input_len);
+    if session.reply_mode == ReplyMode::Skip {
+        session.reply_mode = ReplyMode::On;
     }
-    if done.is_transaction {
+    if batch.is_transaction {
         session.transaction = None;
         session.watch = None;
         let has_run = last_replies.starts_with(b"*") && !last_replies.starts_with(b"*-");
-        if has_run && let Some(db) = done.selects {
+        if has_run && let Some(db) = batch.selected_db {
             session.db = db;
         }
     }

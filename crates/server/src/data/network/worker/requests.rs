@@ -13,35 +13,35 @@ use quorate_resp::{Parsed, RequestParser};
 use crate::data::clients::client::{Client, Closing, Kind, PeerSide, Session};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::deadline::Deadline;
-use crate::data::network::worker::inbox::SHARE;
+use crate::data::network::worker::inbox::SHARE_BYTES;
 use crate::data::network::worker::plain::run_plain;
-use crate::data::network::worker::{READ, Worker};
+use crate::data::network::worker::{READ_BYTES, Worker};
 use crate::data::request::ahead::{Ahead, Next, Words};
 use crate::data::request::call::Parts;
 use crate::data::request::dispatch::{self, Step};
 use crate::data::request::stream;
 
 /// Bytes to reserve at once for the missing part of a request. It is more only if more has come already.
-const AHEAD: usize = 1 << 20;
+const RESERVE_STEP_BYTES: usize = 1 << 20;
 
 impl Worker {
     /// Runs the requests that a client has sent while it was blocked.
-    pub(crate) fn go_on(&mut self, client: &Arc<Client>) {
+    pub(crate) fn resume_requests(&mut self, client: &Arc<Client>) {
         if self.thread.presence.session(client).kind == Kind::Primary {
-            self.follow_on(client, PeerSide::Open);
+            self.follow_primary(client, PeerSide::Open);
             return;
         }
         self.run_buffered(client);
         self.queue_write(client);
         // The end of the connection raises no second event.
-        if self.thread.presence.session(client).has_ended && self.thread.net.clients.contains(client.id) {
+        if self.thread.presence.session(client).has_input_ended && self.thread.net.clients.contains(client.id) {
             self.read(client, PeerSide::Closed);
         }
     }
 
     /// Runs the requests in a client's own buffer.
     pub(super) fn run_buffered(&mut self, client: &Arc<Client>) {
-        self.run_own(client);
+        self.run_own_buffer(client);
         self.go_on_if_interrupted(client);
     }
 
@@ -52,19 +52,19 @@ impl Worker {
         let rest = &input[end..];
         if !rest.is_empty() {
             let input = &mut self.thread.presence.session(client).input;
-            input.reserve_exact(self.wanted.max(rest.len()));
+            input.reserve_exact(self.bytes_to_reserve.max(rest.len()));
             input.extend_from_slice(rest);
         }
         self.go_on_if_interrupted(client);
     }
 
-    fn run_own(&mut self, client: &Arc<Client>) {
+    fn run_own_buffer(&mut self, client: &Arc<Client>) {
         let mut input = std::mem::take(&mut self.thread.presence.session(client).input);
         let used = self.run_requests(client, &input, 0, &mut Ahead::default());
         input.drain(..used);
         if !input.is_empty() {
-            input.reserve_exact(self.wanted.saturating_sub(input.len()));
-        } else if input.capacity() > READ {
+            input.reserve_exact(self.bytes_to_reserve.saturating_sub(input.len()));
+        } else if input.capacity() > READ_BYTES {
             input = Vec::new();
         }
         self.thread.presence.session(client).input = input;
@@ -73,36 +73,36 @@ impl Worker {
     /// Continues with an interrupted client after other threads have had exclusive access.
     #[inline]
     fn go_on_if_interrupted(&mut self, client: &Arc<Client>) {
-        while std::mem::take(&mut self.thread.interrupted) {
+        while std::mem::take(&mut self.thread.is_interrupted) {
             self.thread.step_aside();
             self.thread.refresh();
-            self.run_own(client);
+            self.run_own_buffer(client);
         }
     }
 
     /// Runs the requests of `input` from `at` on, and returns the end of the last one that was run. The caller puts the
     /// rest into the client's buffer. If the client was interrupted, the thread then steps aside.
     pub(super) fn run_requests(&mut self, client: &Arc<Client>, input: &[u8], at: usize, ahead: &mut Ahead) -> usize {
-        let mut own = self.ahead.take().unwrap_or_default();
-        self.thread.local.ended = None;
-        self.thread.net.is_serving = true;
-        self.thread.net.answered_at = None;
-        self.wanted = 0;
-        let end = self.run_parsed(client, input, at, ahead, &mut own);
-        self.thread.net.is_serving = false;
-        own.clear();
-        self.ahead = Some(own);
+        let mut client_ahead = self.client_ahead.take().unwrap_or_default();
+        self.thread.local.last_command_ended_at = None;
+        self.thread.net.is_running_requests = true;
+        self.thread.net.answered_disk_mark = None;
+        self.bytes_to_reserve = 0;
+        let end = self.run_parsed(client, input, at, ahead, &mut client_ahead);
+        self.thread.net.is_running_requests = false;
+        client_ahead.clear();
+        self.client_ahead = Some(client_ahead);
         end
     }
 
-    /// `given` has the requests that were found for a group of clients. `own` takes those that are found here.
+    /// `group_ahead` has the requests that were found for a group of clients. `client_ahead` takes those that are found here.
     fn run_parsed(
         &mut self,
         client: &Arc<Client>,
         input: &[u8],
         mut at: usize,
-        given: &mut Ahead,
-        own: &mut Ahead,
+        group_ahead: &mut Ahead,
+        client_ahead: &mut Ahead,
     ) -> usize {
         loop {
             let Thread { data, presence, local, scope, now, .. } = &mut self.thread;
@@ -110,9 +110,9 @@ impl Worker {
             if at == input.len() || session.blocked.is_some() || session.closing.is_some() {
                 return at;
             }
-            let next = match given.take(input, at) {
+            let next = match group_ahead.take(input, at) {
                 Some(next) => Some(next),
-                None => foresee(locker, &session, input, at, own),
+                None => foresee(locker, &session, input, at, client_ahead),
             };
             scope.no_touch = session.no_touch;
             let parts = Parts { data, local, scope, now: *now, net: None };
@@ -129,15 +129,15 @@ impl Worker {
             }
             // This thread may have to wait for another thread's script. If that script is busy, the client is answered
             // from its own buffer, so the rest of its requests must be there.
-            if self.thread.interrupted {
+            if self.thread.is_interrupted {
                 return at;
             }
-            self.weigh(client);
-            if self.thread.interrupted || self.thread.presence.is_in_the_way() {
-                self.thread.interrupted = true;
+            self.weigh_client(client);
+            if self.thread.is_interrupted || self.thread.presence.is_in_the_way() {
+                self.thread.is_interrupted = true;
                 return at;
             }
-            self.thread.keep_up();
+            self.thread.refresh_if_stale();
         }
     }
 
@@ -146,13 +146,13 @@ impl Worker {
         let ran = match next {
             Some(next) => {
                 let place = next.keyed.map(|keyed| keyed.place);
-                let step = self.request(client, &next.words(), next.raw, Form::Multibulk, place);
+                let step = self.run_request(client, &next.words(), next.raw, Form::Multibulk, place);
                 Some((step, next.raw.len()))
             }
             None => {
                 // The words borrow the parser, and the command borrows the session.
                 let mut parser = std::mem::take(&mut self.thread.presence.session(client).parser);
-                let ran = self.parse(client, &mut parser, input);
+                let ran = self.parse_and_run(client, &mut parser, input);
                 self.thread.presence.session(client).parser = parser;
                 ran
             }
@@ -174,7 +174,12 @@ impl Worker {
 
     /// Parses and runs the request at the start of `input`. Returns its outcome and its length in bytes, or `None` if
     /// it is incomplete or invalid. An invalid request ends the connection.
-    fn parse(&mut self, client: &Arc<Client>, parser: &mut RequestParser, input: &[u8]) -> Option<(Step, usize)> {
+    fn parse_and_run(
+        &mut self,
+        client: &Arc<Client>,
+        parser: &mut RequestParser,
+        input: &[u8],
+    ) -> Option<(Step, usize)> {
         let Thread { data, presence, local, .. } = &mut self.thread;
         let mut session = presence.session(client);
         let limits = session.parser_limits(&local.published);
@@ -183,7 +188,7 @@ impl Worker {
                 let words: Words<'_> = parser.arguments(input).collect();
                 let form = if parser.is_inline() { Form::Inline } else { Form::Multibulk };
                 let place = None;
-                let step = self.request(client, &words, &input[..len], form, place);
+                let step = self.run_request(client, &words, &input[..len], form, place);
                 drop(words);
                 parser.clear();
                 parser.shrink();
@@ -191,18 +196,18 @@ impl Worker {
             }
             Parsed::Incomplete(missing) => {
                 let least_len = input.len() + missing;
-                if missing > 0 && least_len > SHARE {
-                    session.sends_long = true;
+                if missing > 0 && least_len > SHARE_BYTES {
+                    session.sends_long_requests = true;
                 }
                 let is_limited = session.kind != Kind::Primary && !session.is_peer();
                 if least_len > local.published.query_limit && is_limited {
                     crate::os::log::warning("Closing client that reached max query buffer length");
                     local.stats.input_overflows.add(1);
                     session.closing = Some(Closing::Now);
-                } else if missing >= READ {
+                } else if missing >= READ_BYTES {
                     // Reserve memory step by step: it costs a client nothing to announce a long argument.
-                    let step = input.len().max(AHEAD);
-                    self.wanted = input.len() + missing.min(step);
+                    let step = input.len().max(RESERVE_STEP_BYTES);
+                    self.bytes_to_reserve = input.len() + missing.min(step);
                 }
             }
             Parsed::Error(error) if session.kind == Kind::Primary => {
@@ -219,7 +224,7 @@ impl Worker {
     }
 
     /// Runs one request. `place` is the place of its first argument, if that is known and a key.
-    fn request(
+    fn run_request(
         &mut self,
         client: &Arc<Client>,
         words: &[&[u8]],
@@ -246,7 +251,7 @@ impl Worker {
         if words.is_empty() {
             return Step::Done;
         }
-        let before = Deadline::of(&session);
+        let deadline_before = Deadline::of(&session);
         let tracks = session.tracking.is_some();
         // Without a short circuit, an ordinary client takes one branch.
         let is_special = tracks | session.plain.is_some();
@@ -259,8 +264,8 @@ impl Worker {
             self.request_of_plain(client, words, raw, place)
         };
         self.count_if_blocked(client);
-        let after = Deadline::of(&self.thread.presence.session(client));
-        after.replace(before, client.id, &mut self.deadlines);
+        let deadline_after = Deadline::of(&self.thread.presence.session(client));
+        deadline_after.replace(deadline_before, client.id, &mut self.deadlines);
         step
     }
 }

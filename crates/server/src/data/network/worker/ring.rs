@@ -12,14 +12,14 @@ use io_uring::types::Fd;
 use io_uring::{IoUring, Probe, opcode};
 
 /// The most operations of one call. Long replies take 6 % less time than in calls of 16.
-pub(super) const BATCH: usize = 64;
+pub(super) const BATCH_OPERATIONS: usize = 64;
 
 const SEND: i32 = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
 
 pub(super) struct Ring(IoUring);
 
 /// The results of the operations of one call, in their order.
-pub(super) struct Results([i32; BATCH]);
+pub(super) struct Results([i32; BATCH_OPERATIONS]);
 
 impl Results {
     /// The number of bytes that an operation has moved, or its error.
@@ -34,7 +34,7 @@ impl Ring {
     /// # Errors
     /// The kernel is too old, or io_uring is forbidden here.
     pub(super) fn open() -> io::Result<Ring> {
-        let ring = IoUring::new(BATCH as u32)?;
+        let ring = IoUring::new(BATCH_OPERATIONS as u32)?;
         let mut probe = Probe::new();
         ring.submitter().register_probe(&mut probe)?;
         // Kernels without fast poll pass operations on sockets to threads of their own.
@@ -73,7 +73,7 @@ impl Ring {
 
     /// As [`Ring::send`], for bytes in several pieces.
     pub(super) fn send_pieces<'a>(&mut self, writes: impl Iterator<Item = (RawFd, &'a [IoSlice<'a>])>) -> Results {
-        let mut messages = [const { MaybeUninit::<libc::msghdr>::uninit() }; BATCH];
+        let mut messages = [const { MaybeUninit::<libc::msghdr>::uninit() }; BATCH_OPERATIONS];
         let mut queue = self.0.submission();
         for (index, (socket, pieces)) in writes.enumerate() {
             // SAFETY: zeros are a message without an address, pieces and control data.
@@ -91,16 +91,16 @@ impl Ring {
 
     /// Submits the queued operations, and returns when the kernel has completed them all.
     fn complete(&mut self) -> Results {
-        let mut open = self.0.submission().len();
-        let mut results = Results([0; BATCH]);
-        while open > 0 {
-            if let Err(error) = self.0.submit_and_wait(open) {
+        let mut pending_count = self.0.submission().len();
+        let mut results = Results([0; BATCH_OPERATIONS]);
+        while pending_count > 0 {
+            if let Err(error) = self.0.submit_and_wait(pending_count) {
                 let is_transient = matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock);
                 assert!(is_transient, "a ring that has worked fails for no other reason: {error}");
             }
             for completion in self.0.completion() {
                 results.0[completion.user_data() as usize] = completion.result();
-                open -= 1;
+                pending_count -= 1;
             }
         }
         results

@@ -7,7 +7,7 @@ use crate::data::txn::Turn;
 impl Worker {
     /// Lets a request try again that an intent has postponed. Transactions get its slots when `turn` is dropped.
     #[cold]
-    pub(super) fn take_turn(&mut self, client: ClientId, turn: Turn) {
+    pub(super) fn retry_postponed(&mut self, client: ClientId, turn: Turn) {
         let Some(client) = self.thread.client(client) else { return };
         self.end_pause(&client);
         drop(turn);

@@ -10,7 +10,7 @@ use quorate_stdx::Mono;
 use crate::data::clients::client::{Blocked, Client, Closing, Excess, Kind, Session};
 use crate::data::clients::output_limit;
 use crate::data::network::thread::Thread;
-use crate::data::network::worker::{SWEEP, Worker};
+use crate::data::network::worker::{SWEEP_INTERVAL, Worker};
 use crate::data::push::tracking;
 use crate::data::request::call::Access;
 use crate::data::request::dispatch;
@@ -18,21 +18,21 @@ use crate::data::state::Data;
 use crate::os::log;
 
 impl Worker {
-    /// Closes clients that are idle for too long, condemned, or read too slowly. Does nothing until [`SWEEP`] has
+    /// Closes clients that are idle for too long, condemned, or read too slowly. Does nothing until [`SWEEP_INTERVAL`] has
     /// passed since the last sweep.
     pub(super) fn sweep(&mut self) {
-        if self.thread.now.mono.since(self.swept_at) < SWEEP {
+        if self.thread.now.mono.since(self.swept_at) < SWEEP_INTERVAL {
             return;
         }
         let now = self.thread.now.mono;
-        let last_sweep = std::mem::replace(&mut self.swept_at, now);
-        self.swept_commands = self.thread.local.stats.processed.get();
-        self.restless = self.thread.local.published.client_memory.is_some();
-        let timeout = self.thread.local.published.timeout;
+        let last_sweep_at = std::mem::replace(&mut self.swept_at, now);
+        self.commands_at_sweep = self.thread.local.stats.processed.get();
+        self.needs_early_sweep = self.thread.local.published.client_memory.is_some();
+        let timeout_secs = self.thread.local.published.timeout;
         let is_paused = self.thread.local.published.pauses_writes();
-        if !self.held.is_empty() || !self.held_messages.is_empty() {
+        if !self.held_clients.is_empty() || !self.held_messages.is_empty() {
             // If nothing more is acknowledged, no mail tells that replies have waited for too long.
-            self.release();
+            self.release_held_replies();
         }
         let clients: Vec<_> = self.thread.net.clients.values().cloned().collect();
         self.update_gauges(&clients);
@@ -41,12 +41,14 @@ impl Worker {
         }
         for client in clients {
             let mut session = self.thread.presence.session(&client);
-            note_service(&mut session, last_sweep, now);
-            let idle = idle_time(&session, now).as_secs();
-            let may_time_out =
-                session.kind == Kind::Normal && !session.is_subscriber() && !session.aside && session.guest().is_none();
-            let has_timed_out = timeout > 0 && may_time_out && idle > timeout;
-            if client.condemned.load(Ordering::Acquire) || has_timed_out {
+            note_service(&mut session, last_sweep_at, now);
+            let idle_secs = idle_time(&session, now).as_secs();
+            let may_time_out = session.kind == Kind::Normal
+                && !session.is_subscriber()
+                && !session.is_set_aside
+                && session.guest().is_none();
+            let has_timed_out = timeout_secs > 0 && may_time_out && idle_secs > timeout_secs;
+            if client.is_condemned.load(Ordering::Acquire) || has_timed_out {
                 self.close(&client);
                 continue;
             }
@@ -67,23 +69,24 @@ impl Worker {
                 self.end_pause(&client);
                 continue;
             }
-            if is_postponed || session.socket.is_shaking_hands() || session.pending() > 0 {
-                self.restless = true;
+            if is_postponed || session.socket.is_shaking_hands() || session.unsent_len() > 0 {
+                self.needs_early_sweep = true;
             }
-            if session.pending() > 0 && session.write_blocked {
+            if session.unsent_len() > 0 && session.write_blocked {
                 self.check_output(&client);
             }
         }
     }
 
     pub(crate) fn close(&mut self, client: &Arc<Client>) {
-        if !self.thread.net.clients.remove(client.id) {
+        let was_open = self.thread.net.clients.remove(client.id);
+        if !was_open {
             return;
         }
         self.thread.data.clients.remove(client.id);
         let Thread { data, presence, local, now, .. } = &mut self.thread;
         let session = presence.session(client);
-        let has_overflowed = session.excess == Excess::Fatal;
+        let has_overflowed = session.output_excess == Excess::Fatal;
         if has_overflowed {
             output_limit::report(&data.clients, &local.published, &local.stats, client, &session, *now);
         }
@@ -102,7 +105,8 @@ impl Worker {
         tracking::end(data, &mut session);
         tracking::sent(data, &mut session);
         data.maintenance.forget(&mut session);
-        if session.relay.take().is_some() {
+        let was_relayed = session.relay.take().is_some();
+        if was_relayed {
             data.drivers().end_relay(client.id);
         }
         if session.kind == Kind::Monitor {
@@ -117,14 +121,14 @@ impl Worker {
             data.drivers().on_import_closed(id);
         }
         if let Some(upstream) = session.upstream.take() {
-            data.stream.unapplied.store(0, Ordering::Relaxed);
+            data.stream.unapplied_bytes.store(0, Ordering::Relaxed);
             let down = replica::Input::LinkDown { link: upstream.link, why: "closed".to_owned() };
             data.drivers().submit(Input::Replica(down));
         }
         // Closing the descriptor removes it from the poll anyway.
         let _ = session.socket.source().deregister(net.poll.registry());
-        local.stats.gauges.client_bytes.add(-(session.weight as i64));
-        session.weight = 0;
+        local.stats.gauges.client_bytes.add(-(session.weighed_bytes as i64));
+        session.weighed_bytes = 0;
         // Other threads may hold the client for another moment, but no longer need its buffers.
         session.input = Vec::new();
         session.discard_output();
@@ -155,25 +159,26 @@ impl Worker {
 
 /// Records whether a client waits for this server, or has taken a byte of its replies since the last sweep. Writes don't read
 /// the clock, so their time is that of the sweep before them.
-fn note_service(session: &mut Session, last_sweep: Mono, now: Mono) {
-    let is_owed_a_reply = session.blocked.is_some() || (session.pending() > 0 && !session.write_blocked);
+fn note_service(session: &mut Session, last_sweep_at: Mono, now: Mono) {
+    let is_owed_a_reply = session.blocked.is_some() || (session.unsent_len() > 0 && !session.write_blocked);
     let traffic = &mut session.traffic;
     let has_read = traffic.bytes_out != traffic.swept_bytes_out;
     traffic.swept_bytes_out = traffic.bytes_out;
     if is_owed_a_reply {
         traffic.served_at = now;
     } else if has_read {
-        traffic.served_at = last_sweep;
+        traffic.served_at = last_sweep_at;
     }
 }
 
 /// The time in which a client has neither sent anything, nor waited for this server, nor taken a byte of its replies.
 fn idle_time(session: &Session, now: Mono) -> Duration {
-    now.since(session.active_at.max(session.traffic.served_at))
+    let idle_since = session.active_at.max(session.traffic.served_at);
+    now.since(idle_since)
 }
 
 fn is_handshake_overdue(data: &Data, session: &Session, now: Mono) -> bool {
-    session.socket.is_shaking_hands() && now.since(session.since) > data.config.load().tls.handshake_timeout
+    session.socket.is_shaking_hands() && now.since(session.connected_at) > data.config.load().tls.handshake_timeout
 }
 
 /// A node that sends slots is never silent for long.

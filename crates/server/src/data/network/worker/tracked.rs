@@ -29,18 +29,18 @@ impl Worker {
         let is_early =
             || matches!(session.blocked, Some(Blocked::OnKeys { ticket, .. }) if data.waiters.is_being_served(ticket));
         let Some(notes) = tracking.queue.take_unless(is_early) else {
-            self.early_notes.push(client.id);
+            self.clients_with_early_notes.push(client.id);
             return;
         };
         write(data, local, &mut session, notes);
-        self.weigh(&client);
+        self.weigh_client(&client);
         self.queue_write(&client);
     }
 
     /// Lets the next turn write early invalidation messages, behind the replies that they follow.
     #[inline]
     pub(super) fn put_off_early_notes(&mut self) {
-        for client in self.early_notes.drain(..) {
+        for client in self.clients_with_early_notes.drain(..) {
             self.thread.data.mail(self.thread.net.index, Mail::Stale(client));
         }
     }
@@ -73,11 +73,11 @@ impl Worker {
         if step == dispatch::Step::Done
             && session.transaction.is_none()
             && let Some(tracking) = &mut session.tracking
-            && tracking.caching
+            && tracking.has_sent_caching
         {
             // CLIENT CACHING applies to the next other command, however that one ends.
             let command = dispatch::resolve(Args::new(words));
-            tracking.caching = command.is_ok_and(|command| command.full_name.starts_with("client|"));
+            tracking.has_sent_caching = command.is_ok_and(|command| command.full_name.starts_with("client|"));
         }
         catch_up(data, local, &mut session);
         step
@@ -97,7 +97,7 @@ impl Worker {
         let step = dispatch::request(&mut self.thread, client, words, raw, place);
         self.thread.scope.acting.set(0);
         // An interrupted thread is quiet. The next request limits the number of tracked keys.
-        if !self.thread.interrupted {
+        if !self.thread.is_interrupted {
             let Thread { data, presence, local, scope, .. } = &mut self.thread;
             tracking::limit(data, presence.locker(), scope, local.published.tracked_keys_max);
         }

@@ -12,18 +12,18 @@ use crate::data::network::worker::output::is_over_hard_limit;
 impl Worker {
     /// Updates the memory that counts for a client, after one of its buffers has grown or shrunk.
     #[inline]
-    pub(super) fn weigh(&mut self, client: &Arc<Client>) {
+    pub(super) fn weigh_client(&mut self, client: &Arc<Client>) {
         if self.thread.local.published.client_memory.is_some() {
             self.weigh_now(client);
         }
     }
 
-    /// The same after input has been read. Returns true if the client was closed to make room: its memory is free
+    /// Weighs a client after its input has been read. Returns true if the client was closed to make room: its memory is free
     /// before the next client is read.
     #[inline]
-    pub(super) fn weigh_input(&mut self, client: &Arc<Client>) -> bool {
-        self.weigh(client);
-        if self.thread.local.published.client_memory.is_none() || !client.condemned.load(Ordering::Relaxed) {
+    pub(super) fn close_if_evicted(&mut self, client: &Arc<Client>) -> bool {
+        self.weigh_client(client);
+        if self.thread.local.published.client_memory.is_none() || !client.is_condemned.load(Ordering::Relaxed) {
             return false;
         }
         self.close(client);
@@ -34,7 +34,7 @@ impl Worker {
     fn weigh_now(&mut self, client: &Arc<Client>) {
         let Thread { data, presence, local, .. } = &mut self.thread;
         let mut session = presence.session(client);
-        let before = session.weight;
+        let bytes_before = session.weighed_bytes;
         if is_over_hard_limit(&local.published, &session) {
             // It is closed for its own limit, and no other client on its account. The code that writes to it logs the
             // reason.
@@ -42,15 +42,15 @@ impl Worker {
         }
         client_memory::weigh(data, client, &mut session);
         local.meter.used(&data.memory);
-        self.grown += session.weight.saturating_sub(before);
-        if self.grown >= STEP {
+        self.grown_bytes += session.weighed_bytes.saturating_sub(bytes_before);
+        if self.grown_bytes >= STEP {
             self.evict_clients();
         }
     }
 
     /// Evicts clients if all clients together hold more than `maxmemory-clients`.
     pub(super) fn evict_clients(&mut self) {
-        self.grown = 0;
+        self.grown_bytes = 0;
         let is_futile = self.evicted_in_vain_at == Some(self.swept_at);
         if is_futile || !client_memory::exceeds(&self.thread.data, &self.thread.local.published) {
             return;

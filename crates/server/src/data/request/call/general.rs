@@ -32,7 +32,8 @@ impl Cx<'_, '_> {
             None if spec.flags.any(Flags::EXCLUSIVE.and(Flags::WALKS)) => SlotSet::None,
             None => SlotSet::of_keys(spec.keys_of(args)),
         };
-        let job = Job { spec, run, args, db, protocol: self.session.protocol, origin: self.origin, limit: self.limit };
+        let protocol = self.session.protocol;
+        let job = Job { spec, run, args, db, protocol, origin: self.origin, output_limit: self.output_limit };
         let may_give_up = matches!(self.origin, Origin::Client | Origin::Replication);
         let gives_up = || may_give_up && self.data.scripts.is_busy();
         let Some(mut view) = self.access.view_unless(slots, self.scope, gives_up) else {
@@ -43,7 +44,7 @@ impl Cx<'_, '_> {
             let is_postponed =
                 intents::postpones(self.data, &self.local.published, self.client, &mut self.session, held_slots);
             if is_postponed {
-                self.local.after = After::Again;
+                self.local.after_command = After::Again;
                 return End::Failed;
             }
             if let Some(error) = route::absent_here(self.local, &view, self.origin, self.command, &self.session, args) {
@@ -97,7 +98,7 @@ impl Cx<'_, '_> {
     #[cold]
     fn answer_busy(&mut self) -> End {
         if self.origin == Origin::Replication {
-            self.local.after = After::Again;
+            self.local.after_command = After::Again;
             return End::Failed;
         }
         let start = self.out.len();
@@ -115,13 +116,13 @@ impl Cx<'_, '_> {
     #[inline]
     pub fn call_at(&mut self, args: Args<'_>, raw: Option<&[u8]>, place: Option<Place>) {
         // If two requests came together, the end of the first is the start of the second.
-        let started = self.local.ended.take().unwrap_or_else(|| self.local.ticker.now());
-        let appends = self.local.appender.appends;
+        let started_at = self.local.last_command_ended_at.take().unwrap_or_else(|| self.local.ticker.now());
+        let append_count = self.local.appender.append_count;
         let start = self.out.len();
         self.session.durability.shows_data |= self.command.shows_data;
         let verdict = match self.command.runner {
             Runner::Data(run) => match self.call_data(run, args, raw, place) {
-                End::Failed if self.local.after == After::Again => Verdict::Again,
+                End::Failed if self.local.after_command == After::Again => Verdict::Again,
                 End::Failed => Verdict::Failed,
                 End::Replied | End::Blocks(_) => Verdict::Done,
             },
@@ -131,7 +132,7 @@ impl Cx<'_, '_> {
         if verdict == Verdict::Again {
             return;
         }
-        let began = Began { command: self.command, args, origin: self.origin, started, appends };
+        let began = Began { command: self.command, args, origin: self.origin, started_at, append_count };
         let nanos = account(self.data, &mut self.session, self.local, began, verdict);
         // The commands of a transaction have counted one by one.
         if self.local.published.measures_load && self.command.spec.special != Special::Exec {
@@ -162,13 +163,13 @@ impl Cx<'_, '_> {
         if self.session.tracking.is_some() && self.origin == Origin::Client {
             self.remember_before(args);
         }
-        self.session.durability.has_changed |= self.command.changes_session;
+        self.session.durability.has_session_changed |= self.command.changes_session;
         let outcome = self.run_function(args);
         let verdict = match outcome {
-            Ok(()) => match self.local.after {
+            Ok(()) => match self.local.after_command {
                 After::Nothing => Verdict::Done,
                 After::Failed => {
-                    self.local.after = After::Nothing;
+                    self.local.after_command = After::Nothing;
                     Verdict::Failed
                 }
                 // The caller resets it.
@@ -187,7 +188,7 @@ impl Cx<'_, '_> {
             let mut view = self.access.view(SlotSet::None, self.scope);
             log_effects(self.data, &mut view, self.local, db, args, raw);
             drop(view);
-            if !self.local.ready.is_empty() {
+            if !self.local.ready_keys.is_empty() {
                 blocked::serve_noted(self.data, self.local, self.access.exclusive(), self.scope);
             }
         }

@@ -18,7 +18,7 @@ pub fn replicated(thread: &mut Thread, client: &Arc<Client>, request: Request<'_
     let Thread { data, presence, local, scope, now, .. } = thread;
     let (mut session, locker) = presence.split(client);
     let Request { command, args, .. } = request;
-    session.commands += 1;
+    session.command_count += 1;
     session.last_command = Some(command);
     if is_queued(&session, command) || !needs_exclusive(&session, command, args) {
         let parts = Parts { data, local, scope, now: *now, net: None };
@@ -68,7 +68,7 @@ pub fn apply(
         local,
         net: None,
         out: &mut replies,
-        limit: usize::MAX,
+        output_limit: usize::MAX,
         now,
         origin: Origin::Replication,
         command,
@@ -76,17 +76,17 @@ pub fn apply(
     // The request goes into the log below, and not as the command's effect.
     let raw_for_log = None;
     cx.call(args, raw_for_log);
-    let after = std::mem::take(&mut local.after);
+    let after = std::mem::take(&mut local.after_command);
     if after == After::Again {
         return Step::Postponed;
     }
     let transaction = match &session.upstream {
-        Some(upstream) => upstream.held.as_slice(),
+        Some(upstream) => upstream.open_transaction.as_slice(),
         None => &[],
     };
     if let Some(mut failure) = stream::of_reply(command, &replies, transaction) {
         if !local.effects.is_none() {
-            failure.partly = true;
+            failure.is_partly_done = true;
         }
         stream::give_up(data, &mut session, failure);
         return Step::Done;

@@ -54,15 +54,15 @@ pub fn divert(
 ) -> Option<Gate> {
     let Role::Replica(following) = &published.role else { return None };
     let until = following.relays_until?;
-    let state = session.relay.as_deref().filter(|state| state.handover == until);
+    let state = session.relay.as_deref().filter(|state| state.relays_until == until);
     let flags = command.spec.flags;
     let is_relayed = is_relayed(data, session, until);
     // Durable writes promise a client of the primary that no read is old.
     let is_misled = !is_relayed
-        && !session.observes
+        && !session.is_observer
         && data.commit_point.is_on()
-        && session.durability.waits != Some(false)
-        && session.durability.roles != data.commit_point.roles();
+        && session.durability.waits_for_replicas != Some(false)
+        && session.durability.role_changes != data.commit_point.role_changes();
     let shows_data = command.shows_data || command.spec.special == Special::Exec;
     if destination(session, command, args) == Destination::Here && !(is_misled && shows_data) {
         return None;
@@ -72,7 +72,7 @@ pub fn divert(
         let may_read_here = following.serves_stale && flags.has(Flags::READONLY);
         return if may_read_here { None } else { Some(Gate::Wait) };
     }
-    if state.is_some_and(|state| state.runs_here == Some(session.commands)) {
+    if state.is_some_and(|state| state.local_request_number == Some(session.command_count)) {
         return None;
     }
     if !is_relayed {
@@ -86,24 +86,24 @@ pub fn divert(
     let Some(transaction) = &session.transaction else { return Some(Gate::Relay) };
     let local_watch = session.watch.as_ref().filter(|watch| !watch.keys.is_empty());
     if let Some(watch) = local_watch {
-        watch.flag.store(true, Ordering::Release);
+        watch.changed_flag.store(true, Ordering::Release);
     }
     // Other commands are queued, and an EXEC that must fail does so here.
-    let is_ready = command.spec.special == Special::Exec && !transaction.broken && local_watch.is_none();
+    let is_ready = command.spec.special == Special::Exec && !transaction.is_broken && local_watch.is_none();
     Some(if is_ready { Gate::Relay } else { Gate::Open })
 }
 
 /// Whether a client of a former primary can't mistake this replica's data for the latest: it is relayed, or only gets
 /// messages. With durable writes, all other clients must connect again.
 #[cold]
-pub fn keeps(data: &Data, published: &Published, session: &Session) -> bool {
+pub fn keeps_client(data: &Data, published: &Published, session: &Session) -> bool {
     let Role::Replica(Following { relays_until: Some(until), .. }) = published.role else { return false };
     (session.is_subscriber() && session.protocol == Protocol::Resp2) || is_relayed(data, session, until)
 }
 
 /// Whether a client is relayed after the handover whose `failover-relay-time` lasts `until` then.
 fn is_relayed(data: &Data, session: &Session, until: Mono) -> bool {
-    let state = session.relay.as_deref().filter(|state| state.handover == until);
+    let state = session.relay.as_deref().filter(|state| state.relays_until == until);
     let is_offered = match state {
         Some(state) => !state.is_refused,
         None => data.mono() < until,
@@ -167,14 +167,14 @@ fn of_exec(session: &Session, transaction: &Transaction) -> Destination {
 /// take the new primary for this server.
 fn may_leave(config: &Config, session: &Session) -> bool {
     session.kind == Kind::Normal
-        && !session.observes
+        && !session.is_observer
         && session.tracking.is_none()
         && !(session.is_subscriber() && session.protocol == Protocol::Resp2)
-        && (session.user_name() == quorate_acl::DEFAULT || session.user_name() == login(config))
+        && (session.user_name() == quorate_acl::DEFAULT || session.user_name() == login_user(config))
 }
 
 /// The user as which replication logs in.
-pub fn login(config: &Config) -> &[u8] {
+pub fn login_user(config: &Config) -> &[u8] {
     let replication = &config.replication;
     match &replication.user {
         Some(user) if replication.password.is_some() => user.as_bytes(),

@@ -15,7 +15,7 @@ use crate::data::request::dispatch;
 use crate::data::table::{Command, table};
 
 /// Characters of an error to report.
-const TOLD: usize = 300;
+const REPORTED_CHARS: usize = 300;
 
 /// A change of our primary that this server lacks.
 #[derive(Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct Failure {
     /// The command and its error, in one line.
     pub why: String,
     /// Part of the request was done all the same: it is in our data, but not in our replication log.
-    pub partly: bool,
+    pub is_partly_done: bool,
 }
 
 impl Failure {
@@ -32,8 +32,8 @@ impl Failure {
         let error = String::from_utf8_lossy(error.strip_prefix(b"-").unwrap_or(error));
         let remedy = if command == "select" { " (see 'databases' or 'cluster-databases')" } else { "" };
         let line = format!("'{command}' fails with '{}'{remedy}", error.trim_end());
-        let why = line.chars().take(TOLD).map(|c| if c.is_control() { ' ' } else { c }).collect();
-        Failure { why, partly: false }
+        let why = line.chars().take(REPORTED_CHARS).map(|c| if c.is_control() { ' ' } else { c }).collect();
+        Failure { why, is_partly_done: false }
     }
 }
 
@@ -66,7 +66,7 @@ fn of_transaction(reply: &[u8], transaction: &[u8]) -> Option<Failure> {
         let Reply::Error(error) = reply else { continue };
         if command.is_none_or(|command| is_lacking(command, error)) {
             let name = command.map_or("exec", |command| &command.full_name);
-            return Some(Failure { partly: replies.len() > 1, ..Failure::new(name, error) });
+            return Some(Failure { is_partly_done: replies.len() > 1, ..Failure::new(name, error) });
         }
     }
     None
@@ -155,7 +155,7 @@ mod tests {
         }
         let exec = command(&[b"exec"]);
         let failure = of_reply(exec, b"*3\r\n:0\r\n:1\r\n-WRONGTYPE x\r\n", &requests).unwrap();
-        assert_eq!(failure, Failure { why: "'lpush' fails with 'WRONGTYPE x'".to_owned(), partly: true });
+        assert_eq!(failure, Failure { why: "'lpush' fails with 'WRONGTYPE x'".to_owned(), is_partly_done: true });
         assert_eq!(of_reply(exec, b"*3\r\n-ERR x\r\n:1\r\n:1\r\n", &requests), None, "PUBLISH changes no data");
         assert_eq!(of_reply(exec, b"*3\r\n:0\r\n:1\r\n$4\r\n\r\n-x\r\n", &requests), None, "a text is no error");
     }

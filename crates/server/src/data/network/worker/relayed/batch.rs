@@ -22,7 +22,7 @@ use crate::data::table::Command;
 
 /// No further request joins a batch of this size, in bytes. It is an eighth of the input if that is more, because the rest
 /// of the input is moved after each batch.
-const BATCH_MAX: usize = 256 << 10;
+const BATCH_MAX_BYTES: usize = 256 << 10;
 
 /// Makes a batch, and records it in the session. `None` if the first request is not for the new primary.
 pub(super) fn collect(
@@ -31,23 +31,23 @@ pub(super) fn collect(
     client: &Arc<Client>,
     session: &mut Session,
 ) -> Option<Batch> {
-    let Role::Replica(Following { relays_until: Some(handover), .. }) = published.role else { return None };
+    let Role::Replica(Following { relays_until: Some(relays_until), .. }) = published.role else { return None };
     let mut batch = Batch::new(client, settings_of(data, session), is_watching(session));
     let input = std::mem::take(&mut session.input);
     let mut requests = Requests::new(&input);
-    let mut done = UnderWay::default();
+    let mut under_way = UnderWay::default();
     requests.limits = Limits::authenticated(published.settings.max_string);
-    let most_bytes = BATCH_MAX.max(input.len() / 8);
-    while done.len < most_bytes {
+    let max_len = BATCH_MAX_BYTES.max(input.len() / 8);
+    while under_way.input_len < max_len {
         let Some(Request { words, bytes }) = requests.read() else { break };
         let args = Args::new(&words);
         let Some(command) = relayed_command(data, published, session, args) else { break };
         match relay::destination(session, command, args) {
             Destination::Primary if command.spec.special == Special::Exec => {
-                add_transaction(data, session, &mut batch, &mut done)
+                add_transaction(data, session, &mut batch, &mut under_way)
             }
             Destination::Primary => add(data, &mut batch, command, &words, ReplyUse::Pass),
-            _ if done.len > 0 => break,
+            _ if under_way.input_len > 0 => break,
             Destination::Both => {
                 add(data, &mut batch, command, &words, ReplyUse::Drop);
                 break;
@@ -59,16 +59,16 @@ pub(super) fn collect(
         }
         if command.spec.special == Special::Watch {
             // A watch without keys stands for those at the new primary. It fails an EXEC that runs here after all.
-            session.watch.get_or_insert_default().flag.store(true, Ordering::Release);
+            session.watch.get_or_insert_default().changed_flag.store(true, Ordering::Release);
             batch.leaves_watch = true;
         }
         // The gates have counted the first request.
-        if done.len > 0 {
-            session.commands += 1;
+        if under_way.input_len > 0 {
+            session.command_count += 1;
         }
         session.last_command = Some(command);
-        done.len += bytes.len();
-        if done.is_transaction || session.replies == ReplyMode::Skip {
+        under_way.input_len += bytes.len();
+        if under_way.is_transaction || session.reply_mode == ReplyMode::Skip {
             break;
         }
     }
@@ -76,7 +76,12 @@ pub(super) fn collect(
     if batch.replies.is_empty() {
         return None;
     }
-    session.relay = Some(Box::new(RelayState { handover, is_refused: false, runs_here: None, under_way: Some(done) }));
+    session.relay = Some(Box::new(RelayState {
+        relays_until,
+        is_refused: false,
+        local_request_number: None,
+        batch_under_way: Some(under_way),
+    }));
     Some(batch)
 }
 
@@ -120,7 +125,7 @@ fn add(data: &Data, batch: &mut Batch, command: &Command, words: &[&[u8]], reply
 }
 
 /// Adds the client's transaction. The client has got the replies to all but EXEC from this server.
-fn add_transaction(data: &Data, session: &Session, batch: &mut Batch, done: &mut UnderWay) {
+fn add_transaction(data: &Data, session: &Session, batch: &mut Batch, under_way: &mut UnderWay) {
     batch.push(&[b"MULTI"], ReplyUse::Drop);
     for queued in session.transaction.iter().flat_map(|transaction| &transaction.queue) {
         let words = queued.words();
@@ -128,13 +133,13 @@ fn add_transaction(data: &Data, session: &Session, batch: &mut Batch, done: &mut
         if queued.command.spec.special == Special::Select
             && let Some(db) = selected_database(data, Args::new(&words))
         {
-            done.selects = Some(db);
+            under_way.selected_db = Some(db);
         }
     }
     batch.push(&[b"EXEC"], ReplyUse::Pass);
     batch.leaves_watch = false;
-    batch.selects = done.selects.is_some();
-    done.is_transaction = true;
+    batch.may_select_db = under_way.selected_db.is_some();
+    under_way.is_transaction = true;
 }
 
 /// The database that a SELECT names, if it exists.
@@ -151,7 +156,7 @@ fn is_watching(session: &Session) -> bool {
 
 fn settings_of(data: &Data, session: &Session) -> ConnectionSettings {
     let Session { protocol, db, no_touch, .. } = *session;
-    let waits = session.durability.waits;
-    let as_replication = session.user_name() == relay::login(&data.config.load());
-    ConnectionSettings { as_replication, protocol, db, no_touch, waits, name: session.name.clone() }
+    let waits_for_replicas = session.durability.waits_for_replicas;
+    let is_replication_user = session.user_name() == relay::login_user(&data.config.load());
+    ConnectionSettings { is_replication_user, protocol, db, no_touch, waits_for_replicas, name: session.name.clone() }
 }
