@@ -6,7 +6,7 @@
 //! vote or a candidacy must be durable before another process learns of it. [`Core::once_saved`] holds such outputs
 //! back until the driver reports success. After a failure, waiting replies are sent without the vote, or as errors.
 //!
-//! **Wake-ups.** [`Core::due`] checks whether an instant has passed. If it has not, the function schedules a wake-up
+//! **Wake-ups.** [`Core::is_due_or_wake`] checks whether an instant has passed. If it has not, the function schedules a wake-up
 //! for this instant. So no rule that depends on time can miss its wake-up.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -172,7 +172,7 @@ impl Core {
     // ---- wake-ups -------------------------------------------------------------------------------------------
 
     /// Whether the instant has passed. If not, schedules a wake-up for it.
-    pub(crate) fn due(&mut self, at: Mono, timer: Timer) -> bool {
+    pub(crate) fn is_due_or_wake(&mut self, at: Mono, timer: Timer) -> bool {
         if at <= self.now.mono {
             return true;
         }

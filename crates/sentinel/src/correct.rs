@@ -81,7 +81,7 @@ impl Primary {
             }
             return;
         }
-        if !self.failover.is_none() {
+        if self.failover.is_running() {
             return;
         }
         let to = self.server.node.addr.clone();
@@ -118,7 +118,7 @@ impl Primary {
             let at = server.role_since + core.periods.correction_wait();
             let is_sure = server.leads_since.is_some_and(|since| self.is_sure_since(since));
             let is_known = server.was_primary && is_sure && self.looks_sane(core) && !self.awaits_promotion(core);
-            let is_old = core.due(at, Timer::Correct) && self.looks_sane(core);
+            let is_old = core.is_due_or_wake(at, Timer::Correct) && self.looks_sane(core);
             return (is_known || is_old).then_some("+convert-to-slave");
         }
         let of = &server.following()?.of;
@@ -130,7 +130,7 @@ impl Primary {
         // The failover's leader tells each server that it can reach, when `parallel-syncs` allows. So correct only the
         // others early.
         let is_known = is_former && server.missed_switch && self.is_sure(core) && self.looks_sane(core);
-        let is_old = core.due(at, Timer::Correct) && self.looks_sane(core);
+        let is_old = core.is_due_or_wake(at, Timer::Correct) && self.looks_sane(core);
         (is_known || is_old).then_some("+fix-slave-config")
     }
 
@@ -138,7 +138,7 @@ impl Primary {
     /// seems to have returned in its old role.
     fn awaits_promotion(&self, core: &mut Core) -> bool {
         let Some(until) = self.hold_until else { return false };
-        !core.due(until, Timer::Correct) && self.leader_epoch > self.config_epoch
+        !core.is_due_or_wake(until, Timer::Correct) && self.leader_epoch > self.config_epoch
     }
 
     /// Whether a server that was told at this time may be told again.
@@ -147,7 +147,7 @@ impl Primary {
             return false;
         }
         match told {
-            Some(at) => core.due(at + CORRECTION_RETRY, Timer::Correct),
+            Some(at) => core.is_due_or_wake(at + CORRECTION_RETRY, Timer::Correct),
             None => true,
         }
     }

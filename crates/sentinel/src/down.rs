@@ -36,7 +36,7 @@ impl Primary {
     pub(crate) fn judge(&mut self, core: &mut Core) {
         if self.failover.is_none()
             && let Some(emptied) = self.server.emptied
-            && core.due(emptied + EMPTIED_DOWN_TIME, Timer::Down)
+            && core.is_due_or_wake(emptied + EMPTIED_DOWN_TIME, Timer::Down)
         {
             self.server.emptied = None;
         }
@@ -150,7 +150,7 @@ impl Primary {
             let is_first_request = wants_votes && peer.asked_vote < epoch;
             if !is_first_request
                 && let Some(asked) = peer.asked
-                && !core.due(asked + period, Timer::Ask)
+                && !core.is_due_or_wake(asked + period, Timer::Ask)
             {
                 continue;
             }

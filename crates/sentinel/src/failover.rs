@@ -106,6 +106,10 @@ impl Failover {
         *self == Failover::None
     }
 
+    pub(crate) fn is_running(&self) -> bool {
+        *self != Failover::None
+    }
+
     /// Whether a replica may be promoted without the consent of the primary, or has been promoted.
     pub(crate) fn may_depose(&self) -> bool {
         !matches!(self, Failover::None | Failover::Preparing { .. } | Failover::HandingOver { .. })
@@ -172,7 +176,7 @@ impl Primary {
             Failover::Electing { epoch, since, saved, mandate } => {
                 if core.is_saved(saved) {
                     self.count_votes(core, epoch, since, mandate);
-                } else if core.due(since + core.periods.election, Timer::Election) {
+                } else if core.is_due_or_wake(since + core.periods.election, Timer::Election) {
                     self.announce_self(core, Level::Warning, "-failover-abort-not-elected");
                     self.failover = Failover::None;
                     self.retry_later(core);
@@ -187,7 +191,7 @@ impl Primary {
             Failover::Awaiting { replica, since, .. } => {
                 // The operator's choice may answer PING with an error until it leads.
                 let is_lost = self.is_replica_gone(&replica) && self.target.is_none();
-                if is_lost || core.due(since + self.watch.failover_timeout, Timer::Failover) {
+                if is_lost || core.is_due_or_wake(since + self.watch.failover_timeout, Timer::Failover) {
                     self.abort(core, "-failover-abort-slave-timeout");
                 }
             }
@@ -332,7 +336,7 @@ impl Primary {
         let stale = self.reachable_replicas().filter(|server| is_stale(server));
         let slowest = stale.map(|server| server.node.link.round_trips.usual()).max();
         let Some(round_trip) = slowest else { return false };
-        !core.due(since + FRESH_INFO_WAIT + round_trip, Timer::Failover)
+        !core.is_due_or_wake(since + FRESH_INFO_WAIT + round_trip, Timer::Failover)
     }
 
     fn select(&mut self, core: &mut Core, epoch: u64, since: Mono) {
@@ -375,7 +379,9 @@ impl Primary {
         if is_told {
             self.announce_replica(core, Level::Notice, "+failover-state-wait-promotion", replica);
             self.failover = Failover::Awaiting { epoch, replica: replica.clone(), since: core.mono() };
-        } else if core.due(since + self.watch.failover_timeout, Timer::Failover) || self.is_replica_gone(replica) {
+        } else if core.is_due_or_wake(since + self.watch.failover_timeout, Timer::Failover)
+            || self.is_replica_gone(replica)
+        {
             self.abort(core, "-failover-abort-slave-timeout");
         }
     }
@@ -476,7 +482,7 @@ impl Primary {
             }
         }
         let is_done = !self.replicas.values().any(|server| self.has_yet_to_follow(core, server, promoted));
-        let is_late = core.due(since + self.watch.failover_timeout, Timer::Failover);
+        let is_late = core.is_due_or_wake(since + self.watch.failover_timeout, Timer::Failover);
         let is_lost = self.replicas.get(promoted).is_some_and(|server| server.node.down.is_some());
         if is_done || is_late || is_lost {
             let has_timed_out = is_late && !is_done;
@@ -509,7 +515,7 @@ impl Primary {
         let mut slow = Vec::new();
         for (addr, server) in &mut self.replicas {
             if let Reconfiguration::Sent(at) = server.reconfiguration
-                && core.due(at + timeout, Timer::Failover)
+                && core.is_due_or_wake(at + timeout, Timer::Failover)
             {
                 server.reconfiguration = Reconfiguration::No;
                 slow.push(addr.clone());
@@ -578,7 +584,7 @@ impl Primary {
     /// # Errors
     /// The error reply for the client.
     pub(crate) fn on_ordered(&mut self, core: &mut Core, handover: Option<Duration>) -> Result<(), &'static str> {
-        if !self.failover.is_none() {
+        if self.failover.is_running() {
             return Err("INPROG Failover already in progress");
         }
         if !self.has_successor(core) {

@@ -13,14 +13,14 @@ use crate::primary::{Primary, Server};
 
 fn is_down_for(core: &mut Core, node: &Node, time: Duration) -> bool {
     let Some(since) = node.down else { return false };
-    core.due(since + time, Timer::Forget)
+    core.is_due_or_wake(since + time, Timer::Forget)
 }
 
 impl Primary {
     /// Forgets a replica that is another known server under a second name or address. That shows only when the name has
     /// been resolved, and both have answered.
     pub(crate) fn forget_double(&mut self, core: &mut Core) {
-        if !self.failover.is_none() {
+        if self.failover.is_running() {
             return;
         }
         let is_same = |one: &Server, other: &Server| {

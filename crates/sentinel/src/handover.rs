@@ -108,13 +108,13 @@ impl Primary {
     pub(crate) fn prepare_handover(&mut self, core: &mut Core, epoch: u64, since: Mono, saved: u64, timeout: Duration) {
         // After a crash, this Sentinel must not use the epoch again.
         if !core.was_written(saved) {
-            if core.due(since + timeout, Timer::Failover) {
+            if core.is_due_or_wake(since + timeout, Timer::Failover) {
                 self.end_handover(core, "the disk of this Sentinel is too slow");
             }
             return;
         }
         let is_fresh = self.server.info_at.is_some_and(|at| at >= since);
-        if !self.server.node.is_reachable() || (!is_fresh && core.due(since + timeout, Timer::Failover)) {
+        if !self.server.node.is_reachable() || (!is_fresh && core.is_due_or_wake(since + timeout, Timer::Failover)) {
             self.end_handover(core, "the primary does not answer");
             return;
         }
@@ -157,11 +157,11 @@ impl Primary {
                 Some(target) if target.info_at.is_none_or(|at| at < down_since) => {}
                 _ => self.end_handover(core, "the primary is down"),
             }
-        } else if stage != Stage::Aborting && (target.is_none() || core.due(until, Timer::Failover)) {
+        } else if stage != Stage::Aborting && (target.is_none() || core.is_due_or_wake(until, Timer::Failover)) {
             if self.server.node.send(core, Tag::Quiet, wire::words(&["FAILOVER", "ABORT"]), &self.watch) {
                 self.set_stage(Stage::Aborting);
             }
-        } else if stage == Stage::Aborting && core.due(until + ROLE_SWITCH_TIME, Timer::Failover) {
+        } else if stage == Stage::Aborting && core.is_due_or_wake(until + ROLE_SWITCH_TIME, Timer::Failover) {
             self.end_handover(core, "the primary does not abort");
         }
     }

@@ -36,11 +36,11 @@ impl Primary {
     /// Forgets the votes whose failovers have timed out.
     fn expire_backings(&mut self, core: &mut Core) {
         let is_waiting = match self.hold_until {
-            Some(until) => !core.due(until, Timer::Lease),
+            Some(until) => !core.is_due_or_wake(until, Timer::Lease),
             None => false,
         };
         for (candidate, backing) in std::mem::take(&mut self.backed) {
-            if is_waiting && !core.due(backing.until, Timer::Lease) {
+            if is_waiting && !core.is_due_or_wake(backing.until, Timer::Lease) {
                 self.backed.insert(candidate, backing);
             }
         }
@@ -51,7 +51,7 @@ impl Primary {
     fn ask_for_outcomes(&mut self, core: &mut Core) {
         for (id, backing) in &mut self.backed {
             let Some(peer) = self.peers.get_mut(id) else { continue };
-            if peer.asked_outcome.is_some() || !core.due(backing.ask_at, Timer::Lease) {
+            if peer.asked_outcome.is_some() || !core.is_due_or_wake(backing.ask_at, Timer::Lease) {
                 continue;
             }
             let words = wire::words(&["SENTINEL", "MASTER", &self.name]);
@@ -82,7 +82,7 @@ impl Primary {
         let voted_for_another = !self.backed.is_empty();
         let may_be_replaced = self.is_unconfirmed
             || self.newcomer_until.is_some()
-            || !core.due(self.confirms_from, Timer::Lease)
+            || !core.is_due_or_wake(self.confirms_from, Timer::Lease)
             || voted_for_another
             || self.o_down.is_some()
             || self.server.node.down.is_some()
@@ -99,7 +99,7 @@ impl Primary {
             return;
         }
         if let Some(confirmed) = renewal.confirmed
-            && !core.due(confirmed + self.watch.renewal_period(), Timer::Lease)
+            && !core.is_due_or_wake(confirmed + self.watch.renewal_period(), Timer::Lease)
         {
             return;
         }

@@ -267,7 +267,7 @@ impl Node {
 
     /// Updates the subjective state by the time from which the node counts as down. Returns the event if the state has changed.
     pub(crate) fn judge(&mut self, core: &mut Core, down_at: Option<Mono>) -> Option<&'static str> {
-        let is_down = down_at.is_some_and(|at| core.due(at, Timer::Down));
+        let is_down = down_at.is_some_and(|at| core.is_due_or_wake(at, Timer::Down));
         if is_down == self.down.is_some() {
             return None;
         }
@@ -295,18 +295,18 @@ impl Node {
         }
         let period = care.watch.ping_period(&core.periods);
         let next_ping = (self.link.last_reply + period).max(self.link.last_ping + period / 2);
-        if core.due(next_ping, Timer::Ping) {
+        if core.is_due_or_wake(next_ping, Timer::Ping) {
             self.ping(core, care.watch);
         }
         if let Some(period) = care.info_period
-            && self.link.info_asked.is_none_or(|asked| core.due(asked + period, Timer::Info))
+            && self.link.info_asked.is_none_or(|asked| core.is_due_or_wake(asked + period, Timer::Info))
         {
             self.link.info_asked = Some(core.mono());
             self.link.infos_pending += 1;
             self.send(core, Tag::Info, wire::words(&["INFO"]), care.watch);
         }
         if let Some(hello) = care.hello
-            && self.link.published.is_none_or(|at| core.due(at + core.periods.publish, Timer::Hello))
+            && self.link.published.is_none_or(|at| core.is_due_or_wake(at + core.periods.publish, Timer::Hello))
         {
             self.link.published = Some(core.mono());
             let mut hello = hello.clone();
@@ -328,7 +328,7 @@ impl Node {
         let now = core.mono();
         let Conn::Idle { at } = *self.conn(events) else { return };
         // Open the connection for hellos only after the one for commands.
-        if (events && self.link.commands.up().is_none()) || !core.due(at, Timer::Connect) {
+        if (events && self.link.commands.up().is_none()) || !core.is_due_or_wake(at, Timer::Connect) {
             return;
         }
         match core.names.look_up(&self.addr.host, now) {
@@ -338,7 +338,7 @@ impl Node {
                 core.push(Output::Connect { conn: id, to: (ip, self.addr.port).into(), listens: events });
             }
             Known::Ask => core.push(Output::Resolve { host: self.addr.host.clone() }),
-            Known::Wait(Some(at)) => _ = core.due(at, Timer::Connect),
+            Known::Wait(Some(at)) => _ = core.is_due_or_wake(at, Timer::Connect),
             Known::Wait(None) => {}
         }
     }
@@ -360,7 +360,7 @@ impl Node {
                 (Conn::Up { .. }, true, _) => Some(self.link.last_event + core.periods.hello_validity()),
                 _ => None,
             };
-            if silent_at.is_some_and(|at| core.due(at, Timer::Reconnect)) {
+            if silent_at.is_some_and(|at| core.is_due_or_wake(at, Timer::Reconnect)) {
                 core.names.doubt(&self.addr.host, now);
                 disconnect(self.conn(events), core, now);
                 if !events {

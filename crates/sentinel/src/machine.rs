@@ -616,7 +616,7 @@ fn settle_one(core: &mut Core, primary: &mut Primary) {
 fn pass(core: &mut Core, primary: &mut Primary) {
     primary.tend_links(core);
     if primary.is_unconfirmed {
-        primary.is_unconfirmed = !core.due(primary.since + CONFIRMATION_WAIT, Timer::Confirm);
+        primary.is_unconfirmed = !core.is_due_or_wake(primary.since + CONFIRMATION_WAIT, Timer::Confirm);
     }
     if core.tilt.is_some() {
         return;

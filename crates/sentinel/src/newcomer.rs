@@ -88,7 +88,7 @@ impl Primary {
         let reported = self.highest_report(core.my_id);
         // With a quorum of 1, there may be no other Sentinel, or this one has not met it yet.
         let is_sure = reported.is_some() && !self.peers.is_empty();
-        if !is_sure && !core.due(self.end_of_wait(core, until), Timer::Candidacy) {
+        if !is_sure && !core.is_due_or_wake(self.end_of_wait(core, until), Timer::Candidacy) {
             return;
         }
         if reported.is_none() {

@@ -87,7 +87,7 @@ pub(crate) struct Primary {
     /// unknown.
     pub(crate) confirms_from: Mono,
     /// The time at which this Sentinel will stand for election, unless something prevents it.
-    pub(crate) candidacy: Option<Mono>,
+    pub(crate) stands_at: Option<Mono>,
     /// Number of consecutive elections and failovers that have failed.
     pub(crate) failures: u32,
     /// The duration of the last of these elections in which the votes were split.
@@ -138,7 +138,7 @@ impl Primary {
             hold_until: None,
             backed: BTreeMap::new(),
             confirms_from: if may_have_elected { election_ends } else { core.mono() },
-            candidacy: None,
+            stands_at: None,
             failures: 0,
             former: Vec::new(),
             since: core.mono(),
@@ -627,7 +627,7 @@ impl Primary {
         self.see_epoch(core, epoch);
         core.save();
         if core.names.same_place(&primary, &self.server.node.addr) {
-            if !self.failover.is_none() {
+            if self.failover.is_running() {
                 // A later failover has chosen the primary that this failover is about to replace.
                 self.timeline.tell(core.now, format!("the failover is aborted: epoch {epoch} chose this primary"));
                 self.failover = Failover::None;
@@ -686,7 +686,7 @@ impl Primary {
             peer.asked = None;
         }
         self.o_down = None;
-        self.candidacy = None;
+        self.stands_at = None;
         self.failures = 0;
         // A leader that this Sentinel has elected in a later epoch may replace this primary, too.
         if self.leader_epoch <= self.config_epoch {
@@ -732,7 +732,7 @@ impl Primary {
         self.replicas.clear();
         self.peers.clear();
         self.o_down = None;
-        self.candidacy = None;
+        self.stands_at = None;
         self.hold_until = None;
         self.failures = 0;
         self.leader = None;

@@ -111,7 +111,7 @@ impl Primary {
         }
         let is_urgent = has_restarted && !better.is_empty() && self.server.states_no_lineage();
         let waits = is_open && !is_urgent && !Planted::AwaitsNoVerdict.is(core.planted);
-        if waits && !core.due(until, Timer::Down) {
+        if waits && !core.is_due_or_wake(until, Timer::Down) {
             self.data_check = DataCheck::Comparing { since, until, has_restarted };
             return;
         }
@@ -131,7 +131,7 @@ impl Primary {
 
     /// Compares the copies again if the replicas have lost the data that were better than the primary's.
     pub(crate) fn review_verdict(&mut self, core: &mut Core) {
-        if self.server.emptied.is_none() || self.data_check.is_open() || !self.failover.is_none() {
+        if self.server.emptied.is_none() || self.data_check.is_open() || self.failover.is_running() {
             return;
         }
         // A replica that loads its files may have them again soon.

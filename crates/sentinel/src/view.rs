@@ -241,7 +241,7 @@ fn of_primary(core: &Core, primary: &Primary) -> Fields {
     flags.extend(primary.o_down.filter(|_| promoted.is_none()).map(|_| "o_down"));
     flags.push("master");
     link_flags(&server.node, &mut flags);
-    if !primary.failover.is_none() {
+    if primary.failover.is_running() {
         flags.push("failover_in_progress");
     }
     if matches!(primary.failover, Failover::Electing { mandate: Mandate::Order, .. }) {
@@ -252,7 +252,7 @@ fn of_primary(core: &Core, primary: &Primary) -> Fields {
     }
     flags.extend(server.rebooted.map(|_| "master_reboot"));
     let mut fields = common(core, &primary.name, &server.node, server.run_id, &flags);
-    if !primary.failover.is_none() {
+    if primary.failover.is_running() {
         fields.push(("failover-state", primary.failover.word().to_owned()));
     }
     pings(core, &server.node, &mut fields);

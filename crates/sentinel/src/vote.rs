@@ -86,7 +86,7 @@ impl Primary {
             self.vote_for(core, candidate, epoch);
             if candidate != core.my_id {
                 // Let the candidate lead the failover. If it does not succeed, stand for election later.
-                self.candidacy = None;
+                self.stands_at = None;
                 self.hold(core);
                 if let Some(until) = self.hold_until {
                     self.backed.insert(candidate, Backing { epoch, until, ask_at: core.mono() });
@@ -129,8 +129,8 @@ impl Primary {
 
     /// Stands for election if the primary is objectively down and nothing prevents it.
     pub(crate) fn stand(&mut self, core: &mut Core) {
-        if self.o_down.is_none() || !self.failover.is_none() {
-            self.candidacy = None;
+        if self.o_down.is_none() || self.failover.is_running() {
+            self.stands_at = None;
             return;
         }
         // A Sentinel that knows no replica would win again and again, and keep out the others, which may know one.
@@ -140,17 +140,17 @@ impl Primary {
         }
         self.release_if_leader_is_gone(core);
         if let Some(until) = self.hold_until {
-            if !core.due(until, Timer::Candidacy) {
+            if !core.is_due_or_wake(until, Timer::Candidacy) {
                 return;
             }
             self.hold_until = None;
         }
-        let stands_at = self.candidacy.unwrap_or_else(|| core.mono() + self.stagger(core));
-        if core.due(stands_at, Timer::Candidacy) {
-            self.candidacy = None;
+        let stands_at = self.stands_at.unwrap_or_else(|| core.mono() + self.stagger(core));
+        if core.is_due_or_wake(stands_at, Timer::Candidacy) {
+            self.stands_at = None;
             self.begin(core, Mandate::Votes);
         } else {
-            self.candidacy = Some(stands_at);
+            self.stands_at = Some(stands_at);
         }
     }
 
@@ -254,7 +254,7 @@ impl Primary {
             }
             Standing::Open => {
                 let time = core.periods.election.min(self.watch.failover_timeout);
-                if core.due(since + time, Timer::Election) {
+                if core.is_due_or_wake(since + time, Timer::Election) {
                     self.lose(core, None);
                 }
             }
