@@ -24,12 +24,12 @@ use rustix::event::epoll;
 
 use super::cases::{Batch, Case, Reply, Walk};
 use super::interrupt;
-use super::ring::{BATCH, Ring};
+use super::ring::{BATCH_OPERATIONS, Ring};
 use super::transport::{Endpoint, Transport};
 
 /// Bytes of the inbox for each connection that the ring reads. With a power of two, all would compete for the same cache lines.
 const SHARE: usize = 16_000;
-const INBOX: usize = BATCH * SHARE;
+const INBOX: usize = BATCH_OPERATIONS * SHARE;
 /// A server that answers nothing for this long counts as hanging.
 const HANGS_AFTER: Duration = Duration::from_secs(20);
 /// How long it polls for replies before its caller can do other work.
@@ -225,7 +225,7 @@ impl Load {
         let mut events = std::mem::take(&mut self.events);
         let reply_len = if let Reply::Bulk(len) = self.reply { len } else { 0 };
         let fits_share = self.batch.pipeline() * self.batch.request_len().max(reply_len) <= SHARE;
-        for group in events.chunks(BATCH) {
+        for group in events.chunks(BATCH_OPERATIONS) {
             let group = group.iter().map(|event| event.data.u64() as usize);
             // A reply that is longer than expected would be parsed again after each share.
             let is_short = fits_share && group.clone().all(|index| self.connections[index].partial.len() < SHARE);
@@ -254,7 +254,7 @@ impl Load {
         let mut ring = self.ring.take().context("there is no ring")?;
         let sockets = group.clone().map(|index| self.connections[index].socket());
         let reads = ring.receive(sockets.zip(self.inbox.chunks_exact_mut(SHARE)));
-        let mut writes = Vec::with_capacity(BATCH);
+        let mut writes = Vec::with_capacity(BATCH_OPERATIONS);
         self.outbox.clear();
         for (place, index) in group.enumerate() {
             self.on_read(index, place * SHARE, reads.get(place))?;
