@@ -217,7 +217,7 @@ impl Cluster {
         let mut taken = Slots::none();
         for node in claims {
             self.assign_slots(&node.slots.without(&taken), Some(node.id));
-            taken = taken.and(&node.slots);
+            taken = taken.union(&node.slots);
         }
         self.current_epoch = self.current_epoch.max(self.nodes.greatest_epoch());
     }
@@ -346,7 +346,7 @@ impl Cluster {
             return;
         }
         self.unclaimed = self.unclaimed.without(&new);
-        let lost = self.myself().slots.common(&new);
+        let lost = self.myself().slots.intersection(&new);
         self.migrating.retain(|slot, _| !lost.has(*slot));
         if let Some(owner) = owner.filter(|owner| self.nodes[*owner].slots.is_empty()) {
             let others_have_some = self.nodes.iter().any(Node::is_replica);

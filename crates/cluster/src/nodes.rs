@@ -291,7 +291,10 @@ impl Nodes {
 
     /// Those of these slots that have an owner.
     pub(crate) fn owned(&self, slots: &Slots) -> Slots {
-        self.owners_of(slots).into_iter().fold(Slots::none(), |owned, node| owned.and(&node.slots)).common(slots)
+        self.owners_of(slots)
+            .into_iter()
+            .fold(Slots::none(), |owned, node| owned.union(&node.slots))
+            .intersection(slots)
     }
 
     /// Assigns slots to `owner`, or to no node. Their present owners lose them.
@@ -305,7 +308,7 @@ impl Nodes {
         }
         let place = owner.and_then(|owner| self.place(owner)).map_or(NOBODY, |place| place as u16);
         if let Some(owner) = owner.and_then(|owner| self.get_mut(owner)) {
-            owner.slots = owner.slots.and(slots);
+            owner.slots = owner.slots.union(slots);
             self.owned += slots.len();
         }
         for (first, last) in slots.ranges() {

@@ -268,7 +268,7 @@ impl SavedGrant {
 
 /// `0-100,200`
 pub(crate) fn read_slots(ranges: &[u8]) -> Result<Slots, &'static str> {
-    ranges.split(|&byte| byte == b',').try_fold(Slots::none(), |slots, range| Ok(slots.and(&slot_range(range)?)))
+    ranges.split(|&byte| byte == b',').try_fold(Slots::none(), |slots, range| Ok(slots.union(&slot_range(range)?)))
 }
 
 /// `5` or `0-100`
@@ -384,7 +384,7 @@ impl SavedNode {
             }
             return Ok(());
         }
-        self.slots = self.slots.and(&slot_range(word)?);
+        self.slots = self.slots.union(&slot_range(word)?);
         Ok(())
     }
 

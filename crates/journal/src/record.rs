@@ -145,7 +145,7 @@ impl LogState {
                 remove_from_all(&mut self.positions, slots);
                 if let Some(position) = position {
                     let reached = self.positions.entry(*position).or_default();
-                    *reached = reached.and(slots);
+                    *reached = reached.union(slots);
                 }
                 true
             }
@@ -173,7 +173,7 @@ impl LogState {
         let closed: Slots = self.positions.values().sum();
         let mut groups = vec![(None, slots.without(&closed))];
         for (position, reached) in &self.positions {
-            groups.push((Some(*position), reached.common(slots)));
+            groups.push((Some(*position), reached.intersection(slots)));
         }
         groups.retain(|(_, slots)| !slots.is_empty());
         groups

@@ -210,7 +210,7 @@ impl Recorder {
         let has_lost_data = self.has_lost_data(&snapshot);
         self.unfollow(&slots);
         if !Mistake::UnconfirmedCopy.is_planted() {
-            self.unconfirmed_slots = self.unconfirmed_slots.and(&slots);
+            self.unconfirmed_slots = self.unconfirmed_slots.union(&slots);
         }
         let id = self.add_stream(Stream::new(SavedStream::of(&snapshot), Phase::Copying));
         if snapshot.key_count.is_some() && !slots.is_empty() {
@@ -294,7 +294,7 @@ impl Recorder {
             *service = answer.service;
         }
         if !answer.logs_owned_slots {
-            saved.followed_slots = saved.followed_slots.common(&service.serves);
+            saved.followed_slots = saved.followed_slots.intersection(&service.serves);
         }
         let mut first_asked_at = answer.asked_at;
         for poll in &mut self.polls {
@@ -411,7 +411,7 @@ impl Recorder {
         let imported: Slots = poll.services().map(|service| &service.imports).sum();
         let unanswered = self.slots_followed_by(|id, _| !poll.has_answer(id));
         let moving = imported.without(&unanswered);
-        moving.and(&poll.served_slots()).len() == usize::from(SLOTS)
+        moving.union(&poll.served_slots()).len() == usize::from(SLOTS)
     }
 
     fn have_events_arrived(&self, poll: &Poll) -> bool {
@@ -421,14 +421,14 @@ impl Recorder {
     /// Merges the events of a cut, and ends the batch. It is whole if the poll covers all slots.
     fn write_cut(&mut self, now: Now, cut: Cut, poll: &Poll) {
         for (id, shard) in &poll.answers {
-            let confirmed = shard.service.serves.common(&self.streams[id].saved.followed_slots);
+            let confirmed = shard.service.serves.intersection(&self.streams[id].saved.followed_slots);
             self.unconfirmed_slots = self.unconfirmed_slots.without(&confirmed);
         }
         self.writer.set_time(poll.asked_at.unix, poll.last_answer_at.since(poll.asked_at.mono));
         self.merge(cut);
         let followed: Slots = self.streams.values().map(|stream| &stream.saved.followed_slots).sum();
         let moving = self.given_slots.slots().without(&followed);
-        let present = self.slots_followed_by(|id, _| poll.has_answer(id)).and(&moving);
+        let present = self.slots_followed_by(|id, _| poll.has_answer(id)).union(&moving);
         if present.len() < usize::from(SLOTS) || !self.unconfirmed_slots.is_empty() {
             self.seal_partial(now);
             return;
@@ -484,7 +484,7 @@ impl Recorder {
             self.orphaned_since = now.mono;
         } else if !orphaned_slots.is_empty() && now.mono.since(self.orphaned_since) >= COPY_DELAY {
             for (id, shard) in &poll.answers {
-                if !shard.service.serves.common(&orphaned_slots).is_empty() {
+                if !shard.service.serves.intersection(&orphaned_slots).is_empty() {
                     self.remove_stream(*id);
                 }
             }

@@ -36,7 +36,7 @@ pub(crate) struct Deployment {
     health: Mutex<Option<Health>>,
 }
 
-/// Shortens the pauses of the threads after calls of [`Deployment::hurry_observers`].
+/// Shortens the pauses of the threads after calls of [`Deployment::refresh_topology_soon`].
 #[derive(Default)]
 struct Hurry {
     calls: Mutex<Option<Calls>>,
@@ -129,7 +129,7 @@ impl Deployment {
     pub(crate) fn require_all_slots(&self, present: &Slots) -> Result<()> {
         let missing = Slots::all().without(present);
         let Some((first, last)) = missing.ranges().first().copied() else { return Ok(()) };
-        self.hurry_observers();
+        self.refresh_topology_soon();
         let why = self.picture.lock().failure_for_slots(&missing).map(|why| format!(": {why}")).unwrap_or_default();
         if present.is_empty() {
             bail!("no primary answers{why}");
@@ -151,7 +151,7 @@ impl Deployment {
     }
 
     /// Looks at the servers often for a moment, because a role may be changing.
-    pub(crate) fn hurry_observers(&self) {
+    pub(crate) fn refresh_topology_soon(&self) {
         let mut calls = self.hurry.calls.lock();
         let now = Instant::now();
         match &mut *calls {

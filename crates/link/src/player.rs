@@ -126,7 +126,7 @@ impl Player {
     }
 
     /// Closes the open slots at `position`, unless they have keys.
-    pub(crate) fn close_empty_slots(&mut self, position: Position) -> Result<()> {
+    pub(crate) fn start_empty_slots_at(&mut self, position: Position) -> Result<()> {
         self.refresh_if_needed()?;
         self.apply(self.steps_to(|from| from.or(Some(position))), EMPTY_WORD)
     }
@@ -227,7 +227,7 @@ impl Player {
         for step in &steps {
             let shard = &mut shards[step.shard];
             receive(&self.target, &shard.primary, &mut shard.connection)?;
-            let slots = shard.slots_at(step.from).and(&shard.slots_at(step.to));
+            let slots = shard.slots_at(step.from).union(&shard.slots_at(step.to));
             shard.positions.retain(|(position, _)| *position != step.from && *position != step.to);
             shard.positions.push((step.to, slots));
         }
@@ -262,9 +262,9 @@ fn receive(target: &Deployment, primary: &Facts, connection: &mut Connection) ->
         match receive_within(connection, HEARTBEAT / 4) {
             Ok(Some(reply)) => return Ok(crate::connection::bytes(reply)),
             // Both silence and an error may mean a failover.
-            Ok(None) => target.hurry_observers(),
+            Ok(None) => target.refresh_topology_soon(),
             Err(error) => {
-                target.hurry_observers();
+                target.refresh_topology_soon();
                 return Err(error);
             }
         }

@@ -23,13 +23,17 @@ pub(crate) fn spool_size(text: &str) -> Result<u64, String> {
     size.filter(|size| *size >= 1 << 20).ok_or_else(|| "expected a size of at least 1mb, such as 10gb".to_owned())
 }
 
+/// The size of a Unix time tells its unit. Both ranges are the years 2001 to 5138.
+const UNIX_SECONDS: std::ops::Range<f64> = 1e9..1e11;
+const UNIX_MILLISECONDS: std::ops::Range<f64> = 1e12..1e14;
+
 /// A time without an offset is local.
 pub(crate) fn time(text: &str) -> Result<UnixMs, String> {
     let text = text.trim().to_uppercase().replace(" UTC", "Z");
     let local = || text.parse::<civil::DateTime>().ok().and_then(|time| TimeZone::system().to_timestamp(time).ok());
     let milliseconds = match text.trim_start_matches('@').parse::<f64>() {
-        Ok(seconds) if (1e9..1e11).contains(&seconds) => Some((seconds * 1000.0).round() as i64),
-        Ok(milliseconds) if (1e12..1e14).contains(&milliseconds) => Some(milliseconds as i64),
+        Ok(seconds) if UNIX_SECONDS.contains(&seconds) => Some((seconds * 1000.0).round() as i64),
+        Ok(milliseconds) if UNIX_MILLISECONDS.contains(&milliseconds) => Some(milliseconds as i64),
         _ => text.parse::<Timestamp>().ok().or_else(local).map(Timestamp::as_millisecond),
     };
     milliseconds

@@ -240,10 +240,10 @@ impl ClusterView {
         let uncovered = self.uncovered();
         let mut lost: BTreeMap<NodeId, Slots> = BTreeMap::new();
         for (id, slots) in self.members.iter().flat_map(|member| &member.view) {
-            let left = slots.common(&uncovered);
+            let left = slots.intersection(&uncovered);
             if !left.is_empty() && self.member(*id).is_none() {
                 let known = lost.entry(*id).or_default();
-                *known = known.and(&left);
+                *known = known.union(&left);
             }
         }
         lost

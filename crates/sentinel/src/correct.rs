@@ -138,7 +138,7 @@ impl Primary {
     /// seems to have returned in its old role.
     fn awaits_promotion(&self, core: &mut Core) -> bool {
         let Some(until) = self.hold_until else { return false };
-        !core.is_due_or_wake(until, Timer::Correct) && self.leader_epoch > self.config_epoch
+        !core.is_due_or_wake(until, Timer::Correct) && self.last_vote_epoch > self.config_epoch
     }
 
     /// Whether a server that was told at this time may be told again.

@@ -301,10 +301,10 @@ impl Primary {
 
     /// Whether a server leads beside the primary, and a reachable replica of the primary has gone on differently.
     fn is_dead_end(&self, core: &Core, server: &Server) -> bool {
-        let Some(own) = server.lineage() else { return false };
+        let Some(server_lineage) = server.lineage() else { return false };
         let followers = self.reachable_replicas().filter(|replica| self.is_followed_by(core, replica));
         let mut lineages = followers.filter_map(Server::lineage);
-        server.says_it_leads && lineages.any(|theirs| theirs.compare(own) == Relation::Diverged)
+        server.says_it_leads && lineages.any(|followed| followed.compare(server_lineage) == Relation::Diverged)
     }
 
     pub(crate) fn limits(&self, core: &Core) -> Limits {

@@ -97,9 +97,9 @@ impl Primary {
             // The missing Sentinel may lead a failover, which the lost Sentinel has voted for.
             self.confirms_from = self.confirms_from.max(until);
         }
-        self.leader_epoch = self.leader_epoch.max(reported.unwrap_or(core.epoch));
+        self.last_vote_epoch = self.last_vote_epoch.max(reported.unwrap_or(core.epoch));
         // Candidates that ask for a vote up to the limit get this answer. It tells them to begin a later epoch.
-        self.leader = (self.leader_epoch > 0).then_some(core.my_id);
+        self.voted_for = (self.last_vote_epoch > 0).then_some(core.my_id);
         self.newcomer_until = None;
         if reported.is_some_and(|epoch| epoch > self.config_epoch) {
             // The lost Sentinel may have elected a leader, whose failover is still running.

@@ -62,8 +62,8 @@ pub(crate) struct Primary {
     /// The save point of the configuration. No hello contains the configuration before it is durable.
     pub(crate) config_saved: u64,
     /// This Sentinel's last vote. After a restart only its epoch is known, which suffices to prevent a second vote.
-    pub(crate) leader: Option<ReplId>,
-    pub(crate) leader_epoch: u64,
+    pub(crate) voted_for: Option<ReplId>,
+    pub(crate) last_vote_epoch: u64,
     /// The save point of that vote.
     pub(crate) vote_saved: u64,
     /// Set while this Sentinel may have forgotten votes: the latest end of its abstention.
@@ -112,9 +112,9 @@ const FORMER_MAX: usize = 8;
 
 impl Primary {
     pub(crate) fn new(core: &mut Core, name: String, saved: SavedPrimary) -> Primary {
-        let leader_epoch = saved.leader_epoch.unwrap_or(0);
+        let last_vote_epoch = saved.leader_epoch.unwrap_or(0);
         let may_lack_votes = core.is_new || saved.leader_epoch.is_none();
-        let may_have_elected = leader_epoch > saved.config_epoch;
+        let may_have_elected = last_vote_epoch > saved.config_epoch;
         let election_ends = core.mono() + core.periods.election;
         let checks_data = saved.watch.crash_evidence && !saved.replicas.is_empty();
         let mut primary = Primary {
@@ -124,8 +124,8 @@ impl Primary {
             peers: BTreeMap::new(),
             config_epoch: saved.config_epoch,
             config_saved: 0,
-            leader: None,
-            leader_epoch,
+            voted_for: None,
+            last_vote_epoch,
             vote_saved: 0,
             split_took: std::time::Duration::ZERO,
             newcomer_until: may_lack_votes.then_some(election_ends),
@@ -167,7 +167,7 @@ impl Primary {
             addr: self.current().clone(),
             watch: self.watch.clone(),
             config_epoch: self.config_epoch,
-            leader_epoch: self.newcomer_until.is_none().then_some(self.leader_epoch),
+            leader_epoch: self.newcomer_until.is_none().then_some(self.last_vote_epoch),
             // The promoted replica is already saved as the primary, so save the old primary as a replica.
             replicas: std::iter::once(&self.server.node.addr)
                 .chain(self.replicas.iter().filter(|(_, server)| !server.is_unverified).map(|(addr, _)| addr))
@@ -689,7 +689,7 @@ impl Primary {
         self.stands_at = None;
         self.failures = 0;
         // A leader that this Sentinel has elected in a later epoch may replace this primary, too.
-        if self.leader_epoch <= self.config_epoch {
+        if self.last_vote_epoch <= self.config_epoch {
             self.hold_until = None;
         }
         self.failover = Failover::None;
@@ -735,7 +735,7 @@ impl Primary {
         self.stands_at = None;
         self.hold_until = None;
         self.failures = 0;
-        self.leader = None;
+        self.voted_for = None;
         self.is_unconfirmed = false;
         self.failover = Failover::None;
         self.lineage = None;

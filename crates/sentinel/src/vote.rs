@@ -80,29 +80,27 @@ impl Primary {
     /// Handles another Sentinel's request for a vote. The caller must send the answer only when the vote is durable.
     pub(crate) fn on_vote_asked(&mut self, core: &mut Core, epoch: u64, candidate: ReplId) -> Option<Vote> {
         self.see_epoch(core, epoch);
-        let has_vote = may_vote(epoch, self.leader_epoch, core.epoch) && self.newcomer_until.is_none();
+        let can_vote = may_vote(epoch, self.last_vote_epoch, core.epoch) && self.newcomer_until.is_none();
         let votes_twice = Planted::VotesTwice.is(core.planted) && epoch == core.epoch;
-        if has_vote || votes_twice {
+        if can_vote || votes_twice {
             self.vote_for(core, candidate, epoch);
             if candidate != core.my_id {
                 // Let the candidate lead the failover. If it does not succeed, stand for election later.
                 self.stands_at = None;
-                self.hold(core);
-                if let Some(until) = self.hold_until {
-                    self.backed.insert(candidate, Backing { epoch, until, ask_at: core.mono() });
-                }
+                let until = self.hold(core);
+                self.backed.insert(candidate, Backing { epoch, until, ask_at: core.mono() });
             }
         }
         self.last_vote()
     }
 
     fn last_vote(&self) -> Option<Vote> {
-        Some(Vote { candidate: self.leader?, epoch: self.leader_epoch })
+        Some(Vote { candidate: self.voted_for?, epoch: self.last_vote_epoch })
     }
 
     fn vote_for(&mut self, core: &mut Core, candidate: ReplId, epoch: u64) {
-        self.leader = Some(candidate);
-        self.leader_epoch = epoch;
+        self.voted_for = Some(candidate);
+        self.last_vote_epoch = epoch;
         core.save();
         self.vote_saved = core.save_point();
         if core.round.is_none_or(|round| round.epoch < epoch) {
@@ -111,11 +109,13 @@ impl Primary {
         self.announce(core, Level::Warning, "+vote-for-leader", format!("{candidate} {epoch}"));
     }
 
-    /// Leaves time for the failover of another Sentinel, plus a random delay of up to 10 %.
-    pub(crate) fn hold(&mut self, core: &mut Core) {
+    /// Leaves time for the failover of another Sentinel, plus a random delay of up to 10 %. Returns its end.
+    pub(crate) fn hold(&mut self, core: &mut Core) -> Mono {
         let time = self.watch.leader_wait(&core.periods);
         let spread = Duration::from_millis(core.rng.below(1 + time.as_millis() as u64 / 10));
-        self.hold_until = Some(core.mono() + time + spread);
+        let until = core.mono() + time + spread;
+        self.hold_until = Some(until);
+        until
     }
 
     /// Schedules the next attempt after a failure. The delay doubles with each failure.
@@ -166,7 +166,7 @@ impl Primary {
 
     /// Shortens the wait for a candidate that has died since this Sentinel voted for it.
     fn release_if_leader_is_gone(&mut self, core: &mut Core) {
-        let leader = self.leader.and_then(|id| self.peers.get(&id));
+        let leader = self.voted_for.and_then(|id| self.peers.get(&id));
         let is_gone = leader.is_some_and(|peer| peer.node.down.is_some());
         if is_gone && let Some(until) = self.hold_until {
             self.hold_until = Some(until.min(core.mono() + DEAD_LEADER_WAIT));
@@ -177,7 +177,7 @@ impl Primary {
     fn may_share_epoch(&self, core: &Core) -> bool {
         let Some(Round { epoch, since }) = core.round else { return false };
         let is_recent = since > self.since && core.mono().since(since) < core.periods.election;
-        is_recent && epoch == core.epoch && self.leader_epoch < epoch && self.config_epoch < epoch
+        is_recent && epoch == core.epoch && self.last_vote_epoch < epoch && self.config_epoch < epoch
     }
 
     /// Begins an epoch or shares one, votes for this Sentinel and asks the others for their votes. A forced failover
@@ -265,7 +265,7 @@ impl Primary {
         self.announce_self(core, Level::Warning, "-failover-abort-not-elected");
         self.failover = Failover::None;
         // This Sentinel may have voted for a later candidate meanwhile. A quick retry would end that election, too.
-        let backs_another = self.leader.is_some_and(|leader| leader != core.my_id);
+        let backs_another = self.voted_for.is_some_and(|leader| leader != core.my_id);
         if winner.is_some() || backs_another {
             self.hold(core);
         } else if self.failures < ORDERED_RETRIES {

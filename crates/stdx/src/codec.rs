@@ -161,7 +161,7 @@ impl Wire for Slots {
         let ranges = Vec::<(u16, u16)>::take(input)?;
         let is_valid = ranges.iter().all(|(first, last)| first <= last && *last < SLOTS)
             && ranges.is_sorted_by(|(_, last), (next_first, _)| last + 1 < *next_first);
-        let add = |slots: Slots, (first, last)| slots.and(&Slots::of_range(first, last));
+        let add = |slots: Slots, (first, last)| slots.union(&Slots::of_range(first, last));
         is_valid.then(|| ranges.into_iter().fold(Slots::none(), add))
     }
 }

@@ -111,8 +111,7 @@ impl Slots {
         was_there
     }
 
-    /// The intersection.
-    pub fn common(&self, other: &Slots) -> Slots {
+    pub fn intersection(&self, other: &Slots) -> Slots {
         self.combined(other, |own, other| own & other)
     }
 
@@ -121,8 +120,7 @@ impl Slots {
         self.combined(other, |own, other| own & !other)
     }
 
-    /// The union.
-    pub fn and(&self, other: &Slots) -> Slots {
+    pub fn union(&self, other: &Slots) -> Slots {
         if self.is_empty() {
             return other.clone();
         }
@@ -206,7 +204,7 @@ impl Slots {
 
 impl<'a> std::iter::Sum<&'a Slots> for Slots {
     fn sum<I: Iterator<Item = &'a Slots>>(sets: I) -> Slots {
-        sets.fold(Slots::none(), |union, slots| union.and(slots))
+        sets.fold(Slots::none(), |all, slots| all.union(slots))
     }
 }
 
@@ -246,10 +244,10 @@ mod tests {
     fn sets_are_combined_slot_by_slot() {
         let one: Slots = [1, 2, 64, 16383].into_iter().collect();
         let other: Slots = [2, 64, 65].into_iter().collect();
-        assert_eq!(one.common(&other), [2, 64].into_iter().collect());
+        assert_eq!(one.intersection(&other), [2, 64].into_iter().collect());
         assert_eq!(one.without(&other), [1, 16383].into_iter().collect());
-        assert_eq!(one.and(&other), [1, 2, 64, 65, 16383].into_iter().collect());
-        assert_eq!((one.without(&one).len(), one.and(&Slots::all()).len()), (0, 16384));
+        assert_eq!(one.union(&other), [1, 2, 64, 65, 16383].into_iter().collect());
+        assert_eq!((one.without(&one).len(), one.union(&Slots::all()).len()), (0, 16384));
     }
 
     #[test]

@@ -234,6 +234,7 @@ impl Founder {
         }
         for replica in core.report.replicas.clone() {
             if replica.is_online {
+                // The shard has no id before it is founded.
                 core.send(replica.addr, Request::Ask { shard: ReplId::NONE });
             }
         }

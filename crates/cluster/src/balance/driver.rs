@@ -93,7 +93,7 @@ impl Cluster {
         let now = self.now;
         if now.mono >= self.balance.next_measurement {
             self.balance.next_measurement = now.mono + MEASUREMENT_PERIOD;
-            let grouped = self.grouped_slots().common(&self.myself().slots);
+            let grouped = self.grouped_slots().intersection(&self.myself().slots);
             self.push(Output::MeasureLoad(settings.measure, grouped.iter().collect()));
         }
         self.look_at_change();
@@ -262,7 +262,7 @@ impl Cluster {
                 }
                 BalancerOutput::Cancel(Change::Move { .. } | Change::Join { .. }) => {
                     let moving = self.balance.moving.clone();
-                    self.cancel_exports_where(|slots| !slots.common(&moving).is_empty());
+                    self.cancel_exports_where(|slots| !slots.intersection(&moving).is_empty());
                 }
                 // A replica goes on with its copy, and a failover with its election. Neither does harm.
                 BalancerOutput::Cancel(_) => {}
@@ -334,7 +334,7 @@ impl Cluster {
             }
             Change::Move { to, .. } | Change::Join { to, .. } if self.owns(to, moving) => Some(Ok(())),
             Change::Move { .. } | Change::Join { .. } => {
-                let is_over = self.exports.values().all(|export| export.slots.common(moving).is_empty());
+                let is_over = self.exports.values().all(|export| export.slots.intersection(moving).is_empty());
                 let ended = self.ended.iter().find(|ended| ended.exports && ended.slots == *moving);
                 is_over.then(|| Err(ended.map(|ended| ended.message.clone()).unwrap_or_default()))
             }

@@ -351,9 +351,9 @@ impl Cluster {
         self.data = crate::DataOrigin::Primary;
         let slots = self.nodes[primary].slots.clone();
         // Kept aside, because `assign_slots` makes these slots clean.
-        let dirty = self.dirty.common(&slots);
+        let dirty = self.dirty.intersection(&slots);
         self.assign_slots(&slots, Some(self.me));
-        self.dirty = self.dirty.and(&dirty);
+        self.dirty = self.dirty.union(&dirty);
         self.own_inherited();
         self.reshard.inherits = true;
         self.reshard.wants_occupied = true;

@@ -51,7 +51,7 @@ impl Cluster {
     /// Marks the slots of `owner` that its heartbeat does not claim.
     fn note_unclaimed(&mut self, owner: NodeId, claimed: &Slots) {
         let owned = &self.nodes[owner].slots;
-        self.unclaimed = self.unclaimed.without(owned).and(&owned.without(claimed));
+        self.unclaimed = self.unclaimed.without(owned).union(&owned.without(claimed));
         // This node may have to take one that it imports.
         self.state.is_stale |= self.importing.keys().any(|slot| self.unclaimed.has(*slot));
     }
@@ -123,9 +123,9 @@ impl Cluster {
         }
         let lead = self.shard_primary().id;
         let won = self.won_by(claim);
-        let from_lead = self.nodes[lead].slots.common(&won).len();
-        let lost = self.myself().slots.common(&won);
-        let handed_over = self.handed_over_to(claim.node).common(&lost);
+        let from_lead = self.nodes[lead].slots.intersection(&won).len();
+        let lost = self.myself().slots.intersection(&won);
+        let handed_over = self.handed_over_to(claim.node).intersection(&lost);
         let was_granted = !lost.is_empty() && lost.are_in(&self.granted_to(claim.node));
         self.assign_slots(&won, Some(claim.node));
         self.note_new_owner(&won, claim.node);
@@ -151,9 +151,9 @@ impl Cluster {
             self.tell(|node| node.primary() == Some(me));
         } else if !lost.is_empty() {
             self.announce(Event::SlotsLost { count: lost.len() });
-            self.dirty = self.dirty.and(&handed_over);
-            self.drops_due = self.drops_due.and(&handed_over);
-            self.reshard.lost = self.reshard.lost.and(&lost.without(&handed_over));
+            self.dirty = self.dirty.union(&handed_over);
+            self.drops_due = self.drops_due.union(&handed_over);
+            self.reshard.lost = self.reshard.lost.union(&lost.without(&handed_over));
             self.reshard.wants_occupied = true;
         }
     }
@@ -165,7 +165,7 @@ impl Cluster {
             return wanted;
         }
         let better = self.nodes.owners_of(&wanted).into_iter().filter(|node| node.config_epoch >= claim.config_epoch);
-        let kept = better.fold(Slots::none(), |kept, node| kept.and(&node.slots)).without(&self.unclaimed);
+        let kept = better.fold(Slots::none(), |kept, node| kept.union(&node.slots)).without(&self.unclaimed);
         wanted.without(&kept)
     }
 

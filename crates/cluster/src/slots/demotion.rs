@@ -20,7 +20,7 @@ impl Cluster {
             return true;
         };
         let node = &self.nodes[sender];
-        let inherited = node.slots.common(&header.slots);
+        let inherited = node.slots.intersection(&header.slots);
         // A candidate already has the epoch of its election, but still reports its primary's older claim to the same slots.
         let is_candidate = header.current_epoch == node.config_epoch
             && header.config_epoch < node.config_epoch

@@ -108,7 +108,7 @@ impl Cluster {
         // Until the source knows the claim, a fault can give the slots back to its shard, without the writes since.
         let revocable = if self.config.is_durable { self.unconfirmed() } else { Slots::none() };
         let contended: Slots = self.exports.values().filter_map(|export| export.contended).collect();
-        given.chain(self.claims_in_doubt()).fold(revocable.and(&contended), |held, slots| held.and(slots))
+        given.chain(self.claims_in_doubt()).fold(revocable.union(&contended), |held, slots| held.union(slots))
     }
 
     /// Whether a migration exports or imports the slot.
@@ -121,10 +121,10 @@ impl Cluster {
         let mut all = Slots::none();
         for (slots, to) in &offers {
             self.may_export(slots, *to)?;
-            if !slots.common(&all).is_empty() {
+            if !slots.intersection(&all).is_empty() {
                 return Err("Slot ranges in migrations overlap".into());
             }
-            all = all.and(slots);
+            all = all.union(slots);
         }
         for (slots, to) in offers {
             let id = TransferId::random(&mut self.rng);
@@ -408,7 +408,7 @@ impl Cluster {
         self.take_epoch(epoch);
         self.announce(Event::EpochSet(epoch));
         // The target has their keys. If a later epoch of its own wins all the same, the keys here are out of date.
-        self.dirty = self.dirty.and(&self.exports[&id].slots);
+        self.dirty = self.dirty.union(&self.exports[&id].slots);
         self.end_export(id, Ending::Failed(TAKEN_BACK.into()));
         self.persist();
         self.tell(|_| true);

@@ -56,12 +56,12 @@ impl Cluster {
             return Err(format!("Slot {slot} is being imported by the target node already"));
         }
         if !is_empty {
-            self.drops_due = self.drops_due.and(&slots.common(&self.dirty));
+            self.drops_due = self.drops_due.union(&slots.intersection(&self.dirty));
             return Err(KEYS_LEFT.into());
         }
         self.announce(Event::ImportBegins { id, from, count: slots.len() });
         // Until this node owns the slots, their keys here are a copy.
-        self.dirty = self.dirty.and(&slots);
+        self.dirty = self.dirty.union(&slots);
         let import = TransferView::new(id, slots, from, self.me, self.now.unix);
         self.imports.insert(id, TransferView { state: "receiving-snapshot", ..import });
         self.note_own_change();
@@ -118,13 +118,13 @@ impl Cluster {
 
     /// Another node has announced its slots. It has not taken back any slots that it does not claim.
     pub(crate) fn note_confirmed(&mut self, sender: NodeId, slots: &Slots) {
-        self.forget_claims(|_, claimed| claimed.other == sender && claimed.slots.common(slots).is_empty());
+        self.forget_claims(|_, claimed| claimed.other == sender && claimed.slots.intersection(slots).is_empty());
     }
 
     /// Drops claims to slots that this node no longer has, or that no node can take back.
     fn tend_claimed(&mut self) {
         self.forget_claims(|cluster, claimed| {
-            let has_some = !claimed.slots.common(&cluster.myself().slots).is_empty();
+            let has_some = !claimed.slots.intersection(&cluster.myself().slots).is_empty();
             let can_take_back = cluster.nodes.get(claimed.other).is_some_and(crate::node::Node::is_primary);
             !has_some || !can_take_back || cluster.is_replaced(claimed.other)
         });
@@ -180,7 +180,7 @@ impl Cluster {
     fn end_import(&mut self, id: TransferId, ending: Ending) {
         let Some(import) = self.imports.remove(&id) else { return };
         if ending != Ending::Success && self.myself().is_primary() {
-            self.drops_due = self.drops_due.and(&import.slots);
+            self.drops_due = self.drops_due.union(&import.slots);
         }
         // CLUSTER RESET HARD may have changed this node's ID.
         self.end_transfer(TransferView { target: self.me, ..import }, ending);

@@ -59,7 +59,7 @@ impl Cluster {
         SlotStates {
             migrating: self.migrating.clone(),
             importing: self.importing.clone(),
-            dirty: handed_over.fold(self.dirty.clone(), |dirty, slots| dirty.and(slots)),
+            dirty: handed_over.fold(self.dirty.clone(), |dirty, slots| dirty.union(slots)),
         }
     }
 
@@ -103,7 +103,7 @@ impl Cluster {
     pub(crate) fn own_inherited(&mut self) {
         let ours = self.myself().slots.clone();
         self.importing.retain(|slot, _| !ours.has(*slot));
-        self.expect_loss(&self.dirty.common(&ours));
+        self.expect_loss(&self.dirty.intersection(&ours));
         self.dirty = self.dirty.without(&ours);
     }
 
@@ -111,17 +111,17 @@ impl Cluster {
     pub(crate) fn expect_loss(&mut self, slots: &Slots) {
         let now = self.now.mono;
         let known = if now < self.reshard.handed_until { self.reshard.handed_over.clone() } else { Slots::none() };
-        self.reshard.handed_over = known.and(slots);
+        self.reshard.handed_over = known.union(slots);
         self.reshard.handed_until = now + self.config.election_timeout();
     }
 
     /// The slots whose keys are out of date here if `node` claims them: they were granted, to it or by it, and may have been taken
     /// back.
     pub(crate) fn handed_over_to(&self, node: NodeId) -> Slots {
-        let taken_back = self.dirty.common(&self.myself().slots);
-        let granted = self.granted_to(node).and(&self.unconfirmed()).and(&taken_back);
+        let taken_back = self.dirty.intersection(&self.myself().slots);
+        let granted = self.granted_to(node).union(&self.unconfirmed()).union(&taken_back);
         match self.now.mono < self.reshard.handed_until {
-            true => granted.and(&self.reshard.handed_over),
+            true => granted.union(&self.reshard.handed_over),
             false => granted,
         }
     }
@@ -137,18 +137,18 @@ impl Cluster {
         // All keys of an empty slot have moved. An older snapshot would bring them back.
         let empty = lost.without(occupied).without(&self.myself().slots);
         if !empty.are_in(&self.dirty) {
-            self.dirty = self.dirty.and(&empty);
+            self.dirty = self.dirty.union(&empty);
             self.note_own_change();
         }
         let others = self.nodes.iter().filter(|node| node.id != self.me);
-        let theirs = others.fold(Slots::none(), |theirs, node| theirs.and(&node.slots)).common(occupied);
+        let theirs = others.fold(Slots::none(), |theirs, node| theirs.union(&node.slots)).intersection(occupied);
         let coming = self.imports.values().map(|import| &import.slots).sum();
         let strays = theirs.without(&coming).without(&self.importing.keys().copied().collect());
         if self.config.has(crate::config::Planted::DeletesStrays) {
-            self.drops_due = self.drops_due.and(&strays);
+            self.drops_due = self.drops_due.union(&strays);
             return;
         }
-        self.drops_due = self.drops_due.and(&strays.common(&self.dirty));
+        self.drops_due = self.drops_due.union(&strays.intersection(&self.dirty));
         let kept = strays.without(&self.dirty);
         if kept.is_empty() {
             return;

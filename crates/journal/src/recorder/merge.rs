@@ -119,7 +119,7 @@ impl Recorder {
             events[0].ops.pop_front();
             let saved = self.saved_stream_mut(*id);
             saved.taken_slots = Default::default();
-            slots = slots.and(&saved.followed_slots);
+            slots = slots.union(&saved.followed_slots);
         }
         self.given_slots.remove(&slots);
         if slots.is_empty() {
@@ -127,7 +127,7 @@ impl Recorder {
         }
         match op {
             Op::Flush(db) => {
-                self.writer.header.flushed_slots = self.writer.header.flushed_slots.and(&slots);
+                self.writer.header.flushed_slots = self.writer.header.flushed_slots.union(&slots);
                 self.writer.push(&Entry::Clear { slots, db });
             }
             Op::Swap(first, second) if slots.len() == usize::from(SLOTS) => {
@@ -150,12 +150,12 @@ impl Recorder {
                 self.writer.header.spans_slots |= spans_slots;
             }
             Op::Trim(slots) => {
-                let slots = slots.common(&saved.followed_slots);
+                let slots = slots.intersection(&saved.followed_slots);
                 self.writer.push(&Entry::Clear { slots, db: None });
             }
             Op::Owns(slots) => self.change_owner(id, slots),
             Op::Give(transfer, slots) => {
-                let slots = slots.common(&saved.followed_slots);
+                let slots = slots.intersection(&saved.followed_slots);
                 self.given_slots.set(*transfer, slots);
             }
             Op::Take(transfer, slots) => saved.taken_slots.set(*transfer, slots),
@@ -167,13 +167,13 @@ impl Recorder {
     fn change_owner(&mut self, id: StreamId, owned_slots: Slots) {
         let saved = &self.streams[&id].saved;
         let gained = owned_slots.without(&saved.owned_slots);
-        let unchanged = saved.taken_slots.common(&self.given_slots);
-        let proven = if Mistake::BlindTake.is_planted() { gained.clone() } else { gained.common(&unchanged) };
+        let unchanged = saved.taken_slots.intersection(&self.given_slots);
+        let proven = if Mistake::BlindTake.is_planted() { gained.clone() } else { gained.intersection(&unchanged) };
         self.unfollow(&proven);
-        self.unconfirmed_slots = self.unconfirmed_slots.and(&gained.without(&proven));
+        self.unconfirmed_slots = self.unconfirmed_slots.union(&gained.without(&proven));
         let saved = self.saved_stream_mut(id);
         saved.taken_slots.remove(&gained);
-        saved.followed_slots = saved.followed_slots.common(&owned_slots).and(&proven);
+        saved.followed_slots = saved.followed_slots.intersection(&owned_slots).union(&proven);
         saved.owned_slots = owned_slots;
     }
 

@@ -111,11 +111,11 @@ impl TransferMarks {
     }
 
     /// The slots that have the same mark in both, and so the same data.
-    pub(super) fn common(&self, other: &TransferMarks) -> Slots {
+    pub(super) fn intersection(&self, other: &TransferMarks) -> Slots {
         let mut shared = Slots::none();
         for (transfer, slots) in &self.0 {
             if let Some(other_slots) = other.0.get(transfer) {
-                shared = shared.and(&slots.common(other_slots));
+                shared = shared.union(&slots.intersection(other_slots));
             }
         }
         shared

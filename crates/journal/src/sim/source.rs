@@ -136,8 +136,8 @@ impl Source {
                 log: Vec::new(),
                 replicated_events: 0,
                 accounts: Accounts::new(),
-                owns: slots.and(&rest),
-                service: Service { serves: slots.and(&rest), imports: Slots::none() },
+                owns: slots.union(&rest),
+                service: Service { serves: slots.union(&rest), imports: Slots::none() },
                 ledger: Vec::new(),
                 is_up: true,
             };

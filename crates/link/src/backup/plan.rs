@@ -102,12 +102,12 @@ impl Scan {
 
     fn add_flush(&mut self, header: &Header) {
         let flush = &mut self.last_flush;
-        let repeats_slots = !flush.slots.common(&header.flushed_slots).is_empty();
+        let repeats_slots = !flush.slots.intersection(&header.flushed_slots).is_empty();
         let is_much_later = header.time - flush.began_at > PATIENCE.as_millis() as i64;
         if repeats_slots || is_much_later {
             *flush = Flush { slots: Slots::none(), began_at: header.time, plan_before: self.last_whole.clone() };
         }
-        flush.slots = flush.slots.and(&header.flushed_slots);
+        flush.slots = flush.slots.union(&header.flushed_slots);
     }
 
     fn into_plan(self, before_flush: bool) -> Option<Plan> {

@@ -154,10 +154,13 @@ impl Replay<'_> {
     fn step(&mut self, player: &mut Player) -> Result<bool> {
         let start = Position { journal: self.journal.id, batch: 0 };
         let last = self.plan.last_batch;
-        player.close_empty_slots(start)?;
+        player.start_empty_slots_at(start)?;
         let is_usable = |position: &Position| position.journal == start.journal && position.batch <= last;
         // Slots of a restore to another instant begin again. The first batch empties them.
-        player.shift_positions(|position| position.filter(is_usable).or(Some(start)))?;
+        player.shift_positions(|position| match position {
+            Some(position) if is_usable(&position) => Some(position),
+            _ => Some(start),
+        })?;
         let lowest = player.lowest_position()?;
         let next = lowest.map_or(1, |position| position.batch + 1);
         if next > last {

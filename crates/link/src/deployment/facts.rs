@@ -67,7 +67,7 @@ pub(crate) fn own_slots(cluster: &Cluster) -> Slots {
     let mut slots = Slots::none();
     let Some(myself) = cluster.myself() else { return slots };
     for range in &myself.slots {
-        slots = slots.and(&Slots::of_range(range.first, range.last));
+        slots = slots.union(&Slots::of_range(range.first, range.last));
     }
     for moving in &cluster.moving {
         if moving.slot < quorate_stdx::SLOTS {

@@ -18,12 +18,12 @@ struct Node {
     facts: Option<Arc<Facts>>,
     failure: Option<String>,
     /// When a server last named this address.
-    named_at: Instant,
+    last_mentioned_at: Instant,
 }
 
 impl Node {
     fn new() -> Node {
-        Node { facts: None, failure: None, named_at: Instant::now() }
+        Node { facts: None, failure: None, last_mentioned_at: Instant::now() }
     }
 
     fn current_facts(&self) -> Option<&Arc<Facts>> {
@@ -93,7 +93,7 @@ impl Picture {
                 new_addresses.push(other.clone());
             }
             if let Some(node) = self.nodes.get_mut(other) {
-                node.named_at = facts.asked_at;
+                node.last_mentioned_at = facts.asked_at;
             }
         }
         new_addresses
@@ -109,11 +109,11 @@ impl Picture {
 
     /// Forgets an address that a working deployment has not named for a while. Returns whether it stays.
     pub(super) fn retain_if_needed(&mut self, address: &Address) -> bool {
-        if self.seeds.contains(address) || self.nodes[address].named_at.elapsed() < PATIENCE {
+        if self.seeds.contains(address) || self.nodes[address].last_mentioned_at.elapsed() < PATIENCE {
             return true;
         }
         let others = self.primaries().into_iter().filter(|primary| primary.address != *address);
-        let served_by_others = others.fold(Slots::none(), |slots, primary| slots.and(&primary.slots));
+        let served_by_others = others.fold(Slots::none(), |slots, primary| slots.union(&primary.slots));
         if served_by_others != Slots::all() {
             return true;
         }
@@ -168,7 +168,7 @@ impl Picture {
 
     /// The error of a server that may have these slots.
     pub(super) fn failure_for_slots(&self, slots: &Slots) -> Option<String> {
-        let may_have = |facts: &Arc<Facts>| facts.is_primary && !facts.slots.common(slots).is_empty();
+        let may_have = |facts: &Arc<Facts>| facts.is_primary && !facts.slots.intersection(slots).is_empty();
         let mut owners = self.nodes.values().filter(|node| node.facts.as_ref().is_none_or(may_have));
         owners.find_map(|node| node.failure.clone())
     }

@@ -135,7 +135,7 @@ fn prepare_servers(local: &Arc<Deployment>, foreign: Option<&Deployment>, role: 
     let mut player = Player::new(local);
     retry(GRACE, || {
         player.require_empty()?;
-        player.close_empty_slots(Position::VOID)
+        player.start_empty_slots_at(Position::VOID)
     })
 }
 

@@ -145,7 +145,7 @@ impl Files {
 
     fn add_key(&mut self, entry: &Entry<'_>) -> Result<()> {
         if let Entry::Clear { slots, .. } = entry
-            && !slots.common(&self.snapshot_slots).is_empty()
+            && !slots.intersection(&self.snapshot_slots).is_empty()
         {
             // These slots are copied again, and a snapshot can have each key only once.
             self.end_snapshot()?;

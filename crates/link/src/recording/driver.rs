@@ -249,7 +249,7 @@ impl Driver {
         };
         let backoff = (previous_backoff * 2).clamp(min_backoff, max_backoff);
         self.last_failures.insert(feed.primary.run_id.clone(), Failure { at: Instant::now(), error, backoff });
-        self.job.source.hurry_observers();
+        self.job.source.refresh_topology_soon();
     }
 
     /// Ends the feeds of former primaries, and starts those of new ones.
@@ -258,7 +258,7 @@ impl Driver {
         for number in Vec::from_iter(self.feeds.keys().copied()) {
             let feed = self.feeds.get_mut(&number).expect("it was just listed");
             let is_successor = |new: &Arc<Facts>| {
-                !new.slots.common(&feed.primary.slots).is_empty() || new.previous_history() == feed.history
+                !new.slots.intersection(&feed.primary.slots).is_empty() || new.previous_history() == feed.history
             };
             let present = primaries.iter().find(|primary| primary.run_id == feed.primary.run_id);
             let is_replaced = present.is_none() && primaries.iter().any(is_successor);
@@ -276,7 +276,7 @@ impl Driver {
             self.start_feed(primary);
         }
         if self.is_behind() {
-            self.job.source.hurry_observers();
+            self.job.source.refresh_topology_soon();
         }
         let problem = self.require_recent_whole(&primaries, started_at).err();
         self.publish_status(problem.as_ref());
@@ -331,7 +331,7 @@ impl Driver {
     /// The error says why there is no recent whole batch.
     fn require_recent_whole(&self, primaries: &[Arc<Facts>], started_at: Mono) -> Result<()> {
         let missing = self.recorder.missing_slots();
-        let mut unfollowed = primaries.iter().filter(|primary| !primary.slots.common(&missing).is_empty());
+        let mut unfollowed = primaries.iter().filter(|primary| !primary.slots.intersection(&missing).is_empty());
         let failure =
             unfollowed.find_map(|primary| self.last_failures.get(&primary.run_id)).map(|failure| &failure.error);
         if let Some(error) = failure

@@ -287,7 +287,7 @@ impl Server {
             Output::HoldSlots { id } => self.tell_cluster(env, Input::SlotsHeld { id, offset: self.data.end().0 }),
             Output::DropKeys(slots) => {
                 let drops = &mut self.node().drops;
-                *drops = Some(drops.take().map_or(slots.clone(), |earlier| earlier.and(&slots)));
+                *drops = Some(drops.take().map_or(slots.clone(), |earlier| earlier.union(&slots)));
             }
             Output::FindOccupied => self.node().wants_occupied = true,
             Output::ShareSlotStates(states) if self.data.state.leads() => {

@@ -106,7 +106,7 @@ impl Worker {
     pub(super) fn align_positions(&mut self, spool: &Spool) -> Result<Option<u64>> {
         if self.player.positions()?.contains(&None) {
             self.player.refresh_positions()?;
-            match self.player.close_empty_slots(Position::VOID) {
+            match self.player.start_empty_slots_at(Position::VOID) {
                 Err(error) if error.is::<LastingError>() => return Err(error.context(HAS_WRITES_ERROR)),
                 result => result?,
             }
@@ -195,7 +195,7 @@ impl Worker {
                 Err(error) if error.is::<LastingError>() => {
                     standby.catalog_refusal = Some(Refusal { at: Instant::now(), why: format!("{error:#}") })
                 }
-                Err(_) => local.hurry_observers(),
+                Err(_) => local.refresh_topology_soon(),
             }
         }
     }

@@ -53,7 +53,7 @@ impl Reader {
         if result.is_ok() {
             self.connections.insert(primary.run_id.clone(), connection);
         } else {
-            self.servers.hurry_observers();
+            self.servers.refresh_topology_soon();
         }
         result
     }
@@ -113,14 +113,14 @@ impl Reader {
             if is_done && scan.primary.cluster.is_some() {
                 // The slots that we know may be a second old, and their keys may have left meanwhile.
                 let cluster = self.with_connection(&scan.primary, read_cluster)?;
-                covered_slots = covered_slots.common(&own_slots(&cluster));
+                covered_slots = covered_slots.intersection(&own_slots(&cluster));
             }
             if covered_slots.is_empty() {
-                self.servers.hurry_observers();
+                self.servers.refresh_topology_soon();
                 bail!("{} has other slots now", scan.primary.address);
             }
             if is_done {
-                self.scanned_slots = self.scanned_slots.and(&covered_slots);
+                self.scanned_slots = self.scanned_slots.union(&covered_slots);
             } else {
                 self.scan = Some(scan);
             }

@@ -26,7 +26,7 @@ pub(super) fn trim_slots(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut slots = Slots::none();
     for at in (3..args.len()).step_by(2) {
         let (first, last) = range(args, at)?;
-        slots = slots.and(&Slots::of_range(first, last));
+        slots = slots.union(&Slots::of_range(first, last));
     }
     // Our primary knows better than our map, which may be older than its stream.
     if let Some(routing) = cx.local.published.cluster.as_ref().filter(|_| cx.origin != Origin::Replication)

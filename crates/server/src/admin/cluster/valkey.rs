@@ -71,7 +71,7 @@ impl Offer {
             } else if args.is(at, "slotsrange") {
                 at += 1;
                 while let (Some(first), Some(last)) = (slot(at), slot(at + 1)) {
-                    slots = slots.and(&Slots::of_range(first, last));
+                    slots = slots.union(&Slots::of_range(first, last));
                     at += 2;
                 }
             } else {
@@ -114,7 +114,7 @@ mod tests {
         let offer = parse(format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {from} NAME {id} SLOTSRANGE 5 7 9 9"));
         let offer = offer.expect("this is what Valkey 9.1 sends");
         assert_eq!((offer.id.to_string(), offer.from.to_string()), (id.clone(), from.clone()));
-        assert_eq!(offer.slots, Slots::of_range(5, 7).and(&Slots::of_range(9, 9)));
+        assert_eq!(offer.slots, Slots::of_range(5, 7).union(&Slots::of_range(9, 9)));
         let other = parse(format!("CLUSTER SYNCSLOTS ESTABLISH SLOTSRANGE 5 7 9 9 name {id} source {from}"));
         assert_eq!(other, Some(offer));
         for bad in [

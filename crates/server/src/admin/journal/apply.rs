@@ -149,7 +149,7 @@ fn play_all(cx: &mut Cx<'_, '_>, scope: &Scope, slots: &Slots, entries: &[Entry<
             Entry::Swap { dbs: (first, second) } => {
                 run(cx, Db(0), &[b"SWAPDB", first.to_string().as_bytes(), second.to_string().as_bytes()])?
             }
-            Entry::Clear { slots: cleared, db } => clear(cx, &cleared.common(slots), db.map(Db))?,
+            Entry::Clear { slots: cleared, db } => clear(cx, &cleared.intersection(slots), db.map(Db))?,
         }
     }
     Ok(())

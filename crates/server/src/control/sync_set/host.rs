@@ -151,6 +151,7 @@ impl Host for ServerHost<'_> {
                 let settings = settings::of(&server.config.load(), server.commit_point.identity());
                 replication::submit(server, Input::Configure(Box::new(settings)));
             }
+            // The clients that wait try again, and get the refusal.
             Action::Refuse => server.mail_all(|| Mail::Resume),
             Action::Announce(event) => announce(server, &event),
         }

@@ -252,7 +252,7 @@ impl Presence {
             self.check_quiet_use(client);
         }
         // SAFETY: only this thread has this token. It is active, so no other thread has exclusive access; or a busy
-        // script excludes that, see `Presence::rest_beside`. The session borrows the token until it is not used any
+        // script excludes that, see `Presence::stay_quiet_holding`. The session borrows the token until it is not used any
         // more.
         unsafe { client.cell.get() }
     }
@@ -310,7 +310,7 @@ impl Presence {
     /// This is sound because no other thread uses them meanwhile. While a script is busy, no thread has exclusive
     /// access except perhaps the script's own, and the commands of a busy script use no session but its client's. The
     /// script stays busy for as long as `busy` lives.
-    pub fn rest_beside(&mut self, busy: StillBusy) {
+    pub fn stay_quiet_holding(&mut self, busy: StillBusy) {
         assert!(self.active_owner == Owner::NONE, "an active thread needs no busy script");
         self.busy_script = Some(busy);
     }

@@ -80,7 +80,7 @@ impl Thread {
         while !self.presence.enter_within(TURN_WAIT) {
             self.now = self.data.now();
             if let Some(busy) = self.data.scripts.while_busy() {
-                self.presence.rest_beside(busy);
+                self.presence.stay_quiet_holding(busy);
                 let clients = self.presence.neighbours();
                 self.net.serve_busy(&self.data, clients, &mut self.local, &self.scope, self.now);
             }
@@ -182,7 +182,7 @@ impl Thread {
         }
         while !self.presence.enter_within(TURN_WAIT_IN_REQUEST) {
             if let Some(busy) = self.data.scripts.while_busy() {
-                self.presence.rest_beside(busy);
+                self.presence.stay_quiet_holding(busy);
                 self.is_interrupted = true;
                 return false;
             }

@@ -1,4 +1,6 @@
 //! Runs a command within a transaction or a script that has exclusive access, or that runs on several shards.
+//!
+//! In a *trial*, the request can still be taken back. Its messages, statistics and lines for MONITOR are held back meanwhile.
 
 use quorate_commands::{Args, Origin, Readers, Split};
 use quorate_keyspace::SlotSet;
@@ -48,16 +50,17 @@ pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>
     };
     let nanos = cx.local.ticker.since(started_at);
     slow::note(cx.data, &cx.session, cx.local, command, args, nanos);
-    let Some(mut trial) = cx.local.trial.take() else {
+    // The trial leaves `local` for a moment, because its count needs both.
+    if let Some(mut trial) = cx.local.trial.take() {
+        trial.held_back.count_call(cx.local, command, nanos, verdict);
+        if monitors::shows(cx.data, command) {
+            trial.held_back.monitor_lines.push(monitors::line(&cx.session, command, args, origin));
+        }
+        cx.local.trial = Some(trial);
+    } else {
         cx.local.count_call(command, nanos, verdict);
         monitors::show(cx.data, &cx.session, command, args, origin);
-        return;
-    };
-    trial.held_back.count_call(cx.local, command, nanos, verdict);
-    if monitors::shows(cx.data, command) {
-        trial.held_back.monitor_lines.push(monitors::line(&cx.session, command, args, origin));
     }
-    cx.local.trial = Some(trial);
 }
 
 #[inline]

@@ -79,7 +79,7 @@ pub(super) fn has_refused(migrations: &Reply, nodes: &Reply, job: &Job) -> bool 
     });
     let mut lines = nodes.split(|&byte| byte == b'\n').filter_map(|line| SavedNode::parse_line(line).ok());
     let target = lines.find(|node| node.flags.any(NodeFlags::MYSELF));
-    has_ended && target.is_some_and(|node| node.slots.common(&job.slots).is_empty())
+    has_ended && target.is_some_and(|node| node.slots.intersection(&job.slots).is_empty())
 }
 
 fn field<'r>(migration: &'r Reply, name: &[u8]) -> Option<&'r [u8]> {
@@ -98,7 +98,7 @@ mod tests {
 
     fn job() -> Job {
         let id = |digit: u8| NodeId::parse(&[digit; 40]).expect("forty digits");
-        let slots = Slots::of_range(5, 7).and(&Slots::of_range(9, 9));
+        let slots = Slots::of_range(5, 7).union(&Slots::of_range(9, 9));
         Job { id: id(b'1'), me: id(b'2'), slots, ip: String::new(), port: 0 }
     }
 

@@ -33,7 +33,7 @@ impl Moves {
     pub(super) fn on_change(&mut self, now: Mono, moved: Vec<SlotMove>, leaving: Slots) -> Vec<Event> {
         for new in moved {
             match self.pending.iter_mut().find(|known| known.addresses == new.addresses) {
-                Some(known) => known.slots = known.slots.and(&new.slots),
+                Some(known) => known.slots = known.slots.union(&new.slots),
                 None => self.pending.push(new),
             }
         }
