@@ -60,10 +60,19 @@ pub fn drop_from(peers: &[Peer]) -> io::Result<usize> {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 detached => detached?,
             },
-            _ => SockRef::from(socket).attach_filter(&program)?,
+            _ => SockRef::from(socket).attach_filter(&program).map_err(explain_refusal)?,
         }
     }
     Ok(sockets.len())
+}
+
+/// Newer versions of Linux let only privileged processes filter TCP sockets.
+fn explain_refusal(error: io::Error) -> io::Error {
+    if error.kind() != io::ErrorKind::PermissionDenied {
+        return error;
+    }
+    let text = "this kernel lets only privileged processes drop packets; start the node as root, or with CAP_NET_ADMIN";
+    io::Error::new(error.kind(), text)
 }
 
 fn own_descriptors() -> io::Result<Vec<RawFd>> {
@@ -145,9 +154,25 @@ mod tests {
         stream.read_exact(&mut [0]).is_ok()
     }
 
+    /// Asks the kernel itself, so that a fault in `drop_from` is no reason to skip a test. Without the privilege, only the error can
+    /// be tested.
+    fn may_filter() -> bool {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP)).unwrap();
+        let pass_all = [SockFilter::new(code::RETURN, 0, 0, u32::MAX)];
+        let Err(refusal) = socket.attach_filter(&pass_all) else { return true };
+        assert_eq!(refusal.kind(), io::ErrorKind::PermissionDenied);
+        let error = drop_from(&[Peer { address: ASIDE, port: None }]).unwrap_err();
+        assert!(error.to_string().contains("as root, or with CAP_NET_ADMIN"), "{error}");
+        quorate_stdx::report_skip("DEBUG DROP-FROM: this kernel lets only root filter TCP sockets");
+        false
+    }
+
     #[test]
     fn what_peers_send_is_lost_until_they_are_let_in_again() {
         let _exclusive = EXCLUSIVE.lock();
+        if !may_filter() {
+            return;
+        }
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let place = listener.local_addr().unwrap();
         let mut old = dial(ASIDE, place, LONG).unwrap();
@@ -178,6 +203,9 @@ mod tests {
     #[test]
     fn a_port_makes_the_difference_where_all_have_one_address() {
         let _exclusive = EXCLUSIVE.lock();
+        if !may_filter() {
+            return;
+        }
         let [one, other] = [0, 1].map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
         let place = |listener: &TcpListener| listener.local_addr().unwrap();
         let mut streams =
