@@ -273,7 +273,11 @@ async fn divide(folder: &Folder) -> Result<Vec<(&str, Fault)>> {
             // A node that can't drop packets drops none.
             Ok(Reply::Error(_)) if peers.is_empty() => {}
             Ok(Reply::Error(error)) => {
-                bail!("{name} can't drop packets, only nodes of Quorate can: {}", String::from_utf8_lossy(&error))
+                let error = String::from_utf8_lossy(&error);
+                if error.contains("CAP_NET_ADMIN") {
+                    bail!("{name} can't drop packets: {error}");
+                }
+                bail!("{name} can't drop packets, only nodes of Quorate can: {error}")
             }
             Ok(reply) => bail!("unexpected answer from {name}: {reply:?}"),
             Err(fault) => silent.push((name, fault)),
