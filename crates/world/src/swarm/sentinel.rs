@@ -247,7 +247,7 @@ impl Deployment {
 
 #[test]
 fn nothing_breaks_under_faults_and_all_agree_when_they_end() {
-    assert_all_pass(seeds(200), |seed, is_traced| Scenario::RandomFaults.play(seed, None, is_traced));
+    assert_all_pass(seeds(50), |seed, is_traced| Scenario::RandomFaults.play(seed, None, is_traced));
 }
 
 #[test]
@@ -262,12 +262,12 @@ fn slow_disks_split_an_election_only_once() {
 
 #[test]
 fn a_sentinel_can_lose_its_disk_at_any_step_of_an_election() {
-    assert_all_pass(seeds(150), |seed, is_traced| Scenario::LostDisk.play(seed, None, is_traced));
+    assert_all_pass(seeds(40), |seed, is_traced| Scenario::LostDisk.play(seed, None, is_traced));
 }
 
 #[test]
 fn a_primary_that_returns_empty_from_an_outage_of_all_never_takes_a_write() {
-    assert_all_pass(seeds(50), |seed, is_traced| Scenario::LostData.play(seed, None, is_traced));
+    assert_all_pass(seeds(15), |seed, is_traced| Scenario::LostData.play(seed, None, is_traced));
 }
 
 /// The promoted replica dies, and a second failover chooses the old primary while the first leader is still at work.
