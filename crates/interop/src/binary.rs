@@ -34,7 +34,8 @@ fn newer_source(binary: &Path) -> Option<PathBuf> {
     let built = modified(binary)?;
     let now = SystemTime::now();
     let rule = std::fs::read_to_string(binary.with_extension("d")).ok()?.replace("\\ ", "\0");
-    let mut sources = rule.split_once(": ")?.1.split_whitespace().map(|path| PathBuf::from(path.replace('\0', " ")));
+    let (_, prerequisites) = rule.split_once(": ")?;
+    let mut sources = prerequisites.split_whitespace().map(|path| PathBuf::from(path.replace('\0', " ")));
     // No build could catch up with a time in the future.
     sources.find(|source| modified(source).is_some_and(|changed| built < changed && changed <= now))
 }
