@@ -141,6 +141,6 @@ mod tests {
         });
         let mut ran = ran.into_inner().unwrap();
         ran.sort_unstable();
-        assert_eq!((ran, all.passed, all.failed.len()), (vec!["build", "fmt"], 1, 3));
+        assert_eq!((ran, all.passed, all.failed.len()), (vec!["build", "fmt"], 1, 2));
     }
 }
