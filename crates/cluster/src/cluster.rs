@@ -13,6 +13,7 @@ use crate::balance::driver::Balance;
 use crate::bus::links::{Counts, Inbound};
 use crate::config::Config;
 use crate::event::Event;
+use crate::failover::data_port::DataPorts;
 use crate::failover::election::Election;
 use crate::failover::health::HealthCheck;
 use crate::failover::isolation::Isolation;
@@ -97,6 +98,7 @@ pub struct Cluster {
     pub(crate) banned: BTreeMap<NodeId, Mono>,
     pub(crate) status: ReplicaStatus,
     pub(crate) health_check: HealthCheck,
+    pub(crate) data_ports: DataPorts,
     pub(crate) isolation: Isolation,
     pub(crate) quick: Quick,
     pub(crate) balance: Balance,
@@ -168,6 +170,7 @@ impl Cluster {
             manual: Manual::None,
             banned: BTreeMap::new(),
             status: ReplicaStatus::default(),
+            data_ports: DataPorts::default(),
             health_check: HealthCheck::default(),
             isolation: Isolation::default(),
             quick: Quick::default(),
@@ -560,7 +563,13 @@ impl Machine for Cluster {
         self.note_standstill(now.mono);
         self.note_gap(now.mono);
         self.now = now;
-        let is_routine = matches!(input, Input::Received { .. } | Input::Replication(_) | Input::Publish(_));
+        let is_routine = matches!(
+            input,
+            Input::Received { .. }
+                | Input::Replication(_)
+                | Input::Publish(_)
+                | Input::PortProbed { accepts: true, .. }
+        );
         let is_timeout = matches!(input, Input::Timeout);
         match input {
             Input::Timeout => self.on_timeout(),
@@ -586,6 +595,7 @@ impl Machine for Cluster {
             Input::ExportProgress { id, news } => self.on_export_progress(id, news),
             Input::SlotsHeld { id, offset } => self.on_slots_held(id, offset),
             Input::ImportClosed { id } => self.on_import_closed(id),
+            Input::PortProbed { node, accepts } => self.on_port_probed(node, accepts),
             Input::Seeds(seeds) => self.on_seeds(seeds),
             Input::Load(load) => self.on_load(load),
         }
@@ -628,6 +638,7 @@ impl Cluster {
             self.tend_retirement();
             self.tend_vote();
             self.tend_restart();
+            self.tend_data_ports();
             self.tend_health_check();
             self.tend_exports();
             self.tend_imports();
@@ -692,6 +703,7 @@ impl Cluster {
         self.note_disk();
         self.note_followers();
         self.note_own_keys();
+        self.note_end_of_stream();
         self.tend_manual();
     }
 }

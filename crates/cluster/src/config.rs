@@ -53,6 +53,10 @@ pub struct Config {
     pub replicas: usize,
     /// `sync-replication`: imported slots wait until their source knows the new owner.
     pub is_durable: bool,
+    /// `sync-require-second-copy`: a replica has all acknowledged writes, even if it is cut off.
+    pub requires_second_copy: bool,
+    /// `sync-accept-loss`: a replica with old data or none may replace a primary that stays away.
+    pub accepts_loss: bool,
     /// `cluster-quick-failover`: with durable writes, a silent primary is suspected long before the node timeout.
     pub quick_failover: bool,
     pub vote_policy: VotePolicy,
@@ -132,6 +136,8 @@ pub enum Planted {
     NeverWaitsLonger,
     /// A node that hears a suspected primary again says so only in its next heartbeats.
     KeepsOldReports,
+    /// A primary that answers on the bus stays, although its data port is blocked.
+    TrustsBus,
 }
 
 impl Default for Config {
@@ -153,6 +159,8 @@ impl Default for Config {
             shards: 3,
             replicas: 1,
             is_durable: false,
+            requires_second_copy: false,
+            accepts_loss: false,
             quick_failover: false,
             vote_policy: VotePolicy::Primary,
             balance: None,

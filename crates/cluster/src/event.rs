@@ -90,6 +90,10 @@ pub enum Event {
     DataPlaneGetsOn,
     #[error("The disk has stopped writes for the node timeout: a replica should take over")]
     DiskStopsWrites,
+    #[error(
+        "The data port is blocked between this primary and all its replicas: one should take over. Check the firewalls"
+    )]
+    DataPortBlocked,
     #[error("This primary has restarted without its data: it waits for a replica to take over")]
     CameBackEmpty,
     #[error("This primary has restarted with older data than a replica, which should take over")]

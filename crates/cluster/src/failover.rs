@@ -1,5 +1,6 @@
 //! Detects failed nodes, and decides which replica takes over.
 
+pub(crate) mod data_port;
 pub(crate) mod election;
 pub(crate) mod failure;
 pub(crate) mod health;

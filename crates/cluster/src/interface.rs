@@ -74,6 +74,12 @@ pub enum Input {
         /// Offset in the log, in bytes.
         offset: u64,
     },
+    /// The driver has tried the data port of a node in our shard.
+    PortProbed {
+        node: NodeId,
+        /// False if no TCP connection came about.
+        accepts: bool,
+    },
     /// The answer to [`Output::FindSeeds`].
     Seeds(Vec<Seed>),
     /// The source's connection for an import is closed.

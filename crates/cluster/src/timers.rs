@@ -28,7 +28,9 @@ pub(crate) const LONGEST_BAN: Duration = Duration::from_secs(3600);
 pub(crate) const SHORTEST_HANG: Duration = Duration::from_secs(1);
 /// How often a primary repeats that it wants to be replaced: some links may not have been up before.
 pub(crate) const RESIGNATION_PERIOD: Duration = Duration::from_millis(500);
-/// How long such a report lets a replica with old data stand for election.
+/// How long a primary believes that a replica can't connect to it. The replica says so at each tick.
+pub(crate) const COMPLAINT_VALIDITY: Duration = CALM_TICK.saturating_mul(2);
+/// How long a resignation lets a replica with old data stand for election.
 pub(crate) const RESIGNATION_VALIDITY: Duration = RESIGNATION_PERIOD.saturating_mul(4);
 /// A primary accepts no writes for this long after its start. A replica may have replaced it, and it learns so in this time.
 pub(crate) const WRITABLE_DELAY: Duration = Duration::from_secs(2);

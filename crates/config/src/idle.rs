@@ -23,7 +23,13 @@ impl Config {
         check(
             "sync-replication yes",
             replication.sync,
-            &[("min-sync-replicas", waits), ("sync-witnesses", has_witnesses), ("cluster-quick-failover", is_quick)],
+            &[
+                ("min-sync-replicas", waits),
+                ("sync-witnesses", has_witnesses),
+                ("sync-require-second-copy", replication.requires_second_copy && !has_profile),
+                ("sync-accept-loss", replication.accepts_loss && !has_profile),
+                ("cluster-quick-failover", is_quick),
+            ],
         );
         check(
             "appendonly yes",

@@ -33,11 +33,13 @@ const COMMON: Defaults = &[
     ("cluster-node-timeout", "2000"),
     ("cluster-quick-failover", "yes"),
     ("sync-replication", "yes"),
+    ("sync-require-second-copy", "yes"),
     ("save", ""),
     ("metrics-port", "9121"),
 ];
 const STORE: Defaults = &[("appendonly", "yes"), ("appendfsync", "always")];
-const CACHE: Defaults = &[("maxmemory-policy", "allkeys-lru"), ("cluster-balance-evicts", "yes")];
+const CACHE: Defaults =
+    &[("maxmemory-policy", "allkeys-lru"), ("cluster-balance-evicts", "yes"), ("sync-accept-loss", "yes")];
 const UNENCRYPTED: Defaults = &[("plain-port", "6379"), ("port", "6380")];
 const ENCRYPTED: Defaults = &[
     ("plain-tls-port", "6379"),

@@ -146,7 +146,7 @@ impl Cluster {
         if self.must_await_node_timeout(primary) || self.lacks_same_writes(primary) {
             return false;
         }
-        self.are_our_data_fresh() || self.has_best_copy_left(primary)
+        self.are_our_data_fresh() || self.has_best_copy_left(primary) || self.accepts_loss_of(primary)
     }
 
     /// Whether this node has only a copy of a primary that has resigned because it lacks acknowledged writes. Its offset may be

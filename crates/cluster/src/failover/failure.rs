@@ -47,7 +47,25 @@ impl Cluster {
         if !node.is_fine() {
             return; // Other nodes were faster.
         }
-        node.health = Health::Suspected;
+        // The report must carry our final offset. A replica that loses the election with more data has to load its data again.
+        let applies_its_stream = self.myself().primary() == Some(id) && self.status.is_linked;
+        if self.config.requires_second_copy && self.config.is_quick() && applies_its_stream {
+            self.watch_silence(id);
+        } else {
+            self.suspect_ended_process(id);
+        }
+    }
+
+    /// Suspects our primary if its process has ended, and we have applied the rest of its stream.
+    pub(crate) fn note_end_of_stream(&mut self) {
+        let Some(primary) = self.own_primary() else { return };
+        if self.config.requires_second_copy && primary.is_gone && primary.is_fine() && !self.status.is_linked {
+            self.suspect_ended_process(primary.id);
+        }
+    }
+
+    fn suspect_ended_process(&mut self, id: NodeId) {
+        self.node_mut(id).health = Health::Suspected;
         self.announce(Event::ProcessGone(id));
         self.state.is_stale = true;
         self.spread_suspicion();
@@ -212,5 +230,25 @@ impl Cluster {
             self.is_map_dirty |= self.config.is_quick();
         }
         self.withdraw_suspicion(id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::fixture::{id, primary, replica, started};
+    use crate::{Config, Slots};
+
+    #[test]
+    fn a_replica_reports_a_crash_only_with_the_whole_stream() {
+        let config = Config { is_durable: true, quick_failover: true, requires_second_copy: true, ..Config::default() };
+        let mut cluster = started(config, vec![replica(1, 2), primary(2, 2, Slots::all()), replica(3, 2)]);
+        cluster.node_mut(id(2)).pong_received = Some(cluster.now);
+        cluster.status.is_linked = true;
+        cluster.on_connection_refused(id(2));
+        cluster.note_end_of_stream();
+        assert!(cluster.nodes[id(2)].is_fine());
+        cluster.status.is_linked = false;
+        cluster.note_end_of_stream();
+        assert!(!cluster.nodes[id(2)].is_fine());
     }
 }

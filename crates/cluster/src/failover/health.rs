@@ -12,6 +12,8 @@
 //!
 //! With `cluster-quick-failover`, neither waits for the node timeout.
 //!
+//! **The data port is blocked**; see `data_port`.
+//!
 //! **The node restarted with less data than one of its replicas**; see `restart`.
 //!
 //! **The node was elected without all acknowledged writes** (`sync-replication`). The sync set has other voters than the
@@ -119,13 +121,13 @@ impl Cluster {
         self.answer(link, answer);
     }
 
-    /// Whether this primary wants to be replaced, because a replica has data that it lacks, or a disk that works.
+    /// Whether this primary wants to be replaced, because a replica has data that it lacks, or a disk or a port that works.
     pub(crate) fn wants_replacement(&self) -> bool {
         let leads_without_writes = self.status.lacks_writes && self.myself().leads_shard();
         if leads_without_writes && self.replicas(self.me).any(Node::is_fine) {
             return true;
         }
-        self.health_check.gives_up_for_disk || self.yields_to_replica()
+        self.health_check.gives_up_for_disk || self.data_ports.is_cut_off || self.yields_to_replica()
     }
 
     /// Runs at each tick.

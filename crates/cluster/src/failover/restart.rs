@@ -262,6 +262,13 @@ impl Cluster {
         needs_successor && !self.replicas(primary.id).any(may_have_more_data)
     }
 
+    /// Whether this replica may replace its failed primary with whatever it has. The sync set still prefers better data.
+    pub(crate) fn accepts_loss_of(&self, primary: &Node) -> bool {
+        let Health::Failed { since } = primary.health else { return false };
+        let stays_away = self.now.mono.since(since) >= self.config.node_timeout && !self.has_resigned(primary);
+        self.config.accepts_loss && stays_away && !self.status.is_loading && !self.has_foreign_data()
+    }
+
     /// Whether a majority of the voters has not seen the whole cluster since its own start.
     fn have_most_voters_restarted(&self) -> bool {
         let is_starting = |node: &Node| {

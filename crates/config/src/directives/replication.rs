@@ -71,6 +71,14 @@ directives! {
     pub min_sync_replicas: u32 = 0,
         number("min-sync-replicas", decimal(0, INT)).is(Flags::IMMUTABLE.and(Flags::HIDDEN)).ours().takes("replicas");
 
+    /// With `sync-replication`, acknowledge no write that only the primary has, unless SYNCSET ALONE allows it.
+    pub requires_second_copy: bool = false,
+        switch("sync-require-second-copy").is(Flags::IMMUTABLE.and(Flags::HIDDEN)).ours();
+
+    /// With `sync-replication`, wait only 5 s for missing members, and then go on without their data. This suits a cache.
+    pub accepts_loss: bool = false,
+        switch("sync-accept-loss").is(Flags::IMMUTABLE.and(Flags::HIDDEN)).ours();
+
     /// With `sync-replication`, further servers or Sentinels of Quorate that vote without having the data.
     pub witnesses: Vec<Witness> = Vec::new(),
         special("sync-witnesses", get_witnesses, set_witnesses, Lines::Words)

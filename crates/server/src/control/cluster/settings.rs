@@ -28,6 +28,8 @@ pub(super) fn of(config: &Config) -> Settings {
         shards: cluster.shards.into(),
         replicas: cluster.replicas.into(),
         is_durable: config.replication.sync,
+        requires_second_copy: config.replication.sync && config.replication.requires_second_copy,
+        accepts_loss: config.replication.sync && config.replication.accepts_loss,
         quick_failover: cluster.quick_failover,
         vote_policy: match cluster.vote {
             Vote::Primary => VotePolicy::Primary,
