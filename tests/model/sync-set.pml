@@ -106,11 +106,11 @@ byte compared;
 #define IS_FREE(v) !IN(v, promised)
 #endif
 
-/* Rule 8: only a leader with a lease replaces data, and only those of a server outside of the sync set. */
+/* Rules 8 and 11: only a leader with a lease replaces data. The other server may still be a member. */
 #ifdef REPLACES_FREELY
 #define MAY_REPLACE(s, r) true
 #else
-#define MAY_REPLACE(s, r) (IN(s, leased) && !IN(r, NEEDED(s)))
+#define MAY_REPLACE(s, r) IN(s, leased)
 #endif
 
 /* A replica sets the writes aside that a snapshot lacks. */

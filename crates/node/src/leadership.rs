@@ -13,8 +13,11 @@ use quorate_syncset::{Addr, Closed, Rule, View};
 
 use crate::Planted;
 pub use crate::timers::UNKNOWN_AFTER;
-use crate::timers::{ELECTION_WAIT, FOREIGNER_VALIDITY, REDIRECTION_WAIT, REFUSED_AFTER};
+use crate::timers::{ELECTION_WAIT, FOREIGNER_VALIDITY, REDIRECTION_WAIT, REFUSED_AFTER, SECOND_COPY_WAIT};
 use applicants::Applicants;
+
+const NO_SECOND_COPY: &str = "No replica can store a second copy. Start the replicas, and wait until one has synced. To go \
+                              on with one copy, send SYNCSET ALONE to the primary";
 
 #[derive(Debug, Default)]
 pub struct Leadership {
@@ -25,6 +28,8 @@ pub struct Leadership {
     /// The replicas whose acknowledgements count; `None` while this server may not lead.
     counted_replicas: Option<BTreeSet<ReplId>>,
     closure: Option<Closure>,
+    /// Since when this leader holds writes back for the lack of a second copy.
+    lacks_copy_since: Option<Mono>,
     /// The obstacle that an operator must remove before this primary can lead, with the remedy.
     obstacle: Option<String>,
     /// The role has changed since the start.
@@ -102,6 +107,11 @@ impl Leadership {
     }
 
     pub fn on_rule(&mut self, rule: &Rule, now: Mono) {
+        if matches!(rule, Rule::Open { lacks_copy: true, .. }) {
+            self.lacks_copy_since.get_or_insert(now);
+        } else {
+            self.lacks_copy_since = None;
+        }
         match rule {
             Rule::Open { replicas, .. } => {
                 self.counted_replicas = Some(replicas.clone());
@@ -127,7 +137,7 @@ impl Leadership {
     }
 
     /// Decides whether a replica may follow this server now. A snapshot may replace the last copy of acknowledged writes, unless
-    /// this server leads and the replica has left the sync set.
+    /// this server leads and the replica has left the sync set. Without a second copy, members can't leave, and need not.
     ///
     /// # Errors
     /// The error for the replica, which keeps its data and asks again.
@@ -164,15 +174,27 @@ impl Leadership {
         }
         let is_member = self.counted_replicas.as_ref().is_some_and(|replicas| replicas.contains(&id));
         let leads = self.counted_replicas.is_some() && now < application.lease;
-        let is_outdated = is_member && needs_all;
+        let must_leave_first = is_member && !self.lacks_copy();
+        let is_outdated = must_leave_first && needs_all;
         self.applicants.add(id, addr, is_outdated, now);
-        let may_replace = !is_member && (leads || replica.shard.is_none());
+        let may_replace = !must_leave_first && (leads || replica.shard.is_none());
         if needs_all && !may_replace { Err(KEEP_YOUR_DATA) } else { Ok(()) }
     }
 
     /// Why this primary may not lead; `None` if it may, or if it is a replica.
     pub fn closed(&self) -> Option<Closed> {
         self.closure.map(|closure| closure.reason)
+    }
+
+    /// Whether this leader holds writes back, because no replica can store them.
+    pub fn lacks_copy(&self) -> bool {
+        self.lacks_copy_since.is_some()
+    }
+
+    /// The reason with its remedy, if that has lasted so long that writes are refused.
+    pub fn missing_copy(&self, now: Mono) -> Option<&'static str> {
+        let since = self.lacks_copy_since?;
+        (now.since(since) >= SECOND_COPY_WAIT).then_some(NO_SECOND_COPY)
     }
 
     /// Adds to the time for which this primary has been closed. The process has run for `running_time` since the last call.
@@ -251,6 +273,9 @@ impl Leadership {
                 "NOREPLICAS This server may lack acknowledged writes that other members of the sync set have. Nothing was \
                  done. Promote another member, or accept the loss with SYNCSET FORCE"
             }
+            Closed::AwaitsMembers => {
+                "NOREPLICAS This server waits a few seconds for silent members of the sync set. Nothing was done. Try again"
+            }
             Closed::AwaitsPromises | Closed::Deposed => {
                 "NOREPLICAS Another server leads this shard. Nothing was done. Ask that server"
             }
@@ -300,7 +325,7 @@ mod tests {
 
     #[test]
     fn only_a_leader_with_a_lease_replaces_the_data_of_a_former_member() {
-        let leader = &mut under(&Rule::Open { term: 1, replicas: [id(2)].into() });
+        let leader = &mut under(&Rule::Open { term: 1, replicas: [id(2)].into(), lacks_copy: false });
         assert_eq!(verdict(leader, 3, Some(9), 6), Ok(()));
         assert_eq!(verdict(leader, 3, Some(9), 5), Err(KEEP_YOUR_DATA), "the lease has expired");
         assert_eq!(verdict(leader, 3, None, 5), Ok(()), "a new server has nothing to lose");
@@ -358,7 +383,7 @@ mod tests {
         let mut leadership = under(&Rule::Closed(Closed::Follows));
         leadership.on_role(true, true);
         assert_eq!(refuses_after(&mut leadership), Some(3));
-        leadership.on_rule(&Rule::Open { term: 1, replicas: [id(2)].into() }, Mono(0));
+        leadership.on_rule(&Rule::Open { term: 1, replicas: [id(2)].into(), lacks_copy: false }, Mono(0));
         assert_eq!(refuses_after(&mut leadership), Some(1));
     }
 }

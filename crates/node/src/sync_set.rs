@@ -15,8 +15,8 @@ use quorate_cluster::Cluster;
 use quorate_replication::{self as replication, History};
 use quorate_stdx::{Machine as _, Mono, Now, Offset, ReplId};
 use quorate_syncset::{
-    Addr, BEAT, Event, HeldAnswers, IDLE_BEAT, Input, Output, Position, Replica, Reply, Report, Request, RequestId,
-    Rule, Saved, SyncSet, Verdict, View,
+    Addr, BEAT, Event, HeldAnswers, IDLE_BEAT, Input, Output, Policy, Position, Replica, Reply, Report, Request,
+    RequestId, Rule, Saved, SyncSet, Verdict, View,
 };
 
 use crate::leadership::Leadership;
@@ -231,7 +231,7 @@ impl SyncSetPart {
         let finished_at = host.now().mono;
         let refuses_requests = host.leadership(|leadership| {
             leadership.add_closed_time(running_time);
-            leadership.refuses(finished_at)
+            leadership.refuses(finished_at) || leadership.missing_copy(finished_at).is_some()
         });
         if refuses_requests && !self.has_refused {
             self.has_refused = true;
@@ -492,6 +492,25 @@ pub fn forced_election(is_loading: bool, is_primary: bool) -> Result<Input, &'st
     Ok(Input::Force)
 }
 
+/// Decides about SYNCSET ALONE.
+///
+/// # Errors
+/// The error for the operator.
+pub fn single_copy(view: Option<&View>, policy: Policy) -> Result<Input, &'static str> {
+    if !policy.requires_second_copy {
+        return Err("ERR sync-require-second-copy is off on this server");
+    }
+    let Some(view) = view.filter(|view| view.closed.is_none()) else {
+        return Err(
+            "ERR Only a primary with a majority of its voters can go on alone. quorate status names the next steps",
+        );
+    };
+    if view.has_second_copy {
+        return Err("ERR A replica stores a second copy, so writes go on already");
+    }
+    Ok(Input::Alone)
+}
+
 /// Decides about SYNCSET RETIRE at the server with the id `own_id`. Returns the input that retires the voter which `is_named`.
 ///
 /// # Errors
@@ -514,7 +533,7 @@ pub fn retirement(
     // The leader is a member, but no replica.
     let replica_count = view.sync.len().saturating_sub(1);
     if view.has_member(voter.id) && replica_count <= min_replicas {
-        return Err("ERR min-sync-replicas needs this member. Add another replica first");
+        return Err("ERR min-sync-replicas or sync-require-second-copy needs this member. Add another replica first");
     }
     Ok(Input::Retire { voter: voter.id, stays_out: RETIRED_FOR })
 }

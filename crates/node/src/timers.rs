@@ -11,6 +11,8 @@ pub const UNKNOWN_AFTER: Duration = Duration::from_secs(5);
 pub(crate) const REFUSED_AFTER: Duration = Duration::from_secs(1);
 /// The same for the election after a promotion. Over new connections with TLS and a login, it takes about ten round trips.
 pub(crate) const ELECTION_WAIT: Duration = Duration::from_secs(3);
+/// Writes wait for this time while no replica can store a second copy. Later ones are refused.
+pub(crate) const SECOND_COPY_WAIT: Duration = Duration::from_secs(3);
 /// The time in which Redis' Sentinels notice a promotion, and send the other replicas to the new primary.
 pub(crate) const REDIRECTION_WAIT: Duration = Duration::from_secs(15);
 

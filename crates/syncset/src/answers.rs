@@ -164,6 +164,12 @@ impl Answers {
         is_silent && report.replicas.iter().any(is_successor)
     }
 
+    /// Whether a member other than `own_id` has answered, and may have all its data.
+    pub(crate) fn has_intact_member(&self, own_id: ReplId) -> bool {
+        let mut members = self.by_voter.iter().filter(|(id, _)| **id != own_id && self.is_member(**id));
+        members.any(|(_, answer)| answer.data.is_none_or(|data| data.is_complete))
+    }
+
     pub(crate) fn is_member(&self, id: ReplId) -> bool {
         self.counting_memberships().any(|membership| membership.sync.contains(&id))
     }

@@ -42,6 +42,8 @@ pub(crate) struct Candidate {
     candidate_since: Mono,
     /// When a server with more data has answered last. The next round may not have its answer yet.
     outdone_at: Option<Mono>,
+    /// When a member that may have all its data has answered last.
+    intact_member_at: Option<Mono>,
     /// The term in which it has led before it was outvoted. No leader of an earlier one can lead any more.
     led_term: u64,
     /// The last obstacle that the log file names.
@@ -363,14 +365,17 @@ impl Candidate {
             return None;
         }
         let is_complete_member = |base: &Membership| fitness::is_complete_member(core, base);
-        let wins_comparison = |base: &Membership| self.wins_comparison(core, now, base, ANY_TERM);
+        let wins_comparison =
+            |base: &Membership| self.wins_comparison(core, now, base, ANY_TERM) || self.accepts_loss(core, now);
         let base_as_member = self.answers.standing_membership(is_complete_member);
         let base = base_as_member.or_else(|| self.answers.standing_membership(wins_comparison));
         let Some(base) = base else {
             if self.incomplete_since.is_none() {
                 self.incomplete_since = Some(now);
             }
-            core.close_rule(now, Closed::Incomplete);
+            let reason =
+                if self.awaits_only_silent_members(core, now) { Closed::AwaitsMembers } else { Closed::Incomplete };
+            core.close_rule(now, reason);
             return None;
         };
         Some(self.answers.with_current_addresses(base))
@@ -430,6 +435,11 @@ impl Candidate {
         let is_forced = self.forced_deadline.is_some();
         let wins_comparison = election.attempt == Attempt::Second && self.wins_comparison(core, now, base, term);
         if fitness::is_complete_member(core, base) || is_forced || wins_comparison {
+            return Some(Leader::elected(core, now, term, base, is_forced));
+        }
+        if self.accepts_loss(core, now) {
+            core.announce(Event::AcceptedLoss);
+            let is_forced = true;
             return Some(Leader::elected(core, now, term, base, is_forced));
         }
         if election.attempt == Attempt::First {

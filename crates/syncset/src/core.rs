@@ -19,6 +19,8 @@ pub(crate) struct Core {
     /// The last report.
     pub(crate) report: Report,
     pub(crate) completeness_basis: Basis,
+    /// Rule 11 is lifted.
+    pub(crate) may_commit_alone: bool,
     rng: Rng,
     /// The rule that the driver knows; `None` before the first one.
     rule: Option<Rule>,
@@ -64,6 +66,7 @@ impl Core {
             bugs,
             report: Report::default(),
             completeness_basis: Basis::Loading,
+            may_commit_alone: false,
             rng: Rng::new(seed),
             rule: None,
             lease_until: Mono::default(),
@@ -96,6 +99,24 @@ impl Core {
     /// The highest term that our voter has voted in or heard of.
     pub(crate) fn term(&self) -> u64 {
         self.shard().map_or(0, |shard| self.voter.term(shard))
+    }
+
+    /// Whether rule 11 is in force.
+    pub(crate) fn needs_second_copy(&self) -> bool {
+        self.config.policy.requires_second_copy && !self.may_commit_alone && !self.bugs.has(Planted::CommitsAlone)
+    }
+
+    /// Lifts rule 11.
+    pub(crate) fn allow_single_copy(&mut self) {
+        if self.needs_second_copy() {
+            self.may_commit_alone = true;
+            self.announce(Event::Alone);
+        }
+    }
+
+    /// The number of replicas below which no member is removed.
+    pub(crate) fn kept_replicas(&self) -> usize {
+        if self.may_commit_alone { 0 } else { self.config.policy.kept_replicas() }
     }
 
     /// A new id for a shard.

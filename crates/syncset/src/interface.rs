@@ -13,10 +13,27 @@ pub struct Config {
     pub id: ReplId,
     /// The address at which the other members reach this server.
     pub addr: Addr,
-    /// `min-sync-replicas`: a member that falls silent stays in the sync set if fewer replicas would remain in it.
-    pub min_replicas: usize,
+    pub policy: Policy,
     /// A deliberate bug, with which the simulation tests its checks.
     pub planted: Option<crate::planted::Planted>,
+}
+
+/// The choice between availability and copies, when members fail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Policy {
+    /// `min-sync-replicas`: a member that falls silent stays in the sync set if fewer replicas would remain in it.
+    pub min_replicas: usize,
+    /// `sync-require-second-copy` (rule 11).
+    pub requires_second_copy: bool,
+    /// `sync-accept-loss` (rule 12).
+    pub accepts_loss: bool,
+}
+
+impl Policy {
+    /// The number of replicas below which no member is removed.
+    pub fn kept_replicas(self) -> usize {
+        self.min_replicas.max(usize::from(self.requires_second_copy))
+    }
 }
 
 /// The state that must survive a restart.
@@ -90,6 +107,8 @@ pub enum Input {
     Replaced,
     /// An operator accepts that acknowledged writes are lost, and this server leads with the data that it has.
     Force,
+    /// An operator lets this leader acknowledge writes alone, until it has a second copy again (rule 11).
+    Alone,
     /// This server gives up its part in its shard, and with it the claim to its data (rule 10).
     Leave {
         /// It goes on as a primary, so it founds another shard.
@@ -192,7 +211,12 @@ pub enum Output {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Rule {
     /// This server leads. A write is committed when all these replicas have it.
-    Open { term: u64, replicas: BTreeSet<ReplId> },
+    Open {
+        term: u64,
+        replicas: BTreeSet<ReplId>,
+        /// No member can store a second copy, so new writes must wait. Without `replicas`, nothing is committed.
+        lacks_copy: bool,
+    },
     /// Nothing is committed, and writes must wait.
     Closed(Closed),
 }
@@ -208,6 +232,8 @@ pub enum Closed {
     NoMajority,
     /// It may lack acknowledged writes, and other members have more.
     Incomplete,
+    /// It may lack acknowledged writes, and leads soon unless a silent member answers (rule 12).
+    AwaitsMembers,
     /// It waits until the promises to the previous leader have expired.
     AwaitsPromises,
     /// Another server leads.
@@ -237,6 +263,10 @@ pub enum Event {
         by: Addr,
     },
     Waits(Closed),
+    /// This leader acknowledges writes without a second copy from now on.
+    Alone,
+    /// This candidate leads without the data of the silent members.
+    AcceptedLoss,
     /// A voter no longer votes, because it has left, was replaced, or is retired.
     Retired {
         voter: Addr,
@@ -288,6 +318,8 @@ pub struct View {
     pub lease: Option<Duration>,
     /// `None` while this server leads.
     pub closed: Option<Closed>,
+    /// This leader has a member that stores its writes.
+    pub has_second_copy: bool,
     /// Whether this server has everything that it acknowledged (rule 7).
     pub is_complete: bool,
     /// This replica has no link, because its primary has lost data that it has. So it should take over (rule 9).
@@ -316,7 +348,7 @@ impl Closed {
             Closed::Follows => "follows",
             Closed::NeedsReplica => "needs_replica",
             Closed::NoMajority => "no_majority",
-            Closed::Incomplete => "incomplete",
+            Closed::Incomplete | Closed::AwaitsMembers => "incomplete",
             Closed::AwaitsPromises => "awaits_promises",
             Closed::Deposed => "deposed",
         }

@@ -5,7 +5,9 @@
 
 mod changes;
 mod idle;
+mod progress;
 mod round_trip;
+mod second_copy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,6 +21,7 @@ use crate::{
     Addr, BEAT, Closed, DRIFT, Event, IDLE_BEAT, Membership, MembershipNumber, PROMISE, Replica, Reply, Request, Rule,
     Timer, Verdict,
 };
+use progress::Progress;
 use round_trip::RoundTrip;
 
 #[derive(Debug)]
@@ -49,6 +52,8 @@ pub(crate) struct Leader {
     catch_up_goals: BTreeMap<ReplId, Goal>,
     /// The servers that must go, each with the time until which it stays out.
     retired_until: BTreeMap<ReplId, Mono>,
+    /// `None` while there is a second copy.
+    single_copy_since: Option<Mono>,
     /// The time of the last report.
     reported_at: Mono,
     /// The next renewal.
@@ -109,25 +114,6 @@ struct VoterState {
     has_left: bool,
 }
 
-/// The acknowledgements of a member.
-#[derive(Debug, Default)]
-struct Progress {
-    /// When they began to count.
-    counted_since: Mono,
-    acked: Offset,
-    /// The member is silent as long as it hasn't acknowledged this.
-    goal_end: Offset,
-    silent_for: Duration,
-    /// The silence that the leader tolerates.
-    silence_limit: Duration,
-}
-
-impl Progress {
-    fn is_silent(&self) -> bool {
-        self.silent_for >= self.silence_limit
-    }
-}
-
 impl Leader {
     /// Begins a term. Its first membership repeats the voters of `base`.
     pub(crate) fn elected(core: &mut Core, now: Mono, term: u64, base: &Membership, is_forced: bool) -> Box<Leader> {
@@ -136,8 +122,11 @@ impl Leader {
         if is_forced {
             membership.sync.clear();
         }
-        membership.sync.remove(&base.leader);
         membership.sync.insert(id);
+        let is_last_replica = core.needs_second_copy() && membership.sync.len() == 2;
+        if base.leader != id && !is_last_replica {
+            membership.sync.remove(&base.leader);
+        }
         if let Some(addr) = membership.voters.get_mut(&id) {
             *addr = core.config.addr.clone();
         }
@@ -178,6 +167,7 @@ impl Leader {
             round_trips: BTreeMap::new(),
             catch_up_goals: BTreeMap::new(),
             retired_until: BTreeMap::new(),
+            single_copy_since: None,
             reported_at: now,
             next_beat_at: now,
             last_renewal: Renewal { at: now, committed_end: Offset(0) },
@@ -407,7 +397,12 @@ impl Leader {
             // A thread that was delayed for a moment renews the lease soon. Until then, replies wait in any case.
             let grace = if self.is_idle { IDLE_BEAT + PROMISE } else { PROMISE };
             self.rule_closes_at = Some(self.lease_until + grace);
-            core.open_rule(Rule::Open { term: self.membership.term, replicas: self.counted_replicas(core) });
+            let lacks_copy = core.needs_second_copy() && !self.has_second_copy(core);
+            core.open_rule(Rule::Open {
+                term: self.membership.term,
+                replicas: self.counted_replicas(core),
+                lacks_copy,
+            });
             core.extend_lease(self.lease_until);
         }
     }
@@ -507,6 +502,7 @@ impl Leader {
         self.removals.retain(|_, removals| now.since(removals.last_at) < FORGIVEN_AFTER);
         self.forget_absent_servers(core, now);
         self.watch_members(core, now, observed_time);
+        self.watch_second_copy(core, now);
         if let Some(next) = self.next_proposal(core, now) {
             self.propose(core, now, next);
         }
@@ -547,36 +543,6 @@ impl Leader {
         self.retired_until.retain(|id, until| now < *until && (is_voter_or_replica(id) || is_possible_witness(id)));
     }
 
-    /// Notes how long each member has lacked something.
-    fn watch_members(&mut self, core: &Core, now: Mono, observed_time: Duration) {
-        let counted_replicas = self.counted_replicas(core);
-        self.member_progress.retain(|id, _| counted_replicas.contains(id));
-        for id in counted_replicas {
-            let replica = core.replica(id);
-            // A member that has just been promoted has no link either. It needs the time to stand for election.
-            let is_away = self.is_overdue(id, now).unwrap_or(replica.is_none());
-            let round_trip = self.round_trip(id);
-            let silence_limit = if is_away { round_trip.absence_limit() } else { round_trip.silence_limit() };
-            let progress =
-                self.member_progress.entry(id).or_insert(Progress { counted_since: now, ..Progress::default() });
-            progress.acked = match replica {
-                Some(replica) if replica.is_online => replica.acked,
-                // Acknowledgements count only as long as their link lasts.
-                _ => progress.acked.min(core.report.committed),
-            };
-            progress.silence_limit = silence_limit;
-            if progress.acked >= progress.goal_end {
-                progress.goal_end = core.data_end();
-                progress.silent_for = Duration::ZERO;
-            } else if replica.is_none_or(|replica| replica.is_heard) {
-                progress.silent_for += observed_time;
-            }
-        }
-        let is_silent = |id: &ReplId| self.member_progress.get(id).is_some_and(Progress::is_silent);
-        let may_join = |id: &ReplId| core.is_online(*id) && !is_silent(id) && !self.retired_until.contains_key(id);
-        self.joining_replicas.retain(may_join);
-    }
-
     /// Whether a replica must wait before it joins again. Writes have waited for it repeatedly, and should not do so all
     /// the time.
     fn is_excluded(&self, id: ReplId, now: Mono) -> bool {
@@ -589,7 +555,7 @@ impl Leader {
     /// The first step of joining: from now on, the acknowledgements of these replicas count.
     fn admit_replicas(&mut self, core: &Core, now: Mono) {
         let live_count = self.member_progress.values().filter(|progress| !progress.is_silent()).count();
-        let is_needed = live_count < core.config.min_replicas;
+        let is_needed = live_count < core.kept_replicas() || (core.needs_second_copy() && !self.has_second_copy(core));
         for replica in core.report.replicas.iter().filter(|replica| replica.is_online) {
             let must_wait = !is_needed && self.is_excluded(replica.id, now);
             if must_wait || self.retired_until.contains_key(&replica.id) {

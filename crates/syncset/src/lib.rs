@@ -50,6 +50,11 @@
 //! 10. *A server leaves its shard* when it is told to, or when it is empty and no member has data either. Then it refuses
 //!     to be a member, and the leader removes it, as it removes a voter that is retired. That needs no lease, so a shard
 //!     can shrink to one server.
+//! 11. *With [`Policy::requires_second_copy`], no write is committed by the leader alone.* Members are removed only if a
+//!     replica that keeps up remains. While there is none, writes wait, and a member gets its snapshot without leaving the
+//!     sync set. Rule 7 covers its data meanwhile. An operator can lift this rule until a replica is a member again.
+//! 12. *With [`Policy::accepts_loss`], waits for missing members end.* The leader lifts rule 11 itself. A candidate counts
+//!     silent members as empty in rule 9. It still needs a majority, so there are never two leaders.
 //!
 //! Only replicas of the leader can be members. So a replica passes the leader's proposals on to its own replicas, and these
 //! follow the leader from then on.
@@ -59,7 +64,8 @@
 //! - A replica names its shard ([`View::shard`]) when it connects. The primary refuses it if that is
 //!   another shard than its own. Otherwise two servers that have lost their data could found another shard.
 //! - The primary sends a snapshot to a replica with a shard only while its lease is valid and its open [`Rule`] lacks
-//!   this replica (rule 8). A replica without a shard can get one at any time.
+//!   this replica (rule 8) or a second copy (rule 11).
+//!   A replica without a shard can get one at any time.
 //! - A replica with a shard loads no snapshot of a primary without a sync set.
 //! - The record that the files are intact is written when that becomes true, and removed before it ends.
 //! - A history names one sequence of writes. So a server takes a new replication id when it becomes a primary, and when
@@ -100,7 +106,8 @@ mod voter;
 pub use codec::Unreadable;
 pub use held::HeldAnswers;
 pub use interface::{
-    Closed, Config, Event, Input, Output, Replica, Report, RequestId, Rule, Saved, Source, Timer, View, Vote, VoterView,
+    Closed, Config, Event, Input, Output, Policy, Replica, Report, RequestId, Rule, Saved, Source, Timer, View, Vote,
+    VoterView,
 };
 pub use machine::SyncSet;
 pub use membership::{MEMBERS_MAX, Membership, MembershipNumber};

@@ -75,6 +75,7 @@ impl SyncSet {
             voters: Vec::new(),
             lease: leader.map(|leader| leader.lease_length()),
             closed: self.core.closed_reason(),
+            has_second_copy: leader.is_some_and(|leader| leader.has_second_copy(&self.core)),
             is_complete: self.core.has_complete_data(),
             has_more_than_primary,
         };
@@ -145,16 +146,27 @@ impl SyncSet {
 
     fn on_follow(&mut self, now: Mono) {
         self.core.close_rule(now, Closed::Follows);
+        self.core.may_commit_alone = false;
         if let Role::Leader(leader) = &self.role {
             leader.resign(&mut self.core, now);
         }
         self.role = Role::Follower(Follower::default());
     }
 
+    fn on_alone(&mut self) {
+        if let Role::Leader(leader) = &self.role
+            && !leader.has_second_copy(&self.core)
+        {
+            self.core.allow_single_copy();
+        }
+    }
+
     fn on_force(&mut self, now: Mono) {
         if self.leads_with_lease(now) {
+            self.on_alone();
             return;
         }
+        self.core.allow_single_copy();
         self.role = match self.core.shard() {
             None => Role::Leader(Leader::founded_alone(&mut self.core, now)),
             Some(_) => Role::Candidate(Box::new(Candidate::forced(&mut self.core, now))),
@@ -368,6 +380,7 @@ impl Machine for SyncSet {
             Input::Report(report) => self.on_report(now, report),
             Input::Replaced => self.on_replaced(now),
             Input::Force => self.on_force(now),
+            Input::Alone => self.on_alone(),
             Input::Saved { number } => self.on_saved(now, number),
             Input::Asked { by, request } => self.on_asked(now, by, request),
             Input::Replied { from, reply } => self.on_replied(now, &from, &reply),

@@ -56,6 +56,10 @@ pub enum Planted {
     StaysBehindReplica,
     /// A refusing primary doesn't tell a candidate where the other replicas are.
     HidesAddresses,
+    /// Rule 11: a leader goes on alone when its last replica needs a snapshot or falls silent.
+    CommitsAlone,
+    /// A delay of all members counts against each of them, so the slower of two equal replicas is removed.
+    BlamesSharedDelay,
 }
 
 /// The planted bug of this run, if there is one.

@@ -27,6 +27,12 @@ pub const DRIFT: f64 = 0.02;
 pub const SILENCE: Duration = Duration::from_millis(250);
 /// The same for a member that doesn't renew its promise either. The leader needs up to two beats more to notice it.
 pub const ABSENCE: Duration = BEAT.saturating_mul(3);
+/// After a delay that all members have shared, the slower ones get as much time again, up to this limit.
+pub(crate) const SHARED_DELAY_MAX: Duration = Duration::from_secs(2);
+/// A member that lacks a write for this time no longer counts as a copy. The client of that write has got an error by then.
+pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(5);
+/// With `sync-accept-loss`, a leader or a candidate waits this long for missing members.
+pub(crate) const LOSS_ACCEPTED_AFTER: Duration = Duration::from_secs(5);
 /// The pause of a busy machine is remembered for one or two such periods.
 pub(crate) const PAUSE_PERIOD: Duration = Duration::from_secs(5);
 /// Longer pauses don't make the leader more patient.

@@ -21,7 +21,7 @@ pub enum Refusal {
     CutOff,
     /// With `sync-replication`, another server may have acknowledged writes that it lacks.
     Incomplete,
-    /// With `sync-replication`, replies wait for a replica that has fallen silent.
+    /// With `sync-replication`, replies wait for a replica that is silent or syncs.
     Lags,
     /// Another server leads, and it has not followed that server yet.
     Deposed,
@@ -67,7 +67,7 @@ impl fmt::Display for Refusal {
             Refusal::NeedsReplica => "needs a replica for durable writes",
             Refusal::CutOff => "reaches no majority of the voters for durable writes",
             Refusal::Incomplete => "may lack acknowledged writes that another server has",
-            Refusal::Lags => "waits for a silent replica, as durable writes require",
+            Refusal::Lags => "waits for a replica, as durable writes require",
             Refusal::Deposed => "has been replaced by another server",
         })
     }

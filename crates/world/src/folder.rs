@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use quorate_cluster::NodesConf;
 use quorate_sim::Disk;
 use quorate_stdx::{Lineage, Offset, ReplId};
-use quorate_syncset::Saved;
+use quorate_syncset::{Policy, Saved};
 
 use crate::env::{Env, Timer};
 use crate::keys::Keys;
@@ -35,8 +35,7 @@ pub(crate) struct Settings {
     pub(crate) persistence: Persistence,
     /// `sync-replication`
     pub(crate) is_durable: bool,
-    /// `min-sync-replicas`
-    pub(crate) min_replicas: usize,
+    pub(crate) policy: Policy,
     /// Like a node of a cluster, it follows only orders, and not the leader that its sync set names.
     pub(crate) is_directed: bool,
     /// `sync-witnesses`

@@ -58,6 +58,11 @@ mod passing {
     }
 
     #[test]
+    fn the_other_hosts_serve_when_one_has_a_blocked_port_or_never_returns() {
+        assert_all_pass(seeds(6), |seed, is_traced| year::play(seed, &Plan::hosts(seed), None, is_traced));
+    }
+
+    #[test]
     fn a_drained_primary_follows_the_node_that_has_once_replaced_it() {
         assert_eq!(year::play(293, &Plan::year(293), None, false).0, Ok(()));
     }
@@ -146,6 +151,13 @@ fn each_rule_that_keeps_quick_failovers_calm_is_needed() {
             year::play(seed, &Plan::profile(seed), bug, false).0
         });
     }
+}
+
+#[test]
+fn a_primary_that_stays_behind_a_blocked_port_is_caught() {
+    assert_caught_among(Bug::Cluster(InCluster::TrustsBus), 0..40, "BlockPort", |seed, bug| {
+        year::play(seed, &Plan::hosts(seed), bug, false).0
+    });
 }
 
 #[test]

@@ -4,11 +4,14 @@ use quorate_sim::{End, MS, Outcome, Paths};
 use quorate_stdx::{Now, Rng};
 
 use crate::Bug;
-use crate::env::{Env, Event, HOSTS, Message, Socket};
+use crate::env::{Env, Event, HOSTS, Message, Purpose, Socket};
 use crate::folder::Folder;
 use crate::keys::Key;
 use crate::sentinel::Watcher;
 use crate::server::Server;
+
+/// A message that meets a blocked port tries again after this time.
+const RETRANSMISSION: u64 = 200 * MS;
 
 /// The way in which a process ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,6 +41,8 @@ pub(crate) struct World {
     hosts: Vec<Host>,
     /// The faults of the network, without those of hosts that have no power.
     partition: Paths,
+    /// For each host, those whose data port it doesn't reach. The bus is not affected.
+    pub(crate) blocked_ports: Paths,
     /// The longest time between two writes.
     pub(crate) pause: u64,
     /// Hosts that clients don't know.
@@ -57,6 +62,7 @@ impl World {
             env,
             hosts: (0..HOSTS).map(host).collect(),
             partition: Paths::default(),
+            blocked_ports: Paths::default(),
             pause,
             bystanders: Vec::new(),
             quiet_until: 0,
@@ -316,6 +322,10 @@ impl World {
             Event::Timer { host, .. } => (host, None),
             Event::Deliver { conn, from } => {
                 let Some(known) = self.env.net.conns.get(&conn) else { return };
+                if !matches!(known.state, Purpose::Bus(_)) && self.blocked_ports.is_blocked(known.client, known.server)
+                {
+                    return self.env.queue.put(self.env.now + RETRANSMISSION, event);
+                }
                 let socket = Socket { conn, end: from.other(), peer: known.host(from), purpose: known.state };
                 (known.host(socket.end), Some(socket))
             }

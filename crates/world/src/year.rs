@@ -4,6 +4,7 @@
 //! After each incident the cluster must become whole again: with every promised key, work for each node, and no dead node in any
 //! table. With durable writes, each acknowledged key is promised. Otherwise all are but those that were written around an accident.
 
+mod hosts;
 mod outage;
 mod quick;
 
@@ -13,6 +14,7 @@ use std::time::Duration;
 use quorate_cluster::{Announce, BalanceSettings, Cluster, Config, Order, SLOTS, Steering, View, VotePolicy};
 use quorate_sim::{MS, Outcome, SECOND};
 use quorate_stdx::Rng;
+use quorate_syncset::Policy;
 
 use crate::Bug;
 use crate::env::{PORT, SEEDS, host_at};
@@ -57,6 +59,10 @@ pub(crate) enum Incident {
     FlapReplicas,
     /// Any links fail and return.
     FlapAll,
+    /// The data port of a host is blocked in one direction or both. See `hosts.rs` for this and the next.
+    BlockPort,
+    /// All hosts lose power, and one stays away.
+    ReturnWithoutOne,
 }
 
 use Incident::*;
@@ -64,9 +70,14 @@ use Incident::*;
 pub(crate) struct Plan {
     nodes: usize,
     is_durable: bool,
-    /// The nodes have the cluster's settings of `profile store`.
-    has_profile: bool,
+    profile: Option<Profile>,
     incidents: Vec<Incident>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Profile {
+    Store,
+    Cache,
 }
 
 impl Plan {
@@ -77,14 +88,14 @@ impl Plan {
             [Grow, Grow, Grow, Shrink, Shrink, LoseDisk, NewAddress, Replace, Return, LoseSeeds, LosePower, LosePower];
         let incidents = (0..12).map(|_| kinds[dice.below(kinds.len() as u64) as usize]).collect();
         let nodes = if seed % 16 == 7 { 6 + dice.below(7) as usize } else { FEWEST_NODES };
-        Plan { nodes, is_durable: seed % 32 == 9, has_profile: false, incidents }
+        Plan { nodes, is_durable: seed % 32 == 9, profile: None, incidents }
     }
 
     /// An operator's steps in a cluster with durable writes.
     pub(crate) fn maintenance(seed: u64) -> Plan {
         let mut dice = Rng::new(!seed);
         let incidents = (0..3).map(|_| [HandOver, DeleteReplica, Grow][dice.below(3) as usize]).collect();
-        Plan { nodes: 4 + dice.below(3) as usize, is_durable: true, has_profile: false, incidents }
+        Plan { nodes: 4 + dice.below(3) as usize, is_durable: true, profile: None, incidents }
     }
 
     /// Silent primaries and flapping links in one or two shards of three copies.
@@ -92,7 +103,16 @@ impl Plan {
         let mut dice = Rng::new(!seed);
         let kinds = [Silence, Silence, Stutter, FreezeAll, FlapReplicas, FlapAll, FlapAll, HandOver];
         let incidents = (0..4).map(|_| kinds[dice.below(kinds.len() as u64) as usize]).collect();
-        Plan { nodes: if seed % 4 == 3 { 6 } else { 3 }, is_durable: true, has_profile: true, incidents }
+        Plan { nodes: if seed % 4 == 3 { 6 } else { 3 }, is_durable: true, profile: Some(Profile::Store), incidents }
+    }
+
+    /// Partial and shared faults of a store or a cache, which also grows and shrinks.
+    pub(crate) fn hosts(seed: u64) -> Plan {
+        let mut dice = Rng::new(!seed);
+        let kinds = [BlockPort, BlockPort, ReturnWithoutOne, ReturnWithoutOne, LoseDisk, Shrink, Grow];
+        let incidents = (0..3).map(|_| kinds[dice.below(kinds.len() as u64) as usize]).collect();
+        let profile = if seed.is_multiple_of(2) { Profile::Store } else { Profile::Cache };
+        Plan { nodes: if seed % 8 >= 6 { 6 } else { 3 }, is_durable: true, profile: Some(profile), incidents }
     }
 
     /// An outage of one or two shards. Half of them have durable writes, and half of these the profile.
@@ -101,11 +121,11 @@ impl Plan {
         let has_profile = seed % 4 == 3;
         let nodes = FEWEST_NODES
             + Rng::new(!seed).below(if has_profile { 2 } else { 3 }) as usize * if has_profile { 3 } else { 1 };
-        Plan { nodes, is_durable, has_profile, incidents: vec![Outage] }
+        Plan { nodes, is_durable, profile: has_profile.then_some(Profile::Store), incidents: vec![Outage] }
     }
 
     fn copies(&self) -> usize {
-        if self.has_profile { 3 } else { 2 }
+        if self.profile.is_some() { 3 } else { 2 }
     }
 }
 
@@ -129,7 +149,7 @@ pub(crate) fn play(seed: u64, plan: &Plan, bug: Option<Bug>, is_traced: bool) ->
         seeds: SEEDS,
         shards: 1,
         replicas: plan.copies() - 1,
-        quick_failover: plan.has_profile,
+        quick_failover: plan.profile.is_some(),
         vote_policy: VotePolicy::Always,
         balance: Some(BalanceSettings {
             replicas: Some(plan.copies() - 1),
@@ -139,14 +159,18 @@ pub(crate) fn play(seed: u64, plan: &Plan, bug: Option<Bug>, is_traced: bool) ->
         announce: Announce { port: PORT, bus_port: PORT, ..Config::default().announce },
         ..Config::default()
     };
-    let persistence = if plan.is_durable {
+    let is_cache = plan.profile == Some(Profile::Cache);
+    let policy = Policy { min_replicas: 0, requires_second_copy: plan.profile.is_some(), accepts_loss: is_cache };
+    let persistence = if is_cache {
+        Persistence::None
+    } else if plan.is_durable {
         Persistence::Always
     } else {
         world.pick(&[Persistence::EverySecond, Persistence::Always])
     };
     let is_durable = plan.is_durable;
     let backlog = world.pick(&[4, 1000]);
-    let settings = Settings { persistence, is_durable, backlog, cluster: Some(cluster), ..Settings::default() };
+    let settings = Settings { persistence, is_durable, policy, backlog, cluster: Some(cluster), ..Settings::default() };
     let mut year =
         Year { world, settings, members: Vec::new(), backups: Vec::new(), has_returned: false, copies: plan.copies() };
     let result = year.play(plan);
@@ -252,6 +276,8 @@ impl Year {
                 }
             }
             LosePower => return self.lose_power(any),
+            BlockPort => return self.block_port(any),
+            ReturnWithoutOne => return self.return_without(any),
             Outage => return self.suffer_outage(),
             HandOver | DeleteReplica => return self.maintain(incident, free),
             Silence | Stutter | FreezeAll | FlapReplicas | FlapAll => return self.suffer_quickly(incident),

@@ -1,5 +1,6 @@
 //! Tests `quorate init` and the deployment that it writes, with loopback addresses as hosts. `page.rs` follows docs/production.md.
 
+mod copies;
 mod page;
 
 use std::collections::BTreeMap;
@@ -66,6 +67,15 @@ impl Shop {
             .said()
             .trim()
             .to_owned()
+    }
+
+    /// Waits for three healthy hosts. Returns the primary, and then the replicas.
+    #[track_caller]
+    fn roles(&self) -> [u8; 3] {
+        self.await_health("sync set of 3");
+        let mut hosts = [1, 2, 3];
+        hosts.sort_by_cached_key(|host| self.ask(*host, 6380, "info replication").contains("role:slave"));
+        hosts
     }
 
     #[track_caller]

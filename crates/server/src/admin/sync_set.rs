@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_commands::Arity::Exactly;
 use quorate_commands::{Args, CommandError, Flags, Group, Origin, Outcome};
 use quorate_node::leadership::Application;
-use quorate_node::sync_set::{forced_election, retirement};
+use quorate_node::sync_set::{forced_election, retirement, single_copy};
 use quorate_replication::Introduction;
 use quorate_replication::{Authority, Order};
 use quorate_resp::{Protocol, ReplyWriter};
@@ -16,7 +16,7 @@ use crate::admin::declaration::{Declaration, OPERATOR, command, container};
 use crate::admin::reply::Compound;
 use crate::control::replication::{self, settings};
 use crate::control::server::Server;
-use crate::control::sync_set::{SyncSetThread, UNKNOWN_HOST, reason};
+use crate::control::sync_set::{SyncSetThread, UNKNOWN_HOST, policy_of, reason};
 use crate::data::clients::client::Blocked;
 use crate::data::mail::Mail;
 use crate::data::published::{Loading, Role};
@@ -29,6 +29,8 @@ pub(super) static COMMANDS: &[Declaration] = &[container(Group::Server, "syncset
     .complexity("O(N) in the number of members.")];
 
 static SUBCOMMANDS: &[Declaration] = &[
+    command(Group::Server, "alone", Exactly(2), ANYTIME, alone)
+        .about("7.2.0", "Lets this primary acknowledge writes with one copy, until a replica has synced."),
     command(Group::Server, "force", Exactly(2), ANYTIME, force)
         .about("7.2.0", "Makes this primary lead with the data that it has."),
     command(Group::Server, "help", Exactly(2), ANYTIME, |cx, _| cx.help(HELP))
@@ -119,6 +121,13 @@ fn ask_witness(cx: &Cx<'_, '_>, request: Request) -> Outcome {
     cx.server().witness.ask(request, answer).map_err(|error| CommandError::Bytes(error.into_bytes()))
 }
 
+fn alone(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
+    let thread = thread(cx)?;
+    let order = single_copy(thread.view().as_deref(), policy_of(&cx.data.config.load()));
+    thread.order(order.map_err(CommandError::text)?);
+    cx.ok()
+}
+
 fn force(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let thread = thread(cx)?;
     let published = cx.data.published();
@@ -145,7 +154,7 @@ fn leave(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 fn retire(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let thread = thread(cx)?;
     let wanted = String::from_utf8_lossy(args.at(2)).replace(['[', ']'], "");
-    let min_replicas = cx.data.config.load().replication.min_sync_replicas as usize;
+    let min_replicas = policy_of(&cx.data.config.load()).kept_replicas();
     let order = retirement(thread.view().as_deref(), thread.member(), min_replicas, |addr| {
         name(addr).eq_ignore_ascii_case(&wanted)
     });
@@ -178,6 +187,8 @@ fn info(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 static HELP: &[&str] = &[
+    "ALONE",
+    "    Let this primary acknowledge writes with one copy, until a replica has synced.",
     "FORCE",
     "    Make this primary lead with the data that it has. Acknowledged writes that it lacks are lost.",
     "INFO",

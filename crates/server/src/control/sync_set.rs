@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use quorate_config::Config;
 use quorate_node::sync_set::{WITNESSES_MAX, has_all_writes};
 use quorate_stdx::{Mono, Offset, ReplId};
-use quorate_syncset::{Addr, Input, Request, RequestId, Saved, View, VoterView};
+use quorate_syncset::{Addr, Input, Policy, Request, RequestId, Saved, View, VoterView};
 
 use crate::data::clients::client::ClientId;
 use crate::persist::Storage;
@@ -47,6 +47,14 @@ const MISSED_AFTER: Duration = Duration::from_secs(2);
 pub const SERVER_USER: &[u8] = b"quorate-server";
 /// Our host while no `replica-announce-ip` is set. Each request names the address from which it is sent instead.
 pub const UNKNOWN_HOST: &str = "?";
+
+pub fn policy_of(config: &Config) -> Policy {
+    Policy {
+        min_replicas: config.replication.min_sync_replicas as usize,
+        requires_second_copy: config.replication.requires_second_copy,
+        accepts_loss: config.replication.accepts_loss,
+    }
+}
 
 /// The thread, as other threads see it.
 pub struct SyncSetThread {

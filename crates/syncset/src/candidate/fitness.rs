@@ -1,11 +1,11 @@
-//! Decides whether the data of a candidate let it lead (rules 4 and 9).
+//! Decides whether the data of a candidate let it lead (rules 4, 9 and 12).
 
 use quorate_stdx::Mono;
 
 use super::{ANY_TERM, Candidate};
 use crate::core::{Basis, Core};
 use crate::planted::Planted;
-use crate::timers::{HEARING, LONG_HEARING, OUTDONE_FOR};
+use crate::timers::{ANSWER_VALIDITY, HEARING, LONG_HEARING, LOSS_ACCEPTED_AFTER, OUTDONE_FOR};
 use crate::{Addr, Event, Membership};
 
 pub(super) fn is_complete_member(core: &Core, base: &Membership) -> bool {
@@ -23,6 +23,9 @@ impl Candidate {
         let is_complete_member = core.has_complete_data() && self.answers.is_member(core.id());
         if self.answers.holding_membership().is_none() || is_complete_member {
             return;
+        }
+        if self.answers.has_intact_member(core.id()) {
+            self.intact_member_at = Some(now);
         }
         let Some(server_ahead) = self.server_with_more_data(core).cloned() else { return };
         self.outdone_at = Some(now);
@@ -60,6 +63,24 @@ impl Candidate {
             && self.awaited_voter(core).is_none()
             && self.server_with_more_data(core).is_none()
             && !was_lately_outdone
+    }
+
+    /// When a server that may have better data has answered last.
+    fn better_server_at(&self) -> Option<Mono> {
+        self.outdone_at.max(self.intact_member_at)
+    }
+
+    /// Whether rule 12 will let this server lead, unless a further one answers.
+    pub(super) fn awaits_only_silent_members(&self, core: &Core, now: Mono) -> bool {
+        core.config.policy.accepts_loss && self.better_server_at().is_none_or(|at| now.since(at) >= ANSWER_VALIDITY)
+    }
+
+    /// Whether this server has waited long enough for one with better data (rule 12).
+    pub(super) fn accepts_loss(&self, core: &Core, now: Mono) -> bool {
+        let is_long_ago = |at: Mono| now.since(at) >= LOSS_ACCEPTED_AFTER;
+        let has_waited =
+            self.incomplete_since.is_some_and(is_long_ago) && self.better_server_at().is_none_or(is_long_ago);
+        core.config.policy.accepts_loss && has_waited
     }
 
     fn server_with_more_data(&self, core: &Core) -> Option<&Addr> {

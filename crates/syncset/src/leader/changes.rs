@@ -95,7 +95,7 @@ impl Leader {
         Some(next)
     }
 
-    /// Without this voter, unless `min-sync-replicas` needs it.
+    /// Without this voter, unless the policy needs it.
     fn without_voter(&self, core: &Core, voter: &ReplId) -> Option<Membership> {
         let mut next = self.next_version();
         next.voters.remove(voter);
@@ -104,7 +104,7 @@ impl Leader {
         let remaining = next.sync.union(&self.joining_replicas).filter(|id| *id != voter);
         // The leader is no replica.
         let replica_count = remaining.count() - 1;
-        let is_needed = was_member && replica_count < core.config.min_replicas;
+        let is_needed = was_member && replica_count < core.kept_replicas();
         if is_needed { None } else { Some(next) }
     }
 
@@ -144,18 +144,25 @@ impl Leader {
 
     /// Without members that need a snapshot, and without silent ones, if enough others remain.
     fn without_lagging_members(&self, core: &Core, now: Mono) -> Option<Membership> {
+        let keeps_up = |member: &ReplId| core.is_online(*member) && !self.is_silent_member(*member);
+        if core.needs_second_copy() && !self.membership.sync.iter().any(keeps_up) {
+            return None;
+        }
         let needs_snapshot = |member: &ReplId| core.replica(*member).is_some_and(|replica| !replica.is_online);
         // To a leader that hears nothing, all seem silent. It must not remove those that could replace it.
         let majority_silence = now.since(self.majority_stamp(&self.membership)?);
         let is_silent = |member: &ReplId| {
             let Some(progress) = self.member_progress.get(member) else { return false };
+            if core.may_commit_alone && !core.is_online(*member) {
+                return true;
+            }
             progress.is_silent() && majority_silence <= progress.silent_for / 2
         };
         let current = &self.membership.sync;
         let mut sync: BTreeSet<ReplId> = current.iter().copied().filter(|member| !needs_snapshot(member)).collect();
         for member in current {
             let replica_count = sync.len() - 1;
-            if *member != core.id() && is_silent(member) && replica_count > core.config.min_replicas {
+            if *member != core.id() && is_silent(member) && replica_count > core.kept_replicas() {
                 sync.remove(member);
             }
         }
@@ -297,14 +304,18 @@ mod tests {
 
     use super::*;
     use crate::answers::tests::{addr, id, membership, number};
-    use crate::{Config, PROMISE, Position, Reply, Saved, Verdict};
+    use crate::{Config, PROMISE, Policy, Position, Reply, Saved, Verdict};
 
     /// `a` is elected with 100 bytes. Its member `b` is away, so nothing counts as committed. `c` has acknowledged `acked` bytes.
     fn joins(acked: u64, planted: Option<Planted>) -> bool {
         let now = Mono(1);
         let base = Membership { shard: id('f'), ..membership((1, 1), 'a', "ab", "abc") };
-        let core =
-            &mut Core::new(Config { id: id('a'), addr: addr('a'), min_replicas: 0, planted }, Saved::default(), 0, now);
+        let core = &mut Core::new(
+            Config { id: id('a'), addr: addr('a'), policy: Policy::default(), planted },
+            Saved::default(),
+            0,
+            now,
+        );
         core.report.at = Some(Position { history: id('1'), end: Offset(100) });
         core.report.replicas =
             vec![Replica { id: id('c'), addr: addr('c'), is_online: true, acked: Offset(acked), is_heard: true }];

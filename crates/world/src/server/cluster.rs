@@ -41,7 +41,13 @@ impl ClusterNode {
     /// `None` outside of a cluster.
     pub(super) fn open(env: &mut Env, folder: &Folder) -> Option<ClusterNode> {
         let config = folder.settings.cluster.clone()?;
-        let config = Config { is_durable: folder.settings.is_durable, planted: planted!(env, Cluster), ..config };
+        let config = Config {
+            is_durable: folder.settings.is_durable,
+            requires_second_copy: folder.settings.policy.requires_second_copy,
+            accepts_loss: folder.settings.policy.accepts_loss,
+            planted: planted!(env, Cluster),
+            ..config
+        };
         let mut part = ClusterPart::new(Cluster::new(config, folder.nodes.clone(), env.dice.next_u64(), env.clock()));
         part.planted = planted!(env, Node);
         let map = part.take_first_map();
@@ -98,7 +104,7 @@ impl Server {
         answer
     }
 
-    pub(super) fn tell_cluster(&mut self, env: &Env, input: Input) {
+    pub(crate) fn tell_cluster(&mut self, env: &Env, input: Input) {
         self.node().handle(env, input);
     }
 

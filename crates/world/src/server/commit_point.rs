@@ -72,7 +72,7 @@ impl CommitPoint {
 
     /// Whether the sync set lets writes begin.
     pub(super) fn is_open(&self) -> bool {
-        !self.is_on || self.members.is_some()
+        !self.is_on || (self.members.is_some() && !self.leadership.lacks_copy())
     }
 
     /// Whether replies may be sent that show the log up to `end`.
@@ -108,9 +108,9 @@ impl CommitPoint {
         // While no replica was needed, replies may have shown everything.
         let shown = self.committed.unwrap_or(end);
         (self.committed, self.members) = match rule {
-            Rule::Open { replicas, term } => {
+            Rule::Open { replicas, term, lacks_copy } => {
                 self.term = term;
-                ((!replicas.is_empty()).then_some(shown), Some(replicas))
+                ((!replicas.is_empty() || lacks_copy).then_some(shown), Some(replicas))
             }
             Rule::Closed(_) => {
                 self.lease = Mono(if self.leadership.closed().is_some() { 0 } else { u64::MAX });

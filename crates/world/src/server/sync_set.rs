@@ -63,12 +63,8 @@ impl Thread {
             return None;
         }
         let (id, saved) = folder.votes.clone().unwrap_or_else(|| (ReplId::random(&mut env.dice), Saved::default()));
-        let config = Config {
-            id,
-            addr: voter_at(env.host),
-            min_replicas: folder.settings.min_replicas,
-            planted: planted!(env, SyncSet),
-        };
+        let config =
+            Config { id, addr: voter_at(env.host), policy: folder.settings.policy, planted: planted!(env, SyncSet) };
         let shard = saved.shard;
         let mut part = SyncSetPart::new(SyncSet::new(config, saved, env.dice.next_u64(), env.clock()));
         part.planted = planted!(env, Node);

@@ -5,11 +5,12 @@
 
 mod cases;
 mod scenarios;
+mod second_copy;
 mod shard;
 
 use quorate_sim::{Delay, Drift, MS, Outcome, assert_all_pass, assert_caught, assert_reached, assert_replays};
 use quorate_stdx::{Rng, seeds};
-use quorate_syncset::Planted;
+use quorate_syncset::{Planted, Policy};
 
 use crate::Bug;
 use crate::env::Odds;
@@ -65,7 +66,7 @@ fn deploy(seed: u64, bug: Option<Bug>, is_traced: bool, is_split: bool) -> Shard
     let sizes = [(2, 1), (2, 1), (2, 2), (3, 0), (3, 1), (4, 0), (2, 3), (3, 3)];
     let (servers, witnesses) = if is_split { (5, 0) } else { world.pick(&sizes) };
     let settings = Settings {
-        min_replicas: usize::from(!is_split && world.one_in(5)),
+        policy: Policy { min_replicas: usize::from(!is_split && world.one_in(5)), ..Policy::default() },
         backlog: world.pick(&[10_000, 10]),
         is_directed: is_split || world.one_in(2),
         ..Settings::default()

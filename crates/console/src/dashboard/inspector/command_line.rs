@@ -40,6 +40,7 @@ const VERDICTS: &[(&str, Verdict)] = &[
     ("client|sync-replication", SESSION),
     ("flushall flushdb", Confirm("It deletes all keys.")),
     ("shutdown", Confirm("It stops the server.")),
+    ("syncset|alone", Confirm("New writes are lost if this host fails before a replica has synced.")),
     ("syncset|force", Confirm("Acknowledged writes that this server lacks are lost.")),
     ("debug", Confirm("It can block or crash the server.")),
     ("keys", Confirm("It reads all keys at once, and other clients wait meanwhile. SCAN reads a few at a time.")),

@@ -82,7 +82,7 @@ fn sync_set(lines: &mut Lines, server: &Server, set: &SyncSetThread) {
     let (count, lagging) = view.as_deref().map_or((0, 0), members);
     let reason = match commit_point.closed_reason() {
         Some(why) => why.word(),
-        None if lagging > 0 => "lagging_member",
+        None if lagging > 0 || commit_point.leadership().lacks_copy() => "lagging_member",
         None => "none",
     };
     lines.field("sync_repl_wait_reason", reason);
@@ -95,7 +95,8 @@ fn sync_set(lines: &mut Lines, server: &Server, set: &SyncSetThread) {
         lines.field("sync_repl_lagging_members", lagging);
         lines.field("sync_repl_lease_ms", view.and_then(|view| view.lease).unwrap_or_default().as_millis());
         let obstacle = commit_point.leadership().obstacle().map(str::to_owned);
-        if let Some(obstacle) = obstacle.or_else(|| set.missing_vote(server.mono())) {
+        let missing_copy = commit_point.leadership().missing_copy(server.mono()).map(str::to_owned);
+        if let Some(obstacle) = obstacle.or(missing_copy).or_else(|| set.missing_vote(server.mono())) {
             lines.field("sync_repl_obstacle", obstacle);
         }
     }

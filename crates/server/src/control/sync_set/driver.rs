@@ -10,7 +10,7 @@ use quorate_syncset::{Addr, Saved, SyncSet};
 
 use super::host::ServerHost;
 use super::store::Store;
-use super::{SyncSetThread, UNKNOWN_HOST};
+use super::{SyncSetThread, UNKNOWN_HOST, policy_of};
 use crate::control::replication::settings;
 use crate::control::server::Server;
 
@@ -75,6 +75,6 @@ fn settings_of(server: &Server, id: ReplId) -> quorate_syncset::Config {
     let config = server.config.load();
     let replication = settings::of(&config, server.commit_point.identity());
     let host = replication.announce_ip.unwrap_or_else(|| UNKNOWN_HOST.to_owned());
-    let min_replicas = config.replication.min_sync_replicas as usize;
-    quorate_syncset::Config { id, addr: Addr { host, port: replication.port }, min_replicas, planted: None }
+    let policy = policy_of(&config);
+    quorate_syncset::Config { id, addr: Addr { host, port: replication.port }, policy, planted: None }
 }

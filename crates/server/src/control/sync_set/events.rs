@@ -37,6 +37,10 @@ pub(super) fn announce(data: &Data, event: &Event) {
              replica",
             name(of)
         )),
+        Event::Alone => log::warning("Writes are acknowledged with one copy, until a replica has synced"),
+        Event::AcceptedLoss => {
+            log::warning("This server leads without the data of the silent members (sync-accept-loss)")
+        }
         Event::Waits(why) => log::warning(&format!("Writes wait: {}", reason(*why))),
     }
 }
@@ -48,6 +52,7 @@ pub fn reason(why: Closed) -> &'static str {
         Closed::NeedsReplica => "no replica with sync-replication has connected yet",
         Closed::NoMajority => "a majority of the shard's voters can't be reached",
         Closed::Incomplete => "this server may lack acknowledged writes that other members have",
+        Closed::AwaitsMembers => "silent members may have acknowledged writes that this server lacks",
         Closed::AwaitsPromises => "the previous leader's lease has not expired yet",
         Closed::Deposed => "another server leads this shard",
     }

@@ -292,11 +292,11 @@ impl CommitPoint {
         // While no replica was needed, replies may have shown everything.
         let shown_end = if committed_before == ALL { data.replog.end().0 } else { committed_before };
         let holds_writes = match &rule {
-            Rule::Open { replicas, .. } => {
-                let committed = if replicas.is_empty() { ALL } else { shown_end };
+            Rule::Open { replicas, lacks_copy, .. } => {
+                let committed = if replicas.is_empty() && !lacks_copy { ALL } else { shown_end };
                 self.committed_offset.store(committed, Ordering::Release);
                 self.needed_replicas.store(Some(Arc::new(replicas.clone())));
-                false
+                *lacks_copy
             }
             Rule::Closed(why) => {
                 self.committed_offset.store(shown_end, Ordering::Release);
@@ -371,6 +371,13 @@ impl CommitPoint {
     /// See [`Leadership::complaint`].
     pub fn complaint(&self, data: &Data) -> Option<CommandError> {
         self.leadership().complaint(data.mono()).map(error)
+    }
+
+    /// The error for writes; see [`Leadership::missing_copy`].
+    #[cold]
+    pub fn missing_copy(&self, data: &Data) -> Option<CommandError> {
+        let reason = self.leadership().missing_copy(data.mono())?;
+        Some(error(format!("NOREPLICAS Nothing was done. {reason}")))
     }
 
     /// See [`Leadership::refusal`].

@@ -336,6 +336,11 @@ fn pass_sync_set(data: &Data, writes: bool, reads: bool) -> Option<Gate> {
         Some(error) if writes || reads => Some(Gate::Refused(error)),
         // The reply would wait anyway, and could no longer become a refusal.
         _ if reads && data.commit_point.closed_reason().is_some() => Some(Gate::Wait),
+        _ if writes || reads => {
+            let error = data.commit_point.missing_copy(data)?;
+            let can_answer = !writes && data.commit_point.may_show_log(data, data.replog.end());
+            if can_answer { None } else { Some(Gate::Refused(error)) }
+        }
         _ => None,
     }
 }

@@ -25,9 +25,9 @@ const HELP: [&str; 11] = [
 
 /// Commands and subcommands that COMMAND leaves out, as Redis' Sentinel does. QUIT and RESET belong to the connection.
 /// DEBUG is for our tests, and exists in no other Sentinel. CLIENT CAPA and NO-TOUCH are about keys. CLIENT
-/// MAINT_NOTIFICATIONS and SYNC-REPLICATION, and SYNCSET FORCE, INFO, LEAVE and RETIRE are about a server. Only Quorate
+/// MAINT_NOTIFICATIONS and SYNC-REPLICATION, and SYNCSET ALONE, FORCE, INFO, LEAVE and RETIRE are about a server. Only Quorate
 /// has SENTINEL EXPLAIN, FORGET and TILT; SENTINEL HELP shows them.
-const UNLISTED: [&str; 14] = [
+const UNLISTED: [&str; 15] = [
     "quit",
     "reset",
     "debug",
@@ -38,6 +38,7 @@ const UNLISTED: [&str; 14] = [
     "sentinel|explain",
     "sentinel|forget",
     "sentinel|tilt",
+    "syncset|alone",
     "syncset|force",
     "syncset|info",
     "syncset|leave",

@@ -271,7 +271,7 @@ fn replace_the_only_replica(shard: &mut Shard, old: usize, new: usize) -> Result
 }
 
 fn shrink_to_one(shard: &mut Shard, old: usize, _: usize) -> Result<(), String> {
-    if shard.files(old).settings.min_replicas > 0 {
+    if shard.files(old).settings.policy.min_replicas > 0 {
         return Ok(());
     }
     retire_others(shard, old, &[old])?;

@@ -207,7 +207,7 @@ impl Shard {
         states.filter_map(|(_, saved)| self.membership_in(saved)).filter(|it| it.number() >= first).all(is_so)
     }
 
-    fn keys(&self, host: usize) -> Keys {
+    pub(super) fn keys(&self, host: usize) -> Keys {
         let in_file = || self.files(host).data.read().clone().unwrap_or_default().keys;
         self.server(host).map_or_else(in_file, |server| server.keys().clone())
     }

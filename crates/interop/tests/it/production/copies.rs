@@ -1,0 +1,61 @@
+//! Tests what a store and a cache do with too few copies.
+
+use quorate_interop::{await_that, binary, is_redis_installed};
+
+use super::{Shop, three_hosts};
+
+#[track_caller]
+fn await_status(shop: &Shop, host: u8, text: &str) {
+    let line = format!("status --tls --cacert shop/ca.crt #.{host}:6380");
+    await_that(&format!("the status says '{text}'"), || shop.run(binary(), &line).out.contains(text));
+}
+
+#[test]
+fn a_store_acknowledges_with_one_copy_only_after_the_operator_has_allowed_it() {
+    if !is_redis_installed() {
+        return;
+    }
+    let mut shop = three_hosts(10);
+    let [primary, syncing, absent] = shop.roles();
+    assert!(shop.ask(primary, 6380, "syncset alone").starts_with("ERR A replica stores a second copy"));
+    let pairs = Vec::from_iter((0..600).map(|number| format!("{{old}}{number} 1")));
+    assert_eq!(shop.ask(primary, 6379, &format!("mset {}", pairs.join(" "))), "OK");
+    assert_eq!(shop.ask(primary, 6380, "config set rdb-key-save-delay 200000"), "OK");
+    shop.kill(syncing);
+    shop.kill(absent);
+    std::fs::remove_dir_all(shop.path(&format!("host{syncing}/appendonlydir"))).unwrap();
+    shop.start(syncing);
+
+    await_that("a write gets the remedy", || {
+        let reply = shop.ask(primary, 6380, "set order paid");
+        assert_ne!(reply, "OK");
+        reply.starts_with("NOREPLICAS") && reply.contains("SYNCSET ALONE")
+    });
+    await_status(&shop, primary, "SYNCSET ALONE");
+    await_that("the primary agrees", || shop.ask(primary, 6380, "syncset alone") == "OK");
+    await_that("writes go on", || shop.ask(primary, 6379, "set order paid") == "OK");
+    await_status(&shop, primary, "it is alone in its sync set");
+}
+
+#[test]
+fn a_cache_returns_without_its_last_primary() {
+    if !is_redis_installed() {
+        return;
+    }
+    let mut shop = Shop::new(11);
+    shop.init("--hosts #.1 #.2 #.3 --profile cache");
+    for host in 1..=3 {
+        shop.start(host);
+    }
+    let [primary, first, second] = shop.roles();
+    assert_eq!(shop.ask(first, 6379, "set page old"), "OK");
+    for host in [first, second, primary] {
+        shop.kill(host);
+    }
+    shop.start(first);
+    shop.start(second);
+    await_that("two hosts take a write", || shop.ask(first, 6379, "set page new") == "OK");
+    shop.start(primary);
+    shop.await_health("sync set of 3");
+    assert_eq!(shop.ask(primary, 6379, "get page"), "new");
+}
