@@ -18,13 +18,16 @@ fn memory_by(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     };
     let mut limits = Vec::from_iter(read(Path::new("/proc/meminfo")).and_then(kilobytes).map(|total| total << 10));
     for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
-        let (root, name, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            [_, "", group] => ("/sys/fs/cgroup", "memory.max", group),
-            [_, "memory", group] => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
+        let (root, names, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            // The kernel kills a process at the first limit, and stalls it at the second.
+            [_, "", group] => ("/sys/fs/cgroup", &["memory.max", "memory.high"][..], group),
+            [_, "memory", group] => ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"][..], group),
             _ => continue,
         };
-        let limit = |group: &Path| read(&Path::new(root).join(group).join(name))?.trim().parse::<u64>().ok();
-        limits.extend(Path::new(group.trim_start_matches('/')).ancestors().filter_map(limit));
+        for name in names {
+            let limit = |group: &Path| read(&Path::new(root).join(group).join(name))?.trim().parse::<u64>().ok();
+            limits.extend(Path::new(group.trim_start_matches('/')).ancestors().filter_map(limit));
+        }
     }
     limits.into_iter().min()
 }
@@ -43,6 +46,11 @@ mod tests {
         let inner = ("/sys/fs/cgroup/a/b/memory.max", "max\n");
         let outer = ("/sys/fs/cgroup/a/memory.max", "500\n");
         assert_eq!(memory(&[("/proc/self/cgroup", "0::/a/b\n"), inner, outer]), Some(500));
+        for file in ["/sys/fs/cgroup/a/b/memory.high", "/sys/fs/cgroup/a/memory.high", "/sys/fs/cgroup/memory.high"] {
+            for (high, least) in [("400\n", 400), ("600\n", 500), ("max\n", 500)] {
+                assert_eq!(memory(&[("/proc/self/cgroup", "0::/a/b\n"), inner, outer, (file, high)]), Some(least));
+            }
+        }
         let old = ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "700\n");
         assert_eq!(memory(&[("/proc/self/cgroup", "3:cpu:/x\n4:memory:/x\n"), old]), Some(700));
     }
