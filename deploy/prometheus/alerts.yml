@@ -142,6 +142,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses writes, and is no standby ({{ $labels.reason }})"
           description: "A restore is unfinished, or the other site has taken over. quorate status names the way out."
+      - alert: QuorateCertificateExpires
+        expr: quorate_tls_certificate_expires_in_seconds < 30 * 86400
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} expires within 30 days"
+          description: "After the expiry, no client or node can connect. quorate status names the file to replace."
+      - alert: QuorateCertificateProblem
+        expr: quorate_tls_certificate_problems > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has a faulty certificate, or refuses its changed files"
+          description: "Connections may fail now or after its next restart. quorate status and its log give the reason."
       - alert: SentinelFindsPrimaryDown
         expr: redis_sentinel_master_status{master_status=~"odown|sdown"} == 0
         for: 1m

@@ -50,7 +50,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "HOST", value_parser = Host::parse, conflicts_with_all = ["add", "renew"])]
     alias: Vec<Host>,
     /// Use your own certificates from this folder: ca.crt, and HOST.crt and HOST.key for each host.
-    #[arg(long, value_name = "FOLDER", conflicts_with_all = ["renew", "alias"])]
+    #[arg(long, value_name = "FOLDER", conflicts_with = "renew")]
     certificates: Option<PathBuf>,
     /// Encrypt nothing.
     #[arg(long, conflicts_with_all = ["add", "renew", "certificates", "alias"])]
@@ -110,14 +110,18 @@ fn create(options: &Options) -> Result<String> {
     if let Certificates::Ours(authority) = &certificates {
         folder.write("ca.key", &authority.key(), Access::Owner)?;
     }
-    if let Some(authority) = certificates.authority()? {
-        folder.write("ca.crt", &authority, Access::All)?;
+    let authority = certificates.authority()?;
+    if let Some(authority) = &authority {
+        folder.write("ca.crt", authority, Access::All)?;
     }
     folder.write(PASSWORD, &format!("{}\n", plan.password), Access::Owner)?;
     folder.write(HOSTS, &host::lines(&options.hosts), Access::All)?;
     folder.write(PLAN, &format!("{:#}\n", plan.to_json()), Access::Owner)?;
     for host in &options.hosts {
-        plan.write_host(&folder.path().join(host.name()), host, &certificates)?.finish()?;
+        let new = plan.write_host(&folder.path().join(host.name()), host, &certificates, authority.as_deref())?;
+        let trusted = options.certificates.as_deref().unwrap_or(folder.path());
+        certificates.check(&new, trusted, host, &plan.aliases)?;
+        new.finish()?;
     }
     folder.finish()?;
     Ok(plan.next_steps(&options.folder, &options.hosts))
@@ -133,8 +137,21 @@ fn add(options: &Options) -> Result<String> {
         Some(folder) => Certificates::InFolder(folder.clone()),
         None => Certificates::Ours(Box::new(Authority::read(folder)?)),
     };
-    let write = |host: &Host| plan.write_host(&folder.join(host.name()), host, &certificates);
-    for (new, host) in options.add.iter().map(write).collect::<Result<Vec<_>>>()?.into_iter().zip(&options.add) {
+    let mut authority = certificates.authority()?;
+    if let Some(authority) = &mut authority {
+        // The new hosts must also trust the present ones.
+        let present = read(&folder.join("ca.crt"))?;
+        if !authority.contains(present.trim()) {
+            *authority = format!("{}\n{present}", authority.trim_end());
+        }
+    }
+    let mut written = Vec::new();
+    for host in &options.add {
+        let new = plan.write_host(&folder.join(host.name()), host, &certificates, authority.as_deref())?;
+        certificates.check(&new, folder, host, &plan.aliases)?;
+        written.push(new);
+    }
+    for (new, host) in written.into_iter().zip(&options.add) {
         new.finish()?;
         folder::append(&folder.join(HOSTS), &host::lines(std::slice::from_ref(host)))?;
     }
@@ -150,12 +167,13 @@ fn renew(folder: &Path) -> Result<String> {
     for host in &plan.seeds {
         let own = NewFolder::begin(&all.path().join(host.name()))?;
         write_identity(&own, &authority.issue(host, &plan.aliases)?)?;
+        certificates::check(own.path(), "node", folder, host, &plan.aliases)?;
         own.finish()?;
     }
     all.finish()?;
     Ok(format!(
-        "Wrote {}. Copy each host's two files into its folder there. Then send this to any host:\n\n  \
-         CONFIG SET tls-cert-file node.crt\n",
+        "Wrote {}. Copy each host's two files into its folder there. \
+         The servers use them within seconds, also if the old ones have expired.\n",
         path.display()
     ))
 }
@@ -171,6 +189,15 @@ impl Certificates {
             Certificates::None => Ok(None),
             Certificates::Ours(authority) => Ok(Some(authority.certificate.clone())),
             Certificates::InFolder(folder) => read(&folder.join("ca.crt")).map(Some),
+        }
+    }
+
+    /// Checks a host's certificate against the `ca.crt` in `trusted`. Messages name the operator's own files, and not the copies.
+    fn check(&self, written: &NewFolder, trusted: &Path, host: &Host, aliases: &[Host]) -> Result<()> {
+        match self {
+            Certificates::None => Ok(()),
+            Certificates::Ours(_) => certificates::check(written.path(), "node", trusted, host, aliases),
+            Certificates::InFolder(folder) => certificates::check(folder, host.name(), trusted, host, aliases),
         }
     }
 
@@ -211,7 +238,13 @@ impl Plan {
         plan.with_context(|| format!("can't parse {PLAN} or {HOSTS} in {}", folder.display()))
     }
 
-    fn write_host(&self, path: &Path, host: &Host, certificates: &Certificates) -> Result<NewFolder> {
+    fn write_host(
+        &self,
+        path: &Path,
+        host: &Host,
+        certificates: &Certificates,
+        authority: Option<&str>,
+    ) -> Result<NewFolder> {
         let folder = NewFolder::begin(path)?;
         let seeds = Vec::from_iter(self.seeds.iter().map(Host::in_address)).join(" ");
         let mut lines = format!("profile {}\ndir $CONFIG_DIR\ncluster-join {seeds}\n", self.profile);
@@ -219,10 +252,10 @@ impl Plan {
         for (name, value) in [("cluster-secret", &self.secret), ("requirepass", &self.password)] {
             lines += &format!("{name} {}\n", crate::local::quoted(value));
         }
-        if let (Some(identity), Some(authority)) = (certificates.of(host, &self.aliases)?, certificates.authority()?) {
+        if let (Some(identity), Some(authority)) = (certificates.of(host, &self.aliases)?, authority) {
             lines += "tls-cert-file node.crt\ntls-key-file node.key\n";
             write_identity(&folder, &identity)?;
-            folder.write("ca.crt", &authority, Access::All)?;
+            folder.write("ca.crt", authority, Access::All)?;
         }
         folder.write("quorate.conf", &lines, Access::Owner)?;
         Ok(folder)

@@ -8,6 +8,7 @@ use quorate_client::{Client, Reply};
 use quorate_tls::{Encryption, Outgoing};
 use quorate_topology::Address;
 
+use crate::process::log;
 use crate::timing::{LastingError, SILENCE_LIMIT};
 
 #[derive(Debug, Clone, clap::Args)]
@@ -54,8 +55,17 @@ impl AccessOptions {
             password_variable: password_variables[0],
             password: password_variables.iter().find_map(|variable| secret(variable)),
             sentinel_password: secret(sentinel_variable),
-            tls: self.encryption.outgoing()?,
+            tls: self.encryption.outgoing_with_log(|text| log(text))?,
         })
+    }
+}
+
+/// Adds the most urgent warning about the certificates, which may be the cause of `problem`.
+pub(crate) fn with_certificate_warning(problem: Option<&str>, tls: Option<&Outgoing>) -> Option<String> {
+    let warning = tls.and_then(|tls| tls.report().warnings().into_iter().next());
+    match (problem, warning) {
+        (Some(problem), Some(warning)) => Some(format!("{problem}; {warning}")),
+        (problem, warning) => warning.or(problem.map(str::to_owned)),
     }
 }
 

@@ -19,7 +19,7 @@ use quorate_topology::Address;
 pub(crate) use self::facts::{Facts, own_slots, read_cluster};
 use self::facts::{Observer, Report};
 use self::picture::Picture;
-use crate::connection::{Access, Connection};
+use crate::connection::{Access, Connection, with_certificate_warning};
 use crate::process::spawn;
 use crate::timing::{GRACE, HEARTBEAT, LastingError, RETRY_PAUSE, SILENCE_LIMIT, age, retry};
 use crate::units::Seeds;
@@ -164,7 +164,8 @@ impl Deployment {
     }
 
     pub(crate) fn report_health(&self, safe_until: UnixMs, problem: Option<&str>) {
-        *self.health.lock() = Some(Health { safe_until, problem: problem.unwrap_or_default().to_owned() });
+        let problem = with_certificate_warning(problem, self.access.tls.as_ref());
+        *self.health.lock() = Some(Health { safe_until, problem: problem.unwrap_or_default() });
     }
 
     /// Makes the shards expect our reports, as far as they don't.

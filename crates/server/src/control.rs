@@ -8,6 +8,7 @@
 
 pub mod acceptor;
 pub mod apply;
+pub mod certificates;
 pub mod cluster;
 pub mod drivers;
 pub mod observers;

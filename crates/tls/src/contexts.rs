@@ -1,4 +1,4 @@
-//! The settings for new connections: the directives, and the files that they name, read once.
+//! The settings for new connections: the directives, and the files that they name.
 //!
 //! Loading a [`Contexts`] succeeds as a whole or fails. So a caller that replaces one by a newer one never gets half of
 //! the new settings. Existing connections keep the settings that they were made with.
@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use jiff::Timestamp;
 use quorate_config::{ClientAuthentication, Tls};
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -20,7 +21,10 @@ use rustls::{
     SupportedProtocolVersion,
 };
 
+use crate::certificate;
+use crate::check::{Authorities, Checked, Purpose, Report, Role};
 use crate::files;
+use crate::reload::Reloader;
 use crate::sessions::Sessions;
 use crate::stream::Stream;
 use crate::suites;
@@ -65,26 +69,150 @@ pub enum Error {
     /// There is no trusted CA, neither in the directives nor in the system.
     #[error("no CA is trusted; set tls-ca-cert-file, or install the system's CA certificates")]
     NobodyTrusted,
+    /// New files have a fault that those in use lack.
+    #[error("{0}")]
+    Worse(String),
+    #[error("can't start the thread that watches the certificates: {0}")]
+    Thread(std::io::Error),
     /// Each setting is valid, but the library refuses their combination.
     #[error(transparent)]
     Library(#[from] rustls::Error),
 }
 
-/// The settings for incoming and outgoing connections.
+/// The settings for incoming and outgoing connections. All clones follow a reload.
 #[derive(Clone)]
 pub struct Contexts {
-    incoming: Arc<ServerConfig>,
     outgoing: Outgoing,
-    /// When the certificate expires, in Unix seconds; `None` if that can't be read.
-    pub expires_at: Option<i64>,
 }
 
 /// The settings for outgoing connections; a program that accepts none needs only these.
 #[derive(Debug, Clone)]
 pub struct Outgoing {
-    context: Arc<ClientConfig>,
+    pub(crate) files: Arc<Reloader>,
     /// The name that is sent to servers (SNI); `None` if none is sent.
     name: Option<ServerName<'static>>,
+}
+
+/// All that is needed to read the files again.
+#[derive(Debug)]
+pub(crate) struct Recipe {
+    pub(crate) settings: Tls,
+    program: Program,
+}
+
+#[derive(Debug)]
+enum Program {
+    /// Its certificate should be for these names.
+    Server {
+        names: Vec<String>,
+    },
+    Client {
+        has_server_name: bool,
+    },
+}
+
+/// The files as they were at one time.
+#[derive(Debug)]
+pub(crate) struct Loaded {
+    /// `None` for a client.
+    incoming: Option<Arc<ServerConfig>>,
+    outgoing: Arc<ClientConfig>,
+    authorities: Authorities,
+    pub(crate) checked: Vec<Checked>,
+}
+
+impl Recipe {
+    pub(crate) fn load(&self) -> Result<Loaded, Error> {
+        match &self.program {
+            Program::Server { names } => Loaded::of_server(&self.settings, names),
+            Program::Client { has_server_name } => Loaded::of_client(&self.settings, *has_server_name),
+        }
+    }
+}
+
+impl Loaded {
+    fn of_server(settings: &Tls, names: &[String]) -> Result<Loaded, Error> {
+        let certificate = settings.certificate.as_ref().ok_or(Error::Unset("tls-cert-file"))?;
+        let key = settings.key.as_ref().ok_or(Error::Unset("tls-key-file"))?;
+        let provider = Arc::new(provider(settings)?);
+        let own = identity(&provider, certificate.as_path(), key.as_path(), settings.key_password.as_ref())?;
+        let as_client = client_identity(settings, &provider)?.unwrap_or_else(|| Arc::clone(&own));
+        let authorities = named_authorities(settings)?;
+        let judges = settings.client_authentication != ClientAuthentication::No;
+        let has_peers = settings.cluster || settings.replication;
+        if authorities.store.is_empty() && (judges || has_peers) {
+            return Err(Error::NoAuthorities);
+        }
+        let purpose = Purpose { role: Role::Server, has_peers, names: names.to_vec() };
+        let mut checked = vec![Checked::new(certificate.as_path(), &own.cert, &authorities, purpose)];
+        if has_peers && (judges || settings.client_certificate.is_some()) {
+            let file = settings.client_certificate.as_ref().unwrap_or(certificate);
+            let purpose = Purpose { role: Role::Client, has_peers: judges, names: Vec::new() };
+            checked.push(Checked::new(file.as_path(), &as_client.cert, &authorities, purpose));
+        }
+        let versions = versions(settings)?;
+        let algorithms = provider.signature_verification_algorithms;
+        let verifier = Chain { authorities: Arc::clone(&authorities.store), checks_name: false, algorithms };
+        Ok(Loaded {
+            incoming: Some(Arc::new(incoming(settings, &provider, &versions, &authorities.store, own)?)),
+            outgoing: Arc::new(outgoing(&provider, &versions, verifier, Some(as_client))?),
+            authorities,
+            checked,
+        })
+    }
+
+    fn of_client(settings: &Tls, has_server_name: bool) -> Result<Loaded, Error> {
+        let provider = Arc::new(provider(settings)?);
+        let own = client_identity(settings, &provider)?;
+        let mut authorities = named_authorities(settings)?;
+        let trusts_system = authorities.store.is_empty();
+        if trusts_system {
+            authorities.store = Arc::new(files::store_of_the_system());
+        }
+        if authorities.store.is_empty() {
+            return Err(Error::NobodyTrusted);
+        }
+        let mut checked = Vec::new();
+        if let (Some(file), Some(own)) = (&settings.client_certificate, &own) {
+            let purpose = Purpose { role: Role::Client, has_peers: false, names: Vec::new() };
+            checked.push(Checked::new(file.as_path(), &own.cert, &authorities, purpose));
+        }
+        let algorithms = provider.signature_verification_algorithms;
+        let checks_name = trusts_system && has_server_name;
+        let verifier = Chain { authorities: Arc::clone(&authorities.store), checks_name, algorithms };
+        let outgoing = Arc::new(outgoing(&provider, &versions(settings)?, verifier, own)?);
+        Ok(Loaded { incoming: None, outgoing, authorities, checked })
+    }
+
+    /// See [`Checked::new_fault`].
+    pub(crate) fn new_fault(&self, old: &Loaded, now: Timestamp) -> Option<String> {
+        self.checked.iter().zip(&old.checked).find_map(|(new, old)| new.new_fault(old, now))
+    }
+
+    /// See [`Checked::doubt`].
+    pub(crate) fn doubt(&self, old: &Loaded, now: Timestamp) -> Option<String> {
+        let is_repair = Report::of(&self.checked, now).faults.len() < Report::of(&old.checked, now).faults.len();
+        if is_repair {
+            return None;
+        }
+        self.checked.iter().zip(&old.checked).find_map(|(new, old)| new.doubt(old, &self.authorities))
+    }
+}
+
+/// Checks the files of a node as its start will. Clients know the node by `names`, and need no certificates.
+///
+/// # Errors
+/// If the node would not start with these files.
+pub fn check_node(certificate: &Path, key: &Path, authorities: &Path, names: &[String]) -> Result<Report, Error> {
+    let settings = Tls {
+        certificate: Some(files::directive(certificate)),
+        key: Some(files::directive(key)),
+        authorities: Some(files::directive(authorities)),
+        client_authentication: ClientAuthentication::No,
+        cluster: true,
+        ..Tls::default()
+    };
+    Ok(Contexts::load_for(&settings, names)?.report())
 }
 
 impl Contexts {
@@ -93,26 +221,42 @@ impl Contexts {
     /// # Errors
     /// If a file is missing or invalid, or a directive can't be followed.
     pub fn load(settings: &Tls) -> Result<Contexts, Error> {
-        let certificate = settings.certificate.as_ref().ok_or(Error::Unset("tls-cert-file"))?;
-        let key = settings.key.as_ref().ok_or(Error::Unset("tls-key-file"))?;
-        let provider = provider(settings)?;
-        let own = identity(&provider, certificate.as_path(), key.as_path(), settings.key_password.as_ref())?;
-        let theirs = client_identity(settings, &provider)?.unwrap_or_else(|| Arc::clone(&own));
-        let authorities = files::store(&files::authorities(settings)?)?;
-        let judges = settings.client_authentication != ClientAuthentication::No;
-        if authorities.is_empty() && (judges || settings.cluster || settings.replication) {
-            return Err(Error::NoAuthorities);
+        Contexts::load_for(settings, &[])
+    }
+
+    /// Reads the files of a server that clients know by `names`.
+    ///
+    /// # Errors
+    /// As for [`Contexts::load`].
+    pub fn load_for(settings: &Tls, names: &[String]) -> Result<Contexts, Error> {
+        let recipe = Recipe { settings: settings.clone(), program: Program::Server { names: names.to_vec() } };
+        Ok(Contexts { outgoing: Outgoing { files: Reloader::new(recipe)?, name: None } })
+    }
+
+    /// Judges an operator's order to replace `old`. Returns a warning if the change may lock somebody out.
+    ///
+    /// # Errors
+    /// [`Error::Worse`].
+    pub fn may_replace(&self, old: &Contexts) -> Result<Option<String>, Error> {
+        let new = self.outgoing.files.in_use();
+        let old = old.outgoing.files.in_use();
+        let now = Timestamp::now();
+        match new.new_fault(&old, now) {
+            Some(fault) => Err(Error::Worse(fault)),
+            None => Ok(new.doubt(&old, now)),
         }
-        let provider = Arc::new(provider);
-        let authorities = Arc::new(authorities);
-        let versions = versions(settings)?;
-        let algorithms = provider.signature_verification_algorithms;
-        let verifier = Chain { authorities: Arc::clone(&authorities), checks_name: false, algorithms };
-        Ok(Contexts {
-            expires_at: own.cert.first().and_then(|certificate| crate::expiry::not_after(certificate)),
-            incoming: Arc::new(incoming(settings, &provider, &versions, &authorities, own)?),
-            outgoing: Outgoing::of(&provider, &versions, verifier, Some(theirs))?,
-        })
+    }
+
+    /// Follows changes of the files from now on, until the last clone is dropped.
+    ///
+    /// # Errors
+    /// If no thread can be started.
+    pub fn watch(&self, log: fn(&str)) -> Result<(), Error> {
+        self.outgoing.files.watch(log)
+    }
+
+    pub fn report(&self) -> Report {
+        self.outgoing.report()
     }
 
     /// Starts an encrypted connection with a client that has connected.
@@ -120,7 +264,8 @@ impl Contexts {
     /// # Errors
     /// If the library can't create one.
     pub fn accept(&self) -> Result<Stream, Error> {
-        Ok(Stream::new(rustls::ServerConnection::new(Arc::clone(&self.incoming))?.into()))
+        let context = self.outgoing.files.in_use().incoming.clone().ok_or(Error::Unset("tls-cert-file"))?;
+        Ok(Stream::new(rustls::ServerConnection::new(context)?.into()))
     }
 
     pub fn outgoing(&self) -> &Outgoing {
@@ -136,38 +281,13 @@ impl Outgoing {
     /// # Errors
     /// If a file is invalid, or no CA is trusted.
     pub fn load(settings: &Tls, name: Option<ServerName<'static>>) -> Result<Outgoing, Error> {
-        let provider = provider(settings)?;
-        let own = client_identity(settings, &provider)?;
-        let named = files::authorities(settings)?;
-        let trusts_system = named.is_empty();
-        let authorities = if trusts_system { files::store_of_the_system() } else { files::store(&named)? };
-        if authorities.is_empty() {
-            return Err(Error::NobodyTrusted);
-        }
-        let authorities = Arc::new(authorities);
-        let algorithms = provider.signature_verification_algorithms;
-        let verifier = Chain { authorities, checks_name: trusts_system && name.is_some(), algorithms };
-        let outgoing = Outgoing::of(&Arc::new(provider), &versions(settings)?, verifier, own)?;
-        Ok(Outgoing { name, ..outgoing })
+        let recipe =
+            Recipe { settings: settings.clone(), program: Program::Client { has_server_name: name.is_some() } };
+        Ok(Outgoing { files: Reloader::new(recipe)?, name })
     }
 
-    fn of(
-        provider: &Arc<CryptoProvider>,
-        versions: &[&'static SupportedProtocolVersion],
-        verifier: Chain,
-        own: Option<Arc<CertifiedKey>>,
-    ) -> Result<Outgoing, Error> {
-        let builder = ClientConfig::builder_with_provider(Arc::clone(provider))
-            .with_protocol_versions(versions)?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier));
-        let mut context = match own {
-            Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
-            None => builder.with_no_client_auth(),
-        };
-        // Sessions would be cached by name, and several servers can have the same one, or none.
-        context.resumption = Resumption::disabled();
-        Ok(Outgoing { context: Arc::new(context), name: None })
+    pub fn report(&self) -> Report {
+        self.files.report()
     }
 
     /// Sends `host` as the server's name, unless there is a name already. An IP address is never sent.
@@ -183,7 +303,7 @@ impl Outgoing {
     pub fn connect(&self) -> Result<Stream, Error> {
         // The library needs a name, but sends no address.
         let name = self.name.clone().unwrap_or_else(|| ServerName::from(std::net::Ipv4Addr::UNSPECIFIED));
-        Ok(Stream::new(rustls::ClientConnection::new(Arc::clone(&self.context), name)?.into()))
+        Ok(Stream::new(rustls::ClientConnection::new(Arc::clone(&self.files.in_use().outgoing), name)?.into()))
     }
 }
 
@@ -213,6 +333,14 @@ impl Web {
         ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&versions)?;
         Ok(Web { provider, authorities })
     }
+}
+
+fn named_authorities(settings: &Tls) -> Result<Authorities, Error> {
+    let certificates = files::authorities(settings)?;
+    let places =
+        Vec::from_iter(settings.authorities.iter().chain(&settings.authorities_directory).map(ToString::to_string));
+    let place = if places.is_empty() { "the system's list".to_owned() } else { places.join(" or ") };
+    Ok(Authorities { place, store: Arc::new(files::store(&certificates)?), certificates })
 }
 
 /// The certificate for outgoing connections; `None` if they have no separate one.
@@ -245,22 +373,49 @@ fn versions(settings: &Tls) -> Result<Vec<&'static SupportedProtocolVersion>, Er
     if versions.is_empty() { Err(Error::Protocols("the list is empty".to_owned())) } else { Ok(versions) }
 }
 
-/// Reads a certificate and its key.
+/// Reads a certificate and its key. The file may have the chain in any order.
 fn identity(
     provider: &CryptoProvider,
     certificate: &Path,
     key: &Path,
     password: Option<&quorate_config::Secret>,
 ) -> Result<Arc<CertifiedKey>, Error> {
-    let certificates = files::certificates(certificate)?;
+    let mut certificates = files::certificates(certificate)?;
     let secret = files::key(key, password)?;
     let secret = provider.key_provider.load_private_key(secret).map_err(|error| Error::Key(key.to_owned(), error))?;
-    let identity = CertifiedKey::new(certificates, secret);
+    let is_own =
+        |der: &CertificateDer<'static>| CertifiedKey::new(vec![der.clone()], Arc::clone(&secret)).keys_match().is_ok();
+    if let Some(own) = certificates.iter().position(is_own) {
+        certificates.swap(0, own);
+    }
+    let path = certificate::path(&certificates, &[], Timestamp::now());
+    let mut ordered = certificates.clone();
+    ordered.sort_by_key(|der| path.iter().position(|step| *step.der == **der).unwrap_or(path.len()));
+    let identity = CertifiedKey::new(ordered, secret);
     match identity.keys_match() {
         Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => Err(Error::Mismatch(key.to_owned())),
         // This library can't read every certificate, for example those of version 1. The other end may accept them.
         _ => Ok(Arc::new(identity)),
     }
+}
+
+fn outgoing(
+    provider: &Arc<CryptoProvider>,
+    versions: &[&'static SupportedProtocolVersion],
+    verifier: Chain,
+    own: Option<Arc<CertifiedKey>>,
+) -> Result<ClientConfig, Error> {
+    let builder = ClientConfig::builder_with_provider(Arc::clone(provider))
+        .with_protocol_versions(versions)?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let mut context = match own {
+        Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
+        None => builder.with_no_client_auth(),
+    };
+    // Sessions would be cached by name, and several servers can have the same one, or none.
+    context.resumption = Resumption::disabled();
+    Ok(context)
 }
 
 fn incoming(

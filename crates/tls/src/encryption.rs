@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use quorate_config::{Text, Tls};
+use quorate_config::Tls;
 use rustls::pki_types::ServerName;
 
-use crate::{Error, Outgoing};
+use crate::{Error, Outgoing, files};
 
 /// How a command encrypts its connections; they are plain by default.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -31,17 +31,23 @@ pub struct Encryption {
 }
 
 impl Encryption {
-    /// The settings for the command's connections; `None` if they are plain.
+    /// The settings for the command's connections; `None` if they are plain. They follow changes of the files.
     ///
     /// # Errors
     /// If a file is invalid, or there is no trusted CA.
     pub fn outgoing(&self) -> Result<Option<Outgoing>, Error> {
+        self.outgoing_with_log(|_| ())
+    }
+
+    /// As [`Encryption::outgoing`], for a service that logs reloads and warnings.
+    ///
+    /// # Errors
+    /// If a file is invalid, or there is no trusted CA.
+    pub fn outgoing_with_log(&self, log: fn(&str)) -> Result<Option<Outgoing>, Error> {
         if !self.tls {
             return Ok(None);
         }
-        let text = |path: &Option<PathBuf>| {
-            path.as_ref().map(|path| Text::from(std::os::unix::ffi::OsStrExt::as_bytes(path.as_os_str())))
-        };
+        let text = |path: &Option<PathBuf>| path.as_deref().map(files::directive);
         let settings = Tls {
             authorities: text(&self.cacert),
             authorities_directory: text(&self.cacertdir),
@@ -49,10 +55,12 @@ impl Encryption {
             client_key: text(&self.key),
             ..Tls::default()
         };
-        match Outgoing::load(&settings, self.sni.clone()) {
-            Err(Error::NobodyTrusted) => Err(Error::Unset("--cacert or --cacertdir")),
-            other => other.map(Some),
-        }
+        let outgoing = match Outgoing::load(&settings, self.sni.clone()) {
+            Err(Error::NobodyTrusted) => return Err(Error::Unset("--cacert or --cacertdir")),
+            other => other?,
+        };
+        outgoing.files.watch(log)?;
+        Ok(Some(outgoing))
     }
 }
 

@@ -1,8 +1,9 @@
 //! Reads certificates and keys from PEM files.
 
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use quorate_config::{Secret, Tls};
+use quorate_config::{Secret, Text, Tls};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -10,7 +11,28 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use crate::contexts::Error;
 use crate::encrypted_key;
 
-/// The certificates of a file: first the owner's, then the chain to its CA.
+/// A path as the value of a directive.
+pub(crate) fn directive(path: &Path) -> Text {
+    Text::from(path.as_os_str().as_bytes())
+}
+
+/// All files that the directives name.
+pub(crate) fn paths(settings: &Tls) -> Vec<PathBuf> {
+    let named = [
+        &settings.certificate,
+        &settings.key,
+        &settings.client_certificate,
+        &settings.client_key,
+        &settings.authorities,
+    ];
+    let mut paths = Vec::from_iter(named.into_iter().flatten().map(|file| file.as_path().to_owned()));
+    if let Some(directory) = &settings.authorities_directory {
+        paths.extend(files_of(directory.as_path()).unwrap_or_default());
+    }
+    paths
+}
+
+/// The certificates of a file; at least one.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let found = read_certificates(path)?;
     if found.is_empty() { Err(Error::NoCertificate(path.to_owned())) } else { Ok(found) }
@@ -117,5 +139,8 @@ fn files_of(directory: &Path) -> Result<Vec<PathBuf>, Error> {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Error> {
-    quorate_stdx::file::read_text(path).map_err(|error| Error::Unreadable(path.to_owned(), error))
+    let bytes = quorate_stdx::file::read_text(path).map_err(|error| Error::Unreadable(path.to_owned(), error))?;
+    // `cat` joins two lines if a file lacks its last line break.
+    let text = String::from_utf8_lossy(&bytes).replace('\u{feff}', "");
+    Ok(text.replace("----------BEGIN ", "-----\n-----BEGIN ").into_bytes())
 }

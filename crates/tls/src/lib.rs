@@ -4,16 +4,20 @@
 //! Our other crates use the TLS library only through this one. HTTP clients have their own connections, and get the
 //! settings from [`Web`].
 //!
-//! This crate opens no socket and starts no thread. It reads the clock only for certificates, cached sessions and
-//! timeouts that the caller sets. The caller decides which thread reads and writes, and how long a handshake may take.
+//! `check.rs` judges certificates, and `reload.rs` follows their files with the crate's only thread.
+//!
+//! This crate opens no socket. It reads the clock only for certificates, cached sessions and timeouts that the caller
+//! sets. The caller decides which thread reads and writes, and how long a handshake may take.
 
 mod blocking;
+mod certificate;
+mod check;
 mod contexts;
 mod der;
 mod encrypted_key;
 mod encryption;
-mod expiry;
 mod files;
+mod reload;
 mod sessions;
 mod stream;
 mod suites;
@@ -22,6 +26,7 @@ mod suites;
 mod tests;
 
 pub use blocking::Connection;
-pub use contexts::{Contexts, Error, Outgoing, Web};
+pub use check::{Fault, FaultKind, Report, Validity};
+pub use contexts::{Contexts, Error, Outgoing, Web, check_node};
 pub use encryption::Encryption;
 pub use stream::Stream;

@@ -1,5 +1,7 @@
 //! Both ends of a connection, over a pair of sockets with small buffers.
 
+mod renewal;
+
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::Path;

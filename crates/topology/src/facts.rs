@@ -381,10 +381,14 @@ fn planned(info: &Info) -> Planned {
     }
 }
 
-/// Seconds until the node's certificate expires.
+/// Seconds until the node's certificate, an intermediate or their CA expires.
 fn certificate_lasts(info: &Info) -> Option<u64> {
     // Valkey shows 0 without a certificate.
     info.get("tls_server_cert_expires_in_seconds").filter(|_| make(info) == Make::Quorate)?.parse().ok()
+}
+
+fn renewal_advice(info: &Info) -> String {
+    format!("Replace {}; see quorate init --renew", info.get("tls_first_to_expire").unwrap_or("it"))
 }
 
 fn warnings(info: &Info) -> Vec<String> {
@@ -393,8 +397,9 @@ fn warnings(info: &Info) -> Vec<String> {
     if let Some(days) =
         certificate_lasts(info).map(|seconds| seconds.div_ceil(86_400)).filter(|days| (1..=30).contains(days))
     {
-        warnings.push(format!("its certificate expires within {days} days. Replace it; see quorate init --renew"));
+        warnings.push(format!("its certificate expires within {days} days. {}", renewal_advice(info)));
     }
+    warnings.extend(info.numbered("tls_problem").take(MOST_TEXTS).map(|(_, text)| text.to_owned()));
     warnings
 }
 
@@ -437,7 +442,7 @@ fn complaints(info: &Info) -> Vec<String> {
         complaints.push(text.to_owned());
     }
     if certificate_lasts(info) == Some(0) {
-        complaints.push("its certificate has expired. Replace it; see quorate init --renew".to_owned());
+        complaints.push(format!("its certificate has expired. {}", renewal_advice(info)));
     }
     complaints.extend(info.get("sync_repl_obstacle").map(str::to_owned));
     complaints.extend(info.numbered("cluster_problem").take(MOST_TEXTS).map(|(_, text)| text.to_owned()));

@@ -16,7 +16,7 @@ directives! {
     pub port: u16 = 0,
         port("tls-port").applies(Apply::ListenTls);
 
-    /// The certificate of this server, in PEM. CONFIG SET reads the files again, even with the same name.
+    /// The certificate of this server, in PEM. The server reads the files again when they change, and at each CONFIG SET.
     pub certificate: Option<Text> = None,
         text("tls-cert-file").is(A_FILE).applies(Apply::Tls).takes("path");
 
@@ -106,7 +106,7 @@ directives! {
     pub handshake_timeout: Duration = Duration::from_secs(10),
         seconds("tls-handshake-timeout", 1, INT).ours();
 
-    kept("tls-auto-reload-interval", Form::Number(decimal(0, INT)), "0", "CONFIG SET tls-cert-file reloads the files")
+    kept("tls-auto-reload-interval", Form::Number(decimal(0, INT)), "0", "the server always reloads changed files")
         .later();
     kept("tls-alt-cert-file", Form::Text, "", ONE_CERTIFICATE).later();
     kept("tls-alt-key-file", Form::Text, "", ONE_CERTIFICATE).later();

@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use jiff::{Timestamp, ToSpan as _, tz::Offset};
+use quorate_tls::FaultKind;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
@@ -25,6 +26,24 @@ pub(super) struct Authority {
 pub(super) struct Identity {
     pub(super) certificate: String,
     pub(super) key: String,
+}
+
+/// Runs the servers' check on `STEM.crt` and `STEM.key` in `folder`, with the `ca.crt` in `trusted`.
+pub(super) fn check(folder: &Path, stem: &str, trusted: &Path, host: &Host, aliases: &[Host]) -> Result<()> {
+    let [certificate, key] = ["crt", "key"].map(|end| folder.join(format!("{stem}.{end}")));
+    let report = quorate_tls::check_node(&certificate, &key, &trusted.join("ca.crt"), &names(host, aliases))?;
+    // Nodes check no names, and clients may use another one.
+    if let Some(fault) = report.faults.iter().find(|fault| fault.kind != FaultKind::Name) {
+        bail!("{}", fault.text);
+    }
+    for warning in report.warnings() {
+        eprintln!("warning: {warning}");
+    }
+    Ok(())
+}
+
+fn names(host: &Host, aliases: &[Host]) -> Vec<String> {
+    [host].into_iter().chain(aliases).map(|host| host.name().to_owned()).collect()
 }
 
 /// They are valid from yesterday, because the hosts' clocks may be behind.
@@ -68,8 +87,7 @@ impl Authority {
 
     /// A node shows its certificate to clients, and to the nodes to which it connects.
     pub(super) fn issue(&self, host: &Host, aliases: &[Host]) -> Result<Identity> {
-        let names = [host].into_iter().chain(aliases).map(|host| host.name().to_owned()).collect();
-        let mut params = params(host.name(), names, HOST_DAYS)?;
+        let mut params = params(host.name(), names(host, aliases), HOST_DAYS)?;
         let key = KeyPair::generate()?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];

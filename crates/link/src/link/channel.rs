@@ -25,7 +25,7 @@ const SECRET_VARIABLE: &str = "QUORATE_LINK_SECRET";
 
 pub(super) struct Security {
     secret: hmac::Key,
-    outgoing: Option<Outgoing>,
+    pub(super) outgoing: Option<Outgoing>,
     incoming: Option<Contexts>,
 }
 

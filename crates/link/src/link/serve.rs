@@ -18,7 +18,7 @@ use super::message::{Message, Progress, Servers};
 use super::roles::{Request, Worker};
 use super::state::{Link, Problems, Saved, State};
 use super::{Serve, orders, peer};
-use crate::connection::AccessOptions;
+use crate::connection::{AccessOptions, with_certificate_warning};
 use crate::deployment::Deployment;
 use crate::player::Player;
 use crate::process::{ProblemLog, lock_folder, log, spawn, stop_flag};
@@ -90,8 +90,9 @@ fn keep_reporting(link: &Link, stop: &AtomicBool, worker: &JoinHandle<()>) {
         } else if report.problem.is_none() {
             safe_until = now().unix;
         }
-        link.local.report_health(safe_until, report.problem.as_deref());
-        link.source().report_health(safe_until, report.problem.as_deref());
+        let problem = with_certificate_warning(report.problem.as_deref(), link.security.outgoing.as_ref());
+        link.local.report_health(safe_until, problem.as_deref());
+        link.source().report_health(safe_until, problem.as_deref());
         problem_log.note(report.problem);
     }
 }
@@ -148,6 +149,9 @@ fn load_security(options: &Serve) -> Result<Security> {
     let settings =
         Tls { certificate, key, authorities, client_authentication: ClientAuthentication::No, ..Tls::default() };
     let contexts = if options.link_cert.is_some() { Some(Contexts::load(&settings)?) } else { None };
+    if let Some(contexts) = &contexts {
+        contexts.watch(|text| log(text))?;
+    }
     Security::new(contexts.as_ref().map(|contexts| contexts.outgoing().clone()), contexts)
 }
 

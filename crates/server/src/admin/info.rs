@@ -26,7 +26,7 @@ use smallvec::SmallVec;
 
 pub use lines::Lines;
 use parts::Own;
-pub(crate) use server::{Identity, identity, listeners};
+pub(crate) use server::{Identity, certificates, identity, listeners};
 pub(crate) use stats::{denials, kilobytes};
 
 use crate::admin::declaration::{ANY_STATE, Declaration, command};

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_config::{Apply, Change, ChangeError, Config};
-use quorate_tls::Contexts;
 
+use crate::control::certificates;
 use crate::control::server::Server;
 use crate::data::network::listen::ListenerSet;
 use crate::data::published::Role;
@@ -122,19 +122,16 @@ pub fn question_limit(config: &Config) {
 /// Reads the certificates and keys again, if TLS is used. New connections use them. If they are invalid, the earlier
 /// ones stay in force.
 fn read_certificates(server: &Server, new: &Config, directive: &str) -> Result<(), ChangeError> {
-    if !new.tls.is_used() && new.plain.tls_port == 0 {
-        return Ok(());
-    }
-    match Contexts::load(&new.tls) {
-        Ok(contexts) => {
-            server.tls.store(Some(Arc::new(contexts)));
-            Ok(())
+    let loaded = certificates::load(new, server.tls.load().as_deref()).map_err(|error| match error {
+        quorate_tls::Error::Worse(fault) => {
+            ChangeError::failed(directive, format!("Unable to update TLS configuration: {fault}"))
         }
-        Err(error) => {
-            log::warning(&error.to_string());
-            Err(ChangeError::failed(directive, "Unable to update TLS configuration. Check server logs."))
-        }
+        _ => ChangeError::failed(directive, "Unable to update TLS configuration. Check server logs."),
+    })?;
+    if let Some(contexts) = loaded {
+        server.tls.store(Some(Arc::new(contexts)));
     }
+    Ok(())
 }
 
 #[cfg(test)]

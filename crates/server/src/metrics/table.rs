@@ -41,8 +41,12 @@ const fn odd(name: &'static str, help: &'static str) -> Field {
 }
 
 pub(super) static FIELDS: &[Field] = &[
-    gauge("quorate_tls_certificate_expires_in_seconds", "Seconds until its certificate expires.")
-        .of("tls_server_cert_expires_in_seconds"),
+    gauge(
+        "quorate_tls_certificate_expires_in_seconds",
+        "Seconds until its certificate, an intermediate or their CA expires.",
+    )
+    .of("tls_server_cert_expires_in_seconds"),
+    gauge("quorate_tls_certificate_problems", "Faults of its certificates, and refused changes of their files."),
     gauge("redis_uptime_in_seconds", "Seconds since the process started."),
     gauge("redis_process_id", "PID of the process."),
     // Clients

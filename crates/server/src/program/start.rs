@@ -97,14 +97,9 @@ pub(crate) fn open_log(config: &Config) -> Result<(), ParseError> {
 /// # Errors
 /// TLS is configured but fails. The reason is in the log.
 pub(crate) fn contexts(config: &Config) -> anyhow::Result<Option<quorate_tls::Contexts>> {
-    if !config.tls.is_used() && config.plain.tls_port == 0 {
-        return Ok(None);
-    }
-    let contexts = quorate_tls::Contexts::load(&config.tls).map_err(|error| {
-        log::warning(&error.to_string());
-        anyhow::anyhow!("Failed to configure TLS. Check logs for more info.")
-    })?;
-    Ok(Some(contexts))
+    let in_use = None;
+    crate::control::certificates::load(config, in_use)
+        .map_err(|_| anyhow::anyhow!("Failed to configure TLS. Check logs for more info."))
 }
 
 fn rename_commands(renames: &[Rename]) -> Result<(), ParseError> {

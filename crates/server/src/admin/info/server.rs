@@ -25,6 +25,20 @@ pub(crate) struct Identity<'a> {
     pub(crate) config_file: &'a Path,
 }
 
+/// Writes the result of the check of the certificates, for a server or a Sentinel.
+pub(crate) fn certificates(lines: &mut Lines, contexts: &quorate_tls::Contexts) {
+    let report = contexts.report();
+    let problems = report.problems();
+    if let Some(first) = report.first_to_expire {
+        lines.field("tls_server_cert_expires_in_seconds", first.seconds_left());
+        lines.field("tls_first_to_expire", first.subject.replace(char::is_control, " "));
+    }
+    lines.field("tls_certificate_problems", problems.len());
+    for (number, text) in problems.iter().enumerate() {
+        lines.named(format!("tls_problem{number}"), text.replace(char::is_control, " "));
+    }
+}
+
 /// Writes the fields that a server and a Sentinel have in common.
 pub(crate) fn identity(lines: &mut Lines, config: &Config, process: &Identity<'_>) {
     static SYSTEM: LazyLock<String> = LazyLock::new(|| {
@@ -88,8 +102,8 @@ pub(super) fn server(lines: &mut Lines, &Subject { server, ref config, now: mome
     if !config.general.availability_zone.is_empty() {
         lines.field("availability_zone", config.general.availability_zone.to_string());
     }
-    if let Some(at) = server.tls.load().as_ref().and_then(|contexts| contexts.expires_at) {
-        lines.field("tls_server_cert_expires_in_seconds", (at - server.now().unix.0 / 1000).max(0));
+    if let Some(contexts) = server.tls.load().as_ref() {
+        certificates(lines, contexts);
     }
     let refused = server.shared.waiting().into_iter();
     let refused = refused.map(|setting| {

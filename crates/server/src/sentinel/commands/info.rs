@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Cx, Outcome};
-use crate::admin::info::{Identity, Lines, cpu, denials, identity, is_asked_for, kilobytes, listeners};
+use crate::admin::info::{Identity, Lines, certificates, cpu, denials, identity, is_asked_for, kilobytes, listeners};
 use crate::admin::reply::Compound;
 
 type Section = (&'static str, fn(&mut Lines, &Cx<'_>));
@@ -45,6 +45,9 @@ fn server(lines: &mut Lines, cx: &Cx<'_>) {
     identity(lines, &context.config, &process);
     lines.flag("io_threads_active", false);
     listeners(lines, &context.config);
+    if let Some(contexts) = &context.tls {
+        certificates(lines, contexts);
+    }
 }
 
 /// Writes fields about things that a Sentinel doesn't have, such as keys. They are 0 in Redis' Sentinel, too.
