@@ -95,6 +95,8 @@ pub enum Input {
 pub struct Seed {
     /// Position in `cluster-join`. A name may have several addresses.
     pub word: usize,
+    /// The host name in that word; `None` if it has an IP address.
+    pub name: Option<String>,
     pub address: Address,
 }
 

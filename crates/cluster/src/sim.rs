@@ -169,6 +169,11 @@ mod tests {
     }
 
     #[test]
+    fn nodes_with_two_addresses_each_form_one_cluster() {
+        assert_all_pass(seeds(12), World::play_joining_in_two_networks);
+    }
+
+    #[test]
     fn the_halves_of_a_partition_that_found_a_cluster_each_are_caught() {
         assert_ever_caught(Planted::FoundsWithHalf, 100, "has founded two clusters", World::play_joining);
     }

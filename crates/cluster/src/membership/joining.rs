@@ -12,9 +12,13 @@
 //! **Founding.** New nodes that know no cluster agree on a plan (`bootstrap`). For that they need a quorum:
 //!
 //! - more than half of the expected nodes. These are `cluster-shards` primaries with `cluster-replicas` replicas each,
-//!   or more if the names in `cluster-join` have more addresses;
+//!   or more if the names in `cluster-join` have more addresses. Those at which one node answers count once;
 //! - nodes at more than half of the words in `cluster-join`. So the halves of a partition can't both found a cluster,
 //!   however many nodes there are.
+//!
+//! A silent address may be another node, or another network card of a known one. But a word stands for one node if it is
+//! an IP address, or that node's `cluster-announce-hostname`. Every quorum shares a node with a majority of such words. So
+//! silent addresses don't count against that majority.
 //!
 //! **Joining later.** If any of the new nodes learns of a cluster, all of them join that one. A node that is in no plan
 //! becomes an empty primary, and waits for its task.
@@ -234,21 +238,43 @@ impl Cluster {
     fn expected(&self) -> usize {
         // A node may have an address of either kind.
         let count = |is_ipv6: bool| {
-            let addresses = self.joining.seeds.iter().map(|seed| (seed.address.ip.as_deref(), seed.address.bus_port));
-            let is_wanted = |(ip, _): &(Option<&str>, u16)| ip.is_some_and(|ip| ip.contains(':') == is_ipv6);
-            addresses.filter(is_wanted).collect::<BTreeSet<_>>().len()
+            let mut nodes = BTreeSet::new();
+            let mut silent = BTreeSet::new();
+            for Seed { address, .. } in &self.joining.seeds {
+                let Some(ip) = address.ip.as_deref().filter(|ip| ip.contains(':') == is_ipv6) else { continue };
+                match self.node_at(address) {
+                    Some(node) => nodes.insert(node),
+                    None => silent.insert((ip, address.bus_port)),
+                };
+            }
+            nodes.len() + silent.len()
         };
-        (self.config.shards * (1 + self.config.replicas)).max(count(false)).max(count(true))
+        self.planned().max(count(false)).max(count(true))
+    }
+
+    fn planned(&self) -> usize {
+        self.config.shards * (1 + self.config.replicas)
+    }
+
+    /// Whether the seed's word stands for the node at its address, and for no other.
+    fn names_one_node(&self, seed: &Seed) -> bool {
+        let Some(name) = &seed.name else { return true };
+        let mut bearers = self.nodes.iter().filter(|node| name.eq_ignore_ascii_case(&node.hostname));
+        bearers.next().is_some_and(|node| Some(node.id) == self.node_at(&seed.address)) && bearers.next().is_none()
     }
 
     /// Whether these nodes can decide for all. Two such sets have a node in common.
     fn is_quorum(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let is_theirs = |seed: &&Seed| self.node_at(&seed.address).is_some_and(|node| nodes.contains(&node));
-        let words: BTreeSet<usize> = self.joining.seeds.iter().filter(is_theirs).map(|seed| seed.word).collect();
+        let theirs = Vec::from_iter(self.joining.seeds.iter().filter(is_theirs));
+        let words = BTreeSet::from_iter(theirs.iter().map(|seed| seed.word));
         if self.config.has(crate::config::Planted::FoundsWithHalf) {
             return nodes.len() * 2 >= self.expected();
         }
-        nodes.len() * 2 > self.expected() && words.len() * 2 > self.config.seeds
+        let own_words =
+            BTreeSet::from_iter(theirs.iter().filter(|seed| self.names_one_node(seed)).map(|seed| seed.word));
+        let expected = if own_words.len() * 2 > self.config.seeds { self.planned() } else { self.expected() };
+        nodes.len() * 2 > expected && words.len() * 2 > self.config.seeds
     }
 
     /// The acceptor states of all new nodes in reach, with ours.
@@ -281,7 +307,7 @@ impl Cluster {
             return;
         }
         let waits_for = now.since(*self.joining.enough_since.get_or_insert(now));
-        let lacks_replicas = self.with_data(&nodes).count() < self.config.shards * (1 + self.config.replicas);
+        let lacks_replicas = self.with_data(&nodes).count() < self.planned();
         if (nodes.len() < self.expected() || lacks_replicas) && waits_for < FOUNDING_WAIT {
             return;
         }

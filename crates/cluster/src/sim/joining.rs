@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::checks::ensure;
 use super::world::{Fault, World};
-use crate::{Cluster, ClusterId, Input, Seed};
+use crate::{Address, Cluster, ClusterId, Input, Seed};
 
 /// Number of hosts of a site.
 const SITE: usize = 6;
@@ -27,6 +27,8 @@ pub(super) struct Sites {
     pub(super) shift: usize,
     /// The names that hosts resolve still have the addresses of all sites.
     is_stale: bool,
+    /// Each host also answers at an address in a second network.
+    has_second_network: bool,
 }
 
 impl Sites {
@@ -40,8 +42,21 @@ impl World {
     pub(super) fn find_seeds(&mut self, host: usize) {
         let first = self.sites.of(host) * SITE;
         let hosts = if self.sites.is_stale { self.all() } else { first..first + SITE };
-        let seeds = hosts.map(|host| Seed { word: 0, address: self.address(host) }).collect();
+        let seed = |address| Seed { word: 0, name: Some("nodes".to_owned()), address };
+        let mut seeds = Vec::new();
+        for address in hosts.map(|host| self.address(host)) {
+            if self.sites.has_second_network {
+                let ip = address.ip.as_ref().map(|ip| ip.replace("10.0.0.", "10.0.1.").into());
+                seeds.push(seed(Address { ip, ..address }));
+            }
+            seeds.push(seed(address));
+        }
         self.hand(host, Input::Seeds(seeds));
+    }
+
+    pub(super) fn play_joining_in_two_networks(&mut self) -> Result<(), String> {
+        self.sites.has_second_network = true;
+        self.play_joining()
     }
 
     pub(super) fn play_joining(&mut self) -> Result<(), String> {

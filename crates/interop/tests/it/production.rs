@@ -1,5 +1,6 @@
 //! Tests `quorate init` and the deployment that it writes, with loopback addresses as hosts. `page.rs` follows docs/production.md.
 
+mod addresses;
 mod certificates;
 mod copies;
 mod page;

@@ -221,7 +221,10 @@ impl Server {
             Output::FindSeeds => {
                 let address =
                     |host| Address { ip: Some(ip_of(host).into()), port: PORT, second_port: 0, bus_port: PORT };
-                node.handle(env, Input::Seeds((0..SEEDS).map(|word| Seed { word, address: address(word) }).collect()));
+                node.handle(
+                    env,
+                    Input::Seeds((0..SEEDS).map(|word| Seed { word, name: None, address: address(word) }).collect()),
+                );
             }
             Output::AskReplicas => {
                 self.replication.inputs.push_back(replication::Input::Primary(primary::Input::AcksWanted))

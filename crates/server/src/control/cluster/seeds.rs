@@ -2,6 +2,7 @@
 //! that, because an answer may take long. Meanwhile, further requests start no other thread.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -50,7 +51,8 @@ fn resolve(config: &Config) -> Vec<Seed> {
                 let ips: BTreeSet<String> =
                     found.iter().take(ADDRESSES_MAX).map(|found| found.ip().to_canonical().to_string()).collect();
                 let place = |ip: String| Address { ip: Some(ip.into()), port, second_port: 0, bus_port };
-                seeds.extend(ips.into_iter().map(|ip| Seed { word, address: place(ip) }));
+                let name = if address.host.parse::<IpAddr>().is_ok() { None } else { Some(&address.host) };
+                seeds.extend(ips.into_iter().map(|ip| Seed { word, name: name.cloned(), address: place(ip) }));
             }
             Err(error) => log::verbose(&format!("Can't resolve {} of cluster-join: {}", address.host, plain(&error))),
         }
@@ -77,7 +79,7 @@ mod tests {
     fn a_seed_without_ports_has_those_of_this_node() {
         let text = "port 7000\ncluster-port 7001\ncluster-join 10.0.0.1 [::1]:8000 10.0.0.3:9000@9001\n";
         let config = load(Mode::Server, &[Source::Text(text.into())]).unwrap().config;
-        let shown = Vec::from_iter(resolve(&config).into_iter().map(|Seed { word, address }| {
+        let shown = Vec::from_iter(resolve(&config).into_iter().map(|Seed { word, address, .. }| {
             format!("{word} {} {} {}", address.ip.as_deref().unwrap(), address.port, address.bus_port)
         }));
         assert_eq!(shown, ["0 10.0.0.1 7000 7001", "1 ::1 8000 18000", "2 10.0.0.3 9000 9001"]);

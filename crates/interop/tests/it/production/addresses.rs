@@ -1,0 +1,41 @@
+//! Hosts whose names have several addresses.
+
+use std::fs::{self, File};
+use std::process::Command;
+
+use quorate_interop::faults::are_possible;
+use quorate_interop::{Process, await_that, binary, is_redis_installed};
+
+use super::Shop;
+
+/// The server listens at two of its three addresses.
+fn start(shop: &mut Shop, host: u8) {
+    let home = shop.path(&format!("host{host}"));
+    fs::rename(shop.path(&format!("shop/db{host}")), &home).unwrap();
+    let script = format!(
+        "mount --bind ../hosts /etc/hosts; exec \"$0\" server quorate.conf --network-threads 1 \
+         --bind #.{host} #.1{host} --bind-source-addr #.{host} --metrics-bind #.{host}"
+    );
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-ec", &script.replace('#', &shop.network)]).arg(binary());
+    command.env("RESOLV_MULTI", "on").current_dir(&home).stdout(File::create(home.join("log")).unwrap());
+    shop.servers.insert(host, Process::start(&mut command));
+}
+
+#[test]
+fn a_host_counts_once_whether_its_further_addresses_answer_or_not() {
+    if !are_possible() || !is_redis_installed() {
+        return;
+    }
+    let mut shop = Shop::new(49);
+    shop.init("--hosts db1 db2 db3");
+    let names = [1, 2, 3].map(|host| format!("#.{host} db{host}\n#.1{host} db{host}\n#.2{host} db{host}\n"));
+    fs::write(shop.path("hosts"), names.concat().replace('#', &shop.network)).unwrap();
+    for host in 1..=3 {
+        start(&mut shop, host);
+    }
+    shop.await_health("3 nodes");
+    let primary = (1..=3).find(|host| shop.ask(*host, 6380, "role").starts_with("master")).unwrap();
+    shop.kill(primary);
+    await_that("another host takes a write", || shop.ask(primary % 3 + 1, 6379, "set key 1") == "OK");
+}
