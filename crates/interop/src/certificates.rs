@@ -1,6 +1,7 @@
 //! Creates certificates for tests of TLS: a certificate authority (CA), and certificates that it signs.
 
 use std::path::PathBuf;
+use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_client::Client;
 use quorate_config::{Text, Tls};
@@ -8,6 +9,10 @@ use quorate_tls::Outgoing;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
 use crate::{Make, Server, TIMEOUT, free_port, localhost};
+
+pub(crate) fn local_names() -> Vec<String> {
+    vec!["localhost".to_owned(), "127.0.0.1".to_owned()]
+}
 
 /// A CA. Its files are removed with it.
 pub struct Authority {
@@ -66,14 +71,22 @@ impl Authority {
     /// # Panics
     /// If a file can't be written.
     pub fn issue(&self, name: &str) {
-        self.issue_for(name, vec!["localhost".to_owned(), "127.0.0.1".to_owned()]);
+        self.issue_for(name, local_names());
     }
 
     /// Like [`Authority::issue`], for these host names and addresses.
     pub(crate) fn issue_for(&self, name: &str, names: Vec<String>) {
+        self.issue_with_life(name, names, None);
+    }
+
+    /// Without a `life`, the certificate lasts for centuries.
+    pub(crate) fn issue_with_life(&self, name: &str, names: Vec<String>, life: Option<Duration>) {
         let key = KeyPair::generate().expect("the system has random numbers");
         let mut params = CertificateParams::new(names).expect("the names are valid");
         params.distinguished_name.push(DnType::CommonName, name);
+        if let Some(life) = life {
+            params.not_after = rcgen::date_time_ymd(1970, 1, 1) + UNIX_EPOCH.elapsed().unwrap_or_default() + life;
+        }
         let certificate = params.signed_by(&key, &self.issuer).expect("the key can sign");
         for (end, text) in [("crt", certificate.pem()), ("key", key.serialize_pem())] {
             std::fs::write(self.file(&format!("{name}.{end}")), text).expect("the file can be written");

@@ -8,6 +8,7 @@
 //! | `directives.rs`, `dataset.rs`, `clients.rs` | the configuration, the data and the load that the settings mean |
 //! | `site.rs` | the operator's means: start, stop, tools, waiting |
 //! | `planned.rs`, `membership.rs`, `restore.rs`, `accidents.rs` | the steps |
+//! | `shared_faults.rs`, `destruction.rs` | the steps that only a store has, and the loss of a machine in their middle |
 //! | `checks.rs`, `survival.rs`, `oracles.rs` | observe the deployment, and judge the observations |
 //! | `offsite.rs`, `services.rs` | the backup and the standby, and their processes |
 //! | `play.rs`, `shrink.rs` | play one day, and make a failed one smaller |
@@ -21,6 +22,7 @@ mod clients;
 mod command;
 mod dataset;
 mod day;
+mod destruction;
 mod directives;
 mod draw;
 mod membership;
@@ -32,6 +34,7 @@ mod planned;
 mod play;
 mod restore;
 mod services;
+mod shared_faults;
 mod shrink;
 mod site;
 mod survival;

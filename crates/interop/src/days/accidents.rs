@@ -63,14 +63,16 @@ impl Site {
             }
         }
         // cookbook.md: after repeated failures, the next automatic rewrite comes only after a minute or more.
-        if self.deployment.info(host, "INFO persistence").get("aof_last_bgrewrite_status") == Some("err") {
+        let has_failed = self.deployment.info(host, "INFO persistence").get("aof_last_bgrewrite_status") == Some("err");
+        // A store needs nothing but room.
+        if has_failed && !self.model.topology.has_profile() {
             self.await_persistence(host)?;
             self.deployment.say(host, "BGREWRITEAOF")?;
         }
         Ok(())
     }
 
-    fn delay_syncs(&self, hosts: &[usize], delay: Duration) -> Done {
+    pub(super) fn delay_syncs(&self, hosts: &[usize], delay: Duration) -> Done {
         self.note(format!("# Left out: each fsync of the hosts {hosts:?} takes {delay:?} longer."));
         for host in hosts {
             self.deployment.hosts.hardware.slow_disk(*host, delay)?;

@@ -179,15 +179,41 @@ pub enum Action {
     HungDisk,
     /// The clock of one host jumps by two days, or the host boots with such a clock.
     WrongClock,
+    /// A machine of a store vanishes with its disk, and an empty one replaces it later.
+    Destroy,
+    /// All disks of a store are full.
+    FullDisks,
+    /// Each fsync of a store takes 200 or 400 ms longer.
+    SlowDisks,
+    /// One command keeps a primary busy, and then its replicas.
+    SlowCommand,
+    /// Packets for the data port or the bus port are lost in one direction.
+    BlockedPort,
+    /// A client asks for more than `maxmemory`, and reads no reply.
+    StalledReader,
+    /// Idle connections fill all plain ports.
+    LeakedConnections,
+    /// All certificates expire, and the operator only copies new files.
+    ExpiredCertificates,
+    /// Restart each server in turn, and wait only for READY=1.
+    RollingRestart,
 }
 
 impl Action {
     pub(super) fn is_accident(self) -> bool {
-        self >= Action::Kill
+        self >= Action::Kill && self != Action::RollingRestart
     }
 
     pub fn is_pressure(self) -> bool {
-        self >= Action::SlowDisk
+        (Action::SlowDisk..=Action::WrongClock).contains(&self)
+    }
+
+    pub(super) fn is_shared_fault(self) -> bool {
+        self >= Action::FullDisks
+    }
+
+    pub fn needs_store(self) -> bool {
+        self >= Action::Destroy
     }
 }
 
@@ -220,6 +246,10 @@ impl Step {
     /// Chooses between the two manners of an action. A quick accident is over before a failover can end.
     pub(super) fn is_quick(self) -> bool {
         self.pick & Step::QUICK != 0
+    }
+
+    pub(super) fn destroys(self) -> bool {
+        self.action == Action::Destroy || self.accident == Some(Action::Destroy)
     }
 
     /// Chooses one of several things; `None` if there are none.

@@ -42,15 +42,19 @@ pub struct Restrictions {
     /// Put every day under pressure: a full cache, limits for clients, slow and hung disks, or wrong clocks.
     #[arg(long)]
     pub pressure: bool,
-    /// Number of steps of a day.
-    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..))]
+    /// Play only short days of a store with shared or partial faults. Half of their steps also destroy a host.
+    #[arg(long)]
+    pub shared_faults: bool,
+    /// Number of steps of a day; 2 with --shared-faults.
+    #[arg(long, default_value_t = 6, default_value_if("shared_faults", "true", "2"))]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     pub steps: u16,
 }
 
 impl Default for Restrictions {
     fn default() -> Restrictions {
         let (topology, with, without, only, except) = Default::default();
-        Restrictions { topology, with, without, only, except, pressure: false, steps: 6 }
+        Restrictions { topology, with, without, only, except, pressure: false, shared_faults: false, steps: 6 }
     }
 }
 
@@ -72,7 +76,7 @@ pub fn draw(seed: u64, restrictions: &Restrictions) -> Result<Day, String> {
         Some(Day { topology: model.topology, settings: model.settings, steps })
     });
     let mut day = day.ok_or("no day fits these options; allow more topologies, settings or actions")?;
-    let drawn = OFFSITE.into_iter().filter(|setting| rng.below(100) < percent(*setting, restrictions.pressure));
+    let drawn = OFFSITE.into_iter().filter(|setting| rng.below(100) < percent(*setting, restrictions));
     day.settings.extend(drawn.filter(|setting| !restrictions.without.contains(setting)));
     Ok(day)
 }
@@ -89,8 +93,11 @@ pub fn seed_of_commit() -> Result<u64, String> {
 }
 
 /// The percentage of days that have a setting, if it fits. The alternatives of a group share one draw.
-fn percent(setting: Setting, has_pressure: bool) -> u64 {
+fn percent(setting: Setting, restrictions: &Restrictions) -> u64 {
+    let has_pressure = restrictions.pressure;
     match setting {
+        // An expiry and a stalled reader need these.
+        Setting::Tls | Setting::Maxmemory if restrictions.shared_faults => 60,
         // A cache takes the most processor time.
         Setting::Cache if has_pressure => 30,
         Setting::Always | Setting::Expiries | Setting::Databases if has_pressure => 45,
@@ -134,7 +141,7 @@ fn deployment(rng: &mut Rng, restrictions: &Restrictions) -> Option<Model> {
         let point = rng.below(100);
         let mut bound = 0;
         let drawn = group.iter().copied().find(|setting| {
-            bound += percent(*setting, restrictions.pressure);
+            bound += percent(*setting, restrictions);
             point < bound
         });
         if let Some(setting) = drawn.filter(|setting| !restrictions.without.contains(setting))
@@ -152,9 +159,15 @@ fn steps(rng: &mut Rng, mut model: Model, restrictions: &Restrictions) -> Option
     let is_rare = |action: Action| {
         !Model::new(Topology::Sentinel, BTreeSet::new()).allows(Step { action, pick: 0, accident: None })
     };
-    let percent =
-        |action: Action| if is_rare(action) || restrictions.pressure && action.is_pressure() { 60 } else { 25 };
+    let percent = |action: Action| match action {
+        _ if restrictions.shared_faults => 100 * u64::from(action.is_shared_fault()),
+        Action::StalledReader | Action::ExpiredCertificates => 60,
+        _ if action.needs_store() => 25,
+        _ if is_rare(action) || restrictions.pressure && action.is_pressure() => 60,
+        _ => 25,
+    };
     let mut swarm = Action::value_variants().to_vec();
+    swarm.retain(|action| model.topology.has_profile() || !action.needs_store());
     swarm.retain(|action| rng.below(100) < percent(*action) && restrictions.permit(*action));
     let has_interruptions = rng.below(3) == 0;
     let count = usize::from(restrictions.steps);
@@ -168,8 +181,12 @@ fn steps(rng: &mut Rng, mut model: Model, restrictions: &Restrictions) -> Option
         let mut candidates = (0..if actions.is_empty() { 0 } else { ATTEMPTS }).map(|_| {
             let action = one_of(rng, actions);
             let pick = rng.below(Step::PICKS.into()) as u8;
-            let accident = one_of(rng, &[Action::Kill, Action::Pause, Action::Partition, Action::LoseData]);
-            let is_interrupted = has_interruptions && rng.below(2) == 0 && restrictions.permit(accident);
+            let accident = match action.is_shared_fault() {
+                true => Action::Destroy,
+                false => one_of(rng, &[Action::Kill, Action::Pause, Action::Partition, Action::LoseData]),
+            };
+            let may_interrupt = has_interruptions || action.is_shared_fault();
+            let is_interrupted = may_interrupt && rng.below(2) == 0 && restrictions.permit(accident);
             Step { action, pick, accident: is_interrupted.then_some(accident) }
         });
         let step = candidates.find(|step| model.allows(*step))?;
@@ -224,7 +241,7 @@ mod tests {
         let all = days(&Restrictions::default());
         let text = tally(&all);
         assert!(!text.contains(" 0,") && !text.contains(" 0\n"), "{text}");
-        assert_eq!(text.lines().last().unwrap().split(',').count(), 4, "{text}");
+        assert_eq!(text.lines().last().unwrap().split(',').count(), 5, "{text}");
         for setting in Setting::value_variants() {
             assert!(all.iter().any(|day| !day.settings.contains(setting)), "{setting:?}");
         }
@@ -257,6 +274,19 @@ mod tests {
         }
         for action in Action::value_variants().iter().filter(|action| action.is_pressure()) {
             assert!(all.iter().filter(|day| day.has_action(*action)).count() > 40, "{action:?}");
+        }
+    }
+
+    #[test]
+    fn days_with_shared_faults_have_no_other_steps_and_draw_each_with_and_without_a_destruction() {
+        let all = days(&Restrictions { shared_faults: true, steps: 2, ..Restrictions::default() });
+        assert!(all.iter().all(|day| day.topology.has_profile()));
+        for action in Action::value_variants() {
+            for destroys in [false, true] {
+                let steps = all.iter().flat_map(|day| &day.steps);
+                let count = steps.filter(|step| step.action == *action && step.destroys() == destroys).count();
+                assert!(if action.is_shared_fault() { count > 12 } else { count == 0 }, "{action:?}: {count}");
+            }
         }
     }
 

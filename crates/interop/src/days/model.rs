@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::day::Action::{self, *};
 use super::day::Setting::{self, *};
 use super::day::{Day, Step, Target};
+use super::oracles::Upheaval;
 use crate::harness::Topology;
 use crate::harness::runs::name;
 use crate::router::Discovery;
@@ -182,6 +183,7 @@ impl Model {
             (RestartAll | KillAll, LoseData) => self.allows_action(LoseData),
             (Restart | RestartEach | Upgrade | Handover | Rebalance | MoveReplica, Kill | Pause | Partition) => true,
             (AddNode | RemoveNode | ReplaceNode | AddShard | RemoveShard, Kill | Pause | Partition) => true,
+            (action, Destroy) => action.is_shared_fault(),
             _ => false,
         };
         // upgrade.md: other maintenance waits until the upgrade has ended. The last release has faults in most of it.
@@ -196,13 +198,17 @@ impl Model {
         // balance.md: a cluster that balances itself places its slots and replicas.
         let is_by_hand = topology == Topology::Cluster;
         match action {
+            _ if action.needs_store() && !topology.has_profile() => false,
+            StalledReader => self.has(Maxmemory) || self.has(Cache),
+            // The servers would close the idle connections.
+            LeakedConnections => !self.has(IdleTimeout),
             AddNode => self.extra_servers < if topology == Topology::SmallCluster { 1 } else { 2 },
             RemoveNode => self.extra_servers > 0,
             AddShard => (is_by_hand || topology == Topology::Store) && !self.has_extra_shard,
             RemoveShard => self.has_extra_shard,
             MoveReplica | Rebalance => is_by_hand,
             ChangePassword => self.has(Password),
-            ChangeCertificate => self.has_tls(),
+            ChangeCertificate | ExpiredCertificates => self.has_tls(),
             ChangePersistence => !topology.has_profile(),
             // The day gives no machine with two nodes another address.
             NewAddress | NewAddresses if topology == Topology::StorePairs => false,
@@ -248,11 +254,13 @@ impl Model {
     pub(super) fn promise(&self, step: Step) -> Promise {
         let action = step.action;
         let restarts_a_server = matches!(action, Restart | RestartEach | Upgrade | SwitchDurable | ChangePersistence);
-        let stops_a_server = restarts_a_server || matches!(action, RemoveNode | ReplaceNode | RemoveShard);
+        let stops_a_server =
+            restarts_a_server || matches!(action, RollingRestart | RemoveNode | ReplaceNode | RemoveShard);
+        let kills = action == RollingRestart && step.is_quick();
         // durable.md: a CPU limit is a short interruption, which only delays replies.
-        let is_gentle = matches!(action, CpuLimit | SlowDisk)
+        let is_gentle = matches!(action, CpuLimit | SlowDisk | SlowDisks | SlowCommand | StalledReader)
             || action == HungDisk && self.is_about_sentinels(step)
-            || !action.is_accident() && !matches!(action, RestartAll | Restore);
+            || !action.is_accident() && !kills && !matches!(action, RestartAll | Restore);
         // durable.md: with only two servers, writes wait while one of them has the directive and the other does not.
         let stops_writes = action == SwitchDurable && !self.has_three_copies();
         Promise {
@@ -270,6 +278,18 @@ impl Model {
             may_refuse: !self.topology.is_cluster() && (self.has(Users) || self.has_foreign_servers()),
             // differences/commands.md: only Quorate notices the cursor of another process.
             may_break_scans: self.has_foreign_servers(),
+        }
+    }
+
+    /// production.md: the events that a step must not cause in a store.
+    pub(super) fn needless_upheavals(&self, step: Step) -> &'static [Upheaval] {
+        const ALL: &[Upheaval] = &[Upheaval::Failover, Upheaval::Readmission, Upheaval::FullSync];
+        match step.action {
+            _ if !self.topology.has_profile() || step.accident.is_some() => &[],
+            SlowDisks | SlowCommand => ALL,
+            SlowDisk if !step.is_quick() => ALL,
+            RollingRestart => &[Upheaval::FullSync],
+            _ => &[],
         }
     }
 
@@ -365,6 +385,8 @@ mod tests {
             ("sentinel durable restart+kill", Loss::Nothing),
             ("two-nodes durable restart+kill", Loss::Everything),
             ("two-nodes durable handover+kill", Loss::Nothing),
+            ("store durable,always,voting-replicas,plain-client rolling-restart+destroy", Loss::Nothing),
+            ("store durable,always,voting-replicas,plain-client full-disks+destroy", Loss::Nothing),
             ("cluster durable,always kill-all+lose-data", Loss::Nothing),
         ] {
             assert_eq!(promise(day).loss, loss, "{day}");
@@ -401,6 +423,7 @@ mod tests {
             "cluster - add-shard,add-shard",
             "cluster some-released upgrade,upgrade",
             "sentinel - kill+kill",
+            "cluster durable,always full-disks",
         ] {
             assert!(day.parse::<Day>().is_err(), "{day}");
         }

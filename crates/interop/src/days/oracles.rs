@@ -32,6 +32,10 @@ pub enum Oracle {
     Status,
     /// While `quorate status` reports health, writes go on without any one machine.
     Survival,
+    /// During a shared or partial fault, a store serves the requests that the fault leaves possible.
+    Service,
+    /// Shared slowness changes no role and no sync set, and a restart needs no full sync.
+    Stability,
     /// No process crashes, and none grows without bounds.
     Process,
     /// A cache evicts only what its writes need, and `maxmemory` bounds its resident memory.
@@ -120,6 +124,34 @@ pub(super) fn disturbance(promise: Promise, notices: &BTreeMap<Notice, usize>) -
     let seen = notices.iter().filter(|(notice, _)| !is_allowed(notice));
     let seen: Vec<String> = seen.take(4).map(|(notice, count)| format!("{count} × {notice:?}")).collect();
     violated(Oracle::Disturbance, format!("clients saw {}", seen.join(", "))).filter(|_| !seen.is_empty())
+}
+
+/// An event that leaves a shard with fewer copies for a while.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Upheaval {
+    Failover,
+    /// A server that was outside of the sync set is a member again.
+    Readmission,
+    FullSync,
+}
+
+impl Upheaval {
+    /// Logs outlast a restart, and counters don't.
+    pub(super) fn log_line(self) -> &'static str {
+        match self {
+            Upheaval::Failover => "Failover election won",
+            Upheaval::Readmission => "is in the sync set from now on",
+            Upheaval::FullSync => "Full resync from master",
+        }
+    }
+}
+
+/// Judges how often a step has caused an event that it must not cause.
+pub(super) fn stability(upheaval: Upheaval, count: usize) -> Option<Violation> {
+    if count == 0 {
+        return None;
+    }
+    violated(Oracle::Stability, format!("the step has caused {count} × {upheaval:?}"))
 }
 
 /// Finds the numbers that are in only one of two sets, which transactions change together.

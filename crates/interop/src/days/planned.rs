@@ -272,6 +272,10 @@ impl Site {
     /// tls.md: replaces the files, and sets the directives again.
     pub(super) fn change_certificate(&mut self) -> Done {
         self.issue_certificate()?;
+        self.reload_certificate()
+    }
+
+    pub(super) fn reload_certificate(&mut self) -> Done {
         let certificate = self.file("node.crt");
         let key = self.file("node.key");
         let line = format!("CONFIG SET tls-cert-file {} tls-key-file {}", certificate.display(), key.display());

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::day::{Action, Day, Setting, Step};
 use super::model::Loss;
 use super::offsite::Plan;
-use super::oracles::{Oracle, Violation};
+use super::oracles::{self, Oracle, Violation};
 use super::site::{Builds, Done, Site};
 use crate::Shared;
 use crate::traffic::Crew;
@@ -165,7 +165,10 @@ fn take(site: &mut Site, step: Step, day: &Day) -> Done {
         || step.action == Action::Restore
         || promise.loss == Loss::Everything;
     site.schedule_kills(step);
-    act(site, step)?;
+    act_and_judge_stability(site, step)?;
+    if step.destroys() {
+        site.replace_destroyed()?;
+    }
     site.model = after;
     // Clients must not notice a planned step, so there the cut comes afterwards.
     let mut is_cut_due = site.model.topology.has_profile();
@@ -200,6 +203,20 @@ fn secure(site: &mut Site) -> Done {
     site.sleep(if site.model.has(Setting::Everysec) { Duration::from_millis(2100) } else { Duration::ZERO })
 }
 
+fn act_and_judge_stability(site: &mut Site, step: Step) -> Done {
+    let upheavals = site.model.needless_upheavals(step);
+    let counts: Vec<usize> = upheavals.iter().map(|upheaval| site.count(*upheaval)).collect::<Done<_>>()?;
+    act(site, step)?;
+    if !upheavals.is_empty() {
+        site.heal()?;
+    }
+    for (upheaval, before) in upheavals.iter().zip(counts) {
+        let caused = site.count(*upheaval)? - before;
+        site.violations.extend(oracles::stability(*upheaval, caused));
+    }
+    Ok(())
+}
+
 fn act(site: &mut Site, step: Step) -> Done {
     let victim = (step.accident == Some(Action::LoseData)).then(|| site.target(step, true)).transpose()?;
     site.is_outage = step.action == Action::Outage || victim.is_some() && !site.deployment.sentinels().is_empty();
@@ -228,6 +245,15 @@ fn act(site: &mut Site, step: Step) -> Done {
         Action::SlowDisk => site.slow_disk(step),
         Action::HungDisk => site.hang_disk(step),
         Action::WrongClock => site.wrong_clock(step),
+        Action::Destroy => site.schedule_destruction(step, Duration::ZERO),
+        Action::FullDisks => site.fill_disks(step),
+        Action::SlowDisks => site.slow_disks(step),
+        Action::SlowCommand => site.slow_command(step),
+        Action::BlockedPort => site.block_port(step),
+        Action::StalledReader => site.stall_reader(step),
+        Action::LeakedConnections => site.leak_connections(step),
+        Action::ExpiredCertificates => site.expire_certificates(step),
+        Action::RollingRestart => site.restart_by_readiness(step),
         Action::Kill
         | Action::Pause
         | Action::LoseData

@@ -11,12 +11,13 @@ use quorate_client::Reply;
 use rustix::process::Signal;
 
 use super::clients::Clients;
-use super::day::{Day, Setting, Step, Target};
+use super::day::{Action, Day, Setting, Step, Target};
+use super::destruction::Destruction;
 use super::directives::{ADMIN, Process, SENTINEL_PASSWORD};
 use super::model::{Model, spare_hosts};
 use super::oracles::{Oracle, Violation};
 use super::services::Services;
-use crate::certificates::Authority;
+use crate::certificates::{Authority, local_names};
 use crate::harness::Topology;
 use crate::harness::deployment::{Deployment, Layout, Program, Role};
 use crate::harness::fault::Fault;
@@ -66,6 +67,7 @@ pub(super) struct Site {
     pub(super) password: String,
     authority: Option<Authority>,
     pub(super) interruption: Option<Interruption>,
+    pub(super) destruction: Destruction,
     /// Whether the present step has had an accident. Then the operator may promote a replica.
     pub(super) has_accident: bool,
     /// Whether that accident came in the middle of the step. Then the operator may repeat a command.
@@ -94,7 +96,7 @@ impl Site {
             [(Setting::Delay, 5), (Setting::LongDelay, 60)].into_iter().find(|(setting, _)| model.has(*setting));
         let layout = Layout {
             is_durable: model.has(Setting::Durable),
-            has_disks: day.has_action(super::Action::PowerLoss) || day.has_action(super::Action::FullDisk),
+            has_disks: [Action::PowerLoss, Action::FullDisk, Action::FullDisks].iter().any(|it| day.has_action(*it)),
             has_names: model.has(Setting::Names),
             has_ipv6: model.has(Setting::Ipv6),
             failover_timeout: 3 * NODE_TIMEOUT,
@@ -113,6 +115,7 @@ impl Site {
             builds: builds.clone(),
             password: "first-password".to_owned(),
             interruption: None,
+            destruction: Destruction::None,
             has_accident: false,
             was_interrupted: false,
             is_outage: false,
@@ -180,14 +183,20 @@ impl Site {
 
     /// Replaces the files of the certificate, if the day has TLS.
     pub(super) fn issue_certificate(&self) -> Result<(), String> {
+        self.copy_certificates(None)?;
+        self.deployment.directory.lock().tls = self.authority.as_ref().map(|authority| authority.client(Some("node")));
+        Ok(())
+    }
+
+    /// Like [`Site::issue_certificate`], but the clients keep theirs. Without a `life`, the certificates last for centuries.
+    pub(super) fn copy_certificates(&self, life: Option<Duration>) -> Result<(), String> {
         let Some(authority) = &self.authority else { return Ok(()) };
-        authority.issue("node");
+        authority.issue_with_life("node", local_names(), life);
         let names = vec![self.deployment.name(self.deployment.client_host())];
-        authority.issue_for("link", names);
+        authority.issue_with_life("link", names, life);
         for name in ["ca.crt", "node.crt", "node.key", "link.crt", "link.key"] {
             fs::copy(authority.file(name), self.file(name)).map_err(|error| format!("{name}: {error}"))?;
         }
-        self.deployment.directory.lock().tls = Some(authority.client(Some("node")));
         Ok(())
     }
 
@@ -293,11 +302,12 @@ impl Site {
             self.deployment.hosts.signal(*host, Signal::TERM).map(drop)?;
         }
         let deadline = Instant::now() + WAIT_MAX;
-        for host in hosts {
+        'hosts: for host in hosts {
             self.note(format!("ended {host}"));
             let status = loop {
                 match self.deployment.hosts.take_exit(*host) {
                     Some(status) => break status,
+                    None if self.destroyed().contains(host) => continue 'hosts,
                     None if Instant::now() > deadline => return Err(format!("host {host} ignores SIGTERM").into()),
                     None => self.sleep(LOOK_PAUSE / 10)?,
                 }
@@ -310,10 +320,11 @@ impl Site {
         Ok(())
     }
 
-    /// Sleeps, and lets the interruption and the kills of services begin or end if they are due.
+    /// Sleeps, and lets the interruption, the destruction and the kills of services begin or end if they are due.
     pub(super) fn sleep(&mut self, time: Duration) -> Done {
         std::thread::sleep(time);
         self.tend_services()?;
+        self.destroy_if_due()?;
         let now = Instant::now();
         match &mut self.interruption {
             Some(accident) if accident.ends.is_none() && now >= accident.begins => {

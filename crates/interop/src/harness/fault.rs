@@ -31,6 +31,8 @@ pub(crate) enum Fault {
     Cut(Ends),
     /// This percentage of the packets is lost.
     Lossy(Ends, u32),
+    /// The packets for this TCP port are lost.
+    BlockedPort(Ends, u16),
     /// Each fsync takes 80 ms longer.
     SlowDisk(usize),
     /// No fsync ends.
@@ -87,6 +89,7 @@ impl Deployment {
             }
             Fault::Cut(ends) => return self.hosts.lan.cut(ends),
             Fault::Lossy(ends, percent) => return self.hosts.lan.add_loss(ends, *percent),
+            Fault::BlockedPort(ends, port) => return self.hosts.lan.block_port(ends, *port),
             Fault::HungDisk(host) => self.hosts.hardware.slow_disk(*host, HUNG_SYNC)?,
             Fault::SlowDisk(host) => self.hosts.hardware.slow_disk(*host, SLOW_SYNC)?,
             Fault::Throttle(host) => self.hosts.throttle(*host)?,
@@ -111,7 +114,7 @@ impl Deployment {
         match fault {
             Fault::Kill(host) => self.start_process(*host),
             Fault::PowerOff(hosts) => {
-                self.hosts.lan.mend(&cables(hosts, self.client_host()))?;
+                self.reconnect(hosts)?;
                 for host in hosts {
                     self.start_process(*host)?;
                 }
@@ -122,9 +125,30 @@ impl Deployment {
             Fault::FullDisk(host) => self.set_disk_full(*host, false),
             Fault::Cut(ends) => self.hosts.lan.mend(ends).map(drop),
             Fault::Lossy(ends, _) => self.hosts.lan.remove_loss(ends).map(drop),
+            Fault::BlockedPort(ends, _) => self.hosts.lan.unblock_port(ends).map(drop),
             Fault::SlowDisk(host) | Fault::HungDisk(host) => self.hosts.hardware.mend_disk(*host),
             Fault::Restart(_) | Fault::Block(_) | Fault::Clock(..) | Fault::Failover(_) | Fault::NewSentinels => Ok(()),
         }
+    }
+
+    /// Lets hosts vanish with their disks. No peer sees their connections close. [`Deployment::mend`] does not undo this.
+    pub(crate) fn destroy(&mut self, hosts: &[usize]) -> Result<(), String> {
+        for host in hosts.iter().filter(|host| self.hosts.pid(**host).is_some()) {
+            self.hosts.signal(*host, Signal::STOP).map(drop)?;
+        }
+        self.hosts.lan.cut(&cables(hosts, self.client_host()))?;
+        for host in hosts {
+            self.hosts.kill(*host);
+            self.remove_files(*host, |_| true)?;
+            self.damage.retain(|fault| *fault != Fault::FullDisk(*host));
+            self.hosts.hardware.boot(*host)?;
+        }
+        Ok(())
+    }
+
+    /// Mends the cables of hosts that were destroyed or switched off.
+    pub(crate) fn reconnect(&self, hosts: &[usize]) -> Result<(), String> {
+        self.hosts.lan.mend(&cables(hosts, self.client_host())).map(drop)
     }
 
     /// The fault that cuts a host off from all others, and from its clients.

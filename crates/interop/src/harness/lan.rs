@@ -207,6 +207,25 @@ impl Lan {
         self.at_each(ends, |end| format!("qdisc del dev {end} clsact\n"))
     }
 
+    /// Drops the TCP packets that the first host of each pair sends to this port of the second. The receiver drops them, so the
+    /// sender's kernel notices nothing.
+    pub(crate) fn block_port(&self, ends: &[(usize, usize)], port: u16) -> Result<Instant, String> {
+        // The offsets count from the beginning of the Ethernet frame.
+        let (family, protocol_at, port_at) =
+            if self.addresses[0].is_ipv4() { ("ip", 23, 36) } else { ("ipv6", 20, 56) };
+        // A BPF program: if the protocol is TCP (6) and the port matches, the packet is dropped (2), otherwise it passes (-1).
+        let program =
+            format!("6,48 0 0 {protocol_at},21 0 3 6,40 0 0 {port_at},21 0 1 {port},6 0 0 2,6 0 0 4294967295");
+        self.at_each(&reversed(ends), |end| {
+            format!("qdisc add dev {end} clsact\nfilter add dev {end} ingress protocol {family} bpf da bytecode '{program}'\n")
+        })
+    }
+
+    /// Undoes [`Lan::block_port`].
+    pub(crate) fn unblock_port(&self, ends: &[(usize, usize)]) -> Result<Instant, String> {
+        self.remove_loss(&reversed(ends))
+    }
+
     fn at_each(&self, ends: &[(usize, usize)], line: impl Fn(&str) -> String) -> Result<Instant, String> {
         let ends = ends.iter().map(|(from, to)| (self.machines[*from], self.machines[*to]));
         // Hosts may share a cable. The order must stay, because callers cut the clients off first.
@@ -264,6 +283,10 @@ fn remove_stale_namespaces() {
             let _ = run(&["ip", "netns", "del", &name], "");
         }
     }
+}
+
+fn reversed(ends: &[(usize, usize)]) -> Vec<(usize, usize)> {
+    ends.iter().map(|(from, to)| (*to, *from)).collect()
 }
 
 /// All pairs of hosts.

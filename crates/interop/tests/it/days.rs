@@ -51,6 +51,11 @@ fn a_store_gets_a_new_password_and_survives_a_host_whenever_status_says_so() {
     ends_well("store durable,always,password,voting-replicas,plain-client change-password:0,kill:0");
 }
 
+#[test]
+fn a_store_keeps_its_writes_if_a_host_is_destroyed_behind_a_blocked_port() {
+    ends_well("store durable,always,voting-replicas,plain-client blocked-port:0+destroy");
+}
+
 /// The standby and the restore have two shards, and the day ends with a switch.
 #[test]
 fn a_backup_and_a_standby_with_the_least_rights_follow_a_handover() {
@@ -107,7 +112,8 @@ fn the_days_that_follow_from_the_commit_end_well() {
     let topology = vec![Topology::Replication, Topology::Sentinel, Topology::Witness, Topology::Cluster];
     let mut without = vec![SomeReleased, AllReleased, SomeRedis, SomeValkey, LongDelay, SlowLoad];
     without.extend(Setting::value_variants().iter().filter(|setting| setting.is_pressure()));
-    let except = Action::value_variants().iter().copied().filter(|action| action.is_pressure()).collect();
+    let mut except = Action::value_variants().to_vec();
+    except.retain(|action| action.is_pressure() || action.needs_store());
     let restrictions = Restrictions { topology, without, except, steps: 1, ..Restrictions::default() };
     // An unpacked archive has no commit.
     let first = seed_of_commit().unwrap_or(0);

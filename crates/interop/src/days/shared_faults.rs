@@ -1,0 +1,198 @@
+//! Causes the faults that hit all hosts of a store at once, or only a part of one host. Checks what the store must do meanwhile.
+
+mod careless;
+mod rolling;
+mod slowness;
+
+use std::time::Duration;
+
+use quorate_client::{Client, Reply};
+
+use super::clients::LIMITS;
+use super::dataset::{TAGS, key};
+use super::day::Step;
+use super::oracles::{Oracle, Truth, Upheaval, Violation};
+use super::site::{Done, NODE_TIMEOUT, Site};
+use crate::harness::fault::Fault;
+use crate::router::{pipeline, words};
+
+/// The least duration of a fault. It is long enough for each kind of failover.
+const FAULT_TIME: Duration = NODE_TIMEOUT.saturating_mul(2);
+/// The time in which a machine may be destroyed. Its last part hits the store just when the fault ends.
+const DANGER_TIME: Duration = Duration::from_secs(5);
+/// The time that a store gets to adapt to a fault.
+const ADAPTATION_MAX: Duration = Duration::from_secs(15);
+/// The time that a certificate has left when the servers get it.
+const CERTIFICATE_LIFE: Duration = Duration::from_secs(5);
+/// The distance from the data port of a node to its bus port.
+const BUS_OFFSET: u16 = 10_000;
+
+/// The packets that a firewall drops, as seen from the host of the step.
+#[derive(Clone, Copy)]
+enum Direction {
+    FromAll,
+    FromOne,
+    ToAll,
+}
+
+/// Sends a request for each tag. An error among the replies is a failure.
+fn ask_each_tag(client: &mut Client, host: usize, line: impl Fn(usize) -> String) -> Result<(), String> {
+    let requests = Vec::from_iter((0..TAGS.len()).map(line).map(words));
+    let replies = pipeline(client, &requests).map_err(|error| format!("host {host} does not answer: {error}"))?;
+    replies.iter().find_map(Reply::error).map_or(Ok(()), |error| Err(format!("host {host} answers {error}")))
+}
+
+fn read(tag: usize) -> String {
+    format!("GET {}", key(tag, "plain1"))
+}
+
+fn write(tag: usize) -> String {
+    format!("SET {} 1", key(tag, "probe"))
+}
+
+impl Site {
+    /// Connects from the clients' host.
+    fn connect(&self, address: std::net::SocketAddr) -> Result<Client, String> {
+        let directory = self.deployment.directory.get();
+        let connect = || directory.connect(address, LIMITS);
+        let connected = self.deployment.hosts.lan.within(self.deployment.client_host(), connect)?;
+        connected.map_err(|error| format!("can't connect to {address}: {error}"))
+    }
+
+    fn connect_plain(&self, host: usize) -> Result<Client, String> {
+        self.connect(self.deployment.plain_address(host))
+    }
+
+    /// Connects to a primary, and finds a tag that it serves.
+    fn connect_primary(&mut self, step: Step) -> Done<(Client, usize)> {
+        self.wait("a primary answers", |site| {
+            let host = site.primary(step).map_err(|violation| violation.text)?;
+            let tag = (0..TAGS.len()).find(|tag| site.deployment.say(host, &read(*tag)).is_ok());
+            let tag = tag.ok_or_else(|| format!("host {host} serves no tag"))?;
+            Ok((site.connect(site.deployment.address(host))?, tag))
+        })
+    }
+
+    /// Checks that the plain port of each of these hosts takes writes for all shards.
+    pub(super) fn check_writes(&self, hosts: &[usize]) -> Result<(), String> {
+        for host in hosts {
+            ask_each_tag(&mut self.connect_plain(*host)?, *host, write)?;
+        }
+        Ok(())
+    }
+
+    fn check_reads(&self) -> Result<(), String> {
+        for host in self.survivors() {
+            ask_each_tag(&mut self.connect_plain(host)?, host, read)?;
+        }
+        Ok(())
+    }
+
+    /// Lets a fault last. A machine may be destroyed meanwhile.
+    fn hold(&mut self, time: Duration) -> Done {
+        const TICK: Duration = Duration::from_millis(20);
+        self.note(format!("sleep {}", time.as_secs_f32()));
+        for _ in 0..time.as_millis() / TICK.as_millis() {
+            self.sleep(TICK)?;
+        }
+        Ok(())
+    }
+
+    /// Notes a violation unless `check` succeeds soon.
+    fn demand(&mut self, what: &str, check: impl FnMut(&Site) -> Result<(), String>) -> Done {
+        match self.wait_for(ADAPTATION_MAX, what, check) {
+            Err(Violation { oracle: Oracle::Healing, text }) => {
+                self.violations.push(Violation { oracle: Oracle::Service, text });
+                Ok(())
+            }
+            done => done,
+        }
+    }
+
+    /// Like [`Site::demand`], until a machine is destroyed. With two faults at once, a store only has to keep its data.
+    fn demand_of_all_hosts(&mut self, what: &str, check: impl Fn(&Site) -> Result<(), String>) -> Done {
+        self.demand(what, |site| if site.destroyed().is_empty() { check(site) } else { Ok(()) })
+    }
+
+    fn demand_report(&mut self, flaw: &str) -> Done {
+        if self.destroyed().is_empty() {
+            let entries = self.deployment.endpoints(&self.deployment.servers());
+            let violation = self.await_status(Truth::Broken(flaw), &entries)?;
+            self.violations.extend(violation);
+        }
+        Ok(())
+    }
+
+    /// Counts an event in the logs of all hosts.
+    pub(super) fn count(&self, upheaval: Upheaval) -> Done<usize> {
+        let line = upheaval.log_line();
+        let logs = (0..self.deployment.client_host()).map(|host| self.deployment.hosts.log(host));
+        match logs.map(|log| log.matches(line).count()).sum() {
+            // The first start of each store has the other events.
+            0 if upheaval != Upheaval::Failover => {
+                Err(format!("no log has {line:?}; correct Upheaval::log_line").into())
+            }
+            count => Ok(count),
+        }
+    }
+
+    /// persistence.md: with full disks, a store refuses writes and serves reads. The operator only makes room.
+    pub(super) fn fill_disks(&mut self, step: Step) -> Done {
+        let gateway = self.target(step, true)?;
+        self.schedule_destruction(step, DANGER_TIME)?;
+        for host in step.rotate(self.deployment.servers()) {
+            self.deployment.cause(&Fault::FullDisk(host))?;
+        }
+        // Small writes still fit into the last block of a file.
+        let large = ["SET".to_owned(), key(0, "filling"), "x".repeat(200_000)];
+        self.demand_of_all_hosts("full disks refuse writes", |site| match site.connect_plain(gateway)?.call(&large) {
+            Ok(Reply::Error(_)) => Ok(()),
+            other => Err(format!("a write gets {other:?}")),
+        })?;
+        self.hold(FAULT_TIME)?;
+        self.demand_of_all_hosts("full disks serve reads", Site::check_reads)?;
+        self.demand_report("all disks are full")?;
+        Ok(self.deployment.mend()?)
+    }
+
+    /// A firewall between the hosts drops the packets for the data port or the bus port, in one direction.
+    pub(super) fn block_port(&mut self, step: Step) -> Done {
+        use Direction::*;
+        let host = self.target(step, true)?;
+        let port = self.deployment.address(host).port() + if step.is_quick() { BUS_OFFSET } else { 0 };
+        self.schedule_destruction(step, DANGER_TIME)?;
+        let lan = &self.deployment.hosts.lan;
+        let mut bystanders = step.rotate(self.deployment.servers());
+        bystanders.retain(|other| lan.machine(*other) != lan.machine(host));
+        let ends = match step.choose(&[FromAll, ToAll, FromOne]).unwrap_or(FromAll) {
+            FromAll => Vec::from_iter(bystanders.iter().map(|other| (*other, host))),
+            ToAll => Vec::from_iter(bystanders.iter().map(|other| (host, *other))),
+            FromOne => {
+                let sender = bystanders[0];
+                bystanders.retain(|other| lan.machine(*other) != lan.machine(sender));
+                vec![(sender, host)]
+            }
+        };
+        let flaw = format!("port {port} is blocked for the senders and receivers {ends:?}");
+        self.deployment.cause(&Fault::BlockedPort(ends, port))?;
+        self.hold(FAULT_TIME)?;
+        self.demand_of_all_hosts(&format!("writes go on while {flaw}"), |site| site.check_writes(&bystanders))?;
+        self.demand_report(&flaw)?;
+        Ok(self.deployment.mend()?)
+    }
+
+    /// tls.md: all certificates expire. The operator then copies new files, and does nothing else.
+    pub(super) fn expire_certificates(&mut self, step: Step) -> Done {
+        self.schedule_destruction(step, CERTIFICATE_LIFE + FAULT_TIME)?;
+        self.note(format!("# Left out: the certificates expire in {CERTIFICATE_LIFE:?}, and are replaced later."));
+        self.copy_certificates(Some(CERTIFICATE_LIFE))?;
+        // This only prepares the fault: the servers must use these files before they expire.
+        self.reload_certificate()?;
+        self.hold(CERTIFICATE_LIFE + NODE_TIMEOUT)?;
+        if let Some(host) = self.survivors().into_iter().find(|host| self.connect_plain(*host).is_ok()) {
+            return Err(format!("the certificate of host {host} has not expired").into());
+        }
+        self.issue_certificate()?;
+        self.wait("the servers use the new certificates", Site::check_reads)
+    }
+}

@@ -1,0 +1,92 @@
+//! Makes all servers of a shard equally slow.
+
+use std::time::{Duration, Instant};
+
+use quorate_client::Client;
+
+use super::{DANGER_TIME, FAULT_TIME};
+use crate::days::dataset::key;
+use crate::days::day::Step;
+use crate::days::site::{Done, NODE_TIMEOUT, Site};
+use crate::router::words;
+
+/// The least time until the reply to a slow write. The primary needs one half, and then the replicas need the other.
+const SLOW_REPLY: Duration = Duration::from_millis(800);
+/// The most sources of a slow union.
+const SOURCES_MAX: usize = 100_000;
+
+impl Site {
+    pub(in crate::days) fn slow_disks(&mut self, step: Step) -> Done {
+        let hosts = self.deployment.all();
+        self.schedule_destruction(step, DANGER_TIME)?;
+        self.delay_syncs(&hosts, Duration::from_millis(if step.is_quick() { 200 } else { 400 }))?;
+        self.hold(FAULT_TIME)?;
+        self.delay_syncs(&hosts, Duration::ZERO)
+    }
+
+    pub(in crate::days) fn slow_command(&mut self, step: Step) -> Done {
+        if step.is_quick() { self.compute_unions(step) } else { self.sleep_in_turn(step) }
+    }
+
+    /// Sends ever larger unions, until one is slow on this machine and with this build.
+    fn compute_unions(&mut self, step: Step) -> Done {
+        let (client, tag) = self.connect_primary(step)?;
+        let clients = &mut [client];
+        let source = key(tag, "ranks");
+        let script = "for i = 1, 2000 do redis.call('ZADD', KEYS[1], i, i) end";
+        self.note(format!("# Left out: a ZUNIONSTORE that takes {SLOW_REPLY:?}."));
+        self.call_together(clients, &["EVAL", script, "1", &source].map(str::to_owned))?;
+        self.schedule_destruction(step, 2 * SLOW_REPLY)?;
+        let mut count = 8;
+        while count <= SOURCES_MAX {
+            let sources = format!(" {source}").repeat(count);
+            let begun = Instant::now();
+            self.call_together(clients, &words(format!("ZUNIONSTORE {} {count}{sources}", key(tag, "union"))))?;
+            if begun.elapsed() >= SLOW_REPLY || !self.destroyed().is_empty() {
+                return Ok(());
+            }
+            count *= if begun.elapsed() < SLOW_REPLY / 3 { 4 } else { 2 };
+        }
+        Err("no union is slow; choose another command".to_owned().into())
+    }
+
+    /// Stands for a longer write, without its processor time: it stops the primary, and then all replicas.
+    fn sleep_in_turn(&mut self, step: Step) -> Done {
+        let (primary, replicas) = step.rotate(Vec::from_iter(self.heal()?)).remove(0);
+        let time = step.choose(&[NODE_TIMEOUT / 4, NODE_TIMEOUT * 3 / 4]).unwrap_or_default();
+        let line = format!("DEBUG SLEEP {}", time.as_secs_f32());
+        self.schedule_destruction(step, 2 * time)?;
+        for hosts in [vec![primary], replicas] {
+            let mut clients = Vec::new();
+            for host in hosts.into_iter().filter(|host| !self.destroyed().contains(host)) {
+                self.note(format!("cli {host} {line} &"));
+                clients.push(self.connect(self.deployment.address(host))?);
+            }
+            self.note("wait $!");
+            self.call_together(&mut clients, &words(&line))?;
+        }
+        Ok(())
+    }
+
+    /// Sends a request on all connections at once. Waits until all have succeeded, or a machine is destroyed.
+    fn call_together(&mut self, clients: &mut [Client], request: &[String]) -> Done {
+        let failed = |why: String| format!("{} fails: {why}", request[0]);
+        let deadline = Instant::now() + super::ADAPTATION_MAX;
+        for client in &mut *clients {
+            client.push(request);
+            client.flush().map_err(|error| failed(error.to_string()))?;
+        }
+        for client in clients {
+            while self.destroyed().is_empty() {
+                let reply = client.receive_within(Duration::from_millis(10));
+                match reply.map_err(|error| failed(error.to_string()))?.map(|reply| reply.error()) {
+                    Some(None) => break,
+                    Some(Some(error)) => return Err(failed(error).into()),
+                    None if Instant::now() > deadline => return Err(failed("no reply".to_owned()).into()),
+                    None => self.sleep(Duration::ZERO)?,
+                }
+            }
+        }
+        Ok(())
+    }
+}
