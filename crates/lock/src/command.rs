@@ -18,7 +18,15 @@ use crate::{CANNOT_RUN, LOST, NOT_ACQUIRED, NOT_FOUND, Outcome, Run, complain};
 
 pub(crate) async fn run(run: &Run) -> Outcome {
     let redlock = run.nodes.lock()?;
-    redlock.check().await?;
+    // Both wait for the same connections, so a silent server delays the start only once.
+    let (checked, evicting_servers) = tokio::join!(redlock.check(), redlock.evicting_servers());
+    checked?;
+    for address in evicting_servers {
+        eprintln!(
+            "quorate lock: warning: {address} may evict the lock when its memory is full, and grant it a second time. Set \
+             maxmemory-policy noeviction there"
+        );
+    }
     let request = redlock.request([run.resource.as_str()], run.ttl).fenced(true).fair(run.fair).wait(run.wait);
     let mut signals = Signals::catch()?;
     let mut asking = std::pin::pin!(request.extend_for(run.max_hold.max(run.ttl)).lock());

@@ -12,7 +12,10 @@ pub struct Token(String);
 impl Token {
     /// The token of one attempt. Each attempt has its own, so that remains of an earlier one are recognized.
     pub fn of(identity: u128, attempt: u32) -> Token {
-        Token(format!("{identity:032x}{attempt:08x}"))
+        // Quorate's servers know a lock by the four zeros, and don't evict it. So the attempt's upper half goes elsewhere.
+        let identity = identity ^ u128::from(attempt >> 16);
+        let attempt = attempt & 0xffff;
+        Token(format!("{identity:032x}0000{attempt:04x}"))
     }
 
     /// Parses a token from a server. `None` if the text is no token.

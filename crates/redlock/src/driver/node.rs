@@ -129,6 +129,15 @@ impl Node {
         reply.and_then(Value::extract_error).map_err(|error| wire::fault(&error))
     }
 
+    /// Whether the server reports a memory limit at which it may evict a held lock.
+    pub(crate) async fn may_evict(self: &Arc<Node>) -> bool {
+        let Ok(info) = self.query(redis::cmd("INFO").arg("memory")).await else { return false };
+        let has_limit = field(&info, "maxmemory").is_some_and(|bytes| bytes != "0");
+        let evicts = field(&info, "maxmemory_policy").is_some_and(|policy| policy != "noeviction");
+        let spares_locks = field(&info, "maxmemory_spares_locks").is_some_and(|word| word == "yes");
+        has_limit && evicts && !spares_locks
+    }
+
     /// Drops the connection after an error that makes it useless.
     fn note(&self, link: &Link, error: Option<&RedisError>) {
         if error.is_some_and(is_useless) {

@@ -101,6 +101,14 @@ impl RedLock {
         Ok(())
     }
 
+    /// The addresses of the servers whose `maxmemory-policy` may evict a held lock, which a second client could then get. Servers
+    /// that don't answer INFO are left out. Of a shard, only the primary is asked.
+    pub async fn evicting_servers(&self) -> Vec<String> {
+        let answers = join_all(self.nodes.all.iter().map(|node| node.may_evict())).await;
+        let named = self.addresses.iter().zip(answers);
+        named.filter(|(_, may_evict)| *may_evict).map(|(address, _)| address.clone()).collect()
+    }
+
     /// Acquires a lock on a resource. Waits for at most the time that the builder has set.
     ///
     /// # Errors
