@@ -21,6 +21,12 @@ impl Choice for Profile {
         &[("none", Profile::None), ("store", Profile::Store), ("cache", Profile::Cache)];
 }
 
+impl Config {
+    pub fn has_profile(&self) -> bool {
+        self.general.profile != Profile::None
+    }
+}
+
 type Defaults = &'static [(&'static str, &'static str)];
 
 const COMMON: Defaults = &[
@@ -54,6 +60,15 @@ const ENCRYPTED: Defaults = &[
 /// The part of the machine's memory for keys, in percent. The rest is for buffers, snapshots and the page cache.
 const MEMORY_SHARE: u64 = 60;
 
+/// The buffers of clients get a quarter of `maxmemory`, but this many bytes if the machine has them: large values must pass.
+const CLIENT_MEMORY_MIN: u64 = 256 << 20;
+
+/// The default of `maxmemory-clients`, in bytes. A `maxmemory` of 0 stands for its default.
+fn client_memory(maxmemory: u64, of_machine: u64) -> u64 {
+    let most = of_machine / 100 * MEMORY_SHARE / 4;
+    if maxmemory == 0 { most } else { most.min(CLIENT_MEMORY_MIN.max(maxmemory / 4)) }
+}
+
 /// The defaults that the profile of `config` changes. Some follow from its other directives.
 pub(crate) fn defaults(config: &Config) -> Vec<(&'static str, String)> {
     let own = match config.general.profile {
@@ -65,6 +80,9 @@ pub(crate) fn defaults(config: &Config) -> Vec<(&'static str, String)> {
     let mut all =
         Vec::from_iter([COMMON, own, ports].concat().into_iter().map(|(name, value)| (name, value.to_owned())));
     all.extend(machine::memory().map(|bytes| ("maxmemory", (bytes / 100 * MEMORY_SHARE).to_string())));
+    if let Some(bytes) = machine::memory() {
+        all.push(("maxmemory-clients", client_memory(config.memory.max, bytes).to_string()));
+    }
     // Several nodes can then share a machine, each with an address of its own.
     if let [only] = &config.network.bind[..]
         && let Ok(address) = only.to_string().parse::<IpAddr>()

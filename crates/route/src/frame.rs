@@ -28,6 +28,8 @@ pub struct Outbox {
     queues: BTreeMap<u64, Queue>,
     /// Bytes in `queues` that are not framed yet.
     queued: usize,
+    /// Bytes that the messages in `queues` have allocated.
+    allocated: usize,
     /// The stream whose piece was taken last.
     last: u64,
 }
@@ -51,11 +53,29 @@ impl Outbox {
             self.ready[start..start + HEADER].copy_from_slice(&header(stream, len, false));
             return;
         }
+        let message = self.take_message(start);
+        self.allocated += message.capacity();
+        self.queued += len;
+        self.queues.entry(stream).or_default().messages.push_back(message);
+    }
+
+    /// Removes the last message from `ready`, where its header begins at `start`. A huge message is never in memory twice.
+    fn take_message(&mut self, start: usize) -> Vec<u8> {
+        let len = self.ready.len() - start - HEADER;
+        if len > start.max(KEPT) {
+            let earlier_frames = self.ready[..start].to_vec();
+            let mut message = std::mem::replace(&mut self.ready, earlier_frames);
+            message.drain(..start + HEADER);
+            return message;
+        }
         let message = self.ready.split_off(start + HEADER);
         self.ready.truncate(start);
         self.ready.shrink_to(KEPT);
-        self.queued += len;
-        self.queues.entry(stream).or_default().messages.push_back(message);
+        message
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        self.ready.capacity() + self.allocated
     }
 
     /// Bytes that wait.
@@ -92,6 +112,7 @@ impl Outbox {
         *framed += len;
         if !has_more {
             *framed = 0;
+            self.allocated -= messages[0].capacity();
             messages.pop_front();
         }
         if messages.is_empty() {
@@ -117,6 +138,10 @@ pub struct Inbox {
 }
 
 impl Inbox {
+    pub fn heap_bytes(&self) -> usize {
+        self.bytes.capacity() + self.begun.values().map(Vec::capacity).sum::<usize>()
+    }
+
     /// Passes each whole message with its stream to `on_message`.
     ///
     /// # Errors

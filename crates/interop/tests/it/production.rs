@@ -1,6 +1,7 @@
 //! Tests `quorate init` and the deployment that it writes, with loopback addresses as hosts. `page.rs` follows docs/production.md.
 
 mod addresses;
+mod careless;
 mod certificates;
 mod copies;
 mod page;

@@ -13,6 +13,7 @@ pub mod plain;
 pub mod prefixes;
 pub mod registry;
 pub mod relay_state;
+pub mod reserve;
 pub mod sessions;
 pub mod subscriptions;
 pub mod tracking;

@@ -22,7 +22,7 @@ pub enum Mail {
     Adopt {
         socket: Socket,
         peer: Peer,
-        /// Its place among `maxclients`, if it needs one.
+        /// Its place among `maxclients`; `None` if it goes to the reserve.
         permit: Option<ConnectionPermit>,
         /// Error to send before the connection is closed. With TLS that is possible only after the handshake.
         refusal: Option<&'static str>,

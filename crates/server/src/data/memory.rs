@@ -9,6 +9,8 @@ pub mod active_expiry;
 pub mod client_memory;
 pub mod defrag;
 pub mod evict;
+pub mod held_locks;
+pub mod lasting;
 pub mod own_expiries;
 pub mod ttl_clock;
 
@@ -51,6 +53,10 @@ pub struct Memory {
     told: AtomicI64,
     /// Bytes in use besides, from the samples.
     besides: AtomicI64,
+    /// The part of `besides` that has lasted for a while; see [`lasting`].
+    lasting_besides: AtomicI64,
+    /// Bytes that network threads have set apart for the buffers of their clients; see [`Allowance`].
+    of_clients: AtomicU64,
     /// The last sample, to be compared with the next regular one.
     sampled: AtomicI64,
     /// Unsent invalidation messages at the last two samples, bytes.
@@ -79,6 +85,21 @@ impl Memory {
     pub fn used(&self) -> u64 {
         let sum = self.told.load(Ordering::Relaxed) + self.besides.load(Ordering::Relaxed);
         u64::try_from(sum).unwrap_or(0)
+    }
+
+    /// Bytes of clients' buffers that don't count for `maxmemory`.
+    pub fn of_clients(&self) -> u64 {
+        self.of_clients.load(Ordering::Acquire)
+    }
+
+    /// Bytes in use without the buffers of clients, and without replies that are being built.
+    pub fn without_clients(&self) -> u64 {
+        // An allowance rises before its memory is reported, and falls afterwards. So one of the two readings covers `told`.
+        let of_clients_before = self.of_clients();
+        let told = self.told.load(Ordering::Acquire);
+        let of_clients = self.of_clients().max(of_clients_before);
+        let besides = self.besides.load(Ordering::Relaxed).min(self.lasting_besides.load(Ordering::Relaxed));
+        u64::try_from(told + besides).unwrap_or(0).saturating_sub(of_clients)
     }
 
     /// The most memory that has been in use, bytes.
@@ -176,6 +197,38 @@ impl Memory {
     }
 }
 
+/// A network thread's part of [`Memory::of_clients`]. It changes in steps, so that the shared sum is rarely written.
+#[derive(Default)]
+pub struct Allowance {
+    bytes: u64,
+}
+
+impl Allowance {
+    const STEP: u64 = 32 << 10;
+
+    pub fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+
+    /// Call it before the thread reports memory that its clients have taken.
+    pub fn raise_to(&mut self, memory: &Memory, bytes: u64) {
+        if bytes > self.bytes {
+            let raised = bytes.next_multiple_of(Allowance::STEP);
+            memory.of_clients.fetch_add(raised - self.bytes, Ordering::Release);
+            self.bytes = raised;
+        }
+    }
+
+    /// Call it after the thread has reported memory that its clients have freed.
+    pub fn lower_to(&mut self, memory: &Memory, bytes: u64) {
+        let lowered = bytes.next_multiple_of(Allowance::STEP);
+        if lowered < self.bytes {
+            memory.of_clients.fetch_sub(self.bytes - lowered, Ordering::Release);
+            self.bytes = lowered;
+        }
+    }
+}
+
 /// A thread's own count. It can't be sent to another thread.
 pub struct Meter {
     counters: Option<Counters>,
@@ -217,7 +270,7 @@ impl Meter {
     pub fn tell(&mut self, memory: &Memory) {
         let untold = self.net() - self.told;
         self.told += untold;
-        memory.told.fetch_add(untold, Ordering::Relaxed);
+        memory.told.fetch_add(untold, Ordering::Release);
     }
 
     /// Reports the changes if they exceed `STEP`. Returns the bytes in use.
@@ -228,7 +281,7 @@ impl Meter {
             return memory.used().saturating_add_signed(untold);
         }
         self.told += untold;
-        memory.told.fetch_add(untold, Ordering::Relaxed);
+        memory.told.fetch_add(untold, Ordering::Release);
         memory.used()
     }
 }

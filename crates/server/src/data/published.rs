@@ -87,6 +87,9 @@ pub struct Published {
     pub output_limits: OutputLimits,
     /// Maximum memory of all clients together in bytes (`maxmemory-clients`).
     pub client_memory: Option<u64>,
+    /// The buffers of clients don't count for `maxmemory`, and a client's requests wait until it reads its replies. That is so with
+    /// a profile, unless nothing limits these buffers.
+    pub isolates_clients: bool,
     pub most_pending: MostPending,
     /// Whether none of the above can refuse a command of an authenticated client, as long as memory has room.
     pub gates_open: bool,
@@ -254,6 +257,7 @@ impl Published {
             timeout: 0,
             output_limits: OutputLimits::default(),
             client_memory: None,
+            isolates_clients: false,
             most_pending: MostPending { evictable: usize::MAX, protected: usize::MAX },
             gates_open: true,
             cluster: None,
@@ -339,6 +343,7 @@ impl Published {
         self.output_limits = OutputLimits { normal, replica, pubsub };
         let client_memory = config.clients.memory_max.bytes(config.memory.max);
         self.client_memory = client_memory.map(|limit| limit.max(CLIENT_MEMORY_MIN));
+        self.isolates_clients = config.has_profile() && self.client_memory.is_some();
         self.most_pending =
             MostPending { evictable: normal.at_once(self.client_memory), protected: normal.at_once(None) };
     }

@@ -14,6 +14,7 @@ use quorate_stdx::{Rng, UnixMs};
 
 use crate::data::mail::Mail;
 use crate::data::memory::evict::Room;
+use crate::data::memory::lasting::Lasting;
 use crate::data::published::{Loading, Role};
 use crate::data::push::tracking;
 use crate::data::request::blocked;
@@ -87,6 +88,7 @@ impl Upkeep {
     fn run(mut self) {
         let known = self.data.upkeep.set(std::thread::current());
         assert!(known.is_ok(), "the upkeep thread is started once");
+        let mut lasting = Lasting::default();
         let mut huge_pages = HugePages::ask_kernel();
         while !self.data.stopping.load(Ordering::Acquire) {
             let period = Duration::from_secs(1) / self.local.published.hz.max(1);
@@ -94,6 +96,7 @@ impl Upkeep {
             let began = Instant::now();
             self.local.meter.tell(&self.data.memory);
             let allocator = self.data.memory.sample_regularly(&self.data.trackers);
+            lasting.on_sample(&self.data);
             self.data.defrag.on_sample(self.local.published.memory.max, &allocator);
             huge_pages.follow(self.data.config.load().process.disables_huge_pages != Some(true), &allocator);
             self.data.migrations.close_idle();

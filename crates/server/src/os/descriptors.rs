@@ -72,6 +72,12 @@ pub fn is_for_clients(connection: &impl AsRawFd) -> bool {
     u64::from(connection.as_raw_fd().cast_unsigned()) < limit - SHORT_LIVED.min(limit / 4)
 }
 
+/// As [`is_for_clients`], but further descriptors must be left for nodes and tools that connect later.
+pub fn leaves_some_for_nodes(connection: &impl AsRawFd) -> bool {
+    let limit = limit();
+    u64::from(connection.as_raw_fd().cast_unsigned()) < limit - OF_THE_PLAIN_PORT.min(limit / 4)
+}
+
 /// Raises the limit on open files for `maxclients`. Returns the number of clients that fit.
 pub fn make_room_for_clients(config: &Config) -> u32 {
     let clients = config.clients.max;

@@ -38,9 +38,11 @@ pub(super) fn memory(lines: &mut Lines, subject: &Subject<'_>) {
     scripts(lines, server);
     lines.bytes("maxmemory", config.memory.max);
     lines.word("maxmemory_policy", config.memory.policy_word());
+    lines.word("maxmemory_spares_locks", "yes");
     fragmentation(lines, &allocator, used, resident);
     let excess = server.replog.excess_bytes(u64::MAX);
-    lines.field("mem_not_counted_for_evict", evict::uncounted(server, config.memory.max));
+    let uncounted = evict::uncounted(server, config.memory.max) + server.memory.of_clients();
+    lines.field("mem_not_counted_for_evict", uncounted);
     lines.field("mem_replication_backlog", server.replog.backlog().map_or(0, |_| replog));
     lines.field("mem_total_replication_buffers", replog);
     // The part of the log that is kept only because a replica has not read it yet.

@@ -111,7 +111,8 @@ fn check(cx: &Cx<'_, '_>, slots: &Slots, from: Option<Position>, entries: &[Entr
         ));
     }
     let limit = cx.local.published.memory.max;
-    let is_far_over_limit = limit > 0 && cx.data.memory.used() > limit + limit / 4;
+    let used = cx.data.memory.used().saturating_sub(cx.data.memory.of_clients());
+    let is_far_over_limit = limit > 0 && used > limit + limit / 4;
     // The source of a full cache evicts at its own limit, and its deletions must get through.
     let begins_with_write = matches!(entries, [Entry::Write { .. }, ..]);
     if is_far_over_limit && begins_with_write {

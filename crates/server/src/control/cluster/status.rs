@@ -58,7 +58,7 @@ fn disk_health(server: &Server) -> DiskHealth {
 }
 
 fn memory_use(server: &Server) -> MemoryUse {
-    let used = server.memory.used();
+    let used = server.memory.used().saturating_sub(server.memory.of_clients());
     let grown = used.saturating_sub(server.memory.at_start.load(Ordering::Relaxed));
     let backlog = server.replog.backlog().map_or(0, |held| held.end.0 - held.start.0);
     let dataset = if server.space.is_empty() { 0 } else { grown.saturating_sub(backlog) };

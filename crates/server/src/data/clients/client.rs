@@ -37,7 +37,7 @@ const NAME_OVERHEAD_BYTES: usize = 32;
 const UNCOUNTED_PARSER_BYTES: usize = 1 << 10;
 
 /// Bytes that the allocator takes for a buffer of this size: it has four size classes for each doubling.
-fn allocated(bytes: usize) -> usize {
+pub fn allocated(bytes: usize) -> usize {
     match bytes {
         0 => 0,
         1..=128 => bytes.next_multiple_of(16),
@@ -299,6 +299,8 @@ pub struct Session {
     pub peer: Peer,
     /// Its place among `maxclients`; `None` if it needs none.
     pub permit: Option<ConnectionPermit>,
+    /// It has come beyond `maxclients`; see `reserve.rs`.
+    pub is_in_reserve: bool,
     pub connected_at: Mono,
     /// When the server last read from it.
     pub active_at: Mono,
@@ -318,6 +320,8 @@ pub struct Session {
     pub queued_for_write: bool,
     /// The socket is full; epoll reports when it takes more.
     pub write_blocked: bool,
+    /// Requests in its input wait until it has read more replies; see `worker/pace.rs`.
+    pub is_paced: bool,
     pub output_excess: Excess,
     pub durability: Durability,
     /// The client has closed its side, which no further event will report. Its input and its socket may hold requests to run.
@@ -380,6 +384,8 @@ pub struct Session {
     pub node_login: NodeLogin,
     /// Bytes that it contributes to its thread's sum for `maxmemory-clients`.
     pub weighed_bytes: usize,
+    /// [`Session::buffer_bytes`] when it was weighed.
+    pub weighed_buffer_bytes: usize,
     pub traffic: Traffic,
     /// Commands since it connected.
     pub command_count: u64,
@@ -402,6 +408,11 @@ impl Session {
         matches!(self.node_login, NodeLogin::Open)
     }
 
+    /// Whether a node has logged in with the cluster's secret, or this process itself has made the connection.
+    pub fn is_superuser(&self) -> bool {
+        self.authenticated && self.user.is_none()
+    }
+
     /// Whether the client must log in first.
     #[inline]
     pub fn is_stranger(&self, published: &Published) -> bool {
@@ -413,6 +424,7 @@ impl Session {
             socket,
             peer,
             permit: None,
+            is_in_reserve: false,
             connected_at: now,
             active_at: now,
             input: Vec::new(),
@@ -424,6 +436,7 @@ impl Session {
             lent: Lent::default(),
             queued_for_write: false,
             write_blocked: false,
+            is_paced: false,
             output_excess: Excess::None,
             durability: Durability::default(),
             has_input_ended: false,
@@ -461,6 +474,7 @@ impl Session {
             spanning: None,
             node_login: NodeLogin::None,
             weighed_bytes: 0,
+            weighed_buffer_bytes: 0,
             traffic: Traffic::default(),
             command_count: 0,
         }
@@ -581,6 +595,13 @@ impl Session {
             + self.tracking.as_ref().map_or(0, |tracking| tracking.heap_bytes())
             + self.subscriptions.name_bytes()
             + self.subscriptions.len() * entry
+    }
+
+    /// The parts of its memory that can grow quickly, in bytes.
+    #[inline]
+    pub fn buffer_bytes(&self) -> usize {
+        let queued = self.transaction.as_ref().map_or(0, |transaction| transaction.bytes);
+        self.input.capacity() + self.out.capacity() + queued
     }
 
     /// The limits for its requests. They are lower before a login.

@@ -261,6 +261,8 @@ pub struct Guest {
     pub is_running_batch: bool,
     /// The current request was not done, and goes back to the gateway with the rest of the batch.
     pub stop: Option<Stop>,
+    /// The rest of the batch goes back to the gateway, because the replies so far are long.
+    pub is_cut_short: bool,
     /// Its input is a blocked request that runs again, and no longer the one that the gateway has sent.
     pub has_new_request: bool,
     /// The gateway has sent all sources of scripts that it has.

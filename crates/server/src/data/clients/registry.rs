@@ -2,16 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
 use crate::data::clients::client::{Client, ClientId};
+use crate::data::clients::reserve::Reserve;
 
 #[derive(Default)]
 pub struct Registry {
     clients: Mutex<BTreeMap<ClientId, Arc<Client>>>,
     last_id: AtomicU64,
+    /// Number of connections that count for `maxclients`.
+    pub permits_taken: Arc<AtomicUsize>,
+    pub reserve: Reserve,
     /// Number of accepted connections, including those that were then refused.
     pub accepted: AtomicU64,
     /// Number of refused connections.

@@ -42,6 +42,8 @@ use crate::data::users;
 
 /// An empty output buffer of a guest keeps at most this much memory, in bytes. A client may have a guest on each shard.
 const KEPT_BYTES: usize = 4 << 10;
+/// Replies up to this length may enter a full link, in bytes.
+const SHORT_REPLY_BYTES: usize = 64 << 10;
 
 /// Lets the steps of requests on several shards find what a guest watches and tracks now.
 fn announce(data: &Data, client: &Client, session: &Session) {
@@ -224,12 +226,14 @@ impl Worker {
 
     /// Moves the output of a guest to its link. Nothing holds that output back any more.
     pub(crate) fn pass_output_to_link(&mut self, client: &Arc<Client>) {
-        let Thread { data, presence, net, .. } = &mut self.thread;
+        let Thread { data, presence, local, net, .. } = &mut self.thread;
         let mut session = presence.session(client);
         let Session { plain, out, .. } = &mut *session;
         let Some(Plain::Guest(guest)) = plain.as_deref_mut() else { return };
         let Some(link) = net.links.incoming.get_mut(&guest.link) else { return };
-        if link.wire.is_full() {
+        // Short replies don't wait for the huge one of another client. Each guest has only one batch, which bounds them.
+        let may_overtake = out.len() <= SHORT_REPLY_BYTES && !guest.has_pushes && local.published.isolates_clients;
+        if link.wire.is_full() && !may_overtake {
             if !guest.is_stalled {
                 guest.is_stalled = true;
                 link.stalled_guests.push(client.id);
@@ -238,10 +242,12 @@ impl Worker {
         }
         link.wire.send(guest.stream, &Message::Output { has_pushes: guest.has_pushes, bytes: out });
         net.links.touched_guests.push(client.id);
-        session.traffic.bytes_out += session.out.len() as u64;
+        let passed_bytes = session.out.len();
+        session.traffic.bytes_out += passed_bytes as u64;
         session.out.clear();
         session.out.shrink_to(KEPT_BYTES);
         tracking::sent(data, &mut session);
+        self.note_passed_to_link(client, passed_bytes);
     }
 
     /// Tells the gateway if the batch of a guest has ended, and all of its replies are in the link.
@@ -253,11 +259,12 @@ impl Worker {
         let is_flushed = session.unsent_len() == 0 && session.durability.held.is_none() && session.closing.is_none();
         let db = session.db.0;
         let Some(guest) = session.guest_mut() else { return };
-        let has_ended = has_run || guest.stop.is_some();
+        let has_ended = has_run || guest.stop.is_some() || guest.is_cut_short;
         if !guest.is_running_batch || !has_ended || !is_flushed {
             return;
         }
         guest.is_running_batch = false;
+        guest.is_cut_short = false;
         let link = guest.link;
         let stream = guest.stream;
         let has_new_request = guest.has_new_request;

@@ -371,6 +371,14 @@ impl Links {
         }
     }
 
+    /// Memory of the requests and replies on their way, in bytes.
+    pub fn heap_bytes(&self) -> usize {
+        let outgoing: usize = self.outgoing.iter().map(|link| link.wire.heap_bytes()).sum();
+        let incoming: usize = self.incoming.values().map(|link| link.wire.heap_bytes()).sum();
+        let arrived: usize = self.arrived_messages.iter().map(|arrived| arrived.message.len()).sum();
+        outgoing + incoming + arrived
+    }
+
     /// Whether the next turn must follow at once.
     pub fn has_work(&self) -> bool {
         let has_room = |link: &Incoming| !link.stalled_guests.is_empty() && !link.wire.is_full();

@@ -129,6 +129,8 @@ impl Gateway<'_> {
                 }
             }
             Some(_) => scatter.must_wait = true,
+            // The owner has paused after long replies. The other requests have not waited in vain.
+            None if !share.unanswered.is_empty() => scatter.began_at = self.now,
             None => {}
         }
         self.go_on_scattered(scatter);

@@ -72,6 +72,7 @@ impl Worker {
         if is_due || links.has_link_changed || links.topology.have_keys_moved {
             self.sweep_links(is_due);
         }
+        self.weigh_links();
         self.run_fronts();
         self.run_guests();
     }
@@ -129,6 +130,7 @@ impl Worker {
         let answer_to_ping =
             || Message::End(End { stop: guest::stop_unless_leading(data, published), ..End::default() });
         links.read_incoming(answer_to_ping);
+        self.weigh_links();
         while let Some(Arrived { link, stream, message }) = self.thread.net.links.arrived_messages.pop_front() {
             if self.on_gateway(link, stream, &message) == Err(Malformed) {
                 log::warning("Closing a link for the plain port: the gateway has sent an invalid message");
@@ -225,6 +227,7 @@ impl Worker {
         let front = outgoing[link].fronts.get(&stream).copied();
         let Some(client) = front.and_then(|id| self.thread.client(id)) else { return Ok(()) };
         let handled = gateway::with(&mut self.thread, &client, |gateway| gateway.on_message(stream, message));
+        self.note_weight(&client);
         self.queue_write(&client);
         handled.unwrap_or(Ok(()))
     }

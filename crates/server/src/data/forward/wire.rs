@@ -30,6 +30,11 @@ impl Wire {
         self.outbox.send(stream, |out| message.encode(out));
     }
 
+    pub fn heap_bytes(&self) -> usize {
+        let unsent = self.link.as_ref().map_or(0, |link| link.output.capacity());
+        self.inbox.heap_bytes() + self.outbox.heap_bytes() + unsent
+    }
+
     pub fn is_full(&self) -> bool {
         self.outbox.len() >= FULL_BYTES
     }

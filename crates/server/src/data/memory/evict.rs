@@ -8,6 +8,8 @@
 //! Eviction answers only memory that it can free. An evicted key also takes memory: its copy for a snapshot, its DEL in
 //! the log, its invalidation messages. If that counted, each eviction would cause the next one, until no key is left.
 //! [`uncounted`] lists such memory. For the same reason, the number of bytes to free is decided once, at the beginning.
+//!
+//! No policy evicts a held lock or its fencing counter ([`held_locks`]).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -18,7 +20,7 @@ use quorate_config::Policy;
 use quorate_keyspace::{Db, Locker, Place, Record, Scope, SlotSet};
 use quorate_stdx::UnixMs;
 
-use crate::data::memory::Meter;
+use crate::data::memory::{Meter, held_locks};
 use crate::data::published::{Published, Role};
 use crate::data::push::pubsub;
 use crate::data::push::tracking;
@@ -33,6 +35,8 @@ const BATCH: usize = 16;
 const SHARED_BY: usize = 4;
 /// Draws without a victim before giving up.
 const DRAWS_MAX: usize = 64;
+/// A draw that finds only locks is repeated with four times the samples, up to this many.
+const SAMPLES_MAX: usize = 4096;
 /// The part of the limit that may be evicted before the allocator has to confirm the memory in use.
 const UNCHECKED_PART: u64 = 50;
 /// Least time between two such checks. Each takes some tens of microseconds.
@@ -118,6 +122,8 @@ struct Candidate {
     key: Box<[u8]>,
     /// Where the entry was. That tells candidates apart more quickly than their keys, which often begin alike.
     address: usize,
+    /// The value of a fencing counter at a time before its lock was found free. Each new holder raises it.
+    fence: Option<i64>,
 }
 
 impl Evictor {
@@ -163,6 +169,10 @@ pub fn make_room(data: &Data, locker: &mut Locker, caller: &mut Caller<'_>, scop
     }
     // While writes wait, nothing may change: the next primary must catch up. Commands that need memory wait too.
     if published.role == Role::Primary && published.pauses_writes() {
+        return Room::Enough;
+    }
+    // With its clients' buffers, a full cache is always over the limit. Its readers must not queue for the mutex.
+    if published.isolates_clients && data.memory.without_clients() <= published.memory.max {
         return Room::Enough;
     }
     let mut state = data.evictor.state.lock();
@@ -228,7 +238,11 @@ pub fn uncounted(data: &Data, maxmemory: u64) -> u64 {
 /// Bytes in use over the limit.
 fn excess(data: &Data, caller: &mut Caller<'_>) -> u64 {
     let uncounted = uncounted(data, caller.published.memory.max);
-    caller.meter.used(&data.memory).saturating_sub(uncounted).saturating_sub(caller.published.memory.max)
+    let mut used = caller.meter.used(&data.memory);
+    if caller.published.isolates_clients {
+        used = data.memory.without_clients();
+    }
+    used.saturating_sub(uncounted).saturating_sub(caller.published.memory.max)
 }
 
 /// As [`excess`], but asks the allocator before much is evicted. Background threads free the uncounted memory without a
@@ -256,13 +270,19 @@ fn evict_one(
 ) -> Option<usize> {
     let (among, by) = meaning(caller.published.memory.policy)?;
     // For a random choice, one entry is as good as the best of many.
-    let samples = if by == By::Random { 1 } else { caller.published.memory.samples.max(1) as usize };
+    let mut samples = if by == By::Random { 1 } else { caller.published.memory.samples.max(1) as usize };
     for _ in 0..DRAWS_MAX {
         match drawn.as_mut().filter(|last| last.at == scope.now) {
             Some(recent) if recent.evictions_left > 0 && !pool.is_empty() => recent.evictions_left -= 1,
             recent => {
                 let evictions = if recent.is_some() { SHARED_BY } else { 1 };
-                draw(data, locker, scope, samples * evictions, among, by, pool);
+                let has_met_lock = draw(data, locker, scope, samples * evictions, among, by, pool);
+                if has_met_lock && pool.is_empty() {
+                    samples *= 4;
+                    if samples > SAMPLES_MAX {
+                        return None;
+                    }
+                }
                 *drawn = Some(LastDraw { at: scope.now, evictions_left: evictions - 1 });
             }
         }
@@ -276,6 +296,8 @@ fn evict_one(
                 let score = score(entry, by, scope);
                 score.is_some_and(|score| score >= candidate.score)
                     && (among == Among::AllKeys || entry.expiry().is_some())
+                    && !held_locks::is_lock(entry)
+                    && held_locks::fence_of(entry) == candidate.fence
             };
             let lazily = caller.published.lazy_eviction;
             let bytes = view.peek_raw(candidate.db, &candidate.key).map_or(0, Record::heap_bytes);
@@ -315,7 +337,7 @@ fn score(entry: &Record, by: By, scope: &Scope) -> Option<u64> {
     }
 }
 
-/// Draws random entries of each database, and puts the good ones into the pool.
+/// Draws random entries of each database, and puts the good ones into the pool. Returns whether it has met a lock or a counter.
 fn draw(
     data: &Data,
     locker: &mut Locker,
@@ -324,7 +346,9 @@ fn draw(
     among: Among,
     by: By,
     pool: &mut Vec<Candidate>,
-) {
+) -> bool {
+    let mut has_met_lock = false;
+    let mut counters = Vec::new();
     for db in databases(data, among) {
         let mut view = locker.view(SlotSet::None, scope);
         view.sample(
@@ -333,27 +357,55 @@ fn draw(
             samples,
             || data.scripts.is_busy(),
             |entry| {
-                if let Some(score) = score(entry, by, scope) {
-                    enter(pool, score, db, entry.key(), std::ptr::from_ref(entry).addr());
+                let Some(score) = score(entry, by, scope) else { return };
+                if !is_good_enough(pool, score) {
+                    return;
                 }
+                if held_locks::is_lock(entry) {
+                    has_met_lock = true;
+                    return;
+                }
+                let address = std::ptr::from_ref(entry).addr();
+                let fence = held_locks::fence_of(entry);
+                let candidate = Candidate { score, db, key: entry.key().into(), address, fence };
+                if fence.is_some() { counters.push(candidate) } else { enter(pool, candidate) }
             },
         );
     }
+    // Counters stay for a week, so those of free locks must be evictable. A new counter starts above the old one.
+    for counter in counters {
+        has_met_lock = true;
+        if is_lock_free(data, locker, scope, &counter) && is_good_enough(pool, counter.score) {
+            enter(pool, counter);
+        }
+    }
+    has_met_lock
 }
 
-/// Adds a candidate to the pool, unless it is there already or worse than all others of a full pool.
-fn enter(pool: &mut Vec<Candidate>, score: u64, db: Db, key: &[u8], address: usize) {
-    if pool.len() == POOL && score <= pool[0].score {
-        return;
-    }
-    if pool.iter().any(|other| other.address == address && other.db == db && *other.key == *key) {
+/// Whether the lock of a fencing counter is known to have no holder.
+#[cold]
+fn is_lock_free(data: &Data, locker: &mut Locker, scope: &Scope, counter: &Candidate) -> bool {
+    let key = held_locks::lock_of(&counter.key);
+    let slot = Place::of(counter.db, key).slot;
+    let Some(view) = locker.view_of(slot, scope, || data.scripts.is_busy()) else { return false };
+    !view.peek_raw(counter.db, key).is_some_and(held_locks::is_lock)
+}
+
+/// Whether the pool has room, or a worse candidate.
+fn is_good_enough(pool: &[Candidate], score: u64) -> bool {
+    pool.len() < POOL || score > pool[0].score
+}
+
+/// Adds a candidate that [`is_good_enough`] to the pool, unless it is there already.
+fn enter(pool: &mut Vec<Candidate>, new: Candidate) {
+    if pool.iter().any(|other| other.address == new.address && other.db == new.db && other.key == new.key) {
         return;
     }
     if pool.len() == POOL {
         pool.remove(0);
     }
-    let at = pool.partition_point(|other| other.score <= score);
-    pool.insert(at, Candidate { score, db, key: key.into(), address });
+    let at = pool.partition_point(|other| other.score <= new.score);
+    pool.insert(at, new);
 }
 
 #[cfg(test)]
@@ -363,17 +415,18 @@ mod tests {
     #[test]
     fn the_pool_keeps_the_best_in_order_and_none_twice() {
         let mut pool = Vec::new();
+        let candidate =
+            |score: u64| Candidate { score, db: Db(0), key: score.to_le_bytes().into(), address: 0, fence: None };
         for score in [5, 3, 9, 9, 1] {
-            enter(&mut pool, score, Db(0), &score.to_le_bytes(), 0);
+            enter(&mut pool, candidate(score));
         }
         let scores = |pool: &Vec<Candidate>| pool.iter().map(|candidate| candidate.score).collect::<Vec<_>>();
         assert_eq!(scores(&pool), [1, 3, 5, 9]);
         for score in 10..30 {
-            enter(&mut pool, score, Db(0), &score.to_le_bytes(), 0);
+            enter(&mut pool, candidate(score));
         }
         assert_eq!(scores(&pool), (14..30).collect::<Vec<_>>());
-        enter(&mut pool, 2, Db(0), b"worse", 0);
-        assert_eq!(pool.len(), POOL);
+        assert!(!is_good_enough(&pool, 2));
     }
 
     #[test]

@@ -10,8 +10,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mio::net::{TcpListener, TcpStream, UnixListener};
@@ -21,8 +20,9 @@ use quorate_config::{Config, Text};
 use rustix::event::{PollFd, PollFlags, Timespec, epoll};
 use socket2::{Domain, Protocol, SockRef, Socket as RawSocket, TcpKeepalive, Type};
 
-use crate::data::clients::client::{Peer, Socket};
+use crate::data::clients::client::{ClientId, Peer, Socket};
 use crate::data::clients::permit::ConnectionPermit;
+use crate::data::clients::reserve::Class;
 use crate::data::mail::Mail;
 use crate::data::state::Data;
 use crate::os::descriptors;
@@ -30,6 +30,7 @@ use crate::os::group;
 use crate::os::log;
 use crate::os::process::plain;
 
+pub const FULL: &str = "-ERR max number of clients reached\r\n";
 const DENIED: &str = "-DENIED Redis is running in protected mode because protected mode is enabled and no password is \
 set for the default user. In this mode connections are only accepted from the loopback interface. If you want to connect \
 from external computers to Redis you may adopt one of the following solutions: 1) Just disable protected mode sending the \
@@ -117,7 +118,6 @@ pub struct Listeners {
     polls: Vec<Registry>,
     open: Vec<OpenListener>,
     next_token: usize,
-    permits_taken: Arc<AtomicUsize>,
     next_worker: usize,
     has_unaccepted: bool,
 }
@@ -129,7 +129,6 @@ impl Listeners {
             polls: vec![registry],
             open: Vec::new(),
             next_token: FIRST_LISTENER.0,
-            permits_taken: Arc::default(),
             next_worker: 0,
             has_unaccepted: false,
         }
@@ -287,11 +286,10 @@ impl Listeners {
     fn admit(&mut self, data: &Data, socket: Socket, peer: Peer, index: usize, by: AcceptedBy) {
         let config = data.config.load();
         data.clients.accepted.fetch_add(1, Ordering::Relaxed);
-        let permit = ConnectionPermit::take(&self.permits_taken, config.clients.max as usize);
-        if permit.is_none() || !descriptors::is_for_clients(&socket) {
-            drop(permit);
+        let permit = take_permit(data, &config, &socket);
+        if permit.is_none() && !make_room_in_reserve(data, &config, &socket) {
             data.clients.rejected.fetch_add(1, Ordering::Relaxed);
-            refuse(&socket, "-ERR max number of clients reached\r\n");
+            refuse(&socket, FULL);
             return;
         }
         let is_denied = is_denied(&config, &data.published().users, &peer);
@@ -337,6 +335,54 @@ impl AsFd for Listener {
             Listener::Unix { listener, .. } => listener.as_fd(),
         }
     }
+}
+
+/// Whether connections beyond `maxclients` go to the reserve.
+fn has_reserve(config: &Config) -> bool {
+    config.has_profile() && config.cluster.enabled
+}
+
+/// Takes a place among `maxclients`, unless all are taken or descriptors are short.
+pub fn take_permit(data: &Data, config: &Config, socket: &Socket) -> Option<ConnectionPermit> {
+    let fits = if has_reserve(config) {
+        descriptors::leaves_some_for_nodes(socket)
+    } else {
+        descriptors::is_for_clients(socket)
+    };
+    if !fits {
+        return None;
+    }
+    ConnectionPermit::take(&data.clients.permits_taken, config.clients.max as usize)
+}
+
+/// Returns whether a connection may go to the reserve. If descriptors are short, others in the reserve make way for it.
+fn make_room_in_reserve(data: &Data, config: &Config, socket: &Socket) -> bool {
+    if !has_reserve(config) {
+        return false;
+    }
+    if descriptors::is_for_clients(socket) {
+        return true;
+    }
+    let displaced = data.clients.reserve.vacate();
+    for id in &displaced {
+        dismiss(data, *id);
+    }
+    !displaced.is_empty()
+}
+
+/// Gives a client a place in the reserve.
+pub fn seat(data: &Data, client: ClientId, class: Class) {
+    if let Some(displaced) = data.clients.reserve.seat(client, class) {
+        dismiss(data, displaced);
+    }
+}
+
+/// Closes a client that has lost its place in the reserve.
+fn dismiss(data: &Data, id: ClientId) {
+    let Some(client) = data.clients.get(id) else { return };
+    data.clients.rejected.fetch_add(1, Ordering::Relaxed);
+    client.condemn();
+    data.mail(client.worker, Mail::Look(id));
 }
 
 fn accept_tcp(listener: &TcpListener) -> io::Result<(TcpStream, Peer)> {

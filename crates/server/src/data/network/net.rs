@@ -28,6 +28,7 @@ use crate::data::clients::client::{
 };
 use crate::data::clients::client_table::ClientTable;
 use crate::data::clients::handoff::UpstreamHandle;
+use crate::data::clients::reserve::Class;
 use crate::data::clients::sessions::{Neighbours, Owner, SessionMut};
 use crate::data::clients::upstream::Upstream;
 use crate::data::mail::Mail;
@@ -36,6 +37,7 @@ use crate::data::clients::durability::Held;
 use crate::data::clients::plain::Plain;
 use crate::data::forward::links::Links;
 use crate::data::network::inbox::Inbox;
+use crate::data::network::listen;
 use crate::data::published::Role;
 use crate::data::push::tracking;
 use crate::data::replication::commit_point::Fate;
@@ -116,9 +118,14 @@ impl Net {
             crate::os::log::warning(&format!("Error registering fd event for the new client: {error}"));
             return None;
         }
+        let is_in_reserve = session.is_in_reserve;
+        let class = if session.front().is_some() { Class::NewAtPlainPort } else { Class::New };
         let client = Client::new(id, self.index, self.owner, session);
         data.clients.add(&client);
         self.clients.insert(client.id, &client);
+        if is_in_reserve {
+            listen::seat(data, id, class);
+        }
         Some(client)
     }
 
@@ -223,6 +230,7 @@ impl Net {
             match mail {
                 Mail::Adopt { socket, peer, permit, refusal, is_plain } => {
                     let mut session = Session::new(socket, peer, now.mono);
+                    session.is_in_reserve = permit.is_none();
                     session.permit = permit;
                     session.refuse(refusal);
                     if is_plain {

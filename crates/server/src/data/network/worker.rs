@@ -20,9 +20,11 @@ mod lent;
 mod listeners;
 mod notices;
 mod output;
+mod pace;
 mod plain;
 mod relayed;
 mod requests;
+mod reserved;
 mod ring;
 mod spanned;
 mod sweep;
@@ -115,6 +117,7 @@ pub struct Worker {
     grown_bytes: usize,
     /// The sweep after which evicting clients did not make enough room. The thread tries again after the next sweep.
     evicted_in_vain_at: Option<Mono>,
+    buffers: weigh::Buffers,
 }
 
 impl Worker {
@@ -153,6 +156,7 @@ impl Worker {
             bytes_to_reserve: 0,
             grown_bytes: 0,
             evicted_in_vain_at: None,
+            buffers: weigh::Buffers::default(),
             thread,
         }
     }
@@ -234,6 +238,7 @@ impl Worker {
             self.evict_clients();
         }
         self.report_memory();
+        self.lower_allowance();
         self.thread.presence.leave();
         let changes = self.thread.local.stats.dirty.get();
         if changes != self.changes_at_last_turn {
@@ -294,6 +299,7 @@ impl Worker {
     /// Also, the next sample would find it, and it would count twice if reported later.
     #[inline]
     fn report_memory(&mut self) {
+        self.weigh_links();
         self.thread.local.meter.used(&self.thread.data.memory);
     }
 
@@ -418,6 +424,7 @@ impl Worker {
     ) {
         let mut session = Session::new(socket, peer, self.thread.now.mono);
         session.authenticated = !self.thread.local.published.needs_auth;
+        session.is_in_reserve = permit.is_none();
         session.permit = permit;
         session.refuse(refusal);
         if is_plain {

@@ -209,7 +209,8 @@ fn pass_in_cluster(
 /// Whether over 90 % of `maxmemory` are in use, and no keys are evicted to make room for slots.
 fn lacks_room(data: &Data, published: &Published) -> bool {
     let limit = published.memory.max;
-    limit > 0 && data.memory.used() > limit / 10 * 9 && !data.config.load().evicts_for_slots()
+    let used = data.memory.used().saturating_sub(data.memory.of_clients());
+    limit > 0 && used > limit / 10 * 9 && !data.config.load().evicts_for_slots()
 }
 
 /// Checks for a node that sends us slots: the migration must still be under way.

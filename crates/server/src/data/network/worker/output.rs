@@ -149,7 +149,9 @@ impl Worker {
             self.close(client);
             return false;
         }
-        if session.unsent_len() > 0 && session.durability.held.is_none() && session.guest().is_some() {
+        if session.is_paced {
+            self.resume_if_caught_up(client);
+        } else if session.unsent_len() > 0 && session.durability.held.is_none() && session.guest().is_some() {
             self.pass_output_to_link(client);
         }
         true

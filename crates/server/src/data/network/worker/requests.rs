@@ -11,6 +11,7 @@ use quorate_replication::{Input, primary};
 use quorate_resp::{Parsed, RequestParser};
 
 use crate::data::clients::client::{Client, Closing, Kind, PeerSide, Session};
+use crate::data::memory::client_memory::STEP;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::deadline::Deadline;
 use crate::data::network::worker::inbox::SHARE_BYTES;
@@ -59,7 +60,14 @@ impl Worker {
     }
 
     fn run_own_buffer(&mut self, client: &Arc<Client>) {
-        let mut input = std::mem::take(&mut self.thread.presence.session(client).input);
+        let mut session = self.thread.presence.session(client);
+        session.is_paced = false;
+        let mut input = std::mem::take(&mut session.input);
+        self.buffers.running_bytes = input.capacity();
+        let is_large = input.capacity() + session.out.capacity() >= STEP;
+        if is_large {
+            self.note_weight(client);
+        }
         let used = self.run_requests(client, &input, 0, &mut Ahead::default());
         input.drain(..used);
         if !input.is_empty() {
@@ -68,6 +76,10 @@ impl Worker {
             input = Vec::new();
         }
         self.thread.presence.session(client).input = input;
+        self.buffers.running_bytes = 0;
+        if is_large {
+            self.note_weight(client);
+        }
     }
 
     /// Continues with an interrupted client after other threads have had exclusive access.
@@ -83,11 +95,14 @@ impl Worker {
     /// Runs the requests of `input` from `at` on, and returns the end of the last one that was run. The caller puts the
     /// rest into the client's buffer. If the client was interrupted, the thread then steps aside.
     pub(super) fn run_requests(&mut self, client: &Arc<Client>, input: &[u8], at: usize, ahead: &mut Ahead) -> usize {
+        self.bytes_to_reserve = 0;
+        if self.thread.local.published.isolates_clients && self.pace_first(client, input.len() - at) {
+            return at;
+        }
         let mut client_ahead = self.client_ahead.take().unwrap_or_default();
         self.thread.local.last_command_ended_at = None;
         self.thread.net.is_running_requests = true;
         self.thread.net.answered_disk_mark = None;
-        self.bytes_to_reserve = 0;
         let end = self.run_parsed(client, input, at, ahead, &mut client_ahead);
         self.thread.net.is_running_requests = false;
         client_ahead.clear();
@@ -132,7 +147,13 @@ impl Worker {
             if self.thread.is_interrupted {
                 return at;
             }
-            self.weigh_client(client);
+            if self.thread.local.published.client_memory.is_some() {
+                self.weigh_client(client);
+                let must_wait = self.pace(client, input.len() - at);
+                if must_wait {
+                    return at;
+                }
+            }
             if self.thread.is_interrupted || self.thread.presence.is_in_the_way() {
                 self.thread.is_interrupted = true;
                 return at;
@@ -254,10 +275,12 @@ impl Worker {
         let deadline_before = Deadline::of(&session);
         let tracks = session.tracking.is_some();
         // Without a short circuit, an ordinary client takes one branch.
-        let is_special = tracks | session.plain.is_some();
+        let is_special = tracks | session.plain.is_some() | session.is_in_reserve;
         let raw = (form == Form::Multibulk).then_some(bytes);
         let step = if !is_special {
             dispatch::request(&mut self.thread, client, words, raw, place)
+        } else if session.is_in_reserve {
+            self.request_in_reserve(client, words, raw, place)
         } else if tracks {
             self.request_of_tracker(client, words, raw, place)
         } else {

@@ -27,7 +27,8 @@ impl Worker {
         let now = self.thread.now.mono;
         let last_sweep_at = std::mem::replace(&mut self.swept_at, now);
         self.commands_at_sweep = self.thread.local.stats.processed.get();
-        self.needs_early_sweep = self.thread.local.published.client_memory.is_some();
+        let published = &self.thread.local.published;
+        self.needs_early_sweep = published.client_memory.is_some() && !published.isolates_clients;
         let timeout_secs = self.thread.local.published.timeout;
         let is_paused = self.thread.local.published.pauses_writes();
         if !self.held_clients.is_empty() || !self.held_messages.is_empty() {
@@ -74,6 +75,9 @@ impl Worker {
             }
             if session.unsent_len() > 0 && session.write_blocked {
                 self.check_output(&client);
+            } else if session.is_paced {
+                // After a reset, no write tells that its replies are gone.
+                self.resume_if_caught_up(&client);
             }
         }
     }
@@ -132,7 +136,11 @@ impl Worker {
         // Other threads may hold the client for another moment, but no longer need its buffers.
         session.input = Vec::new();
         session.discard_output();
+        session.transaction = None;
         session.permit = None;
+        if session.is_in_reserve {
+            data.clients.reserve.leave(client.id);
+        }
         // Requests that were read but not run are dropped.
         session.closing = Some(Closing::Now);
         session.socket.shut();

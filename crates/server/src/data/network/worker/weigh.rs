@@ -1,13 +1,26 @@
 //! Enforces `maxmemory-clients` on a network thread; see [`crate::data::memory::client_memory`].
+//!
+//! With `Published::isolates_clients`, the thread also keeps an [`Allowance`] for its clients and links, which `maxmemory` ignores. The
+//! thread reports its memory before each command and at the end of a turn. The allowance must cover each buffer by then.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::data::clients::client::Client;
+use crate::data::clients::client::{Client, allocated};
+use crate::data::memory::Allowance;
 use crate::data::memory::client_memory::{self, STEP};
 use crate::data::network::thread::{OnBusyScript, Thread};
 use crate::data::network::worker::Worker;
 use crate::data::network::worker::output::is_over_hard_limit;
+
+/// The memory that a thread's clients use outside of their sessions, and the allowance for all of their memory.
+#[derive(Default)]
+pub(super) struct Buffers {
+    allowance: Allowance,
+    link_bytes: usize,
+    /// The input whose requests are running.
+    pub(super) running_bytes: usize,
+}
 
 impl Worker {
     /// Updates the memory that counts for a client, after one of its buffers has grown or shrunk.
@@ -30,8 +43,41 @@ impl Worker {
         true
     }
 
-    #[cold]
+    #[inline(never)]
     fn weigh_now(&mut self, client: &Arc<Client>) {
+        if self.thread.local.published.isolates_clients {
+            let session = self.thread.presence.session(client);
+            // The next sweep finds any other change.
+            let is_unchanged = session.buffer_bytes() == session.weighed_buffer_bytes;
+            if is_unchanged && !session.write_blocked && !session.parser.is_midway() {
+                return;
+            }
+        }
+        self.update_weight(client);
+        if self.grown_bytes >= STEP {
+            self.evict_clients();
+        }
+    }
+
+    /// As [`Worker::weigh_client`], at a point where no client may be evicted.
+    #[inline]
+    pub(crate) fn note_weight(&mut self, client: &Client) {
+        if self.thread.local.published.isolates_clients {
+            self.update_weight(client);
+        }
+    }
+
+    /// Follows the move of a guest's output to its link.
+    #[inline]
+    pub(crate) fn note_passed_to_link(&mut self, guest: &Client, bytes: usize) {
+        if bytes >= STEP && self.thread.local.published.isolates_clients {
+            self.buffers.link_bytes += bytes;
+            self.update_weight(guest);
+        }
+    }
+
+    #[cold]
+    fn update_weight(&mut self, client: &Client) {
         let Thread { data, presence, local, .. } = &mut self.thread;
         let mut session = presence.session(client);
         let bytes_before = session.weighed_bytes;
@@ -41,10 +87,41 @@ impl Worker {
             return;
         }
         client_memory::weigh(data, client, &mut session);
-        local.meter.used(&data.memory);
         self.grown_bytes += session.weighed_bytes.saturating_sub(bytes_before);
-        if self.grown_bytes >= STEP {
-            self.evict_clients();
+        if local.published.isolates_clients {
+            self.raise_allowance();
+        } else {
+            local.meter.used(&data.memory);
+        }
+    }
+
+    /// Updates the memory that counts for the links.
+    #[inline]
+    pub(crate) fn weigh_links(&mut self) {
+        if self.thread.local.published.isolates_clients {
+            self.buffers.link_bytes = self.thread.net.links.heap_bytes();
+            self.raise_allowance();
+        }
+    }
+
+    fn raise_allowance(&mut self) {
+        let bytes = self.needed_allowance();
+        self.buffers.allowance.raise_to(&self.thread.data.memory, bytes);
+    }
+
+    fn needed_allowance(&self) -> u64 {
+        let Buffers { link_bytes, running_bytes, .. } = self.buffers;
+        let in_sessions = self.thread.local.stats.gauges.client_bytes.get().max(0) as usize;
+        // The allocator rounds each size up by at most a quarter.
+        (in_sessions + allocated(running_bytes) + link_bytes + link_bytes / 4) as u64
+    }
+
+    /// Gives up the part of the allowance that is no longer needed. The thread has just reported its memory.
+    #[inline]
+    pub(super) fn lower_allowance(&mut self) {
+        if !self.buffers.allowance.is_empty() {
+            let bytes = if self.thread.local.published.isolates_clients { self.needed_allowance() } else { 0 };
+            self.buffers.allowance.lower_to(&self.thread.data.memory, bytes);
         }
     }
 
@@ -55,8 +132,12 @@ impl Worker {
         if is_futile || !client_memory::exceeds(&self.thread.data, &self.thread.local.published) {
             return;
         }
+        self.weigh_links();
         let made_room = self.thread.exclusively(OnBusyScript::GiveUp, |parts, everyone| {
-            client_memory::make_room(parts.data, &parts.local.published, everyone, parts.now)
+            let made_room = client_memory::make_room(parts.data, &parts.local.published, everyone, parts.now);
+            // The threads of the victims will lower their allowances.
+            parts.local.tell_freed(&parts.data.memory);
+            made_room
         });
         // If all remaining clients are protected, try again after the next sweep.
         self.evicted_in_vain_at = match made_room {

@@ -1,0 +1,55 @@
+//! Lets a client's requests wait while it has many unread replies (`Published::isolates_clients`).
+//!
+//! The thread goes on reading, because many clients send a whole pipeline before they read. Requests wait only while they take less
+//! memory than the replies. A guest can't see how fast its client reads. So it returns the rest of its batch, and the front decides.
+
+use crate::data::clients::client::{Blocked, Client, Kind, Session};
+use crate::data::mail::Mail;
+use crate::data::network::worker::Worker;
+
+/// Unsent replies above which requests wait, in bytes.
+const PAUSE_BYTES: usize = 1 << 20;
+/// Unsent replies below which they go on, in bytes.
+const RESUME_BYTES: usize = PAUSE_BYTES / 2;
+
+impl Worker {
+    /// Returns whether the client's next requests must wait. They have `input_len` bytes.
+    #[inline]
+    pub(super) fn pace(&mut self, client: &Client, input_len: usize) -> bool {
+        let mut session = self.thread.presence.session(client);
+        let is_behind = session.unsent_len() > PAUSE_BYTES && self.thread.local.published.isolates_clients;
+        is_behind && pause(&mut session, input_len)
+    }
+
+    /// The same before the first request. A guest always runs that one, so that each batch makes progress.
+    #[inline(never)]
+    pub(super) fn pace_first(&mut self, client: &Client, input_len: usize) -> bool {
+        let is_guest = self.thread.presence.session(client).guest().is_some();
+        !is_guest && self.pace(client, input_len)
+    }
+
+    /// Lets waiting requests run in the next turn, if the client has read enough.
+    #[cold]
+    pub(super) fn resume_if_caught_up(&mut self, client: &Client) {
+        if self.thread.presence.session(client).unsent_len() < RESUME_BYTES {
+            self.thread.data.mail(client.worker, Mail::Look(client.id));
+        }
+    }
+}
+
+#[cold]
+fn pause(session: &mut Session, input_len: usize) -> bool {
+    // The output of a subscriber doesn't come from its requests, and UNSUBSCRIBE must get through.
+    let is_ordinary = session.kind == Kind::Normal && !session.is_peer() && !session.is_subscriber();
+    let saves_memory = (1..session.unsent_len()).contains(&input_len);
+    if !is_ordinary || !saves_memory || session.blocked.is_some() || session.closing.is_some() {
+        return false;
+    }
+    if let Some(guest) = session.guest_mut() {
+        guest.is_cut_short = true;
+        session.blocked = Some(Blocked::OnLink);
+    } else {
+        session.is_paced = true;
+    }
+    true
+}
