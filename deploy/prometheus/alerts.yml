@@ -56,6 +56,30 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no replica"
           description: "No node can take over its slots."
+      - alert: QuorateCannotTakeOver
+        # An operator may exclude some replicas of a primary, but not all. Too few voters are a choice, too.
+        expr: >-
+          max by (job, namespace, app_kubernetes_io_instance, primary) (quorate_can_take_over{obstacle!="too_few_voters"}) == 0
+          or min by (job, namespace, app_kubernetes_io_instance, primary) (quorate_can_take_over{obstacle!~"too_few_voters|forbidden"}) == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "A replica of {{ $labels.primary }} could not take over"
+          description: "The loss of this primary may stop writes. quorate status names the replica and the reason."
+      - alert: QuoratePeerUnreachable
+        expr: quorate_peer_reachable == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} does not reach the {{ $labels.port }} port of {{ $labels.peer }}"
+          description: "The next failover may need this connection. Check the firewall, the certificates and the secrets."
+      - alert: QuorateGatewayCutOff
+        expr: quorate_plain_reaches_primaries == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "The plain port of {{ $labels.instance }} does not reach a primary"
+          description: "Requests at this host fail. Send its clients to another host, and run quorate status."
       - alert: RedisWritesHeld
         expr: quorate_unreplicated_writes_held == 1
         for: 10s

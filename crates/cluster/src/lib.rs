@@ -74,6 +74,8 @@ pub use cluster::Cluster;
 pub use config::{Announce, Config, Planted, VotePolicy};
 pub use epoch::Epoch;
 pub use event::{Event, Level, MemberEvent, Refusal};
+pub use failover::election::Obstacle;
+pub use failover::prospects::{PeerView, PortState};
 pub use flags::NodeFlags;
 pub use id::{ClusterId, LinkId, NodeId, ShardId};
 pub use interface::{

@@ -18,6 +18,8 @@
 pub mod cluster;
 pub mod leadership;
 mod planted;
+pub mod reach;
+pub mod readiness;
 pub mod replication;
 mod state;
 pub mod sync_set;

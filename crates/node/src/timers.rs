@@ -37,3 +37,25 @@ pub(crate) const FORGOTTEN_FOR: Duration = Duration::from_secs(10);
 pub(crate) const UNUSED_AFTER: Duration = Duration::from_millis(500);
 /// How often to look for witnesses. In a cluster, each look goes through all nodes.
 pub(crate) const WITNESS_SEARCH_PERIOD: Duration = Duration::from_millis(200);
+
+// ---- the data ports of other nodes ----------------------------------------------------------------------
+
+/// How often a node looks for new peers and due attempts.
+pub const PROBE_TICK: Duration = Duration::from_millis(250);
+/// The pause after an attempt that has worked. Each costs both ends a TLS handshake.
+pub(crate) const PROBE_PERIOD: Duration = Duration::from_secs(2);
+/// The pause after a failure that the other node may have logged.
+pub(crate) const PROBE_RETRY: Duration = Duration::from_secs(1);
+/// The limit of each step of an attempt. It leaves time to repeat a lost SYN.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A port that has worked is down when attempts have failed for this time. A failover ends sooner.
+pub(crate) const PROBE_PATIENCE: Duration = Duration::from_secs(3);
+
+// ---- the end of the start -------------------------------------------------------------------------------
+
+/// The wait for a node whose port refuses connections, or for the first news of a cluster.
+pub(crate) const STOPPED_PEER_WAIT: Duration = Duration::from_secs(2);
+/// The wait for a silent node. After a reboot, our own network may need some seconds.
+pub(crate) const SILENT_PEER_WAIT: Duration = Duration::from_secs(20);
+/// The balance gives a new node its shard within this time.
+pub(crate) const SHARD_WAIT: Duration = Duration::from_secs(15);

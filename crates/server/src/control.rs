@@ -12,6 +12,7 @@ pub mod certificates;
 pub mod cluster;
 pub mod drivers;
 pub mod observers;
+pub mod reach;
 pub mod relay;
 pub mod replication;
 pub mod server;

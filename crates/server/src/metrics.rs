@@ -9,7 +9,7 @@ mod endpoint;
 mod table;
 
 use quorate_topology::recovery::Copy;
-use quorate_topology::{Info, Journal, JournalKind, ReadOnly, Watched, part};
+use quorate_topology::{Info, Journal, JournalKind, Reach, ReadOnly, Watched, part};
 
 pub(crate) use endpoint::{Told, start};
 
@@ -48,6 +48,7 @@ fn page(said: &Said, format: Format) -> String {
     }
     fixed(info, FIELDS, &[], &mut page);
     sync_set(info, &mut page);
+    reach(info, &mut page);
     journals(info, &mut page);
     let databases =
         info.fields().filter(|(name, _)| name.strip_prefix("db").is_some_and(|db| db.parse::<u32>().is_ok()));
@@ -138,6 +139,25 @@ fn sync_set(info: &Info, page: &mut Encoder) {
     if let Some(reason) = info.get("sync_repl_wait_reason") {
         let help = "Whether writes wait because of sync-replication, with the reason as a label.";
         page.gauge("quorate_sync_repl_writes_wait", help).sample(&[("reason", reason)], f64::from(reason != "none"));
+    }
+}
+
+/// Writes whether a replica could take over, and which ports of its peers answer a node.
+fn reach(info: &Info, page: &mut Encoder) {
+    let reach = Reach::of(info);
+    if let (Some(primary), Some(can_take_over)) = (info.primary(), info.parsed("cluster_can_take_over")) {
+        let primary = primary.to_string();
+        let labels = [("primary", primary.as_str()), ("obstacle", reach.obstacle.as_deref().unwrap_or("none"))];
+        page.gauge("quorate_can_take_over", "Whether this replica could replace its primary now.")
+            .sample(&labels, can_take_over);
+    }
+    let mut family = page.gauge("quorate_peer_reachable", "Whether this port of another node answers this node.");
+    for peer in &reach.peers {
+        for (port, answers) in [("bus", peer.bus), ("data", peer.data)] {
+            if let Some(answers) = answers {
+                family.sample(&[("peer", &peer.address.to_string()), ("port", port)], f64::from(answers));
+            }
+        }
     }
 }
 

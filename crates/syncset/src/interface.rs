@@ -322,6 +322,8 @@ pub struct View {
     pub has_second_copy: bool,
     /// Whether this server has everything that it acknowledged (rule 7).
     pub is_complete: bool,
+    /// This process has led, or has accepted a proposal. Before that, `sync` comes from the file and may be outdated.
+    pub has_heard_leader: bool,
     /// This replica has no link, because its primary has lost data that it has. So it should take over (rule 9).
     pub has_more_than_primary: bool,
 }

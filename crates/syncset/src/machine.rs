@@ -77,6 +77,7 @@ impl SyncSet {
             closed: self.core.closed_reason(),
             has_second_copy: leader.is_some_and(|leader| leader.has_second_copy(&self.core)),
             is_complete: self.core.has_complete_data(),
+            has_heard_leader: self.core.completeness_basis == Basis::Leader,
             has_more_than_primary,
         };
         let Some(membership) = membership else { return view };

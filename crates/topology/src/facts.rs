@@ -10,6 +10,7 @@ use crate::cluster::{Cluster, MOST_TEXTS, Member};
 use crate::info::{Info, part};
 use crate::journal::{Journal, ReadOnly};
 use crate::question::Question;
+use crate::reach::Reach;
 use crate::recovery::Copy;
 use crate::refusal::Refusal;
 use crate::sentinel::{Watched, WatchedPeer};
@@ -157,6 +158,7 @@ pub struct Facts {
     /// It runs with `sync-replication`.
     pub is_durable: bool,
     pub copy: Copy,
+    pub reach: Reach,
     /// The backups and links that it expects.
     pub journals: Vec<Journal>,
     pub read_only: Option<ReadOnly>,
@@ -173,7 +175,7 @@ pub(crate) type Answers = BTreeMap<Question, Reply>;
 
 /// The maximum number of entries that are read from one list. It is enough for any real deployment, and limits the memory that a
 /// hostile answer can take.
-const LONGEST_LIST: usize = 1000;
+pub(crate) const LONGEST_LIST: usize = 1000;
 
 impl Facts {
     /// Reads the answers of one round. None if INFO has no known role: then the node is neither a server nor a Sentinel.
@@ -207,6 +209,7 @@ impl Facts {
             sync_lagging: info.number("sync_repl_lagging_members"),
             sync_members: info.get("sync_repl_members").map(|_| info.number("sync_repl_members")),
             copy: Copy::read(&info),
+            reach: Reach::of(&info),
             journals: Journal::list(&info),
             read_only: ReadOnly::of(&info),
             listeners: listeners(answers),

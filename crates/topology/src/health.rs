@@ -64,10 +64,10 @@ pub struct Health {
 }
 
 #[derive(Default)]
-struct Findings(BTreeSet<Problem>);
+pub(crate) struct Findings(BTreeSet<Problem>);
 
 impl Findings {
-    fn add(&mut self, verdict: HealthVerdict, node: Option<&Address>, text: impl Into<String>) {
+    pub(crate) fn add(&mut self, verdict: HealthVerdict, node: Option<&Address>, text: impl Into<String>) {
         self.0.insert(Problem { verdict, node: node.cloned(), text: text.into() });
     }
 
@@ -149,6 +149,7 @@ impl Topology {
             found.add(Degraded, address, text);
         }
         self.judge_sync_set(&node.address, facts, found);
+        self.judge_reach(&node.address, facts, found);
         judge_set_aside(&node.address, &facts.copy, found);
         if let Role::Replica { of, is_linked: false, is_syncing, down_for } = &facts.role {
             let text = match is_syncing {
@@ -339,6 +340,8 @@ impl Topology {
                 found.add(Degraded, primary, NO_REPLICA);
             } else if shard.replicas.iter().filter(live).count() == 0 {
                 found.add(Degraded, primary, "no replica of it answers");
+            } else if self.lacks_successor(shard) {
+                found.add(Degraded, primary, "none of its replicas could take over, so its loss would stop writes");
             }
         }
         judge_members(&views, found);

@@ -31,6 +31,7 @@ mod journal;
 mod node;
 mod plan;
 mod question;
+mod reach;
 pub mod recovery;
 mod refusal;
 #[cfg(test)]
@@ -53,5 +54,6 @@ pub use journal::{Journal, JournalKind, ReadOnly};
 pub use node::{Fault, Node, State, Topology};
 pub use plan::{Action, Plan, PlanStep, SlotMoves};
 pub use question::{Channels, OBSERVER, Question};
+pub use reach::{PeerReach, Reach};
 pub use refusal::Refusal;
 pub use sentinel::{Watched, WatchedPeer};

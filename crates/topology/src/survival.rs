@@ -94,8 +94,13 @@ impl Topology {
             self.views().filter(|(node, view)| view.always_votes && (view.is_witness || has_work(&node.address)));
         voters.extend(always.map(|(node, _)| node.address.clone()));
         let voters = Vec::from_iter(voters);
-        (!voters.is_empty() && !keeps(&voters, lost, voters.len() / 2 + 1))
-            .then(|| format!("leave no majority of the {} voters, so no shard could fail over", voters.len()))
+        if !voters.is_empty() && !keeps(&voters, lost, voters.len() / 2 + 1) {
+            return Some(format!("leave no majority of the {} voters, so no shard could fail over", voters.len()));
+        }
+        let is_successor = |replica: &Address| !lost.contains(replica) && self.obstacle_of(replica).is_none();
+        let without_successor = serving().filter(|shard| !shard.replicas.iter().any(is_successor));
+        let primary = without_successor.filter_map(|shard| shard.primary.as_ref()).find(|it| lost.contains(it))?;
+        Some(format!("leave no replica that could take over from {primary}"))
     }
 }
 
@@ -169,6 +174,22 @@ mod tests {
             judged(&["a:1/x b:1/x c:1/y"], "cluster_vote:always"),
             bad(&format!("the loss of zone x {no_majority}"))
         );
+    }
+
+    #[test]
+    fn the_nodes_own_attempts_decide_and_a_node_without_a_report_is_fine() {
+        for (field, verdict, beginning) in [
+            ("", Healthy, ""),
+            ("cluster_peer0:ip=c,port=1,bus=up,data=up", Healthy, ""),
+            ("cluster_peer0:ip=c,port=1,bus=up,data=untried", Degraded, "has not reached both ports of c:1"),
+            ("cluster_peer0:ip=c,port=1,bus=down,data=up", Degraded, "does not reach the bus port of c:1"),
+            ("cluster_peer0:ip=c,port=1,bus=up,data=down,error=x", Degraded, "does not reach the data port of c:1: x"),
+            ("cluster_takeover_obstacle:forbidden", Degraded, "none of its replicas could take over"),
+            ("cluster_takeover_obstacle:too_few_voters", Degraded, "the loss of a:1 would leave no replica"),
+        ] {
+            let (found, text) = judged(&["a:1 b:1 c:1"], &format!("cluster_vote:always cluster_profile:1 {field}"));
+            assert!(found == verdict && text.starts_with(beginning), "{field}: {text}");
+        }
     }
 
     #[test]

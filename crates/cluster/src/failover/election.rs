@@ -41,6 +41,34 @@ use crate::{Epoch, LinkId, NodeId};
 /// How often a candidate asks again before its wait for votes ends, because of another shard's candidate. The pause doubles.
 const RETRIES_MAX: u32 = 4;
 
+/// The reason why a replica would not take over if its primary failed now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Obstacle {
+    /// `cluster-replica-no-failover`
+    Forbidden,
+    /// It has no data of its primary, or they are too old.
+    StaleData,
+    /// It is outside of the sync set.
+    LacksWrites,
+    /// All voters but the primary are no majority.
+    TooFewVoters,
+    /// The voters that it reaches, without the primary, are no majority.
+    CutOff,
+}
+
+impl Obstacle {
+    /// The word in INFO.
+    pub fn word(self) -> &'static str {
+        match self {
+            Obstacle::Forbidden => "forbidden",
+            Obstacle::StaleData => "stale_data",
+            Obstacle::LacksWrites => "lacks_writes",
+            Obstacle::TooFewVoters => "too_few_voters",
+            Obstacle::CutOff => "cut_off",
+        }
+    }
+}
+
 /// The state of this node's election.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Election {
@@ -140,13 +168,22 @@ impl Cluster {
         if self.may_start_manual_election() {
             return true;
         }
-        if !primary.is_failed() || self.config.no_failover {
+        if !primary.is_failed() {
             return false;
         }
         if self.must_await_node_timeout(primary) || self.lacks_same_writes(primary) {
             return false;
         }
-        self.are_our_data_fresh() || self.has_best_copy_left(primary) || self.accepts_loss_of(primary)
+        self.check_candidacy(primary).is_ok()
+    }
+
+    /// The conditions for an election that don't depend on how the primary has failed.
+    pub(crate) fn check_candidacy(&self, primary: &Node) -> Result<(), Obstacle> {
+        if self.config.no_failover {
+            return Err(Obstacle::Forbidden);
+        }
+        let has_enough = self.are_our_data_fresh() || self.has_best_copy_left(primary) || self.accepts_loss_of(primary);
+        if has_enough { Ok(()) } else { Err(Obstacle::StaleData) }
     }
 
     /// Whether this node has only a copy of a primary that has resigned because it lacks acknowledged writes. Its offset may be

@@ -4,6 +4,7 @@ mod addresses;
 mod careless;
 mod certificates;
 mod copies;
+mod health;
 mod page;
 
 use std::collections::BTreeMap;

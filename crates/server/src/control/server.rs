@@ -1,6 +1,7 @@
 //! A whole server: the state of the request path, its files, and the state of its machines.
 
 use std::any::Any;
+use std::collections::HashMap;
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
@@ -9,8 +10,10 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use quorate_config::Config;
 use quorate_keyspace::HoldReason;
+use quorate_node::reach::Contact;
 use quorate_node::{LinkState, Role, State};
 use quorate_replication::Start;
+use quorate_route::Address;
 use quorate_stdx::{Mono, Now};
 
 use crate::control::acceptor::state::AcceptorHandle;
@@ -45,6 +48,8 @@ pub struct Server {
     pub acceptor: AcceptorHandle,
     /// The shutdown in progress; `None` if there is none.
     pub shutdown: Mutex<Option<Shutdown>>,
+    /// The attempts to log in at the data ports of other nodes.
+    pub contacts: Mutex<HashMap<Address, Contact>>,
     /// The relay from a former primary to the new one.
     pub relay: Relay,
     /// The leader lease, which says whether a primary may accept writes.
@@ -88,6 +93,7 @@ impl Server {
             shared: Shared::default(),
             acceptor: AcceptorHandle::default(),
             shutdown: Mutex::default(),
+            contacts: Mutex::default(),
             relay: Relay::default(),
             lease,
             sync_set,

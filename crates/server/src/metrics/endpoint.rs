@@ -1,7 +1,7 @@
 //! Serves `GET /metrics` over HTTP, on a thread of its own, with three probes. `GET /live` succeeds if the process reports its state.
-//! `GET /ready` succeeds if clients get current data: no dataset is being loaded, a replica is linked to its primary, and a primary
-//! takes writes or waits for its first replica. `GET /primary` succeeds only for a primary that takes writes, so that a load balancer
-//! finds it.
+//! `GET /ready` succeeds if clients get current data: no dataset is being loaded, a replica is linked to its primary, a primary
+//! takes writes or waits for its first replica, and the plain port reaches the primaries. `GET /primary` succeeds only for a primary
+//! that takes writes, so that a load balancer finds it.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use http_body_util::Full;
 use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use quorate_http::TEXT;
-use quorate_topology::{Info, Refusal};
+use quorate_topology::{Info, Reach, Refusal};
 
 use super::{Format, Said, page};
 
@@ -62,7 +62,7 @@ pub(super) fn unfit_to_write(said: &Said) -> Option<String> {
     if !said.info.is_primary() {
         return Some("This server is not a primary.".to_owned());
     }
-    unready(said).or_else(|| Refusal::of(&said.info).map(no_writes))
+    own_obstacle(said).or_else(|| Refusal::of(&said.info).map(no_writes))
 }
 
 fn no_writes(refusal: Refusal) -> String {
@@ -71,6 +71,12 @@ fn no_writes(refusal: Refusal) -> String {
 
 /// The reason why clients should not connect yet. None if the server is ready.
 fn unready(said: &Said) -> Option<String> {
+    let cut_off = |primary| format!("The plain port does not reach the primary {primary}.");
+    own_obstacle(said).or_else(|| Reach::of(&said.info).unreached_primary.map(cut_off))
+}
+
+/// The reason why the server can't serve its own keys.
+fn own_obstacle(said: &Said) -> Option<String> {
     let info = &said.info;
     // An orchestrator may start the replicas only when their primary is ready.
     let refusal = Refusal::of(info).filter(|refusal| *refusal != Refusal::NeedsReplica);
@@ -128,6 +134,7 @@ mod tests {
             ("role:master\r\ntenure:held\r\n", 503, 503),
             ("role:master\r\nsync_repl_wait_reason:no_majority\r\n", 503, 503),
             ("role:master\r\nsync_repl_wait_reason:needs_replica\r\n", 200, 503),
+            ("role:master\r\nplain_unreached_primary:h:1\r\n", 503, 200),
             ("redis_mode:sentinel\r\n", 200, 503),
         ] {
             let [is_live, is_ready, is_primary] =

@@ -187,6 +187,7 @@ pub(super) static FIELDS: &[Field] = &[
     gauge("quorate_sync_repl_waiting_clients", "Clients whose replies wait."),
     counter("quorate_sync_repl_waits_total", "Times that replies waited for replicas."),
     counter("quorate_sync_repl_wait_seconds_total", "Duration of these waits.").of("sync_repl_wait_usec").scaled(1e-6),
+    gauge("quorate_plain_reaches_primaries", "Whether the plain port can open a link to each working primary."),
     gauge("quorate_plain_clients", "Clients on the plain port."),
     gauge("quorate_plain_waiting_clients", "Clients of the plain port that wait for a primary."),
     gauge("quorate_plain_guests", "Sessions that run the requests of plain clients."),

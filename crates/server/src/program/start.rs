@@ -11,6 +11,7 @@ use mio::Registry;
 use quorate_config::{Config, Kept, Mode, ParseError, Rename};
 
 use crate::control::acceptor::Acceptor;
+use crate::control::reach::{self, readiness};
 use crate::control::server::Server;
 use crate::control::shared_settings::Stored;
 use crate::control::{cluster, drivers, replication};
@@ -206,6 +207,7 @@ fn serve_in_place(options: &Options, config: Config, mut besides: Besides) -> an
     }
     threads.push(lead_on(&server, source, seed).context("can't start the control thread")?);
     server.shared.start(&server);
+    reach::start(&server).context("can't start the thread that tries the other nodes")?;
     only_poll.map_or(Ok(()), |poll| acceptor.share_with(poll))?;
     acceptor.run();
     process::notify("STOPPING=1");
@@ -338,7 +340,7 @@ fn say_hello(server: &Server) {
     log::notice(&format!("Running mode={mode}, port={port}."));
 }
 
-fn say_ready(server: &Server) {
+fn say_ready(server: &Arc<Server>) {
     let config = server.config.load();
     if config.network.port > 0 {
         log::notice("Ready to accept connections tcp");
@@ -352,6 +354,13 @@ fn say_ready(server: &Server) {
     }
     crate::control::apply::question_limit(&config);
     process::stop_for_upstart();
+    if readiness::is_awaited(server) {
+        if let Err(error) = readiness::start(server) {
+            log::warning(&format!("Can't start the thread that reports to systemd: {error}. Exiting."));
+            std::process::exit(1);
+        }
+        return;
+    }
     let status = if config.replication.primary.is_some() {
         "STATUS=Ready to accept connections in read-only mode. Waiting for MASTER <-> REPLICA sync\nREADY=1"
     } else {

@@ -5,6 +5,7 @@ use quorate_config::{Profile, Vote};
 use quorate_formats::Digest;
 
 use crate::control::cluster::state::Node;
+use crate::control::reach::{self, Peer};
 use crate::control::server::Server;
 use crate::data::forward::login;
 
@@ -35,6 +36,7 @@ pub(crate) fn fields(server: &Server, node: &Node, mut field: impl FnMut(&str, S
             field(&format!("cluster_{kind}{number}"), text.replace(|c: char| c.is_control() || c == '=', " "));
         }
     }
+    reach_fields(server, &mut field);
     let libraries = server.libraries.library_set();
     field("cluster_functions_digest", digest(libraries.libraries().map(|library| &library.source)));
     // Without the passwords: whoever may read INFO could test guesses against the digest.
@@ -57,6 +59,25 @@ pub(crate) fn fields(server: &Server, node: &Node, mut field: impl FnMut(&str, S
         format!("{name}={}", String::from_utf8_lossy(&value))
     };
     field("cluster_directives", COMMON.map(pair).join(","));
+}
+
+/// docs/monitoring.md explains these fields.
+fn reach_fields(server: &Server, field: &mut impl FnMut(&str, String)) {
+    if let Some(takeover) = reach::takeover(server) {
+        field("cluster_can_take_over", u8::from(takeover.is_ok()).to_string());
+        if let Err(obstacle) = takeover {
+            field("cluster_takeover_obstacle", obstacle.word().to_owned());
+        }
+    }
+    if !reach::is_on(server) {
+        return;
+    }
+    for (number, Peer { address, view, data, failure }) in reach::peers(server).into_iter().enumerate() {
+        let Some(view) = view else { continue };
+        let ports = format!("bus={},data={}", view.bus.word(), data.word());
+        let error = failure.map_or(String::new(), |failure| format!(",error={}", failure.text));
+        field(&format!("cluster_peer{number}"), format!("ip={},port={},{ports}{error}", address.host, address.port));
+    }
 }
 
 fn digest(parts: impl Iterator<Item = impl AsRef<[u8]>>) -> String {

@@ -3,6 +3,7 @@
 use quorate_keyspace::Tally;
 
 use crate::admin::info::{Lines, Subject};
+use crate::control::reach;
 use crate::data::stats::GatewayStats;
 
 pub(super) fn gateway(lines: &mut Lines, subject: &Subject<'_>) {
@@ -14,6 +15,13 @@ pub(super) fn gateway(lines: &mut Lines, subject: &Subject<'_>) {
     lines.section("Gateway");
     lines.field("plain_port", config.plain.port);
     lines.field("plain_tls_port", config.plain.tls_port);
+    if reach::is_on(subject.server) {
+        let unreached = reach::unreached_primary(subject.server);
+        lines.flag("plain_reaches_primaries", unreached.is_none());
+        if let Some(primary) = unreached {
+            lines.field("plain_unreached_primary", primary.address.to_string());
+        }
+    }
     lines.field("plain_clients", sum(|stats| &stats.clients));
     lines.field("plain_waiting_clients", sum(|stats| &stats.waiting));
     lines.field("plain_guests", sum(|stats| &stats.guests));

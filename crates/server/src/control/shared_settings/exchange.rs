@@ -8,20 +8,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_client::Client;
 use quorate_cluster::NodeId;
 use quorate_config::shared::{Setting, SharedSettings};
 use quorate_resp::Reply;
 use quorate_route::Address;
 use quorate_stdx::Mono;
 
+use crate::control::reach::login::{connect, is_unknown};
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
 use crate::data::clients::sessions::Everyone;
-use crate::data::forward::login::{Login, Next, Purpose};
 use crate::data::forward::topology::{address_of, followed};
 use crate::data::published::Loading;
-use crate::os::{dial, log};
+use crate::os::log;
 
 /// The thread looks for new nodes and changes at this interval.
 const PEER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -109,7 +108,7 @@ fn exchange(server: &Arc<Server>, peer: &Peer, digest: u64) -> io::Result<()> {
     if digest == SharedSettings::default().digest() && !peer.gives {
         return Ok(());
     }
-    let Some(mut client) = connect(server, &peer.address)? else { return Ok(()) };
+    let Some(mut client) = connect(server, &peer.address, STEP_TIMEOUT)? else { return Ok(()) };
     let lines = match client.call(&["GATEWAY", "SETTINGS", &digest.to_string()])? {
         Reply::Array(lines) => lines,
         Reply::Error(error) if !is_unknown(&error) => return Err(io::Error::other(String::from_utf8_lossy(&error))),
@@ -138,31 +137,5 @@ fn exchange(server: &Arc<Server>, peer: &Peer, digest: u64) -> io::Result<()> {
         // With other errors, the node has kept the settings, and tries them again by itself.
         Reply::Error(error) if error.starts_with(b"BUSY") => Err(io::Error::other("it runs a script")),
         _ => Ok(()),
-    }
-}
-
-/// Whether an error comes from Redis, Valkey or an earlier release.
-fn is_unknown(error: &[u8]) -> bool {
-    error.starts_with(b"ERR unknown")
-}
-
-/// `None` if the peer has no plain port in its release.
-fn connect(server: &Server, to: &Address) -> io::Result<Option<Client>> {
-    let config = server.config.load_full();
-    let contexts = server.tls.load_full();
-    let is_encrypted = if server.is_clustered { config.tls.cluster } else { config.tls.replication };
-    let tls = contexts.as_ref().filter(|_| is_encrypted).map(|contexts| contexts.outgoing());
-    let mut client = Client::over(dial::connect(&config, &to.host, to.port, STEP_TIMEOUT)?, tls, STEP_TIMEOUT)?;
-    let mut login = Login::new(&config, Purpose::Commands);
-    client.push_bytes(login.first_requests());
-    loop {
-        client.flush()?;
-        match login.on_reply(&client.receive()?) {
-            Ok(Next::Send(request)) => client.push_bytes(&request),
-            Ok(Next::Wait) => {}
-            Ok(Next::Done) => return Ok(Some(client)),
-            Err(error) if is_unknown(error.as_bytes()) => return Ok(None),
-            Err(error) => return Err(io::Error::other(error)),
-        }
     }
 }

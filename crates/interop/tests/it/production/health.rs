@@ -1,0 +1,157 @@
+//! Tests that `quorate status`, `/ready`, the alerts and READY=1 report what the nodes have tried.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::os::unix::net::UnixDatagram;
+use std::process::Command;
+
+use quorate_interop::{Process, TIMEOUT, alerts, await_that, binary, is_redis_installed, peers, repository};
+
+use super::Shop;
+
+const HOSTS: [u8; 3] = [1, 2, 3];
+const OPTIONS: &str = "--network-threads 1 --supervised systemd --enable-debug-command yes";
+
+/// The socket on which systemd hears a server.
+struct Systemd(UnixDatagram);
+
+impl Systemd {
+    fn start(shop: &mut Shop, host: u8) -> Systemd {
+        let home = shop.path(&format!("host{host}"));
+        if !home.exists() {
+            std::fs::rename(shop.path(&format!("shop/#.{host}")), &home).unwrap();
+        }
+        let path = home.join("notify");
+        let _ = std::fs::remove_file(&path);
+        let socket = UnixDatagram::bind(&path).unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let log = std::fs::File::options().append(true).create(true).open(home.join("log")).unwrap();
+        let mut command = Command::new(binary());
+        command.arg("server").arg(home.join("quorate.conf")).args(OPTIONS.split(' '));
+        shop.servers.insert(host, Process::start(command.env("NOTIFY_SOCKET", path).stdout(log)));
+        Systemd(socket)
+    }
+
+    /// Returns all messages up to READY=1.
+    #[track_caller]
+    fn await_ready(self) -> String {
+        let mut heard = String::new();
+        await_that("the server says READY=1", || {
+            let mut message = [0; 256];
+            if let Ok(len) = self.0.recv(&mut message) {
+                heard += &String::from_utf8_lossy(&message[..len]);
+            }
+            heard.contains("READY=1")
+        });
+        heard
+    }
+}
+
+/// Waits for a healthy deployment. Returns its primary, and then its replicas.
+fn roles(shop: &Shop) -> [u8; 3] {
+    shop.await_health("sync set of 3");
+    let mut hosts = HOSTS;
+    hosts.sort_by_cached_key(|host| shop.ask(*host, 6380, "info replication").contains("role:slave"));
+    hosts
+}
+
+/// The body of a page at the metrics port.
+fn page(shop: &Shop, host: u8, path: &str) -> String {
+    let mut stream = TcpStream::connect(format!("{}.{host}:9121", shop.network)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    answer.split_once("\r\n\r\n").unwrap().1.to_owned()
+}
+
+#[track_caller]
+fn await_report(shop: &Shop, code: i32, text: &str, firing: &[&str]) {
+    await_that(&format!("the status says '{text}'"), || {
+        let status = shop.run(binary(), "status --tls --cacert shop/ca.crt #.1:6380");
+        status.code == Some(code) && status.out.contains(text)
+    });
+    await_that(&format!("the alerts {firing:?} fire"), || {
+        let scrapes = HOSTS.map(|host| (host.to_string(), Some(page(shop, host, "/metrics"))));
+        let is_critical = false;
+        alerts::check(&scrapes, firing, is_critical).inspect_err(|report| println!("{report}")).is_ok()
+    });
+}
+
+#[test]
+fn a_missing_successor_and_a_gateway_that_is_cut_off_are_reported() {
+    if !is_redis_installed() || !peers::has_program("promtool") {
+        return;
+    }
+    let mut shop = Shop::new(31);
+    shop.init("--hosts #.1 #.2 #.3 --profile cache");
+    for systemd in HOSTS.map(|host| Systemd::start(&mut shop, host)) {
+        systemd.await_ready();
+    }
+    let order = |host: u8, line: &str| assert_eq!(shop.ask(host, 6380, line), "OK");
+    let [_, replica, _] = roles(&shop);
+    order(replica, "config set cluster-replica-no-failover yes");
+    await_report(&shop, 0, "could not take over: it has cluster-replica-no-failover", &[]);
+    for host in HOSTS {
+        order(host, "config set cluster-replica-no-failover yes");
+    }
+    await_report(&shop, 1, "none of its replicas could take over", &["QuorateCannotTakeOver"]);
+
+    // From now on the roles stay, also on a busy machine.
+    let is_primary = |host: &u8| shop.ask(*host, 6380, "info replication").contains("role:master");
+    let primary = HOSTS.into_iter().find(is_primary).unwrap();
+    let other = HOSTS.into_iter().find(|host| ![primary, replica].contains(host)).unwrap();
+    order(other, "config set masterauth wrong");
+    order(replica, &format!("debug drop-from #.{primary}"));
+    order(primary, &format!("debug drop-from #.{replica}"));
+    await_that("the gateway is not ready", || page(&shop, replica, "/ready").contains("does not reach the primary"));
+    let firing = ["QuorateCannotTakeOver", "QuoratePeerUnreachable", "QuorateGatewayCutOff"];
+    let between_replicas = format!("data port of {}.{replica}:6380: it refuses masterauth", shop.network);
+    await_report(&shop, 1, &between_replicas, &firing);
+    for host in [primary, other] {
+        await_that("the other hosts are ready", || page(&shop, host, "/ready").contains("is ready"));
+    }
+    order(replica, "debug drop-from");
+    order(primary, "debug drop-from");
+    await_that("the gateway is ready again", || page(&shop, replica, "/ready").contains("is ready"));
+}
+
+#[test]
+fn hosts_start_one_after_the_other_and_a_restarted_one_is_ready_only_with_all_data() {
+    if !is_redis_installed() {
+        return;
+    }
+    let mut shop = Shop::new(32);
+    shop.init("--hosts #.1 #.2 #.3");
+    for host in HOSTS {
+        Systemd::start(&mut shop, host).await_ready();
+    }
+    let [primary, replica, other] = roles(&shop);
+    shop.kill(replica);
+    await_that("the others take a write", || shop.ask(primary, 6379, "mset a 1 b 2 c 3") == "OK");
+    // Without its files it needs a full sync, which takes a second for each key.
+    std::fs::remove_dir_all(shop.path(&format!("host{replica}/appendonlydir"))).unwrap();
+    for host in [primary, other] {
+        assert_eq!(shop.ask(host, 6380, "config set rdb-key-save-delay 1000000"), "OK");
+    }
+    let heard = Systemd::start(&mut shop, replica).await_ready();
+    assert_eq!(shop.ask(replica, 6380, "dbsize"), "3", "{heard}");
+    assert!(heard.contains("EXTEND_TIMEOUT_USEC") && heard.ends_with("accept connectionsREADY=1"), "{heard}");
+
+    for host in HOSTS {
+        shop.kill(host);
+    }
+    for host in [other, replica, primary] {
+        Systemd::start(&mut shop, host).await_ready();
+    }
+    assert_eq!(shop.ask(primary, 6379, "get c"), "3");
+}
+
+#[test]
+fn no_unit_gives_up_restarting() {
+    for file in std::fs::read_dir(repository("deploy/systemd")).unwrap() {
+        let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
+        let (unit, service) = text.split_once("[Service]").unwrap();
+        assert!(unit.contains("\nStartLimitIntervalSec=0\n") && service.contains("\nRestart="), "{unit}");
+    }
+}

@@ -1,0 +1,138 @@
+//! Judges the attempts to log in at the data port of another node, and decides when the next one is due.
+//!
+//! Each attempt opens a new connection, as a failover would. An old connection outlives a new firewall rule, an expired certificate
+//! and a changed password.
+
+use quorate_cluster::{Obstacle, PortState};
+use quorate_stdx::Mono;
+use quorate_syncset::{Addr, View, VoterView};
+
+use crate::timers::{PROBE_PATIENCE, PROBE_PERIOD, PROBE_RETRY};
+pub use crate::timers::{PROBE_TICK, PROBE_TIMEOUT};
+
+/// Nodes of other shards that are tried in one period. So the work of a node doesn't grow with its cluster.
+const OTHERS_PER_PERIOD: usize = 4;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailureKind {
+    /// No process listens.
+    Refused,
+    /// The host is off, its process hangs, or packets are lost.
+    Silent,
+    /// The connection ends without a word, as at a proxy whose server is down.
+    Closed,
+    /// A process answers, but TLS or the login fails.
+    Rejected,
+    /// The gateway's login works, but that of replication doesn't.
+    WrongMasterauth,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failure {
+    pub kind: FailureKind,
+    pub text: String,
+}
+
+/// The attempts at one address.
+#[derive(Debug, Default)]
+pub struct Contact {
+    /// The beginning of the attempt that is under way.
+    trying_since: Option<Mono>,
+    /// The end of the last attempt.
+    tried_at: Option<Mono>,
+    /// The beginning of the first attempt that has failed since the last success.
+    failing_since: Option<Mono>,
+    /// The last failure, once it counts.
+    failure: Option<Failure>,
+}
+
+impl Contact {
+    /// `turns` is the number of nodes that are tried in turn with this one.
+    pub fn is_due(&self, now: Mono, turns: usize) -> bool {
+        let pause = match &self.failure {
+            // A restarted node is found soon, and these attempts fill no log.
+            Some(Failure { kind: FailureKind::Refused | FailureKind::Silent, .. }) => PROBE_TICK / 2,
+            _ if self.failing_since.is_some() => PROBE_RETRY,
+            _ => PROBE_PERIOD * turns.div_ceil(OTHERS_PER_PERIOD) as u32,
+        };
+        self.trying_since.is_none() && self.tried_at.is_none_or(|at| now.since(at) >= pause)
+    }
+
+    pub fn on_begun(&mut self, now: Mono) {
+        self.trying_since = Some(now);
+    }
+
+    /// A port that has worked stays up through one failure, however long that took: this process may have stood still.
+    pub fn on_ended(&mut self, now: Mono, result: Result<(), Failure>) {
+        let Some(begun_at) = self.trying_since.take() else { return };
+        let was_up = self.state() == PortState::Up;
+        self.tried_at = Some(now);
+        let Err(failure) = result else {
+            self.failing_since = None;
+            self.failure = None;
+            return;
+        };
+        let has_lasted = self.failing_since.is_some_and(|since| now.since(since) >= PROBE_PATIENCE);
+        self.failing_since.get_or_insert(begun_at);
+        if has_lasted || !was_up {
+            self.failure = Some(failure);
+        }
+    }
+
+    pub fn state(&self) -> PortState {
+        match (&self.failure, self.tried_at) {
+            (Some(_), _) => PortState::Down,
+            (None, Some(_)) => PortState::Up,
+            (None, None) => PortState::Untried,
+        }
+    }
+
+    /// `None` unless the port is down.
+    pub fn failure(&self) -> Option<&Failure> {
+        self.failure.as_ref()
+    }
+}
+
+/// A replica that the cluster has elected also needs the votes of its sync set, which it asks for on the data ports.
+///
+/// # Errors
+/// Without the leader and the voters that it misses, there is no majority.
+pub fn check_voters(view: &View, is_missed: impl Fn(&Addr) -> bool) -> Result<(), Obstacle> {
+    let is_follower = |voter: &&VoterView| Some(voter.id) != view.leader;
+    let followers = || view.voters.iter().filter(is_follower);
+    let missed_count = followers().filter(|voter| is_missed(&voter.addr)).count();
+    let has_majority = followers().count() - missed_count > view.voters.len() / 2;
+    if missed_count == 0 || has_majority { Ok(()) } else { Err(Obstacle::CutOff) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_port_goes_down_after_lasting_failures_and_up_at_once() {
+        let mut contact = Contact::default();
+        let mut now = Mono(0);
+        assert_eq!(contact.state(), PortState::Untried);
+        for (seconds, works, state, story) in [
+            (0, false, PortState::Down, "it has never worked"),
+            (0, true, PortState::Up, "the first success"),
+            (60, false, PortState::Up, "this process has stood still"),
+            (0, true, PortState::Up, "the next attempt"),
+            (0, false, PortState::Up, "a restart"),
+            (0, false, PortState::Up, "the restart goes on"),
+            (0, false, PortState::Down, "the node stays away"),
+        ] {
+            assert!(contact.is_due(now, 1), "{story}");
+            contact.on_begun(now);
+            now = now + Duration::from_secs(seconds);
+            assert!(!contact.is_due(now, 1), "{story}");
+            let failure = Failure { kind: FailureKind::Silent, text: String::new() };
+            contact.on_ended(now, if works { Ok(()) } else { Err(failure) });
+            assert_eq!(contact.state(), state, "{story}");
+            now = now + PROBE_PERIOD;
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Tries the data ports of the other nodes again and again, for INFO and for the end of the start. [`quorate_node::reach`] judges the
+//! results. Each attempt has a thread of its own, so that a silent node delays no other.
+
+pub mod login;
+pub mod readiness;
+
+use std::collections::HashSet;
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quorate_cluster::{Obstacle, PeerView, PortState};
+use quorate_config::Profile;
+use quorate_node::reach::{Contact, Failure, FailureKind, PROBE_TICK, PROBE_TIMEOUT, check_voters};
+use quorate_resp::Reply;
+use quorate_route::Address;
+use quorate_syncset::Addr;
+
+use crate::control::server::Server;
+use crate::data::forward::login::{Credentials, Secrets};
+use crate::data::forward::topology::{address_of, followed};
+use crate::os::log;
+
+/// Another node of the cluster. Outside of a cluster, it is the server that this one follows.
+pub struct Peer {
+    pub address: Address,
+    /// `None` outside of a cluster.
+    pub view: Option<PeerView>,
+    pub data: PortState,
+    /// The reason why the data port is down.
+    pub failure: Option<Failure>,
+}
+
+/// Other servers open no more connections than Redis does.
+pub fn is_on(server: &Server) -> bool {
+    let config = server.config.load();
+    config.general.profile != Profile::None || (config.plain.is_on() && server.sync_set.is_some())
+}
+
+/// Starts the thread, if this server tries its peers.
+///
+/// # Errors
+/// The operating system has no thread left.
+pub fn start(server: &Arc<Server>) -> io::Result<()> {
+    if !is_on(server) {
+        return Ok(());
+    }
+    let server = Arc::clone(server);
+    let run = move || {
+        while !server.stopping.load(Ordering::Acquire) {
+            begin_due_attempts(&server);
+            std::thread::sleep(PROBE_TICK);
+        }
+    };
+    std::thread::Builder::new().name("reach".to_owned()).spawn(run).map(drop)
+}
+
+/// The peers whose addresses are known.
+pub fn peers(server: &Server) -> Vec<Peer> {
+    let peer = |address: Address, view| {
+        let contacts = server.contacts.lock();
+        let contact = contacts.get(&address);
+        let data = contact.map_or(PortState::Untried, Contact::state);
+        Peer { data, failure: contact.and_then(Contact::failure).cloned(), address, view }
+    };
+    let Some(node) = server.node() else {
+        return Vec::from_iter(followed(&server.config.load()).map(|address| peer(address, None)));
+    };
+    let views = node.look(|cluster| cluster.peer_views());
+    views.into_iter().filter_map(|view| Some(peer(address_of(&view.endpoint)?, Some(view)))).collect()
+}
+
+/// Whether this node would take over if its primary failed now. `None` unless it is a replica of a shard in a cluster.
+pub fn takeover(server: &Server) -> Option<Result<(), Obstacle>> {
+    let election = server.node()?.look(|cluster| cluster.takeover())?;
+    let Some(view) = server.sync_set.as_ref().and_then(|set| set.view()) else { return Some(election) };
+    let is_missed = |voter: &Addr| {
+        let address = Address { host: voter.host.as_str().into(), port: voter.port };
+        server.contacts.lock().get(&address).is_some_and(|contact| contact.state() == PortState::Down)
+    };
+    Some(election.and_then(|()| check_voters(&view, is_missed)))
+}
+
+/// A primary to which the gateway can't open a link. One that has failed for the whole cluster doesn't count: no other gateway
+/// would serve its keys either.
+pub fn unreached_primary(server: &Server) -> Option<Peer> {
+    peers(server).into_iter().find(|peer| {
+        let is_working_primary = peer.view.as_ref().is_none_or(|view| view.has_slots && !view.has_failed);
+        is_working_primary && peer.failure.as_ref().is_some_and(|failure| failure.kind != FailureKind::WrongMasterauth)
+    })
+}
+
+fn begin_due_attempts(server: &Arc<Server>) {
+    let peers = peers(server);
+    let addresses: HashSet<&Address> = peers.iter().map(|peer| &peer.address).collect();
+    let is_of_other_shard = |peer: &Peer| peer.view.as_ref().is_some_and(|view| !view.is_of_our_shard);
+    let other_count = peers.iter().filter(|peer| is_of_other_shard(peer)).count();
+    let now = server.mono();
+    let mut contacts = server.contacts.lock();
+    contacts.retain(|address, _| addresses.contains(address));
+    for peer in &peers {
+        let contact = contacts.entry(peer.address.clone()).or_default();
+        let turns = if is_of_other_shard(peer) { other_count } else { 1 };
+        if !contact.is_due(now, turns) {
+            continue;
+        }
+        let server = Arc::clone(server);
+        let address = peer.address.clone();
+        let run = move || {
+            let result = attempt(&server, &address);
+            if let Some(contact) = server.contacts.lock().get_mut(&address) {
+                contact.on_ended(server.mono(), result);
+            }
+        };
+        match std::thread::Builder::new().name("probe".to_owned()).spawn(run) {
+            Ok(_) => contact.on_begun(now),
+            Err(error) => log::verbose(&format!("Can't start a thread to try {}: {error}", peer.address)),
+        }
+    }
+}
+
+/// Logs in as a gateway does, and as a replica does if that is another login.
+fn attempt(server: &Server, to: &Address) -> Result<(), Failure> {
+    let mut client = match login::connect(server, to, PROBE_TIMEOUT) {
+        Ok(Some(client)) => client,
+        Ok(None) => return Ok(()),
+        // A node that runs a long script answers nothing else.
+        Err(error) if error.to_string().starts_with("BUSY") => return Ok(()),
+        Err(error) => return Err(failure_of(&error)),
+    };
+    let config = server.config.load_full();
+    let has_two_logins = config.replication.password.is_some() && !Secrets::of(&config).is_empty();
+    let Some(credentials) = Credentials::of(&config).filter(|_| has_two_logins) else { return Ok(()) };
+    match client.call(&credentials.request()).map_err(|error| failure_of(&error))? {
+        Reply::Error(error) if error.starts_with(b"WRONGPASS") => {
+            Err(Failure { kind: FailureKind::WrongMasterauth, text: "it refuses masterauth".to_owned() })
+        }
+        _ => Ok(()),
+    }
+}
+
+fn failure_of(error: &io::Error) -> Failure {
+    let (kind, text) = match error.kind() {
+        ErrorKind::ConnectionRefused => (FailureKind::Refused, "connection refused".to_owned()),
+        ErrorKind::TimedOut | ErrorKind::WouldBlock => (FailureKind::Silent, "no answer in time".to_owned()),
+        ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable => (FailureKind::Silent, "no route".to_owned()),
+        ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::UnexpectedEof => {
+            (FailureKind::Closed, "connection closed".to_owned())
+        }
+        _ => (FailureKind::Rejected, error.to_string()),
+    };
+    // The text may quote the other node, and becomes a part of one field of INFO.
+    let text = text.replace(|c: char| c.is_control() || c == '=' || c == ',', " ");
+    Failure { kind, text }
+}

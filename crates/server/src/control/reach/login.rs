@@ -1,0 +1,37 @@
+//! Opens a blocking connection to the data port of another node, with the TLS and the login of a gateway.
+
+use std::io;
+use std::time::Duration;
+
+use quorate_client::Client;
+use quorate_route::Address;
+
+use crate::control::server::Server;
+use crate::data::forward::login::{Login, Next, Purpose};
+use crate::os::dial;
+
+/// Whether an error comes from Redis, Valkey or an earlier release.
+pub fn is_unknown(error: &[u8]) -> bool {
+    error.starts_with(b"ERR unknown")
+}
+
+/// `None` if the peer has no plain port in its release. `limit` applies to each step.
+pub fn connect(server: &Server, to: &Address, limit: Duration) -> io::Result<Option<Client>> {
+    let config = server.config.load_full();
+    let contexts = server.tls.load_full();
+    let is_encrypted = if server.is_clustered { config.tls.cluster } else { config.tls.replication };
+    let tls = contexts.as_ref().filter(|_| is_encrypted).map(|contexts| contexts.outgoing());
+    let mut client = Client::over(dial::connect(&config, &to.host, to.port, limit)?, tls, limit)?;
+    let mut login = Login::new(&config, Purpose::Commands);
+    client.push_bytes(login.first_requests());
+    loop {
+        client.flush()?;
+        match login.on_reply(&client.receive()?) {
+            Ok(Next::Send(request)) => client.push_bytes(&request),
+            Ok(Next::Wait) => {}
+            Ok(Next::Done) => return Ok(Some(client)),
+            Err(error) if is_unknown(error.as_bytes()) => return Ok(None),
+            Err(error) => return Err(io::Error::other(error)),
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! The results of a node's own attempts, as INFO tells them: whether it could take over, and which ports of its peers answer it.
+//! `quorate status`, the probe `/ready` and the alerts all judge by them. Redis, Valkey and earlier releases report none, and that
+//! counts as no failure.
+
+use crate::address::Address;
+use crate::facts::{Facts, LONGEST_LIST, Role};
+use crate::groups::Shard;
+use crate::health::Findings;
+use crate::health::HealthVerdict::{Degraded, Healthy};
+use crate::info::{Info, part};
+use crate::node::Topology;
+
+/// The obstacle that `survival` explains.
+const TOO_FEW_VOTERS: &str = "too_few_voters";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Reach {
+    /// The word for the reason why this replica could not take over.
+    pub obstacle: Option<String>,
+    pub peers: Vec<PeerReach>,
+    /// A primary to which its gateway can't open a link.
+    pub unreached_primary: Option<Address>,
+}
+
+/// Whether the ports of another node answer. `None` until the first attempt has ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeerReach {
+    pub address: Address,
+    pub bus: Option<bool>,
+    pub data: Option<bool>,
+    /// The reason why the data port is down.
+    pub error: String,
+}
+
+impl Reach {
+    pub fn of(info: &Info) -> Reach {
+        let peers = info.numbered("cluster_peer").filter_map(|(_, value)| PeerReach::read(value));
+        // The election hears of a new link only at its next tick.
+        let is_outdated = |obstacle: &str| obstacle == "stale_data" && info.is_linked();
+        Reach {
+            obstacle: info
+                .get("cluster_takeover_obstacle")
+                .filter(|obstacle| !is_outdated(obstacle))
+                .map(str::to_owned),
+            peers: peers.take(LONGEST_LIST).collect(),
+            unreached_primary: info.get("plain_unreached_primary").and_then(Address::parse),
+        }
+    }
+}
+
+impl PeerReach {
+    /// `ip=10.0.0.2,port=6380,bus=up,data=down,error=connection refused`
+    fn read(value: &str) -> Option<PeerReach> {
+        let answers = |port| part(value, port).filter(|state| *state != "untried").map(|state| state == "up");
+        Some(PeerReach {
+            address: Address::of(part(value, "ip")?, part(value, "port")?)?,
+            bus: answers("bus"),
+            data: answers("data"),
+            error: part(value, "error").unwrap_or_default().to_owned(),
+        })
+    }
+}
+
+impl Topology {
+    /// The reason that a replica gives why it could not take over.
+    pub(crate) fn obstacle_of(&self, replica: &Address) -> Option<&str> {
+        self.facts_of(replica)?.reach.obstacle.as_deref()
+    }
+
+    pub(crate) fn judge_reach(&self, address: &Address, facts: &Facts, found: &mut Findings) {
+        let mut complain = |text: String| found.add(Degraded, Some(address), text);
+        // A peer that doesn't answer us either has a problem of its own in the list.
+        let answers_us = |peer: &Address| self.node(peer).is_none_or(|node| node.live().is_some());
+        for PeerReach { address: peer, bus, data, error } in &facts.reach.peers {
+            if !answers_us(peer) {
+                continue;
+            }
+            if *bus == Some(false) {
+                complain(format!("does not reach the bus port of {peer}. Check the firewall"));
+            }
+            if *data == Some(false) {
+                complain(format!(
+                    "does not reach the data port of {peer}: {error}. Check the firewall, the certificates and the secrets"
+                ));
+            }
+            if bus.is_none() || data.is_none() {
+                complain(format!("has not reached both ports of {peer} yet"));
+            }
+        }
+        if let Some(primary) = facts.reach.unreached_primary.as_ref().filter(|primary| answers_us(primary)) {
+            complain(format!("its plain port does not reach the primary {primary}. Send its clients to another host"));
+        }
+        let is_linked = matches!(facts.role, Role::Replica { is_linked: true, .. });
+        let (verdict, reason) = match facts.reach.obstacle.as_deref() {
+            None | Some(TOO_FEW_VOTERS) => return,
+            Some("forbidden") => (Healthy, "it has cluster-replica-no-failover yes"),
+            Some("cut_off") => (Degraded, "without its primary, it reaches no majority of the voters"),
+            // The missing link explains more.
+            Some(_) if !is_linked => return,
+            Some("lacks_writes") => (Degraded, "it is outside of the sync set"),
+            Some(other) => (Degraded, other),
+        };
+        found.add(verdict, Some(address), format!("could not take over: {reason}"));
+    }
+
+    /// Whether each replica of the shard that answers says that it could not take over.
+    pub(crate) fn lacks_successor(&self, shard: &Shard) -> bool {
+        let mut live = shard.replicas.iter().filter(|replica| self.facts_of(replica).is_some());
+        live.all(|replica| self.obstacle_of(replica).is_some_and(|obstacle| obstacle != TOO_FEW_VOTERS))
+    }
+}
