@@ -69,6 +69,20 @@ fn client_memory(maxmemory: u64, of_machine: u64) -> u64 {
     if maxmemory == 0 { most } else { most.min(CLIENT_MEMORY_MIN.max(maxmemory / 4)) }
 }
 
+/// The backlog of a store takes this part of `maxmemory`. It must hold the writes that a host misses while it reboots.
+const BACKLOG_DIVISOR: u64 = 16;
+/// The limits of that backlog in bytes. The lower one is the default without a profile.
+const BACKLOG_MIN: u64 = 10 << 20;
+const BACKLOG_MAX: u64 = 4 << 30;
+
+fn store_backlog(config: &Config) -> u64 {
+    let memory = match config.memory.max {
+        0 => machine::memory().unwrap_or(0) / 100 * MEMORY_SHARE,
+        max => max,
+    };
+    (memory / BACKLOG_DIVISOR).clamp(BACKLOG_MIN, BACKLOG_MAX)
+}
+
 /// The defaults that the profile of `config` changes. Some follow from its other directives.
 pub(crate) fn defaults(config: &Config) -> Vec<(&'static str, String)> {
     let own = match config.general.profile {
@@ -82,6 +96,9 @@ pub(crate) fn defaults(config: &Config) -> Vec<(&'static str, String)> {
     all.extend(machine::memory().map(|bytes| ("maxmemory", (bytes / 100 * MEMORY_SHARE).to_string())));
     if let Some(bytes) = machine::memory() {
         all.push(("maxmemory-clients", client_memory(config.memory.max, bytes).to_string()));
+    }
+    if config.general.profile == Profile::Store {
+        all.push(("repl-backlog-size", store_backlog(config).to_string()));
     }
     // Several nodes can then share a machine, each with an address of its own.
     if let [only] = &config.network.bind[..]
@@ -116,6 +133,15 @@ mod tests {
         assert_eq!(values(&read("profile store; profile cache"), names), "no 2 6379 6380 allkeys-lru");
         assert_eq!(read("profile none"), Config::default());
         assert!(read("profile cache").memory.max > 0);
+    }
+
+    #[test]
+    fn the_backlog_of_a_store_follows_its_memory() {
+        let megabytes = |text: &str| read(text).replication.backlog_size >> 20;
+        assert_eq!(megabytes("profile store; maxmemory 8gb"), 512);
+        assert_eq!(megabytes("profile store; maxmemory 50mb"), 10);
+        assert_eq!(megabytes("profile store; maxmemory 8gb; repl-backlog-size 1mb"), 1);
+        assert_eq!(megabytes("profile cache; maxmemory 8gb"), 10);
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //! - [`Reader`]: the requests of one file, and where each ends.
 //!
 //! A file holds requests as clients send them, and annotations: lines that begin with `#`. Redis writes `#TS:`, a time,
-//! and ignores all others. Three annotations are ours. They tell which part of a replication history the file's requests
+//! and ignores all others. Four annotations are ours. They tell which part of a replication history the file's requests
 //! are. The first request starts at the offset that the base names, and each byte of a request advances the offset by
 //! one:
 //!
@@ -13,6 +13,7 @@
 //! - `#REPL:id:n`: from here on the replication ID is `id`, and the offset is `n`.
 //! - `#LINEAGE:word`, then lines `#LINEAGE,word`: the lineage at the next `#REPL`. Each word has a line, because readers limit
 //!   the length of lines.
+//! - `#SUM:n:bytes:crc`: a [`Seal`]. Only members of a sync set write it.
 //!
 //! In our files SELECT is spelled [`SELECT`]. A server that continues another server's file always selects a database
 //! first. So a SELECT in capitals shows that another server, which does not know the history, has written to the file.
@@ -20,6 +21,7 @@
 
 mod manifest;
 mod reader;
+mod seal;
 
 use std::ops::Range;
 
@@ -27,6 +29,7 @@ use quorate_stdx::{Lineage, Offset, ReplId};
 
 pub use manifest::{Manifest, ManifestError, Part};
 pub use reader::{Error, Item, Reader};
+pub use seal::{Seal, Unsealed, Verifier};
 
 /// Our spelling of SELECT in a file.
 pub const SELECT: &[u8; 6] = b"select";
@@ -40,6 +43,7 @@ pub enum Annotation {
     Skipped(u64),
     /// The replication ID from here on, and the offset.
     Position(ReplId, Offset),
+    Seal(Seal),
     /// Any other line; we ignore it.
     Other,
 }
@@ -53,6 +57,9 @@ impl Annotation {
         }
         if let Some(bytes) = line.strip_prefix(b"#SKIP:") {
             return number(bytes).map_or(Annotation::Other, Annotation::Skipped);
+        }
+        if let Some(seal) = line.strip_prefix(b"#SUM:") {
+            return Seal::parse(seal).map_or(Annotation::Other, Annotation::Seal);
         }
         let Some(position) = line.strip_prefix(b"#REPL:") else { return Annotation::Other };
         let Some((id, offset)) = position.split_at_checked(40) else { return Annotation::Other };
@@ -68,6 +75,7 @@ impl Annotation {
             Annotation::Time(seconds) => format!("#TS:{seconds}\r\n"),
             Annotation::Skipped(bytes) => format!("#SKIP:{bytes}\r\n"),
             Annotation::Position(id, offset) => format!("#REPL:{id}:{offset}\r\n"),
+            Annotation::Seal(seal) => format!("#SUM:{seal}\r\n"),
             Annotation::Other => return,
         };
         out.extend_from_slice(line.as_bytes());

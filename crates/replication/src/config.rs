@@ -80,6 +80,8 @@ pub enum Planted {
     IgnoresTail,
     /// The writes before a promotion are missing in the lineage.
     ForgetsWrites,
+    /// A member continues although its stream goes on after the junction.
+    KeepsItsTail,
 }
 
 impl Config {

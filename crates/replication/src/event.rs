@@ -58,6 +58,7 @@ pub enum LinkEvent {
     OfferRefused { refused: RefusedOffer, ours: u64 },
     DataKept { why: &'static str },
     AwaitsSentinels,
+    Rewinding { from: Offset, to: Offset },
     SettingAside,
     NotSetAside { why: String, pause: Duration },
     Loading,
@@ -214,6 +215,9 @@ impl std::fmt::Display for LinkEvent {
             LinkEvent::AwaitsSentinels => f.write_str(
                 "This replica has writes that its master lacks, and waits until the Sentinels have compared them",
             ),
+            LinkEvent::Rewinding { from, to } => {
+                write!(f, "Rewinding from offset {from} to {to}, where the master's history leaves ours")
+            }
             LinkEvent::SettingAside => {
                 f.write_str("This replica has writes that its master lacks, and sets them aside")
             }

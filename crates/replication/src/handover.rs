@@ -131,7 +131,7 @@ impl Takeover {
         let leads = match (self, answer) {
             (Takeover::No, _) => return None,
             (Takeover::Ask | Takeover::Unanswered, PsyncReply::Malformed) => return Some(TakeoverOutcome::Unclear),
-            (_, PsyncReply::Later | PsyncReply::Unsupported) => false,
+            (_, PsyncReply::Later | PsyncReply::Rewind | PsyncReply::Unsupported) => false,
             (Takeover::Ask, PsyncReply::FullResync { .. } | PsyncReply::Continue { .. }) => true,
             (Takeover::Unanswered, PsyncReply::FullResync { id, .. }) => *id != ours,
             (Takeover::Unanswered, PsyncReply::Continue { id }) => id.is_some_and(|id| id != ours),

@@ -45,6 +45,7 @@ pub mod primary;
 pub mod replica;
 mod replication;
 mod resync;
+mod start;
 mod timers;
 mod view;
 mod wakes;
@@ -56,8 +57,9 @@ pub use history::{History, Writes};
 pub use introduction::{Filter, Format, Introduction, Replconf, Wanted};
 pub use order::{Answer, Authority, Order, OrderId, OrderedBy};
 pub use quorate_stdx::Addr;
-pub use replication::{Input, Output, Replication, Role, Start};
+pub use replication::{Input, Output, Replication, Role};
 pub use resync::{AskedId, FullReason, Psync, Resync, resync};
+pub use start::Start;
 pub use view::{LinkView, PeerState, PeerView, PrimaryView, RoleView, SyncView, View};
 pub use wakes::Timer;
 

@@ -210,6 +210,8 @@ pub enum Refusal {
     FailoverForeign,
     /// The snapshot could not be taken.
     SnapshotFailed,
+    /// The replica shall rewind as it has offered, and ask again.
+    Rewind,
 }
 
 impl Refusal {
@@ -220,6 +222,7 @@ impl Refusal {
             Refusal::FailoverToPrimary => "-ERR PSYNC FAILOVER can't be sent to a master.",
             Refusal::FailoverForeign => "-ERR PSYNC FAILOVER replid must match my replid.",
             Refusal::SnapshotFailed => "-ERR BGSAVE failed, replication can't continue",
+            Refusal::Rewind => "-REWIND Return to that offset, and ask again",
         }
     }
 }
@@ -309,6 +312,14 @@ impl Primary {
             Asks::Psync(psync) if !introduction.rdb_only => decide(cx, &psync),
             Asks::Psync(_) | Asks::Sync => Resync::Full(FullReason::Requested),
         };
+        // The node has admitted this replica for a snapshot, so it may drop the writes that we lack.
+        if let (Resync::Full(_), Asks::Psync(psync)) = (verdict, &asks)
+            && cx.standing == Standing::Primary
+            && crate::resync::continues_after_rewind(cx.history, cx.backlog.held(), psync)
+        {
+            cx.push(Output::Refuse { replica, why: Refusal::Rewind });
+            return;
+        }
         if self.peers.is_empty() {
             cx.backlog.has_company();
             self.pinged = cx.now;

@@ -28,13 +28,14 @@
 mod guard;
 mod handshake;
 mod membership;
+mod rejoining;
 mod replacing;
 mod status;
 mod upstream;
 
 use std::time::Duration;
 
-use quorate_stdx::{Lineage, Mono, Offset, ReplId};
+use quorate_stdx::{Junction, Lineage, Mono, Offset, ReplId};
 
 use crate::event::LinkEvent;
 use crate::handover::{Takeover, TakeoverOutcome};
@@ -151,6 +152,11 @@ pub enum Output {
         link: LinkId,
         framing: Framing,
     },
+    /// Like `Receive`, but the snapshot is our own append-only file up to this offset. `Load` cuts the file there.
+    Rewind {
+        link: LinkId,
+        to: Offset,
+    },
     /// Save the writes that the snapshot lacks, and report [`Input::SetAside`]. Meanwhile, report `Heard`.
     SetAside {
         link: LinkId,
@@ -206,7 +212,7 @@ pub(crate) enum Turn {
     /// None.
     Stay,
     /// We continue from our offset. The history may have a new id. Call [`Replica::stream`] next.
-    Continue { renamed: Option<ReplId>, theirs: Option<Lineage> },
+    Continue { renamed: Option<ReplId>, theirs: Option<Lineage>, junction: Option<Junction> },
     /// The primary will send a snapshot as of offset `at`.
     FullSync { at: Offset },
     /// Our dataset is about to be replaced. Call [`Replica::load`] next.
@@ -493,19 +499,26 @@ impl Replica {
         }
         let from = self.held(cx);
         let failover = self.upstream.as_ref().is_some_and(|upstream| upstream.takeover == Takeover::Ask);
+        let PrimaryLink::Active { stage: Stage::Handshaking(handshake), .. } = &self.link else { return };
+        let rejoin = self.plan_rejoin(cx, &handshake.origin);
         if let Some(Stage::Handshaking(handshake)) = self.stage(cx.now, link) {
-            handshake.ask(from);
+            handshake.ask(from, rejoin);
         }
         match from {
             Some((id, held)) => cx.announce(LinkEvent::AskingToContinue { id, held }),
             None => cx.announce(LinkEvent::AskingForAll),
         }
-        cx.push(Output::Send { link, request: Request::Psync { from, failover } });
+        let request = match (rejoin, from) {
+            (Some(rejoin), Some(held)) => rejoin.request(held),
+            _ => Request::Psync { from, failover },
+        };
+        cx.push(Output::Send { link, request });
     }
 
     fn on_psync_answered(&mut self, cx: &mut Cx<'_>, link: LinkId, reply: Reply) -> Turn {
         let Some(Stage::Handshaking(handshake)) = self.stage(cx.now, link) else { return Turn::Stay };
         let asked_from = handshake.from;
+        let rejoin = handshake.rejoin;
         let origin = handshake.origin.clone();
         let answer = PsyncReply::parse(&reply);
         if let Some(upstream) = &mut self.upstream
@@ -530,8 +543,16 @@ impl Replica {
             PsyncReply::Continue { id } if asked_from.is_some() => {
                 let renamed = id.filter(|id| *id != cx.history.id());
                 cx.announce(LinkEvent::Continued { renamed });
-                return Turn::Continue { renamed, theirs: origin.lineage };
+                let junction = rejoin.filter(|rejoin| !rejoin.needs_rewind).map(|rejoin| rejoin.junction);
+                return Turn::Continue { renamed, theirs: origin.lineage, junction };
             }
+            PsyncReply::Rewind => match rejoin {
+                Some(rejoin) if rejoin.needs_rewind => {
+                    self.begin_rewind(cx, link, rejoin, origin);
+                    return Turn::Stay;
+                }
+                _ => cx.announce(LinkEvent::Nonsense { reply: text() }),
+            },
             PsyncReply::Continue { .. } | PsyncReply::Malformed => cx.announce(LinkEvent::Nonsense { reply: text() }),
             PsyncReply::Later => {
                 cx.announce(LinkEvent::NotNow { reply: text() });
@@ -614,11 +635,12 @@ impl Replica {
         Turn::Damaged
     }
 
-    /// Starts the stream at the end of the log, or reconnects if the link broke while we loaded.
+    /// Starts the stream at the end of the log, or reconnects after a rewind, or if the link broke while we loaded.
     pub(crate) fn stream(&mut self, cx: &mut Cx<'_>) {
         let PrimaryLink::Active { id: link, heard, stage } = &mut self.link else { return };
         let link = *link;
         let broken = matches!(stage, Stage::Loading { broken: true, .. });
+        let is_rewound = matches!(stage, Stage::Loading { offer, .. } if offer.rewind.is_some());
         let acks = self.resumable;
         let origin = match stage {
             Stage::Handshaking(handshake) => handshake.origin.clone(),
@@ -637,6 +659,7 @@ impl Replica {
             upstream.failures = 0;
             upstream.refused = false;
             upstream.has_history = true;
+            upstream.has_tried_rewind = is_rewound;
             upstream.trouble.on_stream(cx.now);
             upstream.streams_from = cx.backlog.end();
             upstream.run = origin.run;
@@ -646,6 +669,10 @@ impl Replica {
             self.note_departure(cx.now);
             let at_once = true;
             self.retry(cx, at_once);
+            return;
+        }
+        if is_rewound {
+            self.give_up(cx);
             return;
         }
         cx.push(Output::Stream { link, from: cx.backlog.end() });

@@ -33,7 +33,7 @@ use crate::timers::HANDOVER_HANDSHAKE;
 use crate::wakes::Earliest;
 use crate::{
     Addr, Answer, AskedId, Authority, Config, Event, History, Order, OrderId, OrderedBy, PeerId, Planted, Psync,
-    RoleView, Timer, View, Writes,
+    RoleView, Start, Timer, View, Writes,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -119,20 +119,6 @@ pub enum Role {
     },
 }
 
-/// The state of a server at its start.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Start {
-    /// The history and the offset of the loaded dataset; `None` if the dataset has none.
-    pub saved: Option<(ReplId, Offset)>,
-    /// The lineage of that dataset, from [`Lineage::of_file`].
-    pub lineage: Lineage,
-    /// Number of bytes before that offset that the log holds when the first `OpenLog` is performed. They come from the
-    /// end of an append-only file. Replicas that lack no more than these bytes can continue.
-    pub held: u64,
-    /// `replicaof`.
-    pub follow: Option<Addr>,
-}
-
 /// Our role, and whether we receive our primary's stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
@@ -175,7 +161,8 @@ impl Cx<'_> {
 
     /// Gives our history an id from which no replica can continue. Call it after the backlog has opened or closed.
     fn rename(&mut self) -> ReplId {
-        self.history.replace(ReplId::random(self.rng));
+        let id = ReplId::random(self.rng);
+        self.history.replace(if self.config.has_shard() { id.detached() } else { id });
         self.history.begin_branch(self.backlog, self.writes);
         self.adopt();
         self.history.id()
@@ -218,24 +205,8 @@ impl Replication {
     /// All random numbers follow from `seed`. The first outputs are ready to be performed.
     pub fn new(config: Config, start: Start, seed: u64, now: Now) -> Replication {
         let mut rng = Rng::new(seed);
-        let fresh = ReplId::random(&mut rng);
-        let mut history = match (start.saved, &start.follow) {
-            (None, _) => History::new(fresh),
-            (Some((id, _)), Some(_)) => History::new(id),
-            // The primary may have lost writes that were not saved. So its next writes belong to a new history, which
-            // shares the saved part.
-            (Some((id, at)), None) => History::continuing(fresh, id, at),
-        };
-        let mut backlog = Backlog::default();
-        if let Some((_, at)) = start.saved {
-            backlog.open_from(Offset(at.0.saturating_sub(start.held))..at);
-            backlog.left_alone(now.mono);
-        }
-        history.set_lineage(start.lineage, start.saved.is_some());
-        if start.follow.is_none() {
-            history.begin_branch(&backlog, Writes::default());
-            history.name_dataset();
-        }
+        let backlog = start.backlog(now.mono);
+        let history = start.history(ReplId::random(&mut rng), &backlog);
         let mut machine = Replication {
             config,
             rng,
@@ -595,10 +566,15 @@ impl Replication {
         let (mut cx, primary, replica) = self.parts(now);
         match replica.handle(&mut cx, input) {
             Turn::Stay => {}
-            Turn::Continue { renamed, theirs } => {
+            Turn::Continue { renamed, theirs, junction } => {
                 let before = cx.lineage();
                 let mut lineage = cx.lineage();
                 if let Some(id) = renamed {
+                    // Our later branches are empty.
+                    if let Some(junction) = junction {
+                        lineage.return_to(junction);
+                        cx.history.replace(junction.branch);
+                    }
                     cx.history.shift(id, cx.backlog.end());
                     primary.drop_all(&mut cx, DropReason::HistoryChanged);
                 }

@@ -24,6 +24,8 @@ pub struct Psync {
     pub next: i64,
     /// The third argument FAILOVER: our primary steps down and asks us to take over.
     pub failover: bool,
+    /// The arguments `REWIND id offset`: the replica can return to this position instead of loading a snapshot.
+    pub rewind: Option<(ReplId, Offset)>,
 }
 
 /// The first argument of PSYNC.
@@ -92,6 +94,12 @@ pub fn resync(history: &History, held: Option<Range<Offset>>, psync: &Psync) -> 
     }
 }
 
+/// Whether the replica could continue after the rewind that it offers.
+pub(crate) fn continues_after_rewind(history: &History, held: Option<Range<Offset>>, psync: &Psync) -> bool {
+    let (Some((id, to)), Some(held)) = (psync.rewind, held) else { return false };
+    id == history.id() && (held.start..=held.end).contains(&to)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -129,7 +137,7 @@ mod tests {
         // Our history `b` shares 60 bytes with `a`. The log holds bytes 41 to 100.
         let history = History::continuing(id(b'b'), id(b'a'), Offset(60));
         for (id, next, expected) in table {
-            let psync = Psync { id, next, failover: false };
+            let psync = Psync { id, next, failover: false, rewind: None };
             assert_eq!(resync(&history, Some(Offset(40)..Offset(100)), &psync), expected, "{psync:?}");
         }
     }
@@ -137,7 +145,7 @@ mod tests {
     #[test]
     fn without_a_backlog_nobody_continues() {
         let history = History::new(id(b'a'));
-        let psync = Psync { id: AskedId::Id(id(b'a')), next: 1, failover: false };
+        let psync = Psync { id: AskedId::Id(id(b'a')), next: 1, failover: false, rewind: None };
         assert_eq!(resync(&history, None, &psync), Resync::Full(FullReason::NoBacklog));
     }
 
@@ -145,7 +153,7 @@ mod tests {
     fn an_empty_backlog_lets_those_continue_who_hold_everything() {
         let history = History::new(id(b'a'));
         let held = Some(Offset(7)..Offset(7));
-        let psync = |next| Psync { id: AskedId::Id(id(b'a')), next, failover: false };
+        let psync = |next| Psync { id: AskedId::Id(id(b'a')), next, failover: false, rewind: None };
         assert_eq!(resync(&history, held.clone(), &psync(8)), Resync::Continue { from: Offset(7) });
         assert_eq!(resync(&history, held, &psync(7)), Resync::Full(FullReason::Trimmed));
     }

@@ -41,6 +41,12 @@ pub enum Request {
         /// We step down, and the receiver takes over.
         failover: bool,
     },
+    /// `PSYNC id next REWIND id offset`. Other servers and earlier releases ignore the offer.
+    PsyncOrRewind {
+        from: (ReplId, Offset),
+        /// The primary's history, and the number of its bytes that we hold after the rewind.
+        to: (ReplId, Offset),
+    },
     /// `SYNC`, for primaries that know no PSYNC.
     Sync,
     /// `REPLCONF ACK offset [FACK offset]`. It has no reply.
@@ -88,6 +94,10 @@ impl Request {
                     words(&["PSYNC", &id, &next]);
                 }
             }
+            Request::PsyncOrRewind { from: (id, held), to: (their_id, to) } => {
+                let next = held.advance(1).to_string();
+                words(&["PSYNC", id.as_str(), &next, "REWIND", their_id.as_str(), &to.to_string()]);
+            }
             Request::Sync => out.extend_from_slice(b"SYNC\r\n"),
             Request::Ack { applied, fsynced: None } => words(&["REPLCONF", "ACK", &applied.to_string()]),
             Request::Ack { applied, fsynced: Some(fsynced) } => {
@@ -100,7 +110,7 @@ impl Request {
 
 impl Psync {
     /// Parses the arguments after the word PSYNC. `None` if the offset is not a number; the reply is then the usual
-    /// integer error. A third argument other than FAILOVER is ignored.
+    /// integer error. A third argument other than FAILOVER and REWIND is ignored.
     pub fn parse(id: &[u8], next: &[u8], rest: &[&[u8]]) -> Option<Psync> {
         let next = std::str::from_utf8(next).ok()?.parse().ok()?;
         let id = match id {
@@ -108,8 +118,13 @@ impl Psync {
             _ => parse_id(id).map_or(AskedId::Strange, AskedId::Id),
         };
         let failover = rest.first().is_some_and(|word| word.eq_ignore_ascii_case(b"FAILOVER"));
-        Some(Psync { id, next, failover })
+        Some(Psync { id, next, failover, rewind: parse_rewind(rest) })
     }
+}
+
+fn parse_rewind(words: &[&[u8]]) -> Option<(ReplId, Offset)> {
+    let [b"REWIND", id, to] = words else { return None };
+    Some((parse_id(id)?, Offset(std::str::from_utf8(to).ok()?.parse().ok()?)))
 }
 
 /// Accepts upper-case digits too. Our own ids are in lower case.
@@ -216,6 +231,8 @@ pub enum PsyncReply {
         /// The id of the history, if the reply names it. It may be a new one.
         id: Option<ReplId>,
     },
+    /// The primary accepts our offer to rewind.
+    Rewind,
     /// Try again later. The primary is loading, or has no link to its own primary.
     Later,
     /// The reply is invalid.
@@ -242,6 +259,7 @@ impl PsyncReply {
                 }
             }
             Reply::Error(text) if text.starts_with("NOMASTERLINK") || text.starts_with("LOADING") => PsyncReply::Later,
+            Reply::Error(text) if text.starts_with("REWIND") => PsyncReply::Rewind,
             _ => PsyncReply::Unsupported,
         }
     }
@@ -344,10 +362,10 @@ mod tests {
     fn what_psync_writes_psync_reads() {
         let upper = "A".repeat(40);
         let psync = Psync::parse(upper.as_bytes(), b"51", &[b"failover"]).unwrap();
-        assert_eq!(psync, Psync { id: AskedId::Id(id(b'a')), next: 51, failover: true });
+        assert_eq!(psync, Psync { id: AskedId::Id(id(b'a')), next: 51, failover: true, rewind: None });
         assert_eq!(
             Psync::parse(b"?", b"-1", &[b"BAR"]),
-            Some(Psync { id: AskedId::Unknown, next: -1, failover: false })
+            Some(Psync { id: AskedId::Unknown, next: -1, failover: false, rewind: None })
         );
         assert_eq!(Psync::parse(b"xyz", b"1", &[]).unwrap().id, AskedId::Strange);
         assert_eq!(Psync::parse(b"?", b"1x", &[]), None);

@@ -26,7 +26,7 @@ mod time;
 
 pub use addr::Addr;
 pub use id::ReplId;
-pub use lineage::{Lineage, Relation};
+pub use lineage::{Evidence, Junction, Lineage, Relation};
 pub use machine::Machine;
 pub use persistent_map::PersistentMap;
 pub use port::free_port;

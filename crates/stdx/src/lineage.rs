@@ -12,9 +12,11 @@
 //! Two copies have the same writes up to their *fork*. So [`Lineage::compare`] only asks which of them has written after it.
 //! Where a fact is missing, it errs towards "not covered".
 
+mod junction;
 mod text;
 
 use crate::{Offset, ReplId};
+pub use junction::{Evidence, Junction};
 
 /// Number of branches that a lineage keeps.
 const BRANCHES_MAX: usize = 32;

@@ -8,7 +8,7 @@ use quorate_stdx::{Lineage, Offset, ReplId};
 use quorate_syncset::{Policy, Saved};
 
 use crate::env::{Env, Timer};
-use crate::keys::Keys;
+use crate::keys::{Key, Keys};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Persistence {
@@ -64,6 +64,16 @@ pub(crate) struct Image {
     pub(crate) digest: u64,
     pub(crate) lineage: Option<Lineage>,
     pub(crate) position: Option<(ReplId, Offset)>,
+    /// The entries since the last rewrite of an append-only file.
+    pub(crate) increment: Vec<Undo>,
+}
+
+/// The offset and the digest before an entry, and the key that it has created.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Undo {
+    pub(crate) from: Offset,
+    pub(crate) digest: u64,
+    pub(crate) key: Option<Key>,
 }
 
 /// sync-set.proof

@@ -11,6 +11,7 @@ mod exports;
 mod lineage;
 mod observers;
 mod replication;
+mod rewind;
 mod sync_set;
 
 use quorate_node::State;
@@ -54,7 +55,7 @@ impl Server {
         let follow = folder.settings.replica_of.map(primary_at);
         let cluster = ClusterNode::open(env, &folder);
         let mut data = Data::new(env, folder, sync_set.as_ref().map(|thread| (thread.id, thread.shard)));
-        let start = Start { saved, lineage, held: 0, follow };
+        let start = Start { saved, lineage, follow, ..Start::default() };
         let machine = Replication::new(data.replication_config(env), start, env.dice.next_u64(), env.clock());
         data.history = machine.view(env.clock()).history;
         let mut server = Server {
@@ -119,6 +120,11 @@ impl Server {
     /// See [`crate::folder::Image::digest`].
     pub(crate) fn digest(&self) -> u64 {
         self.data.digest
+    }
+
+    /// `sync_full`
+    pub(crate) fn full_syncs(&self) -> u64 {
+        self.links.full_syncs
     }
 
     /// The host that this replica is told to follow.

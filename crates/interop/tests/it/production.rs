@@ -6,6 +6,7 @@ mod certificates;
 mod copies;
 mod health;
 mod page;
+mod restarts;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;

@@ -21,7 +21,7 @@ fn ask(machine: &mut Replication, replica: u64, options: &str) -> Vec<Output> {
     let mut introduction = Introduction::default();
     let words: Vec<&[u8]> = options.split(' ').map(str::as_bytes).collect();
     introduction.replconf(&words).unwrap();
-    let asks = Asks::Psync(Psync { id: AskedId::Unknown, next: -1, failover: false });
+    let asks = Asks::Psync(Psync { id: AskedId::Unknown, next: -1, failover: false, rewind: None });
     actions(machine, Input::Asked { replica: PeerId(replica), ip: "10.0.0.1".into(), asks, introduction })
 }
 

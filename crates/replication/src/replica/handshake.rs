@@ -22,6 +22,7 @@ use crate::replication::Cx;
 use crate::wire::{Origin, Reply, Request};
 
 use super::Output;
+use super::rejoining::Rejoin;
 
 /// The first word of the error of a node that is not the expected primary.
 const WRONG_NODE: &str = "WRONGNODE";
@@ -57,12 +58,13 @@ pub(super) struct Handshake {
     pub(super) origin: Origin,
     /// The position from which PSYNC asked to continue.
     pub(super) from: Option<(ReplId, Offset)>,
+    pub(super) rejoin: Option<Rejoin>,
 }
 
 impl Handshake {
     /// The caller has already sent PING.
     pub(super) fn new(node: Option<ReplId>) -> Handshake {
-        Handshake { awaited: [Step::Ping].into(), node, origin: Origin::default(), from: None }
+        Handshake { awaited: [Step::Ping].into(), node, origin: Origin::default(), from: None, rejoin: None }
     }
 
     /// Whether PSYNC was sent and not answered yet.
@@ -71,7 +73,8 @@ impl Handshake {
     }
 
     /// Records that the caller sends PSYNC.
-    pub(super) fn ask(&mut self, from: Option<(ReplId, Offset)>) {
+    pub(super) fn ask(&mut self, from: Option<(ReplId, Offset)>, rejoin: Option<Rejoin>) {
+        self.rejoin = rejoin;
         self.from = from;
         self.awaited.push_back(Step::Psync);
     }

@@ -10,6 +10,7 @@ use crate::wire::Origin;
 use crate::{Addr, OrderedBy};
 
 use super::RefusedOffer;
+use super::rejoining::Rejoin;
 
 /// The histories that an order to follow accepts. It means the current data of the primary, not the data
 /// of another process that may use the same address later.
@@ -52,6 +53,8 @@ pub(super) struct Upstream {
     /// Whether our dataset is a state of its history. This is so once it has let us continue, or once we have loaded
     /// its snapshot. Before that, our offset can't be compared with those of its other replicas.
     pub(super) has_history: bool,
+    /// Whether it has allowed a rewind since the last stream.
+    pub(super) has_tried_rewind: bool,
     pub(super) trouble: Trouble,
     /// The offset at which the last stream began.
     pub(super) streams_from: Offset,
@@ -122,11 +125,16 @@ pub(super) struct Offer {
     pub(super) origin: Origin,
     /// Whether our dataset was a state of the primary's history before this offer.
     pub(super) had_history: bool,
+    /// Set if our own files take the place of the snapshot.
+    pub(super) rewind: Option<Rejoin>,
 }
 
 impl Offer {
     /// The lineage of the snapshot, which states `stored`. That of Redis states none, but INFO may have shown one.
     pub(super) fn lineage(&self, stored: Option<Lineage>, has_keys: bool) -> Lineage {
+        if let (Some(rejoin), Some(theirs)) = (self.rewind, &self.origin.lineage) {
+            return rejoin.lineage(theirs).holding(has_keys);
+        }
         let told = || {
             let mut lineage = self.origin.lineage.clone()?;
             let (_, at) = self.history?;
@@ -178,7 +186,7 @@ impl Upstream {
         if !is_our_history && !self.refused {
             self.has_history = false;
         }
-        Offer { history, ordered_by, origin, had_history }
+        Offer { history, ordered_by, origin, had_history, rewind: None }
     }
 
     pub(super) fn on_refused(&mut self, offer: &Offer, refused: RefusedOffer) {

@@ -17,6 +17,7 @@
 //! - [`as_commands`]: a base made of requests, for `aof-use-rdb-preamble no`.
 //! - [`start`]: loads the files, and opens the one for the first write.
 //! - [`replay`]: runs the requests of a file.
+//! - [`rewind`]: cuts the files back to an earlier offset.
 //! - [`check`]: `quorate check-aof`.
 //!
 //! **When clients get their replies.** With `appendfsync always`, a network thread keeps the replies of a turn until
@@ -29,6 +30,7 @@ pub(super) mod as_commands;
 pub mod check;
 pub mod folder;
 pub mod replay;
+pub mod rewind;
 pub mod rewriter;
 pub mod start;
 pub mod syncer;

@@ -11,7 +11,7 @@ use quorate_formats::rdb::{self, Access, Checksums, Item, ReadOptions, Reader, S
 use quorate_keyspace::{
     Db, Entry, Exclusive, Expiry, KeyView, Member, Scope, Slot, SlotSet, from_frequency, from_idle_seconds,
 };
-use quorate_stdx::{Lineage, Offset, ReplId, Rng, UnixMs};
+use quorate_stdx::{Evidence, Lineage, Offset, ReplId, Rng, UnixMs};
 
 use super::delay;
 use crate::data::scripts::functions::{self, LibrarySet};
@@ -38,6 +38,8 @@ pub struct Loaded {
     pub empty: u64,
     /// The snapshot's position in a replication history.
     pub replication: Option<(ReplId, Offset)>,
+    /// Whether an append-only file proves that position. Only a member of a sync set checks it.
+    pub evidence: Evidence,
     /// The lineage that it states.
     pub lineage: Option<Lineage>,
     /// The database in which the stream continues after the snapshot.

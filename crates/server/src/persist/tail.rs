@@ -34,6 +34,11 @@ impl Tail {
         self.gapless.min(self.bytes())
     }
 
+    /// Lets replicas continue before a gap, too. They get its line feeds, and miss the PINGs and messages that were there.
+    pub fn serve_gaps(&mut self) {
+        self.gapless = self.bytes();
+    }
+
     /// Fills a gap of `bytes` that change no data, so that the writes before it can still be set aside.
     pub fn skip(&mut self, bytes: u64, most: usize) {
         if bytes > most as u64 {

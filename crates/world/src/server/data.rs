@@ -14,7 +14,7 @@ use quorate_syncset as syncset;
 
 use super::commit_point::CommitPoint;
 use crate::env::{Env, PORT, ip_of, planted};
-use crate::folder::{Folder, Image, Persistence, Record};
+use crate::folder::{Folder, Image, Persistence, Record, Undo};
 use crate::keys::{Key, Keys};
 
 /// Without a change of a key for this time, a server is idle.
@@ -67,6 +67,8 @@ pub(super) struct Data {
     pub(super) writes: Keys,
     /// See [`Image::digest`].
     pub(super) digest: u64,
+    /// See [`Image::increment`].
+    pub(super) increment: Vec<Undo>,
     pub(super) changes: u64,
     /// An operator has told this server to follow, and no stream has begun since.
     pub(super) is_given_up: bool,
@@ -105,6 +107,7 @@ impl Data {
             keys: Keys::default(),
             writes: Keys::default(),
             digest: 0,
+            increment: Vec::new(),
             changes: 0,
             is_given_up: false,
             awaits_sentinels: wait.is_some(),
@@ -158,6 +161,7 @@ impl Data {
         if now.since(self.synced_at) >= SYNC {
             self.write_file(now);
         }
+        self.note_undo(&entry);
         match entry {
             Entry::Set(key) => self.keys.set(key, true),
             Entry::Delete(key) | Entry::Remove { key: Some(key), .. } => self.keys.set(key, false),
@@ -194,6 +198,7 @@ impl Data {
             digest: self.digest,
             lineage: (!self.folder.settings.hides_lineage).then(|| self.lineage()),
             position: self.log.as_ref().map(|_| (self.history.id(), self.end())),
+            increment: self.increment.clone(),
         }
     }
 
@@ -226,7 +231,7 @@ impl Data {
 
     /// Loads the dataset at the start, and takes the record of the last process.
     pub(super) fn load(&mut self) {
-        Image { keys: self.keys, writes: self.writes, digest: self.digest, .. } =
+        Image { keys: self.keys, writes: self.writes, digest: self.digest, increment: self.increment, .. } =
             self.folder.data.read().clone().unwrap_or_default();
         self.loaded_keys = self.keys.len();
         self.state.is_loading = false;
@@ -242,6 +247,7 @@ impl Data {
         self.write_file(now);
         self.withholds_acks = self.waits_for_disk();
         self.log = None;
+        self.increment.clear();
         self.folder.record = None;
     }
 

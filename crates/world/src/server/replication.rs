@@ -37,6 +37,7 @@ pub(super) struct Links {
     pub(super) streamed_at: Option<Mono>,
     /// Number of full and partial syncs of replicas.
     pub(super) syncs: u64,
+    pub(super) full_syncs: u64,
     /// Writes are paused, and some replies still wait for replicas.
     pub(super) is_draining: bool,
     /// Writes are held for a handover that isn't the machine's.
@@ -197,6 +198,7 @@ impl Server {
             Output::Announce(event) => {
                 self.links.syncs +=
                     u64::from(matches!(event, Event::Peer(PeerEvent::Continues { .. } | PeerEvent::NeedsAll { .. })));
+                self.links.full_syncs += u64::from(matches!(event, Event::Peer(PeerEvent::NeedsAll { .. })));
                 env.note(|| event.to_string());
             }
             Output::Primary(output) => self.perform_as_primary(env, output),
@@ -400,6 +402,7 @@ impl Server {
         | R::Send { link, .. }
         | R::Acknowledge { link, .. }
         | R::Receive { link, .. }
+        | R::Rewind { link, .. }
         | R::SetAside { link, .. }
         | R::Load { link, .. }
         | R::AbortLoad { link }
@@ -423,6 +426,16 @@ impl Server {
                 env.send(upstream.conn, End::Client, Message::Request(request));
             }
             (R::Receive { .. }, Some(upstream)) => upstream.receives = true,
+            (R::Rewind { to, .. }, Some(upstream)) => {
+                upstream.snapshot = self.data.image_at(to);
+                let input = match upstream.snapshot {
+                    Some(_) => {
+                        replica::Input::Offered { link, theirs: None, ours: self.data.keys.len(), lineage: None }
+                    }
+                    None => replica::Input::LoadFailed { link, why: "rewritten".to_owned(), lasting: false },
+                };
+                self.tell_replica(input);
+            }
             (R::SetAside { tail, .. }, Some(upstream)) => {
                 let result = self.data.set_aside(env, tail, upstream.snapshot.as_ref().expect("it was offered"));
                 self.tell_replica(replica::Input::SetAside { link, result });

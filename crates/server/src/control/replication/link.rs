@@ -22,6 +22,8 @@ use crate::data::state::Data;
 pub(super) enum Go {
     /// Receive the snapshot.
     Receive(Framing),
+    /// Take our append-only file up to this offset as the snapshot.
+    Rewind(Offset),
     /// Save the writes that the snapshot lacks: the log after this offset, or else all keys.
     SetAside(Option<Offset>),
     /// Replace our dataset by the snapshot.
@@ -39,6 +41,8 @@ pub(super) struct Upstream {
     streams: AtomicBool,
     /// The reply to INFO is due, so the next bulk string is not a snapshot.
     pub(super) awaits_info: AtomicBool,
+    /// The dataset has come from our append-only file, which therefore needs no rewrite.
+    pub(super) is_rewound: AtomicBool,
     /// The thread that compares clocks with the primary, if that has offered it.
     pub(super) clock: OnceLock<std::thread::Thread>,
 }
@@ -53,6 +57,7 @@ impl Upstream {
             handle: Arc::new(UpstreamHandle::new(link)),
             streams: AtomicBool::new(false),
             awaits_info: AtomicBool::new(false),
+            is_rewound: AtomicBool::new(false),
             clock: OnceLock::new(),
         }
     }

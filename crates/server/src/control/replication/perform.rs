@@ -51,6 +51,10 @@ impl Inner {
                 let tail = std::mem::take(&mut self.tail);
                 let backlog = server.config.load().replication.backlog_size;
                 server.replog.open_behind(at, server.stream.db(), tail.into_past(), backlog);
+                if self.upstream.as_ref().is_some_and(|upstream| upstream.is_rewound.load(Ordering::Acquire)) {
+                    let everyone = everyone.expect("a log is opened with exclusive access");
+                    crate::persist::aof::start::reopen(server, everyone.exclusive());
+                }
                 server.aof.after_restart(server);
             }
             Output::CloseLog => {
@@ -276,6 +280,7 @@ impl Inner {
                 }
             }
             R::Receive { link, framing } => go(link, Go::Receive(framing)),
+            R::Rewind { link, to } => go(link, Go::Rewind(to)),
             R::SetAside { link, tail } => go(link, Go::SetAside(tail)),
             R::Load { link, is_covered } => go(link, Go::Load { is_covered }),
             R::AbortLoad { link } => {

@@ -112,9 +112,12 @@ impl Control {
         let config = storage.config.load();
         let has_keys = storage.keys() + loaded.expired > 0;
         let lineage = Lineage::of_file(loaded.lineage.take(), loaded.replication, has_keys);
+        if storage.commit_point.is_on() {
+            loaded.tail.serve_gaps();
+        }
         let held = loaded.tail.exact_bytes();
         let follow = settings::primary(&config);
-        let start = Start { saved: loaded.replication, lineage, held, follow };
+        let start = Start { saved: loaded.replication, evidence: loaded.evidence, lineage, held, follow };
         inner.tail = std::mem::take(&mut loaded.tail);
         let settings = settings::of(&config, storage.commit_point.identity());
         inner.part.machine = Replication::new(settings, start, seed, storage.now());

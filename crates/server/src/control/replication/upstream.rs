@@ -11,6 +11,7 @@
 //! the channel and the socket, and this ends the thread wherever it is.
 
 mod dry_run;
+mod rewind;
 
 use std::cell::Cell;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Seek, Write};
@@ -109,7 +110,7 @@ fn run(server: &Arc<Server>, upstream: &Arc<Upstream>, orders: &Receiver<Go>, to
         let needs_order = match &reply {
             Reply::Snapshot(_) => true,
             Reply::Status(text) => text.starts_with("CONTINUE"),
-            _ => false,
+            other => PsyncReply::parse(other) == PsyncReply::Rewind,
         };
         tell(server, replica::Input::Replied { link, reply });
         if !needs_order {
@@ -131,6 +132,10 @@ fn run(server: &Arc<Server>, upstream: &Arc<Upstream>, orders: &Receiver<Go>, to
                 }
                 Ok(false) | Err(_) => return Ok(()),
             },
+            Ok(Go::Rewind(to)) => {
+                rewind::run(&job, orders, to);
+                return Ok(());
+            }
             Ok(Go::SetAside(_) | Go::Load { .. }) | Err(_) => return Ok(()),
         }
     }
@@ -427,11 +432,11 @@ fn unreadable(error: impl std::fmt::Display) -> io::Error {
 
 /// Empties the keyspace and loads into it. If that fails, the keyspace is emptied again, because half a dataset is
 /// useless.
-fn replace(
+fn replace<E>(
     server: &Arc<Server>,
     length: u64,
-    load: impl FnOnce(&mut Member) -> Result<load::Loaded, load::LoadError>,
-) -> Result<load::Loaded, load::LoadError> {
+    load: impl FnOnce(&mut Member) -> Result<load::Loaded, E>,
+) -> Result<load::Loaded, E> {
     let mut member = server.space.join();
     let flushed = member.exclusively(|exclusive| {
         server.begin_loading(length, Loading::Blocking);

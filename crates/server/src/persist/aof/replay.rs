@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use mio::net::UnixStream;
 use quorate_commands::{Args, Origin};
-use quorate_formats::aof::{Annotation, Error, Item, Reader, Request, SELECT};
+use quorate_formats::aof::{Annotation, Error, Item, Reader, Request, SELECT, Verifier};
 use quorate_formats::rdb;
 use quorate_keyspace::Scope;
-use quorate_stdx::{Lineage, Now, Offset, ReplId, Rng};
+use quorate_stdx::{Evidence, Lineage, Now, Offset, ReplId, Rng};
 
 use crate::data::clients::client::{Kind, Peer, ReplyMode, Session, Socket};
 use crate::data::clients::sessions::Private;
@@ -78,10 +78,35 @@ impl Trouble {
     }
 }
 
+/// Is called often while files are read. Its error ends the work.
+pub type Watch<'a> = &'a dyn Fn() -> io::Result<()>;
+
+/// A file that calls a [`Watch`] before each read.
+pub(super) struct Watched<'a> {
+    file: File,
+    watch: Watch<'a>,
+}
+
+impl<'a> Watched<'a> {
+    pub(super) fn open(path: &Path, watch: Watch<'a>) -> io::Result<BufReader<Watched<'a>>> {
+        Ok(BufReader::with_capacity(1 << 20, Watched { file: File::open(path)?, watch }))
+    }
+}
+
+impl Read for Watched<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        (self.watch)()?;
+        self.file.read(buffer)
+    }
+}
+
 /// Loads files, one after the other.
 pub struct Player<'a, 'b> {
     storage: &'a Arc<Storage>,
     place: Place<'a, 'b>,
+    watch: Watch<'a>,
+    /// `None` without `sync-replication`.
+    verifier: Option<Verifier>,
     client: Private,
     local: Local,
     scope: Scope,
@@ -107,7 +132,7 @@ pub struct Player<'a, 'b> {
 
 impl<'a, 'b> Player<'a, 'b> {
     /// Creates an internal client that will run the requests.
-    pub(super) fn new(storage: &'a Arc<Storage>, place: Place<'a, 'b>) -> io::Result<Player<'a, 'b>> {
+    pub(super) fn new(storage: &'a Arc<Storage>, place: Place<'a, 'b>, watch: Watch<'a>) -> io::Result<Player<'a, 'b>> {
         let (socket, other_end) = UnixStream::pair()?;
         let mut session = Session::new(Socket::Unix(socket), Peer::Unix(String::new()), storage.mono());
         session.kind = Kind::Primary;
@@ -115,12 +140,17 @@ impl<'a, 'b> Player<'a, 'b> {
         session.reply_mode = ReplyMode::Off;
         let mut scope = storage.published().scope(storage.now().unix, Rng::new(0));
         scope.expiry = stream::EXPIRY;
+        // These commands were counted when clients ran them, so their statistics go to a throwaway copy.
+        let mut local = Local::new(storage.published(), Arc::new(Statistics::default()), 0);
+        // Subscribers have had their events, too.
+        local.events = Default::default();
         Ok(Player {
             storage,
             place,
+            watch,
+            verifier: storage.commit_point.is_on().then(Verifier::default),
             client: Private::new(session),
-            // These commands were counted when clients ran them, so their statistics go to a throwaway copy.
-            local: Local::new(storage.published(), Arc::new(Statistics::default()), 0),
+            local,
             scope,
             now: storage.now(),
             ahead: Ahead::default(),
@@ -137,6 +167,16 @@ impl<'a, 'b> Player<'a, 'b> {
 
     /// Ends loading, and returns its result.
     pub(super) fn finish(mut self) -> Loaded {
+        self.loaded.evidence = self.verifier.as_ref().map_or(Evidence::Proven, Verifier::evidence);
+        match self.loaded.evidence {
+            Evidence::Proven => {}
+            Evidence::Missing => {
+                log::notice("A part of the append-only file has no checksum, so a full sync may follow")
+            }
+            Evidence::Contradicted => log::warning(
+                "The append-only file does not match its checksums, so a full sync follows. If nobody has edited it, check the disk",
+            ),
+        }
         if let Some((_, end)) = self.loaded.replication {
             self.loaded.tail = self.tail;
             if let Some(lineage) = &mut self.loaded.lineage {
@@ -151,7 +191,7 @@ impl<'a, 'b> Player<'a, 'b> {
     /// # Errors
     /// The file can't be loaded completely. The part before the error is in the keyspace.
     pub fn play(&mut self, path: &Path, is_base: bool) -> Result<(), Trouble> {
-        let mut input = BufReader::with_capacity(1 << 20, File::open(path).map_err(Trouble::Io)?);
+        let mut input = Watched::open(path, self.watch).map_err(Trouble::Io)?;
         let before = self.read;
         let mut at = 0;
         if is_base && rdb::has_magic(input.fill_buf().map_err(Trouble::Io)?) {
@@ -163,12 +203,16 @@ impl<'a, 'b> Player<'a, 'b> {
                 self.loaded.replication = None;
                 self.loaded.lineage = None;
             }
+            if let (Some(verifier), Some((_, offset))) = (&mut self.verifier, self.loaded.replication) {
+                *verifier = Verifier::new(offset);
+            }
         }
         let mut session = self.client.session();
         session.db = quorate_keyspace::Db(0);
         session.transaction = None;
-        let length = input.get_ref().metadata().map_err(Trouble::Io)?.len();
-        let filled = if is_base { length } else { filled_length(input.get_ref(), length).map_err(Trouble::Io)? };
+        let file = &input.get_ref().file;
+        let length = file.metadata().map_err(Trouble::Io)?.len();
+        let filled = if is_base { length } else { filled_length(file, length).map_err(Trouble::Io)? };
         let result = self.play_requests(input.take(filled - at), at, is_base);
         self.read = before + length;
         result.and(if filled < length {
@@ -179,7 +223,7 @@ impl<'a, 'b> Player<'a, 'b> {
     }
 
     /// Loads the snapshot at the beginning of a file. Returns its length in bytes.
-    fn play_snapshot(&mut self, input: &mut BufReader<File>) -> Result<u64, Trouble> {
+    fn play_snapshot(&mut self, input: &mut impl BufRead) -> Result<u64, Trouble> {
         let storage = self.storage;
         // Expired keys are loaded too: later requests may use them, and remove them.
         let loaded = match &mut self.place {
@@ -232,6 +276,9 @@ impl<'a, 'b> Player<'a, 'b> {
                 Ok(None) => return Ok(()),
                 Err(error) => return Err(Trouble::of(error, valid, self.is_in_transaction())),
             };
+            if !is_base && let Some(verifier) = &mut self.verifier {
+                verifier.add(item);
+            }
             match item {
                 Item::Annotation(Annotation::Position(id, offset)) => {
                     // A history that continues another one at the same offset has the same bytes before it.
@@ -246,7 +293,7 @@ impl<'a, 'b> Player<'a, 'b> {
                     self.tail.skip(bytes, if valid > kept_from { self.backlog } else { 0 });
                     advance(&mut position, bytes);
                 }
-                Item::Annotation(Annotation::Time(_) | Annotation::Other) => {}
+                Item::Annotation(Annotation::Time(_) | Annotation::Seal(_) | Annotation::Other) => {}
                 Item::Request(request) => {
                     if !is_base {
                         self.count(request, &mut position, &mut written);
@@ -351,6 +398,7 @@ impl<'a, 'b> Player<'a, 'b> {
             delay(self.pause, stops);
             self.enter();
         }
+        (self.watch)().map_err(Trouble::Io)?;
         self.now = self.storage.now();
         if stops() { Err(Trouble::Stopping) } else { Ok(()) }
     }

@@ -20,7 +20,7 @@ use quorate_keyspace::{Exclusive, Member, Walk};
 use super::folder::{Folder, Trouble};
 use super::writer::Writer;
 use super::{Aof, Phase, State};
-use crate::data::published::{Loading, Role};
+use crate::data::published::Loading;
 use crate::os::log;
 use crate::os::process;
 use crate::persist::Snapshot;
@@ -303,7 +303,7 @@ impl Rewriter {
         self.at_the_moment(current, |storage, writer| {
             let file = file.take().expect("the moment comes once");
             let before = writer.take();
-            let next = Writer::new(&storage.replog, file, 0, 0);
+            let next = Writer::new(storage, file, 0, 0);
             if let Some(before) = before {
                 before.end(&storage.replog);
             }
@@ -383,14 +383,7 @@ fn moment(
     let mut writer = aof.writer.lock();
     turn(storage, &mut writer)?;
     if let Some(writer) = &mut *writer {
-        match storage.published().role {
-            // A file is always read from database 0 on.
-            Role::Primary => storage.replog.force_select(),
-            Role::Replica(_) if storage.stream.db().0 != 0 => {
-                writer.select(storage.stream.db().0, &storage.position_lines());
-            }
-            Role::Replica(_) => {}
-        }
+        writer.select(storage);
     }
     drop(writer);
     let snapshot = Snapshot::begin_base(storage, exclusive, base);

@@ -9,10 +9,10 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use quorate_formats::aof::{Manifest, Part};
-use quorate_keyspace::Exclusive;
+use quorate_keyspace::{Exclusive, Member};
 
 use super::folder::{self, Folder};
-use super::replay::{Player, Trouble};
+use super::replay::{Player, Trouble, Watch};
 use super::writer::Writer;
 use super::{Aof, Phase};
 use crate::data::published::Role;
@@ -100,14 +100,22 @@ fn upgrade(folder: &Folder, manifest: Manifest) -> Result<Manifest, String> {
 impl Files {
     /// Loads the files. Meanwhile clients get the error LOADING. The error is a text for the log.
     pub fn load(&self, storage: &Arc<Storage>) -> Result<Loaded, String> {
-        let mut member = storage.space.join();
-        self.play(storage, Place::Member(&mut member))
+        self.load_watched(storage, &mut storage.space.join(), &|| Ok(()))
     }
 
-    fn play(&self, storage: &Arc<Storage>, place: Place<'_, '_>) -> Result<Loaded, String> {
+    pub(super) fn load_watched(
+        &self,
+        storage: &Arc<Storage>,
+        member: &mut Member,
+        watch: Watch<'_>,
+    ) -> Result<Loaded, String> {
+        self.play(storage, Place::Member(member), watch)
+    }
+
+    fn play(&self, storage: &Arc<Storage>, place: Place<'_, '_>, watch: Watch<'_>) -> Result<Loaded, String> {
         let began = Instant::now();
-        let mut player =
-            Player::new(storage, place).map_err(|error| format!("Fatal error loading the AOF: {}", plain(&error)))?;
+        let mut player = Player::new(storage, place, watch)
+            .map_err(|error| format!("Fatal error loading the AOF: {}", plain(&error)))?;
         let last = self.manifest.parts().count();
         for (index, part) in self.manifest.parts().enumerate() {
             let since = Instant::now();
@@ -214,7 +222,7 @@ pub fn open(storage: &Storage, exclusive: &mut Exclusive<'_>, loaded: Option<&Lo
             .map_err(|error| failed("write the AOF manifest", error))?;
     }
     folder.sync_files(&manifest).map_err(|error| failed("sync the append-only files", error))?;
-    follow(storage, Writer::new(&storage.replog, file, size, total - size), loaded);
+    follow(storage, Writer::new(storage, file, size, total - size), loaded);
     let base_size = manifest.base.as_ref().map_or(0, length);
     storage.aof.size.store(total, Ordering::Relaxed);
     storage.aof.base_size.store(base_size, Ordering::Relaxed);
@@ -232,13 +240,17 @@ pub fn open(storage: &Storage, exclusive: &mut Exclusive<'_>, loaded: Option<&Lo
     Ok(())
 }
 
-fn follow(storage: &Storage, mut writer: Writer, loaded: Option<&Loaded>) {
-    if storage.published().role == Role::Primary {
-        storage.replog.force_select();
-    } else if writer.is_empty() && storage.stream.db().0 != 0 {
-        // A file is always read from database 0 on.
-        writer.select(storage.stream.db().0, &storage.position_lines());
+/// Continues the files after a rewind. If that fails, they are written anew, as after a full sync.
+pub fn reopen(storage: &Storage, exclusive: &mut Exclusive<'_>) {
+    if storage.aof.phase() == Phase::Awaited
+        && let Err(error) = open(storage, exclusive, None)
+    {
+        log::warning(&format!("{error}. The append-only file is rewritten instead"));
     }
+}
+
+fn follow(storage: &Storage, mut writer: Writer, loaded: Option<&Loaded>) {
+    writer.select(storage);
     // Nothing needs to be written if the file already ends at this position.
     if loaded.is_some_and(|loaded| loaded.replication != storage.position()) {
         writer.note_position(&storage.position_lines());
@@ -273,7 +285,7 @@ pub fn reload(storage: &Arc<Storage>, exclusive: &mut Exclusive<'_>) -> Result<(
     for number in 0..storage.space.databases() as u16 {
         storage.space.reclaim().tables(exclusive.flush(quorate_keyspace::Db(number)));
     }
-    let result = files.play(storage, Place::Exclusive(exclusive));
+    let result = files.play(storage, Place::Exclusive(exclusive), &|| Ok(()));
     storage.replog.set_leading(storage.published().role == Role::Primary);
     result.map(drop)
 }

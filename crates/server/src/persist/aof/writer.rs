@@ -8,9 +8,12 @@ use std::io::{self, ErrorKind, IoSlice, Write};
 use std::ops::Range;
 use std::sync::Arc;
 
-use quorate_formats::aof::{Annotation, SELECT};
+use quorate_formats::aof::{Annotation, SELECT, Unsealed};
 use quorate_replog::{Position, ReplicationLog, Stretch};
 use quorate_stdx::{Offset, UnixMs};
+
+use crate::data::published::Role;
+use crate::persist::Storage;
 
 /// Bytes of the log to write at a time.
 const PIECE: usize = 1 << 20;
@@ -34,6 +37,8 @@ pub(super) struct Writer {
     asides: Vec<Range<Offset>>,
     /// Offsets where the word SELECT begins, as far as they are known.
     selects: Vec<Offset>,
+    /// `None` if the file gets no seals. It is empty between two writes.
+    unsealed: Option<Unsealed>,
     /// The last timestamp in the file, in seconds since the Unix epoch.
     noted_second: i64,
     /// Whether the file may end with bytes of a failed write.
@@ -44,7 +49,8 @@ pub(super) struct Writer {
 
 impl Writer {
     /// Writes the log from its current end on to `file`, which has `size` bytes.
-    pub(super) fn new(replog: &ReplicationLog, file: File, size: u64, size_before: u64) -> Writer {
+    pub(super) fn new(storage: &Storage, file: File, size: u64, size_before: u64) -> Writer {
+        let replog = &storage.replog;
         let position = replog.read_from(replog.end()).expect("the log's end can be read from");
         replog.keep_notes(true);
         Writer {
@@ -56,6 +62,7 @@ impl Writer {
             skipped: 0,
             asides: Vec::new(),
             selects: Vec::new(),
+            unsealed: storage.commit_point.is_on().then(Unsealed::default),
             noted_second: 0,
             torn: false,
             retired: Vec::new(),
@@ -79,11 +86,19 @@ impl Writer {
     }
 
     /// Selects the log's current database, because a new file is read from database 0 on.
-    pub(super) fn select(&mut self, db: u16, position: &[u8]) {
-        let number = db.to_string();
-        quorate_resp::encode_request(&mut self.head, &[SELECT.as_slice(), number.as_bytes()]);
-        // This request is not part of the history, so the position has to be stated again.
-        self.note_position(position);
+    pub(super) fn select(&mut self, storage: &Storage) {
+        let leads = storage.published().role == Role::Primary;
+        if leads {
+            storage.replog.force_select();
+        }
+        // A member that has started as a primary may still return to the middle of another's stream.
+        let may_follow = !leads || storage.commit_point.is_on();
+        let db = storage.stream.db();
+        if may_follow && self.size == 0 && db.0 != 0 {
+            quorate_resp::encode_request(&mut self.head, &[SELECT.as_slice(), db.0.to_string().as_bytes()]);
+            // This request is not part of the history, so the position has to be stated again.
+            self.note_position(&storage.position_lines());
+        }
     }
 
     /// States the position of the next request in the history, with these annotations.
@@ -106,10 +121,6 @@ impl Writer {
     /// Stops following the log.
     pub(super) fn end(self, replog: &ReplicationLog) {
         replog.forget(&self.position);
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.size == 0
     }
 
     /// Offset in the log up to which the file is written.
@@ -157,6 +168,9 @@ impl Writer {
             }
             Err(error) => {
                 (self.size, self.head, self.skipped, self.noted_second) = before;
+                if let Some(unsealed) = &mut self.unsealed {
+                    *unsealed = Unsealed::default();
+                }
                 self.torn = self.file.set_len(self.size).is_err();
                 Err(error)
             }
@@ -168,9 +182,11 @@ impl Writer {
         loop {
             let stretch = replog.stretch_from(at, PIECE);
             if stretch.is_empty() {
-                if self.skipped > 0 || !self.head.is_empty() {
+                let needs_seal =
+                    self.skipped > 0 || self.unsealed.as_ref().is_some_and(|unsealed| !unsealed.is_empty());
+                if needs_seal || !self.head.is_empty() {
                     // The position must be in the file even if no request follows.
-                    self.put(&[], None)?;
+                    self.put(&[], needs_seal.then_some(at), None)?;
                 }
                 return Ok(at);
             }
@@ -180,14 +196,16 @@ impl Writer {
             let asides: Vec<Range<Offset>> = self.asides.iter().filter(|aside| aside.end > at).cloned().collect();
             for aside in asides.iter().filter(|aside| aside.start < end) {
                 if aside.start > at {
-                    self.put(&self.marked(&stretch, at..aside.start), now)?;
+                    self.put(&self.marked(&stretch, at..aside.start), Some(aside.start), now)?;
                 }
                 let from = aside.start.max(at);
                 at = aside.end.min(end);
                 self.skipped += at.0 - from.0;
             }
             if at < end {
-                self.put(&self.marked(&stretch, at..end), now)?;
+                // A full piece may end within a request.
+                let seal_at = (stretch.len() < PIECE).then_some(end);
+                self.put(&self.marked(&stretch, at..end), seal_at, now)?;
                 at = end;
             }
         }
@@ -211,8 +229,21 @@ impl Writer {
         slices
     }
 
-    /// Writes requests, and before them the annotations that are due.
-    fn put(&mut self, requests: &[&[u8]], now: Option<UnixMs>) -> io::Result<()> {
+    /// Adds requests to the checksum. Returns the line of the seal at the offset `seal_at`, if one is due.
+    fn seal(&mut self, requests: &[&[u8]], seal_at: Option<Offset>) -> Vec<u8> {
+        let mut line = Vec::new();
+        let Some(unsealed) = &mut self.unsealed else { return line };
+        for slice in requests {
+            unsealed.add(slice);
+        }
+        if let Some(end) = seal_at {
+            Annotation::Seal(std::mem::take(unsealed).seal(end)).write(&mut line);
+        }
+        line
+    }
+
+    /// Writes requests with the annotations that are due. Their seal shares their system call, so that a kill rarely parts them.
+    fn put(&mut self, requests: &[&[u8]], seal_at: Option<Offset>, now: Option<UnixMs>) -> io::Result<()> {
         if self.skipped > 0 {
             Annotation::Skipped(self.skipped).write(&mut self.head);
             self.skipped = 0;
@@ -224,9 +255,11 @@ impl Writer {
             Annotation::Time(self.noted_second).write(&mut self.head);
         }
         let head = std::mem::take(&mut self.head);
-        let mut slices: Vec<&[u8]> = Vec::with_capacity(requests.len() + 1);
+        let seal = self.seal(requests, seal_at);
+        let mut slices: Vec<&[u8]> = Vec::with_capacity(requests.len() + 2);
         slices.push(&head);
         slices.extend_from_slice(requests);
+        slices.push(&seal);
         slices.retain(|slice| !slice.is_empty());
         for some in slices.chunks(SLICES) {
             let mut left: Vec<IoSlice<'_>> = some.iter().map(|slice| IoSlice::new(slice)).collect();

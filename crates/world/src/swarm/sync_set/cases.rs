@@ -5,6 +5,7 @@ use quorate_stdx::Rng;
 use quorate_syncset::{Closed, Input};
 
 use super::shard::{Loss, Shard};
+use crate::Bug;
 use crate::folder::Settings;
 use crate::server::Server;
 use crate::world::World;
@@ -321,4 +322,36 @@ fn an_early_timeout_changes_nothing() -> Checked {
     other.pass(100 * MS)?;
     assert_eq!(woken.env.dice.next_u64(), other.env.dice.next_u64());
     Ok(())
+}
+
+/// The leader crashes with writes that no other server has, misses two failovers, and starts as a primary.
+fn return_with_a_tail(bug: Option<Bug>) -> Checked {
+    let mut shard = deploy(3, 0, true);
+    shard.env.bug = bug;
+    let mut shard = start(shard)?;
+    let offset = |shard: &Shard, host| shard.server(host).map(Server::offset);
+    shard.isolate(&[0]);
+    shard.pass(60 * MS)?;
+    assert!(offset(&shard, 0) > offset(&shard, 1));
+    shard.crash(0, Loss::Nothing);
+    for new in [1, 2] {
+        shard.replace(0, new);
+        shard.pass(1000 * MS)?;
+        assert_eq!(shard.leader(), Some(new));
+    }
+    shard.heal();
+    shard.boot(0)?;
+    shard.pass(400 * MS)?;
+    shard.follow(0, 2);
+    assert!(shard.watch(3000 * MS, |shard| shard.lists(2, 0) && shard.is_whole(0))?);
+    assert_eq!(shard.server(2).map(Server::full_syncs), Some(0));
+    assert!(!shard.files(0).aside.is_empty());
+    Ok(())
+}
+
+#[test]
+fn a_leader_that_crashes_with_a_tail_returns_without_a_snapshot() {
+    assert_eq!(return_with_a_tail(None), Ok(()));
+    let caught = return_with_a_tail(Some(Bug::Replication(quorate_replication::Planted::KeepsItsTail)));
+    assert!(caught.unwrap_err().contains("no prefix"));
 }
