@@ -117,6 +117,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} can't write its append-only file"
           description: "Acknowledged writes may not survive a restart. Free disk space at once."
+      - alert: QuorateDiskNearlyFull
+        expr: quorate_disk_space_low == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is nearly full"
+          description: "Soon the next rewrite won't fit, and then writes stop. Free space, or enlarge the disk."
+      - alert: QuorateDataNotOnDisk
+        expr: quorate_aof_follows_data == 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The files of {{ $labels.instance }} don't follow its data"
+          description: "A restart would lose its copy. Keep it running, and see the reason in quorate status."
       - alert: RedisClusterDown
         expr: redis_cluster_state == 0 or redis_cluster_slots_assigned < 16384
         for: 30s

@@ -156,7 +156,7 @@ pub struct ReplicaStatus {
 pub enum DiskHealth {
     #[default]
     Works,
-    /// It hangs, but clients don't wait for it.
+    /// It hangs or is almost full, but clients don't wait for it.
     Hangs,
     /// Writes wait because it hangs, or are refused because it has failed.
     StopsWrites,

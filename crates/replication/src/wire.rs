@@ -60,12 +60,27 @@ pub enum Request {
     KeepAlive,
 }
 
+/// The last words of an acknowledgement from a replica whose disk is full. Other primaries ignore an unknown capability.
+pub const DISK_FULL: [&str; 2] = ["capa", "disk-full"];
+
 impl Request {
     /// Appends the encoded request to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_with(&[], out);
+    }
+
+    /// The same for a replica whose disk is full.
+    pub fn encode_with_full_disk(&self, out: &mut Vec<u8>) {
+        match self {
+            Request::Ack { .. } => self.encode_with(&DISK_FULL, out),
+            _ => self.encode(out),
+        }
+    }
+
+    fn encode_with(&self, last_words: &[&str], out: &mut Vec<u8>) {
         let mut words = |words: &[&str]| {
-            out.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-            for word in words {
+            out.extend_from_slice(format!("*{}\r\n", words.len() + last_words.len()).as_bytes());
+            for word in words.iter().chain(last_words) {
                 out.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
             }
         };

@@ -213,6 +213,14 @@ impl Storage {
         self.persistence.note_loaded(loaded);
     }
 
+    /// About the memory that the dataset takes, in bytes.
+    pub fn dataset_bytes(&self) -> u64 {
+        let used = self.memory.used().saturating_sub(self.memory.of_clients());
+        let grown = used.saturating_sub(self.memory.at_start.load(Ordering::Relaxed));
+        let backlog = self.replog.backlog().map_or(0, |held| held.end.0 - held.start.0);
+        if self.space.is_empty() { 0 } else { grown.saturating_sub(backlog) }
+    }
+
     /// `rdb_changes_since_last_save`
     pub fn changes_since_save(&self) -> i64 {
         self.changes() - self.saved_dirty.load(Ordering::Relaxed)

@@ -403,6 +403,7 @@ fn warnings(info: &Info) -> Vec<String> {
         warnings.push(format!("its certificate expires within {days} days. {}", renewal_advice(info)));
     }
     warnings.extend(info.numbered("tls_problem").take(MOST_TEXTS).map(|(_, text)| text.to_owned()));
+    warnings.extend(crate::disk::warning(info));
     warnings
 }
 
@@ -414,12 +415,12 @@ fn complaints(info: &Info) -> Vec<String> {
     for (field, what) in [
         ("rdb_last_bgsave_status", "its last snapshot failed"),
         ("aof_last_bgrewrite_status", "the last rewrite of its append-only file failed"),
-        ("aof_last_write_status", "it can't write its append-only file"),
     ] {
         if info.says(field, "err") {
             complaints.push(what.to_owned());
         }
     }
+    complaints.extend(crate::disk::complaints(info));
     if info.get("disk_status").is_some_and(|status| status != "ok") {
         complaints.push("its disk hangs. Repair the disk, or move this server to another one".to_owned());
     }

@@ -17,6 +17,7 @@
 mod activity;
 mod address;
 mod cluster;
+mod disk;
 mod effect;
 mod events;
 mod explanation;

@@ -10,6 +10,8 @@ use crate::info::Info;
 pub enum Refusal {
     Loads,
     CannotSave,
+    /// With `sync-replication`, it needs a replica whose disk is full.
+    ReplicasFull,
     DiskHangs,
     /// An operator holds its clients back (CLIENT PAUSE). The short pauses of a failover don't count.
     Paused,
@@ -33,6 +35,7 @@ impl Refusal {
         // A failed snapshot stops writes only with `stop-writes-on-bgsave-error yes`, so its own status says too little.
         let reasons = [
             (info.flag("loading"), Refusal::Loads),
+            (info.flag("replica_disks_full"), Refusal::ReplicasFull),
             (info.says("aof_last_write_status", "err") || info.flag("writes_refused"), Refusal::CannotSave),
             (info.says("disk_status", "blocks_writes"), Refusal::DiskHangs),
             (info.says("paused_reason", "client_pause"), Refusal::Paused),
@@ -61,6 +64,7 @@ impl fmt::Display for Refusal {
         f.write_str(match self {
             Refusal::Loads => "loads its dataset",
             Refusal::CannotSave => "can't save them to its disk",
+            Refusal::ReplicasFull => "needs a replica with room on its disk",
             Refusal::DiskHangs => "waits for a disk that hangs",
             Refusal::Paused => "is paused (CLIENT PAUSE)",
             Refusal::Unconfirmed => "waits for a majority of its Sentinels",

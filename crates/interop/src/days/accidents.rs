@@ -55,13 +55,6 @@ impl Site {
         self.deployment.cause(&fault)?;
         self.wait_out(if step.is_quick() { 2 * MOMENT } else { 2 * NODE_TIMEOUT })?;
         self.deployment.mend()?;
-        // persistence.md: with `appendfsync always`, a server exits if it can't write. Its supervisor starts it again.
-        if step.action == Action::FullDisk && self.model.has(Setting::Always) {
-            self.wait_out(MOMENT)?;
-            if self.deployment.hosts.take_exit(host).is_some() {
-                self.start(&[host])?;
-            }
-        }
         // cookbook.md: after repeated failures, the next automatic rewrite comes only after a minute or more.
         let has_failed = self.deployment.info(host, "INFO persistence").get("aof_last_bgrewrite_status") == Some("err");
         // A store needs nothing but room.

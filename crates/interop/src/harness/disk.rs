@@ -55,7 +55,10 @@ impl Disk {
     }
 
     /// Takes all free space, or gives it back.
-    pub(crate) fn set_full(&self, is_full: bool) -> Result<(), String> {
+    ///
+    /// # Errors
+    /// The reason if the file that takes the space can't be created or removed.
+    pub fn set_full(&self, is_full: bool) -> Result<(), String> {
         let path = self.path().join("filler");
         if !is_full {
             return std::fs::remove_file(path).map_err(|error| error.to_string());

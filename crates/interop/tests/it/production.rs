@@ -4,6 +4,7 @@ mod addresses;
 mod careless;
 mod certificates;
 mod copies;
+mod full_disks;
 mod health;
 mod page;
 mod restarts;

@@ -13,6 +13,7 @@ use crate::control::observers::{Asked, refuse};
 use crate::control::server::Server;
 use crate::data::clients::client::LastRequest;
 use crate::data::published::Loading;
+use crate::data::replication::disk_room::DISK_FULL;
 use crate::data::replication::disk_watch::DiskState;
 use crate::data::request::dispatch::resolve;
 use crate::data::request::gates::{PRIMARY_DOWN, refuse_write};
@@ -100,6 +101,10 @@ fn ailment(server: &Server, ping: &Command) -> Option<CommandError> {
     }
     if let Some(error) = refuse_write(server, &published, ping, false) {
         return Some(error);
+    }
+    // A failover helps only if a replica has room.
+    if server.disk.is_full() && published.leads() && !server.replicas.are_all_full() {
+        return Some(DISK_FULL);
     }
     let now = server.mono();
     if server.disk.state(now) == DiskState::BlocksWrites {

@@ -304,6 +304,11 @@ fn replconf(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         Ok(Replconf::Acked { applied, fsynced }) => {
             let Some(link) = cx.data.replicas.get(cx.client.id) else { return Ok(()) };
             link.acknowledge(applied, fsynced, cx.now.mono);
+            let is_full = args.words().ends_with(&quorate_replication::wire::DISK_FULL.map(str::as_bytes));
+            if is_full != link.has_full_disk() {
+                link.set_full_disk(is_full);
+                cx.data.disk.wake_syncer();
+            }
             cx.data.commit_point.on_acked(cx.server());
             let acked = primary::Input::Acked { replica: PeerId(cx.client.id.0), applied, fsynced };
             replication::submit(cx.server(), Input::Primary(acked));

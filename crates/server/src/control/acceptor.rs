@@ -12,7 +12,7 @@ use anyhow::{Context as _, ensure};
 use mio::net::UnixStream;
 use mio::{Events, Poll, Registry, Token, Waker};
 use parking_lot::Mutex;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 
 use crate::control::server::Server;
 use crate::control::shutdown;
@@ -47,6 +47,8 @@ impl Acceptor {
         let signals = [hear(SIGTERM, TERM)?, hear(SIGINT, INT)?];
         // The end of the terminal must not end the server.
         signal_hook::flag::register(SIGHUP, Arc::default()).context("can't handle signals")?;
+        // A write beyond `ulimit -f` must fail like one to a full disk.
+        signal_hook::flag::register(SIGXFSZ, Arc::default()).context("can't handle signals")?;
         let registry = poll.registry().try_clone().context("can't duplicate the epoll instance")?;
         let mut listeners = Listeners::new(registry);
         let config = server.config.load();

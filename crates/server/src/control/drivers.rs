@@ -85,6 +85,21 @@ impl Drivers for Arc<Server> {
         replication::disk_moved(self);
     }
 
+    fn on_files_lost(&self) {
+        if let Some(sync_set_thread) = &self.sync_set {
+            sync_set_thread.on_log_closed(self);
+        }
+    }
+
+    fn restore_small_files(&self) {
+        if let Some(node) = self.node() {
+            node.restore_file();
+        }
+        if let Some(sync_set_thread) = &self.sync_set {
+            sync_set_thread.restore_files(self);
+        }
+    }
+
     fn await_newer_map(&self) -> bool {
         self.node().is_some_and(|node| node.await_newer_map())
     }

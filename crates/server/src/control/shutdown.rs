@@ -123,6 +123,10 @@ pub fn step(server: &Arc<Server>) -> Step {
         // The base may soon be complete.
         return Step::GoOn;
     }
+    server.aof.inspect(server);
+    if server.aof.awaits_repair() && !shutdown.options.force {
+        return Step::GoOn;
+    }
     report_replicas(server, &lagging);
     if !may_leave_append_only_file(server, shutdown.options.force) {
         let ended = slot.take();

@@ -61,8 +61,9 @@ pub struct SyncSetThread {
     member: ReplId,
     /// The shard that the file has named at the start.
     first_shard: Option<ReplId>,
-    /// The thread takes them when it starts.
-    initial_state: Mutex<Option<(VotesFile, Saved)>>,
+    /// The thread takes it when it starts.
+    initial_state: Mutex<Option<Saved>>,
+    file: Arc<Mutex<VotesFile>>,
     proof: Proof,
     /// The machine knows whether the files were intact, and its file has everything that it wants stored.
     is_stored: AtomicBool,
@@ -101,7 +102,8 @@ impl SyncSetThread {
             member: file.member(),
             first_shard: saved.shard,
             proof: Proof::new(file.member(), file.is_inherited()),
-            initial_state: Mutex::new(Some((file, saved))),
+            initial_state: Mutex::new(Some(saved)),
+            file: Arc::new(Mutex::new(file)),
             is_stored: AtomicBool::new(false),
             sender,
             inputs,
@@ -180,6 +182,14 @@ impl SyncSetThread {
     /// The append-only file no longer follows the dataset.
     pub fn on_log_closed(&self, storage: &Storage) {
         self.proof.on_replaced(storage);
+    }
+
+    /// Writes our files again if they are missing.
+    pub fn restore_files(&self, storage: &Storage) {
+        if let Some(mut file) = self.file.try_lock() {
+            file.restore();
+        }
+        self.proof.restore(storage);
     }
 
     /// The process ends, and all its other threads have ended.

@@ -49,6 +49,12 @@ pub trait Drivers: Any + Send + Sync {
     /// Reports that more of the log is on disk.
     fn on_disk_moved(&self);
 
+    /// Reports that the append-only files have lost acknowledged writes.
+    fn on_files_lost(&self);
+
+    /// Writes the files with our identity and our votes again if they are missing.
+    fn restore_small_files(&self);
+
     /// Whether a newer slot map only waits for exclusive access. If so, postponed requests are resumed after it.
     fn await_newer_map(&self) -> bool;
 

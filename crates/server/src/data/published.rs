@@ -11,6 +11,7 @@ use quorate_replication::clock::Trust;
 use quorate_stdx::{Mono, Rng, UnixMs};
 use quorate_values::Limits;
 
+use crate::data::replication::disk_room::DiskRoom;
 use crate::data::routing::Routing;
 use crate::data::stats::hot_keys::HotKeys;
 use crate::data::stats::slot_load::{Load, SlotLoad};
@@ -64,6 +65,7 @@ pub struct Published {
     pub save_failed: bool,
     /// The reason why the append-only file can't be written; `None` if it can.
     pub append_failure: Option<Arc<str>>,
+    pub disk_room: DiskRoom,
     /// `enable-debug-command`
     pub debug_command: Permission,
     /// SLOWLOG or LATENCY records commands that take at least this number of nanoseconds.
@@ -246,6 +248,7 @@ impl Published {
             stop_writes_on_failed_save: false,
             save_failed: false,
             append_failure: None,
+            disk_room: DiskRoom::Ample,
             debug_command: Permission::No,
             notable: u64::MAX,
             track_latency: true,
@@ -381,9 +384,9 @@ impl Published {
         self.role == Role::Primary && self.loading == Loading::No && !follows
     }
 
-    /// Whether the source of an import or a journal decides which keys expire or are evicted.
+    /// Whether the source of an import or a journal decides which keys expire or are evicted, or no disk has room for that.
     pub fn keeps_keys(&self) -> bool {
-        self.imports || self.is_standby
+        self.imports || self.is_standby || self.disk_room.stops_writes()
     }
 
     /// Whether the clock may be wrong, so that it must not remove keys.
@@ -404,6 +407,7 @@ impl Published {
             && !self.is_standby
             && !self.doubts_clock()
             && self.append_failure.is_none()
+            && self.disk_room == DiskRoom::Ample
             && !self.refuses_writes_after_failed_save();
         self.measures_keys = self.hot_keys.as_ref().is_some_and(|session| session.is_active());
         self.measures_load = self.measures_keys || self.slot_load.is_some();

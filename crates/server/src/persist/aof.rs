@@ -13,6 +13,8 @@
 //! - [`writer`]: writes the log to the last increment.
 //! - [`syncer`]: the thread that syncs the file to disk.
 //! - [`rewriter`]: the thread that rewrites the file when it has grown too long.
+//! - [`space`]: stops writes before the disk is full.
+//! - [`damage`]: notices files that no longer hold the dataset.
 //! - [`folder`]: the names of the files, and the replacement of the manifest.
 //! - [`as_commands`]: a base made of requests, for `aof-use-rdb-preamble no`.
 //! - [`start`]: loads the files, and opens the one for the first write.
@@ -28,36 +30,50 @@
 
 pub(super) mod as_commands;
 pub mod check;
+mod damage;
 pub mod folder;
 pub mod replay;
 pub mod rewind;
 pub mod rewriter;
+pub mod space;
 pub mod start;
 pub mod syncer;
 #[cfg(test)]
 mod tests;
 mod writer;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use quorate_config::Fsync;
+use quorate_config::{Config, Fsync, Profile};
 use quorate_stdx::{Mono, Offset};
 
+use self::damage::{Damage, Inventory};
 use self::folder::Folder;
+use self::space::Space;
 use self::writer::Writer;
 use crate::data::mail::Mail;
 use crate::data::published::Role;
 use crate::data::replication::disk_marks::DiskMarks;
 use crate::data::replication::disk_watch::DiskCall;
 use crate::os::log;
+use crate::os::process::{is_out_of_space, plain};
 use crate::persist::{Runs, Storage};
 use quorate_formats::aof::Manifest;
 
 /// How long writes are postponed because of an fsync that is under way.
 const LONGEST_POSTPONEMENT: Duration = Duration::from_secs(2);
+
+/// A full disk or a lost file causes no failover for this time. Meanwhile the replicas report whether they have the same fault.
+const SHARED_FAULT_WAIT: Duration = Duration::from_millis(200);
+
+/// Whether the settings promise that writes are on disk. Only then the server keeps a reserve, and inspects its files.
+fn is_guarded(config: &Config) -> bool {
+    config.append_only.fsync == Fsync::Always || config.general.profile == Profile::Store
+}
 
 /// See the module's text.
 #[derive(Default)]
@@ -69,6 +85,7 @@ pub struct Aof {
     delayed: AtomicU64,
     /// Delay of each write in microseconds (DEBUG AOF-FLUSH-SLEEP).
     pub flush_sleep: AtomicU64,
+    /// Lock it before `state`.
     writer: Mutex<Option<Writer>>,
     state: Mutex<State>,
     /// Held while the manifest of a new base is stored. The phase must not change meanwhile. `state` is not locked for that
@@ -77,9 +94,20 @@ pub struct Aof {
     /// Wakes the rewriting thread.
     wake: Condvar,
     /// The last write error; None if writing works.
-    failure: Mutex<Option<String>>,
+    failure: Mutex<Option<Failure>>,
+    /// The last measurement of the disk.
+    space: Mutex<Option<Space>>,
+    full_since: Mutex<Option<Instant>>,
+    /// Held during a rewrite, which changes the files.
+    inventory: Mutex<Inventory>,
     size: AtomicU64,
     base_size: AtomicU64,
+}
+
+#[derive(Clone)]
+struct Failure {
+    text: String,
+    is_out_of_space: bool,
 }
 
 /// The state of the append-only file.
@@ -114,9 +142,18 @@ pub(super) struct State {
     failures: u32,
     /// After repeated failures, no rewrite begins by itself before this.
     not_before: Option<Instant>,
+    /// The last rewrite has failed on a disk without room for it.
+    awaits_room: bool,
+    damage: Option<Damage>,
+    /// The path of the working directory, if it no longer leads there.
+    former_home: Option<PathBuf>,
 }
 
 impl State {
+    fn has_lost_files(&self) -> bool {
+        self.damage.as_ref().is_some_and(|damage| damage.is_loss)
+    }
+
     /// Whether a rewrite is under way or about to begin.
     fn is_rewriting(&self) -> bool {
         self.current.is_some() || (self.wanted && !self.scheduled)
@@ -137,6 +174,11 @@ pub struct Figures {
     pub buffered: u64,
     pub is_syncing: bool,
     pub delayed: u64,
+    pub space: Option<Space>,
+    /// Why the files no longer follow the dataset.
+    pub damage: Option<String>,
+    /// The path of the working directory, if it no longer leads there.
+    pub former_home: Option<PathBuf>,
 }
 
 impl Aof {
@@ -152,8 +194,20 @@ impl Aof {
 
     /// The offset up to which the log is on disk; `None` while the files do not hold the dataset.
     pub fn durable_offset(&self) -> Option<Offset> {
-        let is_on = self.state.lock().phase == Phase::On;
+        let state = self.state.lock();
+        let is_on = state.phase == Phase::On && !state.has_lost_files();
         is_on.then(|| Offset(self.marks.durable_mark().wrapping_sub(self.marks.mark_shift.load(Ordering::Relaxed))))
+    }
+
+    /// Whether the disk has been full for long enough to ask for a failover.
+    pub fn stays_full(&self) -> bool {
+        self.full_since.lock().is_some_and(|since| since.elapsed() >= SHARED_FAULT_WAIT)
+    }
+
+    /// Whether this server could take few or no writes as a primary.
+    pub fn is_about_to_stop(&self, storage: &Storage) -> bool {
+        let is_almost_full = self.space.lock().is_some_and(Space::is_almost_full);
+        self.marks.is_full() || self.is_damaged() || (is_almost_full && is_guarded(&storage.config.load()))
     }
 
     /// Makes sure that the log is written or synced. A network thread calls this at the end of a turn, before it sends
@@ -201,18 +255,27 @@ impl Aof {
         match result {
             Ok(()) => true,
             Err(error) => {
-                self.fail(&format!("Error writing to the AOF file: {}", crate::os::process::plain(&error)), &error);
+                self.fail(&format!("Error writing to the AOF file: {}", plain(&error)), &error);
                 false
             }
+        }
+    }
+
+    /// Writes the rest of a history. No later attempt could put it in the right place.
+    fn write_rest(&self, storage: &Storage) {
+        if !self.write(storage) {
+            self.leave_gap("a write to them has failed");
+            self.write(storage);
         }
     }
 
     /// Records a write error. The syncing thread then reacts to it.
     fn fail(&self, line: &str, error: &std::io::Error) {
         let mut failure = self.failure.lock();
-        if failure.is_none() {
+        let is_out_of_space = is_out_of_space(error);
+        if failure.as_ref().is_none_or(|known| known.is_out_of_space && !is_out_of_space) {
             log::warning(line);
-            *failure = Some(crate::os::process::plain(error));
+            *failure = Some(Failure { text: plain(error), is_out_of_space });
             self.marks.wake_syncer();
         }
     }
@@ -240,7 +303,7 @@ impl Aof {
     /// exclusive access.
     pub fn before_restart(&self, storage: &Storage) {
         if self.marks.follows_log() {
-            self.write(storage);
+            self.write_rest(storage);
             if self.marks.holds_replies_back() {
                 self.sync(storage);
             }
@@ -268,7 +331,7 @@ impl Aof {
         if !self.marks.follows_log() {
             return;
         }
-        self.write(storage);
+        self.write_rest(storage);
         if let Some(writer) = &mut *self.writer.lock() {
             writer.note_position(&storage.position_lines());
         }
@@ -303,6 +366,7 @@ impl Aof {
         if let Some(writer) = self.writer.lock().take() {
             writer.end(&storage.replog);
         }
+        self.state.lock().damage = None;
         storage.replog.keep_notes(false);
         self.marks.follows_log.store(false, Ordering::Release);
         self.settle(storage);
@@ -325,7 +389,7 @@ impl Aof {
     }
 
     /// Removes the files that the manifest lists as history, unless the configuration keeps them.
-    fn tidy(&self, config: &quorate_config::Config) {
+    fn tidy(&self, config: &Config) {
         let mut state = self.state.lock();
         // A running rewrite does this at its end.
         if config.append_only.keep_history || state.current.is_some() || state.manifest.history.is_empty() {
@@ -337,7 +401,7 @@ impl Aof {
     }
 
     /// Applies a changed configuration. The calling thread has exclusive access.
-    pub fn configured(&self, storage: &Storage, config: &quorate_config::Config) {
+    pub fn configured(&self, storage: &Storage, config: &Config) {
         self.tidy(config);
         let phase = self.state.lock().phase;
         match (config.append_only.enabled, phase) {
@@ -396,12 +460,15 @@ impl Aof {
             is_rewriting: state.is_rewriting(),
             is_scheduled: state.scheduled,
             running_for: state.current.as_ref().map(|current| current.since.elapsed()),
-            has_write_error: self.failure.lock().is_some(),
+            has_write_error: self.failure.lock().is_some() || state.damage.is_some() || self.marks.is_full(),
             size: self.size.load(Ordering::Relaxed),
             base_size: self.base_size.load(Ordering::Relaxed),
             buffered,
             is_syncing: self.syncing_since.load(Ordering::Relaxed) != 0,
             delayed: self.delayed.load(Ordering::Relaxed),
+            space: *self.space.lock(),
+            damage: state.damage.as_ref().map(|damage| damage.reason.clone()),
+            former_home: state.former_home.clone(),
         }
     }
 

@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use quorate_config::replace;
 use quorate_stdx::file::sync_folder;
 
 /// Bytes after which an incremental save syncs.
@@ -93,6 +94,17 @@ pub(super) fn cut(path: &Path, length: u64) -> io::Result<()> {
     let file = File::options().write(true).open(path)?;
     file.set_len(length)?;
     file.sync_all()
+}
+
+/// Writes a small file again that another program has removed while it is open and locked. After an error, the next call tries again.
+pub fn restore(path: &Path, locked: &mut File) {
+    if path.try_exists().unwrap_or(true) {
+        return;
+    }
+    let restored = replace::read_locked(locked).and_then(|text| replace::write_locked(path, &text, locked));
+    if restored.is_ok() {
+        crate::os::log::warning(&format!("{} was missing, and has been written again", path.display()));
+    }
 }
 
 /// The directory that has this file.

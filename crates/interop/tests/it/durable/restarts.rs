@@ -53,6 +53,11 @@ fn end_as_first_release(server: &mut Server) {
     std::fs::write(server.directory().join("sync-set.conf"), text).unwrap();
 }
 
+fn end_without_files(server: &mut Server) {
+    server.kill();
+    std::fs::remove_dir_all(server.directory().join("appendonlydir")).unwrap();
+}
+
 const ENDINGS: [Ending; 10] = [
     (ALWAYS, end_as_first_release, true),
     ("", end_as_first_release, false),
@@ -63,7 +68,7 @@ const ENDINGS: [Ending; 10] = [
     ("appendonly yes\nappendfsync always\nno-appendfsync-on-rewrite yes", |_| {}, false),
     (ALWAYS, |server| server.order("CONFIG SET appendfsync everysec"), false),
     (ALWAYS, |server| server.order("CONFIG SET appendonly no"), false),
-    (ALWAYS, |server| std::fs::remove_dir_all(server.directory().join("appendonlydir")).unwrap(), false),
+    (ALWAYS, end_without_files, false),
 ];
 
 #[test]

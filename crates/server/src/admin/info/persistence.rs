@@ -3,13 +3,18 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use quorate_config::Profile;
+
 use super::parts::Decimal;
 use super::{Lines, Subject};
 use crate::data::published::Loading;
+use crate::data::replication::disk_room::DiskRoom;
 use crate::data::replication::disk_watch::DiskState;
 use crate::os::clock::unix_now;
-use crate::persist::LoadProgress;
+use crate::persist::aof::Figures;
+use crate::persist::aof::space::next_base_size;
 use crate::persist::save::Progress;
+use crate::persist::{LoadProgress, Storage};
 
 pub(super) fn persistence(lines: &mut Lines, Subject { server, .. }: &Subject<'_>) {
     let figures = server.persistence.figures(server);
@@ -21,7 +26,10 @@ pub(super) fn persistence(lines: &mut Lines, Subject { server, .. }: &Subject<'_
     lines.section("Persistence");
     lines.flag("loading", loading == Loading::Blocking);
     lines.flag("async_loading", loading == Loading::Async);
-    lines.flag("writes_refused", published.refuses_writes_after_failed_save());
+    lines.flag("writes_refused", published.refuses_writes_after_failed_save() || published.disk_room.stops_writes());
+    if published.disk_room == DiskRoom::ReplicasFull {
+        lines.field("replica_disks_full", 1);
+    }
     let disk = match server.disk.state(server.mono()) {
         DiskState::Works => "ok",
         DiskState::Hangs => "hangs",
@@ -66,8 +74,36 @@ pub(super) fn persistence(lines: &mut Lines, Subject { server, .. }: &Subject<'_
         lines.flag("aof_pending_bio_fsync", aof.is_syncing);
         lines.field("aof_delayed_fsync", aof.delayed);
     }
+    disk_space(lines, server, &aof);
+    files(lines, server, &aof);
     if loading != Loading::No {
         load_progress(lines, &server.persistence.loading);
+    }
+}
+
+fn disk_space(lines: &mut Lines, storage: &Storage, aof: &Figures) {
+    let Some(space) = aof.space else { return };
+    let base = next_base_size(storage);
+    lines.field("disk_total_bytes", space.total);
+    lines.field("disk_free_bytes", space.free);
+    lines.field("disk_needed_bytes", space.needed(base));
+    lines.flag("disk_space_low", space.is_low(base) || storage.disk.is_full());
+    lines.flag("disk_full", storage.disk.is_full());
+}
+
+fn files(lines: &mut Lines, storage: &Storage, aof: &Figures) {
+    let config = storage.config.load();
+    let is_switched_off = config.general.profile == Profile::Store && !config.append_only.enabled;
+    if !aof.is_enabled && !is_switched_off {
+        return;
+    }
+    lines.flag("aof_follows_data", storage.aof.follows_data() && aof.former_home.is_none());
+    if let Some(path) = &aof.former_home {
+        let path = path.display();
+        lines
+            .field("aof_problem", format!("a restart would not find its directory at {path}. Move the directory back"));
+    } else if let Some(damage) = &aof.damage {
+        lines.field("aof_problem", format!("{damage}. Keep it running until it has written them again"));
     }
 }
 

@@ -26,7 +26,7 @@ use crate::control::server::Server;
 use crate::data::network::listen;
 use crate::data::replication::disk_watch::DiskCall;
 use crate::os::link::Link;
-use crate::os::process::plain;
+use crate::os::process::{is_out_of_space, plain};
 use crate::os::socket::Socket;
 use crate::os::writer::Writer;
 use crate::os::{dial, log};
@@ -448,13 +448,28 @@ impl Bus {
 fn persist(server: &Server, number: u64, conf: &NodesConf) {
     let node = Bus::node(server);
     let text = conf.to_text(server.config.load().tls.cluster);
-    if let Err(error) = server.disk.watch.during(DiskCall::Save, || node.saved.lock().write(&text)) {
+    if let Err(error) = server.disk.watch.during(DiskCall::Save, || write_when_there_is_room(server, &text)) {
         // A vote must be on disk before it is given, so a node that can't write must stop.
         log::warning(&format!("Fatal: can't update cluster config file: {}", plain(&error)));
         std::process::exit(1);
     }
     node.persisted.store(number, Ordering::Release);
     node.wake();
+}
+
+/// Votes wait meanwhile, as they do for a disk that hangs.
+fn write_when_there_is_room(server: &Server, text: &str) -> io::Result<()> {
+    const RETRY: Duration = Duration::from_millis(100);
+    let write = || Bus::node(server).saved.lock().write(text);
+    let mut result = write();
+    if result.as_ref().is_err_and(is_out_of_space) {
+        log::warning("Can't update the cluster config file: the disk is full. This node can't vote until it has room");
+    }
+    while result.as_ref().is_err_and(is_out_of_space) && !server.stopping.load(Ordering::Acquire) {
+        std::thread::sleep(RETRY);
+        result = write();
+    }
+    result
 }
 
 fn reason(error: &io::Error) -> CloseReason {

@@ -42,6 +42,10 @@ impl Saved {
         Ok((Saved { path, file }, conf))
     }
 
+    pub fn restore(&mut self) {
+        crate::persist::file::restore(&self.path, &mut self.file);
+    }
+
     /// Replaces the file's content. The new content is on disk when this returns.
     ///
     /// # Errors

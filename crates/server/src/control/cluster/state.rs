@@ -77,6 +77,13 @@ pub(super) struct Source {
 }
 
 impl Node {
+    /// Writes nodes.conf again if it is missing.
+    pub fn restore_file(&self) {
+        if let Some(mut saved) = self.saved.try_lock() {
+            saved.restore();
+        }
+    }
+
     /// Creates the node from the state in nodes.conf, if there is one.
     pub fn new(data: &Data, saved: Saved, conf: Option<NodesConf>, seed: u64) -> Node {
         let machine = Cluster::new(settings::of(&data.config.load()), conf, seed, data.now());

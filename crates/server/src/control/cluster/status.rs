@@ -51,16 +51,17 @@ fn disk_health(server: &Server) -> DiskHealth {
         _ if published.append_failure.is_some() || published.refuses_writes_after_failed_save() => {
             DiskHealth::StopsWrites
         }
+        _ if server.aof.stays_full() => DiskHealth::StopsWrites,
         DiskState::BlocksWrites => DiskHealth::StopsWrites,
         DiskState::Hangs => DiskHealth::Hangs,
+        // Equal disks fill together, and a failover among them would gain nothing.
+        DiskState::Works if server.aof.is_about_to_stop(server) => DiskHealth::Hangs,
         DiskState::Works => DiskHealth::Works,
     }
 }
 
 fn memory_use(server: &Server) -> MemoryUse {
     let used = server.memory.used().saturating_sub(server.memory.of_clients());
-    let grown = used.saturating_sub(server.memory.at_start.load(Ordering::Relaxed));
-    let backlog = server.replog.backlog().map_or(0, |held| held.end.0 - held.start.0);
-    let dataset = if server.space.is_empty() { 0 } else { grown.saturating_sub(backlog) };
+    let dataset = server.dataset_bytes();
     MemoryUse { used, dataset, limit: server.published().memory.max, evicts: server.config.load().evicts_for_slots() }
 }

@@ -14,6 +14,7 @@ use crate::data::clients::client::{Closing, Socket};
 use crate::data::clients::handoff::UpstreamHandle;
 use crate::data::clients::sessions::Everyone;
 use crate::data::mail::Mail;
+use crate::data::replication::disk_marks::DiskMarks;
 use crate::data::request::stream;
 use crate::data::state::Data;
 
@@ -93,14 +94,28 @@ impl Upstream {
     /// Sends a request. Requests are small and the socket's buffer is almost always empty. So a link that doesn't take
     /// one at once is broken.
     pub(super) fn send(&self, request: &Request) {
-        let Some(socket) = self.socket.get() else { return };
         if let Request::Info = request {
             self.awaits_info.store(true, Ordering::Release);
         }
         let mut bytes = Vec::new();
         request.encode(&mut bytes);
+        self.write(&bytes);
+    }
+
+    /// Like [`Upstream::send`], for a request that may be an acknowledgement.
+    pub(super) fn report(&self, disk: &DiskMarks, request: &Request) {
+        if !matches!(request, Request::Ack { .. }) {
+            return self.send(request);
+        }
+        let mut bytes = Vec::new();
+        disk.encode(request, &mut bytes);
+        self.write(&bytes);
+    }
+
+    fn write(&self, bytes: &[u8]) {
+        let Some(socket) = self.socket.get() else { return };
         let mut to = socket;
-        let written = to.write(&bytes);
+        let written = to.write(bytes);
         let is_sent = written.is_ok_and(|count| count == bytes.len());
         if !is_sent {
             // The thread that reads from the socket notices.

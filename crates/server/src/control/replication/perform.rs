@@ -269,14 +269,14 @@ impl Inner {
             }
             R::Send { link, request } => {
                 if let Some(upstream) = ours(link) {
-                    upstream.send(&request);
+                    upstream.report(&server.disk, &request);
                 }
             }
             R::Acknowledge { link, request, sure } => {
                 if let Some(upstream) = ours(link)
                     && (sure || !upstream.has_unread())
                 {
-                    upstream.send(&request);
+                    upstream.report(&server.disk, &request);
                 }
             }
             R::Receive { link, framing } => go(link, Go::Receive(framing)),

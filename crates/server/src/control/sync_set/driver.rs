@@ -17,8 +17,8 @@ use crate::control::server::Server;
 /// Starts the thread; returns `None` if `sync-replication` is off.
 pub fn start(server: &Arc<Server>, seed: u64) -> Option<std::io::Result<JoinHandle<()>>> {
     let thread = server.sync_set.as_ref()?;
-    let (file, saved) = thread.initial_state.lock().take().expect("the thread starts once");
-    let store = match Store::start(&server.data, file) {
+    let saved = thread.initial_state.lock().take().expect("the thread starts once");
+    let store = match Store::start(&server.data, Arc::clone(&thread.file)) {
         Ok(store) => store,
         Err(error) => return Some(Err(error)),
     };

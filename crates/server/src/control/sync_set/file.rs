@@ -85,6 +85,12 @@ impl VotesFile {
         &self.path
     }
 
+    pub(super) fn restore(&mut self) {
+        if let Some(locked) = &mut self.locked_file {
+            crate::persist::file::restore(&self.path, locked);
+        }
+    }
+
     /// Replaces the file. Afterwards the votes are durable.
     pub(super) fn write(&mut self, saved: &Saved) -> io::Result<()> {
         let locked = match &mut self.locked_file {

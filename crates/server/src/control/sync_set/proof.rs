@@ -169,6 +169,21 @@ impl Proof {
         }
     }
 
+    /// Writes `synced` again if another program has removed it, or if the disk had no room for it.
+    pub(super) fn restore(&self, storage: &Storage) {
+        if self.path.exists() {
+            return;
+        }
+        let state = self.state.lock();
+        if *state == State::Written
+            && let Some(offset) = storage.aof.durable_offset()
+        {
+            let text = format!("{}{offset}\n", self.synced_prefix(&storage.config.load()));
+            // The next call tries again.
+            let _ = replace::write(&self.path, text.as_bytes());
+        }
+    }
+
     /// The settings have changed. No acknowledgement has been given under them yet.
     pub(super) fn on_configured(&self, config: &Config) {
         if !waits_for_disk(config) {

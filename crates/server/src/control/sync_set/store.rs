@@ -31,7 +31,7 @@ pub(super) struct Store {
 
 struct Shared {
     data: Arc<Data>,
-    file: Mutex<VotesFile>,
+    file: Arc<Mutex<VotesFile>>,
     /// The number of the state in the file.
     saved_number: AtomicU64,
 }
@@ -39,9 +39,8 @@ struct Shared {
 impl Store {
     /// # Errors
     /// The operating system has no thread left.
-    pub(super) fn start(data: &Arc<Data>, file: VotesFile) -> io::Result<Store> {
-        let shared =
-            Arc::new(Shared { data: Arc::clone(data), file: Mutex::new(file), saved_number: AtomicU64::new(0) });
+    pub(super) fn start(data: &Arc<Data>, file: Arc<Mutex<VotesFile>>) -> io::Result<Store> {
+        let shared = Arc::new(Shared { data: Arc::clone(data), file, saved_number: AtomicU64::new(0) });
         let for_writer = Arc::clone(&shared);
         let writer = Writer::start("sync-set-conf", move |state| for_writer.save(&state))?;
         Ok(Store { shared, writer })

@@ -286,6 +286,19 @@ impl CommitPoint {
         }
     }
 
+    /// Whether the sync set can't do without a member whose disk is full.
+    pub fn needs_full_replica(&self, data: &Data) -> bool {
+        let replicas = self.needed_replicas.load();
+        let Some(needed) = replicas.as_deref() else { return false };
+        let links = data.replicas.all();
+        let members = links.iter().filter(|link| link.member.is_some_and(|id| needed.contains(&id)));
+        let with_room = members.clone().filter(|link| !link.has_full_disk()).count();
+        let config = data.config.load();
+        let least =
+            usize::from(config.replication.requires_second_copy).max(config.replication.min_sync_replicas as usize);
+        with_room < members.count() && with_room < least
+    }
+
     /// Puts a rule in force. The calling thread has exclusive access.
     pub fn apply_rule(&self, data: &Data, rule: Rule) {
         let committed_before = self.committed_offset.load(Ordering::Acquire);

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::Thread;
 
 use parking_lot::Mutex;
+use quorate_replication::wire::Request;
 use quorate_replog::ReplicationLog;
 use quorate_stdx::Mono;
 
@@ -27,6 +28,10 @@ pub struct DiskMarks {
     pub durable_mark: AtomicU64,
     /// Added to an offset of the log, wrapping, to get its mark. Changes only while a thread has exclusive access.
     pub mark_shift: AtomicU64,
+    /// The log fits on the disk up to this mark. Valid unless the published room is ample.
+    pub room_mark: AtomicU64,
+    /// Whether only the reserve of the disk is left.
+    pub is_full: AtomicBool,
     /// The thread that syncs the file.
     pub syncer: OnceLock<Thread>,
     pub watch: DiskWatch,
@@ -59,6 +64,15 @@ impl DiskMarks {
     /// The mark up to which the log is on disk.
     pub fn durable_mark(&self) -> u64 {
         self.durable_mark.load(Ordering::Acquire)
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// Encodes a request to our primary. Acknowledgements say whether the disk is full.
+    pub fn encode(&self, request: &Request, out: &mut Vec<u8>) {
+        if self.is_full() { request.encode_with_full_disk(out) } else { request.encode(out) }
     }
 
     pub fn wake_syncer(&self) {

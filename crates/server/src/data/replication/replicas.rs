@@ -51,6 +51,8 @@ pub struct Link {
     /// It gets the stream; before that it gets a snapshot.
     online: AtomicBool,
     broken: AtomicBool,
+    /// Its last acknowledgement has said that its disk is full.
+    has_full_disk: AtomicBool,
     /// Offset up to which the replica has applied the stream, by its own report.
     acked_offset: AtomicU64,
     /// Offset up to which the replica has the stream on disk, by its own report.
@@ -89,6 +91,7 @@ impl Link {
             lines: Mutex::new(pending),
             online: AtomicBool::new(false),
             broken: AtomicBool::new(false),
+            has_full_disk: AtomicBool::new(false),
             acked_offset: AtomicU64::new(0),
             fsynced_offset: AtomicU64::new(0),
             progressed_at: AtomicU64::new(0),
@@ -101,6 +104,14 @@ impl Link {
     /// disk has them. So if our own replies wait for the disk (`needs_disk`), its disk counts instead.
     pub fn confirmed_offset(&self, needs_disk: bool) -> Offset {
         if needs_disk && !self.acks_only_from_disk { self.fsynced_offset() } else { self.acked_offset() }
+    }
+
+    pub fn has_full_disk(&self) -> bool {
+        self.has_full_disk.load(Ordering::Relaxed)
+    }
+
+    pub fn set_full_disk(&self, is_full: bool) {
+        self.has_full_disk.store(is_full, Ordering::Relaxed);
     }
 
     /// Whether the replica gets the stream.
@@ -398,6 +409,13 @@ impl Replicas {
 
     pub fn set_good_count(&self, count: usize) {
         self.good_count.store(count, Ordering::Relaxed);
+    }
+
+    /// Whether there are replicas, and none of them has room on its disk.
+    pub fn are_all_full(&self) -> bool {
+        let links = self.links.load();
+        let mut replicas = links.iter().filter(|link| link.counts_as_replica()).peekable();
+        replicas.peek().is_some() && replicas.all(|link| link.has_full_disk())
     }
 
     /// Number of replicas that have applied the stream up to `goal`.

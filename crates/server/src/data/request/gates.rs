@@ -13,6 +13,7 @@ use quorate_commands::{Args, CommandError, Flags, Special, Split};
 use crate::data::clients::client::{Closing, Kind, Session};
 use crate::data::clients::transaction::Queued;
 use crate::data::published::{Loading, Published, Role};
+use crate::data::replication::disk_room::{DOES_NOT_FIT, DiskRoom};
 use crate::data::request::guard::{self, Refusal};
 use crate::data::request::route::relay;
 use crate::data::request::route::{self, Verdict};
@@ -281,7 +282,26 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
         return Gate::Refused(CommandError::text("LOADING Redis is loading the dataset in memory"));
     }
     let may_write = writes || has(Flags::MAY_REPLICATE);
+    if may_write && published.disk_room != DiskRoom::Ample && exceeds_disk(data, published, session, command, args) {
+        return Gate::Refused(DOES_NOT_FIT);
+    }
     pass_pauses(data, published, session, command, may_write, || has(Flags::READONLY))
+}
+
+/// Whether the log would no longer fit on the disk with this request.
+#[cold]
+fn exceeds_disk(data: &Data, published: &Published, session: &Session, command: &Command, args: Args<'_>) -> bool {
+    /// About the bytes that RESP adds to a word.
+    const FRAMING: usize = 8;
+    // With full replicas, our own disk may not be measured.
+    if published.role != Role::Primary || published.disk_room == DiskRoom::ReplicasFull || session.is_observer {
+        return false;
+    }
+    let size = |words: &[&[u8]]| words.iter().map(|word| (word.len() + FRAMING) as u64).sum::<u64>();
+    // The file has only the length of a message.
+    let own = if matches!(command.spec.split, Split::Message { .. }) { 0 } else { size(args.words()) };
+    let queued: u64 = run_by_exec(session, command).iter().map(|queued| size(&queued.words())).sum();
+    data.disk.end_mark(&data.replog) + own + queued > data.disk.room_mark.load(Ordering::Relaxed)
 }
 
 /// The last checks: whether the sync set, a failover, the clock or CLIENT PAUSE holds a request back.
@@ -432,6 +452,10 @@ pub(crate) fn refuse_any_write(
     }
     if reports_disk_errors && let Some(why) = &published.append_failure {
         return Some(CommandError::Text(Cow::Owned(format!("MISCONF Errors writing to the AOF file: {why}"))));
+    }
+    // PING still works, because clients that check their connections with it must be able to read.
+    if is_primary && writes && published.disk_room.stops_writes() {
+        return published.disk_room.refusal();
     }
     if is_primary && writes && published.min_replicas > 0 && data.replicas.good_count() < published.min_replicas {
         return Some(CommandError::text("NOREPLICAS Not enough good replicas to write."));

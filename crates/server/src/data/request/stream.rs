@@ -375,7 +375,7 @@ pub fn acknowledge(data: &Data, session: &mut Session) {
     }
     upstream.acked_offset = applied;
     let mut request = Vec::new();
-    ToPrimary::Ack { applied, fsynced }.encode(&mut request);
+    data.disk.encode(&ToPrimary::Ack { applied, fsynced }, &mut request);
     let written = (&session.socket).write(&request).unwrap_or(0);
     if written != request.len() {
         // A part of a request must not stand in the stream.

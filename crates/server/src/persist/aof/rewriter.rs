@@ -5,7 +5,7 @@
 //! begins and writes go there. If the process ends at any step, the manifest on disk names files that make up the
 //! dataset. These are the old base with one more increment, which may be empty, or the new base with that increment.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,13 +14,14 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use quorate_formats::aof::Part;
+use quorate_formats::aof::{Manifest, Part};
 use quorate_keyspace::{Exclusive, Member, Walk};
 
 use super::folder::{Folder, Trouble};
+use super::space::{self, Space, next_base_size};
 use super::writer::Writer;
-use super::{Aof, Phase, State};
 use crate::data::published::Loading;
+use super::{Aof, Phase, State, is_guarded};
 use crate::os::log;
 use crate::os::process;
 use crate::persist::Snapshot;
@@ -34,6 +35,10 @@ const REWRITE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const FAILURES: u32 = 3;
 /// Minutes to wait after that, at first and at most. The time doubles with each further failure.
 const DELAYS: (u32, u32) = (1, 60);
+/// The shortest wait instead, while a server that promises durable writes has no complete files.
+const URGENT_DELAY: Duration = Duration::from_secs(5);
+/// How often to check that the files are still there.
+const INSPECTION_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The current rewrite, as seen by other threads.
 pub struct Current {
@@ -142,9 +147,17 @@ impl Rewriter {
     fn run(mut self) {
         process::step_back();
         let storage = Arc::clone(&self.storage);
+        let mut inspects_at = Instant::now();
         while !storage.stopping.load(Ordering::Acquire) {
+            if Instant::now() >= inspects_at {
+                storage.aof.inspect(&storage);
+                if storage.aof.phase() == Phase::On {
+                    inspects_at = Instant::now() + INSPECTION_INTERVAL;
+                }
+            }
             if let Some(current) = self.take_up() {
                 self.rewrite(&current);
+                inspects_at = Instant::now();
                 continue;
             }
             let mut state = storage.aof.state.lock();
@@ -169,9 +182,25 @@ impl Rewriter {
         }
         let aof = &storage.aof;
         let is_walking = storage.persistence.is_walking();
+        let space = *aof.space.lock();
+        let base = next_base_size(storage);
+        let fits = space.is_some_and(|space| space.fits(base));
         let mut state = aof.state.lock();
+        if state.awaits_room && fits {
+            state.not_before = None;
+            state.wanted = true;
+        }
+        // A repair on a full disk would only fail again.
+        if state.damage.is_some() && !(state.awaits_room && aof.marks.is_full()) {
+            state.wanted = true;
+        }
         let is_early = state.not_before.is_some_and(|at| Instant::now() < at);
         if !state.wanted && !is_walking && !is_early && self.has_grown(&state) {
+            state.wanted = true;
+        }
+        let is_last_chance = fits && space.is_some_and(|space| space.is_low(base));
+        if !state.wanted && !is_early && is_last_chance && self.would_halve(&state, base) {
+            log::notice("Starting automatic rewriting of AOF, because the disk is getting full");
             state.wanted = true;
         }
         if !state.wanted || state.phase == Phase::Awaited || is_early {
@@ -183,6 +212,7 @@ impl Rewriter {
             return None;
         }
         state.wanted = false;
+        state.awaits_room = false;
         state.scheduled = false;
         let current =
             Arc::new(Current { since: Instant::now(), cancelled: AtomicBool::new(false), under_way: Mutex::default() });
@@ -212,11 +242,25 @@ impl Rewriter {
         true
     }
 
+    /// Whether a base of this size would free half of the files' space.
+    fn would_halve(&self, state: &State, base: u64) -> bool {
+        let aof = &self.storage.aof;
+        let config = self.storage.config.load();
+        let is_allowed = state.phase == Phase::On && is_guarded(&config) && config.append_only.rewrite_percentage > 0;
+        let size = aof.size.load(Ordering::Relaxed);
+        // The estimate may be too low, and must not cause one rewrite after the other.
+        let least_size = aof.base_size.load(Ordering::Relaxed) / 4 * 5 + (1 << 20);
+        is_allowed && size >= 2 * base && size >= least_size
+    }
+
     fn rewrite(&mut self, current: &Arc<Current>) {
         let storage = Arc::clone(&self.storage);
         let aof = &storage.aof;
         log::notice("Background append only file rewriting started");
+        let _inventory = aof.inventory.lock();
         let result = self.attempt(current);
+        let is_guarded = is_guarded(&storage.config.load());
+        let lacks_room = result.is_err() && self.lacks_room();
         let mut state = aof.state.lock();
         state.current = None;
         if let Some(UnderWay { progress, .. }) = &*current.under_way.lock() {
@@ -240,7 +284,8 @@ impl Rewriter {
                 state.runs.last_took = Some(current.since.elapsed());
                 state.runs.last_failed = true;
                 log::warning(&format!("Background AOF rewrite terminated with error: {error}"));
-                note_failure(&mut state);
+                state.awaits_room = lacks_room;
+                note_failure(&mut state, is_guarded);
             }
         }
         let phase = state.phase;
@@ -250,7 +295,32 @@ impl Rewriter {
         }
         if phase != Phase::On {
             remove_first_increment(&Aof::folder(&storage));
+        } else if aof.is_damaged() {
+            remove_first_increment(&Aof::folder(&storage));
+            aof.leave_gap("their repair has failed");
         }
+    }
+
+    fn lacks_room(&self) -> bool {
+        let space = Space::measure(&self.storage);
+        *self.storage.aof.space.lock() = space;
+        space.is_some_and(|space| !space.fits(next_base_size(&self.storage)))
+    }
+
+    /// The disk, if the rewrite must leave room for clients' writes.
+    fn guarded_space(&self) -> Option<Space> {
+        if is_guarded(&self.storage.config.load()) { Space::measure(&self.storage) } else { None }
+    }
+
+    /// Creates an increment with its reserve.
+    fn create_increment(&self, folder: &Folder, path: &Path) -> io::Result<File> {
+        let Some(space) = self.guarded_space() else { return folder.create_file(path) };
+        if space.free < space.least_reserve() {
+            return Err(no_room());
+        }
+        let file = folder.create_file(path)?;
+        space::reserve(&file, 0, space.least_reserve()).inspect_err(|_| drop(fs::remove_file(path)))?;
+        Ok(file)
     }
 
     fn attempt(&mut self, current: &Arc<Current>) -> io::Result<()> {
@@ -259,7 +329,9 @@ impl Rewriter {
         let folder = Folder::of(&config);
         folder.create()?;
         let phase = storage.aof.phase();
+        let is_repair = phase == Phase::On && storage.aof.is_damaged();
         let begun = match phase {
+            Phase::On if is_repair => self.begin_repair(&folder, current)?,
             Phase::On => self.begin_another(&folder, current)?,
             Phase::Begun => self.begin_first(&folder, current)?,
             // No increment follows this snapshot.
@@ -270,7 +342,7 @@ impl Rewriter {
         let part = storage.aof.state.lock().manifest.next_base(folder.prefix(), snapshot_first);
         let path = folder.part(&part);
         let size = self.write(begun, current, &path, config.append_only.incremental_fsync)?;
-        let folded = storage.aof.fold(&storage, &folder, phase, part, size);
+        let folded = storage.aof.fold(&storage, &folder, phase, is_repair, part, size);
         if folded.is_err() {
             // No manifest names this file.
             let _ = fs::remove_file(&path);
@@ -284,14 +356,30 @@ impl Rewriter {
         let mut manifest = storage.aof.state.lock().manifest.clone();
         let part = manifest.next_increment(folder.prefix());
         log::notice(&format!("Creating AOF incr file {} on background rewrite", String::from_utf8_lossy(&part.name)));
-        let mut file = Some(folder.create_file(&folder.part(&part))?);
+        let mut file = Some(self.create_increment(folder, &folder.part(&part))?);
         let path = folder.part(&part);
         manifest.add_increment(part);
         folder.store(&manifest).inspect_err(|_| drop(fs::remove_file(path)))?;
         storage.aof.state.lock().manifest = manifest;
+        let mut previous = None;
+        let begun = self.at_the_moment(current, |_, writer| {
+            let Some(writer) = writer else { return Err(io::Error::other("the append-only file is no longer open")) };
+            previous = writer.file();
+            writer.switch(file.take().expect("the moment comes once"));
+            Ok(())
+        });
+        if let Some(unused) = previous.as_deref().or(file.as_ref()) {
+            space::release(unused);
+        }
+        begun
+    }
+
+    /// Like [`Rewriter::begin_another`], but no manifest names the increment before its base. It would follow a gap.
+    fn begin_repair(&mut self, folder: &Folder, current: &Current) -> io::Result<Snapshot> {
+        let mut file = Some(self.create_increment(folder, &folder.first_increment())?);
         self.at_the_moment(current, |_, writer| {
             let Some(writer) = writer else { return Err(io::Error::other("the append-only file is no longer open")) };
-            writer.switch(file.take().expect("the moment comes once"));
+            writer.resume(file.take().expect("the moment comes once"));
             Ok(())
         })
     }
@@ -299,7 +387,7 @@ impl Rewriter {
     /// Begins the first snapshot. From its moment on, the log is written to a file.
     fn begin_first(&mut self, folder: &Folder, current: &Current) -> io::Result<Snapshot> {
         self.read_manifest(folder)?;
-        let mut file = Some(folder.create_file(&folder.first_increment())?);
+        let mut file = Some(self.create_increment(folder, &folder.first_increment())?);
         self.at_the_moment(current, |storage, writer| {
             let file = file.take().expect("the moment comes once");
             let before = writer.take();
@@ -353,8 +441,15 @@ impl Rewriter {
     /// Writes the base. Returns its length in bytes.
     fn write(&mut self, snapshot: Snapshot, current: &Current, path: &Path, incremental: bool) -> io::Result<u64> {
         let mut size = 0;
+        // On a disk that is almost full already, a small base may still free much.
+        let kept_free = self.guarded_space().map(|space| space.margin().min(space.free / 2));
         let file = snapshot.run_into(&self.storage, &mut self.member, Pending::create(path, incremental), |bytes| {
             size += bytes.len() as u64;
+            if let Some(kept_free) = kept_free
+                && Space::measure(&self.storage).is_some_and(|space| space.free < kept_free + bytes.len() as u64)
+            {
+                return Err(no_room());
+            }
             current.check()
         })?;
         current.check()?;
@@ -392,10 +487,19 @@ fn moment(
     Ok(snapshot)
 }
 
+fn no_room() -> io::Error {
+    io::Error::new(ErrorKind::StorageFull, "the disk has no room for the new files. Free space")
+}
+
 /// Counts a failure. After several in a row, the next attempt has to wait.
-fn note_failure(state: &mut State) {
+fn note_failure(state: &mut State, is_guarded: bool) {
     state.failures += 1;
     state.wanted |= state.phase == Phase::Begun;
+    if is_guarded && (state.phase == Phase::Begun || state.damage.is_some()) {
+        let delay = URGENT_DELAY.max(4 * state.runs.last_took.unwrap_or_default());
+        state.not_before = Some(Instant::now() + delay);
+        return;
+    }
     if state.failures < FAILURES {
         return;
     }
@@ -405,6 +509,16 @@ fn note_failure(state: &mut State) {
     log::warning(&format!(
         "Background AOF rewrite has repeatedly failed and triggered the limit, will retry in {minutes} minutes"
     ));
+}
+
+/// Takes the old files out of the history, so that they stay. An operator may have put the only copy of a backup there.
+fn keep_foreign_files(folder: &Folder, manifest: &mut Manifest) {
+    for part in std::mem::take(&mut manifest.history) {
+        let path = folder.part(&part);
+        if path.exists() {
+            log::warning(&format!("{} is no longer used. Remove it unless you need it", path.display()));
+        }
+    }
 }
 
 /// Removes a first increment that no manifest names.
@@ -422,12 +536,20 @@ fn remove_first_increment(folder: &Folder) {
 
 impl Aof {
     /// Stores a manifest with the complete new base. It keeps only the increments that follow the base.
-    fn fold(&self, storage: &Arc<Storage>, folder: &Folder, phase: Phase, base: Part, size: u64) -> io::Result<()> {
+    fn fold(
+        &self,
+        storage: &Arc<Storage>,
+        folder: &Folder,
+        phase: Phase,
+        is_repair: bool,
+        base: Part,
+        size: u64,
+    ) -> io::Result<()> {
         let config = storage.config.load();
         let mut manifest = self.state.lock().manifest.clone();
         match phase {
-            Phase::On => manifest.rebase(base, 1),
-            Phase::Begun => {
+            Phase::On if !is_repair => manifest.rebase(base, 1),
+            Phase::On | Phase::Begun => {
                 manifest.rebase(base, 0);
                 let part = manifest.next_increment(folder.prefix());
                 // The manifest will name this increment together with the base, so both must be on disk.
@@ -438,13 +560,19 @@ impl Aof {
             }
             Phase::Off | Phase::Awaited => manifest.rebase(base, 0),
         }
+        if self.state.lock().has_lost_files() {
+            keep_foreign_files(folder, &mut manifest);
+        }
         {
             // Meanwhile CONFIG SET may have changed `appendonly`, or the dataset is being replaced.
             let _storing = self.storing.lock();
             if self.phase() != phase {
                 return Err(ErrorKind::Interrupted.into());
             }
-            if matches!(phase, Phase::Begun)
+            if self.writer.lock().as_ref().is_some_and(Writer::is_abandoned) {
+                return Err(io::Error::other("the new increment has a gap; an earlier log line has the reason"));
+            }
+            if (phase == Phase::Begun || is_repair)
                 && let Some(part) = manifest.increments.last()
             {
                 fs::rename(folder.first_increment(), folder.part(part))?;
@@ -459,6 +587,9 @@ impl Aof {
         }
         if let Some(writer) = &mut *self.writer.lock() {
             writer.rebased(size);
+            if !writer.is_abandoned() {
+                self.state.lock().damage = None;
+            }
             let total = writer.total_size();
             self.size.store(total, Ordering::Relaxed);
             self.base_size.store(total, Ordering::Relaxed);

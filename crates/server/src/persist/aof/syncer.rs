@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use quorate_config::Fsync;
 use quorate_keyspace::Member;
 
-use super::Aof;
+use super::space::SpaceWatch;
+use super::{Aof, SHARED_FAULT_WAIT, is_guarded};
 use crate::data::replication::disk_watch::DiskCall;
 use crate::os::log;
 use crate::persist::Storage;
@@ -19,6 +20,8 @@ use crate::persist::Storage;
 const WRITE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The same while there is no append-only file.
 const CHECK_INTERVAL_WITHOUT_FILE: Duration = Duration::from_secs(1);
+/// Most bytes of the log that wait in memory for room on the disk. A replica's stream doesn't stop for its full disk.
+const MOST_UNWRITTEN: u64 = 64 << 20;
 
 /// Starts the thread. It ends soon after the server's `stopping` is set.
 pub fn start(storage: &Arc<Storage>) -> io::Result<JoinHandle<()>> {
@@ -26,7 +29,7 @@ pub fn start(storage: &Arc<Storage>) -> io::Result<JoinHandle<()>> {
     let run = move || {
         // Only this thread sets it.
         let _ = storage.disk.syncer.set(std::thread::current());
-        Syncer { member: storage.space.join(), storage, synced_at: Instant::now() }.run();
+        Syncer { member: storage.space.join(), storage, synced_at: Instant::now(), space: SpaceWatch::new() }.run();
     };
     std::thread::Builder::new().name("aof-sync".to_owned()).spawn(run)
 }
@@ -35,6 +38,7 @@ struct Syncer {
     storage: Arc<Storage>,
     member: Member,
     synced_at: Instant,
+    space: SpaceWatch,
 }
 
 impl Syncer {
@@ -45,14 +49,27 @@ impl Syncer {
             if aof.marks.follows_log() {
                 self.turn();
             }
+            self.publish_room();
+            if aof.failure.lock().is_some() {
+                // Waiting clients would wake a parked thread all the time.
+                std::thread::sleep(WRITE_CHECK_INTERVAL);
+            }
             let due = aof.marks.holds_replies_back() && aof.marks.durable_mark() < aof.marks.end_mark(&storage.replog);
-            if !due {
+            if !due || aof.is_damaged() {
                 std::thread::park_timeout(if aof.marks.follows_log() {
                     WRITE_CHECK_INTERVAL
                 } else {
                     CHECK_INTERVAL_WITHOUT_FILE
                 });
             }
+        }
+    }
+
+    fn publish_room(&mut self) {
+        let storage = &self.storage;
+        let room = self.space.room(storage);
+        if room != storage.published().disk_room {
+            self.member.exclusively(|_| storage.publish(|next| next.disk_room = room));
         }
     }
 
@@ -64,7 +81,12 @@ impl Syncer {
         if aof.marks.written_mark.load(Ordering::Acquire) < aof.marks.end_mark(&storage.replog) {
             fine = aof.write(&storage);
         }
-        let is_behind = aof.marks.durable_mark() < aof.marks.written_mark.load(Ordering::Acquire);
+        let written = aof.marks.written_mark.load(Ordering::Acquire);
+        let unwritten = aof.marks.end_mark(&storage.replog).saturating_sub(written);
+        if !fine && unwritten > MOST_UNWRITTEN && is_guarded(&storage.config.load()) {
+            aof.leave_gap("the disk has had no room for 64 MiB of writes");
+        }
+        let is_behind = aof.marks.durable_mark() < written && !aof.is_damaged();
         let is_due = match settings.fsync {
             Fsync::Always => is_behind,
             Fsync::EverySecond => is_behind && self.synced_at.elapsed() >= Duration::from_secs(1),
@@ -73,7 +95,7 @@ impl Syncer {
         let is_spared = settings.no_fsync_on_rewrite && storage.persistence.is_walking();
         if fine && is_due && is_spared && aof.marks.holds_replies_back() {
             // With `no-appendfsync-on-rewrite`, replies wait only until the log is written.
-            aof.marks.durable_mark.fetch_max(aof.marks.written_mark.load(Ordering::Acquire), Ordering::AcqRel);
+            aof.marks.durable_mark.fetch_max(written, Ordering::AcqRel);
             aof.tell(&storage);
         } else if fine && is_due && !is_spared {
             self.synced_at = Instant::now();
@@ -83,21 +105,29 @@ impl Syncer {
         self.report(fine);
     }
 
-    /// Reacts to a write error: blocks clients' writes until writing works again. With `always` the process exits.
+    /// Refuses clients' writes while the files can't take them. With `always`, any error but a lack of space ends the process.
     fn report(&mut self, fine: bool) {
-        let aof = &self.storage.aof;
+        let storage = &self.storage;
+        let aof = &storage.aof;
         let failure = aof.failure.lock().clone();
-        let Some(failure) = failure else { return };
-        if aof.marks.holds_replies_back() {
+        if failure.as_ref().is_some_and(|failure| !failure.is_out_of_space) && aof.marks.holds_replies_back() {
             log::warning("Can't recover from AOF write error when the AOF fsync policy is 'always'. Exiting...");
             std::process::exit(1);
         }
-        let storage = &self.storage;
-        if fine {
-            log::warning("AOF write error looks solved, Redis can write again.");
-            self.member.exclusively(|_| aof.recovered(storage));
-        } else if storage.published().append_failure.is_none() {
-            self.member.exclusively(|_| storage.publish(|next| next.append_failure = Some(failure.into())));
+        let damage = aof.state.lock().damage.clone();
+        let is_refusing = storage.published().append_failure.is_some();
+        let reason = match (damage, failure) {
+            (Some(damage), _) if damage.since.elapsed() < SHARED_FAULT_WAIT => return,
+            (Some(damage), _) => damage.reason,
+            (None, Some(failure)) if !fine => failure.text,
+            (None, None) if !is_refusing => return,
+            (None, _) => {
+                log::warning("AOF write error looks solved, Redis can write again.");
+                return self.member.exclusively(|_| aof.recovered(storage));
+            }
+        };
+        if !is_refusing {
+            self.member.exclusively(|_| storage.publish(|next| next.append_failure = Some(reason.into())));
         }
     }
 }
@@ -112,6 +142,7 @@ impl Aof {
             return true;
         };
         self.syncing_since.store(storage.mono().0.max(1), Ordering::Release);
+        let was_damaged = self.is_damaged();
         drop(writer);
         let result = files.iter().try_for_each(|file| self.marks.watch.during(DiskCall::Sync, || file.sync_data()));
         self.syncing_since.store(0, Ordering::Release);
@@ -120,13 +151,19 @@ impl Aof {
                 if let Some(writer) = &mut *self.writer.lock() {
                     writer.synced(&files);
                 }
-                self.marks.durable_mark.fetch_max(written, Ordering::AcqRel);
-                self.tell(storage);
+                if !was_damaged && !self.is_damaged() {
+                    self.marks.durable_mark.fetch_max(written, Ordering::AcqRel);
+                    self.tell(storage);
+                }
                 true
             }
             Err(error) => {
                 let why = crate::os::process::plain(&error);
                 self.fail(&format!("Fail to fsync the AOF file: {why}"), &error);
+                if is_guarded(&storage.config.load()) {
+                    // The kernel may have dropped the bytes, and would let the next fsync succeed.
+                    self.leave_gap("an fsync of them has failed");
+                }
                 false
             }
         }

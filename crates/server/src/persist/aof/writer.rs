@@ -6,6 +6,7 @@
 use std::fs::File;
 use std::io::{self, ErrorKind, IoSlice, Write};
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
 use quorate_formats::aof::{Annotation, SELECT, Unsealed};
@@ -43,6 +44,8 @@ pub(super) struct Writer {
     noted_second: i64,
     /// Whether the file may end with bytes of a failed write.
     torn: bool,
+    /// The file has a gap or is lost, so the log is discarded until a repair begins.
+    is_abandoned: bool,
     /// Earlier files that may not be completely on disk.
     retired: Vec<Arc<File>>,
 }
@@ -65,6 +68,7 @@ impl Writer {
             unsealed: storage.commit_point.is_on().then(Unsealed::default),
             noted_second: 0,
             torn: false,
+            is_abandoned: false,
             retired: Vec::new(),
         }
     }
@@ -78,6 +82,37 @@ impl Writer {
         self.skipped = 0;
         self.noted_second = 0;
         self.torn = false;
+    }
+
+    /// Discards the log from now on.
+    pub(super) fn abandon(&mut self) {
+        self.is_abandoned = true;
+        self.retired.clear();
+        // A removed file keeps its blocks while it is open, and the repair may need them.
+        if self.file.metadata().is_ok_and(|metadata| metadata.nlink() == 0) {
+            let _ = self.file.set_len(0);
+        }
+    }
+
+    /// Like [`Writer::switch`], after the file was abandoned.
+    pub(super) fn resume(&mut self, file: File) {
+        self.switch(file);
+        self.retired.clear();
+        self.is_abandoned = false;
+    }
+
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.is_abandoned
+    }
+
+    /// The file that gets the log, unless it is abandoned.
+    pub(super) fn file(&self) -> Option<Arc<File>> {
+        (!self.is_abandoned).then(|| Arc::clone(&self.file))
+    }
+
+    /// Whether our own writes explain this length of the file.
+    pub(super) fn may_have_size(&self, size: u64) -> bool {
+        size == self.size || (self.torn && size > self.size)
     }
 
     /// Sets the length of the new base, which replaces all files before this one.
@@ -154,7 +189,7 @@ impl Writer {
         if self.position.get() == replog.end() && self.head.is_empty() {
             return Ok(());
         }
-        if self.torn {
+        if self.torn && !self.is_abandoned {
             self.file.set_len(self.size)?;
             self.torn = false;
         }
@@ -256,6 +291,9 @@ impl Writer {
         }
         let head = std::mem::take(&mut self.head);
         let seal = self.seal(requests, seal_at);
+        if self.is_abandoned {
+            return Ok(());
+        }
         let mut slices: Vec<&[u8]> = Vec::with_capacity(requests.len() + 2);
         slices.push(&head);
         slices.extend_from_slice(requests);

@@ -1,0 +1,193 @@
+//! Tests disks that fill up, and files that another program damages.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use quorate_interop::Make::Ours;
+use quorate_interop::harness::Disk;
+use quorate_interop::{Ran, Server, await_data, await_that, binary, is_redis_installed};
+
+use super::{Shop, three_hosts};
+
+const ALWAYS: &str = "appendonly yes\nappendfsync always\nsave ''";
+const MIB: usize = 1 << 20;
+
+fn disk() -> Option<Disk> {
+    Disk::create().inspect_err(|why| println!("SKIPPED mount: {why}")).ok()
+}
+
+/// Another program takes all but `bytes` of the free space.
+fn leave_free(disk: &Disk, bytes: usize) {
+    let space = rustix::fs::statvfs(disk.path()).unwrap();
+    let length = space.f_bavail * space.f_frsize - bytes as u64;
+    let filler = fs::File::create(disk.path().join("filler")).unwrap();
+    rustix::fs::fallocate(filler, rustix::fs::FallocateFlags::empty(), 0, length).unwrap();
+}
+
+fn on(disk: &Disk, lines: &str) -> Server {
+    let server = Server::configured(Ours, &format!("{ALWAYS}\ndir {}\n{lines}", disk.path().display()));
+    server.await_info("disk_full", "0");
+    server
+}
+
+fn status(shop: &Shop) -> String {
+    shop.run(binary(), "status --tls --cacert shop/ca.crt #.1:6380").said()
+}
+
+fn primary(shop: &Shop) -> u8 {
+    shop.await_health("sync set of 3");
+    (1..=3).find(|host| shop.ask(*host, 6380, "role").starts_with("master")).unwrap()
+}
+
+fn kill_and_start_all(shop: &mut Shop) {
+    shop.servers.clear();
+    for host in 1..=3 {
+        shop.start(host);
+    }
+}
+
+#[test]
+fn a_store_serves_reads_with_any_disks_full_and_writes_while_two_have_room() {
+    let Some(disks) = (0..3).map(|_| disk()).collect::<Option<Vec<Disk>>>() else { return };
+    if !is_redis_installed() {
+        return;
+    }
+    let mut shop = Shop::new(40);
+    shop.init("--hosts #.1 #.2 #.3");
+    for (host, disk) in (1..).zip(&disks) {
+        Ran::of(Command::new("cp").arg("-aT").arg(shop.path(&format!("shop/#.{host}"))).arg(disk.path())).must();
+        std::os::unix::fs::symlink(disk.path(), shop.path(&format!("host{host}"))).unwrap();
+        shop.start(host);
+    }
+    let fill = |host: u8| disks[usize::from(host) - 1].set_full(true).unwrap();
+    let is_readable = |shop: &Shop| (1..=3).all(|host| shop.ask(host, 6379, "get order") == "paid");
+
+    let first = primary(&shop);
+    fill(first);
+    await_that("a replica has taken over", || shop.ask(first, 6380, "role").starts_with("slave"));
+    await_that("the store takes writes", || shop.ask(first, 6379, "set order paid") == "OK");
+
+    let second = (1..=3).find(|host| shop.ask(*host, 6380, "role").starts_with("master")).unwrap();
+    fill(6 - first - second);
+    await_that("writes are refused", || shop.ask(first, 6379, "set other 1").contains("replicas are full"));
+    await_data("all hosts serve reads", || is_readable(&shop));
+
+    fill(second);
+    await_that("status names all disks", || status(&shop).matches("its disk is full").count() == 3);
+    kill_and_start_all(&mut shop);
+    await_data("all hosts serve reads after a restart", || is_readable(&shop));
+    await_that("writes are refused", || shop.ask(1, 6379, "set other 2").starts_with("MISCONF"));
+
+    for disk in &disks {
+        disk.set_full(false).unwrap();
+    }
+    await_that("writes resume", || shop.ask(1, 6379, "set other 3") == "OK");
+    shop.await_health("sync set of 3");
+}
+
+#[test]
+fn a_server_warns_and_then_refuses_writes_before_they_run() {
+    let Some(disk) = disk() else { return };
+    let mut server = on(&disk, "rdbcompression no\nauto-aof-rewrite-percentage 0");
+    assert_eq!(server.info("disk_space_low"), "0");
+    leave_free(&disk, 24 * MIB);
+    server.await_info("disk_space_low", "1");
+    let status = quorate_interop::tool(&format!("status {}", server.address()));
+    assert!(status.is_ok() && status.out.contains("its disk is nearly full"), "{status}");
+
+    let set = |key: &str, size: usize| server.ask_words(&["SET", key, &"x".repeat(size)]);
+    assert!(set("huge", 30 * MIB).contains("MISCONF"));
+    let stored = (0..30).take_while(|number| set(&format!("key{number}"), MIB) == "OK").count();
+    assert!((10..24).contains(&stored), "{stored}");
+    assert_eq!(server.ask("PING; DBSIZE"), format!("PONG; {stored}"));
+    server.ask("BGREWRITEAOF");
+    server.await_info("aof_last_bgrewrite_status", "err");
+
+    disk.set_full(false).unwrap();
+    server.await_info("aof_last_bgrewrite_status", "ok");
+    await_that("writes resume", || set("last", 1) == "OK");
+    server.kill();
+    disk.lose_power().unwrap();
+    server.restart();
+    assert_eq!(server.key_count(), stored + 1);
+}
+
+#[test]
+fn a_replica_with_a_full_disk_keeps_no_endless_log_and_writes_its_files_later() {
+    let Some(disk) = disk() else { return };
+    let mut primary = Server::configured(Ours, "");
+    let mut replica = on(&disk, &primary.replicaof());
+    replica.await_link();
+    replica.await_info("aof_follows_data", "1");
+    disk.set_full(true).unwrap();
+    for _ in 0..72 {
+        assert_eq!(primary.ask_words(&["SET", "large", &"x".repeat(MIB)]), "OK");
+        primary.ask("INCR count");
+    }
+    replica.await_info("aof_follows_data", "0");
+    replica.await_info("aof_buffer_length", "0");
+    assert_eq!(primary.ask("INCR count; WAITAOF 0 1 200"), "73; [0 0]");
+
+    disk.set_full(false).unwrap();
+    assert_eq!(primary.ask("INCR count; WAITAOF 0 1 0"), "74; [0 1]");
+    primary.kill();
+    replica.kill();
+    disk.lose_power().unwrap();
+    replica.restart();
+    assert_eq!(replica.ask("GET count"), "74");
+}
+
+#[test]
+fn a_server_writes_damaged_files_again_before_it_ends() {
+    const INCREMENT: &str = "appendonly.aof.1.incr.aof";
+    let accidents: [fn(&Path) -> std::io::Result<()>; 5] = [
+        |folder| fs::rename(folder, folder.with_file_name("moved")),
+        |folder| fs::remove_file(folder.join("appendonly.aof.manifest")),
+        |folder| fs::remove_file(folder.join("appendonly.aof.1.base.rdb")),
+        |folder| fs::write(folder.join(INCREMENT), ""),
+        |folder| {
+            fs::copy(folder.join(INCREMENT), folder.join("copy"))?;
+            fs::rename(folder.join("copy"), folder.join(INCREMENT))
+        },
+    ];
+    for (number, accident) in accidents.into_iter().enumerate() {
+        let mut server = Server::configured(Ours, ALWAYS);
+        server.order("SET before 1");
+        accident(&server.directory().join("appendonlydir")).unwrap();
+        await_that("it takes a write", || server.ask("SET after 1") == "OK");
+        server.shut_down();
+        server.restart();
+        assert_eq!(server.key_count(), 2, "accident {number}");
+    }
+}
+
+#[test]
+fn a_store_writes_its_deleted_files_again_and_reports_what_it_cannot_mend() {
+    const FILES: [&str; 3] = ["nodes.conf", "sync-set.conf", "sync-set.proof"];
+    if !is_redis_installed() {
+        return;
+    }
+    let mut shop = three_hosts(41);
+    assert_eq!(shop.ask(primary(&shop), 6379, "set order paid"), "OK");
+    let homes = [1, 2, 3].map(|host| shop.path(&format!("host{host}")));
+    for home in &homes {
+        for name in FILES {
+            fs::remove_file(home.join(name)).unwrap();
+        }
+        fs::rename(home.join("appendonlydir"), home.join("trash")).unwrap();
+    }
+    for name in ["appendonlydir/appendonly.aof.manifest"].into_iter().chain(FILES) {
+        await_that(&format!("{name} is back"), || homes.iter().all(|home| home.join(name).exists()));
+    }
+    shop.await_health("sync set of 3");
+    kill_and_start_all(&mut shop);
+    await_data("the key is there", || shop.ask(1, 6379, "get order") == "paid");
+
+    shop.await_health("sync set of 3");
+    fs::rename(&homes[1], shop.path("elsewhere")).unwrap();
+    assert_eq!(shop.ask(3, 6380, "config set appendonly no"), "OK");
+    for text in ["Move the directory back", "Set appendonly yes"] {
+        await_that(&format!("status says: {text}"), || status(&shop).contains(text));
+    }
+}
