@@ -103,6 +103,8 @@ pub enum Input {
         /// Whether the same snapshot would fail again, because the link isn't the cause.
         lasting: bool,
     },
+    /// The disk has more room than when a snapshot didn't fit.
+    RoomFreed,
     /// A request of the stream can't be applied. Neither this request nor a later one is in our log.
     Unapplied {
         link: LinkId,
@@ -295,6 +297,7 @@ impl Replica {
             Input::SetAside { link, result } => return self.on_set_aside(cx, link, result),
             Input::Loaded { link, lineage, has_keys } => return self.on_loaded(cx, link, lineage, has_keys),
             Input::LoadFailed { link, why, lasting } => self.on_load_failed(cx, link, why, lasting),
+            Input::RoomFreed => self.on_room_freed(cx),
             Input::Unapplied { link, why, partly } => return self.on_unapplied(cx, link, why, partly),
             Input::Applied { link, upto } => self.on_applied(cx, link, upto),
             Input::AckWanted { link } => self.on_ack_wanted(cx, link),

@@ -108,6 +108,15 @@ impl Replica {
         cx.push(Output::Load { link: *link, is_covered });
     }
 
+    /// Ends the pause after a failed snapshot, which may have grown to minutes.
+    pub(super) fn on_room_freed(&mut self, cx: &Cx<'_>) {
+        if self.is_stuck
+            && let PrimaryLink::Waiting { until } = &mut self.link
+        {
+            *until = cx.now;
+        }
+    }
+
     pub(super) fn on_loaded(&mut self, cx: &mut Cx<'_>, link: LinkId, stored: Option<Lineage>, has_keys: bool) -> Turn {
         let Some(Stage::Loading { offer, .. }) = self.stage(cx.now, link) else { return Turn::Stay };
         let history = offer.history;

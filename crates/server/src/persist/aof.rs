@@ -97,6 +97,8 @@ pub struct Aof {
     failure: Mutex<Option<Failure>>,
     /// The last measurement of the disk.
     space: Mutex<Option<Space>>,
+    /// The disk after a full sync has failed for lack of room.
+    space_at_failed_sync: Mutex<Option<Space>>,
     full_since: Mutex<Option<Instant>>,
     /// Held during a rewrite, which changes the files.
     inventory: Mutex<Inventory>,
@@ -197,6 +199,11 @@ impl Aof {
         let state = self.state.lock();
         let is_on = state.phase == Phase::On && !state.has_lost_files();
         is_on.then(|| Offset(self.marks.durable_mark().wrapping_sub(self.marks.mark_shift.load(Ordering::Relaxed))))
+    }
+
+    /// Has the next full sync begin as soon as the disk has more room than now.
+    pub fn await_room_for_sync(&self, storage: &Storage) {
+        *self.space_at_failed_sync.lock() = Space::measure(storage);
     }
 
     /// Whether the disk has been full for long enough to ask for a failover.

@@ -3,10 +3,11 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use quorate_interop::Make::Ours;
 use quorate_interop::harness::Disk;
-use quorate_interop::{Ran, Server, await_data, await_that, binary, is_redis_installed};
+use quorate_interop::{Ran, Server, assert_in_time, await_data, await_that, binary, is_redis_installed};
 
 use super::{Shop, three_hosts};
 
@@ -136,6 +137,21 @@ fn a_replica_with_a_full_disk_keeps_no_endless_log_and_writes_its_files_later() 
     disk.lose_power().unwrap();
     replica.restart();
     assert_eq!(replica.ask("GET count"), "74");
+}
+
+#[test]
+fn a_full_sync_that_did_not_fit_begins_again_as_soon_as_there_is_room() {
+    let Some(disk) = disk() else { return };
+    let primary = Server::configured(Ours, "repl-diskless-sync-delay 0");
+    let replica = on(&disk, "repl-diskless-load disabled");
+    disk.set_full(true).unwrap();
+    replica.order(&primary.replicaof());
+    replica.await_log("The next attempt is in 10 s");
+    let paused_at = Instant::now();
+    replica.await_info("disk_full", "1");
+    disk.set_full(false).unwrap();
+    replica.await_link();
+    assert_in_time!(paused_at.elapsed() < Duration::from_secs(9), "the replica has waited for the end of its pause");
 }
 
 #[test]

@@ -128,6 +128,9 @@ fn run(server: &Arc<Server>, upstream: &Arc<Upstream>, orders: &Receiver<Go>, to
                     let why = error.to_string();
                     let lasting = !is_of_link(&error);
                     tell(server, replica::Input::LoadFailed { link, why, lasting });
+                    if process::is_out_of_space(&error) {
+                        server.aof.await_room_for_sync(server);
+                    }
                     return Ok(());
                 }
                 Ok(false) | Err(_) => return Ok(()),

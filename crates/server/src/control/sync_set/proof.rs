@@ -135,7 +135,11 @@ impl Proof {
         }
         *state = State::Written;
         let stays_true = is_synced && waits_for_disk(&config);
-        if !stays_true {
+        // The file stays if `synced` will follow, because a full disk may have no room for a new one.
+        let is_emptied = is_stopped && waits_for_disk(&config) && replace::write(&self.path, b"-\n").is_ok();
+        if is_emptied {
+            *state = State::Absent;
+        } else if !stays_true {
             self.revoke(&mut state);
         }
         withhold_acks_if_syncing(storage, &config);

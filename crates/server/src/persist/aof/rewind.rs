@@ -12,7 +12,7 @@ use quorate_keyspace::Member;
 use quorate_stdx::{Evidence, Offset};
 
 use super::replay::{Watch, Watched};
-use super::{Aof, Phase, start};
+use super::{Aof, start};
 use crate::persist::file::cut;
 use crate::persist::{Loaded, Storage, peek};
 
@@ -33,7 +33,7 @@ pub struct Cut {
 impl Cut {
     /// Finds the place, and changes nothing. The log must stand still.
     pub fn find(storage: &Storage, to: Offset, watch: Watch<'_>) -> io::Result<Cut> {
-        if storage.aof.phase() != Phase::On || !storage.aof.write(storage) {
+        if !storage.aof.follows_data() || !storage.aof.write(storage) {
             return Err(io::Error::other("it does not have the whole dataset"));
         }
         let folder = Aof::folder(storage);

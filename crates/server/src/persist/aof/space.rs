@@ -13,6 +13,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use quorate_replication::{Input, replica};
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::{Aof, Phase, is_guarded};
@@ -82,6 +83,10 @@ impl Space {
         base + self.least_reserve() + headroom
     }
 
+    fn has_more_room_than(self, before: Space) -> bool {
+        self.free > before.free + self.floor() || (before.lacks_inodes && !self.lacks_inodes)
+    }
+
     pub fn is_low(self, base: u64) -> bool {
         self.lacks_inodes || self.free < self.needed(base)
     }
@@ -146,12 +151,17 @@ impl SpaceWatch {
         let space = if is_on { watch.during(DiskCall::Sync, || Space::measure(storage)) } else { None };
         *aof.space.lock() = space;
         let Some(space) = space else { return DiskRoom::Ample };
+        let outgrown = aof.space_at_failed_sync.lock().take_if(|before| space.has_more_room_than(*before));
+        if outgrown.is_some() {
+            storage.drivers().submit(Input::Replica(replica::Input::RoomFreed));
+        }
         if !is_guarded(&storage.config.load()) {
             return DiskRoom::Ample;
         }
         let file = aof.writer.lock().as_ref().and_then(|writer| writer.file());
         let has_run_out = file.is_some() && aof.failure.lock().as_ref().is_some_and(|failure| failure.is_out_of_space);
-        let mut is_full = has_run_out || space.free < self.least_free(space);
+        let mut is_full =
+            has_run_out || lacks_room_for_first_base(storage, space) || space.free < self.least_free(space);
         let mut room_mark = u64::MAX;
         if let Some(file) = file {
             let (size, reserved) = size_and_reserve(&file);
@@ -201,6 +211,14 @@ impl SpaceWatch {
             log::warning("The disk no longer stops writes");
         }
     }
+}
+
+/// No write is on disk before that base is.
+fn lacks_room_for_first_base(storage: &Storage, space: Space) -> bool {
+    let state = storage.aof.state.lock();
+    let has_failed = state.phase == Phase::Begun && state.runs.last_failed;
+    drop(state);
+    has_failed && !space.fits(next_base_size(storage))
 }
 
 /// The length of a file, and the bytes that are allocated behind it.
