@@ -13,7 +13,7 @@ use crate::control::observers::{Asked, refuse};
 use crate::control::server::Server;
 use crate::data::clients::client::LastRequest;
 use crate::data::published::Loading;
-use crate::data::replication::disk_room::DISK_FULL;
+use crate::data::published::disk_room::DISK_FULL;
 use crate::data::replication::disk_watch::DiskState;
 use crate::data::request::dispatch::resolve;
 use crate::data::request::gates::{PRIMARY_DOWN, refuse_write};

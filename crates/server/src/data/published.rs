@@ -1,6 +1,8 @@
 //! The state that network threads need besides the data. It is published as a whole, so that one counter shows whether
 //! any of it has changed.
 
+pub mod disk_room;
+
 use std::sync::Arc;
 
 use quorate_acl::Users;
@@ -11,7 +13,7 @@ use quorate_replication::clock::Trust;
 use quorate_stdx::{Mono, Rng, UnixMs};
 use quorate_values::Limits;
 
-use crate::data::replication::disk_room::DiskRoom;
+use self::disk_room::DiskRoom;
 use crate::data::routing::Routing;
 use crate::data::stats::hot_keys::HotKeys;
 use crate::data::stats::slot_load::{Load, SlotLoad};

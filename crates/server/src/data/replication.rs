@@ -3,7 +3,6 @@
 pub mod appender;
 pub mod commit_point;
 pub mod disk_marks;
-pub mod disk_room;
 pub mod disk_watch;
 pub mod replicas;
 pub mod stream_position;

@@ -8,7 +8,7 @@ use quorate_config::Profile;
 use super::parts::Decimal;
 use super::{Lines, Subject};
 use crate::data::published::Loading;
-use crate::data::replication::disk_room::DiskRoom;
+use crate::data::published::disk_room::DiskRoom;
 use crate::data::replication::disk_watch::DiskState;
 use crate::os::clock::unix_now;
 use crate::persist::aof::Figures;

@@ -12,8 +12,8 @@ use quorate_commands::{Args, CommandError, Flags, Special, Split};
 
 use crate::data::clients::client::{Closing, Kind, Session};
 use crate::data::clients::transaction::Queued;
+use crate::data::published::disk_room::{DOES_NOT_FIT, DiskRoom};
 use crate::data::published::{Loading, Published, Role};
-use crate::data::replication::disk_room::{DOES_NOT_FIT, DiskRoom};
 use crate::data::request::guard::{self, Refusal};
 use crate::data::request::route::relay;
 use crate::data::request::route::{self, Verdict};

@@ -1,9 +1,9 @@
 //! Watches the free space of the disk, and stops writes while the log still fits.
 //!
-//! | room | purpose |
-//! | --- | --- |
-//! | the *reserve*: blocks that are allocated behind the end of the last increment | No other program can take them. They hold the writes that are under way when the disk fills, and the heartbeats in the log afterwards |
-//! | the *floor*: free space that our writes leave alone | It holds small files, and replaces the reserve on file systems that allocate nothing in advance |
+//! - The *reserve* is allocated behind the end of the last increment, so no other program can take it. It holds the writes that are
+//!   under way when the disk fills, and the heartbeats in the log afterwards.
+//! - The *floor* is free space that our writes leave alone. It holds small files, and replaces the reserve on file systems that
+//!   allocate nothing in advance.
 //!
 //! The disk counts as full when the reserve can't be renewed above the floor.
 
@@ -17,7 +17,7 @@ use quorate_replication::{Input, replica};
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::{Aof, Phase, is_guarded};
-use crate::data::replication::disk_room::DiskRoom;
+use crate::data::published::disk_room::DiskRoom;
 use crate::data::replication::disk_watch::DiskCall;
 use crate::os::log;
 use crate::os::process::is_out_of_space;
