@@ -49,6 +49,7 @@ pub use waits::{Goal, WaitEnd};
 use waits::{Wait, Waits};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "each input is handled at once, so a box would save no memory")]
 pub enum Input {
     /// A connection asks to synchronise. From now on it belongs to a replica.
     Asked {

@@ -60,6 +60,11 @@ pub(super) struct Inventory {
 }
 
 impl Inventory {
+    /// This server changes files that no longer grow.
+    pub(super) fn forget_stamps(&mut self) {
+        self.stamps.clear();
+    }
+
     /// The path at which a restart would no longer find the working directory.
     fn former_home(&mut self) -> Option<PathBuf> {
         let id = FileId::of(&fs::metadata(".").ok()?);

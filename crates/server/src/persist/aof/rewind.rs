@@ -101,6 +101,7 @@ impl Cut {
         let Some(index) = increments.iter().position(|part| *part == self.part) else {
             return Err(io::Error::other("it was rewritten meanwhile"));
         };
+        storage.aof.inventory.lock().forget_stamps();
         for later in increments[index + 1..].iter().rev() {
             cut(&folder.part(later), 0)?;
         }
