@@ -29,6 +29,7 @@ impl PortState {
 /// Another node, as this one sees it.
 #[derive(Debug, Clone)]
 pub struct PeerView {
+    pub id: NodeId,
     pub endpoint: NodeEndpoint,
     pub bus: PortState,
     pub is_of_our_shard: bool,
@@ -70,6 +71,7 @@ impl Cluster {
     pub fn peer_views(&self) -> Vec<PeerView> {
         let primary = self.shard_primary().id;
         let view = |node: &Node| PeerView {
+            id: node.id,
             endpoint: NodeEndpoint::of(node, self.config.encrypted),
             bus: self.bus_state(node),
             is_of_our_shard: node.id == primary || node.primary() == Some(primary),

@@ -52,8 +52,8 @@ fn a_store_gets_a_new_password_and_survives_a_host_whenever_status_says_so() {
 }
 
 #[test]
-fn a_store_keeps_its_writes_if_a_host_is_destroyed_behind_a_blocked_port() {
-    ends_well("store durable,always,voting-replicas,plain-client blocked-port:0+destroy");
+fn a_store_replaces_a_primary_behind_a_blocked_port() {
+    ends_well("store durable,always,voting-replicas,plain-client blocked-port:0");
 }
 
 /// The standby and the restore have two shards, and the day ends with a switch.

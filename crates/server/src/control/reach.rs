@@ -1,15 +1,16 @@
-//! Tries the data ports of the other nodes again and again, for INFO and for the end of the start. [`quorate_node::reach`] judges the
-//! results. Each attempt has a thread of its own, so that a silent node delays no other.
+//! Tries the data ports of the other nodes again and again, for INFO, failovers and the end of the start. [`quorate_node::reach`]
+//! judges the results. Each attempt has a thread of its own, so that a silent node delays no other.
 
 pub mod login;
 pub mod readiness;
 
 use std::collections::HashSet;
 use std::io::{self, ErrorKind};
+use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quorate_cluster::{Obstacle, PeerView, PortState};
+use quorate_cluster::{Input, Obstacle, PeerView, PortState};
 use quorate_config::Profile;
 use quorate_node::reach::{Contact, Failure, FailureKind, PROBE_TICK, PROBE_TIMEOUT, check_voters};
 use quorate_resp::Reply;
@@ -19,7 +20,7 @@ use quorate_syncset::Addr;
 use crate::control::server::Server;
 use crate::data::forward::login::{Credentials, Secrets};
 use crate::data::forward::topology::{address_of, followed};
-use crate::os::log;
+use crate::os::{dial, log};
 
 /// Another node of the cluster. Outside of a cluster, it is the server that this one follows.
 pub struct Peer {
@@ -106,8 +107,16 @@ fn begin_due_attempts(server: &Arc<Server>) {
         }
         let server = Arc::clone(server);
         let address = peer.address.clone();
+        let shard_peer = peer.view.as_ref().filter(|view| view.is_of_our_shard).map(|view| view.id);
         let run = move || {
-            let result = attempt(&server, &address);
+            let connected = dial::connect(&server.config.load_full(), &address.host, address.port, PROBE_TIMEOUT);
+            if let (Some(node), Some(id)) = (server.node(), shard_peer) {
+                node.submit(&server, Input::PortProbed { node: id, accepts: connected.is_ok() });
+            }
+            let result = match connected {
+                Ok(stream) => try_logins(&server, stream),
+                Err(error) => Err(failure_of(&error)),
+            };
             if let Some(contact) = server.contacts.lock().get_mut(&address) {
                 contact.on_ended(server.mono(), result);
             }
@@ -120,8 +129,8 @@ fn begin_due_attempts(server: &Arc<Server>) {
 }
 
 /// Logs in as a gateway does, and as a replica does if that is another login.
-fn attempt(server: &Server, to: &Address) -> Result<(), Failure> {
-    let mut client = match login::connect(server, to, PROBE_TIMEOUT) {
+fn try_logins(server: &Server, stream: TcpStream) -> Result<(), Failure> {
+    let mut client = match login::log_in(server, stream, PROBE_TIMEOUT) {
         Ok(Some(client)) => client,
         Ok(None) => return Ok(()),
         // A node that runs a long script answers nothing else.

@@ -1,6 +1,7 @@
 //! Opens a blocking connection to the data port of another node, with the TLS and the login of a gateway.
 
 use std::io;
+use std::net::TcpStream;
 use std::time::Duration;
 
 use quorate_client::Client;
@@ -17,11 +18,17 @@ pub fn is_unknown(error: &[u8]) -> bool {
 
 /// `None` if the peer has no plain port in its release. `limit` applies to each step.
 pub fn connect(server: &Server, to: &Address, limit: Duration) -> io::Result<Option<Client>> {
+    let stream = dial::connect(&server.config.load_full(), &to.host, to.port, limit)?;
+    log_in(server, stream, limit)
+}
+
+/// Like [`connect`], on an open connection.
+pub fn log_in(server: &Server, stream: TcpStream, limit: Duration) -> io::Result<Option<Client>> {
     let config = server.config.load_full();
     let contexts = server.tls.load_full();
     let is_encrypted = if server.is_clustered { config.tls.cluster } else { config.tls.replication };
     let tls = contexts.as_ref().filter(|_| is_encrypted).map(|contexts| contexts.outgoing());
-    let mut client = Client::over(dial::connect(&config, &to.host, to.port, limit)?, tls, limit)?;
+    let mut client = Client::over(stream, tls, limit)?;
     let mut login = Login::new(&config, Purpose::Commands);
     client.push_bytes(login.first_requests());
     loop {
