@@ -141,6 +141,8 @@ pub struct ReplicaStatus {
     pub is_member: bool,
     /// With `sync-replication`: this primary refuses requests, because another node has acknowledged writes that it lacks.
     pub lacks_writes: bool,
+    /// With `sync-replication`: this primary reaches no majority of the voters of its sync set.
+    pub lacks_majority: bool,
     /// For a replica: its data are a state of its primary's history, so `offset` is comparable with that of other replicas.
     pub has_history: bool,
     /// For a replica: its primary has writes that it failed to apply or to load.

@@ -40,6 +40,8 @@ pub struct Facts {
     pub has_all_writes: bool,
     /// See [`crate::leadership::Leadership::lacks_writes`].
     pub lacks_writes: bool,
+    /// See [`crate::leadership::Leadership::closed`].
+    pub closed: Option<syncset::Closed>,
     pub memory: MemoryUse,
     /// How long no network thread has made progress.
     pub rests_for: Duration,
@@ -162,6 +164,7 @@ impl ClusterPart {
             disk,
             is_saving: self.own_barrier > self.persisted_barrier,
             lacks_writes,
+            lacks_majority: facts.closed == Some(syncset::Closed::NoMajority),
             syncs,
             followers,
         };

@@ -506,7 +506,7 @@ pub fn single_copy(view: Option<&View>, policy: Policy) -> Result<Input, &'stati
         );
     };
     if view.has_second_copy {
-        return Err("ERR A replica stores a second copy, so writes go on already");
+        return Err("ERR A replica stores a second copy. If its disk is full, free space, or stop it and try again");
     }
     Ok(Input::Alone)
 }

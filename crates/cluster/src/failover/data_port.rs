@@ -5,8 +5,11 @@
 //! living replicas reports itself as failed (`health`).
 //!
 //! Only a failed TCP connection counts. The kernel accepts connections for a busy process, so a slow command causes no failover.
+//!
+//! A firewall may stop new connections among all hosts while the open ones work. A failover would then end the service. So a replica
+//! complains only if it reaches the other replicas, and the primary's own attempts count only while it lacks its majority.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_stdx::Mono;
 
@@ -27,6 +30,8 @@ const FAILURES_NEEDED: u32 = 2;
 pub(crate) struct DataPorts {
     /// The consecutive failures to connect to our primary or to our replicas, while these answered on the bus.
     failures: BTreeMap<NodeId, u32>,
+    /// The nodes that have accepted a connection since the failures with our primary began.
+    reached: BTreeSet<NodeId>,
     complained_at: BTreeMap<NodeId, Mono>,
     /// This primary asks for its replacement.
     pub(crate) is_cut_off: bool,
@@ -42,7 +47,12 @@ impl Cluster {
     pub(crate) fn on_port_probed(&mut self, id: NodeId, accepts: bool) {
         if accepts {
             self.data_ports.failures.remove(&id);
+            self.data_ports.reached.insert(id);
         } else {
+            self.data_ports.reached.remove(&id);
+            if self.myself().primary() == Some(id) && !self.data_ports.failures.contains_key(&id) {
+                self.data_ports.reached.clear();
+            }
             let count = self.data_ports.failures.entry(id).or_default();
             *count = count.saturating_add(1);
         }
@@ -63,8 +73,10 @@ impl Cluster {
         let is_living_partner = |id: NodeId| self.nodes.get(id).is_some_and(|node| is_partner(node) && answers(node));
         self.data_ports.failures.retain(|id, _| is_living_partner(*id));
         self.data_ports.complained_at.retain(|_, at| now.since(*at) < COMPLAINT_VALIDITY);
+        self.data_ports.reached.retain(|id| self.nodes.has(*id));
         if let Some(primary) = own_primary
             && self.data_ports.is_blocked(primary)
+            && self.reaches_other_replicas(primary)
         {
             self.send(primary, Body::Module(COMPLAINT.to_vec()));
         }
@@ -75,13 +87,19 @@ impl Cluster {
         self.data_ports.is_cut_off = is_cut_off;
     }
 
+    fn reaches_other_replicas(&self, primary: NodeId) -> bool {
+        let mut others = self.replicas(primary).filter(|node| node.id != self.me && node.is_fine());
+        others.all(|node| self.data_ports.reached.contains(&node.id))
+    }
+
     fn is_cut_off_from_replicas(&self) -> bool {
         // Any other primary has gone on without its replicas, so a failover would lose writes.
         if !self.config.requires_second_copy || !self.myself().leads_shard() || self.config.has(Planted::TrustsBus) {
             return false;
         }
         let ports = &self.data_ports;
-        let is_cut_off = |node: &Node| ports.is_blocked(node.id) || ports.complained_at.contains_key(&node.id);
+        let misses_vote_of = |node: &Node| self.status.lacks_majority && ports.is_blocked(node.id);
+        let is_cut_off = |node: &Node| misses_vote_of(node) || ports.complained_at.contains_key(&node.id);
         let has_successor = self.able_replicas(self.me).any(Node::is_fine);
         has_successor && self.replicas(self.me).filter(|node| node.is_fine()).all(is_cut_off)
     }

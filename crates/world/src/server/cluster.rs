@@ -122,6 +122,7 @@ impl Server {
             is_durable: data.commit_point.leadership.identity().is_some(),
             has_all_writes,
             lacks_writes: data.commit_point.leadership.lacks_writes(env.mono()),
+            closed: data.commit_point.leadership.closed(),
             memory: MemoryUse::default(),
             rests_for: Duration::ZERO,
             disk: quorate_cluster::DiskHealth::Works,

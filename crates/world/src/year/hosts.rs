@@ -9,11 +9,12 @@ use crate::world::Stop;
 
 /// The time between two looks at the writes, and between two probes of a data port.
 const STEP: u64 = 500 * MS;
-/// So many successive keys touch each shard.
+/// Successive keys spread over the slots, so these touch each shard.
 const KEYS_PER_STEP: u64 = 8;
 
 impl Year {
     pub(super) fn block_port(&mut self, host: usize) -> Result<(), String> {
+        self.block_new_connections()?;
         let (blocks_inbound, blocks_outbound) = self.world.pick(&[(true, false), (false, true), (true, true)]);
         for other in self.members.clone() {
             if blocks_inbound {
@@ -25,6 +26,24 @@ impl Year {
         }
         self.await_service_without(host, 6 * SECOND)?;
         self.world.blocked_ports.heal();
+        self.probe_ports();
+        Ok(())
+    }
+
+    /// No probe gets through, but the open connections work.
+    fn block_new_connections(&mut self) -> Result<(), String> {
+        let before = self.primaries();
+        for _ in 0..4 {
+            for host in self.members.clone() {
+                self.world.blocked_ports.isolate(&[host]);
+            }
+            self.probe_ports();
+            self.world.blocked_ports.heal();
+            self.world.pass(STEP)?;
+            if self.primaries() != before {
+                return Err("a working primary is replaced although no host can connect to another".to_owned());
+            }
+        }
         self.probe_ports();
         Ok(())
     }

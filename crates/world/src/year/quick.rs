@@ -33,7 +33,7 @@ impl Year {
         if self.primaries() == before { Ok(()) } else { Err("a primary that the majority hears is deposed".to_owned()) }
     }
 
-    fn primaries(&self) -> Vec<usize> {
+    pub(super) fn primaries(&self) -> Vec<usize> {
         self.members.iter().copied().filter(|host| !self.machine(*host).is_replica()).collect()
     }
 

@@ -30,6 +30,7 @@ pub(super) fn tell(server: &Server, inner: &mut Inner) {
         is_durable: server.sync_set.is_some(),
         has_all_writes: server.sync_set.as_ref().is_some_and(|set| set.is_member()),
         lacks_writes,
+        closed: server.commit_point.closed_reason(),
         memory: memory_use(server),
         rests_for,
         disk: disk_health(server),
