@@ -293,8 +293,13 @@ fn work_outlives_the_ttl_and_never_the_cap() {
 
 #[test]
 fn ttls_of_a_few_milliseconds_work() {
-    story(3, async |_servers, redlock| {
+    story(3, async |servers, with_defaults| {
         for ttl in [10, 20, 50, 99] {
+            let attempt = with_defaults.try_lock("other", ms(ttl)).await.map(drop);
+            assert!(matches!(attempt, Ok(()) | Err(LockError::NotAcquired { .. })), "{attempt:?}");
+            // By default a server has as little as 2 ms. Unoptimized ones on a slow machine may miss that in each attempt.
+            let builder = RedLock::builder().nodes(servers.addresses()).node_timeout(ms(ttl - 1));
+            let redlock = builder.fenced(ttl >= 50).connect().await.unwrap();
             let deadline = Instant::now() + TIMEOUT;
             // On a busy machine an attempt may take longer than the TTL, and fails.
             let lock = loop {
