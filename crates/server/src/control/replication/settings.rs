@@ -20,6 +20,7 @@ pub fn of(config: &Config, member: Option<(ReplId, Option<ReplId>)>) -> Settings
     let credentials = Credentials::of(config);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let diskless_delay = replication.diskless_sync_delay;
+    let accepts_loss = member.is_some() && replication.accepts_loss;
     let announce_ip = match &replication.announce_ip {
         Some(ip) => Some(text(ip.as_bytes())),
         None if member.is_some() => sole_address(config),
@@ -49,7 +50,8 @@ pub fn of(config: &Config, member: Option<(ReplId, Option<ReplId>)>) -> Settings
         priority: replication.priority,
         announced: replication.announced,
         append_only: config.append_only.enabled,
-        refuse_empty_primary: replication.refuse_empty_primary,
+        // The others may have gone on without our data. The sync set lets only its leader send a snapshot.
+        refuse_empty_primary: replication.refuse_empty_primary && !accepts_loss,
         sets_aside: sets_aside(config, member.is_some()),
         planted: None,
     }
@@ -57,7 +59,8 @@ pub fn of(config: &Config, member: Option<(ReplId, Option<ReplId>)>) -> Settings
 
 /// Whether this server saves the writes that its primary lacks. A cache doesn't.
 pub fn sets_aside(config: &Config, is_durable: bool) -> bool {
-    let is_cache = !is_durable && !config.append_only.enabled && config.snapshots.save.is_empty();
+    let may_lose_writes = !is_durable || config.replication.accepts_loss;
+    let is_cache = may_lose_writes && !config.append_only.enabled && config.snapshots.save.is_empty();
     config.replication.set_aside && !is_cache
 }
 
