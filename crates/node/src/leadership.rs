@@ -325,7 +325,7 @@ mod tests {
 
     #[test]
     fn only_a_leader_with_a_lease_replaces_the_data_of_a_former_member() {
-        let leader = &mut under(&Rule::Open { term: 1, replicas: [id(2)].into(), lacks_copy: false });
+        let leader = &mut under(&Rule::Open { term: 1, replicas: [id(2)].into(), lacks_copy: false, kept_replicas: 0 });
         assert_eq!(verdict(leader, 3, Some(9), 6), Ok(()));
         assert_eq!(verdict(leader, 3, Some(9), 5), Err(KEEP_YOUR_DATA), "the lease has expired");
         assert_eq!(verdict(leader, 3, None, 5), Ok(()), "a new server has nothing to lose");
@@ -383,7 +383,8 @@ mod tests {
         let mut leadership = under(&Rule::Closed(Closed::Follows));
         leadership.on_role(true, true);
         assert_eq!(refuses_after(&mut leadership), Some(3));
-        leadership.on_rule(&Rule::Open { term: 1, replicas: [id(2)].into(), lacks_copy: false }, Mono(0));
+        leadership
+            .on_rule(&Rule::Open { term: 1, replicas: [id(2)].into(), lacks_copy: false, kept_replicas: 0 }, Mono(0));
         assert_eq!(refuses_after(&mut leadership), Some(1));
     }
 }

@@ -256,7 +256,14 @@ impl SyncSetPart {
             // After a power failure, its old link may still be open.
             replicas.retain(|replica| replica.id != id);
             if self.machine.view().has_member(id) {
-                replicas.push(Replica { id, addr, is_online: false, acked: Offset(0), is_heard: true });
+                replicas.push(Replica {
+                    id,
+                    addr,
+                    is_online: false,
+                    acked: Offset(0),
+                    is_heard: true,
+                    has_full_disk: false,
+                });
             }
         }
         if let Some(primary) = host.primary() {
@@ -506,7 +513,7 @@ pub fn single_copy(view: Option<&View>, policy: Policy) -> Result<Input, &'stati
         );
     };
     if view.has_second_copy {
-        return Err("ERR A replica stores a second copy. If its disk is full, free space, or stop it and try again");
+        return Err("ERR A replica stores a second copy, so writes go on already");
     }
     Ok(Input::Alone)
 }

@@ -316,7 +316,14 @@ pub(crate) mod tests {
     fn if_no_answer_shows_which_membership_holds_all_voters_with_data_must_have_lost_some() {
         let mut answers = Answers::default();
         let newest = membership((1, 5), 'a', "ab", "abce");
-        let new = Replica { id: id('d'), addr: addr('a'), is_online: true, acked: Offset(0), is_heard: true };
+        let new = Replica {
+            id: id('d'),
+            addr: addr('a'),
+            is_online: true,
+            acked: Offset(0),
+            is_heard: true,
+            has_full_disk: false,
+        };
         let own_data = lost(7).unwrap();
         let report = Report { replicas: vec![new], witnesses: vec![addr('e')], ..Report::default() };
         answers.add(id('b'), &addr('b'), 1, Some(&newest), None);

@@ -171,6 +171,8 @@ pub struct Replica {
     pub acked: Offset,
     /// We have read from its connection since the last report. Its silence means nothing while we don't read.
     pub is_heard: bool,
+    /// Its disk has room only for the writes that are under way.
+    pub has_full_disk: bool,
 }
 
 /// An action for the driver. It performs the actions in order.
@@ -216,6 +218,8 @@ pub enum Rule {
         replicas: BTreeSet<ReplId>,
         /// No member can store a second copy, so new writes must wait. Without `replicas`, nothing is committed.
         lacks_copy: bool,
+        /// So many of `replicas` stay members even if they fail.
+        kept_replicas: usize,
     },
     /// Nothing is committed, and writes must wait.
     Closed(Closed),
@@ -318,7 +322,7 @@ pub struct View {
     pub lease: Option<Duration>,
     /// `None` while this server leads.
     pub closed: Option<Closed>,
-    /// This leader has a member that stores its writes.
+    /// This leader has a member that stores its writes, and has room for more.
     pub has_second_copy: bool,
     /// Whether this server has everything that it acknowledged (rule 7).
     pub is_complete: bool,

@@ -402,6 +402,7 @@ impl Leader {
                 term: self.membership.term,
                 replicas: self.counted_replicas(core),
                 lacks_copy,
+                kept_replicas: core.kept_replicas(),
             });
             core.extend_lease(self.lease_until);
         }

@@ -75,7 +75,7 @@ impl SyncSet {
             voters: Vec::new(),
             lease: leader.map(|leader| leader.lease_length()),
             closed: self.core.closed_reason(),
-            has_second_copy: leader.is_some_and(|leader| leader.has_second_copy(&self.core)),
+            has_second_copy: leader.is_some_and(|leader| leader.has_copy_with_room(&self.core)),
             is_complete: self.core.has_complete_data(),
             has_heard_leader: self.core.completeness_basis == Basis::Leader,
             has_more_than_primary,
@@ -156,7 +156,7 @@ impl SyncSet {
 
     fn on_alone(&mut self) {
         if let Role::Leader(leader) = &self.role
-            && !leader.has_second_copy(&self.core)
+            && !leader.has_copy_with_room(&self.core)
         {
             self.core.allow_single_copy();
         }

@@ -317,8 +317,14 @@ mod tests {
             now,
         );
         core.report.at = Some(Position { history: id('1'), end: Offset(100) });
-        core.report.replicas =
-            vec![Replica { id: id('c'), addr: addr('c'), is_online: true, acked: Offset(acked), is_heard: true }];
+        core.report.replicas = vec![Replica {
+            id: id('c'),
+            addr: addr('c'),
+            is_online: true,
+            acked: Offset(acked),
+            is_heard: true,
+            has_full_disk: false,
+        }];
         core.ask_own_voter(
             now,
             &Request::Elect { shard: base.shard, term: 2, candidate: id('a'), knows: base.number() },

@@ -108,7 +108,7 @@ impl CommitPoint {
         // While no replica was needed, replies may have shown everything.
         let shown = self.committed.unwrap_or(end);
         (self.committed, self.members) = match rule {
-            Rule::Open { replicas, term, lacks_copy } => {
+            Rule::Open { replicas, term, lacks_copy, .. } => {
                 self.term = term;
                 ((!replicas.is_empty() || lacks_copy).then_some(shown), Some(replicas))
             }

@@ -273,6 +273,7 @@ impl Host for Turn<'_> {
                 is_online: peer.sent.is_some(),
                 acked: peer.acked,
                 is_heard,
+                has_full_disk: false,
             })
         });
         let offset = data.end();

@@ -1,6 +1,7 @@
 //! Tests what a store and a cache do with too few copies.
 
 use quorate_interop::{await_that, binary, is_redis_installed};
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Shop, three_hosts};
 
@@ -10,12 +11,18 @@ fn await_status(shop: &Shop, host: u8, text: &str) {
     await_that(&format!("the status says '{text}'"), || shop.run(binary(), &line).out.contains(text));
 }
 
-#[test]
-fn a_store_acknowledges_with_one_copy_only_after_the_operator_has_allowed_it() {
-    if !is_redis_installed() {
-        return;
+fn three_hosts_of_cache(test: u8) -> Shop {
+    let mut shop = Shop::new(test);
+    shop.init("--hosts #.1 #.2 #.3 --profile cache");
+    for host in 1..=3 {
+        shop.start(host);
     }
-    let mut shop = three_hosts(10);
+    shop
+}
+
+/// One replica is away, and the other does a long full sync. Also returns the primary.
+fn store_with_one_copy(test: u8) -> (Shop, u8) {
+    let mut shop = three_hosts(test);
     let [primary, syncing, absent] = shop.roles();
     assert!(shop.ask(primary, 6380, "syncset alone").starts_with("ERR A replica stores a second copy"));
     let pairs = Vec::from_iter((0..600).map(|number| format!("{{old}}{number} 1")));
@@ -25,7 +32,15 @@ fn a_store_acknowledges_with_one_copy_only_after_the_operator_has_allowed_it() {
     shop.kill(absent);
     std::fs::remove_dir_all(shop.path(&format!("host{syncing}/appendonlydir"))).unwrap();
     shop.start(syncing);
+    (shop, primary)
+}
 
+#[test]
+fn a_store_acknowledges_with_one_copy_only_after_the_operator_has_allowed_it() {
+    if !is_redis_installed() {
+        return;
+    }
+    let (shop, primary) = store_with_one_copy(10);
     await_that("a write gets the remedy", || {
         let reply = shop.ask(primary, 6380, "set order paid");
         assert_ne!(reply, "OK");
@@ -38,15 +53,46 @@ fn a_store_acknowledges_with_one_copy_only_after_the_operator_has_allowed_it() {
 }
 
 #[test]
+fn heartbeats_stop_no_reads_while_a_store_has_one_copy() {
+    if !is_redis_installed() {
+        return;
+    }
+    let (shop, primary) = store_with_one_copy(12);
+    await_status(&shop, primary, "SYNCSET ALONE");
+    assert_eq!(shop.ask(primary, 6380, "config set repl-ping-replica-period 1"), "OK");
+    let offset = || shop.ask(primary, 6380, "role").lines().nth(1).unwrap().to_owned();
+    let before = offset();
+    await_that("the log has a new heartbeat", || offset() != before);
+    await_that("the store serves reads", || shop.ask(primary, 6379, "get {old}7") == "1");
+}
+
+#[test]
+fn the_last_host_with_the_keys_of_a_cache_joins_those_that_have_begun_empty() {
+    if !is_redis_installed() {
+        return;
+    }
+    let mut shop = three_hosts_of_cache(13);
+    let [primary, first, second] = shop.roles();
+    assert_eq!(shop.ask(first, 6379, "set page old"), "OK");
+    let process = Pid::from_raw(shop.servers[&primary].id().cast_signed()).unwrap();
+    kill_process(process, Signal::STOP).unwrap();
+    for host in [first, second] {
+        shop.kill(host);
+    }
+    shop.start(first);
+    shop.start(second);
+    await_that("two hosts take a write", || shop.ask(first, 6379, "set page new") == "OK");
+    kill_process(process, Signal::CONT).unwrap();
+    shop.await_health("sync set of 3");
+    assert_eq!(shop.ask(primary, 6379, "get page"), "new");
+}
+
+#[test]
 fn a_cache_returns_without_its_last_primary() {
     if !is_redis_installed() {
         return;
     }
-    let mut shop = Shop::new(11);
-    shop.init("--hosts #.1 #.2 #.3 --profile cache");
-    for host in 1..=3 {
-        shop.start(host);
-    }
+    let mut shop = three_hosts_of_cache(11);
     let [primary, first, second] = shop.roles();
     assert_eq!(shop.ask(first, 6379, "set page old"), "OK");
     for host in [first, second, primary] {

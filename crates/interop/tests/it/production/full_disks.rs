@@ -74,6 +74,9 @@ fn a_store_serves_reads_with_any_disks_full_and_writes_while_two_have_room() {
     await_that("writes are refused", || shop.ask(first, 6379, "set other 1").contains("replicas are full"));
     await_data("all hosts serve reads", || is_readable(&shop));
 
+    await_that("the primary may go on alone", || shop.ask(second, 6380, "syncset alone") == "OK");
+    await_that("it takes writes", || shop.ask(first, 6379, "set other 1") == "OK");
+
     fill(second);
     await_that("status names all disks", || status(&shop).matches("its disk is full").count() == 3);
     kill_and_start_all(&mut shop);

@@ -74,6 +74,7 @@ impl Host for ServerHost<'_> {
                 is_online: link.is_online() && !link.is_broken(),
                 acked: link.confirmed_offset(server.disk.holds_replies_back()),
                 is_heard: has_read(link.worker),
+                has_full_disk: link.has_full_disk(),
             })
         };
         let replicas = server.replicas.all().iter().filter_map(replica_of).collect();

@@ -13,7 +13,8 @@ pub const DISK_FULL: CommandError = CommandError::text(
     "MISCONF Errors writing to the AOF file: No space left on device. Nothing was done. Writes resume when the disk has room",
 );
 const REPLICAS_FULL: CommandError = CommandError::text(
-    "MISCONF The disks of the replicas are full. Nothing was done. Writes resume when they have room",
+    "MISCONF The disks of the replicas are full. Nothing was done. Writes resume when they have room. To go on with one copy, \
+     send SYNCSET ALONE to the primary",
 );
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -16,7 +16,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use arc_swap::ArcSwapOption;
 use parking_lot::{Mutex, MutexGuard};
@@ -45,6 +45,10 @@ pub struct CommitPoint {
     lease_until: AtomicU64,
     /// The replicas whose acknowledgements count; `None` while this server may not lead.
     needed_replicas: ArcSwapOption<BTreeSet<ReplId>>,
+    /// So many of these stay members even if they fail.
+    kept_replicas: AtomicUsize,
+    /// This leader has no member that stores its writes.
+    lacks_copy: AtomicBool,
     /// This replica acknowledges nothing, because its files don't have its data yet.
     withholds_acks: AtomicBool,
     /// This server is a primary.
@@ -167,10 +171,17 @@ impl CommitPoint {
             return !self.is_primary.load(Ordering::Acquire) || data.replicas.count_acked(end) > 0;
         }
         let is_committed = self.committed_offset.load(Ordering::Acquire) >= end.0
-            || self.follows_plain_primary.load(Ordering::Acquire);
+            || self.follows_plain_primary.load(Ordering::Acquire)
+            || self.lacks_copy_only_of_heartbeats(data);
         // The lease comes first, so that its renewal and the acknowledgements take the same round trip.
         let lease_until = self.use_lease(data);
         is_committed && data.mono() < lease_until
+    }
+
+    /// Without a second copy, nothing more is committed. The rest of the log must not stop reads if it changes no data.
+    fn lacks_copy_only_of_heartbeats(&self, data: &Data) -> bool {
+        self.lacks_copy.load(Ordering::Acquire)
+            && self.committed_offset.load(Ordering::Acquire) >= data.replog.written().0
     }
 
     /// Number of changes of our role so far.
@@ -293,10 +304,7 @@ impl CommitPoint {
         let links = data.replicas.all();
         let members = links.iter().filter(|link| link.member.is_some_and(|id| needed.contains(&id)));
         let with_room = members.clone().filter(|link| !link.has_full_disk()).count();
-        let config = data.config.load();
-        let least =
-            usize::from(config.replication.requires_second_copy).max(config.replication.min_sync_replicas as usize);
-        with_room < members.count() && with_room < least
+        with_room < members.count() && with_room < self.kept_replicas.load(Ordering::Acquire)
     }
 
     /// Puts a rule in force. The calling thread has exclusive access.
@@ -305,13 +313,16 @@ impl CommitPoint {
         // While no replica was needed, replies may have shown everything.
         let shown_end = if committed_before == ALL { data.replog.end().0 } else { committed_before };
         let holds_writes = match &rule {
-            Rule::Open { replicas, lacks_copy, .. } => {
+            Rule::Open { replicas, lacks_copy, kept_replicas, .. } => {
+                self.kept_replicas.store(*kept_replicas, Ordering::Release);
+                self.lacks_copy.store(*lacks_copy, Ordering::Release);
                 let committed = if replicas.is_empty() && !lacks_copy { ALL } else { shown_end };
                 self.committed_offset.store(committed, Ordering::Release);
                 self.needed_replicas.store(Some(Arc::new(replicas.clone())));
                 *lacks_copy
             }
             Rule::Closed(why) => {
+                self.lacks_copy.store(false, Ordering::Release);
                 self.committed_offset.store(shown_end, Ordering::Release);
                 self.needed_replicas.store(None);
                 let follows = *why == Closed::Follows;
