@@ -445,6 +445,12 @@ fn complaints(info: &Info) -> Vec<String> {
                     servers, and check their clocks";
         complaints.push(text.to_owned());
     }
+    if info.flag("maxclients_reached") {
+        complaints.push(format!(
+            "it refuses new applications at maxclients {}. Look for leaks with CLIENT LIST, or raise maxclients and ulimit -n",
+            info.number("maxclients")
+        ));
+    }
     if certificate_lasts(info) == Some(0) {
         complaints.push(format!("its certificate has expired. {}", renewal_advice(info)));
     }

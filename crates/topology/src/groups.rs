@@ -143,9 +143,10 @@ impl Topology {
         let Some((_, view)) = views.max_by_key(|(node, view)| worth(node, view)) else { return Vec::new() };
         let mut shards: BTreeMap<&str, Shard> = BTreeMap::new();
         for member in view.members.iter().filter(|member| member.has("master")) {
-            // A node knows its own slots best, unless its epoch is older.
+            // A node knows its own slots best, unless its epoch is older, or it has failed and may not know of its successor.
             let own = member.address.as_ref().and_then(|address| self.facts_of(address)?.myself());
-            let slots = own.filter(|own| own.epoch >= member.epoch).unwrap_or(member).slots.clone();
+            let slots =
+                own.filter(|own| own.epoch >= member.epoch && !member.has("fail")).unwrap_or(member).slots.clone();
             let shard = Shard {
                 id: member.id.clone(),
                 primary: member.address.as_ref().map(|address| self.known_as(address).clone()),

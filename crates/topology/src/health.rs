@@ -172,8 +172,19 @@ impl Topology {
             self.judge_watched(node, watched, found);
         }
         if let Some(cluster) = &facts.cluster {
+            if !cluster.is_ok {
+                let verdict = if self.works_without(cluster) { Degraded } else { Down };
+                found.add(verdict, address, "says that the cluster is down");
+            }
             judge_view(&node.address, cluster, found);
         }
+    }
+
+    /// Whether a working cluster counts the node with this view as failed, and gives it no slots.
+    fn works_without(&self, view: &Cluster) -> bool {
+        let Some(own) = view.myself() else { return false };
+        let mut entries = self.views().filter(|(_, other)| other.is_ok).filter_map(|(_, other)| other.member(&own.id));
+        entries.any(|entry| entry.has("fail") && entry.slots.is_empty())
     }
 
     /// Writes wait only for the members of the sync set, so another replica may lack them.
@@ -439,9 +450,6 @@ fn judge_differences(views: &[(&Node, &Cluster)], found: &mut Findings) {
 
 /// Judges a cluster node's view of the cluster.
 fn judge_view(address: &Address, cluster: &Cluster, found: &mut Findings) {
-    if !cluster.is_ok {
-        found.add(Down, Some(address), "says that the cluster is down");
-    }
     for text in &cluster.warnings {
         found.add(Healthy, Some(address), text.as_str());
     }

@@ -72,6 +72,13 @@ fn no_writes(refusal: Refusal) -> String {
 /// The reason why clients should not connect yet. None if the server is ready.
 fn unready(said: &Said) -> Option<String> {
     let cut_off = |primary| format!("The plain port does not reach the primary {primary}.");
+    if said.info.flag("maxclients_reached") {
+        return Some("The server has reached maxclients.".to_owned());
+    }
+    let is_plain_port_encrypted = said.info.number("plain_tls_port") > 0 && said.info.number("plain_port") == 0;
+    if is_plain_port_encrypted && said.info.says("tls_server_cert_expires_in_seconds", "0") {
+        return Some("The server's certificate has expired.".to_owned());
+    }
     own_obstacle(said).or_else(|| Reach::of(&said.info).unreached_primary.map(cut_off))
 }
 
@@ -135,6 +142,8 @@ mod tests {
             ("role:master\r\nsync_repl_wait_reason:no_majority\r\n", 503, 503),
             ("role:master\r\nsync_repl_wait_reason:needs_replica\r\n", 200, 503),
             ("role:master\r\nplain_unreached_primary:h:1\r\n", 503, 200),
+            ("role:master\r\nmaxclients_reached:1\r\n", 503, 200),
+            ("role:master\r\nplain_tls_port:1\r\ntls_server_cert_expires_in_seconds:0\r\n", 503, 200),
             ("redis_mode:sentinel\r\n", 200, 503),
         ] {
             let [is_live, is_ready, is_primary] =

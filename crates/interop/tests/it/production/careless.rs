@@ -72,6 +72,9 @@ fn leaked_connections_keep_out_neither_nodes_nor_tools() {
         hosts.connect(host, NORMAL).order("CONFIG SET maxclients 1");
         assert_eq!(hosts.connect(host, PLAIN).ask("GET order"), "ERR max number of clients reached");
     }
+    await_that("status names the limit", || {
+        hosts.shop.run(binary(), "status #.1:6380").out.contains("at maxclients 1.")
+    });
     hosts.shop.kill(hosts.primary);
     await_that("a replica has taken over", || application.ask("GET order") == "paid");
     application.order("SET order sent");

@@ -158,6 +158,9 @@ pub(super) fn clients(lines: &mut Lines, subject: &Subject<'_>) {
     let links = |node: &Node| node.look(|machine| machine.link_views(server.now()).len());
     lines.field("cluster_connections", server.node().map_or(0, links));
     lines.field("maxclients", subject.config.clients.max);
+    if crate::data::network::listen::refuses_applications(server, &subject.config) {
+        lines.field("maxclients_reached", 1);
+    }
     lines.field("client_recent_max_input_buffer", largest(|gauges| &gauges.longest_input));
     lines.field("client_recent_max_output_buffer", largest(|gauges| &gauges.longest_output));
     lines.field("blocked_clients", subject.sum(|stats| stats.gauges.blocked.get()).max(0));

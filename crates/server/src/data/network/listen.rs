@@ -342,6 +342,11 @@ fn has_reserve(config: &Config) -> bool {
     config.has_profile() && config.cluster.enabled
 }
 
+/// Whether only nodes and tools still get in. Without a reserve, nobody does, so the tools notice that themselves.
+pub fn refuses_applications(data: &Data, config: &Config) -> bool {
+    has_reserve(config) && data.clients.permits_taken.load(Ordering::Relaxed) >= config.clients.max as usize
+}
+
 /// Takes a place among `maxclients`, unless all are taken or descriptors are short.
 pub fn take_permit(data: &Data, config: &Config, socket: &Socket) -> Option<ConnectionPermit> {
     let fits = if has_reserve(config) {
