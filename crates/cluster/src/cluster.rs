@@ -565,10 +565,7 @@ impl Machine for Cluster {
         self.now = now;
         let is_routine = matches!(
             input,
-            Input::Received { .. }
-                | Input::Replication(_)
-                | Input::Publish(_)
-                | Input::PortProbed { accepts: true, .. }
+            Input::Received { .. } | Input::Replication(_) | Input::Publish(_) | Input::PortProbed { fault: None, .. }
         );
         let is_timeout = matches!(input, Input::Timeout);
         match input {
@@ -595,7 +592,7 @@ impl Machine for Cluster {
             Input::ExportProgress { id, news } => self.on_export_progress(id, news),
             Input::SlotsHeld { id, offset } => self.on_slots_held(id, offset),
             Input::ImportClosed { id } => self.on_import_closed(id),
-            Input::PortProbed { node, accepts } => self.on_port_probed(node, accepts),
+            Input::PortProbed { node, fault } => self.on_port_probed(node, fault),
             Input::Seeds(seeds) => self.on_seeds(seeds),
             Input::Load(load) => self.on_load(load),
         }
@@ -700,6 +697,9 @@ impl Cluster {
         self.myself_mut().offset = offset;
         self.note_syncs(status.syncs);
         self.note_data_plane_rest(status.rests_for);
+        if status.is_busy {
+            self.data_ports.busy_at = Some(self.now.mono);
+        }
         self.note_disk();
         self.note_followers();
         self.note_own_keys();

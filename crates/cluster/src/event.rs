@@ -91,7 +91,8 @@ pub enum Event {
     #[error("The disk has stopped writes for the node timeout: a replica should take over")]
     DiskStopsWrites,
     #[error(
-        "The data port is blocked between this primary and all its replicas: one should take over. Check the firewalls"
+        "The data port is blocked between this primary and all its replicas: one should take over. Check the firewalls, \
+         the MTU and the certificate"
     )]
     DataPortBlocked,
     #[error("This primary has restarted without its data: it waits for a replica to take over")]

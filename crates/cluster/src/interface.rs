@@ -77,8 +77,8 @@ pub enum Input {
     /// The driver has tried the data port of a node in our shard.
     PortProbed {
         node: NodeId,
-        /// False if no TCP connection came about.
-        accepts: bool,
+        /// `None` if it works.
+        fault: Option<PortFault>,
     },
     /// The answer to [`Output::FindSeeds`].
     Seeds(Vec<Seed>),
@@ -132,6 +132,8 @@ pub struct ReplicaStatus {
     pub memory: MemoryUse,
     /// How long no network thread has made progress. An idle thread counts as progress.
     pub rests_for: Duration,
+    /// A new client may have to wait for its answer, as behind a slow command or CLIENT PAUSE.
+    pub is_busy: bool,
     pub disk: DiskHealth,
     /// Heartbeats wait until nodes.conf is written.
     pub is_saving: bool,
@@ -319,4 +321,13 @@ pub enum Timer {
     Isolation,
     /// A look at a primary that owes an answer.
     Watch,
+}
+
+/// The step at which an attempt at another node's data port has failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PortFault {
+    /// No TCP connection came about.
+    NoConnection,
+    /// TLS has failed, or an answer did not come. The node may only be busy.
+    NoExchange,
 }

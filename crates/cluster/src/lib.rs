@@ -79,7 +79,7 @@ pub use failover::prospects::{PeerView, PortState};
 pub use flags::NodeFlags;
 pub use id::{ClusterId, LinkId, NodeId, ShardId};
 pub use interface::{
-    CloseReason, Consent, DiskHealth, Followers, Input, MemoryUse, Output, ReplicaStatus, Seed, Timer,
+    CloseReason, Consent, DiskHealth, Followers, Input, MemoryUse, Output, PortFault, ReplicaStatus, Seed, Timer,
 };
 pub use membership::absent_voters::AbsentVoters;
 pub use membership::bootstrap::AcceptorState;

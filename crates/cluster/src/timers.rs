@@ -26,10 +26,14 @@ pub(crate) const LONGEST_BAN: Duration = Duration::from_secs(3600);
 
 /// Shortest time without progress after which this node reports that it hangs. A busy machine may explain shorter pauses.
 pub(crate) const SHORTEST_HANG: Duration = Duration::from_secs(1);
+/// With quick failovers, the longest such time. A slow command may wait for a disk or a peer, and uses no processor meanwhile.
+pub(crate) const QUICK_HANG: Duration = Duration::from_secs(2);
 /// How often a primary repeats that it wants to be replaced: some links may not have been up before.
 pub(crate) const RESIGNATION_PERIOD: Duration = Duration::from_millis(500);
 /// How long a primary believes that a replica can't connect to it. The replica says so at each tick.
 pub(crate) const COMPLAINT_VALIDITY: Duration = CALM_TICK.saturating_mul(2);
+/// After a primary was busy, this explains its missing answers for so long. Each replica has tried again by then.
+pub(crate) const BUSY_VALIDITY: Duration = Duration::from_secs(5);
 /// How long a resignation lets a replica with old data stand for election.
 pub(crate) const RESIGNATION_VALIDITY: Duration = RESIGNATION_PERIOD.saturating_mul(4);
 /// A primary accepts no writes for this long after its start. A replica may have replaced it, and it learns so in this time.

@@ -45,6 +45,8 @@ pub struct Facts {
     pub memory: MemoryUse,
     /// How long no network thread has made progress.
     pub rests_for: Duration,
+    /// See [`ReplicaStatus::is_busy`].
+    pub is_busy: bool,
     pub disk: DiskHealth,
     /// Number of full and partial syncs of replicas with this server.
     pub syncs: u64,
@@ -161,6 +163,7 @@ impl ClusterPart {
             is_stuck: link.is_stuck,
             memory,
             rests_for,
+            is_busy: facts.is_busy || state.is_loading,
             disk,
             is_saving: self.own_barrier > self.persisted_barrier,
             lacks_writes,

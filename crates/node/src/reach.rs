@@ -3,7 +3,7 @@
 //! Each attempt opens a new connection, as a failover would. An old connection outlives a new firewall rule, an expired certificate
 //! and a changed password.
 
-use quorate_cluster::{Obstacle, PortState};
+use quorate_cluster::{Obstacle, PortFault, PortState};
 use quorate_stdx::Mono;
 use quorate_syncset::{Addr, View, VoterView};
 
@@ -21,10 +21,20 @@ pub enum FailureKind {
     Silent,
     /// The connection ends without a word, as at a proxy whose server is down.
     Closed,
-    /// A process answers, but TLS or the login fails.
+    /// A process answers, but TLS fails.
+    Tls,
+    /// The login fails.
     Rejected,
     /// The gateway's login works, but that of replication doesn't.
     WrongMasterauth,
+}
+
+impl FailureKind {
+    /// The meaning for failovers, if the TCP connection came about. Secrets change on one node after the other, and a flood of
+    /// clients would follow to the next primary. So neither a failed login nor a closed connection counts.
+    pub fn fault_after_connection(self) -> Option<PortFault> {
+        matches!(self, FailureKind::Silent | FailureKind::Tls).then_some(PortFault::NoExchange)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -42,7 +42,7 @@ impl Presence {
         match (bus, data, failure) {
             (PortState::Up, PortState::Up, _) => Presence::Reached,
             (PortState::Up, ..) | (_, PortState::Up, _) => Presence::Obstructed,
-            (.., Some(FailureKind::Rejected | FailureKind::WrongMasterauth)) => Presence::Obstructed,
+            (.., Some(FailureKind::Tls | FailureKind::Rejected | FailureKind::WrongMasterauth)) => Presence::Obstructed,
             (.., Some(FailureKind::Refused)) => Presence::Stopped,
             (.., Some(FailureKind::Silent | FailureKind::Closed) | None) => Presence::Silent,
         }

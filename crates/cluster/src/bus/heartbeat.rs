@@ -8,7 +8,7 @@ use quorate_stdx::{Mono, Now, UnixMs};
 use crate::bus::packet::{Body, Extension, Gossip, Header, Heartbeat, Packet};
 use crate::cluster::Cluster;
 use crate::event::Event;
-use crate::failover::data_port::COMPLAINT;
+use crate::failover::data_port::read_complaint;
 use crate::id::LinkId;
 use crate::node::{ClientAddress, Contact, Health, Node, Role};
 use crate::nodes::Count;
@@ -209,7 +209,9 @@ impl Cluster {
             Body::AuthAck => self.on_auth_ack(&header),
             Body::Update { config_epoch, node, slots } => self.on_update(Claim { node, config_epoch, slots: &slots }),
             Body::ManualStart => self.on_manual_start(header.sender),
-            Body::Module(data) if data == COMPLAINT => self.on_port_complaint(header.sender),
+            Body::Module(data) if let Some(fault) = read_complaint(&data) => {
+                self.on_port_complaint(header.sender, fault)
+            }
             Body::Module(data) => self.on_module(header.sender, &data),
         }
     }

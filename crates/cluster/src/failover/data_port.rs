@@ -1,13 +1,14 @@
-//! Replaces a primary whose bus works while its data port is blocked, as behind a wrong firewall rule.
+//! Replaces a primary whose bus works while its data port doesn't. The cause may be a firewall, a wrong MTU or an expired certificate.
 //!
 //! Replicas and gateways connect to the primary's data port, and the primary asks for votes at theirs. So a pair of nodes is cut
 //! off if one of them can't connect to the other. A replica tells its primary over the bus. A primary that is cut off from all its
 //! living replicas reports itself as failed (`health`).
 //!
-//! Only a failed TCP connection counts. The kernel accepts connections for a busy process, so a slow command causes no failover.
+//! A slow command must cause no failover. The kernel accepts connections for a busy process, so a failed connection always counts. A
+//! failed exchange counts only if the primary has not been busy.
 //!
-//! A firewall may stop new connections among all hosts while the open ones work. A failover would then end the service. So a replica
-//! complains only if it reaches the other replicas, and the primary's own attempts count only while it lacks its majority.
+//! A firewall or an expiry may stop new connections among all hosts while the open ones work. A failover would then end the service. So
+//! a replica complains only if it reaches the other replicas, and the primary's own attempts count only while it lacks its majority.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,49 +19,87 @@ use crate::bus::packet::Body;
 use crate::cluster::Cluster;
 use crate::config::Planted;
 use crate::event::Event;
+use crate::interface::PortFault;
 use crate::node::Node;
-use crate::timers::COMPLAINT_VALIDITY;
+use crate::timers::{BUSY_VALIDITY, COMPLAINT_VALIDITY};
 
-/// A replica can't connect to the receiver. Other servers ignore this message of a module: an ID, the length 0 and a type.
-pub(crate) const COMPLAINT: &[u8] = b"quorateP\0\0\0\0\x01";
 /// One attempt may have begun while the node was down.
 const FAILURES_NEEDED: u32 = 2;
 
+/// A replica's message about the data port of the receiver. Other servers ignore it as that of a module: an ID, the length 0 and a type.
+fn complaint(fault: PortFault) -> &'static [u8] {
+    match fault {
+        PortFault::NoConnection => b"quorateP\0\0\0\0\x01",
+        PortFault::NoExchange => b"quorateP\0\0\0\0\x02",
+    }
+}
+
+pub(crate) fn read_complaint(message: &[u8]) -> Option<PortFault> {
+    [PortFault::NoConnection, PortFault::NoExchange].into_iter().find(|fault| complaint(*fault) == message)
+}
+
+/// Consecutive attempts that have failed in the same way.
+#[derive(Debug)]
+struct Failures {
+    fault: PortFault,
+    count: u32,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct DataPorts {
-    /// The consecutive failures to connect to our primary or to our replicas, while these answered on the bus.
-    failures: BTreeMap<NodeId, u32>,
-    /// The nodes that have accepted a connection since the failures with our primary began.
+    /// The failures at our primary or at our replicas, while these answered on the bus.
+    failures: BTreeMap<NodeId, Failures>,
+    /// The nodes whose ports have worked since the failures with our primary began.
     reached: BTreeSet<NodeId>,
     complained_at: BTreeMap<NodeId, Mono>,
+    /// When this node was last busy.
+    pub(crate) busy_at: Option<Mono>,
     /// This primary asks for its replacement.
     pub(crate) is_cut_off: bool,
 }
 
 impl DataPorts {
-    fn is_blocked(&self, id: NodeId) -> bool {
-        self.failures.get(&id).is_some_and(|count| *count >= FAILURES_NEEDED)
+    fn lasting_fault(&self, id: NodeId) -> Option<PortFault> {
+        let failures = self.failures.get(&id)?;
+        (failures.count >= FAILURES_NEEDED).then_some(failures.fault)
+    }
+
+    fn add_failure(&mut self, id: NodeId, fault: PortFault) {
+        self.reached.remove(&id);
+        match self.failures.get_mut(&id) {
+            Some(failures) if failures.fault == fault => failures.count = failures.count.saturating_add(1),
+            _ => {
+                self.failures.insert(id, Failures { fault, count: 1 });
+            }
+        }
     }
 }
 
 impl Cluster {
-    pub(crate) fn on_port_probed(&mut self, id: NodeId, accepts: bool) {
-        if accepts {
-            self.data_ports.failures.remove(&id);
-            self.data_ports.reached.insert(id);
-        } else {
-            self.data_ports.reached.remove(&id);
-            if self.myself().primary() == Some(id) && !self.data_ports.failures.contains_key(&id) {
+    pub(crate) fn on_port_probed(&mut self, id: NodeId, fault: Option<PortFault>) {
+        if let Some(fault) = fault {
+            let is_new = match fault {
+                PortFault::NoConnection => !self.data_ports.failures.contains_key(&id),
+                // Certificates that were issued together may expire a moment apart.
+                PortFault::NoExchange => self.data_ports.lasting_fault(id).is_none(),
+            };
+            if is_new && self.myself().primary() == Some(id) {
                 self.data_ports.reached.clear();
             }
-            let count = self.data_ports.failures.entry(id).or_default();
-            *count = count.saturating_add(1);
+            self.data_ports.add_failure(id, fault);
+        } else {
+            self.data_ports.failures.remove(&id);
+            self.data_ports.reached.insert(id);
         }
         self.tend_data_ports();
     }
 
-    pub(crate) fn on_port_complaint(&mut self, sender: NodeId) {
-        self.data_ports.complained_at.insert(sender, self.now.mono);
+    pub(crate) fn on_port_complaint(&mut self, sender: NodeId, fault: PortFault) {
+        let now = self.now.mono;
+        let was_busy = self.data_ports.busy_at.is_some_and(|at| now.since(at) < BUSY_VALIDITY);
+        if fault == PortFault::NoConnection || !was_busy {
+            self.data_ports.complained_at.insert(sender, now);
+        }
     }
 
     /// Runs at each tick.
@@ -75,10 +114,10 @@ impl Cluster {
         self.data_ports.complained_at.retain(|_, at| now.since(*at) < COMPLAINT_VALIDITY);
         self.data_ports.reached.retain(|id| self.nodes.has(*id));
         if let Some(primary) = own_primary
-            && self.data_ports.is_blocked(primary)
-            && self.reaches_other_replicas(primary)
+            && let Some(fault) = self.data_ports.lasting_fault(primary)
+            && self.is_fault_of_primary(primary, fault)
         {
-            self.send(primary, Body::Module(COMPLAINT.to_vec()));
+            self.send(primary, Body::Module(complaint(fault).to_vec()));
         }
         let is_cut_off = self.is_cut_off_from_replicas();
         if is_cut_off && !self.data_ports.is_cut_off {
@@ -87,8 +126,13 @@ impl Cluster {
         self.data_ports.is_cut_off = is_cut_off;
     }
 
-    fn reaches_other_replicas(&self, primary: NodeId) -> bool {
-        let mut others = self.replicas(primary).filter(|node| node.id != self.me && node.is_fine());
+    /// Whether the ports of the other replicas work.
+    fn is_fault_of_primary(&self, primary: NodeId, fault: PortFault) -> bool {
+        let mut others = self.replicas(primary).filter(|node| node.id != self.me && node.is_fine()).peekable();
+        // Without a comparison, our own certificate may be the cause.
+        if fault == PortFault::NoExchange && others.peek().is_none() {
+            return false;
+        }
         others.all(|node| self.data_ports.reached.contains(&node.id))
     }
 
@@ -98,9 +142,34 @@ impl Cluster {
             return false;
         }
         let ports = &self.data_ports;
-        let misses_vote_of = |node: &Node| self.status.lacks_majority && ports.is_blocked(node.id);
+        let misses_vote_of =
+            |node: &Node| self.status.lacks_majority && ports.lasting_fault(node.id) == Some(PortFault::NoConnection);
         let is_cut_off = |node: &Node| misses_vote_of(node) || ports.complained_at.contains_key(&node.id);
         let has_successor = self.able_replicas(self.me).any(Node::is_fine);
         has_successor && self.replicas(self.me).filter(|node| node.is_fine()).all(is_cut_off)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{id, primary, replica, started};
+    use crate::{Config, Slots};
+
+    #[test]
+    fn a_busy_primary_resigns_only_if_its_replicas_cannot_even_connect() {
+        for (fault, is_busy, resigns) in [
+            (PortFault::NoConnection, true, true),
+            (PortFault::NoExchange, true, false),
+            (PortFault::NoExchange, false, true),
+        ] {
+            let config = Config { is_durable: true, requires_second_copy: true, ..Config::default() };
+            let mut cluster = started(config, vec![primary(1, 1, Slots::all()), replica(2, 1), replica(3, 1)]);
+            cluster.data_ports.busy_at = is_busy.then_some(cluster.now.mono);
+            cluster.on_port_complaint(id(2), fault);
+            assert!(!cluster.is_cut_off_from_replicas());
+            cluster.on_port_complaint(id(3), fault);
+            assert_eq!(cluster.is_cut_off_from_replicas(), resigns, "{fault:?} {is_busy}");
+        }
     }
 }

@@ -10,7 +10,7 @@
 //! failover gains nothing, and a failed primary would stop the other shards, too. It holds new writes back from then on, because it
 //! may be unable to store the news of its successor. A replica with a bad disk asks for votes after all others.
 //!
-//! With `cluster-quick-failover`, neither waits for the node timeout.
+//! With `cluster-quick-failover`, neither waits for a long node timeout.
 //!
 //! **The data port is blocked**; see `data_port`.
 //!
@@ -31,7 +31,7 @@ use crate::event::Event;
 use crate::id::LinkId;
 use crate::interface::DiskHealth;
 use crate::node::Node;
-use crate::timers::{RESIGNATION_PERIOD, SHORTEST_HANG};
+use crate::timers::{QUICK_HANG, RESIGNATION_PERIOD, SHORTEST_HANG};
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HealthCheck {
@@ -52,7 +52,8 @@ pub(crate) struct HealthCheck {
 impl Cluster {
     /// `rests_for`: how long no network thread has made progress.
     pub(crate) fn note_data_plane_rest(&mut self, rests_for: Duration) {
-        let hang_threshold = self.config.own_fault_patience().max(SHORTEST_HANG);
+        let least = self.config.node_timeout.clamp(SHORTEST_HANG, QUICK_HANG);
+        let hang_threshold = self.config.own_fault_patience().max(least);
         let hangs = rests_for >= hang_threshold;
         if hangs == self.health_check.data_plane_hangs {
             return;

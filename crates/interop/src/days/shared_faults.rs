@@ -81,6 +81,14 @@ impl Site {
         Ok(())
     }
 
+    /// The same with values that fill a packet.
+    fn check_large_writes(&self, hosts: &[usize]) -> Result<(), String> {
+        for host in hosts {
+            ask_each_tag(&mut self.connect_plain(*host)?, *host, |tag| write(tag) + &"0".repeat(2000))?;
+        }
+        Ok(())
+    }
+
     fn check_reads(&self) -> Result<(), String> {
         for host in self.survivors() {
             ask_each_tag(&mut self.connect_plain(host)?, host, read)?;
@@ -155,7 +163,8 @@ impl Site {
         Ok(self.deployment.mend()?)
     }
 
-    /// A firewall between the hosts drops the packets for the data port or the bus port, in one direction.
+    /// A firewall between the hosts drops the packets for the data port or the bus port, in one direction. Or the network drops
+    /// only the large ones of the data port.
     pub(super) fn block_port(&mut self, step: Step) -> Done {
         use Direction::*;
         let host = self.target(step, true)?;
@@ -173,10 +182,12 @@ impl Site {
                 vec![(sender, host)]
             }
         };
-        let flaw = format!("port {port} is blocked for the senders and receivers {ends:?}");
-        self.deployment.cause(&Fault::BlockedPort(ends, port))?;
+        let passes_small_packets = !step.is_quick() && step.pick % 5 > 2;
+        let fault = if passes_small_packets { Fault::SmallPackets(ends, port) } else { Fault::BlockedPort(ends, port) };
+        let flaw = format!("the network has the fault {fault:?}");
+        self.deployment.cause(&fault)?;
         self.hold(FAULT_TIME)?;
-        self.demand_of_all_hosts(&format!("writes go on while {flaw}"), |site| site.check_writes(&bystanders))?;
+        self.demand_of_all_hosts(&format!("writes go on while {flaw}"), |site| site.check_large_writes(&bystanders))?;
         self.demand_report(&flaw)?;
         Ok(self.deployment.mend()?)
     }

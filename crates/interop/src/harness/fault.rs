@@ -33,6 +33,8 @@ pub(crate) enum Fault {
     Lossy(Ends, u32),
     /// The packets for this TCP port are lost.
     BlockedPort(Ends, u16),
+    /// Of the packets from or for this port, only those arrive that a smaller MTU would allow.
+    SmallPackets(Ends, u16),
     /// Each fsync takes 80 ms longer.
     SlowDisk(usize),
     /// No fsync ends.
@@ -90,6 +92,7 @@ impl Deployment {
             Fault::Cut(ends) => return self.hosts.lan.cut(ends),
             Fault::Lossy(ends, percent) => return self.hosts.lan.add_loss(ends, *percent),
             Fault::BlockedPort(ends, port) => return self.hosts.lan.block_port(ends, *port),
+            Fault::SmallPackets(ends, port) => return self.hosts.lan.block_large_packets(ends, *port),
             Fault::HungDisk(host) => self.hosts.hardware.slow_disk(*host, HUNG_SYNC)?,
             Fault::SlowDisk(host) => self.hosts.hardware.slow_disk(*host, SLOW_SYNC)?,
             Fault::Throttle(host) => self.hosts.throttle(*host)?,
@@ -125,7 +128,7 @@ impl Deployment {
             Fault::FullDisk(host) => self.set_disk_full(*host, false),
             Fault::Cut(ends) => self.hosts.lan.mend(ends).map(drop),
             Fault::Lossy(ends, _) => self.hosts.lan.remove_loss(ends).map(drop),
-            Fault::BlockedPort(ends, _) => self.hosts.lan.unblock_port(ends).map(drop),
+            Fault::BlockedPort(ends, _) | Fault::SmallPackets(ends, _) => self.hosts.lan.unblock_port(ends).map(drop),
             Fault::SlowDisk(host) | Fault::HungDisk(host) => self.hosts.hardware.mend_disk(*host),
             Fault::Restart(_) | Fault::Block(_) | Fault::Clock(..) | Fault::Failover(_) | Fault::NewSentinels => Ok(()),
         }

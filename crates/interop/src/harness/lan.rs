@@ -210,12 +210,29 @@ impl Lan {
     /// Drops the TCP packets that the first host of each pair sends to this port of the second. The receiver drops them, so the
     /// sender's kernel notices nothing.
     pub(crate) fn block_port(&self, ends: &[(usize, usize)], port: u16) -> Result<Instant, String> {
-        // The offsets count from the beginning of the Ethernet frame.
-        let (family, protocol_at, port_at) =
-            if self.addresses[0].is_ipv4() { ("ip", 23, 36) } else { ("ipv6", 20, 56) };
+        let (protocol_at, port_at) = self.header_offsets();
         // A BPF program: if the protocol is TCP (6) and the port matches, the packet is dropped (2), otherwise it passes (-1).
         let program =
             format!("6,48 0 0 {protocol_at},21 0 3 6,40 0 0 {port_at},21 0 1 {port},6 0 0 2,6 0 0 4294967295");
+        self.filter(ends, &program)
+    }
+
+    /// Like [`Lan::block_port`], for the packets from and for this port that have more than 1,400 bytes.
+    pub(crate) fn block_large_packets(&self, ends: &[(usize, usize)], port: u16) -> Result<Instant, String> {
+        let (_, port_at) = self.header_offsets();
+        let source_at = port_at - 2;
+        let skip_small = "128 0 0 0,37 0 5 1400";
+        let match_ports = format!("40 0 0 {source_at},21 2 0 {port},40 0 0 {port_at},21 0 1 {port}");
+        self.filter(ends, &format!("8,{skip_small},{match_ports},6 0 0 2,6 0 0 4294967295"))
+    }
+
+    /// The places of the protocol and of the receiver's port in an Ethernet frame.
+    fn header_offsets(&self) -> (usize, usize) {
+        if self.addresses[0].is_ipv4() { (23, 36) } else { (20, 56) }
+    }
+
+    fn filter(&self, ends: &[(usize, usize)], program: &str) -> Result<Instant, String> {
+        let family = if self.addresses[0].is_ipv4() { "ip" } else { "ipv6" };
         self.at_each(&reversed(ends), |end| {
             format!("qdisc add dev {end} clsact\nfilter add dev {end} ingress protocol {family} bpf da bytecode '{program}'\n")
         })

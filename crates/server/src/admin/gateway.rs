@@ -23,6 +23,8 @@ static SUBCOMMANDS: &[Declaration] = &[
     command(Server, "adopt", AtLeast(3), OF_NODES.and(Flags::EXCLUSIVE), adopt)
         .about("7.2.0", "Applies directives and users from another node.")
         .special(Special::GatewayAdopt),
+    command(Server, "echo", Exactly(3), OF_NODES, |cx, args| cx.bulk(args.at(2)))
+        .about("7.2.0", "Returns the padding with which another node tests the network."),
     command(Server, "hello", Exactly(3), LOGIN, hello)
         .about("7.2.0", "Returns a challenge for the login of another node."),
     command(Server, "help", Exactly(2), ANYTIME, |cx, _| cx.help(HELP)).about("7.2.0", "Explains the subcommands."),
@@ -88,6 +90,8 @@ static HELP: &[&str] = &[
     "OPEN (LINK|COMMANDS) <challenge> <proof>",
     "    Log a node in. <proof> shows that it knows cluster-secret; without a secret, it must have sent AUTH.",
     "    After LINK, the connection carries the requests of that node's plain port.",
+    "ECHO <padding>",
+    "    Return the padding. MONITOR doesn't show this.",
     "SETTINGS <digest>",
     "    Return the directives and users that were changed on the plain port, unless they have this digest.",
     "ADOPT <setting> [<setting> ...]",

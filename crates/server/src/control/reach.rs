@@ -10,7 +10,7 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quorate_cluster::{Input, Obstacle, PeerView, PortState};
+use quorate_cluster::{Input, NodeId, Obstacle, PeerView, PortFault, PortState};
 use quorate_config::Profile;
 use quorate_node::reach::{Contact, Failure, FailureKind, PROBE_TICK, PROBE_TIMEOUT, check_voters};
 use quorate_resp::Reply;
@@ -21,6 +21,9 @@ use crate::control::server::Server;
 use crate::data::forward::login::{Credentials, Secrets};
 use crate::data::forward::topology::{address_of, followed};
 use crate::os::{dial, log};
+
+/// More bytes than a jumbo frame holds. A network with a wrong MTU carries only small packets.
+const PADDING: &[u8] = &[b'.'; 9216];
 
 /// Another node of the cluster. Outside of a cluster, it is the server that this one follows.
 pub struct Peer {
@@ -109,14 +112,7 @@ fn begin_due_attempts(server: &Arc<Server>) {
         let address = peer.address.clone();
         let shard_peer = peer.view.as_ref().filter(|view| view.is_of_our_shard).map(|view| view.id);
         let run = move || {
-            let connected = dial::connect(&server.config.load_full(), &address.host, address.port, PROBE_TIMEOUT);
-            if let (Some(node), Some(id)) = (server.node(), shard_peer) {
-                node.submit(&server, Input::PortProbed { node: id, accepts: connected.is_ok() });
-            }
-            let result = match connected {
-                Ok(stream) => try_logins(&server, stream),
-                Err(error) => Err(failure_of(&error)),
-            };
+            let result = try_port(&server, &address, shard_peer);
             if let Some(contact) = server.contacts.lock().get_mut(&address) {
                 contact.on_ended(server.mono(), result);
             }
@@ -128,7 +124,27 @@ fn begin_due_attempts(server: &Arc<Server>) {
     }
 }
 
-/// Logs in as a gateway does, and as a replica does if that is another login.
+/// `shard_peer` is the ID of that node if it is in our shard. The cluster then hears of the result.
+fn try_port(server: &Arc<Server>, address: &Address, shard_peer: Option<NodeId>) -> Result<(), Failure> {
+    let report = |fault| {
+        if let (Some(node), Some(id)) = (server.node(), shard_peer) {
+            node.submit(server, Input::PortProbed { node: id, fault });
+        }
+    };
+    match dial::connect(&server.config.load_full(), &address.host, address.port, PROBE_TIMEOUT) {
+        Ok(stream) => {
+            let result = try_logins(server, stream);
+            report(result.as_ref().err().and_then(|failure| failure.kind.fault_after_connection()));
+            result
+        }
+        Err(error) => {
+            report(Some(PortFault::NoConnection));
+            Err(failure_of(&error))
+        }
+    }
+}
+
+/// Logs in as a gateway does, exchanges large packets, and logs in as a replica does if that is another login.
 fn try_logins(server: &Server, stream: TcpStream) -> Result<(), Failure> {
     let mut client = match login::log_in(server, stream, PROBE_TIMEOUT) {
         Ok(Some(client)) => client,
@@ -137,6 +153,8 @@ fn try_logins(server: &Server, stream: TcpStream) -> Result<(), Failure> {
         Err(error) if error.to_string().starts_with("BUSY") => return Ok(()),
         Err(error) => return Err(failure_of(&error)),
     };
+    // An earlier release answers with an error, which is no failure.
+    client.call(&[b"GATEWAY", &b"ECHO"[..], PADDING]).map_err(|error| failure_of(&error))?;
     let config = server.config.load_full();
     let has_two_logins = config.replication.password.is_some() && !Secrets::of(&config).is_empty();
     let Some(credentials) = Credentials::of(&config).filter(|_| has_two_logins) else { return Ok(()) };
@@ -156,6 +174,7 @@ fn failure_of(error: &io::Error) -> Failure {
         ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::UnexpectedEof => {
             (FailureKind::Closed, "connection closed".to_owned())
         }
+        ErrorKind::InvalidData => (FailureKind::Tls, error.to_string()),
         _ => (FailureKind::Rejected, error.to_string()),
     };
     // The text may quote the other node, and becomes a part of one field of INFO.

@@ -125,6 +125,7 @@ impl Server {
             closed: data.commit_point.leadership.closed(),
             memory: MemoryUse::default(),
             rests_for: Duration::ZERO,
+            is_busy: false,
             disk: quorate_cluster::DiskHealth::Works,
             syncs: self.links.syncs,
             followers: followers(reports, data.written, data.is_idle(env.mono())),

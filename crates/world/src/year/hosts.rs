@@ -1,6 +1,6 @@
 //! Faults that hit a part of one host, or all hosts at once. The others must serve again without an operator.
 
-use quorate_cluster::Input;
+use quorate_cluster::{Input, PortFault};
 use quorate_sim::{MS, SECOND};
 
 use super::Year;
@@ -14,7 +14,8 @@ const KEYS_PER_STEP: u64 = 8;
 
 impl Year {
     pub(super) fn block_port(&mut self, host: usize) -> Result<(), String> {
-        self.block_new_connections()?;
+        let fault = self.world.pick(&[PortFault::NoConnection, PortFault::NoExchange]);
+        self.block_new_connections(fault)?;
         let (blocks_inbound, blocks_outbound) = self.world.pick(&[(true, false), (false, true), (true, true)]);
         for other in self.members.clone() {
             if blocks_inbound {
@@ -31,13 +32,13 @@ impl Year {
     }
 
     /// No probe gets through, but the open connections work.
-    fn block_new_connections(&mut self) -> Result<(), String> {
+    fn block_new_connections(&mut self, fault: PortFault) -> Result<(), String> {
         let before = self.primaries();
         for _ in 0..4 {
             for host in self.members.clone() {
                 self.world.blocked_ports.isolate(&[host]);
             }
-            self.probe_ports();
+            self.probe_ports_with(fault);
             self.world.blocked_ports.heal();
             self.world.pass(STEP)?;
             if self.primaries() != before {
@@ -88,12 +89,16 @@ impl Year {
     }
 
     fn probe_ports(&mut self) {
+        self.probe_ports_with(PortFault::NoConnection);
+    }
+
+    fn probe_ports_with(&mut self, fault_if_blocked: PortFault) {
         let running = Vec::from_iter(self.members.iter().copied().filter(|host| self.world.is_up(*host)));
         for &from in &running {
             for &to in running.iter().filter(|to| **to != from) {
                 let node = self.machine(to).id();
-                let accepts = !self.world.blocked_ports.is_blocked(from, to);
-                self.world.at_server(from, |server, env| server.tell_cluster(env, Input::PortProbed { node, accepts }));
+                let fault = self.world.blocked_ports.is_blocked(from, to).then_some(fault_if_blocked);
+                self.world.at_server(from, |server, env| server.tell_cluster(env, Input::PortProbed { node, fault }));
             }
         }
     }

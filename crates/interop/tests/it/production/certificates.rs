@@ -2,12 +2,13 @@
 
 use std::fs::{self, File};
 use std::process::Command;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_interop::certificates::Authority;
 use quorate_interop::{Make, Process, Ran, await_that, binary, free_port, is_redis_installed};
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
 
-use super::Shop;
+use super::{Shop, three_hosts};
 
 impl Shop {
     fn copy_identity(&self, from: &str, to: &str) {
@@ -17,14 +18,18 @@ impl Shop {
     }
 
     fn expire(&self, host: u8) {
+        self.end_certificate(host, &format!("shop/#.{host}"), UNIX_EPOCH + Duration::from_secs(978_307_200));
+    }
+
+    fn end_certificate(&self, host: u8, folder: &str, end: SystemTime) {
         let read_key = |name: &str| KeyPair::from_pem(&fs::read_to_string(self.path(name)).unwrap()).unwrap();
         let mut authority = CertificateParams::default();
         authority.distinguished_name.push(DnType::CommonName, "Authority of a Quorate deployment");
         let issuer = Issuer::new(authority, read_key("shop/ca.key"));
         let mut params = CertificateParams::new([format!("{}.{host}", self.network)]).unwrap();
-        params.not_after = rcgen::date_time_ymd(2001, 1, 1);
-        let certificate = params.signed_by(&read_key(&format!("shop/#.{host}/node.key")), &issuer).unwrap();
-        fs::write(self.path(&format!("shop/#.{host}/node.crt")), certificate.pem()).unwrap();
+        params.not_after = rcgen::date_time_ymd(1970, 1, 1) + end.duration_since(UNIX_EPOCH).unwrap();
+        let certificate = params.signed_by(&read_key(&format!("{folder}/node.key")), &issuer).unwrap();
+        fs::write(self.path(&format!("{folder}/node.crt")), certificate.pem()).unwrap();
     }
 }
 
@@ -84,6 +89,24 @@ fn hosts_replace_expired_certificates_by_themselves_and_refuse_those_of_others()
             shop.run(binary(), "status --tls --cacert shop/ca.crt #.1:6380").out.contains(reason)
         });
     }
+}
+
+#[test]
+fn a_primary_is_replaced_when_only_its_certificate_expires() {
+    if !is_redis_installed() {
+        return;
+    }
+    let shop = three_hosts(46);
+    let [primary, first, second] = shop.roles();
+    assert_eq!(shop.ask(first, 6379, "set order paid"), "OK");
+    await_that("the server takes the certificate before it expires", || {
+        shop.end_certificate(primary, &format!("host{primary}"), SystemTime::now() + Duration::from_secs(3));
+        shop.ask(primary, 6380, "--insecure config set tls-cert-file node.crt") == "OK"
+    });
+    await_that("another host leads", || {
+        [first, second].iter().any(|host| shop.ask(*host, 6380, "role").starts_with("master"))
+    });
+    await_that("it serves the key", || shop.ask(first, 6379, "get order") == "paid");
 }
 
 #[test]

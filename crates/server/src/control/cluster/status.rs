@@ -21,6 +21,9 @@ pub(super) fn tell(server: &Server, inner: &mut Inner) {
         true => server.progress().is_stuck_for(now.mono, crate::os::process::processor_time),
         false => server.progress().rests_for(now.mono),
     };
+    let has_busy_thread = server.progress().has_busy_thread(now.mono);
+    let is_paused =
+        server.published().pause.is_some_and(|pause| pause.all && crate::os::clock::unix_now() < pause.until);
     let facts = Facts {
         state: server.node_state(),
         streamed_at: Some(server.stream.changed_at.load(Ordering::Relaxed)).filter(|at| *at > 0).map(Mono),
@@ -33,6 +36,7 @@ pub(super) fn tell(server: &Server, inner: &mut Inner) {
         closed: server.commit_point.closed_reason(),
         memory: memory_use(server),
         rests_for,
+        is_busy: has_busy_thread || is_paused,
         disk: disk_health(server),
         syncs: counts.full.load(Ordering::Relaxed) + counts.partial.load(Ordering::Relaxed),
         followers: isolation::followers(server),

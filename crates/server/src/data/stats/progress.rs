@@ -42,6 +42,7 @@ struct Thread {
     steps: i64,
     idles: bool,
     moved_at: Mono,
+    idled_at: Mono,
 }
 
 /// The observations of all threads.
@@ -64,7 +65,11 @@ impl Progress {
     pub fn look(&mut self, now: Mono, threads: impl Iterator<Item = Pace>) {
         let looked_away = now.since(self.looked_at) > LOOKED_AWAY;
         for (index, Pace { steps, idles }) in threads.enumerate() {
-            let seen = Thread { steps, idles, moved_at: now };
+            let idled_at = match self.threads.get(index) {
+                Some(thread) if !idles => thread.idled_at,
+                _ => now,
+            };
+            let seen = Thread { steps, idles, moved_at: now, idled_at };
             match self.threads.get_mut(index) {
                 Some(thread) if thread.steps == steps && !idles && !looked_away => thread.idles = false,
                 Some(thread) => *thread = seen,
@@ -99,6 +104,11 @@ impl Progress {
             return Duration::ZERO;
         }
         elapsed
+    }
+
+    /// Whether a thread has worked without a break for so long that a new client may time out.
+    pub fn has_busy_thread(&self, now: Mono) -> bool {
+        self.threads.iter().any(|thread| now.since(thread.idled_at) >= HUNG_AFTER)
     }
 
     pub fn hangs(&self, now: Mono) -> bool {
