@@ -146,6 +146,9 @@ impl std::fmt::Display for PeerEvent {
             PeerEvent::Lost { addr } => write!(f, "Connection with replica {addr} lost."),
             PeerEvent::Dropped { addr, why } => match why {
                 DropReason::Silent => write!(f, "Disconnecting timedout replica (streaming sync): {addr}"),
+                DropReason::InTheWay => {
+                    write!(f, "Ending the snapshot for {addr}, because a durable replica needs one first")
+                }
                 DropReason::Stuck => write!(f, "Disconnecting timedout replica (full sync): {addr}"),
                 DropReason::SnapshotFailed => write!(f, "Disconnecting replica {addr}: its snapshot failed"),
                 DropReason::RdbOnlyDone => write!(f, "Closing connection to {addr}, which requested only a snapshot"),

@@ -39,7 +39,7 @@ use quorate_stdx::{Mono, Offset, ReplId};
 use crate::event::PeerEvent;
 use crate::replication::{Cx, Output as MachineOutput, Standing};
 use crate::resync::{FullReason, Psync, Resync, resync};
-use crate::timers::KEEP_ALIVE_PERIOD;
+use crate::timers::{KEEP_ALIVE_PERIOD, MEMBER_PATIENCE};
 use crate::wakes::Earliest;
 use crate::wire::Framing;
 use crate::{Addr, Filter, Introduction, PeerId, PeerView, SnapshotId, Timer, WaitId, Wanted};
@@ -235,6 +235,8 @@ pub enum DropReason {
     Silent,
     /// No byte of its snapshot was sent for `repl-timeout`.
     Stuck,
+    /// It is no replica, and its snapshot keeps a member of the sync set waiting.
+    InTheWay,
     SnapshotFailed,
     /// It wanted only the snapshot, and has received it.
     RdbOnlyDone,
@@ -616,6 +618,7 @@ impl Primary {
 
     pub(crate) fn on_timeout(&mut self, cx: &mut Cx<'_>) {
         self.drop_silent(cx);
+        self.make_way_for_members(cx);
         self.start_snapshot(cx);
         if self.keep_alive_due.is_some_and(|due| due <= cx.now) {
             self.keep_alive_due = None;
@@ -635,6 +638,24 @@ impl Primary {
             cx.push(Output::WaitOver { id, local, replicas, why: WaitEnd::TimedOut });
         }
         self.tell_good_replicas(cx);
+    }
+
+    /// A snapshot goes at the pace of its slowest reader, and the shard lacks a copy while a member waits for the next one.
+    fn make_way_for_members(&mut self, cx: &mut Cx<'_>) {
+        let members = self.peers.values().filter(|peer| peer.introduction.member.is_some());
+        let Some(since) = members.filter_map(Peer::waiting_since).min() else { return };
+        if cx.now.since(since) < MEMBER_PATIENCE {
+            return;
+        }
+        let is_in_the_way =
+            |peer: &Peer| peer.in_snapshot() && (peer.introduction.rdb_only || peer.introduction.is_recorder);
+        let readers: Vec<PeerId> =
+            self.peers.iter().filter(|(_, peer)| is_in_the_way(peer)).map(|(id, _)| *id).collect();
+        for replica in readers {
+            let why = DropReason::InTheWay;
+            cx.announce(PeerEvent::Dropped { addr: self.peers[&replica].addr(), why });
+            self.drop_peer(cx, replica, why);
+        }
     }
 
     fn drop_silent(&mut self, cx: &mut Cx<'_>) {

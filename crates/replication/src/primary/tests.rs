@@ -75,3 +75,22 @@ fn a_snapshot_that_fails_is_ended_so_that_it_holds_no_log() {
     actions(machine, Input::SnapshotTaken { id, at: Offset(0) });
     assert!(actions(machine, Input::SnapshotFailed { id }).contains(&Output::EndSnapshot { id }));
 }
+
+#[test]
+fn a_slow_download_gives_way_to_a_member_of_the_sync_set() {
+    let member = format!("capa eof sync-member {}", "a".repeat(40));
+    for (first, second, gives_way) in [
+        ("capa eof rdb-only 1", member.as_str(), true),
+        ("capa eof rdb-only 1", "capa eof", false),
+        ("capa eof", &member, false),
+    ] {
+        let machine = &mut Replication::new(Config::default(), Start::default(), 1, Now::default());
+        let (id, _) = taken(&ask(machine, 1, first)).unwrap();
+        actions(machine, Input::SnapshotTaken { id, at: Offset(0) });
+        ask(machine, 2, second);
+        machine.handle(Now { mono: Mono(0) + MEMBER_PATIENCE, ..Now::default() }, crate::Input::Timeout);
+        let mut outputs = std::iter::from_fn(|| machine.poll_output());
+        let begins_next = outputs.any(|output| matches!(output, MachineOutput::Primary(Output::TakeSnapshot { .. })));
+        assert_eq!(begins_next, gives_way, "{first}; {second}");
+    }
+}
