@@ -72,6 +72,9 @@ fn no_writes(refusal: Refusal) -> String {
 /// The reason why clients should not connect yet. None if the server is ready.
 fn unready(said: &Said) -> Option<String> {
     let cut_off = |primary| format!("The plain port does not reach the primary {primary}.");
+    if said.info.flag("script_busy") {
+        return Some("The server runs a long script.".to_owned());
+    }
     if said.info.flag("maxclients_reached") {
         return Some("The server has reached maxclients.".to_owned());
     }
@@ -144,6 +147,7 @@ mod tests {
             ("role:master\r\nplain_unreached_primary:h:1\r\n", 503, 200),
             ("role:master\r\nmaxclients_reached:1\r\n", 503, 200),
             ("role:master\r\nplain_tls_port:1\r\ntls_server_cert_expires_in_seconds:0\r\n", 503, 200),
+            ("role:master\r\nscript_busy:1\r\n", 503, 200),
             ("redis_mode:sentinel\r\n", 200, 503),
         ] {
             let [is_live, is_ready, is_primary] =

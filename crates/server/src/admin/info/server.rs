@@ -92,6 +92,9 @@ pub(super) fn server(lines: &mut Lines, &Subject { server, ref config, now: mome
     lines.word("data_plane", if progress.hangs(moment) { "hangs" } else { "ok" });
     lines.field("data_plane_rests_ms", progress.rests_for(moment).as_millis());
     drop(progress);
+    if server.scripts.is_busy() {
+        lines.field("script_busy", 1);
+    }
     let trust = match server.ttl_clock.trust() {
         Trust::Alone => "alone",
         Trust::Member => "group",
