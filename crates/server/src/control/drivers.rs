@@ -32,8 +32,8 @@ impl Drivers for Arc<Server> {
             .collect()
     }
 
-    fn await_saved_settings(&self) {
-        self.shared.await_saved();
+    fn await_saved_settings(&self) -> bool {
+        self.shared.await_saved()
     }
 
     fn accept(&self, listener: mio::Token) {

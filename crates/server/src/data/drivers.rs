@@ -38,7 +38,8 @@ pub trait Drivers: Any + Send + Sync {
     fn replica_addresses(&self) -> Vec<quorate_route::Address>;
 
     /// Waits a short time until the changes of directives and users are on disk.
-    fn await_saved_settings(&self);
+    /// Returns false if the disk has no room for them.
+    fn await_saved_settings(&self) -> bool;
 
     /// Has the log written to the append-only file, or synced. A network thread calls this before it sends replies.
     fn write_log(&self);

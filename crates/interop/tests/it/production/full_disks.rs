@@ -79,6 +79,8 @@ fn a_store_serves_reads_with_any_disks_full_and_writes_while_two_have_room() {
 
     fill(second);
     await_that("status names all disks", || status(&shop).matches("its disk is full").count() == 3);
+    let large_user = format!("acl setuser app ~{}", "x".repeat(20_000));
+    await_that("a change is reported as unsaved", || shop.ask(1, 6379, &large_user).starts_with("MISCONF"));
     kill_and_start_all(&mut shop);
     await_data("all hosts serve reads after a restart", || is_readable(&shop));
     await_that("writes are refused", || shop.ask(1, 6379, "set other 2").starts_with("MISCONF"));

@@ -16,7 +16,7 @@ use super::{State, set_directives, set_users, value_of};
 use crate::control::server::Server;
 use crate::data::users;
 use crate::os::log;
-use crate::os::process::plain;
+use crate::os::process::{is_out_of_space, plain};
 
 const FILE: &str = "shared-settings.conf";
 /// The pause after a write has failed.
@@ -141,7 +141,9 @@ pub(super) fn run(server: &Arc<Server>) {
             false => state.settings.text(),
         };
         lines = lines.or(Some(state.settings.len()));
-        if let Err(error) = parking_lot::MutexGuard::unlocked(&mut state, || write(&text, appends)) {
+        let written = parking_lot::MutexGuard::unlocked(&mut state, || write(&text, appends));
+        state.lacks_room = written.as_ref().is_err_and(is_out_of_space);
+        if let Err(error) = written {
             log::warning(&format!(
                 "Can't write {FILE}, so a restart may undo changes from the plain port: {}",
                 plain(&error)
@@ -149,7 +151,7 @@ pub(super) fn run(server: &Arc<Server>) {
             state.is_saving = false;
             lines = None;
             shared.file_signal.notify_all();
-            parking_lot::MutexGuard::unlocked(&mut state, || std::thread::sleep(WRITE_RETRY));
+            shared.file_signal.wait_while_for(&mut state, |state| state.unsaved.is_empty(), WRITE_RETRY);
             state.is_outdated = true;
         }
     }

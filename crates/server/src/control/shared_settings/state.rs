@@ -29,6 +29,8 @@ pub(super) struct State {
     /// The server has written or read its configuration or ACL file.
     pub(super) has_new_sources: bool,
     pub(super) is_saving: bool,
+    /// The last write has failed on a full disk.
+    pub(super) lacks_room: bool,
     pub(super) has_threads: bool,
 }
 
@@ -39,13 +41,11 @@ impl State {
 }
 
 impl Shared {
-    /// Waits until the file has all changes, but not for a disk that hangs.
-    pub fn await_saved(&self) {
-        self.file_signal.wait_while_for(
-            &mut self.state.lock(),
-            |state| state.is_saving || state.needs_saving(),
-            SAVE_WAIT,
-        );
+    /// Waits until the file has all changes, but not for a disk that hangs. Returns false if the disk has no room for them.
+    pub fn await_saved(&self) -> bool {
+        let mut state = self.state.lock();
+        self.file_signal.wait_while_for(&mut state, |state| state.is_saving || state.needs_saving(), SAVE_WAIT);
+        !state.lacks_room
     }
 
     /// Must follow each command that writes or reads the configuration file or the ACL file.

@@ -15,6 +15,9 @@ use crate::data::forward::links::{OWN, Reach};
 use crate::data::forward::placement::{Placement, leads};
 use crate::data::table::Command;
 
+const UNSAVED: &[u8] =
+    b"-MISCONF The change is in force, but this host's disk is full, so a restart may undo it. Free space, and repeat it\r\n";
+
 fn unsent_part(target: Target) -> Part {
     let node = match &target {
         Target::Own => "this node".to_owned(),
@@ -101,7 +104,6 @@ impl Gateway<'_> {
         let settings = std::mem::take(&mut self.front.changed_settings);
         let mut gather = self.new_gather(GatherKind::Nodes, merge, words);
         if !settings.is_empty() {
-            self.data.drivers().await_saved_settings();
             gather.fallback_request = std::mem::take(&mut gather.request);
             let mut adopt = vec![b"GATEWAY".to_vec(), b"ADOPT".to_vec()];
             adopt.extend(settings);
@@ -218,7 +220,13 @@ impl Gateway<'_> {
     }
 
     /// Goes on with a request that has run here, and got this reply.
-    pub(super) fn spread(&mut self, policy: Policy, words: &[&[u8]], reply: Vec<u8>) {
+    pub(super) fn spread(&mut self, policy: Policy, words: &[&[u8]], mut reply: Vec<u8>) {
+        if !self.front.changed_settings.is_empty() {
+            let has_room = self.data.drivers().await_saved_settings();
+            if !has_room {
+                reply = UNSAVED.to_vec();
+            }
+        }
         let has_failed = reply.starts_with(b"-");
         let mut targets = self.links.topology.primaries.clone();
         let mut gather = match policy {
