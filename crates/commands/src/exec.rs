@@ -99,6 +99,16 @@ impl<'a, 'v> Exec<'a, 'v> {
         }
     }
 
+    /// The length in bytes to which a command may extend a string.
+    pub fn max_string(&self) -> usize {
+        /// A logged write was accepted under another `proto-max-bulk-len`. Damaged bytes must not take all memory, though.
+        const OF_LOGGED_WRITES: usize = 2 << 30;
+        match self.origin {
+            Origin::Replication => self.settings.max_string.max(OF_LOGGED_WRITES),
+            _ => self.settings.max_string,
+        }
+    }
+
     /// Whether a key or field that gets this expiry time is removed now. A primary or an import source removes it
     /// itself, by its own clock.
     pub fn expires_at_once(&self, at: UnixMs) -> bool {

@@ -22,7 +22,7 @@ pub(crate) static SETBIT: Spec = Spec::of(BITMAP, "setbit", Exactly(4), setbit)
 /// Parses the bit offset at index 2. Returns the index of its byte, and the mask of the bit in that byte.
 fn place(cx: &Exec<'_, '_>, args: Args<'_>) -> Outcome<(usize, u8)> {
     let offset = parse_i64(args.at(2)).and_then(|offset| u64::try_from(offset).ok());
-    let offset = offset.filter(|offset| offset >> 3 < cx.settings.max_string as u64);
+    let offset = offset.filter(|offset| offset >> 3 < cx.max_string() as u64);
     let offset = offset.ok_or(CommandError::text("ERR bit offset is not an integer or out of range"))?;
     Ok(((offset >> 3) as usize, 0x80 >> (offset & 7)))
 }

@@ -67,7 +67,7 @@ impl Field {
             _ => (1, offset),
         };
         let at = parse_i64(digits).and_then(|at| u64::try_from(at).ok()).and_then(|at| at.checked_mul(times));
-        let at = at.filter(|at| at.checked_add(width.into()).is_some_and(|_| at >> 3 < cx.settings.max_string as u64));
+        let at = at.filter(|at| at.checked_add(width.into()).is_some_and(|_| at >> 3 < cx.max_string() as u64));
         let at = at.ok_or(CommandError::text("ERR bit offset is not an integer or out of range"))?;
         Ok(Field { signed, width, at })
     }

@@ -41,7 +41,7 @@ pub(crate) static SUBSTR: Spec = Spec::of(STRING, "substr", Exactly(4), getrange
 fn append(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.at(1);
     let more = args.at(2);
-    let max = cx.settings.max_string;
+    let max = cx.max_string();
     let len = if let Some(mut entry) = cx.keys.modify(cx.db, key) {
         let len = as_str(Some(&entry))?.expect("there is an entry").text_len() + more.len();
         if len > max {
@@ -88,7 +88,7 @@ fn setrange(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         cx.reply.count(old.unwrap_or(0));
         return Ok(());
     }
-    let end = offset.checked_add(value.len()).filter(|&end| end <= cx.settings.max_string);
+    let end = offset.checked_add(value.len()).filter(|&end| end <= cx.max_string());
     let end = end.ok_or(CommandError::TooLong)?;
     cx.with_bytes(key, old.is_none(), end, |bytes| bytes[offset..end].copy_from_slice(value));
     cx.announce(key, 1, Class::STRING, "setrange");

@@ -6,6 +6,7 @@ mod certificates;
 mod copies;
 mod full_disks;
 mod health;
+mod limits;
 mod page;
 mod restarts;
 

@@ -604,10 +604,12 @@ impl Session {
         self.input.capacity() + self.out.capacity() + queued
     }
 
-    /// The limits for its requests. They are lower before a login.
+    /// The limits for its requests. They are lower before a login. Logged writes have none, because scripts make longer values.
     #[inline]
     pub fn parser_limits(&self, published: &Published) -> Limits {
-        if self.authenticated {
+        if matches!(self.kind, Kind::Primary | Kind::Importer) {
+            Limits::authenticated(usize::MAX)
+        } else if self.authenticated {
             Limits::authenticated(published.settings.max_string)
         } else {
             Limits::unauthenticated()

@@ -20,7 +20,7 @@ use quorate_commands::{Args, CommandError, Special};
 use quorate_keyspace::Expiry;
 use quorate_replication::wire::Request as ToPrimary;
 use quorate_replication::{Input, replica};
-use quorate_resp::{Limits, Parsed, RequestParser};
+use quorate_resp::{Parsed, RequestParser};
 use quorate_stdx::{Now, Rng};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -104,7 +104,7 @@ pub fn drain(data: &Arc<Data>, everyone: &mut Everyone<'_, '_>, client: &Arc<Cli
     let mut input = upstream.unapplied.rest().to_vec();
     upstream.unapplied.advance(input.len());
     let published = data.published();
-    let limits = Limits::authenticated(published.settings.max_string);
+    let limits = session.parser_limits(&published);
     let scope = published.scope(data.now().unix, Rng::new(rand::random()));
     let workers = data.workers.get().expect("all threads are known");
     let stats = Arc::clone(&workers[client.worker].stats);

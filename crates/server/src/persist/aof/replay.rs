@@ -23,9 +23,9 @@ use crate::data::clients::sessions::Private;
 use crate::data::memory::defrag;
 use crate::data::request::ahead::{Ahead, GROUP_REQUESTS, Words};
 use crate::data::request::call::{Access, After, Cx, Local};
-use crate::data::request::dispatch;
-use crate::data::request::stream;
+use crate::data::request::{dispatch, stream};
 use crate::data::stats::Statistics;
+use crate::data::table::Command;
 use crate::os::log;
 use crate::persist::Storage;
 use crate::persist::delay;
@@ -54,6 +54,8 @@ pub enum Trouble {
     },
     /// The file contains this unknown command.
     Unknown(String),
+    /// A request fails because a limit is lower than when it was logged. The text has the error.
+    BeyondLimit(String),
     /// The snapshot at its beginning can't be loaded.
     Snapshot(LoadError),
     /// The file can't be read.
@@ -474,6 +476,19 @@ impl<'a, 'b> Player<'a, 'b> {
         };
         debug_assert!(!again, "a command with exclusive access never runs again");
         self.local.flushed_databases.clear();
+        self.check_limits(command)
+    }
+
+    /// Redis ignores all errors in its file. But a member of a sync set vouches for each write up to its offset.
+    fn check_limits(&self, command: &Command) -> Result<(), Trouble> {
+        const ERRORS: [&str; 4] =
+            ["SELECT is not allowed", "DB index is out of range", "proto-max-bulk-len", "bit offset"];
+        if self.storage.commit_point.is_on()
+            && let Some(failure) = stream::of_reply(command, &self.reply, &[])
+            && ERRORS.iter().any(|error| failure.why.contains(error))
+        {
+            return Err(Trouble::BeyondLimit(failure.why));
+        }
         Ok(())
     }
 }

@@ -161,6 +161,10 @@ fn judge(storage: &Storage, trouble: Trouble, path: &Path, name: &str, is_last: 
             "Bad file format reading the append only file {name} (byte {at}: expected {expected}): make a backup of \
              your AOF file, then use ./redis-check-aof --fix <filename.manifest>"
         ),
+        Trouble::BeyondLimit(why) => format!(
+            "The append only file {name} exceeds a limit: {why}. Restore the earlier value of databases, cluster-databases or \
+             proto-max-bulk-len"
+        ),
         Trouble::Unknown(command) => {
             format!("Unknown command '{command}' reading the append only file {name}")
         }

@@ -1,0 +1,45 @@
+//! Tests that the limits for clients never drop a write that is in the log.
+
+use quorate_interop::{await_data, await_that, is_redis_installed};
+
+use super::three_hosts;
+
+#[test]
+fn lower_limits_cost_no_logged_write() {
+    if !is_redis_installed() {
+        return;
+    }
+    let mut shop = three_hosts(14);
+    let [primary, replica, _] = shop.roles();
+    for line in [
+        "setbit bit 12000000 1",
+        "bitfield field set u8 12000000 1",
+        "setrange range 1499999 x",
+        "append range y",
+        "-n 15 set last 1",
+        "config set proto-max-bulk-len 1mb",
+        "eval redis.call('set',KEYS[1],string.rep('x',1500001)) 1 script",
+    ] {
+        shop.ask(primary, 6379, line);
+    }
+    shop.await_health("sync set of 3");
+    let log_path = shop.path(&format!("host{replica}/log"));
+    let log = || std::fs::read_to_string(&log_path).unwrap();
+    assert!(!log().contains("invalid bulk length"));
+
+    shop.servers.clear();
+    let path = shop.path(&format!("host{replica}/quorate.conf"));
+    let text = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(&path, format!("{text}cluster-databases 4\n")).unwrap();
+    shop.start(replica);
+    await_that("the server refuses its files", || log().contains("Restore the earlier value"));
+    shop.kill(replica);
+    std::fs::write(&path, text).unwrap();
+
+    for host in 1..=3 {
+        shop.start(host);
+    }
+    for key in ["bit", "field", "range", "script"] {
+        await_data(&format!("{key} is whole"), || shop.ask(1, 6379, &format!("strlen {key}")) == "1500001");
+    }
+}
