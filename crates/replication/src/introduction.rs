@@ -155,7 +155,9 @@ impl Introduction {
 
     /// The snapshot that the replica needs if it can't continue.
     pub fn wanted(&self) -> Wanted {
-        Wanted { filter: self.filter, format: self.format() }
+        // Valkey's format lacks the producers and the released entries of streams.
+        let format = if self.is_recorder { Format::Redis74 } else { self.format() };
+        Wanted { filter: self.filter, format }
     }
 
     /// Whether a cluster node of its kind can have several databases. Any other one ignores SELECT, and mixes them up.
