@@ -173,6 +173,13 @@ groups:
         annotations:
           summary: "The {{ $labels.kind }} {{ $labels.name }} has not reported for {{ $value | humanizeDuration }}"
           description: "Its process has ended, hangs, or reaches no server. Start quorate backup run or quorate link serve."
+      - alert: QuorateBackupNeedsAttention
+        expr: group by (job, namespace, app_kubernetes_io_instance, name) (quorate_journal_problem{problem=~"needs attention.*"})
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The backup {{ $labels.name }} can't make a full copy, or can't delete old ones"
+          description: "The backup and the time of a restore keep growing. quorate status shows the reason."
       - alert: QuorateReadOnly
         expr: quorate_journal_read_only{reason!="standby"} == 1
         for: 10m

@@ -50,6 +50,9 @@ pub struct Journal {
 }
 
 impl Journal {
+    /// Begins a problem that lasts although the lag doesn't grow. An alert looks for these words.
+    pub const NEEDS_ATTENTION: &str = "needs attention: ";
+
     /// Reads fields such as `journal0:name=/backups,kind=backup,lag_ms=900,silent_ms=20,problem=`.
     pub fn list(info: &Info) -> Vec<Journal> {
         info.numbered("journal").filter_map(|(_, value)| Journal::read(value)).take(MOST).collect()
@@ -93,7 +96,7 @@ impl Journal {
         }
     }
 
-    /// The problem and its remedy. None unless it has stalled.
+    /// The problem and its remedy. None unless it has stalled, or needs attention.
     pub(crate) fn complaint(&self) -> Option<String> {
         let (subject, remedy) = match (self.kind, self.is_silent()) {
             (JournalKind::Backup, true) => {
@@ -106,7 +109,9 @@ impl Journal {
             ),
             (_, false) => ("the standby of", "Run quorate link status at both sites"),
         };
-        self.is_stalled().then(|| format!("{subject} {} is {}. {remedy}", self.name, self.summary()))
+        let needs_attention = self.problem.as_ref().is_some_and(|text| text.starts_with(Journal::NEEDS_ATTENTION));
+        (self.is_stalled() || needs_attention)
+            .then(|| format!("{subject} {} is {}. {remedy}", self.name, self.summary()))
     }
 }
 
@@ -202,6 +207,7 @@ mod tests {
         for (infos, verdict, text) in [
             (vec![entry("backup", 60_000, 15_000, "slow")], Healthy, ""),
             (vec![entry("backup", 60_100, 0, "a,kind=link,problem=b")], Degraded, "60.1 s old: a,kind=link,problem=b"),
+            (vec![entry("backup", 900, 0, "needs attention: no copy")], Degraded, "no copy"),
             (vec![entry("backup", -1, 15_000, "")], Healthy, ""),
             (vec![entry("backup", -1, 16_000, "")], Degraded, "for 16 s. Start quorate backup run"),
             (vec![entry("link", 30_000, 0, "")], Healthy, ""),
