@@ -94,7 +94,7 @@ struct Finding {
     severity: Severity,
     server: String,
     /// `keys`, `commands`, `directives`, `users`, `functions`, `modules` or `server`. For a link also `rights`, `slots`,
-    /// `databases` and `backlog`.
+    /// `databases`, `settings` and `backlog`.
     topic: &'static str,
     text: String,
 }

@@ -23,6 +23,10 @@ const INDIVISIBLE: &str = "bitop blmove brpoplpush copy geosearchstore lmove mse
 /// The same, but only with the option STORE, which the statistics don't show.
 const STORING: &str = "georadius georadiusbymember sort";
 
+/// Directives that applications notice, with their usual values.
+const SETTINGS: [(&str, &str); 4] =
+    [("maxmemory-policy", "noeviction"), ("notify-keyspace-events", ""), ("databases", "16"), ("timeout", "0")];
+
 /// Examines all servers for a link that logs in as `user`.
 pub(super) fn examine(servers: &mut [Server], user: &str) -> Vec<Finding> {
     let before = Vec::from_iter(servers.iter_mut().map(|server| (Instant::now(), server.node.info("INFO"))));
@@ -34,6 +38,9 @@ pub(super) fn examine(servers: &mut [Server], user: &str) -> Vec<Finding> {
             ("rights", requests(node)),
             ("rights", psync(node, user)),
         ];
+        if *is_primary {
+            topics.push(("settings", settings(node)));
+        }
         match (is_primary, is_cluster_node) {
             (true, true) => topics.push(("slots", open_slots(node))),
             (true, false) => topics.extend([("databases", databases(node)), ("commands", several_keys(node))]),
@@ -95,6 +102,24 @@ fn backlog(node: &mut Node, before: &Info, since: Instant) -> Found {
         (rate * ABSENCE / f64::from(1 << 20)).ceil()
     );
     Ok(Vec::from_iter((size < rate * ABSENCE).then_some((Severity::Note, text))))
+}
+
+/// A server that refuses CONFIG GET can still be followed, and `quorate link status` says what it could not compare.
+fn settings(node: &mut Node) -> Found {
+    let mut found = Vec::new();
+    let info = node.info("INFO")?;
+    for (name, usual) in SETTINGS {
+        let Ok(reply) = node.call(&["CONFIG", "GET", name]) else { break };
+        let is_ignored = name == "databases" && info.flag("cluster_enabled");
+        if let Some(value) = reply.field(name).map(text).filter(|value| value != usual && !is_ignored) {
+            found.push((Severity::Note, format!("a link carries no settings, so give the target '{name} {value}'")));
+        }
+    }
+    if info.get("min_slaves_good_slaves").is_some() && info.get("quorate_version").is_none() {
+        let text = "a link counts as a replica for min-replicas-to-write; raise that by 1 while it runs";
+        found.push((Severity::Note, text.to_owned()));
+    }
+    Ok(found)
 }
 
 fn databases(node: &mut Node) -> Found {
