@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate_journal::{Checkpoint, Entry, Record, Recorder};
+use quorate_journal::{Checkpoint, Entry, OnBreak, Record, Recorder};
 use quorate_link::frame::{Frame, MAGIC, seal};
 use quorate_stdx::codec::Wire;
 
@@ -21,7 +21,7 @@ fuzz_target!(|input: &[u8]| {
     if let Some(record) = Record::decode(input) {
         assert_eq!(record.encode(), input);
     }
-    let _ = Checkpoint::decode(input).map(Recorder::resume);
+    let _ = Checkpoint::decode(input).map(|checkpoint| Recorder::resume(checkpoint, OnBreak::Wait));
     let _ = Frame::parse_object(&[MAGIC, input].concat());
 
     // The fuzzer can't guess a checksum, so the input also becomes the payload of a frame.

@@ -10,6 +10,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow};
+use quorate_stdx::file::sync_folder;
 
 use crate::{Object, Store};
 
@@ -45,8 +46,8 @@ impl Folder {
         let folder = path.parent().unwrap_or(&self.0);
         create(folder)?;
         fs::rename(partial, path)?;
-        sync(folder)?;
-        sync(&self.0)
+        sync_folder(folder)?;
+        sync_folder(&self.0)
     }
 
     fn remove_leftovers(&self) -> io::Result<()> {
@@ -105,7 +106,7 @@ impl Store for Folder {
         let is_removed = folder != self.0 && fs::remove_dir(folder).is_ok();
         // Deletions must keep their order after a power failure.
         let changed = if is_removed { &self.0 } else { folder };
-        found(sync(changed)).map_err(with_remedy)?;
+        found(sync_folder(changed)).map_err(with_remedy)?;
         Ok(())
     }
 
@@ -129,12 +130,8 @@ fn create(folder: &Path) -> io::Result<()> {
     create(parent)?;
     match DirBuilder::new().mode(0o700).create(folder) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
-        _ => sync(parent),
+        _ => sync_folder(parent),
     }
-}
-
-fn sync(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
 }
 
 pub(crate) fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {

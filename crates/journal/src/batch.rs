@@ -3,11 +3,14 @@
 use quorate_stdx::codec::Wire;
 use quorate_stdx::{SLOTS, Slots, UnixMs, wire};
 
+use crate::mistake::Mistake;
+use crate::timers::MAX_NAMED_SPREAD;
+
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Header {
-    /// By the recorder's clock. A whole batch completes all writes that were acknowledged before this time.
+    /// By the source's clock. A whole batch completes all writes that were acknowledged before this time.
     pub time: UnixMs,
-    /// Milliseconds until the last primary had answered. No write of the batch began later.
+    /// No write up to a whole batch began more than this many milliseconds after its time.
     pub spread_ms: u32,
     pub kind: Kind,
     /// The slots that FLUSHALL or FLUSHDB empties in this batch, or whose shard has lost its data.
@@ -22,6 +25,15 @@ pub struct Header {
 
 wire!(struct Header { time, spread_ms, kind, flushed_slots, database_count, spans_slots, catalog });
 
+impl Header {
+    /// Whether a restore to the time `at` may end with this batch.
+    pub fn is_instant_until(&self, at: UnixMs) -> bool {
+        let spread_ms = if Mistake::NoSpread.is_planted() { 0 } else { self.spread_ms };
+        let is_named = at == self.time && u128::from(spread_ms) <= MAX_NAMED_SPREAD.as_millis();
+        self.kind == Kind::Whole && (is_named || self.time.0.saturating_add(spread_ms.into()) <= at.0)
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Kind {
     /// Writes. The data after them are a consistent state of the source.
@@ -33,11 +45,17 @@ pub enum Kind {
     Base,
     /// A part of the copy of a shard.
     Copy,
-    /// Begins the copy of a shard that has come back with another history and less than half of its keys.
+    /// Begins the copy of a shard that doesn't continue the recorded history.
     Loss,
 }
 
 wire!(enum Kind { 1 => Whole {}, 2 => Partial {}, 3 => Base {}, 4 => Copy {}, 5 => Loss {} });
+
+impl Kind {
+    pub fn is_copy(self) -> bool {
+        matches!(self, Kind::Base | Kind::Copy | Kind::Loss)
+    }
+}
 
 /// The state that belongs to no slot.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

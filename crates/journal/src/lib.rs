@@ -7,17 +7,32 @@
 //! The [`Recorder`] merges the replication streams of all shards into numbered batches, which know slots but no shards. A batch is
 //! *whole* if the data after it are a consistent state of the source. A target logs each batch together with its [`Position`], so
 //! each write is applied once. [`Site`] decides which of two linked sites accepts writes.
+//!
+//! [`Identity`] decides which servers continue a journal, [`Playback`] when a standby may give up its keys, and [`Tenant`] which
+//! backup has a location.
 
+mod backoff;
 mod batch;
+mod clock;
+mod identity;
+mod lease;
 mod mistake;
+mod playback;
+pub mod readiness;
 mod record;
 mod recorder;
+pub mod removal;
 #[cfg(test)]
 mod sim;
 mod site;
 mod timers;
 
+pub use backoff::CopyBackoff;
 pub use batch::{Catalog, Entry, Header, Kind};
-pub use record::{LogState, PollReply, Position, PromotionAge, Record, Registration, Service};
-pub use recorder::{Answer, Batch, Checkpoint, Event, Op, Place, Promotion, Recorder, Snapshot, StreamId};
+pub use clock::SourceClock;
+pub use identity::{Break, Candidate, Identity, Inheritance, Mark, Primary};
+pub use lease::{Claim, Lease, Tenant};
+pub use playback::{Alignment, Holdings, Playback};
+pub use record::{Details, LogState, PollReply, Position, PromotionAge, Record, Registration, Service};
+pub use recorder::{Answer, Batch, Checkpoint, Event, OnBreak, Op, Place, Promotion, Recorder, Snapshot, StreamId};
 pub use site::{Origin, Role, Site};

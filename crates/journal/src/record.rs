@@ -7,8 +7,12 @@ use std::collections::BTreeMap;
 use quorate_stdx::codec::Wire;
 use quorate_stdx::{Offset, ReplId, Slots, wire};
 
+use crate::Inheritance;
+
 /// Begins the text of a record. The number is the version of its form.
 const TEXT_PREFIX: &[u8] = b"quorate-journal-1 ";
+/// Most branches of other shards that a shard remembers.
+const MAX_INHERITED: usize = 256;
 
 /// The last batch that a slot of a target has got. A server whose slots have positions refuses the writes of clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,6 +63,18 @@ pub struct PollReply {
 
 wire!(struct PollReply { history, offset, promoted, service, keys });
 
+/// A primary's reply to JOURNAL POLL DETAILS.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Details {
+    /// The slots that it still owns, but no longer serves.
+    pub leaving_slots: Slots,
+    pub inherited: Vec<Inheritance>,
+    /// The new and the original name of each renamed command.
+    pub renamed: Vec<(String, String)>,
+}
+
+wire!(struct Details { leaving_slots, inherited, renamed });
+
 /// How long ago a replica became the primary, and its offset then.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PromotionAge {
@@ -71,7 +87,7 @@ wire!(struct PromotionAge { micros, offset });
 /// A backup or a link that a shard expects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Registration {
-    /// `backup`, `link` or `standby`.
+    /// `backup`, `link`, `standby` or `restore`.
     pub kind: String,
     /// The term of a link's site; 0 for a backup.
     pub term: u64,
@@ -91,6 +107,10 @@ pub enum Record {
     Reach { slots: Slots, position: Option<Position> },
     /// A backup or a link relies on this shard. `None` ends that.
     Register { name: String, registration: Option<Registration> },
+    /// A slot migration brings slots with this past.
+    Inherit { inheritance: Inheritance },
+    /// A standby begins or ends a copy. Meanwhile it lacks keys, and refuses reads.
+    Loading { is_loading: bool },
 }
 
 wire!(enum Record {
@@ -99,6 +119,8 @@ wire!(enum Record {
     3 => Take { transfer, slots },
     4 => Reach { slots, position },
     5 => Register { name, registration },
+    6 => Inherit { inheritance },
+    7 => Loading { is_loading },
 });
 
 impl Record {
@@ -126,6 +148,9 @@ pub struct LogState {
     pub owns: Slots,
     positions: BTreeMap<Position, Slots>,
     pub registered: BTreeMap<String, Registration>,
+    /// The oldest first.
+    pub inherited: Vec<Inheritance>,
+    pub is_loading: bool,
 }
 
 impl LogState {
@@ -143,6 +168,7 @@ impl LogState {
                     return false;
                 }
                 remove_from_all(&mut self.positions, slots);
+                self.is_loading &= position.is_some();
                 if let Some(position) = position {
                     let reached = self.positions.entry(*position).or_default();
                     *reached = reached.union(slots);
@@ -154,7 +180,30 @@ impl LogState {
                 let old = self.registered.insert(name.clone(), new.clone());
                 old.as_ref() != Some(new)
             }
+            Record::Inherit { inheritance } => {
+                self.inherit(inheritance.clone());
+                true
+            }
+            Record::Loading { is_loading } => std::mem::replace(&mut self.is_loading, *is_loading) != *is_loading,
         }
+    }
+
+    fn inherit(&mut self, mut new: Inheritance) {
+        if let Some(index) = self.inherited.iter().position(|old| old.end.history == new.end.history) {
+            let old = self.inherited.remove(index);
+            new.slots = new.slots.union(&old.slots);
+            new.end.offset = new.end.offset.max(old.end.offset);
+        }
+        if self.inherited.len() >= MAX_INHERITED {
+            self.inherited.remove(0);
+        }
+        self.inherited.push(new);
+    }
+
+    /// Whether a link has closed the slots for good, as those of a standby or of a fenced site.
+    pub fn is_closed_by_link(&self) -> bool {
+        let has = |kind: &str| self.registered.values().any(|registration| registration.kind == kind);
+        has("standby") || (has("link") && self.positions.contains_key(&Position::VOID))
     }
 
     /// Whether a site that was promoted in `term` may stop the writes of this shard. `name` is the link of the site that it replaces.
@@ -190,6 +239,12 @@ impl LogState {
         }
         for (name, registration) in &self.registered {
             records.push(Record::Register { name: name.clone(), registration: Some(registration.clone()) });
+        }
+        for inheritance in &self.inherited {
+            records.push(Record::Inherit { inheritance: inheritance.clone() });
+        }
+        if self.is_loading {
+            records.push(Record::Loading { is_loading: true });
         }
         records
     }

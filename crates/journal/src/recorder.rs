@@ -6,6 +6,8 @@
 //! There is one remedy for everything else: a slot whose history has a gap is followed by no stream, and its shard is copied again.
 //! Batches are not whole meanwhile.
 
+mod admission;
+mod checkpoint;
 mod cut;
 mod merge;
 mod stream;
@@ -14,21 +16,23 @@ mod writer;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use quorate_stdx::{Mono, Now, Offset, ReplId, SLOTS, Slots, UnixMs, wire};
+use quorate_stdx::{Mono, Now, Offset, ReplId, SLOTS, Slots};
 
+pub use self::admission::OnBreak;
+use self::admission::Refusal;
+pub use self::checkpoint::Checkpoint;
 use self::cut::{Cut, Ends};
 pub use self::stream::{Event, Op, Place, StreamId};
 use self::stream::{Phase, SavedStream, Stream, TransferMarks};
 pub use self::writer::Batch;
 use self::writer::Writer;
+use crate::identity::LastWrite;
 use crate::mistake::Mistake;
 use crate::timers::{COPY_DELAY, POLL_TIMEOUT};
-use crate::{Catalog, Entry, Kind, Service};
+use crate::{Break, Candidate, Catalog, Entry, Identity, Kind, Mark, Service};
 
 /// Most bytes of all streams that wait for a cut.
 const MAX_BUFFERED_BYTES: u64 = 32 << 20;
-/// Keys that a failover may lose without counting as a loss of the shard's data.
-const KEYS_LOST_IN_FAILOVER: u64 = 100;
 
 /// A primary's answer. It counts for all polls up to `asked_at` that the shard has not answered.
 #[derive(Debug, Clone)]
@@ -36,7 +40,6 @@ pub struct Answer {
     pub asked_at: Mono,
     pub offset: Offset,
     pub service: Service,
-    pub key_count: u64,
     pub promotion: Option<Promotion>,
     /// Whether its log says which slots it owns. That of Redis doesn't.
     pub logs_owned_slots: bool,
@@ -54,36 +57,15 @@ pub struct Promotion {
 #[derive(Debug, Clone)]
 pub struct Snapshot {
     pub place: Place,
-    /// The history from which the present one has forked.
-    pub previous_history: Option<ReplId>,
-    pub owned_slots: Slots,
+    /// The last write before it, if it states one.
+    pub last_write: Option<Mark>,
+    /// Its primary, with the slots that the snapshot has.
+    pub candidate: Candidate,
     /// The open records of transactions.
     pub ledger: Vec<Op>,
     /// The number of its keys. `None` if the journal's readers have them already.
     pub key_count: Option<u64>,
 }
-
-impl Snapshot {
-    /// Whether it replaces the stream `old` with another history and less than half of its keys.
-    fn shows_loss_of(&self, old: &SavedStream) -> bool {
-        let allowed_loss = if self.previous_history == Some(old.place.history) { KEYS_LOST_IN_FAILOVER } else { 0 };
-        let is_replaced = !old.followed_slots.is_empty() && old.followed_slots.are_in(&self.owned_slots);
-        let has_shrunk = self.key_count.is_some_and(|key_count| key_count * 2 + allowed_loss < old.key_count);
-        is_replaced && has_shrunk && old.place.history != self.place.history
-    }
-}
-
-/// The state from which a recorder resumes after a batch.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Checkpoint {
-    streams: Vec<SavedStream>,
-    given_slots: TransferMarks,
-    unconfirmed_slots: Slots,
-    is_last_batch_whole: bool,
-    time: UnixMs,
-}
-
-wire!(struct Checkpoint { streams, given_slots, unconfirmed_slots, is_last_batch_whole, time });
 
 #[derive(Clone)]
 struct Poll {
@@ -96,6 +78,7 @@ struct Poll {
 /// A shard at the time of a poll.
 #[derive(Clone)]
 struct ShardState {
+    answered_at: Mono,
     offset: Offset,
     service: Service,
 }
@@ -127,6 +110,9 @@ struct PendingCatalog {
 
 #[derive(Default)]
 pub struct Recorder {
+    on_break: OnBreak,
+    identity: Identity,
+    refusals: Vec<Refusal>,
     streams: BTreeMap<StreamId, Stream>,
     last_stream_id: StreamId,
     /// The slots whose data in the journal are still those of a `Give`.
@@ -149,12 +135,20 @@ pub struct Recorder {
 }
 
 impl Recorder {
+    /// For a new journal. `identity` is that of the journal before it.
+    pub fn new(identity: Identity, on_break: OnBreak) -> Recorder {
+        Recorder { identity, on_break, ..Recorder::default() }
+    }
+
     /// All its streams are disconnected.
-    pub fn resume(checkpoint: Checkpoint) -> Recorder {
-        let Checkpoint { streams, given_slots, unconfirmed_slots, is_last_batch_whole, time } = checkpoint;
-        let mut recorder = Recorder { given_slots, unconfirmed_slots, is_last_batch_whole, ..Recorder::default() };
-        for saved in streams {
-            recorder.add_stream(Stream::new(saved, Phase::Disconnected));
+    pub fn resume(checkpoint: Checkpoint, on_break: OnBreak) -> Recorder {
+        let Checkpoint { streams, given_slots, unconfirmed_slots, is_last_batch_whole, time, last_writes, identity } =
+            checkpoint;
+        let identity = if Mistake::RestartForgets.is_planted() { Identity::default() } else { identity };
+        let mut recorder =
+            Recorder { given_slots, unconfirmed_slots, is_last_batch_whole, ..Recorder::new(identity, on_break) };
+        for (saved, last_write) in streams.into_iter().zip(last_writes) {
+            recorder.add_stream(Stream::new(saved, last_write, Phase::Disconnected));
         }
         recorder.writer.set_time(time, Duration::ZERO);
         recorder
@@ -163,7 +157,8 @@ impl Recorder {
     /// Forgets all streams, and writes a base.
     pub fn start_over(&mut self, now: Now) {
         let writer = std::mem::take(&mut self.writer);
-        *self = Recorder { writer, last_stream_id: self.last_stream_id, ..Recorder::default() };
+        let identity = if Mistake::BaseForgets.is_planted() { Identity::default() } else { self.identity.clone() };
+        *self = Recorder { writer, last_stream_id: self.last_stream_id, ..Recorder::new(identity, self.on_break) };
         self.writer.set_time(now.unix, Duration::ZERO);
         self.writer.push(&Entry::Clear { slots: Slots::all(), db: None });
         self.seal(Kind::Base);
@@ -205,21 +200,32 @@ impl Recorder {
     }
 
     /// Begins a stream with a copy of its shard. [`Recorder::on_keys`] and [`Recorder::on_copied`] follow.
-    pub fn on_snapshot(&mut self, now: Now, snapshot: Snapshot) -> StreamId {
-        let slots = snapshot.owned_slots.clone();
-        let has_lost_data = self.has_lost_data(&snapshot);
+    ///
+    /// # Errors
+    /// It is a break that needs an operator. The primary may have got slots since [`Recorder::admit`].
+    pub fn on_snapshot(&mut self, now: Now, snapshot: Snapshot) -> Result<StreamId, Break> {
+        let slots = snapshot.candidate.primary.slots.clone();
+        let mut has_lost_data = false;
+        if let Some(found) = self.identity.find_break(&snapshot.candidate) {
+            if self.on_break == OnBreak::Wait {
+                return Err(found);
+            }
+            self.identity.release(&found.slots);
+            has_lost_data = self.on_break == OnBreak::Mark;
+        }
         self.unfollow(&slots);
         if !Mistake::UnconfirmedCopy.is_planted() {
             self.unconfirmed_slots = self.unconfirmed_slots.union(&slots);
         }
-        let id = self.add_stream(Stream::new(SavedStream::of(&snapshot), Phase::Copying));
+        let last_write = LastWrite::before(snapshot.place.mark(), snapshot.last_write, snapshot.candidate.process);
+        let id = self.add_stream(Stream::new(SavedStream::of(&snapshot), last_write, Phase::Copying));
         if snapshot.key_count.is_some() && !slots.is_empty() {
             self.writer.set_time(now.unix, Duration::ZERO);
             self.writer.header.flushed_slots = if has_lost_data { slots.clone() } else { Slots::none() };
             self.writer.push(&Entry::Clear { slots, db: None });
             self.seal(if has_lost_data { Kind::Loss } else { Kind::Copy });
         }
-        id
+        Ok(id)
     }
 
     /// Takes a batch's worth of a snapshot's keys.
@@ -244,6 +250,9 @@ impl Recorder {
     pub fn on_events(&mut self, id: StreamId, events: Vec<Event>) {
         if let Some(stream) = self.streams.get_mut(&id) {
             for event in events {
+                if let Some(Op::Owns(kept)) = event.ops.front() {
+                    self.identity.release(&stream.saved.followed_slots.without(kept));
+                }
                 stream.push(event);
             }
         }
@@ -273,7 +282,7 @@ impl Recorder {
         if stream.saved.place.history == history {
             return;
         }
-        stream.saved.place.history = history;
+        stream.fork(history, fork);
         for poll in &mut self.polls {
             if let Some(shard) = poll.answers.get_mut(&id) {
                 // The old primary may have answered with writes that the new history lacks.
@@ -289,9 +298,10 @@ impl Recorder {
 
     pub fn on_answer(&mut self, now: Now, id: StreamId, answer: Answer) {
         let Some(Stream { saved, service, .. }) = self.streams.get_mut(&id) else { return };
-        saved.key_count = answer.key_count;
         if *service != answer.service {
             *service = answer.service;
+            // The shard gives these slots away itself, so their next owner needs no proof.
+            self.identity.release(&saved.followed_slots.without(&service.serves));
         }
         if !answer.logs_owned_slots {
             saved.followed_slots = saved.followed_slots.intersection(&service.serves);
@@ -306,7 +316,7 @@ impl Recorder {
                 _ => answer.offset,
             };
             poll.last_answer_at = now.mono;
-            poll.answers.insert(id, ShardState { offset, service: service.clone() });
+            poll.answers.insert(id, ShardState { answered_at: now.mono, offset, service: service.clone() });
             first_asked_at = first_asked_at.min(poll.asked_at.mono);
         }
         if let Some(catalog) = answer.catalog
@@ -319,6 +329,9 @@ impl Recorder {
 
     /// Makes all batches that are due.
     pub fn advance(&mut self, now: Now) {
+        for stream in self.streams.values_mut() {
+            stream.note_arrivals(now.mono);
+        }
         loop {
             let has_ended_poll = self.try_end_oldest_poll(now);
             if !has_ended_poll {
@@ -437,7 +450,16 @@ impl Recorder {
             self.writer.header.catalog = Some(due.catalog);
         }
         self.last_whole_poll_at = Some(poll.asked_at.mono);
+        self.writer.set_time(poll.asked_at.unix, self.last_write_at(poll).since(poll.asked_at.mono));
+        self.identity = self.present_identity();
+        self.refusals.clear();
         self.seal(Kind::Whole);
+    }
+
+    /// No write in the journal began later. Each one has preceded both its own arrival and the answer of its shard.
+    fn last_write_at(&self, poll: &Poll) -> Mono {
+        let limits = poll.answers.iter().map(|(id, shard)| shard.answered_at.min(self.streams[id].last_op_arrived_at));
+        limits.max().unwrap_or(poll.last_answer_at)
     }
 
     /// Gives up all polls, and journals the writes that they have found.
@@ -465,7 +487,9 @@ impl Recorder {
         self.is_last_batch_whole = kind == Kind::Whole;
         let copied = self.streams.values().filter(|stream| stream.phase != Phase::Copying);
         let checkpoint = Checkpoint {
-            streams: copied.map(|stream| stream.saved.clone()).collect(),
+            streams: copied.clone().map(|stream| stream.saved.clone()).collect(),
+            last_writes: copied.map(|stream| stream.last_write.clone()).collect(),
+            identity: self.identity.clone(),
             given_slots: self.given_slots.clone(),
             unconfirmed_slots: self.unconfirmed_slots.clone(),
             is_last_batch_whole: self.is_last_batch_whole,
@@ -490,11 +514,6 @@ impl Recorder {
             }
             self.orphaned_slots = Slots::none();
         }
-    }
-
-    fn has_lost_data(&self, snapshot: &Snapshot) -> bool {
-        let mut disconnected = self.streams.values().filter(|stream| stream.phase == Phase::Disconnected);
-        disconnected.any(|stream| snapshot.shows_loss_of(&stream.saved))
     }
 
     fn slots_followed_by(&self, is_wanted: impl Fn(StreamId, &Stream) -> bool) -> Slots {
@@ -528,7 +547,7 @@ impl Recorder {
 
 #[cfg(test)]
 mod tests {
-    use quorate_stdx::Rng;
+    use quorate_stdx::{Rng, UnixMs};
 
     use super::*;
 
@@ -539,14 +558,10 @@ mod tests {
         let mut rng = Rng::new(1);
         let [healthy, frozen] = [Slots::of_range(0, 99), Slots::of_range(100, SLOTS - 1)].map(|owned_slots| {
             let place = Place { history: ReplId::random(&mut rng), offset: Offset(0), db: 0 };
-            let snapshot = Snapshot {
-                place,
-                previous_history: None,
-                owned_slots: owned_slots.clone(),
-                ledger: Vec::new(),
-                key_count: None,
-            };
-            let id = recorder.on_snapshot(at(0), snapshot);
+            let mut candidate = Candidate::default();
+            candidate.primary.slots = owned_slots.clone();
+            let snapshot = Snapshot { place, last_write: None, candidate, ledger: Vec::new(), key_count: None };
+            let id = recorder.on_snapshot(at(0), snapshot).unwrap();
             recorder.on_copied(at(0), id);
             (id, Service { serves: owned_slots, imports: Slots::none() })
         });
@@ -555,15 +570,8 @@ mod tests {
             for (id, service) in [&healthy, &frozen].into_iter().take(if second < 20 { 1 } else { 2 }).cloned() {
                 let asked_at = at(second).mono;
                 let offset = Offset(0);
-                let answer = Answer {
-                    asked_at,
-                    offset,
-                    service,
-                    key_count: 0,
-                    promotion: None,
-                    logs_owned_slots: true,
-                    catalog: None,
-                };
+                let answer =
+                    Answer { asked_at, offset, service, promotion: None, logs_owned_slots: true, catalog: None };
                 recorder.on_answer(at(second), id, answer);
             }
             recorder.advance(at(second));

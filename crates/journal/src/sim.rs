@@ -2,8 +2,11 @@
 //!
 //! Streams, questions and answers have delays of their own. Each whole batch must keep the bank's sum, and have every write that was
 //! acknowledged before its time. The end must equal the source. Without faults, no shard may be copied twice.
+//! Only a lost tail or a migration key by key may count as a break.
 
+mod breaks;
 mod source;
+mod writers;
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
@@ -14,7 +17,7 @@ use quorate_stdx::{Mono, Now, Rng, UnixMs, seeds};
 
 use self::source::{ACCOUNTS, Accounts, Change, Migration, SHARDS, Source, apply, write};
 use crate::mistake::{Mistake, PLANTED};
-use crate::{Answer, Checkpoint, Entry, Kind, Op, Place, Recorder, Snapshot, StreamId};
+use crate::{Answer, Candidate, Checkpoint, Entry, Identity, Kind, OnBreak, Op, Place, Recorder, Snapshot, StreamId};
 
 /// Milliseconds with requests and faults, and without them afterwards.
 const BUSY_MS: u64 = 4000;
@@ -81,13 +84,17 @@ impl World {
             return;
         }
         let place = Place { history: shard.history, offset: shard.end(), db: 0 };
-        let snapshot = Snapshot {
-            place,
-            previous_history: None,
-            owned_slots: shard.owns.clone(),
-            ledger: shard.ledger.clone(),
-            key_count: Some(0),
+        let others = self.source.shards.iter().filter(|other| other.is_up && other.history != shard.history);
+        let neighbours = others.map(|other| other.as_primary()).collect();
+        let candidate = Candidate {
+            primary: shard.as_primary(),
+            inherited: shard.inherited.clone(),
+            leaving_slots: shard.owns.without(&shard.service.serves),
+            process: None,
+            neighbours,
         };
+        let snapshot =
+            Snapshot { place, last_write: None, candidate, ledger: shard.ledger.clone(), key_count: Some(0) };
         let keys =
             shard.accounts.iter().map(|(slot, account)| write(*slot, Change::Set { account: *account })).collect();
         let sync = [Sync::Begin(snapshot.into()), Sync::Keys(keys), Sync::End].into();
@@ -102,7 +109,7 @@ impl World {
         let shard = &self.source.shards[at];
         let now = self.now;
         match (connection.sync.pop_front(), self.rng.below(3)) {
-            (Some(Sync::Begin(snapshot)), _) => connection.stream = Some(self.recorder.on_snapshot(now, *snapshot)),
+            (Some(Sync::Begin(snapshot)), _) => connection.stream = self.recorder.on_snapshot(now, *snapshot).ok(),
             (Some(Sync::Keys(keys)), _) => self.recorder.on_keys(connection.stream?, keys),
             (Some(Sync::End), _) => self.recorder.on_copied(now, connection.stream?),
             (None, 0) => {
@@ -118,7 +125,6 @@ impl World {
                     asked_at: connection.asked_at.take()?,
                     offset: shard.end(),
                     service: shard.service.clone(),
-                    key_count: 0,
                     promotion: shard.fork.map(|fork| fork.promotion),
                     logs_owned_slots: true,
                     catalog: None,
@@ -139,7 +145,7 @@ impl World {
             7 => self.source.migrate(&mut self.rng, Migration::ByKeys),
             8..10 => self.recorder.stop_waiting(self.now),
             _ => {
-                self.recorder = Recorder::resume(Checkpoint::decode(&self.checkpoint).unwrap());
+                self.recorder = Recorder::resume(Checkpoint::decode(&self.checkpoint).unwrap(), OnBreak::Mark);
                 self.connections = Default::default();
                 self.note(format_args!("the recorder restarts"));
             }
@@ -181,6 +187,9 @@ impl World {
             }
             self.checkpoint = batch.checkpoint.unwrap().encode();
             self.note(format_args!("{:?} batch of {}", batch.header.kind, batch.header.time.0));
+            if batch.header.kind == Kind::Loss && !self.source.may_lack_proof {
+                return Err("a needless break".to_owned());
+            }
             if batch.header.kind == Kind::Whole {
                 self.check_whole_batch(batch.header.time)?;
             }
@@ -245,7 +254,7 @@ fn play(seed: u64, mistake: Option<Mistake>) -> Outcome {
         source: Source::new(&mut rng),
         rng,
         now: Now::default(),
-        recorder: Recorder::default(),
+        recorder: Recorder::new(Identity::default(), OnBreak::Mark),
         connections: Default::default(),
         checkpoint: Vec::new(),
         target: Accounts::new(),

@@ -15,6 +15,7 @@
 use quorate_stdx::{Rng, wire};
 
 use crate::Registration;
+use crate::mistake::Mistake;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Site {
@@ -143,6 +144,13 @@ impl Site {
             _ => Role::Fencing { term: self.term, batch: 0 },
         };
         Site { role, ..*peer }
+    }
+
+    /// The state after the standby of `term` has asked for the writes. A request that is repeated or late changes nothing.
+    #[must_use]
+    pub fn yielding(self, term: u64) -> Site {
+        let is_current = self.term == term || Mistake::SwitchInAnyTerm.is_planted();
+        if self.role == Role::Source && is_current { Site { role: Role::Closing, ..self } } else { self }
     }
 
     /// The state after a forced promotion; `None` if the role allows none. A standby has played its journal up to `batch`.

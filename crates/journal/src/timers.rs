@@ -1,4 +1,4 @@
-//! All durations of the recorder.
+//! All durations of the journal's machines.
 
 use std::time::Duration;
 
@@ -6,3 +6,16 @@ use std::time::Duration;
 pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the set of slots that need a copy must stay the same. Otherwise a resharding key by key would cost a copy for each slot.
 pub(crate) const COPY_DELAY: Duration = Duration::from_millis(500);
+/// How long a primary must fail to continue the history. A restarted server may lead for a moment before it hears of its successor.
+pub(crate) const BREAK_DELAY: Duration = Duration::from_secs(3);
+/// A refusal that is not repeated within this time has ended. The driver repeats it about every second.
+pub(crate) const BREAK_MEMORY: Duration = Duration::from_secs(15);
+/// The first and the longest pause after a copy has failed. Each copy costs the source a snapshot.
+pub(crate) const MIN_COPY_PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const MAX_COPY_PAUSE: Duration = Duration::from_secs(600);
+/// How long a lease must stay unchanged before another backup takes the location. Its holder renews it three times as often.
+pub(crate) const LEASE_TERM: Duration = Duration::from_secs(30);
+/// The time of an instant names that instant, unless its poll has taken longer than this.
+pub(crate) const MAX_NAMED_SPREAD: Duration = Duration::from_millis(100);
+/// A smaller distance between two clocks is within the error of its measurement.
+pub(crate) const CLOCK_TOLERANCE: Duration = Duration::from_millis(10);

@@ -1,11 +1,13 @@
 //! `quorate backup`: stores journals in an archive, and restores any of their instants.
 
+mod breaks;
 mod inspection;
 mod listing;
 mod objects;
 mod ownership;
 mod plan;
 mod restore;
+mod resumption;
 mod retention;
 mod service;
 mod upload;
@@ -99,6 +101,9 @@ struct Run {
     /// Pause recording while this much waits for its upload.
     #[arg(long, value_name = "SIZE", default_value = "10gb", value_parser = units::spool_size)]
     max_journal: u64,
+    /// Let --keep also delete the last instant before a break, because the source may lose its data.
+    #[arg(long)]
+    source_is_cache: bool,
     #[command(flatten)]
     source: Source,
 }
@@ -108,14 +113,20 @@ struct Restore {
     /// A folder, or s3://BUCKET/PREFIX.
     location: String,
     /// Any server or Sentinel of the target, or several with commas.
-    #[arg(value_name = "HOST:PORT", value_parser = units::seeds)]
-    servers: Seeds,
+    #[arg(value_name = "HOST:PORT", value_parser = units::seeds, required_unless_present = "dry_run")]
+    servers: Option<Seeds>,
     /// Restore this instant, such as 2026-12-30T14:05:00Z, and not the latest. A time without a zone is local.
     #[arg(long, value_name = "TIME", value_parser = units::time)]
     at: Option<UnixMs>,
     /// Restore the instant before the last FLUSHALL or FLUSHDB; with --at, before the last one up to then.
     #[arg(long)]
     before_flush: bool,
+    /// Check everything, print the instant and what it holds, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Don't ask before restoring an instant after a break.
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     users: KeptUsers,
     #[command(flatten)]

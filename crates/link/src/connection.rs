@@ -1,6 +1,7 @@
 //! Connections to servers, with the options and passwords for them. Each error names the server.
 
 use std::net::{Shutdown, TcpStream, ToSocketAddrs as _};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
@@ -29,13 +30,19 @@ pub(crate) struct Access {
     pub(crate) master_name: Option<String>,
     /// The variable of the password, for errors.
     password_variable: &'static str,
-    password: Option<String>,
+    pub(crate) password: Option<String>,
     sentinel_password: Option<String>,
     pub(crate) tls: Option<Outgoing>,
 }
 
 pub(crate) fn secret(variable: &str) -> Option<String> {
     std::env::var(variable).ok().filter(|value| !value.is_empty())
+}
+
+/// The first line of a file.
+pub(crate) fn secret_in(path: &Path) -> Result<String> {
+    let text = quorate_stdx::file::read_text(path).with_context(|| format!("can't read {}", path.display()))?;
+    Ok(String::from_utf8_lossy(&text).lines().next().unwrap_or_default().to_owned())
 }
 
 impl AccessOptions {

@@ -12,16 +12,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use parking_lot::{Condvar, Mutex};
 use quorate_client::Reply;
-use quorate_journal::Registration;
-use quorate_stdx::{Slots, UnixMs};
+use quorate_journal::{CopyBackoff, Primary, Registration, SourceClock};
+use quorate_stdx::{Now, Slots, UnixMs};
 use quorate_topology::Address;
 
-pub(crate) use self::facts::{Facts, own_slots, read_cluster};
+pub(crate) use self::facts::{Facts, branches_in, own_slots, read_cluster};
 use self::facts::{Observer, Report};
 use self::picture::Picture;
 use crate::connection::{Access, Connection, with_certificate_warning};
 use crate::process::spawn;
-use crate::timing::{GRACE, HEARTBEAT, LastingError, RETRY_PAUSE, SILENCE_LIMIT, age, retry};
+use crate::timing::{GRACE, HEARTBEAT, LastingError, RETRY_PAUSE, SILENCE_LIMIT, now, retry};
 use crate::units::Seeds;
 
 /// Its threads end when it is dropped.
@@ -31,6 +31,11 @@ pub(crate) struct Deployment {
     pub(crate) name: String,
     /// Remembers the addresses, for a start at which the seeds are gone.
     address_file: Option<PathBuf>,
+    stored_text: Mutex<String>,
+    /// `None` until a server has answered.
+    clock: Mutex<Option<SourceClock>>,
+    /// All recordings of this deployment share it.
+    pub(crate) copy_backoff: Mutex<CopyBackoff>,
     picture: Mutex<Picture>,
     hurry: Arc<Hurry>,
     health: Mutex<Option<Health>>,
@@ -77,15 +82,20 @@ struct Health {
 impl Deployment {
     pub(crate) fn watch(seeds: &Seeds, access: Access, name: &str, file: Option<&Path>) -> Arc<Deployment> {
         let remembered = file.and_then(|file| quorate_config::replace::read(file).ok()).unwrap_or_default();
-        let picture = Picture::new(&seeds.0, &String::from_utf8_lossy(&remembered));
+        let remembered = String::from_utf8_lossy(&remembered).into_owned();
+        let picture = Picture::new(&seeds.0, &remembered);
         let addresses = picture.addresses();
         let picture = Mutex::new(picture);
         let name = name.to_owned();
-        let address_file = file.map(Path::to_owned);
+        // A file of the user may have the same name.
+        let address_file = if Picture::is_text(&remembered) { file.map(Path::to_owned) } else { None };
         let deployment = Arc::new(Deployment {
             access,
             name,
             address_file,
+            stored_text: Mutex::new(remembered),
+            clock: Mutex::default(),
+            copy_backoff: Mutex::default(),
             picture,
             hurry: Arc::default(),
             health: Mutex::default(),
@@ -103,11 +113,16 @@ impl Deployment {
 
     /// Waits until all slots have a primary. Fails at once if no server accepts us.
     pub(crate) fn await_primaries(&self) -> Result<Vec<Arc<Facts>>> {
+        let started_at = Instant::now();
         retry(GRACE, || {
-            let refusal = self.picture.lock().refusal();
+            let picture = self.picture.lock();
+            // A seed of a new cluster is accepted only when the remembered addresses have failed.
+            let may_change = picture.knows_cluster() && started_at.elapsed() < SILENCE_LIMIT;
+            let refusal = picture.refusal();
+            drop(picture);
             match refusal {
-                Some(why) => Err(LastingError(why).into()),
-                None => self.primaries_of_all_slots(),
+                Some(why) if !may_change => Err(LastingError(why).into()),
+                _ => self.primaries_of_all_slots(),
             }
         })
     }
@@ -135,6 +150,35 @@ impl Deployment {
             bail!("no primary answers{why}");
         }
         bail!("no primary serves the slots {first} to {last} alone{why}")
+    }
+
+    /// The other primaries in the cluster of this one.
+    pub(crate) fn neighbours_of(&self, primary: &Facts) -> Vec<Primary> {
+        let Some(cluster) = &primary.cluster else { return Vec::new() };
+        let is_member = |other: &Facts| cluster.members.iter().any(|member| other.node_id() == Some(&member.id));
+        let others =
+            self.servers().into_iter().filter(|it| it.is_primary && it.run_id != primary.run_id && is_member(it));
+        others.map(|other| Primary { slots: other.slots.clone(), branches: other.branches.clone() }).collect()
+    }
+
+    /// Any other server that claims the slots of a doubted primary comes first.
+    pub(crate) fn set_doubted(&self, primary: &Facts, is_doubted: bool) {
+        self.picture.lock().set_doubted(&primary.run_id, is_doubted);
+    }
+
+    /// The time by the servers' clocks; `None` until one has answered.
+    pub(crate) fn now(&self) -> Option<Now> {
+        self.clock.lock().map(|clock| clock.read(now()))
+    }
+
+    /// The same, but by the clock of this machine until then.
+    pub(crate) fn time(&self) -> UnixMs {
+        self.now().unwrap_or_else(now).unix
+    }
+
+    /// Zero for a time in the future.
+    pub(crate) fn age(&self, time: UnixMs) -> Duration {
+        Duration::from_millis(u64::try_from(self.time() - time).unwrap_or(0))
     }
 
     /// All servers with data that answer.
@@ -227,27 +271,39 @@ impl Deployment {
         let new_addresses = picture.note_answer(address, facts.map_err(|error| format!("{error:#}")));
         let is_still_needed = picture.retain_if_needed(address);
         let text = picture.to_text();
-        drop(picture);
-        let has_changed = !new_addresses.is_empty() || !is_still_needed;
-        if has_changed && let Some(file) = &self.address_file {
-            // Without the file, the next start has only the seeds.
-            let _ = quorate_config::replace::write(file, text.as_bytes());
+        let clocks = Vec::from_iter(picture.servers().iter().map(|server| server.clock));
+        if !clocks.is_empty() {
+            *self.clock.lock() = Some(SourceClock::median(clocks, now()));
         }
+        drop(picture);
+        self.remember(text);
         for address in new_addresses {
             self.observe(address);
         }
         is_still_needed
     }
 
+    fn remember(&self, text: String) {
+        let Some(file) = &self.address_file else { return };
+        // A slow disk must not delay the news about other servers. The next look tries again.
+        let Some(mut stored_text) = self.stored_text.try_lock() else { return };
+        if *stored_text != text {
+            // Without the file, the next start has only the seeds.
+            let _ = quorate_config::replace::write(file, text.as_bytes());
+            *stored_text = text;
+        }
+    }
+
     /// Keeps the connection in `observer` unless it fails.
     fn ask(&self, address: &Address, observer: &mut Option<Observer>) -> Result<Facts> {
         let health = self.health.lock().clone();
-        let report = health.map(|health| Report { lag: age(health.safe_until), problem: health.problem });
+        let report = health.map(|health| Report { lag: self.age(health.safe_until), problem: health.problem });
         let mut connected = match observer.take() {
             Some(connected) => connected,
             None => Observer::connect(&self.access, address)?,
         };
-        let facts = connected.look(&self.access, &self.name, report)?;
+        let clock = SourceClock::local(self.now().unwrap_or_else(now));
+        let facts = connected.look(&self.access, &self.name, report, clock)?;
         *observer = Some(connected);
         Ok(facts)
     }

@@ -5,9 +5,11 @@
 
 mod channel;
 mod fence;
+mod folder;
 mod message;
 mod orders;
 mod peer;
+mod readiness;
 mod roles;
 mod serve;
 mod set_aside;
@@ -15,13 +17,13 @@ mod state;
 mod verify;
 
 use std::ffi::OsString;
-use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{CommandFactory as _, Parser};
 use quorate_journal::Role;
+use quorate_journal::readiness::Findings;
 use quorate_stdx::codec::Wire as _;
 use quorate_tls::Encryption;
 use quorate_topology::Address;
@@ -35,16 +37,17 @@ use crate::player::catalog::KeptUsers;
 use crate::units::{self, Seeds, shown_size, shown_time};
 
 const EXAMPLES: &str = "Both links, and all commands, need the same secret in QUORATE_LINK_SECRET.
+A folder from quorate init --standby-of, such as west/link, stands for HOST:PORT, the secret and all options.
 
 Examples:
   quorate link serve east-1:6379 --dir link --peer west:7400
   quorate link serve west-1:6379 --dir link --peer east:7400 --standby
-  quorate link switch west:7400
+  quorate link switch --to west:7400
   quorate link serve new-1:6379 --dir link --from redis-1:6379";
 
 /// Keep a standby at another site, or migrate from Redis or Valkey
 #[derive(Parser)]
-#[command(name = "quorate link", after_help = EXAMPLES)]
+#[command(name = "quorate link", after_help = EXAMPLES, args_override_self = true)]
 enum Line {
     /// Run the link of one site
     #[command(after_help = "Examples:\n  quorate link serve east-1:6379 --dir link --peer west:7400")]
@@ -59,8 +62,8 @@ enum Line {
         link: Remote,
     },
     /// Let the standby take the writes, without loss; the source becomes the standby
-    #[command(after_help = "Examples:\n  quorate link switch west:7400")]
-    Switch(Remote),
+    #[command(after_help = "Examples:\n  quorate link switch --to west:7400")]
+    Switch(Switch),
     /// Let this site take writes, because the other one is lost
     #[command(after_help = "Examples:\n  quorate link promote west:7400")]
     Promote {
@@ -73,7 +76,7 @@ enum Line {
         #[command(flatten)]
         link: Remote,
     },
-    /// Make a fenced site the standby; its data are replaced by a new copy
+    /// Make a fenced site the standby, or let a standby go on after a break; its data are replaced by a new copy
     #[command(after_help = "Examples:\n  quorate link rejoin east:7400")]
     Rejoin(Remote),
     /// Compare the keys, functions and users of both sides while they run
@@ -96,7 +99,31 @@ struct Remote {
     #[arg(value_name = "HOST:PORT", value_parser = units::address)]
     address: Address,
     #[command(flatten)]
+    login: Login,
+}
+
+#[derive(clap::Args)]
+struct Login {
+    /// File with the secret, in place of QUORATE_LINK_SECRET.
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
+    #[command(flatten)]
     encryption: Encryption,
+}
+
+#[derive(clap::Args)]
+struct Switch {
+    /// Either link. The sites exchange their roles, so a second run switches back.
+    #[arg(value_name = "HOST:PORT", value_parser = units::address, required_unless_present = "to")]
+    address: Option<Address>,
+    /// The link of the site that must take the writes. A second run changes nothing.
+    #[arg(long, value_name = "HOST:PORT", value_parser = units::address, conflicts_with = "address")]
+    to: Option<Address>,
+    /// With --to: switch although the check of readiness finds a blocker.
+    #[arg(long, conflicts_with = "address")]
+    force: bool,
+    #[command(flatten)]
+    login: Login,
 }
 
 #[derive(clap::Args)]
@@ -119,6 +146,15 @@ struct Serve {
     /// Pause recording while this much waits for the standby.
     #[arg(long, value_name = "SIZE", default_value = "10gb", value_parser = units::spool_size)]
     max_journal: u64,
+    /// Follow a source that has lost its data, without waiting for quorate link rejoin. Give it to both links.
+    #[arg(long)]
+    source_is_cache: bool,
+    /// File with the secret, in place of QUORATE_LINK_SECRET.
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
+    /// File with the password of this site's servers, in place of QUORATE_AUTH.
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
     /// PEM file with this link's certificate. With it, the link uses only TLS.
     #[arg(long, value_name = "FILE", requires_all = ["link_key", "link_cacert"])]
     link_cert: Option<String>,
@@ -167,10 +203,20 @@ pub fn command() -> clap::Command {
 }
 
 pub fn run(words: &[OsString]) -> ExitCode {
-    crate::process::run("quorate link", words, |line| match line {
+    let words = match folder::expand(words) {
+        Ok(words) => words,
+        Err(error) => {
+            eprintln!("quorate link: {error:#}");
+            return ExitCode::FAILURE;
+        }
+    };
+    crate::process::run("quorate link", &words, |line| match line {
         Line::Serve(options) => serve::run(*options),
-        Line::Status { json, link } => status(&link.report()?, json),
-        Line::Switch(link) => link.tell(Order::Switch),
+        Line::Status { json, link } => status(&link, json),
+        Line::Switch(Switch { address, to, force, login }) => {
+            let order = if to.is_some() { Order::SwitchHere { is_forced: force } } else { Order::Switch };
+            Remote { address: to.or(address).context("name a link")?, login }.tell(order)
+        }
         Line::Promote { yes, partial, link } => {
             if !yes {
                 confirm(&link.report()?)?;
@@ -186,7 +232,7 @@ pub fn run(words: &[OsString]) -> ExitCode {
 impl Remote {
     fn ask(&self, order: Order) -> Result<Vec<u8>> {
         let incoming = None;
-        let security = Security::new(self.encryption.outgoing()?, incoming)?;
+        let security = Security::new(self.login.secret_file.as_deref(), self.login.encryption.outgoing()?, incoming)?;
         security.dial(&self.address)?.order(order)
     }
 
@@ -201,14 +247,21 @@ impl Remote {
     }
 }
 
-fn status(report: &Report, as_json: bool) -> Result<()> {
+fn status(link: &Remote, as_json: bool) -> Result<()> {
+    let report = &link.report()?;
     let Report { site, other_side, whole_at, lag_ms, copied_shards, journal_bytes, problem } = report;
+    // With a problem, the check would only wait for a side that doesn't answer. A link of version 0.2.0 has none.
+    let reply = if problem.is_none() { link.ask(Order::Readiness).ok() } else { None };
+    let findings = reply.and_then(|reply| Findings::decode(&reply));
+    let is_ready = findings.as_ref().is_some_and(|findings| findings.blockers.is_empty());
+    let findings = findings.unwrap_or_default();
     let role = site.role.name();
     let term = site.term;
     if as_json {
         let json = json!({
             "role": role, "term": term, "other": other_side, "lag_ms": lag_ms, "time_ms": whole_at.map(|time| time.0),
             "copies": copied_shards, "journal_bytes": journal_bytes, "problem": problem,
+            "ready": is_ready, "blockers": findings.blockers, "notes": findings.notes,
         });
         println!("{json}");
     } else {
@@ -220,6 +273,7 @@ fn status(report: &Report, as_json: bool) -> Result<()> {
         }
         println!("journal  {} on disk", shown_size(*journal_bytes));
         println!("copies   {copied_shards} (full copies of a shard since this link has started)");
+        println!("ready    {}{}", if is_ready { "yes" } else { "no" }, readiness::lines(&findings));
     }
     match problem {
         Some(problem) => bail!("{problem}"),
@@ -233,12 +287,5 @@ fn confirm(report: &Report) -> Result<()> {
     if let Some(time) = report.whole_at {
         println!("Its writes after {} may be missing here.", shown_time(time));
     }
-    let input = std::io::stdin();
-    let mut answer = String::new();
-    eprint!("Promote this site? (yes/no) ");
-    input.read_line(&mut answer)?;
-    let hint = if input.is_terminal() { "" } else { ". --yes skips the question" };
-    let answer = answer.trim().to_lowercase();
-    ensure!(answer == "y" || answer == "yes", "nothing was changed{hint}");
-    Ok(())
+    crate::process::confirm("Promote this site?")
 }

@@ -14,6 +14,7 @@ use quorate_client::Reply;
 use quorate_journal::{Batch, Entry, Position};
 use quorate_stdx::Slots;
 use quorate_stdx::codec::Wire;
+use quorate_topology::Info;
 
 use crate::connection::Connection;
 use crate::deployment::{Deployment, Facts};
@@ -29,6 +30,8 @@ struct Shard {
     database_count: u32,
     /// `None` for slots that clients may write to.
     positions: Vec<(Option<Position>, Slots)>,
+    /// As this player has last set it.
+    is_loading: Option<bool>,
 }
 
 /// The words of JOURNAL APPLY for slots without a position. The second one also requires that they have no keys.
@@ -73,7 +76,7 @@ impl Player {
             connection.send(&["JOURNAL", "POSITIONS"])?;
             let reply = receive(&self.target, &primary, &mut connection)?;
             let (database_count, positions) = Wire::decode(&reply).context("JOURNAL POSITIONS has an unknown form")?;
-            shards.push(Shard { primary, connection, database_count, positions });
+            shards.push(Shard { primary, connection, database_count, positions, is_loading: None });
         }
         let served: Slots = shards.iter().flat_map(|shard| &shard.positions).map(|(_, slots)| slots).sum();
         self.target.require_all_slots(&served)?;
@@ -122,6 +125,46 @@ impl Player {
             let remedy = "Name another deployment, or run FLUSHALL there if nobody needs these keys";
             bail!(LastingError(format!("{address} has {keys} keys, and the target must be empty. {remedy}")));
         }
+        Ok(())
+    }
+
+    /// A primary with keys that neither expects this link nor has a batch of its journal.
+    pub(crate) fn foreign_primary(&mut self, journal: u64) -> Result<Option<Arc<Facts>>> {
+        self.refresh_if_needed()?;
+        let is_foreign = |shard: &&Shard| {
+            let has_batch = shard.positions.iter().any(|(at, _)| at.is_some_and(|at| at.journal == journal));
+            !has_batch && shard.primary.registration.is_none() && shard.primary.info.keys() > 0
+        };
+        Ok(self.shards.iter().find(is_foreign).map(|shard| Arc::clone(&shard.primary)))
+    }
+
+    /// As of the last look at the positions.
+    pub(crate) fn has_keys(&self) -> bool {
+        self.shards.iter().any(|shard| shard.primary.info.keys() > 0)
+    }
+
+    pub(crate) fn count_keys(&mut self) -> Result<u64> {
+        self.refresh_positions()?;
+        let mut count = 0;
+        for mut shard in std::mem::take(&mut self.shards) {
+            count += Info::read(&shard.connection.call(&["INFO", "keyspace"])?).keys();
+        }
+        Ok(count)
+    }
+
+    /// Makes the shards refuse reads, or answer them again.
+    pub(crate) fn set_loading(&mut self, is_loading: bool) -> Result<()> {
+        self.refresh_if_needed()?;
+        let mut shards = std::mem::take(&mut self.shards);
+        for shard in shards.iter_mut().filter(|shard| shard.is_loading != Some(is_loading)) {
+            shard.connection.send(&["JOURNAL", "LOADING", if is_loading { "1" } else { "0" }])?;
+            match receive(&self.target, &shard.primary, &mut shard.connection) {
+                // Version 0.2.0 always answers reads.
+                Err(error) if !error.to_string().contains("unknown subcommand") => return Err(error),
+                _ => shard.is_loading = Some(is_loading),
+            }
+        }
+        self.shards = shards;
         Ok(())
     }
 

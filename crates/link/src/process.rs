@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::fs::{DirBuilder, File};
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::process::ExitCode;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::timing::{SILENCE_LIMIT, now};
@@ -25,6 +25,18 @@ pub(crate) fn run<L: clap::Parser>(name: &str, words: &[OsString], perform: fn(L
     let Err(error) = perform(L::parse_from(arguments)) else { return ExitCode::SUCCESS };
     eprintln!("{name}: {error:#}");
     ExitCode::FAILURE
+}
+
+/// Fails unless the operator agrees.
+pub(crate) fn confirm(question: &str) -> Result<()> {
+    let input = std::io::stdin();
+    let mut answer = String::new();
+    eprint!("{question} (yes/no) ");
+    input.read_line(&mut answer)?;
+    let hint = if input.is_terminal() { "" } else { ". --yes skips the question" };
+    let answer = answer.trim().to_lowercase();
+    ensure!(answer == "y" || answer == "yes", "nothing was changed{hint}");
+    Ok(())
 }
 
 /// A closed or full log must not end a backup.
@@ -93,7 +105,8 @@ pub(crate) fn lock_folder(path: &Path) -> Result<File> {
     if !path.is_dir() {
         create_folder(path)?;
     }
-    let lock = File::create(path.join("lock")).with_context(|| format!("can't write to {}", path.display()))?;
+    let lock = File::options().append(true).create(true).open(path.join("lock"));
+    let lock = lock.with_context(|| format!("can't write to {}", path.display()))?;
     lock.try_lock()
         .map_err(|_| anyhow!("another process uses {}. Give each one a --dir of its own", path.display()))?;
     Ok(lock)

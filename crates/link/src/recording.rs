@@ -2,23 +2,25 @@
 
 mod decoder;
 mod driver;
+mod expiry;
 mod follower;
 mod poller;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use crossbeam_channel::Sender;
 use parking_lot::{Condvar, Mutex};
-use quorate_journal::Registration;
+use quorate_journal::{Identity, OnBreak, Registration};
 use quorate_stdx::Mono;
 
-pub(crate) use self::decoder::{keys_of, slot_of};
+pub(crate) use self::decoder::{can_replay, keys_of, slot_of};
 use self::driver::{Driver, Input, Job};
 pub(crate) use self::poller::read_catalog;
-use crate::deployment::Deployment;
+use crate::deployment::{Deployment, Facts};
 use crate::process::spawn;
 use crate::spool::Spool;
 use crate::timing::{LastingError, now};
@@ -26,8 +28,16 @@ use crate::timing::{LastingError, now};
 /// Messages that may wait for the driver. One has up to a batch of keys, so this bounds the memory.
 const QUEUE_LENGTH: usize = 16;
 
-#[derive(Debug, Clone)]
+/// The operator's choices when a link waits at a break.
+pub(crate) const BREAK_REMEDY: &str = "The standby keeps its data. There, quorate link promote uses them, and quorate link rejoin \
+                                       follows the source";
+
 pub(crate) struct Options {
+    pub(crate) on_break: OnBreak,
+    /// The history that a new journal must continue.
+    pub(crate) identity: Identity,
+    /// Whether the journal is played into this server.
+    pub(crate) is_target: Box<dyn Fn(&Facts) -> bool + Send>,
     pub(crate) registration: Registration,
     /// The readers of a new journal have the data already, and nobody writes before its first whole batch.
     pub(crate) skips_copy: bool,
@@ -58,6 +68,7 @@ struct WholeBatch {
 struct Shared {
     status: Mutex<Status>,
     changed: Condvar,
+    is_stopping: AtomicBool,
 }
 
 /// It ends when it is dropped.
@@ -88,6 +99,11 @@ impl Recording {
         self.send(Input::RequestBase { after });
     }
 
+    /// Follows the primaries that are refused now, although they don't continue the history.
+    pub(crate) fn accept_breaks(&self) {
+        self.send(Input::AcceptBreaks);
+    }
+
     /// Waits for a whole batch with all writes, functions and users up to now. Returns its number.
     pub(crate) fn await_cut(&self, limit: Duration) -> Result<u64> {
         let asked_at = now().mono;
@@ -114,6 +130,7 @@ impl Recording {
 
     /// Returns when it no longer writes to the spool.
     pub(crate) fn stop(&self) {
+        self.shared.is_stopping.store(true, Ordering::Relaxed);
         self.send(Input::Stop);
         // The lock is held during the join, so a second caller waits too.
         let mut thread = self.thread.lock();

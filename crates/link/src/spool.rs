@@ -20,11 +20,15 @@ use quorate_stdx::codec::Wire;
 
 use crate::frame::{BatchId, Frame, MAGIC, seal, strip_magic, unseal};
 use crate::process::create_folder;
+use crate::timing::LastingError;
+use crate::units::shown_size;
 
 /// Bytes after which the next file begins, unless the spool is small.
 const FILE_BYTES: u64 = 8 << 20;
 /// A small spool has smaller files, so that about this many fit into it.
 const MIN_FILES: u64 = 16;
+/// A copy of any size can pass through a spool of this size, if its reader keeps up.
+const MIN_FREE_BYTES: u64 = 4 * FILE_BYTES;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StoredBatch {
@@ -95,6 +99,13 @@ impl Index {
         self.batches.range(..count).rfind(|batch| batch.kind == Kind::Whole).copied()
     }
 
+    /// Whether the data after this batch lack no part of a copy.
+    pub(crate) fn is_past_copies(&self, number: u64) -> bool {
+        let count = self.batches.partition_point(|batch| batch.number <= number);
+        let last = self.batches.range(..count).rfind(|batch| batch.kind != Kind::Partial);
+        last.is_some_and(|batch| batch.kind == Kind::Whole)
+    }
+
     /// The number of the last batch before `time`.
     pub(crate) fn last_number_before(&self, time: UnixMs) -> u64 {
         self.number_before_first() + self.batches.partition_point(|batch| batch.time < time) as u64
@@ -140,7 +151,8 @@ pub(crate) struct Spool {
 /// The numbers that name the entries of a folder, in ascending order.
 fn numbers_in_folder(folder: &Path, prefix: &str) -> Result<Vec<u64>> {
     let names = fs::read_dir(folder).with_context(|| format!("can't read {}", folder.display()))?.flatten();
-    let number = |name: &str| u64::from_str_radix(name.strip_prefix(prefix)?, 16).ok();
+    let number =
+        |name: &str| u64::from_str_radix(name.strip_prefix(prefix).filter(|digits| digits.len() == 16)?, 16).ok();
     let mut numbers = Vec::from_iter(names.filter_map(|entry| number(entry.file_name().to_str()?)));
     numbers.sort_unstable();
     Ok(numbers)
@@ -216,6 +228,33 @@ impl Spool {
 
     fn path(&self, file: u64) -> PathBuf {
         self.folder.join(format!("batch-{file:016x}"))
+    }
+
+    /// Fails if someone has deleted the folder. Open files would take batches that nobody can read.
+    pub(crate) fn require_folder(&self) -> Result<()> {
+        ensure!(self.folder.is_dir(), "{} was deleted. Start this process again", self.folder.display());
+        Ok(())
+    }
+
+    /// Fails unless the disk has room to begin a copy of about this size.
+    pub(crate) fn require_disk_space(&self, copy_bytes: u64) -> Result<()> {
+        let Ok(disk) = rustix::fs::statvfs(&self.folder) else { return Ok(()) };
+        let needed = copy_bytes.min(self.max_bytes).min(MIN_FREE_BYTES);
+        // Some network file systems state no size.
+        let has_room = disk.f_blocks == 0 || disk.f_bavail.saturating_mul(disk.f_frsize) >= needed;
+        let why =
+            format!("a copy needs {} of free space in {}. Make room there", shown_size(needed), self.folder.display());
+        ensure!(has_room, LastingError(why));
+        Ok(())
+    }
+
+    /// Whether so much waits that a paused recording would not go on.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.index().removable_bytes() > self.max_bytes / 4 * 3
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.index().removable_bytes() > self.max_bytes
     }
 
     pub(crate) fn index(&self) -> MutexGuard<'_, Index> {

@@ -17,8 +17,6 @@ pub(crate) const SILENCE_LIMIT: Duration = HEARTBEAT.saturating_mul(3);
 pub(crate) const CLOSING_LIMIT: Duration = HEARTBEAT.saturating_mul(5);
 /// The longest wait for a last cut, a last upload, or a standby that catches up.
 pub(crate) const GRACE: Duration = HEARTBEAT.saturating_mul(10);
-/// A location without an upload for this time may get the backup of another deployment. It is three times `--upload-every`.
-pub(crate) const ABANDONED_AFTER: Duration = GRACE.saturating_mul(3);
 /// The longest wait for a busy server, or for a failover. It is the default of `repl-timeout`.
 pub(crate) const PATIENCE: Duration = HEARTBEAT.saturating_mul(60);
 /// How long a standby keeps played batches, for a shard that loses some in a failover or a restart.

@@ -8,6 +8,9 @@ use quorate_stdx::UnixMs;
 use quorate_topology::Address;
 
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+    if text.trim().strip_suffix('M').is_some_and(|number| number.trim().parse::<f64>().is_ok()) {
+        return Err("M may mean months or minutes. Write days for months, such as 30d, or min for minutes".to_owned());
+    }
     let span = text.trim().to_lowercase().parse::<Span>();
     let signed = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
     match signed.map(Duration::try_from) {
@@ -30,11 +33,18 @@ const UNIX_MILLISECONDS: std::ops::Range<f64> = 1e12..1e14;
 /// A time without an offset is local.
 pub(crate) fn time(text: &str) -> Result<UnixMs, String> {
     let text = text.trim().to_uppercase().replace(" UTC", "Z");
-    let local = || text.parse::<civil::DateTime>().ok().and_then(|time| TimeZone::system().to_timestamp(time).ok());
     let milliseconds = match text.trim_start_matches('@').parse::<f64>() {
         Ok(seconds) if UNIX_SECONDS.contains(&seconds) => Some((seconds * 1000.0).round() as i64),
         Ok(milliseconds) if UNIX_MILLISECONDS.contains(&milliseconds) => Some(milliseconds as i64),
-        _ => text.parse::<Timestamp>().ok().or_else(local).map(Timestamp::as_millisecond),
+        _ => match (text.parse::<Timestamp>(), text.parse::<civil::DateTime>()) {
+            (Ok(time), _) => Some(time.as_millisecond()),
+            (_, Ok(local)) => {
+                let time = TimeZone::system().to_ambiguous_timestamp(local).unambiguous();
+                let why = "the local clock has skipped or repeated this time. Add its offset, such as +01:00";
+                Some(time.map_err(|_| why)?.as_millisecond())
+            }
+            _ => None,
+        },
     };
     milliseconds
         .map(UnixMs)
@@ -83,7 +93,7 @@ mod tests {
         }
         assert!(["", "noon", "NaN", "12"].into_iter().all(|text| time(text).is_err()));
         assert!(["7d", "1W", "168 hours"].into_iter().all(|text| duration(text) == Ok(Duration::from_secs(7 * 86400))));
-        assert!(["7", "0s", "-1h", "1mo"].into_iter().all(|text| duration(text).is_err()));
+        assert!(["7", "0s", "-1h", "1mo", "1M", "6 M"].into_iter().all(|text| duration(text).is_err()));
         assert!(["2gb", "2 GiB"].into_iter().all(|text| spool_size(text) == Ok(2 << 30)) && spool_size("5").is_err());
     }
 }

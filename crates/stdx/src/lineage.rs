@@ -128,6 +128,11 @@ impl Lineage {
         self.branches.iter().map(|branch| branch.id).chain(self.upcoming.iter().map(|(id, _)| *id))
     }
 
+    /// The id of each branch that the copy has passed, with the offset up to which it has that branch. The oldest comes first.
+    pub fn branch_ends(&self) -> impl Iterator<Item = (ReplId, Offset)> {
+        self.branches.iter().map(|branch| (branch.id, branch.end))
+    }
+
     /// The position of the copy in its last branch.
     pub fn end(&self) -> Offset {
         self.branches.last().map_or(Offset(0), |branch| branch.end)

@@ -294,7 +294,7 @@ async fn present_sites(options: &Up, both: &mut [Deployment]) -> Result<()> {
         (format!("link promote {of_standby} --yes"), "lets the standby take writes"),
         (format!("chaos heal {old}{more}"), "the old site returns, and is fenced"),
         (format!("link rejoin {of_source}"), "makes it the standby"),
-        (format!("link switch {of_source}"), "reverses the direction without loss"),
+        (format!("link switch --to {of_source}"), "reverses the direction without loss"),
         (format!("down --delete{more}"), "stops both sites and deletes their data"),
     ];
     let rows = steps.map(|(words, effect)| vec![format!("{name} {words}"), format!("# {effect}")]);

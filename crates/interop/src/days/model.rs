@@ -99,7 +99,7 @@ impl Model {
     }
 
     /// Whether some servers run Redis or Valkey.
-    fn has_foreign_servers(&self) -> bool {
+    pub(super) fn has_foreign_servers(&self) -> bool {
         self.has(SomeRedis) || self.has(SomeValkey)
     }
 

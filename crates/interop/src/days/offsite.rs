@@ -123,7 +123,7 @@ impl Site {
         self.await_report(&self.link_line("status --json", port), |report| report["role"] == role)
     }
 
-    /// standby.md: if a shard returns without most of its keys, the standby keeps them until its operator decides.
+    /// standby.md: at a break, the standby keeps its keys until its operator decides.
     pub(super) fn obey_link(&mut self) -> Done {
         let status = self.link_line("status --json", STANDBY_LINK);
         if self.standby.is_none() {
@@ -180,7 +180,13 @@ impl Site {
             return Ok(());
         }
         self.may_have_shrunk = false;
-        self.tool(&self.link_line("switch", STANDBY_LINK))?;
+        // standby.md: no link carries a new password of the user `default`.
+        if self.model.has(Setting::Password) {
+            for seed in 0..standby.seeds.len() {
+                self.say_at(&standby, seed, &format!("ACL SETUSER default >{}", self.password))?;
+            }
+        }
+        self.tool(&self.link_line("switch --to", STANDBY_LINK))?;
         // The first and the last tag are in the first and the last shard.
         for (seed, tag) in [(0, 0), (standby.seeds.len() - 1, 7)] {
             self.say_at(&standby, seed, &format!("INCR {}", key(tag, "switched")))?;

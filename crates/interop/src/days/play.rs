@@ -163,7 +163,9 @@ fn take(site: &mut Site, step: Step, day: &Day) -> Done {
     site.may_have_shrunk |= site.has_accident
         || step.accident.is_some()
         || step.action == Action::Restore
-        || promise.loss == Loss::Everything;
+        || promise.loss != Loss::Nothing
+        // standby.md: Redis and Valkey can't always prove their history.
+        || site.model.has_foreign_servers();
     site.schedule_kills(step);
     act_and_judge_stability(site, step)?;
     if step.destroys() {

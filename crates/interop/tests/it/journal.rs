@@ -3,6 +3,7 @@
 
 mod backup;
 mod bank;
+mod breaks;
 mod bucket;
 mod cost;
 mod migration;

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_stdx::codec::Wire;
-use quorate_stdx::{Offset, ReplId, Slots, wire};
+use quorate_stdx::{Mono, Offset, ReplId, Slots, wire};
 use quorate_txn::TxnId;
 
 use super::Snapshot;
+use crate::identity::{LastWrite, Mark};
 use crate::record::{Record, Service, remove_from_all};
 
 /// A stream lasts through failovers, until its shard is copied again.
@@ -22,6 +23,12 @@ pub struct Place {
 }
 
 wire!(struct Place { history, offset, db });
+
+impl Place {
+    pub(super) fn mark(self) -> Mark {
+        Mark { history: self.history, offset: self.offset }
+    }
+}
 
 /// One request of a stream, or all from MULTI to EXEC.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,6 +63,10 @@ pub enum Op {
 }
 
 impl Op {
+    fn changes_keys(&self) -> bool {
+        matches!(self, Op::Write { .. } | Op::Flush(_) | Op::Trim(_) | Op::Swap(..))
+    }
+
     /// Reads the argument of a PING, or an AUX field. `None` if it is no record that concerns the recorder.
     pub fn of_record(text: &[u8]) -> Option<Op> {
         use quorate_txn::Record as Txn;
@@ -69,7 +80,9 @@ impl Op {
                 Record::Owns { slots } => Op::Owns(slots),
                 Record::Give { transfer, slots } => Op::Give(transfer.into(), slots),
                 Record::Take { transfer, slots } => Op::Take(transfer.into(), slots),
-                Record::Reach { .. } | Record::Register { .. } => return None,
+                Record::Reach { .. } | Record::Register { .. } | Record::Inherit { .. } | Record::Loading { .. } => {
+                    return None;
+                }
             },
         })
     }
@@ -146,23 +159,23 @@ pub(super) struct SavedStream {
     pub(super) committed_txns: BTreeSet<TxnId>,
     /// Prepared transactions whose writes are in the journal ahead of their `Applied`.
     pub(super) pulled_txns: BTreeSet<TxnId>,
-    /// The shard's number of keys at the last poll.
-    pub(super) key_count: u64,
+    /// Keeps the stored form of version 0.2.0.
+    reserved: u64,
 }
 
-wire!(struct SavedStream { place, owned_slots, followed_slots, taken_slots, prepared_txns, committed_txns, pulled_txns, key_count });
+wire!(struct SavedStream { place, owned_slots, followed_slots, taken_slots, prepared_txns, committed_txns, pulled_txns, reserved });
 
 impl SavedStream {
     pub(super) fn of(snapshot: &Snapshot) -> SavedStream {
         let mut saved = SavedStream {
             place: snapshot.place,
-            owned_slots: snapshot.owned_slots.clone(),
-            followed_slots: snapshot.owned_slots.clone(),
+            owned_slots: snapshot.candidate.primary.slots.clone(),
+            followed_slots: snapshot.candidate.primary.slots.clone(),
             taken_slots: TransferMarks::default(),
             prepared_txns: BTreeSet::new(),
             committed_txns: BTreeSet::new(),
             pulled_txns: BTreeSet::new(),
-            key_count: snapshot.key_count.unwrap_or(0),
+            reserved: 0,
         };
         for op in &snapshot.ledger {
             saved.update_ledger(op);
@@ -191,9 +204,20 @@ pub(super) enum Phase {
     Disconnected,
 }
 
+/// The stream had arrived up to `end` at this time.
+struct Arrival {
+    end: Offset,
+    at: Mono,
+}
+
 pub(super) struct Stream {
     pub(super) saved: SavedStream,
     pub(super) phase: Phase,
+    /// The last one in the journal.
+    pub(super) last_write: LastWrite,
+    pub(super) last_op_arrived_at: Mono,
+    /// They outlast a connection, because an event that comes again is as old as before.
+    arrivals: VecDeque<Arrival>,
     /// That of its last answer. Waiting polls share its sets while they stay the same.
     pub(super) service: Service,
     events: VecDeque<Event>,
@@ -202,8 +226,33 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    pub(super) fn new(saved: SavedStream, phase: Phase) -> Stream {
-        Stream { saved, phase, service: Service::default(), events: VecDeque::new(), records: VecDeque::new() }
+    pub(super) fn new(saved: SavedStream, last_write: LastWrite, phase: Phase) -> Stream {
+        Stream {
+            saved,
+            phase,
+            last_write,
+            last_op_arrived_at: Mono::default(),
+            arrivals: VecDeque::new(),
+            service: Service::default(),
+            events: VecDeque::new(),
+            records: VecDeque::new(),
+        }
+    }
+
+    /// Goes on in another history, which has the present one up to `end`.
+    pub(super) fn fork(&mut self, history: ReplId, end: Offset) {
+        self.last_write.on_fork(Mark { history: self.saved.place.history, offset: end }, history);
+        self.saved.place.history = history;
+        for arrival in &mut self.arrivals {
+            arrival.end = arrival.end.min(end);
+        }
+    }
+
+    pub(super) fn note_arrivals(&mut self, now: Mono) {
+        let end = self.received_offset();
+        if self.arrivals.back().is_none_or(|last| last.end < end) {
+            self.arrivals.push_back(Arrival { end, at: now });
+        }
     }
 
     pub(super) fn push(&mut self, event: Event) {
@@ -253,6 +302,15 @@ impl Stream {
             self.saved.place.offset = last.end;
             self.saved.place.db = last.db;
         }
+        if let Some(write) = events.iter().rfind(|event| event.ops.iter().any(Op::changes_keys)) {
+            self.last_write.on_write(Mark { history: self.saved.place.history, offset: write.end });
+        }
+        if let Some(last) = events.iter().rfind(|event| !event.ops.is_empty()) {
+            let arrival = self.arrivals.iter().find(|arrival| arrival.end >= last.end);
+            self.last_op_arrived_at = arrival.map_or(Mono(u64::MAX), |arrival| arrival.at);
+        }
+        let passed_count = self.arrivals.partition_point(|arrival| arrival.end < self.saved.place.offset);
+        self.arrivals.drain(..passed_count);
         events
     }
 }

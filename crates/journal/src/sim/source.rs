@@ -6,7 +6,7 @@ use quorate_stdx::codec::Wire;
 use quorate_stdx::{Mono, Offset, ReplId, Rng, Slots, wire};
 use quorate_txn::TxnId;
 
-use crate::{Event, Op, Promotion, Service};
+use crate::{Event, Inheritance, Mark, Op, Primary, Promotion, Service};
 
 pub(super) const ACCOUNTS: u16 = 9;
 pub(super) const SHARDS: usize = 3;
@@ -63,6 +63,8 @@ pub(super) struct Acknowledged {
 pub(super) struct Shard {
     pub(super) history: ReplId,
     pub(super) fork: Option<Fork>,
+    earlier_branches: Vec<Mark>,
+    pub(super) inherited: Vec<Inheritance>,
     pub(super) log: Vec<Event>,
     /// The number of events that no failover loses.
     replicated_events: usize,
@@ -76,6 +78,11 @@ pub(super) struct Shard {
 impl Shard {
     pub(super) fn end(&self) -> Offset {
         Offset(self.log.len() as u64)
+    }
+
+    pub(super) fn as_primary(&self) -> Primary {
+        let end = Mark { history: self.history, offset: self.end() };
+        Primary { slots: self.owns.clone(), branches: [&self.earlier_branches[..], &[end]].concat() }
     }
 
     fn append(&mut self, ops: Vec<Op>, is_replicated: bool) {
@@ -109,6 +116,8 @@ enum Step {
     Unlock(u16),
     Import(u16, bool),
     Hold(u16),
+    /// Sends the past of the slot to the shard with this index.
+    SendPast(u16, usize),
     Own(u16, bool),
     /// The slot may move again.
     Unpin(u16),
@@ -121,6 +130,8 @@ pub(super) struct Source {
     locked_slots: BTreeSet<u16>,
     pinned_slots: Vec<u16>,
     pub(super) acknowledged: Vec<Acknowledged>,
+    /// A shard has lost writes, or a slot has moved without a record.
+    pub(super) may_lack_proof: bool,
 }
 
 pub(super) struct Running(Vec<(usize, Step)>);
@@ -133,6 +144,8 @@ impl Source {
             let mut shard = Shard {
                 history: ReplId::random(rng),
                 fork: None,
+                earlier_branches: Vec::new(),
+                inherited: Vec::new(),
                 log: Vec::new(),
                 replicated_events: 0,
                 accounts: Accounts::new(),
@@ -152,6 +165,7 @@ impl Source {
             locked_slots: BTreeSet::new(),
             pinned_slots: Vec::new(),
             acknowledged: Vec::new(),
+            may_lack_proof: false,
         }
     }
 
@@ -202,11 +216,17 @@ impl Source {
         let drop = |shard| (shard, Step::Log(vec![write(slot, Change::Remove)]));
         let mut steps = Vec::new();
         if method == Migration::ByKeys {
+            self.may_lack_proof = true;
             steps.extend([(from, Step::Own(slot, false)), copy, drop(from)]);
             steps.push((to, Step::Log(vec![write(slot, Change::Add { amount: 0 })])));
             steps.extend([(to, Step::Own(slot, true)), (to, Step::Unlock(slot))]);
         } else {
-            steps.extend([(to, Step::Import(slot, true)), copy, (from, Step::Hold(slot))]);
+            steps.extend([
+                (to, Step::Import(slot, true)),
+                copy,
+                (from, Step::Hold(slot)),
+                (from, Step::SendPast(slot, to)),
+            ]);
             steps.push((from, Step::Log(vec![Op::Give(transfer.clone(), slots.clone())])));
             steps.push((to, Step::Log(vec![Op::Take(transfer, slots)])));
             let (owner, loser, end) = match rng.below(5) {
@@ -245,6 +265,14 @@ impl Source {
             }
             Step::Import(slot, is_on) => _ = set(&mut shard.service.imports, slot, is_on),
             Step::Hold(slot) => _ = shard.service.serves.remove(slot),
+            Step::SendPast(slot, to) => {
+                let earlier = shard.inherited.iter().filter(|it| it.slots.has(slot)).map(|it| it.end);
+                for end in Vec::from_iter(earlier.chain(shard.as_primary().branches)) {
+                    let inherited = &mut self.shards[to].inherited;
+                    inherited.retain(|old| old.end.history != end.history || !old.slots.has(slot));
+                    inherited.push(Inheritance { end, slots: Slots::of_range(slot, slot) });
+                }
+            }
             Step::Own(slot, is_owned) => {
                 set(&mut shard.service.serves, slot, is_owned);
                 shard.service.imports.remove(slot);
@@ -266,6 +294,7 @@ impl Source {
         let shard = &mut self.shards[at];
         if loses_tail {
             let mut log = std::mem::take(&mut shard.log);
+            self.may_lack_proof |= log.len() > shard.replicated_events;
             log.truncate(shard.replicated_events);
             shard.accounts = Accounts::new();
             shard.ledger = Vec::new();
@@ -277,6 +306,7 @@ impl Source {
             self.acknowledged.retain(|write| !is_lost(write.slot, write.writes));
         }
         shard.fork = Some(Fork { previous: shard.history, promotion: Promotion { at: now, offset: shard.end() } });
+        shard.earlier_branches = shard.as_primary().branches;
         shard.history = ReplId::random(rng);
         shard.is_up = true;
     }

@@ -2,12 +2,13 @@
 
 use anyhow::{Context as _, Result, ensure};
 use quorate_archive::Archive;
-use quorate_journal::Entry;
 use quorate_stdx::UnixMs;
 use serde_json::json;
 
+use super::breaks::Break;
 use super::listing::{HEAD_OBJECT, Journal, Period, path};
 use super::objects::Objects;
+use super::plan::replayable_entries;
 use super::upload::is_gap;
 use crate::frame::{BatchId, Frame};
 use crate::timing::age;
@@ -17,14 +18,17 @@ use crate::units::{shown_size, shown_time};
 const MAX_SHOWN_FLUSHES: usize = 10;
 
 /// The times that can be restored.
-fn restorable_periods(journals: &[Journal]) -> Vec<Period> {
+fn restorable_periods(journals: &[Journal], breaks: &[Break]) -> Vec<Period> {
     let mut periods =
         Vec::from_iter(journals.iter().flat_map(Journal::intact_parts).filter_map(|part| part.whole_period));
     periods.sort();
     let mut ranges: Vec<Period> = Vec::new();
     for period in periods {
+        let has_break_after = |end| breaks.iter().any(|found| end < found.at && found.at <= period.from);
         match ranges.last_mut() {
-            Some(range) if !is_gap(range.to, period.from) => range.to = range.to.max(period.to),
+            Some(range) if !is_gap(range.to, period.from) && !has_break_after(range.to) => {
+                range.to = range.to.max(period.to)
+            }
             _ => ranges.push(period),
         }
     }
@@ -33,7 +37,8 @@ fn restorable_periods(journals: &[Journal]) -> Vec<Period> {
 
 pub(super) fn list(archive: &Archive, as_json: bool) -> Result<()> {
     let journals = Journal::usable(archive)?;
-    let ranges = restorable_periods(&journals);
+    let breaks = Break::all(archive)?;
+    let ranges = restorable_periods(&journals, &breaks);
     let bytes = journals.iter().map(|journal| journal.bytes).sum();
     let parts = journals.iter().flat_map(Journal::intact_parts);
     let mut flushes = Vec::from_iter(parts.filter_map(|part| part.last_flush_at).map(|time| time.0));
@@ -42,13 +47,22 @@ pub(super) fn list(archive: &Archive, as_json: bool) -> Result<()> {
     if as_json {
         let ranges =
             Vec::from_iter(ranges.iter().map(|Period { from, to }| json!({ "from_ms": from.0, "to_ms": to.0 })));
-        println!("{}", json!({ "ranges": ranges, "flushes_ms": flushes, "bytes": bytes, "missing": missing }));
+        let breaks =
+            Vec::from_iter(breaks.iter().map(|it| json!({ "at_ms": it.at.0, "last_before_ms": it.last_before.0 })));
+        println!(
+            "{}",
+            json!({ "ranges": ranges, "flushes_ms": flushes, "breaks": breaks, "bytes": bytes, "missing": missing })
+        );
         return Ok(());
     }
     println!("{archive}: {}", shown_size(bytes));
     for Period { from, to } in &ranges {
         println!("  can restore  {} to {}", shown_time(*from), shown_time(*to));
     }
+    for Break { last_before, at } in &breaks {
+        println!("  break        {}; the last instant before it is {}", shown_time(*at), shown_time(*last_before));
+    }
+    flushes.retain(|time| breaks.iter().all(|found| found.at.0 != *time));
     let recent = &flushes[flushes.len().saturating_sub(MAX_SHOWN_FLUSHES)..];
     for time in recent {
         println!("  flush        {}", shown_time(UnixMs(*time)));
@@ -95,7 +109,7 @@ pub(super) fn problems(archive: &Archive, journal: &Journal) -> Vec<String> {
 
 fn check_entries(frames: &[Frame]) -> Result<()> {
     for frame in frames {
-        Entry::parse_all(&frame.entries()?).context("an entry is malformed")?;
+        replayable_entries(&frame.entries()?)?;
     }
     Ok(())
 }
@@ -115,7 +129,8 @@ pub(super) fn check(archive: &Archive) -> Result<()> {
     }
     let remedy = "For a new full copy, restart the backup with an empty --dir";
     ensure!(is_intact, "objects in {archive} are damaged or missing. {remedy}");
-    let newest = restorable_periods(&journals).pop().context("nothing can be restored: no full copy is complete")?.to;
+    let newest =
+        restorable_periods(&journals, &[]).pop().context("nothing can be restored: no full copy is complete")?.to;
     let objects: usize = journals.iter().map(|journal| journal.parts.len()).sum();
     let bytes = journals.iter().map(|journal| journal.bytes).sum();
     println!("All {objects} objects are intact ({}). The newest instant is {}.", shown_size(bytes), shown_time(newest));

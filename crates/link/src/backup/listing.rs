@@ -11,6 +11,8 @@ use crate::frame::Frame;
 
 /// Names the last object, so that its loss shows.
 pub(super) const HEAD_OBJECT: &str = "head";
+/// The history of the source at the last upload.
+pub(super) const IDENTITY_OBJECT: &str = "identity";
 /// Retention has begun to delete the journal.
 pub(super) const EXPIRED_OBJECT: &str = "expired";
 /// Begins the name of a restore's mark, which ends with its time.
@@ -132,7 +134,10 @@ impl Journal {
             }
             let Ok(id) = u64::from_str_radix(folder, 16) else { continue };
             let part = Part::parse(name);
-            if part.is_some() || [HEAD_OBJECT, EXPIRED_OBJECT].contains(&name) || name.starts_with(PIN_PREFIX) {
+            if part.is_some()
+                || [HEAD_OBJECT, IDENTITY_OBJECT, EXPIRED_OBJECT].contains(&name)
+                || name.starts_with(PIN_PREFIX)
+            {
                 let journal = journals.entry(id).or_insert_with(|| Journal { id, ..Journal::default() });
                 if let Some(part) = part {
                     journal.parts.push(part);

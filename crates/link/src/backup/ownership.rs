@@ -1,96 +1,202 @@
-//! Keeps two deployments from sharing a location. Their instants would mix, and the retention of each would delete those of the other.
+//! Keeps two backups from sharing a location. Their instants would mix, and the retention of each would delete those of the other.
 //!
-//! An object names the servers whose backup writes here. Another deployment may take the location over once that backup has stopped
-//! writing, as after a restore. The first backup may return later, so a running one keeps checking.
+//! [`Tenant`] decides. A thread renews the lease, so neither rare nor slow uploads lose it.
 
-use std::time::Instant;
+use std::io::{Read as _, Write as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
+use parking_lot::Mutex;
 use quorate_archive::Archive;
-use quorate_stdx::UnixMs;
+use quorate_journal::{Claim, Lease, Tenant};
+use quorate_stdx::ReplId;
+use quorate_topology::Address;
 
-use super::listing::Journal;
 use crate::deployment::Deployment;
-use crate::process::log;
-use crate::timing::{ABANDONED_AFTER, GRACE, HEARTBEAT, age, pause};
+use crate::process::{log, spawn};
+use crate::timing::{GRACE, HEARTBEAT, now, pause};
 
-/// Has the `run_id` of each server, one in a line.
+/// Has the `run_id` of each server in a line, and `lease HOLDER SERIAL` while a backup runs.
 const OWNER_OBJECT: &str = "source";
-/// Lower than the ID of any journal.
-const NO_JOURNAL: u64 = 0;
+const README_OBJECT: &str = "README";
 
 #[derive(Default)]
+struct Note {
+    run_ids: Vec<String>,
+    lease: Option<Lease>,
+}
+
+impl Note {
+    /// `None` for a file that no backup has written.
+    fn parse(bytes: &[u8]) -> Option<Note> {
+        let mut note = Note::default();
+        for line in std::str::from_utf8(bytes).ok()?.lines() {
+            match Vec::from_iter(line.split_whitespace())[..] {
+                [] => {}
+                ["lease", holder, serial] => {
+                    note.lease = Some(Lease { holder: holder.parse().ok()?, serial: serial.parse().ok()? })
+                }
+                [id] if ReplId::parse(id.as_bytes()).is_some() || Address::parse(id).is_some() => {
+                    note.run_ids.push(id.to_owned())
+                }
+                _ => return None,
+            }
+        }
+        Some(note)
+    }
+}
+
+/// A number for a `--dir`, which a copy of that folder doesn't share.
+pub(super) fn holder_of(folder: &Path) -> Result<u64> {
+    let mut file = std::fs::File::options().read(true).append(true).create(true).open(folder.join("backup-id"))?;
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes)?;
+    if bytes.is_empty() {
+        bytes = format!("{:016x}\n", rand::random::<u64>()).into_bytes();
+        file.write_all(&bytes)?;
+    }
+    Ok(xxhash_rust::xxh3::xxh3_64_with_seed(&bytes, file.metadata()?.ino()))
+}
+
 pub(super) struct Owner {
-    /// The servers that this process has last named in the object.
-    noted_run_ids: Vec<String>,
-    last_check: Option<Check>,
-}
-
-#[derive(Clone, Copy)]
-struct Check {
-    at: Instant,
-    is_ours: bool,
-}
-
-fn run_ids(source: &Deployment) -> Vec<String> {
-    source.servers().iter().map(|server| server.run_id.clone()).collect()
-}
-
-fn refusal(archive: &Archive) -> String {
-    format!("the backup of another deployment writes to {archive}. Choose another location, or stop that backup")
+    archive: Arc<Archive>,
+    source: Arc<Deployment>,
+    holder: u64,
+    tenant: Mutex<Tenant>,
+    /// Whether the backup has stopped. It is locked during each change of the lease.
+    is_released: Mutex<bool>,
 }
 
 impl Owner {
-    /// Takes the location for a new backup. Also fails unless objects can be listed and written.
-    pub(super) fn claim(&mut self, archive: &Archive, source: &Deployment) -> Result<()> {
-        // This only tests the right to list.
-        archive.list("0")?;
-        if let Some(time) = self.rival_wrote_at(archive, source, NO_JOURNAL)? {
-            log(format_args!("Other servers have just written to {archive}. Waiting to see whether they go on"));
-            for _ in age(time).as_secs()..ABANDONED_AFTER.as_secs() {
-                pause(HEARTBEAT);
-                let newest = self.rival_wrote_at(archive, source, NO_JOURNAL)?;
-                ensure!(newest.is_none_or(|newest| newest == time), refusal(archive));
-            }
-        }
-        archive.put("README", b"This is a backup of Quorate. `quorate backup list` shows what it can restore.\n")?;
-        self.note_servers(archive, run_ids(source))
+    pub(super) fn new(archive: &Arc<Archive>, source: &Arc<Deployment>, holder: u64) -> Arc<Owner> {
+        let tenant = Mutex::new(Tenant::new(holder));
+        Arc::new(Owner {
+            archive: Arc::clone(archive),
+            source: Arc::clone(source),
+            holder,
+            tenant,
+            is_released: Mutex::new(false),
+        })
     }
 
-    /// Fails while another deployment has the location. `own_journal` is the last journal that this backup has begun.
-    pub(super) fn keep(&mut self, archive: &Archive, source: &Deployment, own_journal: u64) -> Result<()> {
-        let is_due = self.last_check.is_none_or(|check| check.at.elapsed() > GRACE);
-        // While no server answers, nothing new is recorded.
-        if is_due && !source.servers().is_empty() {
-            let is_ours = self.rival_wrote_at(archive, source, own_journal)?.is_none();
-            if is_ours {
-                self.note_servers(archive, run_ids(source))?;
+    /// Takes the location for a new backup.
+    pub(super) fn claim(&self) -> Result<()> {
+        let holder = self.holder;
+        // Servers of Quorate know sooner than the lease that their own backup has died.
+        let has_died = |note: &Note| {
+            let is_silent = self
+                .source
+                .servers()
+                .iter()
+                .all(|server| server.registration.is_some() && !server.has_recent_report_of(&self.source.name));
+            self.is_of_source(note) && is_silent
+        };
+        self.await_vacancy(has_died)?;
+        self.write(Some(Lease { holder, serial: rand::random() }))?;
+        *self.tenant.lock() = Tenant::new(holder);
+        // Of two backups that start together, the later write wins.
+        pause(HEARTBEAT / 10);
+        self.renew()
+    }
+
+    /// Lets a single instant be saved, also beside the running backup of the same servers.
+    pub(super) fn visit(&self) -> Result<()> {
+        self.await_vacancy(|note| self.is_of_source(note))
+    }
+
+    /// Also fails unless objects can be listed.
+    fn await_vacancy(&self, is_no_obstacle: impl Fn(&Note) -> bool) -> Result<()> {
+        self.archive.list("0")?;
+        let mut has_logged = false;
+        loop {
+            let note = self.read()?;
+            let claim = self.tenant.lock().on_read(now().mono, note.lease);
+            if matches!(claim, Claim::Write(_)) || note.lease.is_none() || is_no_obstacle(&note) {
+                break;
             }
-            self.last_check = Some(Check { at: Instant::now(), is_ours });
+            ensure!(claim == Claim::Watch, self.refusal(&note));
+            if !has_logged {
+                log(format_args!("Another backup has used {}. Waiting to see whether it still runs", self.archive));
+                has_logged = true;
+            }
+            pause(HEARTBEAT / 2);
         }
-        ensure!(self.last_check.is_none_or(|check| check.is_ours), refusal(archive));
+        if self.archive.get(README_OBJECT)?.is_none() {
+            self.archive.put(
+                README_OBJECT,
+                b"This is a backup of Quorate. `quorate backup list` shows what it can restore.\n",
+            )?;
+        }
         Ok(())
     }
 
-    /// The newest instant of another deployment, if that has taken the location since the journal `own_journal` began.
-    fn rival_wrote_at(&mut self, archive: &Archive, source: &Deployment, own_journal: u64) -> Result<Option<UnixMs>> {
-        let object = archive.get(OWNER_OBJECT)?.unwrap_or_default();
-        let named = Vec::from_iter(String::from_utf8_lossy(&object).lines().map(str::to_owned));
-        if run_ids(source).iter().chain(&self.noted_run_ids).any(|process| named.contains(process)) {
-            return Ok(None);
-        }
-        // The object no longer has what this process wrote, so the next note must write it again.
-        self.noted_run_ids.clear();
-        let others = Journal::all(archive)?.into_iter().filter(|journal| journal.id > own_journal);
-        let newest = others.map(|journal| journal.end_time()).max();
-        Ok(newest.filter(|newest| age(*newest) < ABANDONED_AFTER))
+    pub(super) fn keep_renewing(self: &Arc<Self>, upload_every: Duration) {
+        let owner = Arc::clone(self);
+        spawn(move || {
+            loop {
+                pause(upload_every.clamp(HEARTBEAT, GRACE));
+                // When the lease runs out, `require` reports why.
+                let _ = owner.renew();
+            }
+        });
     }
 
-    fn note_servers(&mut self, archive: &Archive, present_run_ids: Vec<String>) -> Result<()> {
-        if present_run_ids != self.noted_run_ids {
-            archive.put(OWNER_OBJECT, (present_run_ids.join("\n") + "\n").as_bytes())?;
-            self.noted_run_ids = present_run_ids;
-        }
+    /// Fails unless this backup may write and delete.
+    pub(super) fn require(&self) -> Result<()> {
+        let may_write = self.tenant.lock().may_write(now().mono);
+        if may_write { Ok(()) } else { self.renew() }
+    }
+
+    /// Spares the next backup the wait.
+    pub(super) fn release(&self) -> Result<()> {
+        self.require()?;
+        *self.is_released.lock() = true;
+        self.write(None)
+    }
+
+    fn renew(&self) -> Result<()> {
+        let is_released = self.is_released.lock();
+        ensure!(!*is_released, "the backup has stopped");
+        let began_at = now().mono;
+        let note = self.read()?;
+        let claim = self.tenant.lock().on_read(now().mono, note.lease);
+        let Claim::Write(lease) = claim else { bail!(self.refusal(&note)) };
+        self.write(Some(lease))?;
+        self.tenant.lock().on_written(began_at);
         Ok(())
+    }
+
+    fn is_of_source(&self, note: &Note) -> bool {
+        self.source.servers().iter().any(|server| note.run_ids.contains(&server.run_id))
+    }
+
+    fn refusal(&self, note: &Note) -> String {
+        let rival = if self.is_of_source(note) {
+            "another backup of these servers"
+        } else {
+            "the backup of another deployment"
+        };
+        format!("{rival} writes to {}. Choose another location, or stop that backup", self.archive)
+    }
+
+    fn read(&self) -> Result<Note> {
+        let Some(note) = Note::parse(&self.archive.get(OWNER_OBJECT)?.unwrap_or_default()) else {
+            bail!(
+                "{}/{OWNER_OBJECT} is not from a backup, which needs this name. Choose an empty location",
+                self.archive
+            );
+        };
+        Ok(note)
+    }
+
+    fn write(&self, lease: Option<Lease>) -> Result<()> {
+        let mut text = String::from_iter(self.source.servers().iter().map(|server| format!("{}\n", server.run_id)));
+        if let Some(Lease { holder, serial }) = lease {
+            text += &format!("lease {holder} {serial}\n");
+        }
+        self.archive.put(OWNER_OBJECT, text.as_bytes())
     }
 }

@@ -1,13 +1,17 @@
 //! Finds the batch at which a restore ends. It reads every object up to there, so damage shows before the target changes.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use quorate_archive::Archive;
-use quorate_journal::{Catalog, Header, Kind};
+use quorate_journal::{Catalog, Entry, Header, Kind};
+use quorate_resp::Requests;
 use quorate_stdx::{Slots, UnixMs};
 
 use super::listing::{Journal, start_of};
 use super::objects::Objects;
 use crate::frame::{BatchId, Frame};
+use crate::recording::can_replay;
 use crate::timing::PATIENCE;
 use crate::units::shown_time;
 
@@ -17,6 +21,46 @@ pub(super) struct Plan {
     /// That of the last batch, with the needs and the catalog of all up to it.
     pub(super) header: Header,
     pub(super) entry_bytes: u64,
+    /// The keys of full copies that no flush has removed since.
+    pub(super) copied_keys: u64,
+    pub(super) later_writes: u64,
+}
+
+/// The end of a restore.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Goal {
+    /// The last instant without a write after this time.
+    Until(UnixMs),
+    /// The instant before the last flush up to this time.
+    BeforeFlush(UnixMs),
+    Batch(u64),
+}
+
+impl Goal {
+    fn needs(self, frame: &Frame) -> bool {
+        match self {
+            Goal::Until(at) | Goal::BeforeFlush(at) => frame.header.time <= at,
+            Goal::Batch(last) => frame.position.batch <= last,
+        }
+    }
+
+    fn is_reached_by(self, whole: &Plan) -> bool {
+        match self {
+            Goal::Until(at) | Goal::BeforeFlush(at) => whole.header.time == at,
+            Goal::Batch(last) => whole.last_batch == last,
+        }
+    }
+}
+
+/// The entries of a batch, if a target can run them all. A restore, a check and retention rely on this alike.
+pub(super) fn replayable_entries(bytes: &[u8]) -> Result<Vec<Entry<'_>>> {
+    let entries = Entry::parse_all(bytes).context("an entry is malformed")?;
+    for entry in &entries {
+        let Entry::Write { request, .. } = entry else { continue };
+        let is_known = Requests::new(request).read().is_some_and(|request| can_replay(&request.words));
+        ensure!(is_known, "it has a command or a type that Quorate can't replay");
+    }
+    Ok(entries)
 }
 
 /// The journal with the newest instant up to `at`.
@@ -74,12 +118,15 @@ struct Scan {
     so_far: Plan,
     last_whole: Option<Plan>,
     last_flush: Flush,
+    /// By database and slot.
+    copied_keys: BTreeMap<(u16, u16), u64>,
     /// Each with the number of its batch.
     catalogs: Vec<(u64, Catalog)>,
 }
 
 impl Scan {
-    fn add(&mut self, frame: Frame) {
+    fn add(&mut self, frame: Frame, goal: Goal) -> Result<()> {
+        self.count_entries(&frame).with_context(|| format!("batch {} is unusable", frame.position.batch))?;
         let number = frame.position.batch;
         let mut header = frame.header;
         if !header.flushed_slots.is_empty() {
@@ -90,14 +137,38 @@ impl Scan {
         }
         header.database_count = header.database_count.max(self.so_far.header.database_count);
         header.spans_slots |= self.so_far.header.spans_slots;
-        self.so_far = Plan {
-            last_batch: number,
-            header,
-            entry_bytes: self.so_far.entry_bytes + u64::from(frame.uncompressed_bytes),
+        let may_end_here = match goal {
+            // The first instant has no other name than its time.
+            Goal::Until(at) => header.is_instant_until(at) || (header.time == at && self.last_whole.is_none()),
+            Goal::BeforeFlush(_) | Goal::Batch(_) => true,
         };
-        if self.so_far.header.kind == Kind::Whole {
+        self.so_far.last_batch = number;
+        self.so_far.header = header;
+        self.so_far.entry_bytes += u64::from(frame.uncompressed_bytes);
+        if self.so_far.header.kind == Kind::Whole && may_end_here {
             self.last_whole = Some(self.so_far.clone());
         }
+        Ok(())
+    }
+
+    fn count_entries(&mut self, frame: &Frame) -> Result<()> {
+        for entry in replayable_entries(&frame.entries()?)? {
+            match entry {
+                Entry::Write { slot, db, .. } if frame.header.kind.is_copy() => {
+                    *self.copied_keys.entry((db, slot)).or_default() += 1;
+                    self.so_far.copied_keys += 1;
+                }
+                Entry::Clear { slots, db: only } => {
+                    self.copied_keys.retain(|(db, slot), _| !slots.has(*slot) || only.is_some_and(|only| only != *db));
+                    self.so_far.copied_keys = self.copied_keys.values().sum();
+                    if only.is_none() && slots == Slots::all() {
+                        self.so_far.later_writes = 0;
+                    }
+                }
+                Entry::Write { .. } | Entry::Swap { .. } => self.so_far.later_writes += 1,
+            }
+        }
+        Ok(())
     }
 
     fn add_flush(&mut self, header: &Header) {
@@ -118,8 +189,9 @@ impl Scan {
     }
 }
 
-/// The plan for the last whole batch up to `at`, or for the one before the last flush up to then.
-pub(super) fn make(archive: &Archive, journal: &Journal, at: UnixMs, before_flush: bool) -> Result<Option<Plan>> {
+/// `None` if the journal has no such instant.
+pub(super) fn make(archive: &Archive, journal: &Journal, goal: Goal) -> Result<Option<Plan>> {
+    let before_flush = matches!(goal, Goal::BeforeFlush(_));
     let part_count = match journal.parts.iter().rposition(|part| part.last_flush_at.is_some()) {
         Some(last_flush) if before_flush => last_flush + 1,
         _ => journal.parts.len(),
@@ -134,13 +206,14 @@ pub(super) fn make(archive: &Archive, journal: &Journal, at: UnixMs, before_flus
             _ => objects.read(index, &mut last_read),
         };
         let reached_until = scan.last_whole.as_ref().map(|whole| whole.header.time);
-        if frames.is_err() && reached_until == Some(at) {
+        if frames.is_err() && scan.last_whole.as_ref().is_some_and(|whole| goal.is_reached_by(whole)) {
             break;
         }
         let frames = frames.with_context(|| advice(journal, reached_until))?;
-        let is_last = frames.last().is_some_and(|frame| frame.header.time > at);
-        for frame in frames.into_iter().take_while(|frame| frame.header.time <= at) {
-            scan.add(frame);
+        let is_last = frames.last().is_some_and(|frame| !goal.needs(frame));
+        for frame in frames.into_iter().take_while(|frame| goal.needs(frame)) {
+            let added = scan.add(frame, goal);
+            added.with_context(|| advice(journal, scan.last_whole.as_ref().map(|whole| whole.header.time)))?;
         }
         if is_last {
             break;

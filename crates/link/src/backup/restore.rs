@@ -1,31 +1,38 @@
-//! `quorate backup restore`. All its state is in the positions of the target, so the same command resumes it.
+//! `quorate backup restore`. All its state is at the target, so the same command resumes it.
 
 use std::collections::BTreeSet;
+use std::io::IsTerminal as _;
 use std::time::Instant;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use quorate_archive::Archive;
 use quorate_journal::{Batch, Position};
 use quorate_stdx::UnixMs;
 
-use super::Restore;
+use super::breaks::Break;
 use super::listing::{Journal, PIN_PREFIX, path, start_of};
 use super::objects::Objects;
-use super::plan::{self, Plan};
+use super::plan::{self, Goal, Plan};
 use super::upload::is_gap;
+use super::{Restore, resumption};
 use crate::deployment::Deployment;
 use crate::frame::Frame;
 use crate::player::Player;
+use crate::process::confirm;
 use crate::timing::{HEARTBEAT, LastingError, PATIENCE, now, retry};
 use crate::units::{shown_size, shown_time};
 
 /// The position of slots that only wait to be opened. Others may be open already, and have keys.
 const DONE_BATCH: u64 = u64::MAX;
+const MAX_SHOWN_BREAKS: usize = 5;
 
 pub(super) fn run(options: &Restore) -> Result<()> {
     let archive = Archive::open(&options.location)?;
     let journals = Journal::usable(&archive)?;
-    let target = Deployment::watch_anonymously(&options.servers, options.access.access()?);
+    let Some(servers) = &options.servers else {
+        return announce(&archive, &prepare(&archive, &journals, options, None)?.plan, options);
+    };
+    let target = Deployment::watch_anonymously(servers, options.access.access()?);
     target.await_primaries()?;
     let mut player = Player::new(&target);
     let positions = retry(PATIENCE, || player.positions())?;
@@ -37,18 +44,20 @@ pub(super) fn run(options: &Restore) -> Result<()> {
         );
     }
     if let Some(done) = positions.iter().find(|position| position.batch == DONE_BATCH) {
-        open(&mut player, done.journal)?;
-        println!("An earlier restore had all data already. The target accepts writes now.");
-        return Ok(());
+        println!("An earlier restore had all data already.");
+        return if options.dry_run { Ok(()) } else { open(&target, &mut player, done.journal) };
     }
     player.require_empty()?;
-    let Prepared { journal, plan, pin } = prepare(&archive, &journals, options)?;
+    let chosen_end = if positions.is_empty() { None } else { resumption::recall(&target, options) };
+    let Prepared { journal, plan, pin } = prepare(&archive, &journals, options, chosen_end)?;
     retry(PATIENCE, || player.require_support(plan.header.database_count, plan.header.spans_slots))?;
-    let time = shown_time(plan.header.time);
-    let is_in_gap = options.at.is_some_and(|at| is_gap(plan.header.time, at));
-    if is_in_gap && !options.before_flush {
-        println!("The backup has nothing at the time that you named. The last instant before it is {time}.");
+    announce(&archive, &plan, options)?;
+    if options.dry_run {
+        return Ok(());
     }
+    let end = Position { journal: journal.id, batch: plan.last_batch };
+    retry(PATIENCE, || resumption::remember(&target, options, end))?;
+    let time = shown_time(plan.header.time);
     let verb = if positions.is_empty() { "Restoring" } else { "Resuming" };
     println!("{verb} the state of {time}: {}", shown_size(plan.entry_bytes));
     let objects = Objects::of(&archive, journal);
@@ -71,10 +80,36 @@ pub(super) fn run(options: &Restore) -> Result<()> {
     while !is_complete {
         is_complete = retry(PATIENCE, &mut step).context("the restore is not complete. The same command resumes it")?;
     }
-    open(&mut player, journal.id)?;
     // A restore needs no right to write, and a mark that stays ends after a day.
     let _ = archive.delete(&pin);
     println!("Restored the state of {time}, with its functions and users. The password of `default` is unchanged.");
+    open(&target, &mut player, journal.id)
+}
+
+/// Tells the operator all that may be unexpected about the instant, and asks after a break.
+fn announce(archive: &Archive, plan: &Plan, options: &Restore) -> Result<()> {
+    let time = shown_time(plan.header.time);
+    if options.at.is_some_and(|at| is_gap(plan.header.time, at)) && !options.before_flush {
+        println!("The backup has nothing at the time that you named. The last instant before it is {time}.");
+    }
+    let mut breaks = Break::all(archive)?;
+    breaks.retain(|found| found.at <= plan.header.time);
+    for Break { last_before, at } in &breaks[breaks.len().saturating_sub(MAX_SHOWN_BREAKS)..] {
+        eprintln!(
+            "Warning: this instant follows a break at {}, when the source had lost data or was replaced. For the last instant \
+             before it, use --at {}",
+            shown_time(*at),
+            shown_time(*last_before)
+        );
+    }
+    if options.dry_run {
+        let catalog = plan.header.catalog.clone().unwrap_or_default();
+        println!("Would restore the state of {time}: {}", shown_size(plan.entry_bytes));
+        println!("  {} keys of a full copy, and {} later writes", plan.copied_keys, plan.later_writes);
+        println!("  {} function libraries, and {} users", catalog.functions.len(), catalog.users.len());
+    } else if !breaks.is_empty() && !options.yes && std::io::stdin().is_terminal() {
+        confirm(&format!("Restore the state of {time}?"))?;
+    }
     Ok(())
 }
 
@@ -86,21 +121,39 @@ struct Prepared<'j> {
 }
 
 /// Finds the journal and the batch at which the restore ends.
-fn prepare<'j>(archive: &Archive, journals: &'j [Journal], options: &Restore) -> Result<Prepared<'j>> {
+fn prepare<'j>(
+    archive: &Archive,
+    journals: &'j [Journal],
+    options: &Restore,
+    chosen_end: Option<Position>,
+) -> Result<Prepared<'j>> {
     let at = options.at.unwrap_or(UnixMs(i64::MAX));
     let has_flush = |journal: &&Journal| {
         start_of(journal.id) <= at && journal.parts.iter().any(|part| part.last_flush_at.is_some())
     };
-    let candidates = if options.before_flush {
-        journals.iter().rev().filter(has_flush).collect()
-    } else {
-        vec![plan::choose(journals, options.at)?]
+    let goal = match chosen_end {
+        Some(end) => Goal::Batch(end.batch),
+        None if options.before_flush => Goal::BeforeFlush(at),
+        None => Goal::Until(at),
+    };
+    let candidates: Vec<&Journal> = match chosen_end {
+        Some(end) => journals.iter().filter(|journal| journal.id == end.journal).collect(),
+        None if options.before_flush => journals.iter().rev().filter(has_flush).collect(),
+        None => {
+            let best = plan::choose(journals, options.at)?;
+            // The first instant of that journal may hold a later write.
+            let earlier = &journals[..journals.partition_point(|journal| journal.id < best.id)];
+            let second = plan::choose(earlier, options.at).or_else(|_| plan::choose(earlier, None));
+            [best].into_iter().chain(second.ok()).collect()
+        }
     };
     for journal in candidates {
         let pin = path(journal.id, format_args!("{PIN_PREFIX}{}", now().unix.0));
-        let _ = archive.put(&pin, b"");
+        if !options.dry_run {
+            let _ = archive.put(&pin, b"");
+        }
         println!("Checking up to {} in {archive}", shown_size(journal.bytes));
-        let made = plan::make(archive, journal, at, options.before_flush);
+        let made = plan::make(archive, journal, goal);
         if let Ok(Some(plan)) = made {
             if options.before_flush && options.at.is_none() {
                 // A later flush may have been in an object that is lost.
@@ -114,17 +167,22 @@ fn prepare<'j>(archive: &Archive, journals: &'j [Journal], options: &Restore) ->
         let _ = archive.delete(&pin);
         made?;
     }
+    ensure!(options.before_flush, "the backup has no instant up to that time. Name a later one");
     bail!(
         "the backup has no FLUSHALL or FLUSHDB with a full copy before it. A running backup uploads a flush within seconds"
     )
 }
 
-fn open(player: &mut Player, journal: u64) -> Result<()> {
-    retry(PATIENCE, || {
+fn open(target: &Deployment, player: &mut Player, journal: u64) -> Result<()> {
+    let key_count = retry(PATIENCE, || {
         player.move_closed_slots(Position { journal, batch: DONE_BATCH })?;
+        resumption::forget(target)?;
         player.open_all()?;
-        player.await_replicas()
-    })
+        player.await_replicas()?;
+        player.count_keys()
+    })?;
+    println!("The target has {key_count} keys, and accepts writes now.");
+    Ok(())
 }
 
 struct Replay<'r> {

@@ -1,16 +1,27 @@
 //! Deletes the journals that no restore within `--keep` needs. A journal is deleted as a whole, and only if a later one can be read.
 
-use std::time::Duration;
-
 use anyhow::{Result, bail};
 use quorate_archive::Archive;
 use quorate_stdx::UnixMs;
 
+use super::breaks::Break;
 use super::inspection::problems;
 use super::listing::{EXPIRED_OBJECT, Journal, PIN_PREFIX, path, start_of};
 use crate::process::log;
 use crate::timing::{DAY, age};
 use crate::units::shown_time;
+
+#[derive(Clone, Copy)]
+pub(super) struct Policy {
+    /// The oldest instant to keep.
+    pub(super) keep_from: UnixMs,
+    /// Whether the last instant before each break stays, however old it is.
+    pub(super) keeps_breaks: bool,
+}
+
+fn has_last_instant_before(journal: &Journal, found: &Break) -> bool {
+    journal.span().is_some_and(|span| span.from < found.at && span.to >= found.last_before)
+}
 
 fn is_pinned(journal: &Journal) -> bool {
     let mut pin_times = journal.object_names.iter().filter_map(|name| name.strip_prefix(PIN_PREFIX)?.parse().ok());
@@ -18,8 +29,8 @@ fn is_pinned(journal: &Journal) -> bool {
 }
 
 /// The journal that has the oldest instant to keep, and those that end before it does. Journals from `running_journal` on may still grow.
-fn expired(journals: &[Journal], keep: Duration, running_journal: u64) -> Option<(&Journal, Vec<&Journal>)> {
-    let is_old = |time| age(time) > keep;
+fn expired(journals: &[Journal], keep_from: UnixMs, running_journal: u64) -> Option<(&Journal, Vec<&Journal>)> {
+    let is_old = |time| time < keep_from;
     let begins_early = |journal: &&Journal| {
         !journal.has_object(EXPIRED_OBJECT) && journal.span().is_some_and(|span| is_old(span.from))
     };
@@ -31,12 +42,19 @@ fn expired(journals: &[Journal], keep: Duration, running_journal: u64) -> Option
     Some((oldest_kept, journals.iter().filter(is_needless).collect()))
 }
 
-pub(super) fn apply(archive: &Archive, keep: Duration, running_journal: u64) -> Result<()> {
+pub(super) fn apply(archive: &Archive, policy: Policy, running_journal: u64) -> Result<()> {
     let journals = Journal::all(archive)?;
     for journal in journals.iter().filter(|journal| journal.has_object(EXPIRED_OBJECT)) {
         delete(archive, journal.id)?;
     }
-    let Some((oldest_kept, old)) = expired(&journals, keep, running_journal) else { return Ok(()) };
+    let Some((oldest_kept, mut old)) = expired(&journals, policy.keep_from, running_journal) else { return Ok(()) };
+    for found in Break::stored(archive)? {
+        if policy.keeps_breaks {
+            old.retain(|journal| !has_last_instant_before(journal, &found));
+        } else if found.at < policy.keep_from {
+            archive.delete(&found.object_name())?;
+        }
+    }
     if old.is_empty() {
         return Ok(());
     }
@@ -95,7 +113,7 @@ mod tests {
                 Vec::from_iter(times.map(|at| Some(choose(journals, at).ok()?.span()?.to.min(at.unwrap_or(start)))))
             };
             let before = restored(&journals);
-            let old = expired(&journals, Duration::from_secs(keep * 3600 + 1800), u64::MAX);
+            let old = expired(&journals, hours_ago(keep) + -1_800_000, u64::MAX);
             let old = Vec::from_iter(
                 old.into_iter().flat_map(|(_, old)| old).inspect(|old| assert!(!is_pinned(old))).map(|old| old.id),
             );

@@ -7,17 +7,21 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use parking_lot::Mutex;
 use quorate_archive::Archive;
+use quorate_journal::Identity;
 use quorate_stdx::UnixMs;
+use quorate_topology::Journal;
 
+use super::breaks::newest_identity;
 use super::listing::{new_journal_id, start_of};
-use super::ownership::Owner;
+use super::ownership::{Owner, holder_of};
 use super::upload::Upload;
 use super::{RUN_SUFFIX, Run, Source, TAKE_SUFFIX, retention};
 use crate::deployment::Deployment;
 use crate::process::{ProblemLog, create_folder, lock_folder, log, spawn, stop_flag};
 use crate::spool::Spool;
-use crate::timing::{GRACE, HEARTBEAT, LastingError, PATIENCE, REPLAY_WINDOW, RETRY_PAUSE, age, now, pause};
+use crate::timing::{GRACE, HEARTBEAT, LastingError, PATIENCE, REPLAY_WINDOW, RETRY_PAUSE, now, pause};
 use crate::units::shown_time;
 
 /// Most bytes in the spool of `take`.
@@ -28,10 +32,11 @@ struct Service<'s> {
     options: &'s Run,
     archive: Arc<Archive>,
     source: Arc<Deployment>,
-    owner: Owner,
+    owner: Arc<Owner>,
     /// The oldest first. A journal runs until the next one can be restored.
     uploads: Vec<Upload>,
     last_retention: Option<RetentionRun>,
+    retention_failure: Arc<Mutex<Option<String>>>,
 }
 
 struct RetentionRun {
@@ -44,23 +49,35 @@ pub(super) fn run(options: &Run) -> Result<()> {
     let is_of_link = options.dir.join(crate::link::STATE_FILE).exists();
     ensure!(!is_of_link, "{} belongs to a link. Choose another --dir", options.dir.display());
     let (archive, source) = options.source.open(RUN_SUFFIX, Some(&options.dir.join("servers")))?;
-    let mut service =
-        Service { options, archive, source, owner: Owner::default(), uploads: Vec::new(), last_retention: None };
+    let owner = Owner::new(&archive, &source, holder_of(&options.dir)?);
+    let mut service = Service {
+        options,
+        archive,
+        source,
+        owner,
+        uploads: Vec::new(),
+        last_retention: None,
+        retention_failure: Arc::default(),
+    };
     let journals = Spool::list(&options.dir)?;
     // A first start shows mistakes at once. A later one must outlast an outage.
     if journals.is_empty() {
         service.source.await_primaries()?;
-        service.owner.claim(&service.archive, &service.source)?;
+        service.owner.claim()?;
     }
+    service.owner.keep_renewing(options.upload_every);
     let stop = stop_flag()?;
     log(format_args!("Backing up to {}", service.archive));
     for journal in journals {
-        service.start_upload(journal)?;
+        service.start_upload(journal, Identity::default())?;
     }
     let interval = (options.upload_every / 100).clamp(RETRY_PAUSE, HEARTBEAT);
     let mut safe_until = None;
     let mut problem_log = ProblemLog::default();
     while !stop.load(Ordering::Relaxed) {
+        for upload in &service.uploads {
+            upload.spool.require_folder()?;
+        }
         let failure = service.step().err().map(|error| format!("{error:#}"));
         pause(if failure.is_some() { HEARTBEAT } else { interval });
         let oldest = service.uploads.first();
@@ -68,26 +85,28 @@ pub(super) fn run(options: &Run) -> Result<()> {
         if newest > safe_until {
             safe_until = newest;
         }
-        let mut problem = failure.or_else(|| oldest?.recording.status().problem);
+        let mut problem = failure.or_else(|| oldest?.recording.status().problem).or_else(|| service.hidden_failure());
         if problem.is_none() && safe_until.is_none() {
             problem = Some("the first copy is under way".to_owned());
         }
         let begun_at = oldest.map(|upload| start_of(upload.spool.journal));
-        service.source.report_health(safe_until.or(begun_at).unwrap_or(now().unix), problem.as_deref());
+        service.source.report_health(safe_until.or(begun_at).unwrap_or(service.source.time()), problem.as_deref());
         problem_log.note(problem);
     }
-    service.keep_location()?;
+    service.owner.require()?;
     let upload = service.uploads.first_mut().context("nothing was recorded")?;
     let cut = upload.recording.await_cut(GRACE);
     let uploaded = upload.upload_all(&service.archive);
+    // Otherwise the lease runs out.
+    let _ = service.owner.release();
     uploaded.and(cut).context("the last writes are not in the backup")?;
     log(format_args!("Stopped. The backup ends at {}", shown_time(upload.newest_instant.unwrap_or_default())));
     Ok(())
 }
 
 impl Service<'_> {
-    fn start_upload(&mut self, journal: u64) -> Result<()> {
-        self.uploads.push(Upload::start(&self.source, &self.options.dir, journal, self.options.max_journal)?);
+    fn start_upload(&mut self, journal: u64, identity: Identity) -> Result<()> {
+        self.uploads.push(Upload::start(&self.source, &self.options.dir, journal, self.options.max_journal, identity)?);
         Ok(())
     }
 
@@ -96,15 +115,23 @@ impl Service<'_> {
         Spool::remove(&self.options.dir, journal)
     }
 
-    fn keep_location(&mut self) -> Result<()> {
-        let own_journal = self.uploads.last().map_or(0, |upload| upload.spool.journal);
-        self.owner.keep(&self.archive, &self.source, own_journal)
+    /// A failure that doesn't make the newest instant older.
+    fn hidden_failure(&self) -> Option<String> {
+        if let Some(next) = self.uploads.get(1) {
+            let status = next.recording.status();
+            let has_lasted = status.is_problem_lasting || (!status.is_copying && next.started_at.elapsed() > PATIENCE);
+            if has_lasted && let Some(problem) = status.problem {
+                return Some(format!("{}the next full copy fails: {problem}", Journal::NEEDS_ATTENTION));
+            }
+        }
+        let failure = self.retention_failure.lock().clone()?;
+        Some(format!("{}old journals are not deleted: {failure}", Journal::NEEDS_ATTENTION))
     }
 
     fn step(&mut self) -> Result<()> {
-        self.keep_location()?;
+        self.owner.require()?;
         let is_old = |upload: &Upload| {
-            upload.newest_instant.is_some() && age(start_of(upload.spool.journal)) > self.options.full_every
+            upload.newest_instant.is_some() && self.source.age(start_of(upload.spool.journal)) > self.options.full_every
         };
         let needs_new_journal = match &self.uploads[..] {
             [] => true,
@@ -112,7 +139,11 @@ impl Service<'_> {
             _ => false,
         };
         if needs_new_journal {
-            self.start_upload(new_journal_id(now().unix))?;
+            let identity = match self.uploads.first() {
+                Some(running) => running.identity(),
+                None => newest_identity(&self.archive)?,
+            };
+            self.start_upload(new_journal_id(self.source.time()), identity)?;
         }
         for index in (0..self.uploads.len()).rev() {
             match self.uploads[index].step(&self.archive, self.options.upload_every) {
@@ -136,7 +167,8 @@ impl Service<'_> {
     fn start_retention(&mut self) {
         let Some(keep) = self.options.keep else { return };
         let Some(running_journal) = self.uploads.first().map(|upload| upload.spool.journal) else { return };
-        let interval = (keep / 10).min(MAX_RETENTION_INTERVAL);
+        let max_interval = if self.retention_failure.lock().is_some() { REPLAY_WINDOW } else { MAX_RETENTION_INTERVAL };
+        let interval = (keep / 10).min(max_interval);
         if let Some(last) = &self.last_retention
             && (!last.thread.is_finished() || last.began_at.elapsed() <= interval)
         {
@@ -144,10 +176,14 @@ impl Service<'_> {
         }
         let archive = Arc::clone(&self.archive);
         let began_at = Instant::now();
+        // One clock that is ahead must delete nothing.
+        let Some(source_now) = self.source.now() else { return };
+        let keep_from = source_now.unix.min(now().unix) + -(keep.as_millis() as i64);
+        let policy = retention::Policy { keep_from, keeps_breaks: !self.options.source_is_cache };
+        let failure = Arc::clone(&self.retention_failure);
         let thread = spawn(move || {
-            if let Err(error) = retention::apply(&archive, keep, running_journal) {
-                log(format_args!("Old journals are not deleted: {error:#}"));
-            }
+            let applied = retention::apply(&archive, policy, running_journal);
+            *failure.lock() = applied.err().map(|error| format!("{error:#}"));
         });
         self.last_retention = Some(RetentionRun { began_at, thread });
     }
@@ -157,11 +193,12 @@ pub(super) fn take(options: &Source, folder: Option<PathBuf>) -> Result<()> {
     let address_file = None;
     let (archive, source) = options.open(TAKE_SUFFIX, address_file)?;
     source.await_primaries()?;
-    Owner::default().claim(&archive, &source)?;
+    Owner::new(&archive, &source, rand::random()).visit()?;
+    let identity = newest_identity(&archive)?;
     let parent = folder.unwrap_or_else(std::env::temp_dir);
     let folder = parent.join(format!("quorate-take-{:016x}", rand::random::<u64>()));
     create_folder(&folder)?;
-    let upload = Upload::start(&source, &folder, new_journal_id(now().unix), TAKE_SPOOL_BYTES);
+    let upload = Upload::start(&source, &folder, new_journal_id(source.time()), TAKE_SPOOL_BYTES, identity);
     let taken = upload.and_then(|upload| await_instant(upload, &archive, &source));
     let removed = std::fs::remove_dir_all(&folder);
     let forgotten = source.forget(&source.name);
@@ -177,7 +214,7 @@ fn await_instant(mut upload: Upload, archive: &Archive, source: &Deployment) -> 
     loop {
         upload.step(archive, GRACE)?;
         let problem = None;
-        source.report_health(now().unix, problem);
+        source.report_health(source.time(), problem);
         let status = upload.recording.status();
         if let Some(time) = upload.newest_instant {
             return Ok(time);

@@ -6,16 +6,19 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use quorate_archive::Archive;
-use quorate_journal::{Kind, Registration};
+use quorate_journal::{Checkpoint, Identity, Kind, OnBreak, Registration};
 use quorate_stdx::UnixMs;
 use quorate_stdx::codec::Wire as _;
 
-use super::listing::{EXPIRED_OBJECT, HEAD_OBJECT, Journal, Part, path};
+use super::breaks::Break;
+use super::listing::{EXPIRED_OBJECT, HEAD_OBJECT, IDENTITY_OBJECT, Journal, Part, path};
 use crate::deployment::Deployment;
 use crate::frame::{Frame, MAGIC};
+use crate::process::log;
 use crate::recording::{Options, Recording};
 use crate::spool::Spool;
 use crate::timing::{HEARTBEAT, LastingError, REPLAY_WINDOW, SILENCE_LIMIT};
+use crate::units::shown_time;
 
 /// Bytes at which an object is uploaded before its time.
 const OBJECT_BYTES: u64 = 16 << 20;
@@ -33,24 +36,52 @@ pub(super) struct Upload {
     /// The newest instant in the archive.
     pub(super) newest_instant: Option<UnixMs>,
     uploaded_at: Instant,
+    uploaded_identity: Identity,
+    pub(super) started_at: Instant,
     /// When the archive was last seen to have all uploads.
     listed_at: Option<Instant>,
 }
 
 impl Upload {
-    pub(super) fn start(source: &Arc<Deployment>, folder: &Path, journal: u64, max_bytes: u64) -> Result<Upload> {
+    /// `identity` counts only for a journal without batches.
+    pub(super) fn start(
+        source: &Arc<Deployment>,
+        folder: &Path,
+        journal: u64,
+        max_bytes: u64,
+        identity: Identity,
+    ) -> Result<Upload> {
         let spool = Spool::open(folder, journal, max_bytes)?;
         let registration = Registration { kind: "backup".to_owned(), term: 0 };
-        let recording =
-            Recording::start(source, &spool, Options { registration, skips_copy: false, pauses_when_full: true });
+        let options = Options {
+            on_break: OnBreak::Mark,
+            identity,
+            is_target: Box::new(|_| false),
+            registration,
+            skips_copy: false,
+            pauses_when_full: true,
+        };
+        let recording = Recording::start(source, &spool, options);
         Ok(Upload {
             recording,
             spool,
             last_uploaded: 0,
+            uploaded_identity: Identity::default(),
+            started_at: Instant::now(),
             newest_instant: None,
             uploaded_at: Instant::now(),
             listed_at: None,
         })
+    }
+
+    /// The history of the source at the end of the spool.
+    pub(super) fn identity(&self) -> Identity {
+        Checkpoint::decode(&self.spool.index().checkpoint).unwrap_or_default().identity
+    }
+
+    /// A small spool must not fill up before its upload, nor wait long for room during it.
+    fn object_bytes(&self) -> u64 {
+        OBJECT_BYTES.min(self.spool.max_bytes / 4)
     }
 
     /// Uploads if that is due. The error is [`LastingError`] if the spool doesn't continue the archive's journal.
@@ -59,9 +90,7 @@ impl Upload {
         let has_first_instant = self.newest_instant.is_none() && index.last_whole.is_some();
         // After a flush, an operator will want to restore at once.
         let has_new_flush = index.last_flush > self.last_uploaded && self.uploaded_at.elapsed() > HEARTBEAT;
-        // A small spool must not fill up before its upload.
-        let due_bytes = OBJECT_BYTES.min(self.spool.max_bytes / 4);
-        let fills_object = index.removable_bytes() >= due_bytes;
+        let fills_object = index.removable_bytes() >= self.object_bytes();
         let is_due = has_first_instant || has_new_flush || fills_object || self.uploaded_at.elapsed() >= interval;
         drop(index);
         if is_due || self.listed_at.is_none() { self.upload_all(archive) } else { Ok(()) }
@@ -75,8 +104,13 @@ impl Upload {
         };
         let started_at = Instant::now();
         let last = self.spool.index().last_number();
+        let identity = self.identity();
         while self.last_uploaded < last {
             self.upload_object(archive, last)?;
+        }
+        if identity != self.uploaded_identity && self.newest_instant.is_some() {
+            archive.put(&path(self.spool.journal, IDENTITY_OBJECT), &identity.encode())?;
+            self.uploaded_identity = identity;
         }
         self.uploaded_at = started_at;
         self.listed_at = Some(listed_at);
@@ -108,16 +142,38 @@ impl Upload {
         Ok(Instant::now())
     }
 
+    /// It comes before the batches of the new history, so that no restore and no retention sees those without it.
+    fn note_break(&self, archive: &Archive, at: UnixMs) -> Result<()> {
+        let last_before = match self.newest_instant {
+            Some(own) => Some(own),
+            None => {
+                let parts = Journal::all(archive)?.into_iter().flat_map(|journal| journal.parts);
+                parts.filter_map(|part| part.whole_period).map(|period| period.to).filter(|to| *to < at).max()
+            }
+        };
+        let Some(last_before) = last_before else { return Ok(()) };
+        archive.put(&Break { last_before, at }.object_name(), b"")?;
+        let time = shown_time(last_before);
+        log(format_args!("Break: the source doesn't continue the recorded history, whose last instant is {time}"));
+        Ok(())
+    }
+
     fn upload_object(&mut self, archive: &Archive, last: u64) -> Result<()> {
         let mut object = MAGIC.to_vec();
         let mut frames = Vec::new();
         let mut last_whole_at = None;
         'filling: loop {
             let after = self.last_uploaded + frames.len() as u64;
-            if after >= last || object.len() as u64 >= OBJECT_BYTES {
+            if after >= last || object.len() as u64 >= self.object_bytes() {
                 break;
             }
             for frame in self.spool.read(after, last, OBJECT_BYTES as usize / 4)? {
+                if frame.header.kind == Kind::Loss {
+                    if !frames.is_empty() {
+                        break 'filling;
+                    }
+                    self.note_break(archive, frame.header.time)?;
+                }
                 if frame.header.kind == Kind::Whole {
                     if last_whole_at.is_some_and(|before| is_gap(before, frame.header.time)) {
                         break 'filling;

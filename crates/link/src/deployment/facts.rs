@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use quorate_client::Reply;
-use quorate_journal::Registration;
-use quorate_stdx::{Offset, ReplId, Slots};
+use quorate_journal::{Mark, Registration, SourceClock};
+use quorate_stdx::{Lineage, Offset, ReplId, Slots, UnixMs};
 use quorate_topology::{Address, Cluster, Info, Journal, Watched, part};
 
 use crate::connection::{Access, Connection};
-use crate::timing::SILENCE_LIMIT;
+use crate::timing::{SILENCE_LIMIT, now};
 
 pub(crate) struct Facts {
     pub(crate) asked_at: Instant,
@@ -17,6 +17,8 @@ pub(crate) struct Facts {
     pub(crate) address: Address,
     pub(crate) info: Info,
     pub(crate) run_id: String,
+    pub(crate) branches: Vec<Mark>,
+    pub(super) clock: SourceClock,
     /// False for Redis, Valkey and our earlier releases.
     pub(crate) has_journal_command: bool,
     pub(crate) is_primary: bool,
@@ -50,11 +52,34 @@ impl Facts {
         Offset(self.info.number("second_repl_offset").saturating_sub(1))
     }
 
+    /// Its ID in a cluster.
+    pub(crate) fn node_id(&self) -> Option<&String> {
+        Some(&self.cluster.as_ref()?.myself()?.id)
+    }
+
+    /// Only Redis and Valkey say so.
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        !self.has_journal_command && self.info.get("shutdown_in_milliseconds").is_some()
+    }
+
+    /// Set if it takes a recorder for one of the replicas that its writes need.
+    pub(crate) fn min_replicas_warning(&self) -> Option<String> {
+        let counts_us = !self.has_journal_command && self.info.get("min_slaves_good_slaves").is_some();
+        let remedy = "Raise that by 1 while this process runs";
+        counts_us
+            .then(|| format!("{} counts this process as a replica for min-replicas-to-write. {remedy}", self.address))
+    }
+
     /// Whether the backup or link with this name has just reported to it.
     pub(crate) fn has_recent_report_of(&self, name: &str) -> bool {
         let journals = Journal::list(&self.info);
         journals.iter().any(|journal| journal.name == name && journal.lag.is_some() && journal.silence < SILENCE_LIMIT)
     }
+}
+
+/// The ends of the branches in a server's past, the oldest first.
+pub(crate) fn branches_in(info: &Info) -> Vec<Mark> {
+    Mark::ends_of(&Lineage::of_info(info.fields()).unwrap_or_default())
 }
 
 pub(crate) fn read_cluster(connection: &mut Connection) -> Result<Cluster> {
@@ -109,11 +134,21 @@ impl Observer {
         Ok(Observer { connection, has_journal_command: help.is_some() })
     }
 
-    /// Also delivers the lag and the problem of `name`.
-    pub(super) fn look(&mut self, access: &Access, name: &str, report: Option<Report>) -> Result<Facts> {
+    /// Also delivers the lag and the problem of `name`. `clock` is the best guess so far.
+    pub(super) fn look(
+        &mut self,
+        access: &Access,
+        name: &str,
+        report: Option<Report>,
+        mut clock: SourceClock,
+    ) -> Result<Facts> {
         let connection = &mut self.connection;
         let asked_at = Instant::now();
+        let sent_at = now().mono;
         let info = Info::read(&connection.call(&["INFO"])?);
+        if let Some(micros) = info.parsed::<i64>("server_time_usec") {
+            clock = clock.corrected(sent_at, UnixMs(micros / 1000), now().mono);
+        }
         let registration = registration_in(&info, name);
         if registration.is_some()
             && let Some(Report { lag, problem }) = report
@@ -144,6 +179,8 @@ impl Observer {
         let plain_port = info.get(PortFields::of(access).plain_port);
         Ok(Facts {
             asked_at,
+            branches: branches_in(&info),
+            clock,
             address: connection.address.clone(),
             run_id: info.get("run_id").map_or_else(|| connection.address.to_string(), str::to_owned),
             has_journal_command: self.has_journal_command,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use quorate_stdx::Slots;
+use quorate_stdx::{ReplId, Slots};
 use quorate_topology::Address;
 
 use super::Facts;
@@ -12,6 +12,8 @@ use crate::timing::{PATIENCE, SILENCE_LIMIT};
 
 /// Most addresses that get a thread.
 const MAX_ADDRESSES: usize = 2000;
+/// Most replication IDs by which the servers of a deployment are recognized.
+const MAX_HISTORIES: usize = 16;
 
 struct Node {
     /// Its last answer, even if it has failed since.
@@ -38,6 +40,11 @@ pub(super) struct Picture {
     member_ids: BTreeSet<String>,
     /// Outside of a cluster: the process that was last taken for the primary.
     chosen_run_id: Option<String>,
+    chosen_address: Option<Address>,
+    /// The replication IDs of the chosen primaries, the oldest first.
+    histories: Vec<ReplId>,
+    /// Primaries that don't continue a journal. They count only while no other server claims their slots.
+    doubted_run_ids: BTreeSet<String>,
 }
 
 fn address_line<'a>(addresses: impl IntoIterator<Item = &'a Address>) -> String {
@@ -55,17 +62,50 @@ fn primaries_of_cluster(claimants: &[Arc<Facts>]) -> Vec<Arc<Facts>> {
 impl Picture {
     /// `remembered` is an earlier [`Picture::to_text`]. It counts only for the same seeds.
     pub(super) fn new(seeds: &[Address], remembered: &str) -> Picture {
-        let others = match remembered.split_once('\n') {
-            Some((old_seeds, others)) if old_seeds == address_line(seeds) => others,
-            _ => "",
-        };
-        let addresses = others.split_whitespace().filter_map(Address::parse).take(MAX_ADDRESSES).chain(seeds.to_vec());
-        let nodes = addresses.map(|address| (address, Node::new())).collect();
-        Picture { seeds: seeds.to_vec(), nodes, member_ids: BTreeSet::new(), chosen_run_id: None }
+        let mut lines = Vec::from_iter(remembered.lines());
+        if lines.first() != Some(&address_line(seeds).as_str()) {
+            lines.clear();
+        }
+        let words = |line: usize| lines.get(line).copied().unwrap_or_default().split_whitespace().take(MAX_ADDRESSES);
+        let addresses = words(1).filter_map(Address::parse).chain(seeds.to_vec());
+        Picture {
+            seeds: seeds.to_vec(),
+            nodes: addresses.map(|address| (address, Node::new())).collect(),
+            member_ids: words(2).map(str::to_owned).collect(),
+            chosen_run_id: None,
+            chosen_address: words(3).find_map(Address::parse),
+            histories: words(4).filter_map(|id| ReplId::parse(id.as_bytes())).collect(),
+            doubted_run_ids: BTreeSet::new(),
+        }
+    }
+
+    /// Whether a file may be an earlier [`Picture::to_text`].
+    pub(super) fn is_text(text: &str) -> bool {
+        let is_ours = |word: &str| Address::parse(word).is_some() || ReplId::parse(word.as_bytes()).is_some();
+        text.split_whitespace().all(is_ours)
     }
 
     pub(super) fn to_text(&self) -> String {
-        format!("{}\n{}\n", address_line(&self.seeds), address_line(self.nodes.keys()))
+        let lines = [
+            address_line(&self.seeds),
+            address_line(self.nodes.keys()),
+            Vec::from_iter(self.member_ids.iter().map(String::as_str)).join(" "),
+            address_line(&self.chosen_address),
+            Vec::from_iter(self.histories.iter().map(ReplId::as_str)).join(" "),
+        ];
+        lines.join("\n") + "\n"
+    }
+
+    pub(super) fn knows_cluster(&self) -> bool {
+        !self.member_ids.is_empty()
+    }
+
+    pub(super) fn set_doubted(&mut self, run_id: &str, is_doubted: bool) {
+        if is_doubted {
+            self.doubted_run_ids.insert(run_id.to_owned());
+        } else {
+            self.doubted_run_ids.remove(run_id);
+        }
     }
 
     pub(super) fn addresses(&self) -> Vec<Address> {
@@ -75,7 +115,7 @@ impl Picture {
     /// Takes an answer. Returns the addresses that are new.
     pub(super) fn note_answer(&mut self, address: &Address, answer: Result<Facts, String>) -> Vec<Address> {
         let answer = match answer {
-            Ok(facts) if self.seeds.contains(address) || self.is_member(&facts) => Ok(Arc::new(facts)),
+            Ok(facts) if self.is_member(address, &facts) => Ok(Arc::new(facts)),
             Ok(_) => Err(format!("{address} belongs to another deployment")),
             Err(failure) => Err(failure),
         };
@@ -83,8 +123,15 @@ impl Picture {
         node.failure = answer.as_ref().err().cloned();
         let Ok(facts) = answer else { return Vec::new() };
         node.facts = Some(Arc::clone(&facts));
+        if !facts.is_primary {
+            self.doubted_run_ids.remove(&facts.run_id);
+        }
+        if facts.cluster.is_none() {
+            self.member_ids.clear();
+        }
         if let Some(cluster) = &facts.cluster {
-            self.member_ids.extend(cluster.members.iter().map(|member| member.id.clone()));
+            let members = cluster.members.iter().filter(|member| !member.has("handshake"));
+            self.member_ids.extend(members.map(|member| member.id.clone()));
         }
         let mut new_addresses = Vec::new();
         for other in facts.known_addresses.iter().filter(|other| *other != address) {
@@ -99,12 +146,44 @@ impl Picture {
         new_addresses
     }
 
-    fn is_member(&self, facts: &Facts) -> bool {
-        match facts.cluster.as_ref().and_then(|cluster| cluster.myself()) {
-            Some(_) if self.member_ids.is_empty() => facts.registration.is_some() || !facts.has_journal_command,
-            Some(myself) => self.member_ids.contains(&myself.id),
-            None => self.member_ids.is_empty(),
+    /// Another deployment may get any address that was ours.
+    fn is_member(&self, address: &Address, facts: &Facts) -> bool {
+        let is_seed = self.seeds.contains(address);
+        if !self.member_ids.is_empty() {
+            let is_known = facts.node_id().is_some_and(|id| self.member_ids.contains(id));
+            return is_known || (is_seed && self.is_cluster_gone(address));
         }
+        if facts.cluster.is_some() {
+            let has_known_other = !self.histories.is_empty();
+            return is_seed || (!has_known_other && (facts.registration.is_some() || !facts.has_journal_command));
+        }
+        let have_seeds_failed = self.seeds.iter().all(|seed| self.nodes[seed].failure.is_some());
+        self.is_recognized(address, facts)
+            || self.is_vouched_for(address, facts)
+            || (self.histories.is_empty() && have_seeds_failed)
+    }
+
+    /// Whether all addresses but this one were tried, and none has a primary with slots.
+    fn is_cluster_gone(&self, address: &Address) -> bool {
+        let may_serve =
+            |node: &Node| node.failure.is_none() && node.facts.as_ref().is_none_or(|facts| !facts.slots.is_empty());
+        !self.nodes.iter().any(|(other, node)| other != address && may_serve(node))
+    }
+
+    /// Outside of a cluster: whether a server needs no other one to vouch for it.
+    fn is_recognized(&self, address: &Address, facts: &Facts) -> bool {
+        let is_expected = self.seeds.contains(address) || self.chosen_address.as_ref() == Some(address);
+        is_expected || facts.watched.is_some() || facts.branches.iter().any(|end| self.histories.contains(&end.history))
+    }
+
+    /// Whether a recognized server has its history, or names it in its present role.
+    fn is_vouched_for(&self, address: &Address, facts: &Facts) -> bool {
+        self.nodes.iter().any(|(at, node)| {
+            let Some(other) = node.current_facts().filter(|other| self.is_recognized(at, other)) else { return false };
+            let primary = other.watched.as_ref().map(|watched| watched.primary.clone()).or(other.info.primary());
+            let is_its_replica = !facts.info.is_primary() && other.known_addresses.contains(address);
+            primary.as_ref() == Some(address) || is_its_replica || other.history() == facts.history()
+        })
     }
 
     /// Forgets an address that a working deployment has not named for a while. Returns whether it stays.
@@ -132,6 +211,9 @@ impl Picture {
     pub(super) fn primaries(&mut self) -> Vec<Arc<Facts>> {
         let mut claimants = self.servers();
         claimants.retain(|facts| facts.is_primary);
+        let is_trusted = |facts: &Facts| !self.doubted_run_ids.contains(&facts.run_id);
+        let trusted_slots: Slots = claimants.iter().filter(|facts| is_trusted(facts)).map(|facts| &facts.slots).sum();
+        claimants.retain(|facts| is_trusted(facts) || facts.slots.intersection(&trusted_slots).is_empty());
         if !self.member_ids.is_empty() {
             return primaries_of_cluster(&claimants);
         }
@@ -154,6 +236,13 @@ impl Picture {
             (has_replicas, is_chosen, offset)
         })?;
         self.chosen_run_id = Some(best.run_id.clone());
+        self.chosen_address = Some(best.address.clone());
+        if !self.histories.contains(&best.history()) {
+            self.histories.push(best.history());
+        }
+        if self.histories.len() > MAX_HISTORIES {
+            self.histories.remove(0);
+        }
         Some(best)
     }
 

@@ -5,6 +5,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use aws_lc_rs::hmac;
@@ -13,7 +14,7 @@ use quorate_tls::{Connection, Contexts, Outgoing};
 use quorate_topology::Address;
 
 use super::message::{Message, Order};
-use crate::connection::{dial, secret};
+use crate::connection::{dial, secret, secret_in};
 use crate::timing::{DAY, GRACE, PATIENCE, SILENCE_LIMIT};
 
 /// The number is the version of the messages.
@@ -22,9 +23,11 @@ const GREETING: &[u8] = b"QUORATE-LINK 1\r\n";
 const TAG_BYTES: usize = 32;
 const MAX_MESSAGE_BYTES: u32 = u32::MAX;
 const SECRET_VARIABLE: &str = "QUORATE_LINK_SECRET";
+const MIN_SECRET_BYTES: usize = 16;
 
 pub(super) struct Security {
     secret: hmac::Key,
+    pub(super) is_secret_short: bool,
     pub(super) outgoing: Option<Outgoing>,
     incoming: Option<Contexts>,
 }
@@ -59,12 +62,23 @@ pub(super) struct Channel {
 }
 
 impl Security {
-    pub(super) fn new(outgoing: Option<Outgoing>, incoming: Option<Contexts>) -> Result<Security> {
-        let secret = secret(SECRET_VARIABLE).filter(|secret| !secret.trim().is_empty());
+    pub(super) fn new(
+        secret_file: Option<&Path>,
+        outgoing: Option<Outgoing>,
+        incoming: Option<Contexts>,
+    ) -> Result<Security> {
+        let secret = secret_file.map(secret_in).transpose()?.or_else(|| secret(SECRET_VARIABLE));
+        let secret = secret.filter(|secret| !secret.trim().is_empty());
         let secret = secret.with_context(|| {
             format!("set {SECRET_VARIABLE} to a long random text, the same for both links and all commands")
         })?;
-        Ok(Security { secret: hmac::Key::new(hmac::HMAC_SHA256, secret.trim().as_bytes()), outgoing, incoming })
+        let is_secret_short = secret.trim().len() < MIN_SECRET_BYTES;
+        Ok(Security {
+            is_secret_short,
+            secret: hmac::Key::new(hmac::HMAC_SHA256, secret.trim().as_bytes()),
+            outgoing,
+            incoming,
+        })
     }
 
     pub(super) fn dial(&self, address: &Address) -> Result<Channel> {
@@ -124,7 +138,8 @@ impl Channel {
 
     /// Sends an order, and waits for its result.
     pub(super) fn order(&mut self, order: Order) -> Result<Vec<u8>> {
-        self.connection.set_timeout(if matches!(order, Order::Status) { GRACE } else { DAY })?;
+        let is_quick = matches!(order, Order::Status | Order::Readiness | Order::Outline | Order::AcceptBreaks);
+        self.connection.set_timeout(if is_quick { GRACE } else { DAY })?;
         self.send(&Message::Order { order })?;
         match self.receive().context("the link has not answered; quorate link status shows what it has done")? {
             Message::Reply { is_done: true, bytes } => Ok(bytes),

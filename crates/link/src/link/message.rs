@@ -75,6 +75,20 @@ pub(super) enum Order {
     End {
         open: bool,
     },
+    /// Lets the site of this link take the writes.
+    SwitchHere {
+        is_forced: bool,
+    },
+    /// From the standby of `term`, which has got that order.
+    Yield {
+        term: u64,
+        is_forced: bool,
+    },
+    /// From a standby whose operator has given up its data.
+    AcceptBreaks,
+    Readiness,
+    /// The other link's part of that check.
+    Outline,
     /// The others are the questions of `verify` to the source. This one asks for the number of a batch with all writes up to now.
     Cut,
     Catalog,
@@ -106,6 +120,11 @@ wire!(enum Order {
     8 => Catalog {},
     9 => Scan {},
     10 => Digests { keys, horizon },
+    11 => SwitchHere { is_forced },
+    12 => Yield { term, is_forced },
+    13 => AcceptBreaks {},
+    14 => Readiness {},
+    15 => Outline {},
 });
 
 /// The reply to [`Order::Status`].

@@ -69,7 +69,8 @@ fn send(link: &Link, mut channel: Channel) -> Result<()> {
         let mut frames = Vec::new();
         if let Some(standby) = standby {
             let after = send_after(&spool, &standby, last_sent);
-            if let Some(recording) = recording {
+            let may_replace = link.options.source_is_cache || !standby.is_ahead_of(&spool);
+            if may_replace && let Some(recording) = recording {
                 request_base_if_needed(&recording, &spool, &standby, after);
             }
             if let Some(after) = after {
@@ -107,6 +108,33 @@ fn own_standing(link: &Link, state: &State, last_synced: BatchId) -> Standing {
         progress: state.progress,
         problem,
         servers: Servers { addresses, link_name: link.local.name.clone() },
+    }
+}
+
+impl Standing {
+    /// Whether this standby has batches that the source's spool has never had. A new base could then set it back.
+    pub(super) fn is_ahead_of(&self, spool: &Spool) -> bool {
+        let index = spool.index();
+        let BatchId { number, checksum } = self.last_stored;
+        let has_other_batch =
+            index.get(number).is_some_and(|own| own.checksum != checksum) && index.last_base <= number;
+        has_other_batch || self.highest_batch() > index.last_number()
+    }
+
+    fn highest_batch(&self) -> u64 {
+        self.last_stored.number.max(self.progress.wants_base_after.unwrap_or(0))
+    }
+}
+
+/// Lets the recording at this link go on, although the standby loses data by that.
+pub(super) fn accept_breaks(link: &Link) {
+    let state = link.state();
+    let Some(recording) = state.recording.clone() else { return };
+    let ahead_until = state.connected_standby().filter(|it| it.is_ahead_of(&state.spool)).map(Standing::highest_batch);
+    drop(state);
+    recording.accept_breaks();
+    if let Some(after) = ahead_until {
+        recording.request_base(after);
     }
 }
 
@@ -164,6 +192,13 @@ fn keep_receiving(link: &Link, channel: &mut Channel) -> Result<()> {
 
 /// An error ends the connection, and the source goes on from the batch that we name next.
 fn store_batches(link: &Link, mut frames: Vec<Frame>) -> Result<()> {
+    // The source waits while this thread reads nothing.
+    let has_room = link.await_until(HEARTBEAT * 2, |state| !state.spool.is_full());
+    if !has_room {
+        let why = "the journal of the standby has reached --max-journal, so it takes no more writes";
+        link.state().problems.spool = Some(why.to_owned());
+        bail!(why);
+    }
     // The lock keeps the role, and keeps a second connection out.
     let mut state = link.state();
     let journal = state.spool.journal;

@@ -3,6 +3,7 @@
 //! Each step looks at the servers, and does what is missing. So a step can fail at any point, and a restart needs no code of its own.
 
 mod changes;
+mod late_writes;
 mod standby;
 
 use std::sync::Arc;
@@ -11,14 +12,18 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use crossbeam_channel::{Receiver, Sender};
-use quorate_journal::{Origin, Position, Registration, Role, Site};
+use quorate_journal::{Identity, OnBreak, Origin, Position, Registration, Role, Site};
+use quorate_topology::Journal;
 
+use self::late_writes::LateWrites;
 use self::standby::Standby;
+pub(super) use self::standby::require_no_rival;
 use super::message::{Order, Progress};
-use super::state::{Link, Saved};
+use super::state::{Link, STATE_FILE, Saved};
 use super::{fence, set_aside};
+use crate::deployment::Facts;
 use crate::player::Player;
-use crate::process::{log, spawn};
+use crate::process::{create_folder, log, spawn};
 use crate::recording::{Options, Recording};
 use crate::spool::Spool;
 use crate::timing::{CLOSING_LIMIT, GRACE, HEARTBEAT, LastingError, RETRY_PAUSE, SILENCE_LIMIT, pause, retry};
@@ -39,12 +44,10 @@ pub(super) struct Worker {
     late_writes: LateWrites,
 }
 
-/// The writes that the old servers have taken after a migration.
-#[derive(Default)]
-struct LateWrites {
-    /// The last batch that was searched for them.
-    last_searched: u64,
-    count: u64,
+/// Whether the link with this name has reported to the server, and ours is unknown there.
+fn is_of_other_link(server: &Facts, name: &str) -> bool {
+    server.registration.is_none()
+        && Journal::list(&server.info).iter().any(|link| link.name == name && link.lag.is_some())
 }
 
 impl Worker {
@@ -61,11 +64,12 @@ impl Worker {
         }
     }
 
-    pub(super) fn run(mut self, requests: &Receiver<Request>) {
+    pub(super) fn run(mut self, requests: &Receiver<Request>) -> Result<()> {
         let mut failing_since = None;
         while !self.saved.is_ended {
             let spool = self.spool();
             let version = spool.version();
+            self.require_folder(&spool)?;
             if let Ok(Request { order, reply }) = requests.try_recv() {
                 let result = self.obey(&order);
                 // The operator may have stopped waiting.
@@ -89,6 +93,27 @@ impl Worker {
         }
         // The process ends with this thread, and the operator still needs the reply.
         pause(HEARTBEAT / 5);
+        Ok(())
+    }
+
+    /// Only a new start repairs a deleted `--dir`. It must find the role there, which may differ from the first one.
+    fn require_folder(&self, spool: &Spool) -> Result<()> {
+        let folder = &self.link.options.dir;
+        if !folder.join(STATE_FILE).exists() {
+            create_folder(folder)?;
+            self.saved.store(folder)?;
+        }
+        spool.require_folder()
+    }
+
+    /// An address of this site may have been moved to the other one, whose servers this link must neither open nor fill.
+    fn require_own_servers(&self) -> Result<()> {
+        for primary in self.link.local.primaries() {
+            let remedy = "Give this link addresses that stay with its site";
+            let is_own = !is_of_other_link(&primary, &self.saved.other_servers.link_name);
+            ensure!(is_own, LastingError(format!("{} is now a server of the other site. {remedy}", primary.address)));
+        }
+        Ok(())
     }
 
     /// Without a failure of the role's work, a refused catalog is the problem.
@@ -173,6 +198,10 @@ impl Worker {
                 self.save(|saved| saved.other_servers = peer.servers)?;
             }
         }
+        self.require_own_servers()?;
+        if self.saved.site.role == Role::Standby {
+            self.require_sole_writer()?;
+        }
         let worked = match self.saved.site.role {
             Role::Source if self.saved.is_migration => self.watch_old_source(),
             Role::Source | Role::Closed { .. } => self.work_as_source(),
@@ -239,21 +268,40 @@ impl Worker {
         let is_due = site.must_fence_peer(link.state().peer.as_ref().map(|peer| &peer.site));
         let is_idle = self.fence_thread.as_ref().is_none_or(JoinHandle::is_finished);
         if is_due && is_idle && link.require_network().is_ok() {
-            self.fence_thread = Some(spawn(move || fence::close_all(&link.local.access, &other_servers, site.term)));
+            self.fence_thread = Some(spawn(move || {
+                let closed = fence::close_all(&link.local.access, &other_servers, site.term);
+                link.state().problems.fence = closed.err().map(|error| format!("{error:#}"));
+            }));
         }
     }
 
     /// Starts the recording, unless it runs already.
     fn ensure_recording(&mut self) -> Arc<Recording> {
         let mut state = self.link.state();
-        let site = self.saved.site;
-        let skips_copy = site.role == Role::Opening && site.origin == Origin::Switch;
-        let pauses_when_full = !matches!(site.role, Role::Fencing { .. });
-        let registration = Registration { kind: "link".to_owned(), term: site.term };
-        let options = Options { registration, skips_copy, pauses_when_full };
         let spool = Arc::clone(&state.spool);
-        let start = || Arc::new(Recording::start(self.link.source(), &spool, options));
+        let start = || Arc::new(Recording::start(self.link.source(), &spool, self.recording_options()));
         Arc::clone(state.recording.get_or_insert_with(start))
+    }
+
+    fn recording_options(&self) -> Options {
+        let site = self.saved.site;
+        // Such a journal is only set aside.
+        let is_fencing = matches!(site.role, Role::Fencing { .. });
+        let is_migration = self.saved.is_migration;
+        let local = Arc::clone(&self.link.local);
+        let other_name = self.saved.other_servers.link_name.clone();
+        let is_target = move |server: &Facts| {
+            let is_local = || local.servers().iter().any(|own| own.run_id == server.run_id);
+            if is_migration { is_local() } else { is_of_other_link(server, &other_name) }
+        };
+        Options {
+            on_break: if is_fencing || self.link.options.source_is_cache { OnBreak::Follow } else { OnBreak::Wait },
+            identity: Identity::default(),
+            is_target: Box::new(is_target),
+            registration: Registration { kind: "link".to_owned(), term: site.term },
+            skips_copy: site.role == Role::Opening && site.origin == Origin::Switch,
+            pauses_when_full: !is_fencing,
+        }
     }
 
     /// A journal begins only when there is a standby for it.
@@ -301,6 +349,9 @@ impl Worker {
         let site = self.saved.site;
         // With this position in the replicas, a failover loses none of the played batches, and `release_own_slots` repairs the rest.
         self.player.refresh_positions()?;
+        let has_lost_data = site.origin == Origin::Switch && self.player.positions()?.contains(&Some(Position::VOID));
+        let why = "a server has lost its data during the switch. Run quorate link promote at the other site";
+        ensure!(!has_lost_data, LastingError(why.to_owned()));
         self.link.local.register(&site.registration())?;
         let start = Position { journal: site.journal_id(site.term), batch: 0 };
         self.player.move_closed_slots(start)?;
@@ -323,7 +374,7 @@ impl Worker {
         self.player.refresh_positions()?;
         self.player.shift_positions(|_| Some(Position::VOID))?;
         let last = self.ensure_recording().await_cut(GRACE)?;
-        set_aside::write(&self.spool(), after, last, &self.link.options.dir)?;
+        set_aside::write(&self.spool(), after, last, &self.link.options.dir, set_aside::Deletions::OfClients)?;
         self.take_role(Role::Fenced)
     }
 
@@ -334,23 +385,5 @@ impl Worker {
              them the standby",
             std::path::absolute(&folder).unwrap_or(folder).display()
         )
-    }
-
-    /// The source of a migration can't be fenced.
-    fn watch_old_source(&mut self) -> Result<()> {
-        let Origin::Promotion { batch, .. } = self.saved.site.origin else { return Ok(()) };
-        let spool = self.spool();
-        self.ensure_recording();
-        let late = &mut self.late_writes;
-        // The batches up to the promotion have no late writes.
-        let search_after = late.last_searched.max(batch);
-        for frame in spool.read_to_newest(search_after, Spool::NO_BYTE_LIMIT)? {
-            late.count += set_aside::count_writes(&frame)?;
-            late.last_searched = frame.position.batch;
-        }
-
-        let remedy = "Stop their clients; quorate link end sets these writes aside";
-        ensure!(late.count == 0, LastingError(format!("the old servers have taken writes since the switch. {remedy}")));
-        Ok(())
     }
 }

@@ -15,15 +15,15 @@ use quorate_tls::{Contexts, Encryption};
 
 use super::channel::{Channel, Security};
 use super::message::{Message, Progress, Servers};
-use super::roles::{Request, Worker};
+use super::roles::{Request, Worker, require_no_rival};
 use super::state::{Link, Problems, Saved, State};
-use super::{Serve, orders, peer};
-use crate::connection::{AccessOptions, with_certificate_warning};
+use super::{Serve, orders, peer, readiness};
+use crate::connection::{AccessOptions, secret_in, with_certificate_warning};
 use crate::deployment::Deployment;
 use crate::player::Player;
 use crate::process::{ProblemLog, lock_folder, log, spawn, stop_flag};
 use crate::spool::Spool;
-use crate::timing::{GRACE, HEARTBEAT, now, pause, retry};
+use crate::timing::{GRACE, HEARTBEAT, pause, retry};
 
 /// Most connections that have not proven the secret yet.
 const MAX_STRANGERS: usize = 256;
@@ -45,8 +45,11 @@ pub(super) fn run(options: Serve) -> Result<()> {
     );
     let listener = TcpListener::bind((&*listen.host, listen.port))
         .with_context(|| format!("can't listen at {listen}; see --listen"))?;
-    let local =
-        Deployment::watch(&options.servers, options.access.access()?, &saved.link_name, Some(&folder.join("servers")));
+    let mut access = options.access.access()?;
+    if let Some(file) = &options.password_file {
+        access.password = Some(secret_in(file)?);
+    }
+    let local = Deployment::watch(&options.servers, access, &saved.link_name, Some(&folder.join("servers")));
     let foreign = watch_foreign(&options, &saved.link_name)?;
     // A first start shows mistakes at once. A later one must outlast an outage.
     if loaded.is_none() {
@@ -70,16 +73,19 @@ pub(super) fn run(options: Serve) -> Result<()> {
     let listening = Arc::clone(&link);
     let sending = Arc::clone(&link);
     let worker = Worker::new(Arc::clone(&link), saved);
-    let worker = spawn(move || worker.run(&receiver));
+    let (end, outcome) = crossbeam_channel::bounded(1);
+    let worker = spawn(move || _ = end.send(worker.run(&receiver)));
     spawn(move || accept(&listening, &listener, &requests));
     spawn(move || peer::keep_sending(&sending));
+    let checking = Arc::clone(&link);
+    spawn(move || readiness::keep_checking(&checking));
     keep_reporting(&link, &stop, &worker);
-    Ok(())
+    outcome.try_recv().unwrap_or(Ok(()))
 }
 
 /// Tells the servers and the log how far the standby is, until a signal comes or the role's thread ends.
 fn keep_reporting(link: &Link, stop: &AtomicBool, worker: &JoinHandle<()>) {
-    let mut safe_until = now().unix;
+    let mut safe_until = link.source().time();
     let mut problem_log = ProblemLog::default();
     // All state is on disk before it counts, so the threads need no orderly end.
     while !stop.load(Ordering::Relaxed) && !worker.is_finished() {
@@ -88,7 +94,7 @@ fn keep_reporting(link: &Link, stop: &AtomicBool, worker: &JoinHandle<()>) {
         if let Some(time) = report.whole_at {
             safe_until = time;
         } else if report.problem.is_none() {
-            safe_until = now().unix;
+            safe_until = link.source().time();
         }
         let problem = with_certificate_warning(report.problem.as_deref(), link.security.outgoing.as_ref());
         link.local.report_health(safe_until, problem.as_deref());
@@ -135,6 +141,7 @@ fn prepare_servers(local: &Arc<Deployment>, foreign: Option<&Deployment>, role: 
     }
     let mut player = Player::new(local);
     retry(GRACE, || {
+        require_no_rival(local)?;
         player.require_empty()?;
         player.start_empty_slots_at(Position::VOID)
     })
@@ -152,7 +159,14 @@ fn load_security(options: &Serve) -> Result<Security> {
     if let Some(contexts) = &contexts {
         contexts.watch(|text| log(text))?;
     }
-    Security::new(contexts.as_ref().map(|contexts| contexts.outgoing().clone()), contexts)
+    let outgoing = contexts.as_ref().map(|contexts| contexts.outgoing().clone());
+    let security = Security::new(options.secret_file.as_deref(), outgoing, contexts)?;
+    if security.is_secret_short {
+        log(
+            "Warning: the secret is short enough to be guessed, and it guards all data. Make one with: openssl rand -hex 32",
+        );
+    }
+    Ok(security)
 }
 
 fn watch_foreign(options: &Serve, name: &str) -> Result<Option<Arc<Deployment>>> {

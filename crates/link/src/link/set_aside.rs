@@ -2,13 +2,14 @@
 //!
 //! Writes become a file of commands. If a shard had to be copied meanwhile, its single writes are unknown, and the copy becomes a snapshot.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 use quorate_formats::{dump, rdb};
-use quorate_journal::{Batch, Entry, Kind};
+use quorate_journal::{Batch, Entry, removal};
 use quorate_resp::{Requests, encode_request};
 use quorate_stdx::{Slots, UnixMs};
 use quorate_values::{StrRef, ValueRef};
@@ -20,32 +21,49 @@ use crate::timing::now;
 
 pub(super) const FOLDER: &str = "set-aside";
 
-/// The writes of clients in a batch. Deletions don't count, because keys and fields go on expiring.
-pub(super) fn count_writes(frame: &Frame) -> Result<u64> {
-    if is_copy(frame) {
-        return Ok(0);
+/// The authors of the deletions that a server has not marked as its own.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Deletions {
+    OfClients,
+    OfServers,
+    /// They get a file of their own, because a replayed expiry would remove a key that has been renewed.
+    Unknown,
+}
+
+#[derive(Default)]
+pub(super) struct Counts {
+    pub(super) of_clients: u64,
+    /// They may also be expiries.
+    pub(super) deletions: u64,
+}
+
+pub(super) fn count_writes(frame: &Frame) -> Result<Counts> {
+    let mut counts = Counts::default();
+    if frame.header.kind.is_copy() {
+        return Ok(counts);
     }
-    let bytes = frame.entries()?;
-    let entries = Entry::parse_all(&bytes).unwrap_or_default();
-    Ok(entries.iter().filter(|entry| !is_deletion(entry)).count() as u64)
+    for entry in Entry::parse_all(&frame.entries()?).unwrap_or_default() {
+        if has_command(&entry, removal::is_ambiguous) {
+            counts.deletions += 1;
+        } else if !has_command(&entry, removal::is_marked) {
+            counts.of_clients += 1;
+        }
+    }
+    Ok(counts)
 }
 
-fn is_deletion(entry: &Entry<'_>) -> bool {
+fn has_command(entry: &Entry<'_>, is_wanted: fn(&[u8]) -> bool) -> bool {
     let Entry::Write { request, .. } = entry else { return false };
-    let mut requests = Requests::new(request);
-    let Some(request) = requests.read() else { return false };
-    ["del", "unlink", "hdel"].iter().any(|name| request.words[0].eq_ignore_ascii_case(name.as_bytes()))
-}
-
-fn is_copy(frame: &Frame) -> bool {
-    !matches!(frame.header.kind, Kind::Whole | Kind::Partial)
+    Requests::new(request).read().is_some_and(|request| is_wanted(request.words[0]))
 }
 
 struct Files {
     /// The path of each file without its ending. It is the same in a second attempt.
     path_stem: String,
     paths: Vec<PathBuf>,
-    command_file: Option<Output<BufWriter<File>>>,
+    deletions: Deletions,
+    /// By the endings of their names.
+    command_files: BTreeMap<&'static str, Output<BufWriter<File>>>,
     snapshot: Option<Output<rdb::Writer<File>>>,
     snapshot_slots: Slots,
 }
@@ -56,7 +74,13 @@ struct Output<W> {
 }
 
 /// Saves the batches behind `after`, up to `last`. Returns the files.
-pub(super) fn write(spool: &Spool, mut after: u64, last: u64, parent: &Path) -> Result<Vec<PathBuf>> {
+pub(super) fn write(
+    spool: &Spool,
+    mut after: u64,
+    last: u64,
+    parent: &Path,
+    deletions: Deletions,
+) -> Result<Vec<PathBuf>> {
     let folder = parent.join(FOLDER);
     let last_dropped = spool.index().number_before_first();
     create_folder(&folder)?;
@@ -68,8 +92,14 @@ pub(super) fn write(spool: &Spool, mut after: u64, last: u64, parent: &Path) -> 
     }
     let time = spool.index().get(after + 1).map_or(now().unix, |batch| batch.time);
     let path_stem = format!("{}/{}-link-{:x}", folder.display(), time.seconds(), spool.journal);
-    let mut files =
-        Files { path_stem, paths: Vec::new(), command_file: None, snapshot: None, snapshot_slots: Slots::none() };
+    let mut files = Files {
+        path_stem,
+        paths: Vec::new(),
+        deletions,
+        command_files: BTreeMap::new(),
+        snapshot: None,
+        snapshot_slots: Slots::none(),
+    };
     files
         .fill(spool, after, last, &folder)
         .with_context(|| format!("can't set writes aside in {}", folder.display()))?;
@@ -89,7 +119,7 @@ impl Files {
             }
         }
         self.end_snapshot()?;
-        if let Some(command_file) = self.command_file.take() {
+        for command_file in std::mem::take(&mut self.command_files).into_values() {
             command_file.writer.into_inner()?.sync_all()?;
         }
         quorate_stdx::file::sync_folder(folder)?;
@@ -99,7 +129,7 @@ impl Files {
     fn add_batch(&mut self, frame: &Frame) -> Result<()> {
         let bytes = frame.entries()?;
         for entry in Entry::parse_all(&bytes).context("a batch has an unknown entry")? {
-            if is_copy(frame) {
+            if frame.header.kind.is_copy() {
                 self.add_key(&entry)?;
             } else {
                 self.add_write(&entry)?;
@@ -115,9 +145,14 @@ impl Files {
     }
 
     fn add_write(&mut self, entry: &Entry<'_>) -> Result<()> {
-        let mut command_file = match self.command_file.take() {
+        let is_deletion = has_command(entry, removal::is_ambiguous);
+        if has_command(entry, removal::is_marked) || (is_deletion && self.deletions == Deletions::OfServers) {
+            return Ok(());
+        }
+        let ending = if is_deletion && self.deletions == Deletions::Unknown { "deleted-or-expired.aof" } else { "aof" };
+        let mut command_file = match self.command_files.remove(ending) {
             Some(command_file) => command_file,
-            None => Output { writer: BufWriter::new(self.create_file("aof")?), selected_db: None },
+            None => Output { writer: BufWriter::new(self.create_file(ending)?), selected_db: None },
         };
         let mut bytes = Vec::new();
         if let Entry::Write { db, .. } | Entry::Clear { db: Some(db), .. } = *entry
@@ -139,7 +174,7 @@ impl Files {
             Entry::Clear { slots, .. } => write!(bytes, "#A shard with {} slots was flushed here\r\n", slots.len())?,
         }
         command_file.writer.write_all(&bytes)?;
-        self.command_file = Some(command_file);
+        self.command_files.insert(ending, command_file);
         Ok(())
     }
 

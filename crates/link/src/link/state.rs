@@ -20,9 +20,9 @@ use super::message::{Progress, Report, Servers, Standing};
 use crate::deployment::Deployment;
 use crate::frame::{MAGIC, seal, strip_magic, unseal};
 use crate::player::catalog::users;
-use crate::recording::Recording;
+use crate::recording::{BREAK_REMEDY, Recording};
 use crate::spool::Spool;
-use crate::timing::{GRACE, age};
+use crate::timing::GRACE;
 use crate::units::Seeds;
 
 /// The file in `--dir`.
@@ -119,12 +119,14 @@ pub(super) struct Problems {
     pub(super) connection: Option<String>,
     /// Why the last batches that arrived are not in the spool.
     pub(super) spool: Option<String>,
+    /// Why the last fence, or its trial, has reached none of the other site's primaries.
+    pub(super) fence: Option<String>,
     /// Why the last switch was given up.
     pub(super) abandoned_switch: Option<String>,
 }
 
 impl State {
-    fn connected_peer(&self) -> Option<&Standing> {
+    pub(super) fn connected_peer(&self) -> Option<&Standing> {
         if self.incoming_connections > 0 { self.peer.as_ref() } else { None }
     }
 
@@ -135,6 +137,11 @@ impl State {
 
     /// The problem that begins at this site.
     pub(super) fn own_problem(&self) -> Option<String> {
+        if self.connected_standby().is_some_and(|standby| standby.is_ahead_of(&self.spool)) {
+            return Some(format!(
+                "the journal of the source's link was lost, or set back to an older state. {BREAK_REMEDY}"
+            ));
+        }
         let recorded = self.recording.as_ref().and_then(|recording| recording.status().problem);
         self.problems.role_work.clone().or(self.problems.spool.clone()).or(recorded)
     }
@@ -217,7 +224,7 @@ impl Link {
             site: state.site,
             other_side: self.describe_other(&state),
             whole_at,
-            lag_ms: whole_at.map(|time| age(time).as_millis() as u64),
+            lag_ms: whole_at.map(|time| self.source().age(time).as_millis() as u64),
             copied_shards: state.copied_shards + recently_copied,
             journal_bytes: state.spool.index().total_bytes,
             problem,
@@ -241,6 +248,12 @@ impl Link {
         let is_own_first =
             self.foreign.is_some() || state.problems.role_work.is_some() || state.problems.spool.is_some();
         if !is_own_first && let Some(problem) = problem_between_sites(state, peer) {
+            let must_fence = state.site.must_fence_peer(state.peer.as_ref().map(|peer| &peer.site));
+            if must_fence && let Some(why) = &state.problems.fence {
+                return Some(format!(
+                    "{problem}. This link can't fence the old servers, so make sure that they are stopped: {why}"
+                ));
+            }
             return Some(problem);
         }
         if let Some(problem) = state.own_problem() {
@@ -256,7 +269,7 @@ impl Link {
             return Some("the other site was promoted, and this one sets its further writes aside");
         }
         let is_migrated = self.foreign.is_some() && state.site.role.writes_journal();
-        match whole_at.map(age) {
+        match whole_at.map(|time| self.source().age(time)) {
             None if !is_migrated => Some("the standby has reported no complete state yet"),
             Some(lag) if lag > GRACE => {
                 Some("the standby catches up. If the lag grows, the network or the standby is too slow")

@@ -16,12 +16,13 @@ use quorate_stdx::UnixMs;
 use quorate_stdx::codec::Wire;
 
 pub(super) use self::reader::Reader;
+use self::reader::{EXPIRES_SOON, Expiries};
 use super::channel::Channel;
 use super::message::{Key, Order};
 use super::state::Link;
 use crate::player::catalog::users;
 use crate::recording::keys_of;
-use crate::timing::{GRACE, PATIENCE, SILENCE_LIMIT, now};
+use crate::timing::{GRACE, PATIENCE, SILENCE_LIMIT};
 
 /// How often a key that keeps changing is compared.
 const MAX_ATTEMPTS: usize = 3;
@@ -73,11 +74,15 @@ struct Comparison<'l> {
 
 pub(super) fn run(link: &Link) -> Result<String> {
     ensure!(link.state().site.role == Role::Standby, "there is no standby to compare; see quorate link status");
-    let source = match &link.options.peer {
+    let mut source = match &link.options.peer {
         Some(other) => Source::Remote(Box::new(link.dial(other)?)),
         None => Source::Local(Reader::new(link.source())),
     };
-    let standby = Reader::new(&link.local);
+    let mut standby = Reader::new(&link.local);
+    if let Source::Local(reader) = &mut source {
+        standby.expiries = reader.choose_expiries()?;
+    }
+    let expiries = standby.expiries;
     let difference_lines = String::new();
     let mut comparison =
         Comparison { link, source, standby, equal_keys: 0, changing_keys: 0, difference_count: 0, difference_lines };
@@ -93,6 +98,9 @@ pub(super) fn run(link: &Link) -> Result<String> {
     let mut counts = format!(
         "{equal_keys} keys are equal, and {changing_keys} changed too often or expire too soon to be compared."
     );
+    if expiries == Expiries::Rough {
+        counts += "\nThe source lacks PEXPIRETIME, so only the presence of expiry times was compared.";
+    }
     for name in own_users {
         counts += &format!("\nOnly the standby has the user {name}, and keeps it.");
     }
@@ -127,9 +135,9 @@ impl Comparison<'_> {
     fn compare(&mut self, mut keys: Vec<Key>, found_at: Side) -> Result<()> {
         for _ in 0..MAX_ATTEMPTS {
             let last_played = self.link.state().progress.last_played.context("the standby is copied again")?;
-            let horizon = now().unix + SILENCE_LIMIT.as_millis() as i64;
+            let horizon = self.link.source().time() + SILENCE_LIMIT.as_millis() as i64;
             let all = self.read_digests(keys, found_at, horizon)?;
-            let is_late = now().unix > horizon;
+            let is_late = self.link.source().time() > horizon;
             let (same, different): (Vec<_>, Vec<_>) =
                 all.into_iter().partition(|digests| digests.source == digests.standby);
             if found_at == Side::Source {
@@ -174,6 +182,10 @@ impl Comparison<'_> {
         let at_standby = self.standby.digests(&asked_keys, horizon)?;
         for (digests, standby) in all.iter_mut().zip(at_standby) {
             digests.standby = standby;
+            if [digests.source, standby].contains(&Some(EXPIRES_SOON)) {
+                digests.source = None;
+                digests.standby = None;
+            }
         }
         Ok(all)
     }

@@ -9,9 +9,10 @@ use quorate_formats::{dump, rdb};
 use quorate_journal::{Event, Op, Place};
 use quorate_keyspace::Slot;
 use quorate_resp::{Limits, Parsed, RequestParser, encode_request};
-use quorate_stdx::{SLOTS, Slots};
+use quorate_stdx::{SLOTS, Slots, UnixMs};
 use quorate_values::ValueRef;
 
+use super::expiry::made_absolute;
 use crate::timing::LastingError;
 
 /// Most bytes of one command or value.
@@ -28,6 +29,12 @@ pub(super) struct Decoder {
     ops: VecDeque<Op>,
     is_in_transaction: bool,
     pub(super) has_changed_functions: bool,
+    /// The primary waits for its replicas, perhaps to shut down.
+    pub(super) is_ack_wanted: bool,
+    /// The request that can't be replayed looks like a FLUSHALL under another name.
+    pub(super) may_have_flushed: bool,
+    /// The new and the original names of commands.
+    renamed: Vec<(String, String)>,
 }
 
 fn spec_of(words: &[&[u8]]) -> Option<&'static Spec> {
@@ -37,6 +44,16 @@ fn spec_of(words: &[&[u8]]) -> Option<&'static Spec> {
     let spec = *SPECS.get(name.as_slice())?;
     let spec = if spec.subcommands.is_empty() { spec } else { spec.subcommand(words.get(1)?)? };
     spec.arity.accepts(words.len()).then_some(spec)
+}
+
+/// Whether a target knows the command of a write, and the type of a value in it.
+pub(crate) fn can_replay(words: &[&[u8]]) -> bool {
+    spec_of(words).is_some_and(|spec| has_known_value(spec, words))
+}
+
+fn has_known_value(spec: &Spec, words: &[&[u8]]) -> bool {
+    let options = || rdb::ReadOptions { sanitize: rdb::Sanitize::No, ..Default::default() };
+    !spec.name.starts_with("restore") || dump::decode(words[3], &options()).is_ok()
 }
 
 /// The keys that a write of the journal names.
@@ -78,7 +95,7 @@ pub(super) fn write_of(entry: &rdb::Entry<'_>, db: u16) -> anyhow::Result<(Op, u
 }
 
 impl Decoder {
-    pub(super) fn new(place: Place, is_clustered: bool) -> Decoder {
+    pub(super) fn new(place: Place, is_clustered: bool, renamed: Vec<(String, String)>) -> Decoder {
         Decoder {
             place,
             is_clustered,
@@ -87,11 +104,14 @@ impl Decoder {
             ops: VecDeque::new(),
             is_in_transaction: false,
             has_changed_functions: false,
+            is_ack_wanted: false,
+            may_have_flushed: false,
+            renamed,
         }
     }
 
     /// The events that these bytes complete. The error says what the primary has sent.
-    pub(super) fn read(&mut self, bytes: &[u8]) -> Result<Vec<Event>, String> {
+    pub(super) fn read(&mut self, bytes: &[u8], now: UnixMs) -> Result<Vec<Event>, String> {
         let mut input = std::mem::take(&mut self.partial_request);
         let mut parser = std::mem::take(&mut self.parser);
         let mut events = Vec::new();
@@ -106,8 +126,11 @@ impl Decoder {
             };
             let request = &input[parsed_bytes..parsed_bytes + length];
             let words = Vec::from_iter(parser.arguments(request));
-            let decoded = self.decode_request(&words, request);
+            let decoded = self.decode_renamed(&words, request, now);
             if let Err(CantReplay) = decoded {
+                let is_flush_option =
+                    |word: &&[u8]| word.eq_ignore_ascii_case(b"async") || word.eq_ignore_ascii_case(b"sync");
+                self.may_have_flushed = words[1..].iter().all(is_flush_option);
                 let shown_length = words[0].len().min(64);
                 let name = words[0][..shown_length].escape_ascii();
                 return Err(format!("the command {name}, which Quorate can't replay"));
@@ -125,11 +148,32 @@ impl Decoder {
         Ok(events)
     }
 
-    fn decode_request(&mut self, words: &[&[u8]], request: &[u8]) -> Result<(), CantReplay> {
-        if words.is_empty() {
-            return Ok(());
-        }
+    /// The journal has each command under its original name.
+    fn decode_renamed(&mut self, words: &[&[u8]], request: &[u8], now: UnixMs) -> Result<(), CantReplay> {
+        let Some(name) = words.first() else { return Ok(()) };
+        let Some((_, original)) = self.renamed.iter().find(|(new, _)| name.eq_ignore_ascii_case(new.as_bytes())) else {
+            return self.decode_request(words, request, now);
+        };
+        let mut changed = Vec::from_iter(words.iter().map(|word| word.to_vec()));
+        changed[0] = original.clone().into_bytes();
+        self.decode_changed(&changed, now)
+    }
+
+    fn decode_changed(&mut self, words: &[Vec<u8>], now: UnixMs) -> Result<(), CantReplay> {
+        let words = Vec::from_iter(words.iter().map(Vec::as_slice));
+        let mut request = Vec::new();
+        encode_request(&mut request, &words);
+        self.decode_request(&words, &request, now)
+    }
+
+    fn decode_request(&mut self, words: &[&[u8]], request: &[u8], now: UnixMs) -> Result<(), CantReplay> {
         let Some(spec) = spec_of(words) else { return self.decode_keyless_request(words) };
+        if let Some(changed) = made_absolute(spec.name, words, now) {
+            return self.decode_changed(&changed, now);
+        }
+        if !has_known_value(spec, words) {
+            return Err(CantReplay);
+        }
         let args = Args::new(words);
         let db = self.place.db;
         let mut slots = spec.keys_of(args).map(slot_of);
@@ -189,7 +233,8 @@ impl Decoder {
                 }
             }
             b"cluster" if word(1)?.eq_ignore_ascii_case(b"flushslot") => self.ops.push_back(trim(2, 2)?),
-            b"cluster" | b"publish" | b"spublish" | b"replconf" | b"script" => {}
+            b"replconf" => self.is_ack_wanted = true,
+            b"cluster" | b"publish" | b"spublish" | b"script" => {}
             _ => return Err(CantReplay),
         }
         Ok(())
@@ -207,8 +252,10 @@ mod tests {
         for request in requests.split("; ") {
             encode_request(&mut bytes, &Vec::from_iter(request.split(' ')));
         }
-        let mut decoder = Decoder::new(Place { history: ReplId::NONE, offset: Offset(5), db: 0 }, false);
-        let events = bytes.chunks(piece).map(|piece| decoder.read(piece)).collect::<Result<Vec<_>, _>>()?.concat();
+        let renamed = vec![("wipe".to_owned(), "flushall".to_owned())];
+        let mut decoder = Decoder::new(Place { history: ReplId::NONE, offset: Offset(5), db: 0 }, false, renamed);
+        let events =
+            bytes.chunks(piece).map(|piece| decoder.read(piece, UnixMs(0))).collect::<Result<Vec<_>, _>>()?.concat();
         assert_eq!(events.last().unwrap().end, Offset(5).advance(bytes.len()));
         Ok(events.into_iter().map(|event| event.ops.into()).collect())
     }
@@ -227,6 +274,8 @@ mod tests {
     fn other_commands_on_several_slots_are_marked_and_unknown_ones_are_named() {
         assert!(matches!(read("RENAME a b", 99).unwrap()[0][..], [Op::Write { spans_slots: true, .. }]));
         assert!(matches!(read("RENAME {a}1 {a}2", 99).unwrap()[0][..], [Op::Write { spans_slots: false, .. }]));
+        assert_eq!(read("WIPE async", 99), Ok(vec![vec![Op::Flush(None)]]));
+        assert!(read("RESTORE a 0 unknown", 99).unwrap_err().contains("RESTORE"));
         assert!(read("JSON.SET a . 1", 99).unwrap_err().contains("JSON.SET"));
     }
 }

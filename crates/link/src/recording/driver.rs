@@ -2,17 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use crossbeam_channel::{Receiver, Sender};
-use quorate_journal::{Checkpoint, Kind, Position, Recorder, StreamId};
+use quorate_journal::{Break, Candidate, Checkpoint, CopyBackoff, Kind, Position, Recorder, Snapshot, StreamId};
 use quorate_stdx::codec::Wire;
-use quorate_stdx::{Mono, ReplId, Slots};
+use quorate_stdx::{Mono, Now, ReplId, Slots, UnixMs};
 
 use super::follower::{self, Follower, News};
 use super::poller::Question;
-use super::{Options, Shared, WholeBatch};
+use super::{BREAK_REMEDY, Options, Shared, WholeBatch};
 use crate::connection::Closer;
 use crate::deployment::{Deployment, Facts};
 use crate::frame::{BatchId, Frame};
@@ -27,6 +28,7 @@ pub(super) enum Input {
     /// From the threads of the feed with this number.
     Feed(u64, News),
     Cut,
+    AcceptBreaks,
     RequestBase {
         after: u64,
     },
@@ -41,6 +43,9 @@ struct Feed {
     questions: Sender<Question>,
     closers: Vec<Closer>,
     has_begun_snapshot: bool,
+    is_copying: bool,
+    /// Since when its primary is known to wait for replicas before it ends.
+    shutdown_seen_at: Option<Mono>,
     /// `None` once the rate of writes is measured.
     rate_measurement: Option<RateMeasurement>,
 }
@@ -56,7 +61,7 @@ struct RateMeasurement {
 struct Failure {
     at: Instant,
     error: anyhow::Error,
-    /// It doubles with each snapshot in a row that fails, because those are expensive for the source.
+    /// It doubles with each failure in a row.
     backoff: Duration,
 }
 
@@ -76,11 +81,18 @@ pub(super) struct Driver {
     last_feed_number: u64,
     /// By the primary's process.
     last_failures: BTreeMap<String, Failure>,
+    /// The last stream of each process that has ended since the last whole batch.
+    ended_streams: BTreeMap<String, StreamId>,
     polled_at: Mono,
     /// The time of the last request for a cut, or of the last change of functions.
     urged_at: Mono,
     /// A base must get a higher number than this.
     base_floor: u64,
+    /// A standby asks for one base after another if each fails at its servers.
+    base_backoff: CopyBackoff,
+    base_requested_at: Mono,
+    /// A copy has begun since the last whole batch. An interruption would cost another one.
+    has_open_copy: bool,
 }
 
 impl Driver {
@@ -91,9 +103,13 @@ impl Driver {
             feeds: BTreeMap::new(),
             last_feed_number: 0,
             last_failures: BTreeMap::new(),
+            ended_streams: BTreeMap::new(),
             polled_at: Mono::default(),
             urged_at: Mono::default(),
             base_floor: 0,
+            base_backoff: CopyBackoff::default(),
+            base_requested_at: Mono::default(),
+            has_open_copy: false,
         }
     }
 
@@ -101,8 +117,13 @@ impl Driver {
     pub(super) fn run(mut self, inputs: &Receiver<Input>) {
         while let Err(error) = self.record(inputs) {
             self.feeds.clear();
+            self.ended_streams.clear();
             self.publish_status(Some(&error));
-            let deadline = Instant::now() + SILENCE_LIMIT;
+            if self.has_open_copy {
+                self.has_open_copy = false;
+                self.job.source.copy_backoff.lock().on_failure(now().mono);
+            }
+            let deadline = Instant::now() + SILENCE_LIMIT.max(self.until_next_copy());
             while let Ok(input) = inputs.recv_deadline(deadline) {
                 if matches!(input, Input::Stop) {
                     return;
@@ -112,17 +133,15 @@ impl Driver {
     }
 
     fn record(&mut self, inputs: &Receiver<Input>) -> Result<()> {
-        // A recording that has paused goes on only when a quarter of the spool is free.
-        let resume_bytes = self.job.spool.max_bytes / 4 * 3;
-        self.await_room(resume_bytes, Duration::ZERO)?;
+        ensure!(!self.job.options.pauses_when_full || !self.job.spool.is_nearly_full(), self.full_spool_text());
         let checkpoint = self.job.spool.index().checkpoint.clone();
         let started_at = now().mono;
-        self.recorder = Recorder::default();
+        self.recorder = Recorder::new(self.job.options.identity.clone(), self.job.options.on_break);
         if !checkpoint.is_empty() {
             let checkpoint = Checkpoint::decode(&checkpoint).context("the spool is of a later version")?;
-            self.recorder = Recorder::resume(checkpoint);
+            self.recorder = Recorder::resume(checkpoint, self.job.options.on_break);
         } else if !self.job.options.skips_copy {
-            self.recorder.start_over(now());
+            self.recorder.start_over(self.source_now());
         }
         let mut reviewed_at: Option<Instant> = None;
         loop {
@@ -134,39 +153,53 @@ impl Driver {
             let first = inputs.recv_timeout(until_next_poll).ok();
             let queued = inputs.try_iter().take(super::QUEUE_LENGTH);
             for input in first.into_iter().chain(queued) {
+                let is_large = matches!(input, Input::Feed(_, News::Keys(_)));
                 match input {
+                    Input::AcceptBreaks => self.on_accept_breaks(),
                     Input::Feed(number, news) => self.on_news(number, news),
                     Input::Cut => self.urged_at = now().mono,
                     Input::RequestBase { after } => self.on_request_base(after)?,
                     Input::Stop => return Ok(()),
                 }
+                if is_large {
+                    break;
+                }
             }
-            self.recorder.advance(now());
+            self.recorder.advance(self.source_now());
             self.store_batches()?;
-            self.await_room(self.job.spool.max_bytes, SILENCE_LIMIT)?;
+            self.await_room()?;
         }
     }
 
     /// Lets a copy go no faster than the spool empties. A longer wait would fill the memory of the primaries.
-    fn await_room(&self, max_bytes: u64, limit: Duration) -> Result<()> {
+    fn await_room(&self) -> Result<()> {
+        let limit = if self.has_open_copy { PATIENCE } else { SILENCE_LIMIT };
         let started_at = Instant::now();
-        let spool_bytes = self.job.spool.max_bytes;
-        while self.job.options.pauses_when_full && self.job.spool.index().removable_bytes() > max_bytes {
-            let may_wait = started_at.elapsed() < limit;
-            ensure!(
-                may_wait,
-                "the journal has reached --max-journal ({}), so recording pauses",
-                shown_size(spool_bytes)
-            );
+        while self.job.options.pauses_when_full && self.job.spool.is_full() {
+            let is_stopping = self.job.shared.is_stopping.load(Ordering::Relaxed);
+            ensure!(started_at.elapsed() < limit && !is_stopping, self.full_spool_text());
             pause(RETRY_PAUSE);
         }
         Ok(())
     }
 
+    fn full_spool_text(&self) -> String {
+        format!("the journal has reached --max-journal ({}), so recording pauses", shown_size(self.job.spool.max_bytes))
+    }
+
+    fn until_next_copy(&self) -> Duration {
+        self.job.source.copy_backoff.lock().remaining(now().mono)
+    }
+
+    /// The times of batches never fall, so they must not begin with the clock of this machine.
+    fn source_now(&self) -> Now {
+        self.job.source.now().unwrap_or(Now { unix: UnixMs(0), ..now() })
+    }
+
     /// Asks all primaries if that is due. Returns the time until the next poll.
     fn poll_if_due(&mut self) -> Duration {
         let is_urged = self.recorder.last_whole_poll_at().is_none_or(|at| at < self.urged_at);
-        let now = now();
+        let Some(now) = self.job.source.now() else { return POLL_INTERVAL };
         let is_busy = is_urged || self.recorder.wants_poll() || self.is_behind();
         let interval = if is_busy { POLL_INTERVAL } else { HEARTBEAT };
         if now.mono.since(self.polled_at) >= interval {
@@ -189,10 +222,16 @@ impl Driver {
     fn on_request_base(&mut self, after: u64) -> Result<()> {
         // A base may still wait in the recorder, and the index must show it.
         self.store_batches()?;
-        if self.job.spool.index().last_base <= after {
+        let now = now().mono;
+        if now.since(self.base_requested_at) > REPLAY_WINDOW {
+            self.base_backoff.on_success();
+        }
+        self.base_requested_at = now;
+        if self.job.spool.index().last_base <= after && self.base_backoff.remaining(now).is_zero() {
+            self.base_backoff.on_failure(now);
             self.feeds.clear();
             self.base_floor = after;
-            self.recorder.start_over(now());
+            self.recorder.start_over(self.source_now());
         }
         self.store_batches()
     }
@@ -202,15 +241,11 @@ impl Driver {
         match (news, feed.stream) {
             (News::Connected(closer), _) => feed.closers.push(closer),
             (News::Failed(error), _) => self.end_feed(number, error),
-            (News::Snapshot(snapshot), _) => {
-                if let Some(keys) = snapshot.key_count {
-                    log(format_args!("Copying about {keys} keys from {}", feed.primary.address));
-                    self.job.shared.status.lock().copied_shards += 1;
-                }
-                feed.history = snapshot.place.history;
-                feed.has_begun_snapshot = true;
-                feed.stream = Some(self.recorder.on_snapshot(now(), *snapshot));
-            }
+            (News::Candidate(candidate, admit), _) => match self.admit(number, &candidate) {
+                Ok(()) => _ = admit.send(()),
+                Err(error) => self.end_feed(number, error),
+            },
+            (News::Snapshot(snapshot), _) => self.on_snapshot(number, *snapshot),
             (_, None) => {}
             (News::Continued(history), Some(id)) => {
                 log(format_args!("Continuing at {}", feed.primary.address));
@@ -218,7 +253,11 @@ impl Driver {
                 self.recorder.on_continued(id, history, feed.primary.fork_offset());
             }
             (News::Keys(writes), Some(id)) => self.recorder.on_keys(id, writes),
-            (News::Copied, Some(id)) => self.recorder.on_copied(now(), id),
+            (News::Copied, Some(id)) => {
+                feed.is_copying = false;
+                self.recorder.on_copied(now(), id);
+            }
+            (News::UnknownFlush, Some(id)) => self.recorder.on_unknown_flush(id),
             (News::Events(events), Some(id)) => self.recorder.on_events(id, events),
             (News::Functions, _) => self.urged_at = now().mono,
             (News::Unreadable(error), Some(id)) => {
@@ -233,10 +272,94 @@ impl Driver {
         }
     }
 
+    /// Decides whether a feed may send PSYNC.
+    fn admit(&mut self, number: u64, candidate: &Candidate) -> Result<()> {
+        self.note_joined_shards(&Arc::clone(&self.feeds[&number].primary));
+        let Feed { primary, stream, .. } = &self.feeds[&number];
+        if (self.job.options.is_target)(primary) {
+            let remedy = "Let that address lead to the source again. If the source is gone, run quorate link promote";
+            bail!(LastingError(format!(
+                "{} is now the target of this link, and not its source. {remedy}",
+                primary.address
+            )));
+        }
+        let admitted = self.recorder.admit(now().mono, candidate);
+        self.job.source.set_doubted(primary, admitted.is_err());
+        admitted.map_err(|found| self.break_error(primary, &found))?;
+        if stream.is_none() && !self.job.options.skips_copy {
+            self.job.spool.require_disk_space(primary.info.number("used_memory_dataset"))?;
+        }
+        if let Some(warning) = primary.min_replicas_warning()
+            && !self.last_failures.contains_key(&primary.run_id)
+        {
+            log(format_args!("Warning: {warning}"));
+        }
+        Ok(())
+    }
+
+    /// Finds the replicas of this primary that have had another stream than it had.
+    fn note_joined_shards(&mut self, primary: &Facts) {
+        let Some(own_stream) = self.ended_streams.get(&primary.run_id) else { return };
+        let Some(node_id) = primary.node_id() else { return };
+        for server in self.job.source.servers() {
+            let its_primary = server.cluster.as_ref().and_then(|cluster| cluster.myself()?.primary.as_ref());
+            if let Some(stream) = self.ended_streams.get(&server.run_id)
+                && stream != own_stream
+                && its_primary == Some(node_id)
+            {
+                self.recorder.on_joined_other_shard(*stream);
+            }
+        }
+    }
+
+    fn break_error(&self, primary: &Facts, found: &Break) -> anyhow::Error {
+        let why = if found.is_rollback {
+            "lacks writes that were recorded: it has lost them in a restart or a failover"
+        } else {
+            "doesn't continue the recorded history: it may have lost its data, or be another server"
+        };
+        // A server that its sync set holds back may still give way to one with the data.
+        let may_lead =
+            primary.info.get("sync_repl_wait_reason").is_none_or(|why| why == "none" || why == "lagging_member");
+        if self.recorder.awaits_operator() && may_lead {
+            return LastingError(format!("{} {why}. {BREAK_REMEDY}", primary.address)).into();
+        }
+        anyhow!("{} {why}", primary.address)
+    }
+
+    fn on_accept_breaks(&mut self) {
+        self.recorder.accept_breaks(now().mono);
+        // The operator has acted, and expects a copy now.
+        self.last_failures.clear();
+        self.base_backoff.on_success();
+        self.job.source.copy_backoff.lock().on_success();
+    }
+
+    fn on_snapshot(&mut self, number: u64, snapshot: Snapshot) {
+        let now = self.source_now();
+        let Some(feed) = self.feeds.get_mut(&number) else { return };
+        if let Some(keys) = snapshot.key_count {
+            log(format_args!("Copying about {keys} keys from {}", feed.primary.address));
+            self.job.shared.status.lock().copied_shards += 1;
+            feed.is_copying = true;
+            self.has_open_copy = true;
+        }
+        feed.history = snapshot.place.history;
+        feed.has_begun_snapshot = true;
+        match self.recorder.on_snapshot(now, snapshot) {
+            Ok(id) => feed.stream = Some(id),
+            Err(found) => self.end_feed(number, self.break_error(&self.feeds[&number].primary, &found)),
+        }
+    }
+
     fn end_feed(&mut self, number: u64, error: anyhow::Error) {
         let Some(feed) = self.feeds.remove(&number) else { return };
         if let Some(id) = feed.stream {
             self.recorder.on_disconnected(id);
+            self.ended_streams.insert(feed.primary.run_id.clone(), id);
+        }
+        if feed.is_copying {
+            self.job.source.copy_backoff.lock().on_failure(now().mono);
         }
         let previous_backoff =
             self.last_failures.get(&feed.primary.run_id).map_or(Duration::ZERO, |failure| failure.backoff);
@@ -269,9 +392,13 @@ impl Driver {
             if is_replaced || is_given_up {
                 let error = anyhow!("{} has other slots now", feed.primary.address);
                 self.end_feed(number, error);
+            } else if feed.primary.is_shutting_down() {
+                self.leave_for_shutdown(number);
             }
         }
-        self.last_failures.retain(|_, failure| failure.at.elapsed() < failure.backoff + PATIENCE);
+        if self.until_next_copy().is_zero() {
+            self.last_failures.retain(|_, failure| failure.at.elapsed() < failure.backoff + PATIENCE);
+        }
         for primary in &primaries {
             self.start_feed(primary);
         }
@@ -282,6 +409,17 @@ impl Driver {
         self.publish_status(problem.as_ref());
     }
 
+    /// Redis waits for an offset that a recorder never confirms. So the feed ends after a last cut.
+    fn leave_for_shutdown(&mut self, number: u64) {
+        let Some(feed) = self.feeds.get_mut(&number) else { return };
+        let seen_at = *feed.shutdown_seen_at.get_or_insert(now().mono);
+        self.urged_at = self.urged_at.max(seen_at);
+        if self.recorder.last_whole_poll_at() >= Some(seen_at) || now().mono.since(seen_at) > HEARTBEAT / 2 {
+            let error = anyhow!("{} shuts down", feed.primary.address);
+            self.end_feed(number, error);
+        }
+    }
+
     fn start_feed(&mut self, primary: &Arc<Facts>) {
         // The target of a first slot migration is followed early, so that it needs no copy when it takes the slots.
         let is_needed = !primary.slots.is_empty() || (primary.has_journal_command && primary.info.keys() > 0);
@@ -290,7 +428,7 @@ impl Driver {
             .get(&primary.run_id)
             .is_none_or(|failure| primary.asked_at > failure.at + failure.backoff);
         let has_feed = self.feeds.values().any(|feed| feed.primary.run_id == primary.run_id);
-        if !is_needed || !is_due || has_feed {
+        if !is_needed || !is_due || has_feed || primary.is_shutting_down() {
             return;
         }
         let history = primary.history();
@@ -299,6 +437,9 @@ impl Driver {
             return;
         }
         let (stream, place) = self.recorder.reconnect(&[history, previous_history]).unzip();
+        if place.is_none() && !self.until_next_copy().is_zero() {
+            return;
+        }
         let (questions, receiver) = crossbeam_channel::unbounded();
         let inputs = self.job.inputs.clone();
         self.last_feed_number += 1;
@@ -323,6 +464,8 @@ impl Driver {
             questions,
             closers: Vec::new(),
             has_begun_snapshot: false,
+            is_copying: false,
+            shutdown_seen_at: None,
             rate_measurement,
         };
         self.feeds.insert(number, feed);
@@ -389,8 +532,19 @@ impl Driver {
         if let Some(number) = last_whole_number
             && let Some(asked_at) = self.recorder.last_whole_poll_at()
         {
-            self.last_failures
-                .retain(|_, failure| failure.error.is::<LastingError>() || failure.at.elapsed() < SILENCE_LIMIT);
+            if self.has_open_copy {
+                self.has_open_copy = false;
+                self.job.source.copy_backoff.lock().on_success();
+            }
+            self.ended_streams.clear();
+            // A stream that was unreadable may soon be so again, so its pause keeps growing.
+            self.last_failures.retain(|_, failure| {
+                if failure.error.is::<LastingError>() {
+                    failure.backoff >= GRACE
+                } else {
+                    failure.at.elapsed() < SILENCE_LIMIT
+                }
+            });
             self.job.shared.status.lock().last_whole = Some(WholeBatch { asked_at, number });
             self.job.shared.changed.notify_all();
         }

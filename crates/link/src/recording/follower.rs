@@ -5,17 +5,21 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use crossbeam_channel::Receiver;
+use crossbeam_channel::{Receiver, Sender};
 use quorate_formats::rdb::{self, Item, ReadOptions, Sanitize};
-use quorate_journal::{Answer, Batch, Event, Op, Place, Registration, Snapshot};
+use quorate_journal::{
+    Answer, Batch, Candidate, Details, Event, Mark, Op, Place, Primary, Record, Registration, Snapshot,
+};
 use quorate_resp::encode_request;
-use quorate_stdx::{Offset, ReplId, Slots};
+use quorate_stdx::codec::Wire as _;
+use quorate_stdx::{Lineage, Offset, ReplId, Slots};
 use quorate_tls::Connection;
+use quorate_topology::Info;
 
 use super::decoder::{Decoder, write_of};
 use super::poller::{Poller, Question};
-use crate::connection::{Closer, refusal};
-use crate::deployment::{Deployment, Facts};
+use crate::connection::{self, Closer, bytes, refusal};
+use crate::deployment::{Deployment, Facts, branches_in};
 use crate::process::spawn;
 use crate::timing::{HEARTBEAT, LastingError, PATIENCE, POLL_INTERVAL, pause};
 
@@ -29,6 +33,8 @@ const UNREADABLE_REMEDY: &str = "Stop such writes, and delete their keys. A new 
 
 pub(super) enum News {
     Connected(Closer),
+    /// The follower goes on when the driver answers.
+    Candidate(Box<Candidate>, Sender<()>),
     Continued(ReplId),
     Snapshot(Box<Snapshot>),
     Keys(Vec<Op>),
@@ -37,6 +43,8 @@ pub(super) enum News {
     /// The stream has changed a function library.
     Functions,
     Answer(Box<Answer>),
+    /// It precedes `Unreadable` if the unknown command may have removed all keys.
+    UnknownFlush,
     /// Only a new copy gets past this part of the stream.
     Unreadable(anyhow::Error),
     Failed(anyhow::Error),
@@ -70,7 +78,18 @@ impl Follower {
     fn run(&self, place: Option<Place>, questions: Receiver<Question>) -> Result<()> {
         // A wrong role or a missing right must show before the primary takes a snapshot.
         let probe = Poller::connect(&self.source, &self.primary, &self.tell)?.probe()?;
-        let connection = self.ask_for_stream(place)?;
+        let mut connection = self.source.connect(&self.primary, PATIENCE)?;
+        (self.tell)(News::Connected(connection.closer()?))?;
+        let Details { leaving_slots, inherited, renamed } = self.read_details(&mut connection)?;
+        let mut candidate =
+            Candidate { leaving_slots, inherited, ..self.identify(&mut connection, probe.service.serves)? };
+        let (admit, admitted) = crossbeam_channel::bounded(1);
+        (self.tell)(News::Candidate(Box::new(candidate.clone()), admit))?;
+        admitted.recv()?;
+        if probe.logs_owned_slots {
+            candidate.primary.slots = Slots::none();
+        }
+        let connection = self.ask_for_stream(connection, place)?;
         let mut input = BufReader::with_capacity(READ_BYTES, connection);
         let address = &self.primary.address;
         let answer = read_line(&mut input).context("PSYNC got no answer")?;
@@ -83,7 +102,7 @@ impl Follower {
             }
             (["+FULLRESYNC", history_id, offset], _) => {
                 let place = Place { history: history(history_id)?, offset: Offset(offset.parse()?), db: 0 };
-                self.read_snapshot(&mut input, place, probe).with_context(|| format!("can't copy {address}"))?
+                self.read_snapshot(&mut input, place, candidate).with_context(|| format!("can't copy {address}"))?
             }
             _ => return Err(refusal(address, answer.trim_start_matches('-'), "QUORATE_AUTH")),
         };
@@ -93,12 +112,34 @@ impl Follower {
         start_thread(Arc::clone(&tell), move || {
             Poller::connect(&source, &primary, &tell)?.run(place.history, &questions, &tell)
         });
-        self.follow_stream(input, place).with_context(|| format!("the stream of {address} has ended"))
+        let decoder = Decoder::new(place, self.primary.cluster.is_some(), renamed);
+        self.follow_stream(input, decoder).with_context(|| format!("the stream of {address} has ended"))
     }
 
-    fn ask_for_stream(&self, place: Option<Place>) -> Result<Connection> {
-        let mut connection = self.source.connect(&self.primary, PATIENCE)?;
-        (self.tell)(News::Connected(connection.closer()?))?;
+    fn read_details(&self, connection: &mut connection::Connection) -> Result<Details> {
+        if !self.primary.has_journal_command {
+            return Ok(Details::default());
+        }
+        let reply = connection.ask(&["JOURNAL", "POLL", "DETAILS"])?;
+        // Version 0.2.0 takes no argument.
+        if reply.error().is_some_and(|error| error.starts_with("ERR wrong number")) {
+            return Ok(Details::default());
+        }
+        Details::decode(&bytes(connection.require_success(reply)?)).context("JOURNAL POLL has an unknown form")
+    }
+
+    /// Asks on the connection of the stream, because the address may lead to another server at any moment.
+    fn identify(&self, connection: &mut connection::Connection, slots: Slots) -> Result<Candidate> {
+        let info = Info::read(&connection.call(&["INFO"])?);
+        let is_same = ["run_id", "master_replid"].iter().all(|field| info.get(field) == self.primary.info.get(field));
+        ensure!(is_same && info.is_primary(), "{} has another role or process now", connection.address);
+        let is_original = !self.primary.has_journal_command && info.says("total_net_repl_input_bytes", "0");
+        let process = if is_original { ReplId::parse(self.primary.run_id.as_bytes()) } else { None };
+        let primary = Primary { slots, branches: branches_in(&info) };
+        Ok(Candidate { primary, process, neighbours: self.source.neighbours_of(&self.primary), ..Candidate::default() })
+    }
+
+    fn ask_for_stream(&self, mut connection: connection::Connection, place: Option<Place>) -> Result<Connection> {
         if self.primary.has_journal_command {
             self.source.register_at(&mut connection, &self.registration)?;
         }
@@ -118,26 +159,32 @@ impl Follower {
     }
 
     /// Reads the snapshot. Returns the place at which the stream begins.
-    fn read_snapshot(&self, input: &mut impl BufRead, mut place: Place, probe: Answer) -> Result<Place> {
+    fn read_snapshot(&self, input: &mut impl BufRead, mut place: Place, mut candidate: Candidate) -> Result<Place> {
         let framing = read_line(input)?;
         ensure!(framing.starts_with('$'), "it answers {framing}");
         let options = ReadOptions { sanitize: Sanitize::No, ..ReadOptions::default() };
         let mut reader = rdb::Reader::new(&mut *input, options).map_err(snapshot_error)?;
-        let mut owned_slots = if probe.logs_owned_slots { Slots::none() } else { probe.service.serves };
+        let mut last_write = None;
         let mut ledger = Vec::new();
         let mut item = reader.next().map_err(snapshot_error)?;
         while let Item::Aux { key, value } = item {
             match Op::of_record(&value) {
-                Some(Op::Owns(slots)) => owned_slots = slots,
+                Some(Op::Owns(slots)) => candidate.primary.slots = slots,
+                None if key == b"quorate-lineage" => last_write = Lineage::parse(&value).and_then(|it| it.last_write()),
                 None if key == b"repl-stream-db" => place.db = String::from_utf8_lossy(&value).parse().unwrap_or(0),
                 Some(record) => ledger.push(record),
-                None => {}
+                None => {
+                    if let Some(Record::Inherit { inheritance }) = Record::parse(&value) {
+                        candidate.inherited.push(inheritance);
+                    }
+                }
             }
             item = reader.next().map_err(snapshot_error)?;
         }
-        let previous_history = Some(self.primary.previous_history());
-        let key_count = if self.skips_copy { None } else { Some(probe.key_count) };
-        (self.tell)(News::Snapshot(Box::new(Snapshot { place, previous_history, owned_slots, ledger, key_count })))?;
+        let last_write = last_write.map(|(history, offset)| Mark { history, offset });
+        candidate.neighbours = self.source.neighbours_of(&self.primary);
+        let key_count = if self.skips_copy { None } else { Some(self.primary.info.keys()) };
+        (self.tell)(News::Snapshot(Box::new(Snapshot { place, last_write, candidate, ledger, key_count })))?;
         let mut db = 0;
         let mut writes = Vec::new();
         let mut pending_bytes = 0;
@@ -166,11 +213,10 @@ impl Follower {
         Ok(place)
     }
 
-    fn follow_stream(&self, input: BufReader<Connection>, place: Place) -> Result<()> {
+    fn follow_stream(&self, input: BufReader<Connection>, mut decoder: Decoder) -> Result<()> {
         let mut piece = input.buffer().to_vec();
         let mut read_bytes = input.buffer().len();
         let mut connection = input.into_inner();
-        let mut decoder = Decoder::new(place, self.primary.cluster.is_some());
         let mut acknowledged_at: Option<Instant> = None;
         let mut heard_at = Instant::now();
         piece.resize(READ_BYTES, 0);
@@ -179,14 +225,21 @@ impl Follower {
                 connection.write_all(ACK)?;
                 acknowledged_at = Some(Instant::now());
             }
-            let events = match decoder.read(&piece[..read_bytes]) {
+            let events = match decoder.read(&piece[..read_bytes], self.source.time()) {
                 Ok(events) => events,
                 Err(why) => {
+                    if decoder.may_have_flushed {
+                        (self.tell)(News::UnknownFlush)?;
+                    }
                     let error = LastingError(format!("{} has sent {why}. {UNREADABLE_REMEDY}", self.primary.address));
                     (self.tell)(News::Unreadable(error.into()))?;
                     return Ok(());
                 }
             };
+            if decoder.is_ack_wanted && !self.primary.has_journal_command {
+                decoder.is_ack_wanted = false;
+                self.source.refresh_topology_soon();
+            }
             if decoder.has_changed_functions {
                 decoder.has_changed_functions = false;
                 (self.tell)(News::Functions)?;

@@ -65,18 +65,11 @@ impl Poller {
     fn ask(&mut self, asked_at: Mono) -> Result<(ReplId, Answer)> {
         let sent_at = now().mono;
         let reply = if self.has_journal_command { self.poll_by_journal()? } else { self.poll_by_info()? };
-        let PollReply { history, offset, promoted, service, keys } = reply;
+        let PollReply { history, offset, promoted, service, .. } = reply;
         let promotion =
             promoted.map(|age| Promotion { at: Mono(sent_at.0.saturating_sub(age.micros)), offset: age.offset });
-        let answer = Answer {
-            asked_at,
-            offset,
-            service,
-            key_count: keys,
-            promotion,
-            logs_owned_slots: self.has_journal_command,
-            catalog: None,
-        };
+        let answer =
+            Answer { asked_at, offset, service, promotion, logs_owned_slots: self.has_journal_command, catalog: None };
         Ok((history, answer))
     }
 
@@ -95,10 +88,9 @@ impl Poller {
         let history = info.get("master_replid").and_then(|id| ReplId::parse(id.as_bytes()));
         let history = history.context("INFO has no replication ID")?;
         let offset = Offset(info.offset());
-        let keys = Info::read(&connection.call(&["INFO", "keyspace"])?).keys();
         let serves = if self.is_clustered { own_slots(&read_cluster(connection)?) } else { Slots::all() };
         let service = Service { serves, imports: Slots::none() };
-        Ok(PollReply { history, offset, promoted: None, service, keys })
+        Ok(PollReply { history, offset, promoted: None, service, keys: 0 })
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_commands::Arity::{AtLeast, Exactly};
 use quorate_commands::Group::Server;
 use quorate_commands::{Args, Arity, CommandError, Flags, Origin, Outcome};
-use quorate_journal::{PollReply, PromotionAge, Record, Registration};
+use quorate_journal::{Details, PollReply, PromotionAge, Record, Registration};
 use quorate_stdx::codec::Wire as _;
 
 use crate::admin::declaration::{ANY_STATE, Declaration, command, container, help};
@@ -15,6 +15,7 @@ use crate::data::clients::client::Kind;
 use crate::data::journal::Report;
 use crate::data::request::call::Cx;
 use crate::data::request::call::functions::ServerRun;
+use crate::data::table::table;
 
 /// Most backups and links of one deployment.
 const MOST_NAMES: usize = 64;
@@ -41,7 +42,8 @@ static SUBCOMMANDS: &[Declaration] = &[
     command(Server, "forget", Exactly(3), LOGS, register).about("7.2.0", "Makes this shard forget a backup or a link."),
     writing("functions", Exactly(3), apply::functions).about("7.2.0", "Replaces the function libraries of a standby."),
     help(Server, "7.2.0", |cx, _| cx.help(HELP)),
-    command(Server, "poll", Exactly(2), LOOKS, poll)
+    command(Server, "loading", Exactly(3), LOGS, loading).about("7.2.0", "Makes a standby refuse reads during a copy."),
+    command(Server, "poll", AtLeast(2), LOOKS, poll)
         .about("7.2.0", "Returns the offset and the slots of this primary."),
     command(Server, "positions", Exactly(2), LOOKS, positions)
         .about("7.2.0", "Returns the last batch that each slot has got."),
@@ -55,8 +57,14 @@ static SUBCOMMANDS: &[Declaration] = &[
 /// Follows a record from our primary, or from the source of a slot migration.
 pub(super) fn on_ping(cx: &mut Cx<'_, '_>, text: &[u8]) {
     match Record::parse(text) {
-        Some(record) if cx.origin == Origin::Replication => _ = cx.data.journal.lock().logged.follow(&record),
-        Some(record @ (Record::Take { .. } | Record::Reach { .. })) if cx.session.kind == Kind::Importer => {
+        Some(record) if cx.origin == Origin::Replication => {
+            let mut journal = cx.data.journal.lock();
+            journal.logged.follow(&record);
+            cx.data.journal.settle(&mut journal);
+        }
+        Some(record @ (Record::Take { .. } | Record::Reach { .. } | Record::Inherit { .. }))
+            if cx.session.kind == Kind::Importer =>
+        {
             cx.data.journal.lock().log(&cx.data.replog, &record);
         }
         _ => {}
@@ -75,8 +83,11 @@ fn require_writable(cx: &Cx<'_, '_>) -> Outcome {
 }
 
 /// With `sync-replication`, the reply waits until the offset is committed. So a journal has no write that can be lost.
-fn poll(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
+fn poll(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     require_lead(cx)?;
+    if args.len() > 2 {
+        return details(cx, args);
+    }
     let data = cx.data;
     let history = cx.server().history.load().id();
     let journal = data.journal.lock();
@@ -87,6 +98,28 @@ fn poll(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     });
     let reply = PollReply { history, offset: data.replog.end(), promoted, service: journal.service.clone(), keys };
     cx.bulk(&reply.encode())
+}
+
+/// POLL DETAILS
+fn details(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    if args.len() != 3 || !args.is(2, "details") {
+        return Err(CommandError::Syntax);
+    }
+    let journal = cx.data.journal.lock();
+    let inherited = journal.logged.inherited.clone();
+    cx.bulk(&Details { leaving_slots: journal.leaving_slots(), inherited, renamed: table().renamed_writes() }.encode())
+}
+
+/// LOADING 0|1
+fn loading(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    require_writable(cx)?;
+    let is_wanted = args.int_within(2, 0, 1, CommandError::Syntax)? == 1;
+    let mut journal = cx.data.journal.lock();
+    let is_loading = is_wanted && journal.is_standby();
+    journal.log(&cx.data.replog, &Record::Loading { is_loading });
+    cx.data.journal.settle(&mut journal);
+    drop(journal);
+    cx.ok()
 }
 
 fn positions(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -153,6 +186,6 @@ static HELP: &[&str] = &[
     "    Let clients write to this primary of a standby or of an unfinished restore, with the data that it has.",
     "FORGET <name>",
     "    Stop expecting the backup or link that INFO REPLICATION shows under this name.",
-    "APPLY, FENCE, FUNCTIONS, POLL, POSITIONS, REGISTER, REPORT",
+    "APPLY, FENCE, FUNCTIONS, LOADING, POLL, POSITIONS, REGISTER, REPORT",
     "    Used by quorate backup and quorate link.",
 ];

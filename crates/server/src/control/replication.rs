@@ -69,7 +69,7 @@ pub fn begin(server: &Arc<Server>, left_out: &[(Db, Box<[u8]>)]) {
         let mut request = Vec::new();
         for (db, key) in left_out {
             request.clear();
-            quorate_resp::encode_request(&mut request, &[b"DEL", &**key]);
+            quorate_resp::encode_request(&mut request, &[server.published().own_removal(b"DEL"), &**key]);
             server.replog.append(*db, &request);
         }
     }

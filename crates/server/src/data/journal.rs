@@ -1,15 +1,28 @@
 //! This server's part in backups and standbys: the journal's records in its log, and the reports of the processes that follow it.
 
 use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use quorate_cluster::Map;
-use quorate_journal::{LogState, Record, Service};
+use quorate_journal::{LogState, Position, Record, Service};
 use quorate_replog::ReplicationLog;
 use quorate_stdx::{Mono, Offset, SLOTS, Slots};
 
-pub struct Journal(Mutex<State>);
+use crate::os::log;
+
+/// It is in the data directory while a link keeps clients from writing. The log says the same, but a restart may lose that.
+const STANDBY_FILE: &str = "journal-read-only.state";
+const STANDBY_TEXT: &[u8] =
+    b"# This server belongs to a standby or a fenced site, and starts read-only. JOURNAL RELEASE opens it.\n";
+
+pub struct Journal {
+    state: Mutex<State>,
+    /// For requests, which take no lock.
+    is_loading: AtomicBool,
+}
 
 pub struct State {
     /// It changes together with the log, while the changing thread is active or has exclusive access.
@@ -22,6 +35,8 @@ pub struct State {
     /// The last time that this server turned from a replica into a primary.
     pub promoted: Option<Promotion>,
     pub reports: BTreeMap<String, Report>,
+    /// `None` until the dataset is loaded.
+    has_standby_file: Option<bool>,
 }
 
 #[derive(Clone, Copy)]
@@ -40,21 +55,67 @@ pub struct Report {
 
 impl Default for Journal {
     fn default() -> Journal {
-        Journal(Mutex::new(State {
+        let state = State {
             logged: LogState::default(),
             shard: Slots::all(),
             owned: Slots::all(),
             service: Service { serves: Slots::all(), imports: Slots::none() },
             promoted: None,
             reports: BTreeMap::new(),
-        }))
+            has_standby_file: None,
+        };
+        Journal { state: Mutex::new(state), is_loading: AtomicBool::new(false) }
     }
 }
 
 impl Journal {
     pub fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
+        self.state.lock()
     }
+
+    /// Whether this server is a standby that lacks keys until a copy is complete.
+    #[inline]
+    pub fn is_loading(&self) -> bool {
+        self.is_loading.load(Ordering::Acquire)
+    }
+
+    /// Closes a standby whose dataset doesn't say that it is one. The caller publishes the state next.
+    pub fn on_loaded(&self) {
+        let mut state = self.lock();
+        let has_file = quorate_config::replace::read(Path::new(STANDBY_FILE)).is_ok_and(|text| text == STANDBY_TEXT);
+        state.has_standby_file = Some(has_file);
+        if has_file && !state.logged.has_positions() {
+            log::warning("This standby has started without its data, and waits for its link. JOURNAL RELEASE opens it");
+            state.logged.follow(&Record::Reach { slots: Slots::all(), position: Some(Position::VOID) });
+            state.logged.follow(&Record::Loading { is_loading: true });
+        }
+    }
+
+    /// Lets the flag and the file follow a change of the state.
+    pub fn settle(&self, state: &mut State) {
+        let is_standby = state.is_standby();
+        self.is_loading.store(is_standby && state.logged.is_loading, Ordering::Release);
+        let stored = match state.has_standby_file {
+            Some(false) if is_standby && state.logged.is_closed_by_link() => write_standby_file(),
+            Some(true) if !is_standby && !state.shard.is_empty() => remove_standby_file(),
+            _ => return,
+        };
+        state.has_standby_file = Some(is_standby);
+        if let Err(error) = stored {
+            log::warning(&format!(
+                "Can't change {STANDBY_FILE}: {error}. Check the role of this server after a restart"
+            ));
+        }
+    }
+}
+
+fn write_standby_file() -> std::io::Result<()> {
+    quorate_config::replace::write(Path::new(STANDBY_FILE), STANDBY_TEXT)
+}
+
+fn remove_standby_file() -> std::io::Result<()> {
+    std::fs::remove_file(STANDBY_FILE)?;
+    quorate_stdx::file::sync_folder(Path::new("."))
 }
 
 /// The PING that carries a record.
@@ -73,6 +134,10 @@ impl State {
     pub fn is_standby(&self) -> bool {
         self.logged.has_positions()
             && self.logged.positions_of(&self.shard).iter().any(|(position, _)| position.is_some())
+    }
+
+    pub fn leaving_slots(&self) -> Slots {
+        self.owned.without(&self.service.serves)
     }
 
     pub fn follow_map(&mut self, map: &Map) {

@@ -111,6 +111,8 @@ pub struct Published {
     pub imports: bool,
     /// This primary takes writes only from a journal. Its keys neither expire nor are evicted.
     pub is_standby: bool,
+    /// A backup or a link relies on this shard.
+    pub is_recorded: bool,
     /// A journal records this primary outside of a cluster, and may be played into any shards.
     pub logs_by_slot: bool,
     /// Whether nothing at all can refuse a command of an authenticated client: `gates_open`, and outside a cluster.
@@ -272,6 +274,7 @@ impl Published {
             measures_load: false,
             imports: false,
             is_standby: false,
+            is_recorded: false,
             logs_by_slot: false,
             fast_path: true,
         };
@@ -389,6 +392,11 @@ impl Published {
     /// Whether the source of an import or a journal decides which keys expire or are evicted, or no disk has room for that.
     pub fn keeps_keys(&self) -> bool {
         self.imports || self.is_standby || self.disk_room.stops_writes()
+    }
+
+    /// The spelling of DEL, UNLINK or HDEL with which this server logs an expiry or an eviction.
+    pub fn own_removal<'n>(&self, name: &'n [u8]) -> &'n [u8] {
+        if self.is_recorded { quorate_journal::removal::marked(name) } else { name }
     }
 
     /// Whether the clock may be wrong, so that it must not remove keys.

@@ -242,6 +242,8 @@ impl Data {
         if is_primary && self.published.load().role != Role::Primary {
             journal.promoted = Some(Promotion { at: self.mono(), offset: self.replog.end() });
         }
+        self.journal.settle(&mut journal);
+        next.is_recorded = journal.is_recorded();
         next.is_standby = is_primary && journal.is_standby();
         next.logs_by_slot = is_primary && !self.is_clustered && journal.is_recorded();
         // During a handover, the log must stand still.
@@ -253,7 +255,9 @@ impl Data {
     /// Takes the state of a snapshot that has replaced the data.
     pub fn replace_records(&self, transactions: &[quorate_txn::Record], journal: quorate_journal::LogState) {
         self.txn.replace(self, transactions);
-        self.journal.lock().logged = journal;
+        let mut state = self.journal.lock();
+        state.logged = journal;
+        self.journal.settle(&mut state);
     }
 
     /// Ends the idle backoff of the polling threads.

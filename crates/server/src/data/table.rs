@@ -214,6 +214,14 @@ impl Table {
             .expect("the name is ours")
     }
 
+    /// The new and the original name of each renamed command that writes.
+    pub fn renamed_writes(&self) -> Vec<(String, String)> {
+        let renamed = self.commands.iter().filter(|command| command.name != command.spec.name);
+        let writes = |command: &Command| command.spec.flags.any(Flags::WRITE.and(Flags::MAY_REPLICATE));
+        let logged = renamed.filter(|command| writes(command) || command.subcommands.iter().copied().any(writes));
+        logged.map(|command| (command.name.clone(), command.spec.name.to_owned())).collect()
+    }
+
     /// All top-level commands, sorted by name.
     pub fn commands(&self) -> &[&'static Command] {
         &self.commands

@@ -282,6 +282,8 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
             }
         }
         persist::leftovers::clean_snapshots(&server);
+        server.journal.on_loaded();
+        server.space.join().exclusively(|_| server.publish(|_| {}));
         if let Some(set) = &server.sync_set {
             set.on_loaded(&server, loaded.as_ref().and_then(|found| found.replication));
         }

@@ -13,8 +13,10 @@ use super::site::{Site, await_equal};
 use super::tools::{Service, Tools};
 use super::{drawn, now, size};
 
-/// A restore has every write that was acknowledged this many milliseconds before its instant.
+/// On an idle machine, a restore ends at most this many milliseconds before the time that it was given.
 const EXACT: i64 = 50;
+/// The time of an instant names it, although its poll may have taken this many milliseconds.
+const NAMED_SPREAD: i64 = 100;
 
 /// The first and the last time that can be restored.
 pub(super) fn span(tools: &Tools, location: &str) -> Option<(i64, i64)> {
@@ -64,9 +66,13 @@ fn restore_instants(tools: &Tools, location: &str, mut disturb: impl FnMut()) {
         for at in &instants {
             let said = tools.must(&format!("{restore} --at {at}"));
             let present = audit(&target.directory(), Spread);
-            require(&present, transfers.iter().filter(|it| it.acknowledged < at - EXACT), &format!("{said}at {at}"));
-            // A slow machine delays the answers to a poll, and the journal has no sharper bound.
-            let late = transfers.iter().find(|it| it.sent > at + size(2000, 200) && present.contains(&it.id));
+            let instant = said.split("Restored the state of ").nth(1).unwrap().split(',').next().unwrap();
+            let instant = instant.parse::<jiff::Timestamp>().unwrap().as_millisecond();
+            require(&present, transfers.iter().filter(|it| it.acknowledged < instant), &format!("{said}at {at}"));
+            assert!(at - instant <= 3000 || said.contains("nothing at the time"), "{said}at {at}");
+            assert!(!quorate_interop::is_measurement() || at - instant <= EXACT, "{said}at {at}");
+            let limit = if instant == *at { at + NAMED_SPREAD } else { *at };
+            let late = transfers.iter().find(|it| it.sent > limit && present.contains(&it.id));
             assert!(late.is_none(), "the restore of {at} has {late:?}");
             target.connect(0).order("FLUSHALL");
         }
@@ -94,8 +100,12 @@ fn resume_restore(tools: &Tools, location: &str) {
     await_that("keys arrive", || target.node(0).ask("DBSIZE") != "0");
     restore.kill();
     assert!(target.node(0).ask("SET early 1").starts_with("READONLY"));
+    // The second run must not choose this newer instant.
+    let digest = source.node(0).ask("DEBUG DIGEST");
+    source.node(0).order("FLUSHALL");
+    tools.must(&format!("backup take {} {location}", source.address()));
     assert!(tools.must(&format!("backup restore {location} {}", target.address())).contains("Resuming"));
-    assert_eq!(target.node(0).ask("DEBUG DIGEST"), source.node(0).ask("DEBUG DIGEST"));
+    assert_eq!(target.node(0).ask("DEBUG DIGEST"), digest);
     assert_eq!(target.node(0).ask("DBSIZE; SET late 1"), format!("{KEYS}; OK"));
 }
 
@@ -203,8 +213,7 @@ fn a_running_backup_keeps_its_location_and_is_not_forgotten() {
     tools.must(&forget);
     assert_eq!(first.node(0).info("journal0"), "");
 
-    // The second deployment takes the location over. The test spares it the wait by naming it as the owner.
-    std::fs::write(tools.path("archive/source"), second.node(0).info("run_id")).unwrap();
+    // The second deployment takes the location over.
     let _heir = tools.start(&format!("backup run {} archive --dir other --upload-every 100ms", second.address()));
     await_upload(&tools, "archive");
     backup.restart();

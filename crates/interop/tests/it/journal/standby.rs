@@ -327,3 +327,72 @@ fn a_switch_reverses_the_direction_also_for_commands_on_several_slots() {
     await_data("the write flows back", || east.ask("MGET a b c") == "[nil 1 3]");
     assert_eq!(pair.copies(), 3);
 }
+
+#[test]
+fn a_standby_keeps_its_keys_at_a_break_and_stays_closed_after_a_restart() {
+    let mut pair = Pair::of([1, 1], Duration::ZERO);
+    pair.sites[0].node(0).order("SET old 1");
+    pair.await_source();
+    pair.links[0].kill();
+    pair.sites[0].restart_with_databases(16);
+    pair.sites[0].node(0).order("MSET new 1 newer 2");
+    pair.links[0].restart();
+    await_that("the standby says why it waits", || {
+        assert_eq!(pair.sites[1].node(0).ask("MGET old new"), "[1 nil]");
+        pair.status(1)["problem"].to_string().contains("rejoin follows the source")
+    });
+    assert_eq!(pair.sites[0].node(0).figure("sync_full"), 0);
+    pair.tools.must(&pair.line("rejoin", 1));
+    await_data("the standby follows", || pair.sites[1].node(0).ask("MGET old new") == "[nil 1]");
+
+    pair.links[1].kill();
+    pair.sites[1].restart_with_databases(16);
+    assert!(pair.sites[1].node(0).ask("SET stray 1").starts_with("READONLY"));
+    assert!(pair.sites[1].node(0).ask("GET new").starts_with("LOADING"));
+    pair.links[1].restart();
+    await_data("the standby has its keys again", || pair.sites[1].node(0).ask("MGET old new") == "[nil 1]");
+}
+
+#[test]
+fn slots_that_leave_a_shard_while_the_link_is_down_are_no_break() {
+    let mut pair = Pair::of([3, 1], Duration::ZERO);
+    pair.sites[0].connect(0).order("MSET a 1 b 2 c 3");
+    pair.await_source();
+    pair.links[0].kill();
+    let [giver, taker] = [0, 1].map(|at| pair.sites[0].node(at));
+    let slots = giver.own_slots();
+    let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {} {} NODE {}", slots[0], slots[slots.len() - 1], taker.id());
+    await_that("the shard is gone", || {
+        giver.ask(&order);
+        taker.own_slots().contains(&slots[0]) && giver.own_slots().is_empty()
+    });
+    giver.signal("-STOP");
+    pair.links[0].restart();
+    pair.await_source();
+    assert_eq!(pair.sites[1].node(0).ask("MGET a b c"), "[1 2 3]");
+}
+
+#[test]
+fn a_switch_refuses_a_standby_with_too_little_memory_unless_it_is_forced() {
+    let pair = Pair::of([1, 1], Duration::ZERO);
+    let west = pair.sites[1].node(0);
+    west.order("CONFIG SET notify-keyspace-events Ex");
+    west.order(&format!("CONFIG SET maxmemory {}", west.figure("used_memory") / 2));
+    await_that("the status has the blocker", || pair.status(0)["blockers"].to_string().contains("too little memory"));
+    pair.tools.run(&pair.line("switch --to", 1)).require_refusal("too little memory");
+    pair.sites[0].node(0).order("FLUSHALL");
+    assert!(pair.tools.must(&pair.line("switch --force --to", 1)).contains("notify-keyspace-events"));
+}
+
+#[test]
+fn the_old_site_sets_the_deletions_of_clients_aside_but_no_expiry() {
+    let mut pair = Pair::of([1, 1], Duration::ZERO);
+    pair.links[0].kill();
+    assert_eq!(pair.sites[0].node(0).ask("SET expired 1 PX 1; SET deleted 1; DEL deleted"), "OK; OK; 1");
+    pair.sites[0].node(0).await_info("expired_keys", "1");
+    pair.tools.must(&format!("{} --yes", pair.line("promote", 1)));
+    pair.links[0].restart();
+    await_that("the old link knows", || pair.status(0)["role"] == "fenced");
+    let saved = std::fs::read_to_string(&pair.tools.files("site-0/set-aside")[0]).unwrap();
+    assert_eq!(["expired", "deleted"].map(|key| saved.matches(key).count()), [1, 2], "{saved}");
+}

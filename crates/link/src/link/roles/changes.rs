@@ -1,9 +1,9 @@
 //! The operator's orders that change the role.
 
 use anyhow::{Context as _, Result, bail, ensure};
-use quorate_journal::{Origin, Position, Role, Site};
+use quorate_journal::{Kind, Origin, Position, Role, Site};
 
-use super::Worker;
+use super::{LateWrites, Worker, require_no_rival};
 use crate::link::message::Order;
 use crate::link::set_aside;
 use crate::link::verify::Reader;
@@ -26,16 +26,18 @@ impl Worker {
     /// Returns the text for the operator.
     pub(super) fn obey(&mut self, order: &Order) -> Result<String> {
         let role = self.saved.site.role;
+        self.require_own_servers().context("nothing was changed")?;
         match (order, role) {
-            (Order::Switch, Role::Standby) if self.saved.is_migration => {
-                let last = self.ensure_recording().await_cut(GRACE).context("nothing was changed")?;
-                let last_played = self.catch_up(Until::LastWhole)?;
-                ensure!(last_played >= last, "nothing was changed; quorate link status shows why the target is behind");
+            (&Order::SwitchHere { is_forced }, Role::Standby) if self.saved.is_migration => {
+                self.catch_up_with_old_servers(is_forced).context("nothing was changed")?;
                 self.promote(Until::LastWhole)
             }
-            (Order::Switch, Role::Source) if !self.saved.is_migration => {
-                self.link.state().problems.abandoned_switch = None;
-                self.take_role(Role::Closing)?;
+            (&Order::Yield { term, .. }, _) if !self.saved.is_migration => {
+                let next = self.saved.site.yielding(term);
+                if next != self.saved.site {
+                    self.link.state().problems.abandoned_switch = None;
+                    self.enter_state(next)?;
+                }
                 Ok(String::new())
             }
             (Order::Promote { partial: false }, _) => self.promote(Until::LastWhole),
@@ -47,6 +49,20 @@ impl Worker {
             }
             (Order::End { open }, _) => self.end(*open),
             _ => bail!("nothing was changed: the role of this site is {}", role.name()),
+        }
+    }
+
+    fn catch_up_with_old_servers(&mut self, is_forced: bool) -> Result<()> {
+        retry(GRACE, || self.require_sole_writer())?;
+        self.late_writes = LateWrites::before_switch(self.link.source());
+        let last = self.ensure_recording().await_cut(GRACE)?;
+        // The operator may have just removed its cause.
+        self.standby.catalog_refusal = None;
+        let last_played = self.catch_up(Until::LastWhole)?;
+        ensure!(last_played >= last, "quorate link status shows why the target is behind");
+        match &self.standby.catalog_refusal {
+            Some(refusal) if !is_forced => bail!("{}. With --to, --force switches all the same", refusal.why),
+            _ => Ok(()),
         }
     }
 
@@ -74,11 +90,17 @@ impl Worker {
     }
 
     fn last_to_play(&self, spool: &Spool, last_played: u64, until: Until) -> Result<u64> {
+        let holdings = self.holdings(spool, last_played);
         if until == Until::LastReceived {
-            return Ok(spool.index().last_number());
+            // An incomplete copy would only remove keys.
+            let mut last = self.standby.playback.last_to_play(&holdings, last_played);
+            while spool.index().get(last + 1).is_some_and(|next| next.kind == Kind::Partial) {
+                last += 1;
+            }
+            return Ok(last);
         }
-        if let Some(whole) = self.last_whole(spool, last_played) {
-            return Ok(whole.number);
+        if let Some(whole) = holdings.last_whole.filter(|whole| *whole >= last_played) {
+            return Ok(whole);
         }
         // Right after a switch, the data are whole without any batch.
         let is_start = last_played == 0 && self.saved.site.origin == Origin::Switch;
@@ -108,7 +130,13 @@ impl Worker {
         } else {
             "The other site accepts writes until this link reaches it."
         };
-        Ok(format!("This site accepts writes now.{loss_text}\n{other_side_text}"))
+        let mut text = format!("This site accepts writes now.{loss_text}\n{other_side_text}");
+        if let Some(why) = &self.link.state().problems.fence {
+            text += &format!(
+                "\nIn its last trial, this link could not fence the old servers, so stop them yourself: {why}"
+            );
+        }
+        Ok(text)
     }
 
     fn rejoin(&mut self) -> Result<String> {
@@ -117,8 +145,14 @@ impl Worker {
         // A source that has begun anew has another pair, which this site joins.
         let new_source = peer.filter(|peer| peer.pair_id != site.pair_id && peer.role.writes_journal());
         retry(GRACE, || {
+            require_no_rival(&self.link.local)?;
             self.player.refresh_positions()?;
-            self.player.close_open_slots(Position::VOID)
+            self.player.close_open_slots(Position::VOID)?;
+            if self.is_journal_set_back()? {
+                self.player.move_closed_slots(Position::VOID)?;
+            }
+            // Servers that expect this link count as its own.
+            self.link.local.register(&site.registration())
         })?;
         // The users of a fenced site have come from its own time as the source, so the new source decides about them.
         if site.role == Role::Fenced {
@@ -127,6 +161,7 @@ impl Worker {
         }
         self.enter_state(Site { role: Role::Standby, ..new_source.unwrap_or(site) })?;
         self.standby.last_accepted = self.spool().index().last_number();
+        self.standby.playback.on_consent();
         Ok("This site is the standby, and takes the data of the source. quorate link status shows when it has them."
             .to_owned())
     }
@@ -142,7 +177,8 @@ impl Worker {
             // The old servers may be gone already.
             let cut = self.ensure_recording().await_cut(SILENCE_LIMIT);
             let last = cut.unwrap_or_else(|_| self.spool().index().last_number());
-            let files = set_aside::write(&self.spool(), batch, last, &link.options.dir)?;
+            let deletions = self.late_writes.deletions(link.source());
+            let files = set_aside::write(&self.spool(), batch, last, &link.options.dir, deletions)?;
             for file in files {
                 text += &format!("\nLater changes at the old servers are in {}.", file.display());
             }

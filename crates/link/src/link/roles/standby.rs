@@ -1,15 +1,17 @@
-//! Plays the spool into the site's servers. It never goes beyond the last whole batch, except in the first copy. So a promotion has
-//! nothing to undo.
+//! Plays the spool into the site's servers, as far as [`Playback`] allows. So a promotion has nothing to undo.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use anyhow::{Context as _, Result, ensure};
-use quorate_journal::{Batch, Position, Site};
+use anyhow::{Context as _, Result, bail, ensure};
+use quorate_journal::{Alignment, Batch, Holdings, Playback, Position, Site};
 use quorate_stdx::ReplId;
+use quorate_topology::{Journal, JournalKind};
 
 use super::Worker;
+use crate::deployment::Deployment;
 use crate::link::message::Progress;
+use crate::recording::BREAK_REMEDY;
 use crate::spool::Spool;
 use crate::timing::{GRACE, LastingError, REPLAY_WINDOW};
 
@@ -17,15 +19,16 @@ const HAS_WRITES_ERROR: &str =
     "a shard of the standby is open, and has keys. quorate link rejoin replaces them with a new copy";
 const HAS_OTHER_KEYS_ERROR: &str = "this link has an empty --dir, and the standby has keys of another source, so it keeps them. \
                               quorate link promote --partial uses them, and quorate link rejoin replaces them";
-const SOURCE_LOSS_ERROR: &str = "a shard of the source has come back with less than half of its keys, so the standby keeps its data. \
-                               At the standby, quorate link promote uses them, and quorate link rejoin follows the source";
+const NO_ROOM_ERROR: &str = "the next consistent state doesn't fit into --max-journal, so the standby keeps its data. Raise that \
+                             limit at the standby, or give the data up there with quorate link rejoin";
 
 #[derive(Default)]
 pub(super) struct Standby {
     /// The operator has accepted the losses of the source up to this batch.
     pub(super) last_accepted: u64,
-    /// The last batch whose commands have failed at the target.
-    last_failed: u64,
+    pub(super) playback: Playback,
+    /// The servers refuse reads at least until they have this batch.
+    loads_until: u64,
     /// The servers that have the catalog.
     catalog_recipients: BTreeSet<Recipient>,
     /// The last failure to give it, which must not slow the batches.
@@ -45,12 +48,19 @@ pub(super) struct Refusal {
     pub(super) why: String,
 }
 
-/// A whole batch that may be played.
-#[derive(Clone, Copy)]
-pub(super) struct Whole {
-    pub(super) number: u64,
-    /// Whether a loss of data at the source lies behind it.
-    precedes_loss: bool,
+/// Fails while another link writes to these servers.
+pub(in crate::link) fn require_no_rival(local: &Deployment) -> Result<()> {
+    for primary in local.primaries() {
+        for Journal { name, kind, .. } in Journal::list(&primary.info) {
+            let is_rival = kind == JournalKind::Standby && name != local.name && primary.has_recent_report_of(&name);
+            ensure!(
+                !is_rival,
+                "another link ({name}) writes to {}. Stop one of them, or name other servers",
+                primary.address
+            );
+        }
+    }
+    Ok(())
 }
 
 impl Worker {
@@ -63,13 +73,19 @@ impl Worker {
             }
         }
         let spool = self.spool();
-        let Some(last_played) = self.align_positions(&spool)? else { return Ok(()) };
-        let whole = self.last_whole(&spool, last_played);
-        let last_to_play = match whole {
-            Some(whole) => whole.number,
-            None => spool.index().last_number(),
+        if self.link.options.source_is_cache {
+            self.standby.playback.on_consent();
+        }
+        let Some(played_before) = self.align_positions(&spool)? else {
+            ensure!(!spool.is_full(), LastingError(NO_ROOM_ERROR.to_owned()));
+            return Ok(());
         };
-        let last_played = self.play(&spool, last_played, last_to_play)?;
+        let holdings = self.holdings(&spool, played_before);
+        let last_to_play = self.standby.playback.last_to_play(&holdings, played_before);
+        let last_played = self.play(&spool, played_before, last_to_play)?;
+        if last_played > played_before && holdings.last_whole == Some(last_played) {
+            self.standby.playback.on_caught_up();
+        }
         let index = spool.index();
         let whole_at = index.last_whole_until(last_played).map(|whole| whole.time);
         let replay_ms = REPLAY_WINDOW.as_millis() as i64;
@@ -77,11 +93,36 @@ impl Worker {
         let is_full = index.total_bytes > spool.max_bytes / 2;
         let first_kept = if is_full { last_played } else { before_replay };
         drop(index);
-        self.publish_progress(Progress { last_played: Some(last_played), whole_at, wants_base_after: None });
+        // The thread that waits for room wakes with the progress.
         spool.trim_before(first_kept)?;
-        let has_reached_loss = whole.is_some_and(|whole| whole.precedes_loss) && last_played >= last_to_play;
-        ensure!(!has_reached_loss, LastingError(SOURCE_LOSS_ERROR.to_owned()));
+        self.publish_progress(Progress { last_played: Some(last_played), whole_at, wants_base_after: None });
+        if last_to_play == played_before {
+            let has_loss = self.next_loss(&spool, last_played).is_some();
+            ensure!(!has_loss, LastingError(format!("a shard of the source has lost its data. {BREAK_REMEDY}")));
+            ensure!(!holdings.is_full || !spool.is_full(), LastingError(NO_ROOM_ERROR.to_owned()));
+        }
         Ok(())
+    }
+
+    /// Fails if the servers have another writer, or keys that this link can't account for.
+    pub(super) fn require_sole_writer(&mut self) -> Result<()> {
+        require_no_rival(&self.link.local)?;
+        let has_met_source = self.saved.site.pair_id != 0;
+        if has_met_source && let Some(primary) = self.player.foreign_primary(self.saved.journal_id())? {
+            self.player.refresh_positions()?;
+            let remedy = "quorate link rejoin replaces them with a new copy";
+            bail!(LastingError(format!("{} has keys that this link has not written. {remedy}", primary.address)));
+        }
+        let why = "the journal in --dir was lost, or set back to an older state";
+        ensure!(!self.is_journal_set_back()?, LastingError(format!("{why}. {BREAK_REMEDY}")));
+        Ok(())
+    }
+
+    /// Whether the target of a migration has batches that the spool lacks. Then nothing proves that the source is still the same.
+    pub(super) fn is_journal_set_back(&mut self) -> Result<bool> {
+        let spool = self.spool();
+        let is_ahead = |at: &Position| at.journal == spool.journal && at.batch > spool.index().last_number();
+        Ok(self.saved.is_migration && self.player.positions()?.iter().flatten().any(is_ahead))
     }
 
     /// A link without its folder knows nothing of the keys that it finds. They may be the last copy, unless they are of this source.
@@ -111,45 +152,53 @@ impl Worker {
                 result => result?,
             }
         }
-        let index = spool.index();
-        let known_batches = index.number_before_first()..=index.last_number();
-        let last_base = index.last_base;
-        let last_stored = index.last_number();
-        drop(index);
-        let is_usable =
-            |position: &Position| position.journal == spool.journal && known_batches.contains(&position.batch);
-        // A base from which the slots have failed would fail again.
-        let has_usable_base = last_base > *known_batches.start() && last_base > self.standby.last_failed;
-        if has_usable_base {
-            let before_base = Position { journal: spool.journal, batch: last_base - 1 };
-            self.player.shift_positions(|position| position.filter(is_usable).or(Some(before_base)))?;
-        }
-        let positions = self.player.positions()?;
-        if positions.iter().flatten().all(is_usable) {
-            return Ok(positions[0].map(|position| position.batch));
-        }
+        let positions = Vec::from_iter(self.player.positions()?.into_iter().flatten());
+        let last_base = spool.index().last_base;
+        let holdings = self.holdings(spool, last_base);
         let wanted_before = self.link.state().progress.wants_base_after;
-        let wants_base_after = match wanted_before {
-            Some(after) if after >= last_base => Some(after),
-            _ => Some(last_stored),
+        let (first_needed, wants_base_after) = match self.standby.playback.align(&holdings, &positions) {
+            Alignment::At(batch) => return Ok(Some(batch)),
+            Alignment::Rebase(before_base) => {
+                self.standby.loads_until = holdings.last_base;
+                self.player.set_loading(true)?;
+                self.player.shift_positions(|at| at.filter(|at| holdings.continues(at)).or(Some(before_base)))?;
+                return Ok(self.player.lowest_position()?.map(|position| position.batch));
+            }
+            Alignment::AwaitsCopy => (holdings.last_base, None),
+            Alignment::NeedsBase { after } => {
+                let pending = wanted_before.filter(|before| *before >= holdings.last_base);
+                (*holdings.known_batches.end(), pending.or(Some(after)))
+            }
         };
+        if holdings.is_full {
+            spool.sync()?;
+            spool.trim_before(first_needed)?;
+        }
         self.publish_progress(Progress { wants_base_after, ..Progress::default() });
         Ok(None)
     }
 
-    /// The last whole batch from `last_played` on. It lies before any loss at the source that the operator has not accepted.
-    pub(super) fn last_whole(&self, spool: &Spool, last_played: u64) -> Option<Whole> {
-        let index = spool.index();
+    /// The first loss at the source that the operator has not accepted. Only a link of version 0.2.0 sends one.
+    fn next_loss(&self, spool: &Spool, last_played: u64) -> Option<u64> {
         // A loss that is played already counts as accepted.
         let last_accepted = last_played.max(self.standby.last_accepted);
-        if let Some(loss) = index.loss_batches.iter().find(|loss| **loss > last_accepted)
-            && let Some(whole) = index.last_whole_until(*loss)
-            && whole.number >= last_played
-        {
-            return Some(Whole { number: whole.number, precedes_loss: true });
+        spool.index().loss_batches.iter().copied().find(|loss| *loss > last_accepted)
+    }
+
+    /// The player must know the positions.
+    pub(super) fn holdings(&self, spool: &Spool, last_played: u64) -> Holdings {
+        let next_loss = self.next_loss(spool, last_played);
+        let is_full = spool.is_nearly_full();
+        let index = spool.index();
+        let last_whole = next_loss.and_then(|loss| index.last_whole_until(loss)).or(index.last_whole);
+        Holdings {
+            journal: spool.journal,
+            known_batches: index.number_before_first()..=index.last_number(),
+            last_base: index.last_base,
+            last_whole: last_whole.map(|whole| whole.number),
+            is_full,
+            has_keys: self.player.has_keys(),
         }
-        let whole = index.last_whole.filter(|whole| whole.number >= last_played)?;
-        Some(Whole { number: whole.number, precedes_loss: false })
     }
 
     /// Plays some of the batches behind `last_played`, up to `last`. Returns the last one that all slots have then.
@@ -164,16 +213,24 @@ impl Worker {
             })?;
         }
         self.give_catalog();
+        if frames.iter().any(|frame| frame.header.kind.is_copy()) {
+            self.standby.loads_until = last;
+            self.player.set_loading(true)?;
+        }
         let applied = self.player.play(&frames);
         if let Err(error) = &applied
             && self.player.positions()?.contains(&Some(Position::VOID))
         {
             crate::process::log(format_args!("The standby needs a new copy: {error:#}"));
-            self.standby.last_failed = last_played + 1;
+            self.standby.playback.on_failed(last_played + 1);
         }
         applied?;
-        let lowest = self.player.lowest_position()?;
-        Ok(lowest.context("a shard of the standby is open")?.batch)
+        let lowest = self.player.lowest_position()?.context("a shard of the standby is open")?.batch;
+        let is_complete = lowest >= self.standby.loads_until && spool.index().is_past_copies(lowest);
+        if is_complete {
+            self.player.set_loading(false)?;
+        }
+        Ok(lowest)
     }
 
     fn give_catalog(&mut self) {

@@ -22,6 +22,16 @@ const KEYS_PER_STEP: usize = 4000;
 /// Keys whose values a server may have to hold for us at a time.
 const KEYS_PER_PIPELINE: usize = 32;
 
+/// With [`Expiries::Rough`], the digest of a key that expires too soon to be compared.
+pub(super) const EXPIRES_SOON: u64 = 0;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Expiries {
+    Exact,
+    /// Only whether a key has one. Redis 6 lacks PEXPIRETIME, and replicates no exact times.
+    Rough,
+}
+
 /// The scan of one primary.
 struct Scan {
     primary: Arc<Facts>,
@@ -36,11 +46,18 @@ pub(in crate::link) struct Reader {
     connections: BTreeMap<String, Connection>,
     scanned_slots: Slots,
     scan: Option<Scan>,
+    pub(super) expiries: Expiries,
 }
 
 impl Reader {
     pub(in crate::link) fn new(servers: &Arc<Deployment>) -> Reader {
-        Reader { servers: Arc::clone(servers), connections: BTreeMap::new(), scanned_slots: Slots::none(), scan: None }
+        Reader {
+            servers: Arc::clone(servers),
+            connections: BTreeMap::new(),
+            scanned_slots: Slots::none(),
+            scan: None,
+            expiries: Expiries::Exact,
+        }
     }
 
     /// A connection is kept only if `work` succeeds.
@@ -70,6 +87,15 @@ impl Reader {
 
     pub(in crate::link) fn catalog(&mut self) -> Result<Catalog> {
         self.at_owner_of_slot_0(|_, connection| read_catalog(connection))
+    }
+
+    /// Chooses the best comparison that the servers allow.
+    pub(super) fn choose_expiries(&mut self) -> Result<Expiries> {
+        let reply = self.at_owner_of_slot_0(|_, connection| connection.ask(&["PEXPIRETIME"]))?;
+        if reply.error().is_some_and(|error| error.starts_with("ERR unknown command")) {
+            self.expiries = Expiries::Rough;
+        }
+        Ok(self.expiries)
     }
 
     pub(super) fn kept_users(&mut self, users: &KeptUsers) -> Result<BTreeSet<Vec<u8>>> {
@@ -131,13 +157,14 @@ impl Reader {
     /// `None` for a key that is missing, or expires before `horizon`.
     pub(super) fn digests(&mut self, keys: &[Key], horizon: UnixMs) -> Result<Vec<Option<u64>>> {
         retry(PATIENCE, || {
+            let expiries = self.expiries;
             let mut digests = vec![None; keys.len()];
             for primary in self.servers.primaries_of_all_slots()? {
                 let mut lookups =
                     Vec::from_iter(keys.iter().zip(&mut digests).map(|(key, digest)| Lookup { key, digest }));
                 lookups.retain(|lookup| primary.slots.has(slot_of(&lookup.key.name)));
                 for of_db in lookups.chunk_by_mut(|left, right| left.key.db == right.key.db) {
-                    self.with_connection(&primary, |connection| read_digests(connection, of_db, horizon))?;
+                    self.with_connection(&primary, |connection| read_digests(connection, of_db, horizon, expiries))?;
                 }
             }
             Ok(digests)
@@ -152,7 +179,13 @@ struct Lookup<'l> {
 }
 
 /// Finds the digests of keys in one database.
-fn read_digests(connection: &mut Connection, lookups: &mut [Lookup<'_>], horizon: UnixMs) -> Result<()> {
+fn read_digests(
+    connection: &mut Connection,
+    lookups: &mut [Lookup<'_>],
+    horizon: UnixMs,
+    expiries: Expiries,
+) -> Result<()> {
+    let expiry_command: &[u8] = if expiries == Expiries::Exact { b"PEXPIRETIME" } else { b"PTTL" };
     match connection.ask(&["SELECT", &lookups[0].key.db.to_string()])? {
         // A database that doesn't exist has no keys.
         Reply::Error(error) if error.starts_with(b"ERR") => return Ok(()),
@@ -161,7 +194,7 @@ fn read_digests(connection: &mut Connection, lookups: &mut [Lookup<'_>], horizon
     for pipeline in lookups.chunks_mut(KEYS_PER_PIPELINE) {
         for Lookup { key, .. } in &*pipeline {
             connection.client.push(&[b"DUMP".as_slice(), &key.name]);
-            connection.client.push(&[b"PEXPIRETIME".as_slice(), &key.name]);
+            connection.client.push(&[expiry_command, &key.name]);
         }
         connection.client.flush()?;
         for lookup in pipeline {
@@ -170,6 +203,12 @@ fn read_digests(connection: &mut Connection, lookups: &mut [Lookup<'_>], horizon
             if let (Reply::Bulk(payload), Reply::Int(expiry)) =
                 (connection.require_success(value)?, connection.require_success(expiry)?)
             {
+                let is_rough = expiries == Expiries::Rough && expiry >= 0;
+                if is_rough && expiry < GRACE.as_millis() as i64 {
+                    *lookup.digest = Some(EXPIRES_SOON);
+                    continue;
+                }
+                let expiry = if is_rough { i64::MAX } else { expiry };
                 let name = lookup.key.name.escape_ascii();
                 *lookup.digest =
                     digest(&payload, expiry, horizon).with_context(|| format!("can't read the key {name}"))?;

@@ -62,6 +62,9 @@ fn journal(lines: &mut Lines, server: &Server, now: Mono) {
     if journal.is_standby() {
         lines.flag("journal_read_only", true);
     }
+    if server.journal.is_loading() {
+        lines.flag("journal_loading", true);
+    }
     for (index, (name, Registration { kind, term })) in journal.logged.registered.iter().enumerate() {
         let report = journal.reports.get(name);
         let silent = now.since(report.map_or(Mono(0), |report| report.at));

@@ -317,7 +317,7 @@ fn pass_on(data: &Data, caller: &mut Caller<'_>, db: Db, key: &[u8]) {
     if caller.published.role == Role::Primary && data.replog.is_on() {
         let name: &[u8] = if caller.published.lazy_eviction { b"UNLINK" } else { b"DEL" };
         let mut wire = Vec::new();
-        quorate_resp::encode_request(&mut wire, &[name, key]);
+        quorate_resp::encode_request(&mut wire, &[caller.published.own_removal(name), key]);
         data.replog.append(db, &wire);
     }
     caller.events.note(Class::EVICTED, "evicted", db, key);

@@ -485,7 +485,7 @@ pub fn log_notices(data: &Data, view: &mut KeyView<'_>, local: &mut Local) {
     for gone in tell_notices(view, local) {
         if data.replog.is_on() {
             let mut wire = Vec::new();
-            quorate_resp::encode_request(&mut wire, &gone.words(name));
+            quorate_resp::encode_request(&mut wire, &gone.words(name, &local.published));
             data.replog.append(gone.db, &wire);
         }
     }
@@ -501,10 +501,10 @@ struct Gone {
 
 impl Gone {
     /// The request that removes the same at replicas. `name` is the command that removes a whole key.
-    fn words<'g>(&'g self, name: &'g [u8]) -> Vec<&'g [u8]> {
+    fn words<'g>(&'g self, name: &'g [u8], published: &Published) -> Vec<&'g [u8]> {
         let name = if self.fields.is_empty() { name } else { b"HDEL" };
         let mut words = Vec::with_capacity(2 + self.fields.len());
-        words.push(name);
+        words.push(published.own_removal(name));
         words.push(&self.key);
         words.extend(self.fields.iter().map(|field| &**field));
         words
@@ -549,7 +549,7 @@ pub fn gather_notices(view: &mut KeyView<'_>, local: &mut Local) {
         return;
     }
     for gone in tell_notices(view, local) {
-        local.total_effects.record(gone.db, &gone.words(b"DEL"));
+        local.total_effects.record(gone.db, &gone.words(b"DEL", &local.published));
     }
 }
 

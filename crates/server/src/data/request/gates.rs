@@ -38,6 +38,8 @@ pub const STANDBY: CommandError = CommandError::text(
     "READONLY You can't write against a standby, or during a restore. quorate status shows the reason",
 );
 
+pub const STANDBY_LOADS: &str = "LOADING The standby is loading a copy of its source. See quorate link status";
+
 pub const VALKEY_IGNORES_SWAP: &str =
     "ERR A replica runs Valkey, which would ignore SWAPDB in a cluster. Nothing was done";
 
@@ -280,6 +282,10 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
     }
     if is_kept_by_loading(published, session, command, flags) && !needs_no_data {
         return Gate::Refused(CommandError::text("LOADING Redis is loading the dataset in memory"));
+    }
+    // Monitors count the keys to watch the copy.
+    if data.journal.is_loading() && has(Flags::READONLY) && !needs_no_data && command.spec.name != "dbsize" {
+        return Gate::Refused(CommandError::text(STANDBY_LOADS));
     }
     let may_write = writes || has(Flags::MAY_REPLICATE);
     if may_write && published.disk_room != DiskRoom::Ample && exceeds_disk(data, published, session, command, args) {

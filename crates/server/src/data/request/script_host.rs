@@ -305,6 +305,9 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         if lacks_memory && !self.state.has_written && flags.has(Flags::DENY_OOM) {
             return Some(gates::OUT_OF_MEMORY);
         }
+        if self.data.journal.is_loading() && flags.has(Flags::READONLY) {
+            return Some(CommandError::text(gates::STANDBY_LOADS));
+        }
         if published.refuses_stale() && !flags.has(Flags::STALE) {
             return Some(CommandError::text("ERR Can not execute the command on a stale replica"));
         }

@@ -222,6 +222,9 @@ impl Store {
 
     /// `sent` is the length of the round's earlier answers.
     fn step(&mut self, draft: &mut Draft, scopes: &Scopes, step: Step, (slots, sent): (&SlotSet, u64)) -> Stepped {
+        if self.data.journal.is_loading() {
+            return Err(gates::STANDBY_LOADS);
+        }
         if let Some(error) = self.refusal(draft, step.gate) {
             self.local.stats.error(&error);
             return Ok(Answer::Refused { error });

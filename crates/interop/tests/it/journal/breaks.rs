@@ -1,0 +1,101 @@
+//! Backups and migrations whose source or target is no longer what it was.
+
+use quorate_interop::{Make, Server, await_that, free_port};
+
+use super::backup::await_upload;
+use super::tools::Tools;
+
+#[test]
+fn the_last_instant_before_a_break_outlasts_the_spool_and_retention() {
+    let tools = Tools::new();
+    let [lost, heir, target] = [(); 3].map(|()| Server::start(&[]));
+    lost.order("MSET a 1 b 2");
+    tools.must(&format!("backup take {} archive", lost.address()));
+    let options = "--dir spool --upload-every 100ms --full-every 1s --keep 1s";
+    let mut backup = tools.start(&format!("backup run {} archive {options}", heir.address()));
+    await_upload(&tools, "archive");
+    await_that("a journal is deleted", || backup.log().contains("Deleted the journal"));
+    backup.stop();
+
+    let list = tools.json("backup list archive");
+    assert_eq!(list["breaks"].as_array().map(Vec::len), Some(1), "{list}");
+    let restore = format!("backup restore archive {}", target.address());
+    let said = tools.must(&restore);
+    assert!(said.contains("The target has 0 keys"), "{said}");
+    let advice = said.split("before it, use ").nth(1).unwrap().lines().next().unwrap();
+    assert!(tools.must(&format!("{restore} {advice} --dry-run")).contains("2 keys of a full copy"));
+    assert!(!tools.must(&format!("{restore} {advice}")).contains("Warning"));
+    assert_eq!(target.ask("MGET a b"), "[1 2]");
+}
+
+#[test]
+fn a_migration_keeps_its_target_and_tells_a_late_deletion_from_an_expiry() {
+    let Some(old) = Server::of(Make::Redis88, &["--repl-diskless-sync-delay", "0"]) else { return };
+    let tools = Tools::new();
+    let [new, other] = [(); 2].map(|()| Server::start(&[]));
+    let [first, second] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
+    let serve = |folder: &str, at: &str, from: &Server| {
+        tools.start(&format!("link serve {} --dir {folder} --listen {at} --from {}", new.address(), from.address()))
+    };
+    let status = |at: &str| tools.run(&format!("link status {at}"));
+    old.order("MSET a 1 b 2");
+    let mut link = serve("first", &first, &old);
+    await_that("the copy is complete", || status(&first).is_ok());
+    link.kill();
+    let rival = serve("second", &second, &other);
+    await_that("the second link refuses", || status(&second).said().contains("has not written"));
+    drop(rival);
+
+    link.restart();
+    await_that("the first link goes on", || status(&first).is_ok());
+    old.order("SET brief 1 PX 1500");
+    tools.must(&format!("link switch --to {first}"));
+    assert_eq!(new.ask("MGET a b"), "[1 2]");
+    old.await_info("expired_keys", "1");
+    assert!(!status(&first).said().contains("taken writes"));
+    assert_eq!(old.ask("DEL a"), "1");
+    await_that("the link reports the deletion", || status(&first).said().contains("taken writes"));
+    assert!(tools.must(&format!("link end {first}")).contains("deleted-or-expired"));
+}
+
+#[test]
+fn a_backup_spares_foreign_files_and_keeps_the_producers_of_streams() {
+    let tools = Tools::new();
+    let [source, target] = [(); 2].map(|()| Server::start(&[]));
+    let add = "XADD orders IDMP shop first * pay 1";
+    let id = source.ask(add);
+    let take = format!("backup take {} archive", source.address());
+    std::fs::create_dir(tools.path("archive")).unwrap();
+    std::fs::write(tools.path("archive/source"), "my notes").unwrap();
+    tools.run(&take).require_refusal("not from a backup");
+    std::fs::rename(tools.path("archive/source"), tools.path("archive/README")).unwrap();
+    tools.must(&take);
+    assert_eq!(std::fs::read_to_string(tools.path("archive/README")).unwrap(), "my notes");
+    tools.must(&format!("backup restore archive {}", target.address()));
+    assert_eq!(target.ask(add), id);
+}
+
+#[test]
+fn a_backup_stays_with_its_primary_when_a_stranger_gets_the_address_of_a_replica() {
+    let tools = Tools::new();
+    let [primary, mut retired, follower, target] =
+        [(); 4].map(|()| Server::start(&["--repl-diskless-sync-delay", "0"]));
+    primary.order("SET ours 1");
+    retired.follow(&primary);
+    retired.await_link();
+    let mut backup = tools.start(&format!("backup run {} archive --dir spool --upload-every 100ms", primary.address()));
+    await_upload(&tools, "archive");
+    retired.kill();
+    let _ = std::fs::remove_file(retired.directory().join("dump.rdb"));
+    retired.restart();
+    retired.order("SET theirs 1");
+    follower.follow(&retired);
+    follower.await_link();
+    // The second instant follows a look at all addresses.
+    for _ in 0..2 {
+        await_upload(&tools, "archive");
+    }
+    backup.stop();
+    tools.must(&format!("backup restore archive {}", target.address()));
+    assert_eq!(target.ask("MGET ours theirs"), "[1 nil]");
+}
