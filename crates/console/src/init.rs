@@ -6,6 +6,7 @@ mod certificates;
 mod folder;
 mod host;
 pub(crate) mod password;
+mod standby;
 
 use std::path::{Path, PathBuf};
 
@@ -55,9 +56,13 @@ pub(crate) struct Options {
     /// Encrypt nothing.
     #[arg(long, conflicts_with_all = ["add", "renew", "certificates", "alias"])]
     no_tls: bool,
+    /// Write a standby of the deployment in this folder, with its profile, CA and password, and a link for each site.
+    #[arg(long, value_name = "FOLDER", conflicts_with_all = ["add", "renew", "no_tls", "profile"])]
+    standby_of: Option<PathBuf>,
 }
 
 /// All that the hosts of a deployment share.
+#[derive(Clone)]
 struct Plan {
     profile: String,
     secret: String,
@@ -93,6 +98,9 @@ pub(crate) fn random_word() -> String {
 fn create(options: &Options) -> Result<String> {
     ensure!(options.hosts.len() >= FEWEST_HOSTS, "name at least {FEWEST_HOSTS} hosts, so that one of them may fail");
     host::require_distinct(&options.hosts)?;
+    if let Some(source_folder) = &options.standby_of {
+        return standby::create(options, source_folder);
+    }
     let plan = Plan {
         profile: options.profile.clone(),
         secret: random_word(),
@@ -106,8 +114,13 @@ fn create(options: &Options) -> Result<String> {
         Some(folder) => Certificates::InFolder(folder.clone()),
         None => Certificates::Ours(Box::new(Authority::new()?)),
     };
+    write_site(options, &plan, &certificates)?.finish()?;
+    Ok(plan.next_steps(&options.folder, &options.hosts))
+}
+
+fn write_site(options: &Options, plan: &Plan, certificates: &Certificates) -> Result<NewFolder> {
     let folder = NewFolder::begin(&options.folder)?;
-    if let Certificates::Ours(authority) = &certificates {
+    if let Certificates::Ours(authority) = certificates {
         folder.write("ca.key", &authority.key(), Access::Owner)?;
     }
     let authority = certificates.authority()?;
@@ -118,13 +131,12 @@ fn create(options: &Options) -> Result<String> {
     folder.write(HOSTS, &host::lines(&options.hosts), Access::All)?;
     folder.write(PLAN, &format!("{:#}\n", plan.to_json()), Access::Owner)?;
     for host in &options.hosts {
-        let new = plan.write_host(&folder.path().join(host.name()), host, &certificates, authority.as_deref())?;
+        let new = plan.write_host(&folder.path().join(host.name()), host, certificates, authority.as_deref())?;
         let trusted = options.certificates.as_deref().unwrap_or(folder.path());
         certificates.check(&new, trusted, host, &plan.aliases)?;
         new.finish()?;
     }
-    folder.finish()?;
-    Ok(plan.next_steps(&options.folder, &options.hosts))
+    Ok(folder)
 }
 
 fn add(options: &Options) -> Result<String> {

@@ -74,6 +74,11 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
         current.display()
     );
     println!("\n  quorate password {} --end-old", folder.display());
+    let link = folder.join(super::standby::LINK);
+    if link.exists() {
+        println!("\nBefore that, copy the file into {}, and restart that link.", link.display());
+        println!("Give the other site the same password with --stdin.");
+    }
     Ok(0)
 }
 

@@ -9,6 +9,7 @@ mod health;
 mod limits;
 mod page;
 mod restarts;
+mod standby;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,0 +1,82 @@
+//! `quorate init --standby-of`: gives a second site the login of the first, and writes the folder of each site's link.
+
+use std::net::IpAddr;
+use std::path::Path;
+
+use anyhow::{Result, bail};
+use serde_json::json;
+
+use super::certificates::Authority;
+use super::folder::{Access, NewFolder, read};
+use super::{Certificates, Options, PASSWORD, Plan, host, random_word, write_identity, write_site};
+
+/// The folder of a site's link, beside those of its hosts. `quorate link` reads its files.
+pub(super) const LINK: &str = "link";
+const SECRET: &str = "secret";
+const LINK_PORT: u16 = 7400;
+
+/// The parts that both links share.
+struct Pair<'p> {
+    source_folder: &'p Path,
+    certificates: Certificates,
+    secret: String,
+}
+
+pub(super) fn create(options: &Options, source_folder: &Path) -> Result<String> {
+    let source = Plan::read(source_folder)?;
+    host::require_distinct(&[&source.seeds[..], &options.hosts].concat())?;
+    let aliases = [&source.aliases[..], &options.alias].concat();
+    let standby = Plan { secret: random_word(), aliases, seeds: options.hosts.clone(), ..source.clone() };
+    let certificates = match &options.certificates {
+        Some(_) if !source.has_tls => bail!("{} has no TLS; leave --certificates out", source_folder.display()),
+        None if !source.has_tls => Certificates::None,
+        Some(folder) => Certificates::InFolder(folder.clone()),
+        None => Certificates::Ours(Box::new(Authority::read(source_folder)?)),
+    };
+    let source_link = source_folder.join(LINK);
+    // The source keeps its link when a lost site is replaced.
+    let has_link = source_link.exists();
+    let secret = if has_link { read(&source_link.join(SECRET))? } else { random_word() + "\n" };
+    let pair = Pair { source_folder, certificates, secret };
+    let folder = write_site(options, &standby, &pair.certificates)?;
+    pair.write_link(&folder.path().join(LINK), &standby, &source, "standby")?.finish()?;
+    let mut text = standby.next_steps(&options.folder, &options.hosts);
+    text += "\nCopy the folder of each link to the first host of its site, and start it there:\n\n";
+    if has_link {
+        text += &format!("  quorate link serve {} --peer {}\n", source_link.display(), link_address(&standby));
+    } else {
+        pair.write_link(&source_link, &source, &standby, "source")?.finish()?;
+        text += &format!("  quorate link serve {}\n", source_link.display());
+    }
+    folder.finish()?;
+    Ok(text + &format!("  quorate link serve {}\n", options.folder.join(LINK).display()))
+}
+
+fn link_address(site: &Plan) -> String {
+    format!("{}:{LINK_PORT}", site.seeds[0].in_address())
+}
+
+impl Pair<'_> {
+    fn write_link(&self, path: &Path, own: &Plan, other: &Plan, first_role: &str) -> Result<NewFolder> {
+        let folder = NewFolder::begin(path)?;
+        let host = &own.seeds[0];
+        let listen = match host.name().parse::<IpAddr>() {
+            Ok(address) if address.is_loopback() || address.is_ipv6() => link_address(own),
+            _ => format!("0.0.0.0:{LINK_PORT}"),
+        };
+        let servers = Vec::from_iter(own.seeds.iter().map(|host| format!("{}:6380", host.in_address())));
+        let settings = json!({
+            "servers": servers.join(","), "address": link_address(own), "listen": listen, "peer": link_address(other),
+            "first_role": first_role, "tls": own.has_tls,
+        });
+        folder.write("link.json", &format!("{settings:#}\n"), Access::All)?;
+        folder.write(SECRET, &self.secret, Access::Owner)?;
+        folder.write(PASSWORD, &format!("{}\n", own.password), Access::Owner)?;
+        if let Some(identity) = self.certificates.of(host, &own.aliases)? {
+            write_identity(&folder, &identity)?;
+            folder.write("ca.crt", &read(&self.source_folder.join("ca.crt"))?, Access::All)?;
+            self.certificates.check(&folder, self.source_folder, host, &own.aliases)?;
+        }
+        Ok(folder)
+    }
+}

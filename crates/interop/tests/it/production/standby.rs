@@ -1,0 +1,69 @@
+//! Follows docs/standby.md on two sites from `quorate init`. The application changes only its address.
+
+use quorate_interop::{Process, await_data, await_that, binary, is_redis_installed, quorate};
+
+use super::Shop;
+
+fn start_link(shop: &Shop, site: &str) -> Process {
+    Process::start(quorate(&format!("link serve {site}/link")).current_dir(shop.place.path()))
+}
+
+#[track_caller]
+fn await_readiness(shop: &Shop) {
+    for site in ["shop", "west"] {
+        await_that("the link is ready", || {
+            shop.run(binary(), &format!("link status {site}/link --json")).json()["ready"] == true
+        });
+    }
+}
+
+#[test]
+fn two_sites_switch_switch_back_and_survive_a_power_failure_and_the_loss_of_one() {
+    if !is_redis_installed() {
+        return;
+    }
+    let mut shop = Shop::new(23);
+    shop.init("--hosts #.1 #.2 #.3");
+    shop.run(binary(), "init west --hosts #.4 #.5 #.6 --standby-of shop").must();
+    for host in 4..=6 {
+        std::fs::rename(shop.path(&format!("west/#.{host}")), shop.path(&format!("host{host}"))).unwrap();
+    }
+    for host in 1..=6 {
+        shop.start(host);
+    }
+    let write = |shop: &Shop, host, key: &str| {
+        await_that("the site takes a write", || shop.ask(host, 6379, &format!("set {key} 1")) == "OK");
+    };
+    write(&shop, 1, "first");
+    await_that("the second site is up", || shop.ask(4, 6379, "del none") == "0");
+    let east_link = start_link(&shop, "shop");
+    let _west_link = start_link(&shop, "west");
+    for (site, new, old) in [("west", 4, 1), ("shop", 1, 4)] {
+        await_readiness(&shop);
+        let switch = format!("link switch --to {site}/link");
+        await_that("the switch succeeds", || shop.run(binary(), &switch).is_ok());
+        await_that("it is done already", || shop.run(binary(), &switch).said().contains("already"));
+        write(&shop, new, site);
+        assert_ne!(shop.ask(old, 6379, "set stray 1"), "OK");
+    }
+
+    shop.servers.retain(|host, _| *host > 3);
+    for host in 1..=3 {
+        shop.start(host);
+    }
+    write(&shop, 1, "restarted");
+    await_data("the standby goes on without an operator", || shop.ask(4, 6379, "get restarted") == "1");
+
+    drop(east_link);
+    shop.servers.retain(|host, _| *host > 3);
+    shop.run(binary(), "link promote west/link --yes").must();
+    write(&shop, 4, "promoted");
+    for host in 1..=3 {
+        shop.start(host);
+    }
+    await_that("the old servers are fenced", || shop.ask(1, 6379, "del none").starts_with("READONLY"));
+    let _east_link = start_link(&shop, "shop");
+    await_that("the old site rejoins", || shop.run(binary(), "link rejoin shop/link").is_ok());
+    await_readiness(&shop);
+    assert!(shop.run(binary(), "link verify shop/link").must().contains("No differences: 5 keys"));
+}
