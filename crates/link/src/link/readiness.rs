@@ -1,6 +1,7 @@
 //! Gathers the facts for the one check of readiness that `status`, `verify` and `switch` share.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use quorate_journal::readiness::{Findings, Memory, Outline, Purpose, SETTINGS, compare};
@@ -14,7 +15,7 @@ use crate::deployment::Deployment;
 use crate::player::catalog::users;
 use crate::process::log;
 use crate::recording::read_catalog;
-use crate::timing::{DAY, HEARTBEAT, PATIENCE, SILENCE_LIMIT, pause, retry};
+use crate::timing::{DAY, GRACE, HEARTBEAT, PATIENCE, SILENCE_LIMIT, pause, retry};
 
 /// Tries the fence now and then, and logs each new finding. A trial may wait for seconds, so no order does it.
 pub(super) fn keep_checking(link: &Link) {
@@ -50,16 +51,20 @@ pub(super) fn check(link: &Link) -> Result<Findings> {
     Ok(if is_source { compare(&own, &other, Purpose::Standby) } else { compare(&other, &own, Purpose::Standby) })
 }
 
-/// A check that fails is a blocker.
 pub(super) fn findings(link: &Link) -> Findings {
+    findings_within(link, HEARTBEAT)
+}
+
+/// A check that keeps failing is a blocker.
+fn findings_within(link: &Link, limit: Duration) -> Findings {
     let failed =
         |error| Findings { blockers: vec![format!("the sites can't be compared: {error:#}")], notes: Vec::new() };
-    retry(HEARTBEAT, || check(link)).unwrap_or_else(failed)
+    retry(limit, || check(link)).unwrap_or_else(failed)
 }
 
 /// Fails if a switch must not begin. Returns the [`lines`] for its result.
 pub(super) fn require(link: &Link, is_forced: bool) -> Result<String> {
-    let findings = findings(link);
+    let findings = findings_within(link, GRACE);
     let text = lines(&findings);
     ensure!(
         is_forced || findings.blockers.is_empty(),
