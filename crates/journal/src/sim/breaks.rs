@@ -299,6 +299,7 @@ impl World {
         self.server.log.push(writes.then_some(self.true_time()));
         self.mono.0 += 400_000;
         let stalls = is_busy && self.rng.below(4) == 0;
+        self.connection.take_if(|connection| !self.recorder.has_stream(connection.stream));
         if self.connection.is_none() {
             self.connect()?;
         } else if !stalls {
