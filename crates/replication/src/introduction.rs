@@ -46,7 +46,7 @@ pub enum Format {
     Redis70,
     /// For Valkey 8, and for replicas of ours that don't know the format of Valkey 9.
     Redis72,
-    /// For Redis 8.
+    /// For Redis 8, and for our own replicas and recorders.
     Redis74,
     Valkey90,
 }
@@ -80,6 +80,8 @@ pub struct Introduction {
     pub shard: Option<ReplId>,
     /// `capa sync-disk`: with `appendfsync always`, it acknowledges only what its disk has.
     pub sync_disk: bool,
+    /// `capa clock`: it is a server of ours that reads all types of streams.
+    pub has_clock: bool,
     /// It has asked for our ID in the cluster, as only nodes of ours do.
     pub names_node: bool,
     /// `capa journal`: it records the stream for a backup or a standby. It can't take our place, so it counts as no replica.
@@ -129,6 +131,7 @@ impl Introduction {
                 b"capa" if value.eq_ignore_ascii_case(b"rdb-channel-repl") => self.rdb_channel = true,
                 b"capa" if value.eq_ignore_ascii_case(b"sync-disk") => self.sync_disk = true,
                 b"capa" if value.eq_ignore_ascii_case(b"journal") => self.is_recorder = true,
+                b"capa" if value.eq_ignore_ascii_case(b"clock") => self.has_clock = true,
                 b"capa" => {}
                 b"version" => self.version = Some(text(value)),
                 b"sync-member" => self.member = ReplId::parse(value),
@@ -156,7 +159,7 @@ impl Introduction {
     /// The snapshot that the replica needs if it can't continue.
     pub fn wanted(&self) -> Wanted {
         // Valkey's format lacks the producers and the released entries of streams.
-        let format = if self.is_recorder { Format::Redis74 } else { self.format() };
+        let format = if self.is_recorder || self.has_clock { Format::Redis74 } else { self.format() };
         Wanted { filter: self.filter, format }
     }
 
@@ -254,6 +257,7 @@ mod tests {
             ("capa eof capa psync2 capa dual-channel version 9.1.2", Format::Valkey90),
             ("version 7.2.4", Format::Redis72),
             ("version 7.0.15", Format::Redis70),
+            ("capa eof capa psync2 capa clock version 9.0.0", Format::Redis74),
             ("version 10.0.0", Format::Valkey90),
             ("version 9", Format::Redis70),
             ("version unknown", Format::Redis70),
