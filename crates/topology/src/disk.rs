@@ -21,6 +21,12 @@ pub(crate) fn warning(info: &Info) -> Option<String> {
     ))
 }
 
+pub(crate) fn fsync_warning(info: &Info) -> Option<String> {
+    const TEXT: &str = "it is a store, but acknowledges writes before its disk has them. After a crash of all hosts, writes may be lost, \
+                        and all must return. Set appendfsync always and no-appendfsync-on-rewrite no";
+    (info.flag("aof_enabled") && info.says("aof_syncs_each_write", "0")).then(|| TEXT.to_owned())
+}
+
 pub(crate) fn complaints(info: &Info) -> Vec<String> {
     let mut complaints = Vec::new();
     if info.flag("disk_full") {

@@ -404,6 +404,7 @@ fn warnings(info: &Info) -> Vec<String> {
     }
     warnings.extend(info.numbered("tls_problem").take(MOST_TEXTS).map(|(_, text)| text.to_owned()));
     warnings.extend(crate::disk::warning(info));
+    warnings.extend(crate::disk::fsync_warning(info));
     warnings
 }
 

@@ -75,6 +75,12 @@ fn is_guarded(config: &Config) -> bool {
     config.append_only.fsync == Fsync::Always || config.general.profile == Profile::Store
 }
 
+/// Whether these settings let acknowledgements wait for the disk.
+pub fn waits_for_disk(config: &Config) -> bool {
+    let settings = &config.append_only;
+    settings.enabled && settings.fsync == Fsync::Always && !settings.no_fsync_on_rewrite
+}
+
 /// See the module's text.
 #[derive(Default)]
 pub struct Aof {

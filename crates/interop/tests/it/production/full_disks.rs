@@ -208,7 +208,8 @@ fn a_store_writes_its_deleted_files_again_and_reports_what_it_cannot_mend() {
     shop.await_health("sync set of 3");
     fs::rename(&homes[1], shop.path("elsewhere")).unwrap();
     assert_eq!(shop.ask(3, 6380, "config set appendonly no"), "OK");
-    for text in ["Move the directory back", "Set appendonly yes"] {
+    assert_eq!(shop.ask(1, 6380, "config set appendfsync everysec"), "OK");
+    for text in ["Move the directory back", "Set appendonly yes", "Set appendfsync always"] {
         await_that(&format!("status says: {text}"), || status(&shop).contains(text));
     }
 }

@@ -13,6 +13,7 @@ use crate::data::replication::disk_watch::DiskState;
 use crate::os::clock::unix_now;
 use crate::persist::aof::Figures;
 use crate::persist::aof::space::next_base_size;
+use crate::persist::aof::waits_for_disk;
 use crate::persist::save::Progress;
 use crate::persist::{LoadProgress, Storage};
 
@@ -96,6 +97,9 @@ fn files(lines: &mut Lines, storage: &Storage, aof: &Figures) {
     let is_switched_off = config.general.profile == Profile::Store && !config.append_only.enabled;
     if !aof.is_enabled && !is_switched_off {
         return;
+    }
+    if config.general.profile == Profile::Store {
+        lines.flag("aof_syncs_each_write", waits_for_disk(&config));
     }
     lines.flag("aof_follows_data", storage.aof.follows_data() && aof.former_home.is_none());
     if let Some(path) = &aof.former_home {

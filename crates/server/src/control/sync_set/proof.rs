@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use parking_lot::Mutex;
-use quorate_config::{Config, Fsync, replace};
+use quorate_config::{Config, replace};
 use quorate_stdx::file::sync_folder;
 use quorate_stdx::{Offset, ReplId};
 
@@ -29,6 +29,7 @@ use crate::os::log;
 use crate::os::process::plain;
 use crate::persist::Storage;
 use crate::persist::aof::folder::Folder;
+use crate::persist::aof::waits_for_disk;
 
 /// File in `dir`.
 const FILE: &str = "sync-set.proof";
@@ -50,12 +51,6 @@ enum State {
     Due(u64),
     /// `synced` may be on disk.
     Written,
-}
-
-/// Whether these settings let acknowledgements wait for the disk.
-fn waits_for_disk(config: &Config) -> bool {
-    let settings = &config.append_only;
-    settings.enabled && settings.fsync == Fsync::Always && !settings.no_fsync_on_rewrite
 }
 
 /// If acknowledgements wait for the disk, none leaves until `synced` is written.
