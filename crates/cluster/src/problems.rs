@@ -60,7 +60,13 @@ impl Cluster {
             return None;
         }
         let absent: Vec<&Node> = self.nodes.iter().filter(|node| node.is_voter() && !node.is_fine()).collect();
-        let names: Vec<String> = absent.iter().take(MOST_NAMED).map(|node| self.name_of(node.id)).collect();
+        // A primary that has reported its own failure still runs.
+        let is_silent = |node: &&&Node| !node.is_linked() || node.ping_sent.is_some();
+        let names: Vec<String> =
+            absent.iter().filter(is_silent).take(MOST_NAMED).map(|node| self.name_of(node.id)).collect();
+        if names.is_empty() {
+            return None;
+        }
         Some(format!(
             "reaches only {} of {} voters, which is no majority. Start {}. If they are lost for good, run quorate cluster recover",
             self.voter_count() - absent.len(),

@@ -63,7 +63,9 @@ fn kill_script(data: &Data, requests: &[u8]) -> Result<(), Vec<u8>> {
     let kind = killed_kind(requests).ok_or_else(busy)?;
     match data.scripts.kill(kind) {
         Kill::Done => Ok(()),
-        Kill::Unkillable => Err(b"UNKILLABLE The script has written data already. Wait for its end".to_vec()),
+        Kill::Unkillable => {
+            Err(b"UNKILLABLE The script has written data already. Wait for its end, or restart its primary".to_vec())
+        }
         _ => Err(busy()),
     }
 }
