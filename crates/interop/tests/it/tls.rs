@@ -229,3 +229,14 @@ fn without_what_it_takes_a_server_does_not_start() {
     let options = authority.options("server", Some(free_port())).join(" ");
     assert!(start(options + " --tls-protocols TLSv1.1").contains("'TLSv1.1' is not supported"));
 }
+
+#[test]
+fn the_timeout_for_idle_clients_ends_no_handshake() {
+    let authority = Authority::with_both();
+    let (server, port) =
+        start(&authority, &["--timeout", "1", "--tls-handshake-timeout", "600", "--network-threads", "1"]);
+    let slow = std::net::TcpStream::connect(localhost(port)).unwrap();
+    let mut idle = authority.connect(port).unwrap();
+    assert!(idle.receive().is_err());
+    assert!(server.ask("CLIENT LIST").contains(&format!(" addr={} ", slow.local_addr().unwrap())));
+}

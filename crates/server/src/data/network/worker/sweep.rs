@@ -47,6 +47,7 @@ impl Worker {
             let may_time_out = session.kind == Kind::Normal
                 && !session.is_subscriber()
                 && !session.is_set_aside
+                && !session.socket.is_shaking_hands()
                 && session.guest().is_none();
             let has_timed_out = timeout_secs > 0 && may_time_out && idle_secs > timeout_secs;
             if client.is_condemned.load(Ordering::Acquire) || has_timed_out {
