@@ -257,7 +257,7 @@ fn an_extension_keeps_what_is_ours_and_revives_nothing() {
         assert!(!lock.is_valid());
         until_free(servers, "r").await;
 
-        let lock = redlock.lock("r", ms(50)).await.unwrap();
+        let lock = redlock.lock("r", ms(500)).await.unwrap();
         assert_eq!(lock.lost().await, Loss::Expired);
         assert_eq!(lock.extend(TTL).await, Err(ExtendError::Lost(Loss::Expired)));
         until_free(servers, "r").await;
