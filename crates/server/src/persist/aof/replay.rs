@@ -118,7 +118,7 @@ pub struct Player<'a, 'b> {
     /// The reply to the last request, which nobody reads.
     reply: Vec<u8>,
     pause: Duration,
-    /// Bytes of the history's end to keep, from `repl-backlog-size`.
+    /// Bytes of the history's end to keep for the backlog.
     backlog: usize,
     /// Keeps the other end of the client's socket open.
     _other_end: UnixStream,
@@ -134,7 +134,12 @@ pub struct Player<'a, 'b> {
 
 impl<'a, 'b> Player<'a, 'b> {
     /// Creates an internal client that will run the requests.
-    pub(super) fn new(storage: &'a Arc<Storage>, place: Place<'a, 'b>, watch: Watch<'a>) -> io::Result<Player<'a, 'b>> {
+    pub(super) fn new(
+        storage: &'a Arc<Storage>,
+        place: Place<'a, 'b>,
+        watch: Watch<'a>,
+        backlog: u64,
+    ) -> io::Result<Player<'a, 'b>> {
         let (socket, other_end) = UnixStream::pair()?;
         let mut session = Session::new(Socket::Unix(socket), Peer::Unix(String::new()), storage.mono());
         session.kind = Kind::Primary;
@@ -158,7 +163,7 @@ impl<'a, 'b> Player<'a, 'b> {
             ahead: Ahead::default(),
             reply: Vec::new(),
             pause: storage.config.load().testing.key_load_delay,
-            backlog: usize::try_from(storage.config.load().replication.backlog_size).unwrap_or(usize::MAX),
+            backlog: usize::try_from(backlog).unwrap_or(usize::MAX),
             _other_end: other_end,
             loaded: Loaded::default(),
             tail: Tail::default(),

@@ -90,7 +90,9 @@ impl Cut {
         watch()?;
         self.shorten_files(storage)?;
         let files = start::find(storage).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
-        let loaded = files.load_watched(storage, member, watch).map_err(io::Error::other)?;
+        // The backlog begins empty after a rewind.
+        let backlog = 0;
+        let loaded = files.load_watched(storage, member, watch, backlog).map_err(io::Error::other)?;
         let is_exact = loaded.evidence == Evidence::Proven && loaded.replication.is_some_and(|(_, end)| end == self.to);
         if is_exact { Ok(loaded) } else { Err(io::Error::other("it does not end at that offset after the cut")) }
     }

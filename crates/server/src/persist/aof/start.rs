@@ -100,21 +100,30 @@ fn upgrade(folder: &Folder, manifest: Manifest) -> Result<Manifest, String> {
 impl Files {
     /// Loads the files. Meanwhile clients get the error LOADING. The error is a text for the log.
     pub fn load(&self, storage: &Arc<Storage>) -> Result<Loaded, String> {
-        self.load_watched(storage, &mut storage.space.join(), &|| Ok(()))
+        let backlog = storage.config.load().replication.backlog_size;
+        self.load_watched(storage, &mut storage.space.join(), &|| Ok(()), backlog)
     }
 
+    /// Keeps the last `backlog` bytes of the history.
     pub(super) fn load_watched(
         &self,
         storage: &Arc<Storage>,
         member: &mut Member,
         watch: Watch<'_>,
+        backlog: u64,
     ) -> Result<Loaded, String> {
-        self.play(storage, Place::Member(member), watch)
+        self.play(storage, Place::Member(member), watch, backlog)
     }
 
-    fn play(&self, storage: &Arc<Storage>, place: Place<'_, '_>, watch: Watch<'_>) -> Result<Loaded, String> {
+    fn play(
+        &self,
+        storage: &Arc<Storage>,
+        place: Place<'_, '_>,
+        watch: Watch<'_>,
+        backlog: u64,
+    ) -> Result<Loaded, String> {
         let began = Instant::now();
-        let mut player = Player::new(storage, place, watch)
+        let mut player = Player::new(storage, place, watch, backlog)
             .map_err(|error| format!("Fatal error loading the AOF: {}", plain(&error)))?;
         let last = self.manifest.parts().count();
         for (index, part) in self.manifest.parts().enumerate() {
@@ -289,7 +298,8 @@ pub fn reload(storage: &Arc<Storage>, exclusive: &mut Exclusive<'_>) -> Result<(
     for number in 0..storage.space.databases() as u16 {
         storage.space.reclaim().tables(exclusive.flush(quorate_keyspace::Db(number)));
     }
-    let result = files.play(storage, Place::Exclusive(exclusive), &|| Ok(()));
+    let backlog = 0;
+    let result = files.play(storage, Place::Exclusive(exclusive), &|| Ok(()), backlog);
     storage.replog.set_leading(storage.published().role == Role::Primary);
     result.map(drop)
 }
