@@ -38,7 +38,11 @@ impl Fault {
         };
         match said.split(' ').next() {
             Some("NOAUTH" | "WRONGPASS" | "NOPERM") => Fault::Denied(said),
-            Some("BUSY") => Fault::Other("it runs a long script. Send it SCRIPT KILL or FUNCTION KILL. If the script has written, restart this server".to_owned()),
+            Some("BUSY") => Fault::Other(
+                "it runs a long script. Send it SCRIPT KILL or FUNCTION KILL. If the script has written, \
+                 restart this server"
+                    .to_owned(),
+            ),
             _ => Fault::Foreign(format!("it answers INFO with: {said}")),
         }
     }
