@@ -104,6 +104,11 @@ impl Recording {
         self.send(Input::AcceptBreaks);
     }
 
+    /// Like [`Recording::accept_breaks`], but keeps the pauses after failed copies. So it may be called often.
+    pub(crate) fn follow_breaks(&self) {
+        self.send(Input::FollowBreaks);
+    }
+
     /// Waits for a whole batch with all writes, functions and users up to now. Returns its number.
     pub(crate) fn await_cut(&self, limit: Duration) -> Result<u64> {
         let asked_at = now().mono;

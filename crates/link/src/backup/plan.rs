@@ -118,6 +118,8 @@ struct Scan {
     so_far: Plan,
     last_whole: Option<Plan>,
     last_flush: Flush,
+    /// A client has flushed. A later break then no longer stands for a flush.
+    has_client_flush: bool,
     /// By database and slot.
     copied_keys: BTreeMap<(u16, u16), u64>,
     /// Each with the number of its batch.
@@ -129,7 +131,10 @@ impl Scan {
         self.count_entries(&frame).with_context(|| format!("batch {} is unusable", frame.position.batch))?;
         let number = frame.position.batch;
         let mut header = frame.header;
-        if !header.flushed_slots.is_empty() {
+        let is_break = header.kind == Kind::Loss;
+        let may_count = !is_break || !self.has_client_flush;
+        if may_count && !header.flushed_slots.is_empty() {
+            self.has_client_flush = !is_break;
             self.add_flush(&header);
         }
         if let Some(catalog) = header.catalog.take() {

@@ -29,6 +29,7 @@ pub(super) enum Input {
     Feed(u64, News),
     Cut,
     AcceptBreaks,
+    FollowBreaks,
     RequestBase {
         after: u64,
     },
@@ -156,6 +157,7 @@ impl Driver {
                 let is_large = matches!(input, Input::Feed(_, News::Keys(_)));
                 match input {
                     Input::AcceptBreaks => self.on_accept_breaks(),
+                    Input::FollowBreaks => self.recorder.accept_breaks(now().mono),
                     Input::Feed(number, news) => self.on_news(number, news),
                     Input::Cut => self.urged_at = now().mono,
                     Input::RequestBase { after } => self.on_request_base(after)?,

@@ -99,3 +99,38 @@ fn a_backup_stays_with_its_primary_when_a_stranger_gets_the_address_of_a_replica
     tools.must(&format!("backup restore archive {}", target.address()));
     assert_eq!(target.ask("MGET ours theirs"), "[1 nil]");
 }
+
+#[test]
+fn a_break_after_a_flush_does_not_hide_that_flush() {
+    let tools = Tools::new();
+    let [mut source, target] = [(); 2].map(|()| Server::start(&["--save", ""]));
+    source.order("SET a 1");
+    let _backup = tools.start(&format!("backup run {} archive --dir spool --upload-every 100ms", source.address()));
+    await_upload(&tools, "archive");
+    source.order("FLUSHALL");
+    await_upload(&tools, "archive");
+    source.kill();
+    source.restart();
+    await_upload(&tools, "archive");
+    tools.must(&format!("backup restore archive {} --before-flush", target.address()));
+    assert_eq!(target.ask("GET a"), "1");
+}
+
+#[test]
+fn a_migration_sets_late_writes_aside_also_after_a_break() {
+    let Some(mut old) = Server::of(Make::Redis88, &["--repl-diskless-sync-delay", "0", "--save", ""]) else { return };
+    let tools = Tools::new();
+    let new = Server::start(&[]);
+    let link = format!("127.0.0.1:{}", free_port());
+    old.order("SET a 1");
+    let _link =
+        tools.start(&format!("link serve {} --dir link --listen {link} --from {}", new.address(), old.address()));
+    await_that("the copy is complete", || tools.run(&format!("link status {link}")).is_ok());
+    tools.must(&format!("link switch --to {link}"));
+    old.kill();
+    old.restart();
+    old.order("SET late 1");
+    await_that("the link follows the old server", || old.info("slave0").contains("state=online"));
+    assert!(tools.must(&format!("link end {link}")).contains("Later changes at the old servers"));
+    assert_eq!(new.ask("MGET a late"), "[1 nil]");
+}

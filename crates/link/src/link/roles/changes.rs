@@ -176,6 +176,10 @@ impl Worker {
         if is_migrated && let Origin::Promotion { batch, .. } = site.origin {
             // The old servers may be gone already.
             let cut = self.ensure_recording().await_cut(SILENCE_LIMIT);
+            if let Err(error) = &cut {
+                text +=
+                    &format!("\nThe last writes at the old servers could not be read, so check them yourself: {error}");
+            }
             let last = cut.unwrap_or_else(|_| self.spool().index().last_number());
             let deletions = self.late_writes.deletions(link.source());
             let files = set_aside::write(&self.spool(), batch, last, &link.options.dir, deletions)?;

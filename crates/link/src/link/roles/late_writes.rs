@@ -59,7 +59,8 @@ impl Worker {
     pub(super) fn watch_old_source(&mut self) -> Result<()> {
         let Origin::Promotion { batch, .. } = self.saved.site.origin else { return Ok(()) };
         let spool = self.spool();
-        self.ensure_recording();
+        // This journal is only set aside, so a break can destroy nothing.
+        self.ensure_recording().follow_breaks();
         let late = &mut self.late_writes;
         // The batches up to the promotion have no late writes.
         let search_after = late.last_searched.max(batch);
