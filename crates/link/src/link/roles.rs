@@ -106,7 +106,7 @@ impl Worker {
         spool.require_folder()
     }
 
-    /// An address of this site may have been moved to the other one, whose servers this link must neither open nor fill.
+    /// One of our addresses may now lead to the other site. This link must not open that site's servers, or write to them.
     fn require_own_servers(&self) -> Result<()> {
         for primary in self.link.local.primaries() {
             let remedy = "Give this link addresses that stay with its site";

@@ -9,7 +9,7 @@ use crate::{Offset, ReplId};
 /// The last digits of a detached id. The mark is part of the id, so that earlier releases store it and pass it on.
 const DETACHED: &[u8] = b"00000000";
 
-/// What the files of a dataset show about the position that they state. A later variant is worse.
+/// The proof that a dataset's files give for their stated position. A later variant is worse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Evidence {
     /// Checksums cover everything up to that position.
