@@ -27,7 +27,7 @@ struct Shop {
 
 impl Shop {
     fn new(test: u8) -> Shop {
-        let network = format!("127.{}.{}", 200 + test, 1 + std::process::id() % 250);
+        let network = format!("127.{}.{}", 100 + test, 1 + std::process::id() % 250);
         Shop { place: tempfile::tempdir().unwrap(), network, servers: BTreeMap::new() }
     }
 
