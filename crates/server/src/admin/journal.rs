@@ -60,7 +60,7 @@ pub(super) fn on_ping(cx: &mut Cx<'_, '_>, text: &[u8]) {
         Some(record) if cx.origin == Origin::Replication => {
             let mut journal = cx.data.journal.lock();
             journal.logged.follow(&record);
-            cx.data.journal.settle(&mut journal);
+            cx.data.journal.settle_record(&mut journal);
         }
         Some(record @ (Record::Take { .. } | Record::Reach { .. } | Record::Inherit { .. }))
             if cx.session.kind == Kind::Importer =>

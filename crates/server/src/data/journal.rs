@@ -17,6 +17,9 @@ use crate::os::log;
 const STANDBY_FILE: &str = "journal-read-only.state";
 const STANDBY_TEXT: &[u8] =
     b"# This server belongs to a standby or a fenced site, and starts read-only. JOURNAL RELEASE opens it.\n";
+/// It replaces that file when the server is opened. The last snapshot may still be one of the standby.
+const OPENED_FILE: &str = "journal-opened.state";
+const OPENED_TEXT: &[u8] = b"# This server is no standby any more, even if its snapshot is from that time.\n";
 
 pub struct Journal {
     state: Mutex<State>,
@@ -79,7 +82,7 @@ impl Journal {
         self.is_loading.load(Ordering::Acquire)
     }
 
-    /// Closes a standby whose dataset doesn't say that it is one. The caller publishes the state next.
+    /// Corrects the role if the dataset is older than its last change. The caller publishes the state next.
     pub fn on_loaded(&self) {
         let mut state = self.lock();
         let has_file = quorate_config::replace::read(Path::new(STANDBY_FILE)).is_ok_and(|text| text == STANDBY_TEXT);
@@ -89,6 +92,22 @@ impl Journal {
             state.logged.follow(&Record::Reach { slots: Slots::all(), position: Some(Position::VOID) });
             state.logged.follow(&Record::Loading { is_loading: true });
         }
+        if !has_file
+            && state.logged.has_positions()
+            && state.logged.is_closed_by_link()
+            && Path::new(OPENED_FILE).exists()
+        {
+            state.reopen();
+        }
+    }
+
+    /// As [`Journal::settle`], after a record. Only a record proves an opening, because a full sync also drops the positions.
+    pub fn settle_record(&self, state: &mut State) {
+        let is_opened = state.has_standby_file == Some(true) && !state.is_standby() && !state.shard.is_empty();
+        if is_opened && let Err(error) = quorate_config::replace::write(Path::new(OPENED_FILE), OPENED_TEXT) {
+            log::warning(&format!("Can't write {OPENED_FILE}: {error}. Check the role of this server after a restart"));
+        }
+        self.settle(state);
     }
 
     /// Lets the flag and the file follow a change of the state.
@@ -110,6 +129,8 @@ impl Journal {
 }
 
 fn write_standby_file() -> std::io::Result<()> {
+    // Most servers have none.
+    let _ = std::fs::remove_file(OPENED_FILE);
     quorate_config::replace::write(Path::new(STANDBY_FILE), STANDBY_TEXT)
 }
 
@@ -126,6 +147,19 @@ pub fn request(record: &Record) -> Vec<u8> {
 }
 
 impl State {
+    /// Drops the role of a standby that an old dataset has brought back.
+    fn reopen(&mut self) {
+        if self.logged.is_loading {
+            log::warning(
+                "The dataset is from the middle of a link's copy, and lacks keys. Restore a backup, or send JOURNAL RELEASE",
+            );
+            return;
+        }
+        log::warning("The dataset is from this server's time as a standby, and lacks all later writes");
+        self.logged.follow(&Record::Reach { slots: Slots::all(), position: None });
+        self.logged.registered.retain(|_, registration| registration.kind != "standby");
+    }
+
     pub fn is_recorded(&self) -> bool {
         !self.logged.registered.is_empty()
     }

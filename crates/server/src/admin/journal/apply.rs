@@ -130,7 +130,7 @@ fn log_position(cx: &mut Cx<'_, '_>, slots: Slots, position: Option<Position>) {
         let db = last_db.or(cx.data.replog.selected()).unwrap_or_default();
         cx.local.total_effects.record_wire(db, &journal::request(&record));
     }
-    cx.data.journal.settle(&mut journal);
+    cx.data.journal.settle_record(&mut journal);
     let is_standby = journal.is_standby();
     drop(journal);
     cx.local.effects.clear();
