@@ -4,7 +4,6 @@ use quorate_stdx::codec::Wire;
 use quorate_stdx::{SLOTS, Slots, UnixMs, wire};
 
 use crate::mistake::Mistake;
-use crate::timers::MAX_NAMED_SPREAD;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Header {
@@ -29,8 +28,7 @@ impl Header {
     /// Whether a restore to the time `at` may end with this batch.
     pub fn is_instant_until(&self, at: UnixMs) -> bool {
         let spread_ms = if Mistake::NoSpread.is_planted() { 0 } else { self.spread_ms };
-        let is_named = at == self.time && u128::from(spread_ms) <= MAX_NAMED_SPREAD.as_millis();
-        self.kind == Kind::Whole && (is_named || self.time.0.saturating_add(spread_ms.into()) <= at.0)
+        self.kind == Kind::Whole && self.time.0.saturating_add(spread_ms.into()) <= at.0
     }
 }
 

@@ -15,7 +15,5 @@ pub(crate) const MIN_COPY_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) const MAX_COPY_PAUSE: Duration = Duration::from_secs(600);
 /// How long a lease must stay unchanged before another backup takes the location. Its holder renews it three times as often.
 pub(crate) const LEASE_TERM: Duration = Duration::from_secs(30);
-/// The time of an instant names that instant, unless its poll has taken longer than this.
-pub(crate) const MAX_NAMED_SPREAD: Duration = Duration::from_millis(100);
 /// A smaller distance between two clocks is within the error of its measurement.
 pub(crate) const CLOCK_TOLERANCE: Duration = Duration::from_millis(10);

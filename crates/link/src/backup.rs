@@ -124,7 +124,7 @@ struct Restore {
     /// Check everything, print the instant and what it holds, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Don't ask before restoring an instant after a break.
+    /// Don't ask before restoring an instant after a break, or before a flush that may not be the last.
     #[arg(long)]
     yes: bool,
     #[command(flatten)]

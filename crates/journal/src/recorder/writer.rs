@@ -33,7 +33,7 @@ impl Writer {
     /// The times of batches never fall, even if the clock does.
     pub(super) fn set_time(&mut self, time: UnixMs, spread: Duration) {
         self.header.time = self.header.time.max(time);
-        let rounded_up_ms = spread.as_millis() + 1;
+        let rounded_up_ms = spread.as_micros().div_ceil(1000);
         self.header.spread_ms = u32::try_from(rounded_up_ms).unwrap_or(u32::MAX);
     }
 

@@ -18,7 +18,7 @@ use crate::units::{shown_size, shown_time};
 const MAX_SHOWN_FLUSHES: usize = 10;
 
 /// The times that can be restored.
-fn restorable_periods(journals: &[Journal], breaks: &[Break]) -> Vec<Period> {
+pub(super) fn restorable_periods(journals: &[Journal], breaks: &[Break]) -> Vec<Period> {
     let mut periods =
         Vec::from_iter(journals.iter().flat_map(Journal::intact_parts).filter_map(|part| part.whole_period));
     periods.sort();
@@ -62,7 +62,8 @@ pub(super) fn list(archive: &Archive, as_json: bool) -> Result<()> {
     for Break { last_before, at } in &breaks {
         println!("  break        {}; the last instant before it is {}", shown_time(*at), shown_time(*last_before));
     }
-    flushes.retain(|time| breaks.iter().all(|found| found.at.0 != *time));
+    let marks = Break::stored(archive)?;
+    flushes.retain(|time| marks.iter().all(|found| found.at.0 != *time));
     let recent = &flushes[flushes.len().saturating_sub(MAX_SHOWN_FLUSHES)..];
     for time in recent {
         println!("  flush        {}", shown_time(UnixMs(*time)));

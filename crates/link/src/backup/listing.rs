@@ -17,6 +17,8 @@ pub(super) const IDENTITY_OBJECT: &str = "identity";
 pub(super) const EXPIRED_OBJECT: &str = "expired";
 /// Begins the name of a restore's mark, which ends with its time.
 pub(super) const PIN_PREFIX: &str = "restore-";
+/// Begins the name of a mark, which ends with the last instant before a shard was copied again.
+pub(super) const UNSEEN_PREFIX: &str = "unseen-";
 /// The low bits of a journal's ID are random, and the others are its first time.
 const RANDOM_BITS: u32 = 20;
 
@@ -137,6 +139,7 @@ impl Journal {
             if part.is_some()
                 || [HEAD_OBJECT, IDENTITY_OBJECT, EXPIRED_OBJECT].contains(&name)
                 || name.starts_with(PIN_PREFIX)
+                || name.starts_with(UNSEEN_PREFIX)
             {
                 let journal = journals.entry(id).or_insert_with(|| Journal { id, ..Journal::default() });
                 if let Some(part) = part {
@@ -218,4 +221,25 @@ impl Journal {
     pub(super) fn end_time(&self) -> UnixMs {
         self.span().map_or(start_of(self.id), |span| span.to)
     }
+}
+
+/// The instants after which the backup has only a new copy, and not the single writes. The oldest comes first.
+pub(super) fn instants_before_unseen_writes(journals: &[Journal]) -> Vec<UnixMs> {
+    let names = journals.iter().flat_map(|journal| &journal.object_names);
+    let mut instants =
+        Vec::from_iter(names.filter_map(|name| name.strip_prefix(UNSEEN_PREFIX)?.parse().ok()).map(UnixMs));
+    let mut spans = Vec::from_iter(journals.iter().filter_map(Journal::span));
+    spans.sort();
+    let mut covered_until = None;
+    for span in spans {
+        if let Some(end) = covered_until
+            && end < span.from
+        {
+            instants.push(end);
+        }
+        covered_until = covered_until.max(Some(span.to));
+    }
+    instants.sort();
+    instants.dedup();
+    instants
 }

@@ -24,6 +24,8 @@ pub(super) struct Plan {
     /// The keys of full copies that no flush has removed since.
     pub(super) copied_keys: u64,
     pub(super) later_writes: u64,
+    /// A flush was asked for, but the journal has only a break.
+    pub(super) takes_break_for_flush: bool,
 }
 
 /// The end of a restore.
@@ -31,6 +33,8 @@ pub(super) struct Plan {
 pub(super) enum Goal {
     /// The last instant without a write after this time.
     Until(UnixMs),
+    /// The instant of this time, with which a range begins or ends. No other time names it.
+    Edge(UnixMs),
     /// The instant before the last flush up to this time.
     BeforeFlush(UnixMs),
     Batch(u64),
@@ -39,15 +43,15 @@ pub(super) enum Goal {
 impl Goal {
     fn needs(self, frame: &Frame) -> bool {
         match self {
-            Goal::Until(at) | Goal::BeforeFlush(at) => frame.header.time <= at,
+            Goal::Until(at) | Goal::Edge(at) | Goal::BeforeFlush(at) => frame.header.time <= at,
             Goal::Batch(last) => frame.position.batch <= last,
         }
     }
 
-    fn is_reached_by(self, whole: &Plan) -> bool {
+    fn is_reached_by(self, read: &Plan) -> bool {
         match self {
-            Goal::Until(at) | Goal::BeforeFlush(at) => whole.header.time == at,
-            Goal::Batch(last) => whole.last_batch == last,
+            Goal::Until(at) | Goal::Edge(at) | Goal::BeforeFlush(at) => read.header.time == at,
+            Goal::Batch(last) => read.last_batch == last,
         }
     }
 }
@@ -143,9 +147,8 @@ impl Scan {
         header.database_count = header.database_count.max(self.so_far.header.database_count);
         header.spans_slots |= self.so_far.header.spans_slots;
         let may_end_here = match goal {
-            // The first instant has no other name than its time.
-            Goal::Until(at) => header.is_instant_until(at) || (header.time == at && self.last_whole.is_none()),
-            Goal::BeforeFlush(_) | Goal::Batch(_) => true,
+            Goal::Until(at) => header.is_instant_until(at),
+            Goal::Edge(_) | Goal::BeforeFlush(_) | Goal::Batch(_) => true,
         };
         self.so_far.last_batch = number;
         self.so_far.header = header;
@@ -190,6 +193,7 @@ impl Scan {
         let mut plan = if before_flush { self.last_flush.plan_before? } else { self.last_whole? };
         let newest = self.catalogs.into_iter().rfind(|(batch, _)| *batch <= plan.last_batch);
         plan.header.catalog = newest.map(|(_, catalog)| catalog);
+        plan.takes_break_for_flush = before_flush && !self.has_client_flush;
         Some(plan)
     }
 }
@@ -211,7 +215,7 @@ pub(super) fn make(archive: &Archive, journal: &Journal, goal: Goal) -> Result<O
             _ => objects.read(index, &mut last_read),
         };
         let reached_until = scan.last_whole.as_ref().map(|whole| whole.header.time);
-        if frames.is_err() && scan.last_whole.as_ref().is_some_and(|whole| goal.is_reached_by(whole)) {
+        if frames.is_err() && scan.last_whole.is_some() && goal.is_reached_by(&scan.so_far) {
             break;
         }
         let frames = frames.with_context(|| advice(journal, reached_until))?;

@@ -10,7 +10,8 @@ use quorate_journal::{Batch, Position};
 use quorate_stdx::UnixMs;
 
 use super::breaks::Break;
-use super::listing::{Journal, PIN_PREFIX, path, start_of};
+use super::inspection::restorable_periods;
+use super::listing::{Journal, PIN_PREFIX, instants_before_unseen_writes, path, start_of};
 use super::objects::Objects;
 use super::plan::{self, Goal, Plan};
 use super::upload::is_gap;
@@ -30,7 +31,7 @@ pub(super) fn run(options: &Restore) -> Result<()> {
     let archive = Archive::open(&options.location)?;
     let journals = Journal::usable(&archive)?;
     let Some(servers) = &options.servers else {
-        return announce(&archive, &prepare(&archive, &journals, options, None)?.plan, options);
+        return announce(&archive, &journals, &prepare(&archive, &journals, options, None)?.plan, options);
     };
     let target = Deployment::watch_anonymously(servers, options.access.access()?);
     target.await_primaries()?;
@@ -51,7 +52,7 @@ pub(super) fn run(options: &Restore) -> Result<()> {
     let chosen_end = if positions.is_empty() { None } else { resumption::recall(&target, options) };
     let Prepared { journal, plan, pin } = prepare(&archive, &journals, options, chosen_end)?;
     retry(PATIENCE, || player.require_support(plan.header.database_count, plan.header.spans_slots))?;
-    announce(&archive, &plan, options)?;
+    announce(&archive, &journals, &plan, options)?;
     if options.dry_run {
         return Ok(());
     }
@@ -86,11 +87,34 @@ pub(super) fn run(options: &Restore) -> Result<()> {
     open(&target, &mut player, journal.id)
 }
 
-/// Tells the operator all that may be unexpected about the instant, and asks after a break.
-fn announce(archive: &Archive, plan: &Plan, options: &Restore) -> Result<()> {
+/// Tells the operator all that may be unexpected about the instant, and asks if it may be the wrong one.
+fn announce(archive: &Archive, journals: &[Journal], plan: &Plan, options: &Restore) -> Result<()> {
     let time = shown_time(plan.header.time);
     if options.at.is_some_and(|at| is_gap(plan.header.time, at)) && !options.before_flush {
         println!("The backup has nothing at the time that you named. The last instant before it is {time}.");
+    }
+    if options.at.is_some_and(|at| !plan.header.is_instant_until(at)) && !options.before_flush {
+        eprintln!(
+            "Warning: a range begins or ends with this instant, which may have writes of the next {} ms.",
+            plan.header.spread_ms
+        );
+    }
+    if options.before_flush && options.at.is_none() {
+        // A later flush may have been in an object that is lost.
+        let later = journals.iter().filter(|journal| journal.end_time() >= plan.header.time);
+        for gap in later.flat_map(Journal::gaps) {
+            println!("A later flush may be unknown: {}.", gap.text);
+        }
+    }
+    let mut unseen = if options.before_flush { instants_before_unseen_writes(journals) } else { Vec::new() };
+    unseen.retain(|instant| *instant >= plan.header.time && options.at.is_none_or(|at| *instant < at));
+    unseen.retain(|instant| !plan.takes_break_for_flush || *instant != plan.header.time);
+    for instant in &unseen[unseen.len().saturating_sub(MAX_SHOWN_BREAKS)..] {
+        let instant = shown_time(*instant);
+        eprintln!(
+            "Warning: the backup has missed writes after {instant}, and a later flush may be among them. To undo that one, replace \
+             --before-flush by --at {instant}"
+        );
     }
     let mut breaks = Break::all(archive)?;
     breaks.retain(|found| found.at <= plan.header.time);
@@ -107,7 +131,7 @@ fn announce(archive: &Archive, plan: &Plan, options: &Restore) -> Result<()> {
         println!("Would restore the state of {time}: {}", shown_size(plan.entry_bytes));
         println!("  {} keys of a full copy, and {} later writes", plan.copied_keys, plan.later_writes);
         println!("  {} function libraries, and {} users", catalog.functions.len(), catalog.users.len());
-    } else if !breaks.is_empty() && !options.yes && std::io::stdin().is_terminal() {
+    } else if (!breaks.is_empty() || !unseen.is_empty()) && !options.yes && std::io::stdin().is_terminal() {
         confirm(&format!("Restore the state of {time}?"))?;
     }
     Ok(())
@@ -118,6 +142,15 @@ struct Prepared<'j> {
     plan: Plan,
     /// The name of the mark that keeps retention away from the journal.
     pin: String,
+}
+
+/// Whether `list` or a warning names an instant by this time.
+fn is_edge(archive: &Archive, journals: &[Journal], at: UnixMs) -> Result<bool> {
+    let breaks = Break::all(archive)?;
+    let is_of_range = restorable_periods(journals, &breaks).iter().any(|range| range.from == at || range.to == at);
+    Ok(is_of_range
+        || breaks.iter().any(|found| found.last_before == at)
+        || instants_before_unseen_writes(journals).contains(&at))
 }
 
 /// Finds the journal and the batch at which the restore ends.
@@ -134,6 +167,7 @@ fn prepare<'j>(
     let goal = match chosen_end {
         Some(end) => Goal::Batch(end.batch),
         None if options.before_flush => Goal::BeforeFlush(at),
+        None if is_edge(archive, journals, at)? => Goal::Edge(at),
         None => Goal::Until(at),
     };
     let candidates: Vec<&Journal> = match chosen_end {
@@ -147,6 +181,7 @@ fn prepare<'j>(
             [best].into_iter().chain(second.ok()).collect()
         }
     };
+    let mut before_break: Option<Prepared<'j>> = None;
     for journal in candidates {
         let pin = path(journal.id, format_args!("{PIN_PREFIX}{}", now().unix.0));
         if !options.dry_run {
@@ -154,18 +189,23 @@ fn prepare<'j>(
         }
         println!("Checking up to {} in {archive}", shown_size(journal.bytes));
         let made = plan::make(archive, journal, goal);
-        if let Ok(Some(plan)) = made {
-            if options.before_flush && options.at.is_none() {
-                // A later flush may have been in an object that is lost.
-                let later = journals.iter().filter(|later| later.id >= journal.id);
-                for gap in later.flat_map(Journal::gaps) {
-                    println!("A later flush may be unknown: {}.", gap.text);
+        match made {
+            Ok(Some(plan)) if !plan.takes_break_for_flush => {
+                if let Some(unused) = before_break {
+                    let _ = archive.delete(&unused.pin);
                 }
+                return Ok(Prepared { journal, plan, pin });
             }
-            return Ok(Prepared { journal, plan, pin });
+            // An earlier journal may have the flush of a client.
+            Ok(Some(plan)) if before_break.is_none() => before_break = Some(Prepared { journal, plan, pin }),
+            _ => {
+                let _ = archive.delete(&pin);
+                made?;
+            }
         }
-        let _ = archive.delete(&pin);
-        made?;
+    }
+    if let Some(prepared) = before_break {
+        return Ok(prepared);
     }
     ensure!(options.before_flush, "the backup has no instant up to that time. Name a later one");
     bail!(

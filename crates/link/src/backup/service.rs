@@ -35,6 +35,8 @@ struct Service<'s> {
     owner: Arc<Owner>,
     /// The oldest first. A journal runs until the next one can be restored.
     uploads: Vec<Upload>,
+    /// The last break of the oldest journal when the next one took its identity.
+    inherited_loss: Option<u64>,
     last_retention: Option<RetentionRun>,
     retention_failure: Arc<Mutex<Option<String>>>,
 }
@@ -56,6 +58,7 @@ pub(super) fn run(options: &Run) -> Result<()> {
         source,
         owner,
         uploads: Vec::new(),
+        inherited_loss: None,
         last_retention: None,
         retention_failure: Arc::default(),
     };
@@ -71,6 +74,7 @@ pub(super) fn run(options: &Run) -> Result<()> {
     for journal in journals {
         service.start_upload(journal, Identity::default())?;
     }
+    service.inherited_loss = service.uploads.first().and_then(Upload::last_loss);
     let interval = (options.upload_every / 100).clamp(RETRY_PAUSE, HEARTBEAT);
     let mut safe_until = None;
     let mut problem_log = ProblemLog::default();
@@ -130,15 +134,23 @@ impl Service<'_> {
 
     fn step(&mut self) -> Result<()> {
         self.owner.require()?;
+        if let [running, next] = &self.uploads[..]
+            && next.newest_instant.is_none()
+            && running.last_loss() != self.inherited_loss
+        {
+            // It still expects the old history, and would mark the same break again.
+            self.end_upload(1)?;
+        }
         let is_old = |upload: &Upload| {
             upload.newest_instant.is_some() && self.source.age(start_of(upload.spool.journal)) > self.options.full_every
         };
         let needs_new_journal = match &self.uploads[..] {
             [] => true,
-            [only] => is_old(only),
+            [only] => is_old(only) && only.is_past_breaks(),
             _ => false,
         };
         if needs_new_journal {
+            self.inherited_loss = self.uploads.first().and_then(Upload::last_loss);
             let identity = match self.uploads.first() {
                 Some(running) => running.identity(),
                 None => newest_identity(&self.archive)?,
@@ -156,6 +168,8 @@ impl Service<'_> {
         }
         let can_restore_next = self.uploads.get(1).is_some_and(|next| next.newest_instant.is_some());
         if can_restore_next {
+            // The journals should overlap, so that no flush falls between them.
+            let _ = self.uploads[0].recording.await_cut(HEARTBEAT);
             self.uploads[0].upload_all(&self.archive)?;
             self.end_upload(0)?;
         }

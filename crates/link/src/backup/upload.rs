@@ -11,7 +11,7 @@ use quorate_stdx::UnixMs;
 use quorate_stdx::codec::Wire as _;
 
 use super::breaks::Break;
-use super::listing::{EXPIRED_OBJECT, HEAD_OBJECT, IDENTITY_OBJECT, Journal, Part, path};
+use super::listing::{EXPIRED_OBJECT, HEAD_OBJECT, IDENTITY_OBJECT, Journal, Part, UNSEEN_PREFIX, path};
 use crate::deployment::Deployment;
 use crate::frame::{Frame, MAGIC};
 use crate::process::log;
@@ -77,6 +77,17 @@ impl Upload {
     /// The history of the source at the end of the spool.
     pub(super) fn identity(&self) -> Identity {
         Checkpoint::decode(&self.spool.index().checkpoint).unwrap_or_default().identity
+    }
+
+    /// The number of the last batch that marks a break.
+    pub(super) fn last_loss(&self) -> Option<u64> {
+        self.spool.index().loss_batches.last().copied()
+    }
+
+    /// Whether an instant has followed each break, so that the identity is complete again.
+    pub(super) fn is_past_breaks(&self) -> bool {
+        let last_whole = self.spool.index().last_whole.map(|whole| whole.number);
+        last_whole >= self.last_loss()
     }
 
     /// A small spool must not fill up before its upload, nor wait long for room during it.
@@ -162,6 +173,7 @@ impl Upload {
         let mut object = MAGIC.to_vec();
         let mut frames = Vec::new();
         let mut last_whole_at = None;
+        let mut marked_instant = None;
         'filling: loop {
             let after = self.last_uploaded + frames.len() as u64;
             if after >= last || object.len() as u64 >= self.object_bytes() {
@@ -173,6 +185,13 @@ impl Upload {
                         break 'filling;
                     }
                     self.note_break(archive, frame.header.time)?;
+                }
+                if frame.header.kind.is_copy()
+                    && let Some(instant) = last_whole_at.or(self.newest_instant)
+                    && marked_instant != Some(instant)
+                {
+                    archive.put(&path(self.spool.journal, format_args!("{UNSEEN_PREFIX}{}", instant.0)), b"")?;
+                    marked_instant = Some(instant);
                 }
                 if frame.header.kind == Kind::Whole {
                     if last_whole_at.is_some_and(|before| is_gap(before, frame.header.time)) {

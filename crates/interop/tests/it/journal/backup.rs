@@ -15,8 +15,6 @@ use super::{drawn, now, size};
 
 /// On an idle machine, a restore ends at most this many milliseconds before the time that it was given.
 const EXACT: i64 = 50;
-/// The time of an instant names it, although its poll may have taken this many milliseconds.
-const NAMED_SPREAD: i64 = 100;
 
 /// The first and the last time that can be restored.
 pub(super) fn span(tools: &Tools, location: &str) -> Option<(i64, i64)> {
@@ -71,9 +69,8 @@ fn restore_instants(tools: &Tools, location: &str, mut disturb: impl FnMut()) {
             require(&present, transfers.iter().filter(|it| it.acknowledged < instant), &format!("{said}at {at}"));
             assert!(at - instant <= 3000 || said.contains("nothing at the time"), "{said}at {at}");
             assert!(!quorate_interop::is_measurement() || at - instant <= EXACT, "{said}at {at}");
-            let limit = if instant == *at { at + NAMED_SPREAD } else { *at };
-            let late = transfers.iter().find(|it| it.sent > limit && present.contains(&it.id));
-            assert!(late.is_none(), "the restore of {at} has {late:?}");
+            let late = transfers.iter().find(|it| it.sent > *at && present.contains(&it.id));
+            assert!(late.is_none() || said.contains("a range begins or ends"), "the restore of {at} has {late:?}");
             target.connect(0).order("FLUSHALL");
         }
         tools.must(&restore);

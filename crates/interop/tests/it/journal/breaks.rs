@@ -134,3 +134,50 @@ fn a_migration_sets_late_writes_aside_also_after_a_break() {
     assert!(tools.must(&format!("link end {link}")).contains("Later changes at the old servers"));
     assert_eq!(new.ask("MGET a late"), "[1 nil]");
 }
+
+#[test]
+fn one_loss_is_one_break_and_hides_no_flush_of_an_earlier_journal() {
+    let tools = Tools::new();
+    let [mut source, target] = [(); 2].map(|()| Server::start(&["--save", ""]));
+    let run = format!("backup run {} archive --upload-every 100ms", source.address());
+    source.order("SET a 1");
+    let mut backup = tools.start(&format!("{run} --dir first"));
+    await_upload(&tools, "archive");
+    source.order("FLUSHALL");
+    backup.stop();
+    let mut backup = tools.start(&format!("{run} --dir second --full-every 3s"));
+    await_upload(&tools, "archive");
+    source.kill();
+    source.restart();
+    await_that("two journals have copied the new server", || source.figure("sync_full") >= 2);
+    await_upload(&tools, "archive");
+    backup.stop();
+    let list = tools.json("backup list archive");
+    assert_eq!(list["breaks"].as_array().map(Vec::len), Some(1), "{list}");
+    tools.must(&format!("backup restore archive {} --before-flush", target.address()));
+    assert_eq!(target.ask("GET a"), "1");
+}
+
+#[test]
+fn a_restore_names_the_instant_before_a_flush_that_the_backup_may_have_missed() {
+    let tools = Tools::new();
+    let [source, target] = [(); 2].map(|()| Server::start(&["--repl-backlog-size", "16kb"]));
+    let mut backup = tools.start(&format!("backup run {} archive --dir spool --upload-every 100ms", source.address()));
+    await_upload(&tools, "archive");
+    assert_eq!(source.ask("SET a old; FLUSHALL; SET a new"), "OK; OK; OK");
+    backup.stop();
+    let dry_run = "backup restore archive --before-flush --dry-run";
+    assert!(!tools.must(dry_run).contains("Warning"));
+    let offset = source.figure("master_repl_offset");
+    await_that("the backlog has moved on", || {
+        source.order(&format!("SET filler {}", "x".repeat(60_000)));
+        source.figure("repl_backlog_first_byte_offset") > offset + 1
+    });
+    source.order("FLUSHALL");
+    backup.restart();
+    await_upload(&tools, "archive");
+    let said = tools.must(dry_run);
+    let advice = said.split("--before-flush by ").nth(1).expect(&said).lines().next().unwrap();
+    tools.must(&format!("backup restore archive {} {advice}", target.address()));
+    assert_eq!(target.ask("GET a"), "new");
+}
