@@ -14,6 +14,7 @@
 mod backoff;
 mod batch;
 mod clock;
+pub mod expiry;
 mod identity;
 mod lease;
 mod mistake;

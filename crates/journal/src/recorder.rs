@@ -110,7 +110,7 @@ struct PendingCatalog {
 
 #[derive(Default)]
 pub struct Recorder {
-    on_break: OnBreak,
+    pub on_break: OnBreak,
     identity: Identity,
     refusals: Vec<Refusal>,
     streams: BTreeMap<StreamId, Stream>,

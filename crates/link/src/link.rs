@@ -6,6 +6,8 @@
 mod channel;
 mod fence;
 mod folder;
+pub mod forecast;
+mod late_catalog;
 mod message;
 mod orders;
 mod peer;

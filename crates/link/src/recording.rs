@@ -2,7 +2,6 @@
 
 mod decoder;
 mod driver;
-mod expiry;
 mod follower;
 mod poller;
 
@@ -69,6 +68,7 @@ struct Shared {
     status: Mutex<Status>,
     changed: Condvar,
     is_stopping: AtomicBool,
+    on_break: Mutex<OnBreak>,
 }
 
 /// It ends when it is dropped.
@@ -82,7 +82,7 @@ impl Recording {
     /// Resumes at the end of the spool.
     pub(crate) fn start(source: &Arc<Deployment>, spool: &Arc<Spool>, options: Options) -> Recording {
         let (inputs, receiver) = crossbeam_channel::bounded(QUEUE_LENGTH);
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(Shared { on_break: Mutex::new(options.on_break), ..Shared::default() });
         let source = Arc::clone(source);
         let spool = Arc::clone(spool);
         let driver = Driver::new(Job { source, spool, options, inputs: inputs.clone(), shared: Arc::clone(&shared) });
@@ -104,9 +104,9 @@ impl Recording {
         self.send(Input::AcceptBreaks);
     }
 
-    /// Like [`Recording::accept_breaks`], but keeps the pauses after failed copies. So it may be called often.
-    pub(crate) fn follow_breaks(&self) {
-        self.send(Input::FollowBreaks);
+    /// Replaces [`Options::on_break`].
+    pub(crate) fn set_on_break(&self, on_break: OnBreak) {
+        *self.shared.on_break.lock() = on_break;
     }
 
     /// Waits for a whole batch with all writes, functions and users up to now. Returns its number.

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use quorate_journal::Kind;
+use quorate_journal::{Catalog, Kind};
 use quorate_stdx::UnixMs;
 use quorate_stdx::codec::Wire;
 
@@ -58,6 +58,8 @@ pub(crate) struct Index {
     pub(crate) last_whole: Option<StoredBatch>,
     /// The numbers of the batches of the kind `Loss`.
     pub(crate) loss_batches: Vec<u64>,
+    /// The numbers of the present batches that have a catalog.
+    catalog_batches: Vec<u64>,
     last_file: Option<Arc<File>>,
     last_synced: u64,
 }
@@ -99,6 +101,11 @@ impl Index {
         self.batches.range(..count).rfind(|batch| batch.kind == Kind::Whole).copied()
     }
 
+    /// The last batch up to `number` that has a catalog.
+    pub(crate) fn last_catalog_until(&self, number: u64) -> Option<u64> {
+        self.catalog_batches.iter().copied().rfind(|batch| *batch <= number)
+    }
+
     /// Whether the data after this batch lack no part of a copy.
     pub(crate) fn is_past_copies(&self, number: u64) -> bool {
         let count = self.batches.partition_point(|batch| batch.number <= number);
@@ -132,6 +139,9 @@ impl Index {
         }
         if !frame.header.flushed_slots.is_empty() {
             self.last_flush = number;
+        }
+        if frame.header.catalog.is_some() {
+            self.catalog_batches.push(number);
         }
         self.total_bytes += place.end - place.start;
         self.batches.push_back(stored);
@@ -372,6 +382,12 @@ impl Spool {
         Ok(frames)
     }
 
+    /// The functions and users as of this batch; `None` if they have left the spool.
+    pub(crate) fn catalog_at(&self, number: u64) -> Result<Option<Catalog>> {
+        let Some(batch) = self.index().last_catalog_until(number) else { return Ok(None) };
+        Ok(self.read(batch - 1, batch, Spool::NO_BYTE_LIMIT)?.pop().and_then(|frame| frame.header.catalog))
+    }
+
     /// It rises with each append, and with [`Spool::wake`].
     pub(crate) fn version(&self) -> u64 {
         *self.version.lock()
@@ -399,6 +415,8 @@ impl Spool {
             while let Some(batch) = index.batches.pop_front_if(|batch| batch.file == file) {
                 index.total_bytes -= batch.end_byte - batch.start_byte;
             }
+            let last_dropped = index.number_before_first();
+            index.catalog_batches.retain(|batch| *batch > last_dropped);
         }
         Ok(())
     }

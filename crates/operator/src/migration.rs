@@ -6,6 +6,7 @@
 mod discovery;
 mod examination;
 mod link;
+mod target;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -15,6 +16,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 
+pub use self::target::{Login, Readiness};
 use crate::node::{AccessOptions, address};
 
 /// The abilities of the server to which the deployment would migrate.
@@ -39,6 +41,12 @@ pub trait Target {
     /// # Errors
     /// The reason why it can't load the library.
     fn check_library(&self, source: &[u8]) -> Result<(), String>;
+
+    /// Runs a link's check of readiness on a running deployment, as if it had the data of the old one.
+    ///
+    /// # Errors
+    /// The reason why the two can't be compared.
+    fn check_deployment(&self, old: Login, new: Login) -> Result<Readiness, String>;
 }
 
 #[derive(Parser)]
@@ -75,6 +83,8 @@ enum Command {
         /// Let the exit status say whether quorate link serve --from will work with this login.
         #[arg(long)]
         link: bool,
+        #[command(flatten)]
+        new: target::Options,
     },
 }
 
@@ -94,7 +104,7 @@ struct Finding {
     severity: Severity,
     server: String,
     /// `keys`, `commands`, `directives`, `users`, `functions`, `modules` or `server`. For a link also `rights`, `slots`,
-    /// `databases`, `settings` and `backlog`.
+    /// `databases`, `settings`, `backlog` and `target`.
     topic: &'static str,
     text: String,
 }
@@ -120,7 +130,9 @@ pub fn run(words: &[OsString], target: &dyn Target) -> ExitCode {
 
 /// Prints the findings, and returns the worst severity.
 fn check(line: CommandLine, target: &dyn Target) -> Result<Option<Severity>> {
-    let Command::Check { server, max_keys, link: is_for_link } = line.command;
+    let Command::Check { server, max_keys, link, new } = line.command;
+    let is_for_link = link || new.target.is_some();
+    let encryption = line.access.encryption.clone();
     let credentials = line.access.credentials()?;
     let (mut servers, mut findings) = discovery::find(address(&server)?, &credentials)?;
     let names: Vec<String> = servers.iter().map(|server| server.node.address.to_string()).collect();
@@ -129,6 +141,8 @@ fn check(line: CommandLine, target: &dyn Target) -> Result<Option<Severity>> {
     for mut server in servers {
         findings.extend(examination::examine(&mut server, target, max_keys.unwrap_or(u64::MAX)));
     }
+    let old = Login { server, user: credentials.user, password: credentials.password, encryption };
+    of_link.extend(new.examine(old, target));
     for list in [&mut findings, &mut of_link] {
         list.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     }

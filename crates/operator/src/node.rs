@@ -27,7 +27,7 @@ pub(crate) struct AccessOptions {
     #[arg(long, global = true, value_name = "NAME")]
     user: Option<String>,
     #[command(flatten)]
-    encryption: quorate_tls::Encryption,
+    pub(crate) encryption: quorate_tls::Encryption,
 }
 
 impl AccessOptions {

@@ -1,7 +1,8 @@
 //! The abilities of this server, for `quorate migrate check`. The answers come from the code that a start would use.
 
 use quorate_config::{Config, Meaning, directives};
-use quorate_operator::migration::Target;
+use quorate_link::link::forecast::{self, Side};
+use quorate_operator::migration::{Login, Readiness, Target};
 use quorate_server::data::scripts::functions;
 use quorate_server::data::table::table;
 use quorate_server::data::users;
@@ -37,6 +38,12 @@ impl Target for ThisServer {
     fn check_user(&self, line: &[u8]) -> Result<(), String> {
         let parsed = quorate_acl::parse_file(line, "ACL LIST", users::terms(&Config::default()));
         parsed.map(drop).map_err(|error| error.lines().trim_start_matches("ACL LIST:1: ").trim_end().to_owned())
+    }
+
+    fn check_deployment(&self, old: Login, new: Login) -> Result<Readiness, String> {
+        let side = |Login { server, user, password, encryption }| Side { server, user, password, encryption };
+        let findings = forecast::check(&side(old), &side(new)).map_err(|error| format!("{error:#}"))?;
+        Ok(Readiness { blockers: findings.blockers, notes: findings.notes })
     }
 
     fn check_library(&self, source: &[u8]) -> Result<(), String> {

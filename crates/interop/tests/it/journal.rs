@@ -6,6 +6,7 @@ mod bank;
 mod breaks;
 mod bucket;
 mod cost;
+mod endings;
 mod migration;
 mod site;
 mod standby;

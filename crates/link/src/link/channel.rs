@@ -138,8 +138,11 @@ impl Channel {
 
     /// Sends an order, and waits for its result.
     pub(super) fn order(&mut self, order: Order) -> Result<Vec<u8>> {
-        let is_quick = matches!(order, Order::Status | Order::Readiness | Order::Outline | Order::AcceptBreaks);
-        self.connection.set_timeout(if is_quick { GRACE } else { DAY })?;
+        self.connection.set_timeout(match order {
+            Order::Status | Order::Readiness | Order::Outline | Order::AcceptBreaks => GRACE,
+            Order::Cut => PATIENCE,
+            _ => DAY,
+        })?;
         self.send(&Message::Order { order })?;
         match self.receive().context("the link has not answered; quorate link status shows what it has done")? {
             Message::Reply { is_done: true, bytes } => Ok(bytes),

@@ -1,4 +1,4 @@
-//! Gathers the facts for the one check of readiness that `status`, `verify` and `switch` share.
+//! Gathers the facts for the one check of readiness that `status`, `verify`, `switch` and `migrate check` share.
 
 use std::path::Path;
 use std::time::Duration;
@@ -89,7 +89,7 @@ pub(super) fn own_outline(link: &Link) -> Result<Outline> {
     Ok(own)
 }
 
-fn outline(servers: &Deployment, cacert: Option<&Path>) -> Result<Outline> {
+pub(super) fn outline(servers: &Deployment, cacert: Option<&Path>) -> Result<Outline> {
     let primaries = servers.primaries_of_all_slots()?;
     let mut outline = Outline { has_tls: servers.access.tls.is_some(), ..Outline::default() };
     for primary in &primaries {

@@ -18,6 +18,7 @@ use quorate_topology::Journal;
 use self::late_writes::LateWrites;
 use self::standby::Standby;
 pub(super) use self::standby::require_no_rival;
+use super::late_catalog::LateCatalog;
 use super::message::{Order, Progress};
 use super::state::{Link, STATE_FILE, Saved};
 use super::{fence, set_aside};
@@ -42,6 +43,8 @@ pub(super) struct Worker {
     checked_at: Option<Instant>,
     fence_thread: Option<JoinHandle<()>>,
     late_writes: LateWrites,
+    /// At a source: the batch whose catalog is in `saved`.
+    saved_catalog_batch: Option<u64>,
 }
 
 /// Whether the link with this name has reported to the server, and ours is unknown there.
@@ -61,6 +64,7 @@ impl Worker {
             checked_at: None,
             fence_thread: None,
             late_writes: LateWrites::default(),
+            saved_catalog_batch: None,
         }
     }
 
@@ -177,6 +181,7 @@ impl Worker {
             recording.stop();
         }
         self.standby = Standby::default();
+        self.saved_catalog_batch = None;
         self.checked_at = None;
         Ok(())
     }
@@ -312,6 +317,14 @@ impl Worker {
             self.ensure_recording();
         }
         let Some(standby) = standby else { return Ok(()) };
+        let catalog_batch = standby.progress.last_played.and_then(|played| spool.index().last_catalog_until(played));
+        if let Some(batch) = catalog_batch
+            && catalog_batch != self.saved_catalog_batch
+        {
+            let catalog = spool.catalog_at(batch)?;
+            self.save(|saved| saved.catalog = catalog)?;
+            self.saved_catalog_batch = catalog_batch;
+        }
         // A promotion may leave batches unplayed, which must then be set aside here. But they must not block a large copy.
         let is_full = spool.index().total_bytes > spool.max_bytes / 2;
         let first_kept = if is_full { standby.last_stored.number } else { standby.progress.last_played.unwrap_or(0) };
@@ -374,8 +387,18 @@ impl Worker {
         self.player.refresh_positions()?;
         self.player.shift_positions(|_| Some(Position::VOID))?;
         let last = self.ensure_recording().await_cut(GRACE)?;
-        set_aside::write(&self.spool(), after, last, &self.link.options.dir, set_aside::Deletions::OfClients)?;
+        let catalog = self.late_catalog(after)?;
+        set_aside::write(&self.spool(), after, last, &self.link.options.dir, set_aside::Deletions::OfClients, catalog)?;
         self.take_role(Role::Fenced)
+    }
+
+    /// For a standby that was promoted at this batch. If its functions and users are unknown, all count as late.
+    fn late_catalog(&self, batch: u64) -> Result<LateCatalog> {
+        let known = if batch == 0 { None } else { self.spool().catalog_at(batch)?.or(self.saved.catalog.clone()) };
+        Ok(LateCatalog {
+            known: known.unwrap_or_default(),
+            kept_users: self.link.options.users.names(&self.link.local),
+        })
     }
 
     fn fenced_text(&self) -> String {

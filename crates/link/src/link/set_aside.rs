@@ -14,6 +14,7 @@ use quorate_resp::{Requests, encode_request};
 use quorate_stdx::{Slots, UnixMs};
 use quorate_values::{StrRef, ValueRef};
 
+use super::late_catalog::LateCatalog;
 use crate::frame::Frame;
 use crate::process::{create_folder, log};
 use crate::spool::Spool;
@@ -62,6 +63,7 @@ struct Files {
     path_stem: String,
     paths: Vec<PathBuf>,
     deletions: Deletions,
+    catalog: LateCatalog,
     /// By the endings of their names.
     command_files: BTreeMap<&'static str, Output<BufWriter<File>>>,
     snapshot: Option<Output<rdb::Writer<File>>>,
@@ -80,6 +82,7 @@ pub(super) fn write(
     last: u64,
     parent: &Path,
     deletions: Deletions,
+    catalog: LateCatalog,
 ) -> Result<Vec<PathBuf>> {
     let folder = parent.join(FOLDER);
     let last_dropped = spool.index().number_before_first();
@@ -96,6 +99,7 @@ pub(super) fn write(
         path_stem,
         paths: Vec::new(),
         deletions,
+        catalog,
         command_files: BTreeMap::new(),
         snapshot: None,
         snapshot_slots: Slots::none(),
@@ -135,7 +139,22 @@ impl Files {
                 self.add_write(&entry)?;
             }
         }
+        let Some(catalog) = &frame.header.catalog else { return Ok(()) };
+        let changes = self.catalog.advance(catalog);
+        for (ending, requests) in [("aof", changes.writes), ("deleted-or-lost.aof", changes.removals)] {
+            if !requests.is_empty() {
+                self.command_file(ending)?.writer.write_all(&requests)?;
+            }
+        }
         Ok(())
+    }
+
+    fn command_file(&mut self, ending: &'static str) -> Result<&mut Output<BufWriter<File>>> {
+        let command_file = match self.command_files.remove(ending) {
+            Some(command_file) => command_file,
+            None => Output { writer: BufWriter::new(self.create_file(ending)?), selected_db: None },
+        };
+        Ok(self.command_files.entry(ending).or_insert(command_file))
     }
 
     fn create_file(&mut self, ending: &str) -> Result<File> {
@@ -150,10 +169,7 @@ impl Files {
             return Ok(());
         }
         let ending = if is_deletion && self.deletions == Deletions::Unknown { "deleted-or-expired.aof" } else { "aof" };
-        let mut command_file = match self.command_files.remove(ending) {
-            Some(command_file) => command_file,
-            None => Output { writer: BufWriter::new(self.create_file(ending)?), selected_db: None },
-        };
+        let command_file = self.command_file(ending)?;
         let mut bytes = Vec::new();
         if let Entry::Write { db, .. } | Entry::Clear { db: Some(db), .. } = *entry
             && command_file.selected_db != Some(db)
@@ -174,7 +190,6 @@ impl Files {
             Entry::Clear { slots, .. } => write!(bytes, "#A shard with {} slots was flushed here\r\n", slots.len())?,
         }
         command_file.writer.write_all(&bytes)?;
-        self.command_files.insert(ending, command_file);
         Ok(())
     }
 

@@ -37,7 +37,7 @@ pub(super) struct Saved {
     pub(super) is_ended: bool,
     /// The other site's servers, for a fence.
     pub(super) other_servers: Servers,
-    /// The last one of the present term.
+    /// The last one that the standby has played in the present term.
     pub(super) catalog: Option<Catalog>,
     /// All users that the source has had.
     pub(super) source_users: BTreeSet<Vec<u8>>,

@@ -66,13 +66,19 @@ fn save_users(connection: &mut Connection) -> Result<bool> {
 }
 
 impl KeptUsers {
-    /// The users that stay as they are at a server. A change of them would lock out the target's own nodes, or us.
-    pub(crate) fn names_at(&self, target: &Deployment, connection: &mut Connection) -> Result<BTreeSet<Vec<u8>>> {
+    /// The users that stay as they are at all servers.
+    pub(crate) fn names(&self, target: &Deployment) -> BTreeSet<Vec<u8>> {
         let mut kept = BTreeSet::from([b"default".to_vec()]);
         kept.extend(self.keep_user.iter().map(|name| name.as_bytes().to_vec()));
         if let Some(own) = &target.access.user {
             kept.insert(own.as_bytes().to_vec());
         }
+        kept
+    }
+
+    /// The users that stay as they are at a server. A change of them would lock out the target's own nodes, or us.
+    pub(crate) fn names_at(&self, target: &Deployment, connection: &mut Connection) -> Result<BTreeSet<Vec<u8>>> {
+        let mut kept = self.names(target);
         if let Some(reply) = connection.call_if_known(&["CONFIG", "GET", "masteruser"])? {
             // The first item is the name of the directive.
             kept.extend(items(reply)?.into_iter().skip(1).map(bytes));

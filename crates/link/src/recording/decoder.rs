@@ -6,13 +6,13 @@ use std::sync::LazyLock;
 use anyhow::ensure;
 use quorate_commands::{Args, Keys, Spec, Split, TABLE};
 use quorate_formats::{dump, rdb};
+use quorate_journal::expiry::made_absolute;
 use quorate_journal::{Event, Op, Place};
 use quorate_keyspace::Slot;
 use quorate_resp::{Limits, Parsed, RequestParser, encode_request};
 use quorate_stdx::{SLOTS, Slots, UnixMs};
 use quorate_values::ValueRef;
 
-use super::expiry::made_absolute;
 use crate::timing::LastingError;
 
 /// Most bytes of one command or value.

@@ -29,7 +29,6 @@ pub(super) enum Input {
     Feed(u64, News),
     Cut,
     AcceptBreaks,
-    FollowBreaks,
     RequestBase {
         after: u64,
     },
@@ -157,7 +156,6 @@ impl Driver {
                 let is_large = matches!(input, Input::Feed(_, News::Keys(_)));
                 match input {
                     Input::AcceptBreaks => self.on_accept_breaks(),
-                    Input::FollowBreaks => self.recorder.accept_breaks(now().mono),
                     Input::Feed(number, news) => self.on_news(number, news),
                     Input::Cut => self.urged_at = now().mono,
                     Input::RequestBase { after } => self.on_request_base(after)?,
@@ -285,6 +283,7 @@ impl Driver {
                 primary.address
             )));
         }
+        self.recorder.on_break = *self.job.shared.on_break.lock();
         let admitted = self.recorder.admit(now().mono, candidate);
         self.job.source.set_doubted(primary, admitted.is_err());
         admitted.map_err(|found| self.break_error(primary, &found))?;

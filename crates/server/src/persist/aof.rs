@@ -254,7 +254,9 @@ impl Aof {
     fn write(&self, storage: &Storage) -> bool {
         let mut writer = self.writer.lock();
         let Some(writer) = &mut *writer else { return true };
-        let timestamps = storage.config.load().append_only.timestamps;
+        // The stream of Redis 6 has relative expiry times. A replay must know when they have arrived.
+        let may_follow_redis = !storage.commit_point.is_on() && storage.published().role != Role::Primary;
+        let timestamps = may_follow_redis || storage.config.load().append_only.timestamps;
         let result = self.marks.watch.during(DiskCall::Append, || {
             let sleep = self.flush_sleep.load(Ordering::Relaxed);
             if sleep > 0 {

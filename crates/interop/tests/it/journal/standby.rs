@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::bank::Layout::Spread;
 use super::bank::{Bank, Transfer, audit, entry, require};
+use super::endings::LIBRARY;
 use super::site::{Site, await_equal};
 use super::tools::{Service, Tools};
 use super::{drawn, now, size};
@@ -395,4 +396,36 @@ fn the_old_site_sets_the_deletions_of_clients_aside_but_no_expiry() {
     await_that("the old link knows", || pair.status(0)["role"] == "fenced");
     let saved = std::fs::read_to_string(&pair.tools.files("site-0/set-aside")[0]).unwrap();
     assert_eq!(["expired", "deleted"].map(|key| saved.matches(key).count()), [1, 2], "{saved}");
+}
+
+#[test]
+fn the_old_site_sets_only_its_late_functions_and_users_aside() {
+    let mut pair = Pair::start(vec![Site::start(1, 0).filled(), Site::start(1, 0)], Duration::ZERO);
+    pair.links[0].kill();
+    let [mut east, mut west] = [0, 1].map(|at| pair.sites[at].connect(0));
+    assert_eq!(east.ask_words(&["FUNCTION", "LOAD", LIBRARY]), "late");
+    assert_eq!(east.ask("ACL SETUSER late on >secret; FUNCTION DELETE answers"), "OK; OK");
+    pair.tools.must(&format!("{} --yes", pair.line("promote", 1)));
+    west.order("ACL SETUSER app >newer");
+    pair.links[0].restart();
+    await_that("the old link knows", || pair.status(0)["role"] == "fenced");
+    let files = pair.tools.files("site-0/set-aside");
+    let (removals, writes): (Vec<_>, Vec<_>) =
+        files.iter().partition(|file| file.to_string_lossy().contains("deleted-or-lost"));
+    pair.tools.must(&format!("set-aside replay {} {}", writes[0].display(), pair.sites[1].address()));
+    assert_eq!(west.ask("FCALL late 0; FCALL answer 0; AUTH late secret; AUTH app newer"), "7; 42; OK; OK");
+    assert!(pair.tools.must(&format!("set-aside show {}", removals[0].display())).contains(r#""DELETE" "answers""#));
+}
+
+#[test]
+fn a_removed_standby_has_the_last_write_whichever_link_ends_first() {
+    side_by_side([true, false], |ends_source| {
+        let pair = Pair::of([1, 1], ONE_WAY * 4);
+        pair.sites[0].node(0).order("SET last 1");
+        if ends_source {
+            pair.tools.must(&pair.line("end", 0));
+        }
+        pair.tools.must(&pair.line("end --open", 1));
+        assert_eq!(pair.sites[1].node(0).ask("GET last; SET next 1"), "1; OK");
+    });
 }

@@ -2,6 +2,8 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use quorate_journal::{Kind, Origin, Position, Role, Site};
+use quorate_stdx::UnixMs;
+use quorate_stdx::codec::Wire as _;
 
 use super::{LateWrites, Worker, require_no_rival};
 use crate::link::message::Order;
@@ -166,6 +168,38 @@ impl Worker {
             .to_owned())
     }
 
+    /// Waits until the standby's link has stored all writes up to now.
+    fn deliver_last_writes(&mut self) -> Result<()> {
+        ensure!(self.link.state().connected_standby().is_some(), "its link is not connected");
+        let last = self.ensure_recording().await_cut(GRACE)?;
+        let has_arrived = self
+            .link
+            .await_until(GRACE, |state| state.peer.as_ref().is_some_and(|peer| peer.last_stored.number >= last));
+        ensure!(has_arrived, "it is behind");
+        Ok(())
+    }
+
+    /// Waits until the spool of this standby has all writes up to now.
+    fn fetch_last_writes(&mut self) -> Result<()> {
+        let last = match &self.link.options.peer {
+            None => self.ensure_recording().await_cut(SILENCE_LIMIT)?,
+            Some(source) => u64::decode(&self.link.dial(source)?.order(Order::Cut)?)
+                .context("the other link runs another release")?,
+        };
+        retry(GRACE, || {
+            ensure!(self.spool().index().last_number() >= last, "the standby is behind");
+            Ok(())
+        })
+    }
+
+    /// Returns the time before which this standby then has all writes.
+    fn play_last_writes(&mut self) -> Result<Option<UnixMs>> {
+        // The source may be gone. The time then shows what is missing.
+        let _ = self.fetch_last_writes();
+        let last = self.catch_up(Until::LastWhole)?;
+        Ok(self.spool().index().last_whole_until(last).map(|whole| whole.time))
+    }
+
     fn end(&mut self, opens_servers: bool) -> Result<String> {
         let site = self.saved.site;
         let link = std::sync::Arc::clone(&self.link);
@@ -175,26 +209,38 @@ impl Worker {
         let is_migrated = self.saved.is_migration && site.role == Role::Source;
         if is_migrated && let Origin::Promotion { batch, .. } = site.origin {
             // The old servers may be gone already.
-            let cut = self.ensure_recording().await_cut(SILENCE_LIMIT);
+            let limit = if link.source().primaries_of_all_slots().is_ok() { GRACE } else { SILENCE_LIMIT };
+            let cut = self.ensure_recording().await_cut(limit);
             if let Err(error) = &cut {
                 text +=
                     &format!("\nThe last writes at the old servers could not be read, so check them yourself: {error}");
             }
             let last = cut.unwrap_or_else(|_| self.spool().index().last_number());
             let deletions = self.late_writes.deletions(link.source());
-            let files = set_aside::write(&self.spool(), batch, last, &link.options.dir, deletions)?;
+            let files =
+                set_aside::write(&self.spool(), batch, last, &link.options.dir, deletions, self.late_catalog(batch)?)?;
             for file in files {
                 text += &format!("\nLater changes at the old servers are in {}.", file.display());
             }
         }
-        if opens_servers && !site.role.writes_journal() {
-            if site.role == Role::Standby {
-                let whole = self.catch_up(Until::LastWhole);
-                if whole.is_err() {
+        if site.role == Role::Source
+            && !is_migrated
+            && let Err(error) = self.deliver_last_writes()
+        {
+            text += &format!(" The standby may lack the last writes: {error:#}.");
+        }
+        if site.role == Role::Standby && (opens_servers || self.require_sole_writer().is_ok()) {
+            match self.play_last_writes() {
+                Ok(Some(time)) => text += &format!(" This site has all writes before {}.", shown_time(time)),
+                Ok(None) => {}
+                Err(_) if opens_servers => {
                     self.catch_up(Until::LastReceived)?;
                     text += " The copy was not complete.";
                 }
+                Err(_) => text += " This site lacks writes of the source.",
             }
+        }
+        if opens_servers && !site.role.writes_journal() {
             retry(GRACE, || self.player.open_all())?;
         } else if !site.role.writes_journal() {
             text += " The servers refuse writes. To open them, send JOURNAL RELEASE to each primary, at the port that \

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use quorate_journal::Origin;
+use quorate_journal::{OnBreak, Origin};
 use quorate_topology::{Info, part};
 
 use super::Worker;
 use crate::deployment::Deployment;
+use crate::link::late_catalog::LateCatalog;
 use crate::link::set_aside::{Deletions, count_writes};
 use crate::spool::Spool;
 use crate::timing::{HEARTBEAT, LastingError, SILENCE_LIMIT};
@@ -24,6 +25,9 @@ pub(super) struct LateWrites {
     /// The last batch that was searched for them.
     last_searched: u64,
     has_found_any: bool,
+    /// A shard was copied again, so its single writes are unknown.
+    has_found_copy: bool,
+    catalog: Option<LateCatalog>,
     /// Deletions have arrived since the calls were last counted.
     has_new_deletions: bool,
     counted_at: Option<Instant>,
@@ -60,7 +64,10 @@ impl Worker {
         let Origin::Promotion { batch, .. } = self.saved.site.origin else { return Ok(()) };
         let spool = self.spool();
         // This journal is only set aside, so a break can destroy nothing.
-        self.ensure_recording().follow_breaks();
+        self.ensure_recording().set_on_break(OnBreak::Follow);
+        if self.late_writes.catalog.is_none() {
+            self.late_writes.catalog = Some(self.late_catalog(batch)?);
+        }
         let late = &mut self.late_writes;
         // The batches up to the promotion have no late writes.
         let search_after = late.last_searched.max(batch);
@@ -68,6 +75,11 @@ impl Worker {
             let counts = count_writes(&frame)?;
             late.has_found_any |= counts.of_clients > 0;
             late.has_new_deletions |= counts.deletions > 0;
+            late.has_found_copy |= frame.header.kind.is_copy();
+            if let (Some(catalog), Some(next)) = (&mut late.catalog, &frame.header.catalog) {
+                let changes = catalog.advance(next);
+                late.has_found_any |= !changes.writes.is_empty();
+            }
             late.last_searched = frame.position.batch;
         }
         let needs_count = !late.has_found_any && (late.has_new_deletions || late.first_calls.is_none());
@@ -81,6 +93,11 @@ impl Worker {
         ensure!(
             !late.has_found_any,
             LastingError(format!("the old servers have taken writes since the switch. {remedy}"))
+        );
+        let why = "the old servers may have taken writes since the switch: this link has missed a part of their stream";
+        ensure!(
+            !late.has_found_copy,
+            LastingError(format!("{why}. Stop their clients; quorate link end sets their keys aside"))
         );
         Ok(())
     }

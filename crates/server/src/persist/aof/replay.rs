@@ -15,8 +15,9 @@ use mio::net::UnixStream;
 use quorate_commands::{Args, Origin};
 use quorate_formats::aof::{Annotation, Error, Item, Reader, Request, SELECT, Verifier};
 use quorate_formats::rdb;
+use quorate_journal::expiry::made_absolute;
 use quorate_keyspace::Scope;
-use quorate_stdx::{Evidence, Lineage, Now, Offset, ReplId, Rng};
+use quorate_stdx::{Evidence, Lineage, Now, Offset, ReplId, Rng, UnixMs};
 
 use crate::data::clients::client::{Kind, Peer, ReplyMode, Session, Socket};
 use crate::data::clients::sessions::Private;
@@ -114,6 +115,8 @@ pub struct Player<'a, 'b> {
     scope: Scope,
     /// The time at the last check for other work.
     now: Now,
+    /// The end of the second in the file's last timestamp. Redis 6 sends its replicas expiry times that count from then.
+    arrived_at: Option<UnixMs>,
     ahead: Ahead,
     /// The reply to the last request, which nobody reads.
     reply: Vec<u8>,
@@ -160,6 +163,7 @@ impl<'a, 'b> Player<'a, 'b> {
             local,
             scope,
             now: storage.now(),
+            arrived_at: None,
             ahead: Ahead::default(),
             reply: Vec::new(),
             pause: storage.config.load().testing.key_load_delay,
@@ -200,6 +204,7 @@ impl<'a, 'b> Player<'a, 'b> {
     pub fn play(&mut self, path: &Path, is_base: bool) -> Result<(), Trouble> {
         let mut input = Watched::open(path, self.watch).map_err(Trouble::Io)?;
         let before = self.read;
+        self.arrived_at = None;
         let mut at = 0;
         if is_base && rdb::has_magic(input.fill_buf().map_err(Trouble::Io)?) {
             log::notice("Reading RDB base file on AOF loading...");
@@ -300,7 +305,8 @@ impl<'a, 'b> Player<'a, 'b> {
                     self.tail.skip(bytes, if valid > kept_from { self.backlog } else { 0 });
                     advance(&mut position, bytes);
                 }
-                Item::Annotation(Annotation::Time(_) | Annotation::Seal(_) | Annotation::Other) => {}
+                Item::Annotation(Annotation::Time(second)) => self.note_time(second),
+                Item::Annotation(Annotation::Seal(_) | Annotation::Other) => {}
                 Item::Request(request) => {
                     if !is_base {
                         self.count(request, &mut position, &mut written);
@@ -326,6 +332,11 @@ impl<'a, 'b> Player<'a, 'b> {
                 self.look_around(reader.position())?;
             }
         }
+    }
+
+    fn note_time(&mut self, second: i64) {
+        let end = UnixMs(second.saturating_add(1).saturating_mul(1000));
+        self.arrived_at = Some(end.min(self.now.unix));
     }
 
     /// An earlier release states no lineage with a position. Then the last one no longer fits, and is discarded after the replay.
@@ -431,6 +442,18 @@ impl<'a, 'b> Player<'a, 'b> {
             }
             Err(_) => return Err(Trouble::Unknown(String::from_utf8_lossy(words[0]).into_owned())),
         };
+        // Without a position, another server may have added the request long after the timestamp.
+        if let Some(arrived_at) = self.arrived_at
+            && self.loaded.replication.is_some()
+            && let Some(changed) = made_absolute(&command.full_name, words, arrived_at)
+        {
+            return self.run_words(&Vec::from_iter(changed.iter().map(Vec::as_slice)));
+        }
+        self.run_command(command, words)
+    }
+
+    fn run_command(&mut self, command: &'static Command, words: &[&[u8]]) -> Result<(), Trouble> {
+        let args = Args::new(words);
         let mut session = self.client.session();
         if session.transaction.is_some() && !dispatch::runs_inside_multi(command) {
             dispatch::queue(&mut self.local, &mut session, command, args);

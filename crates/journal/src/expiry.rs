@@ -5,7 +5,10 @@ use quorate_stdx::UnixMs;
 const SECOND_MS: i64 = 1000;
 
 /// The request with an absolute time; `None` if it has no relative one. `name` is its command in lower case.
-pub(super) fn made_absolute(name: &str, words: &[&[u8]], now: UnixMs) -> Option<Vec<Vec<u8>>> {
+///
+/// # Panics
+/// The request has too few words for its command.
+pub fn made_absolute(name: &str, words: &[&[u8]], now: UnixMs) -> Option<Vec<Vec<u8>>> {
     let deadline = |index: usize, unit_ms: i64| {
         let amount: i64 = std::str::from_utf8(words.get(index)?).ok()?.parse().ok()?;
         Some(now.0.saturating_add(amount.saturating_mul(unit_ms)).max(1).to_string().into_bytes())
