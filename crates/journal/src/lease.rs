@@ -43,7 +43,7 @@ impl Tenant {
     pub fn on_read(&mut self, now: Mono, found: Option<Lease>) -> Claim {
         if let Some(other) = found.filter(|lease| lease.holder != self.holder) {
             self.renewed_at = None;
-            if self.rival.is_none_or(|(seen, _)| seen != other) {
+            if self.rival.is_none_or(|(seen, _)| seen != other && !Mistake::UnseenRenewal.is_planted()) {
                 self.is_rival_alive = self.rival.is_some();
                 self.rival = Some((other, now));
             }

@@ -9,7 +9,7 @@
 //! each write is applied once. [`Site`] decides which of two linked sites accepts writes.
 //!
 //! [`Identity`] decides which servers continue a journal, [`Playback`] when a standby may give up its keys, and [`Tenant`] which
-//! backup has a location.
+//! backup has a location. [`picture`] finds the primaries, [`occupancy`] the link of a target, and [`restoration`] the steps of a restore.
 
 mod backoff;
 mod batch;
@@ -18,11 +18,14 @@ pub mod expiry;
 mod identity;
 mod lease;
 mod mistake;
+pub mod occupancy;
+pub mod picture;
 mod playback;
 pub mod readiness;
 mod record;
 mod recorder;
 pub mod removal;
+pub mod restoration;
 #[cfg(test)]
 mod sim;
 mod site;

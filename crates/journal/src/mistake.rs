@@ -34,6 +34,28 @@ pub(crate) enum Mistake {
     SwitchInAnyTerm,
     /// A backup goes on writing without renewing its lease.
     EndlessLease,
+    /// A backup waits only one term, even if the lease is renewed meanwhile.
+    UnseenRenewal,
+    /// Any server at a known address belongs to the deployment.
+    AnyMember,
+    /// A node of a cluster counts although another one has its slots in a higher epoch.
+    AnyEpoch,
+    /// A primary that doesn't continue the journal keeps its rank.
+    NoDoubt,
+    /// The address of a primary is forgotten when no replica names it.
+    ForgottenPrimary,
+    /// A link writes beside another one that runs.
+    BesideRival,
+    /// A link replaces keys that it has not written.
+    AnyKeys,
+    /// A link that takes a target leaves the registration of the previous one.
+    StaleRegistration,
+    /// A resumed restore chooses its instant again.
+    SecondChoice,
+    /// A restore keeps batches that lie beyond its instant.
+    KeptFuture,
+    /// A restore that was interrupted while it opened the shards counts as incomplete.
+    UnmarkedEnd,
 }
 
 quorate_stdx::plantable!(Mistake);

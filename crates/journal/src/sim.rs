@@ -4,8 +4,10 @@
 //! acknowledged before its time. The end must equal the source. Without faults, no shard may be copied twice.
 //! Only a lost tail or a migration key by key may count as a break.
 
+mod addresses;
 mod breaks;
 mod source;
+mod targets;
 mod writers;
 
 use std::collections::VecDeque;

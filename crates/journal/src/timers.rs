@@ -17,3 +17,7 @@ pub(crate) const MAX_COPY_PAUSE: Duration = Duration::from_secs(600);
 pub(crate) const LEASE_TERM: Duration = Duration::from_secs(30);
 /// A smaller distance between two clocks is within the error of its measurement.
 pub(crate) const CLOCK_TOLERANCE: Duration = Duration::from_millis(10);
+/// An answer of a server counts for this long. The driver asks each server every second.
+pub(crate) const SIGHTING_LIFE: Duration = Duration::from_secs(3);
+/// An address that no server has named for this long is forgotten. It is the default of `repl-timeout`.
+pub(crate) const ADDRESS_MEMORY: Duration = Duration::from_secs(60);

@@ -2,8 +2,8 @@
 //!
 //! Each address has a thread, so a server that hangs delays no news about another one. The threads also deliver our report.
 
+mod address_file;
 mod facts;
-mod picture;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use parking_lot::{Condvar, Mutex};
 use quorate_client::Reply;
+use quorate_journal::picture::Picture;
 use quorate_journal::{CopyBackoff, Primary, Registration, SourceClock};
 use quorate_stdx::{Now, Slots, UnixMs};
 use quorate_topology::Address;
 
 pub(crate) use self::facts::{Facts, branches_in, own_slots, read_cluster};
 use self::facts::{Observer, Report};
-use self::picture::Picture;
 use crate::connection::{Access, Connection, with_certificate_warning};
 use crate::process::spawn;
 use crate::timing::{GRACE, HEARTBEAT, LastingError, RETRY_PAUSE, SILENCE_LIMIT, now, retry};
@@ -36,7 +36,7 @@ pub(crate) struct Deployment {
     clock: Mutex<Option<SourceClock>>,
     /// All recordings of this deployment share it.
     pub(crate) copy_backoff: Mutex<CopyBackoff>,
-    picture: Mutex<Picture>,
+    picture: Mutex<Picture<Address, Arc<Facts>>>,
     hurry: Arc<Hurry>,
     health: Mutex<Option<Health>>,
 }
@@ -83,12 +83,12 @@ impl Deployment {
     pub(crate) fn watch(seeds: &Seeds, access: Access, name: &str, file: Option<&Path>) -> Arc<Deployment> {
         let remembered = file.and_then(|file| quorate_config::replace::read(file).ok()).unwrap_or_default();
         let remembered = String::from_utf8_lossy(&remembered).into_owned();
-        let picture = Picture::new(&seeds.0, &remembered);
+        let picture = Picture::new(now().mono, address_file::parse(&seeds.0, &remembered));
         let addresses = picture.addresses();
         let picture = Mutex::new(picture);
         let name = name.to_owned();
         // A file of the user may have the same name.
-        let address_file = if Picture::is_text(&remembered) { file.map(Path::to_owned) } else { None };
+        let address_file = if address_file::is_text(&remembered) { file.map(Path::to_owned) } else { None };
         let deployment = Arc::new(Deployment {
             access,
             name,
@@ -129,7 +129,7 @@ impl Deployment {
 
     /// The primaries that answer. Some may have no slots.
     pub(crate) fn primaries(&self) -> Vec<Arc<Facts>> {
-        self.picture.lock().primaries()
+        self.picture.lock().primaries(now().mono).iter().map(|seen| Arc::clone(&seen.details)).collect()
     }
 
     /// The primaries with slots, if they have all.
@@ -183,7 +183,7 @@ impl Deployment {
 
     /// All servers with data that answer.
     pub(crate) fn servers(&self) -> Vec<Arc<Facts>> {
-        self.picture.lock().servers()
+        self.picture.lock().servers(now().mono).iter().map(|seen| Arc::clone(&seen.details)).collect()
     }
 
     pub(crate) fn addresses(&self) -> Vec<Address> {
@@ -266,12 +266,12 @@ impl Deployment {
 
     /// Returns whether the address still belongs to the deployment.
     fn look(self: &Arc<Self>, address: &Address, observer: &mut Option<Observer>) -> bool {
-        let facts = self.ask(address, observer);
+        let answer = self.ask(address, observer).map(Facts::into_sighting);
         let mut picture = self.picture.lock();
-        let new_addresses = picture.note_answer(address, facts.map_err(|error| format!("{error:#}")));
-        let is_still_needed = picture.retain_if_needed(address);
-        let text = picture.to_text();
-        let clocks = Vec::from_iter(picture.servers().iter().map(|server| server.clock));
+        let new_addresses = picture.note_answer(now().mono, address, answer.map_err(|error| format!("{error:#}")));
+        let is_still_needed = picture.retain_if_needed(now().mono, address);
+        let text = address_file::to_text(picture.remembered());
+        let clocks = Vec::from_iter(picture.servers(now().mono).iter().map(|seen| seen.details.clock));
         if !clocks.is_empty() {
             *self.clock.lock() = Some(SourceClock::median(clocks, now()));
         }

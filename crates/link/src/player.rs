@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use quorate_client::Reply;
+use quorate_journal::occupancy::{Occupancy, Verdict};
 use quorate_journal::{Batch, Entry, Position};
 use quorate_stdx::Slots;
 use quorate_stdx::codec::Wire;
@@ -128,14 +129,22 @@ impl Player {
         Ok(())
     }
 
-    /// A primary with keys that neither expects this link nor has a batch of its journal.
-    pub(crate) fn foreign_primary(&mut self, journal: u64) -> Result<Option<Arc<Facts>>> {
+    /// For each primary, whether the link of this journal may write there.
+    pub(crate) fn verdicts(&mut self, journal: u64) -> Result<Vec<(Arc<Facts>, Verdict)>> {
         self.refresh_if_needed()?;
-        let is_foreign = |shard: &&Shard| {
-            let has_batch = shard.positions.iter().any(|(at, _)| at.is_some_and(|at| at.journal == journal));
-            !has_batch && shard.primary.registration.is_none() && shard.primary.info.keys() > 0
-        };
-        Ok(self.shards.iter().find(is_foreign).map(|shard| Arc::clone(&shard.primary)))
+        let newest = self.target.primaries();
+        let mut verdicts = Vec::new();
+        for shard in &self.shards {
+            let primary = newest.iter().find(|it| it.run_id == shard.primary.run_id).unwrap_or(&shard.primary);
+            let occupancy = Occupancy {
+                rivals: primary.rivals_of(&self.target.name),
+                has_our_registration: primary.registration.is_some(),
+                has_keys: primary.info.keys() > 0,
+                positions: shard.positions.iter().filter_map(|(position, _)| *position).collect(),
+            };
+            verdicts.push((Arc::clone(primary), occupancy.verdict(journal)));
+        }
+        Ok(verdicts)
     }
 
     /// As of the last look at the positions.

@@ -1,6 +1,7 @@
 //! Records an address behind which servers fail over, restart empty, go back in time, and give way to strangers.
 //!
-//! Copies are interrupted, the recorder restarts with a wrong clock, answers stall, and the standby's spool is small. The oracles:
+//! Copies are interrupted, the recorder restarts with a wrong clock, answers stall, and the standby's spool is small. The disk of a
+//! link is slow, and a restart loses the batches that it has not stored. The oracles:
 //!
 //! - A standby loses no write without the operator's word, and a backup none without marking a break.
 //! - A restore has every write before its instant, and none after the time that was asked for.
@@ -104,6 +105,8 @@ struct World {
     recorder: Recorder,
     connection: Option<Connection>,
     journal: Vec<Batch>,
+    /// The number of its batches that are on the disk. The standby gets only these.
+    stored_count: usize,
     backup_keys: Keys,
     /// The keys of the backup's last instant, unless a break was marked since.
     unbroken_keys: Keys,
@@ -133,13 +136,14 @@ impl World {
         self.trace += &format!("{:?} fault {fault}\n", self.mono);
         match fault {
             0 => {
+                self.journal.truncate(self.stored_count);
                 let stored = self.journal.last().unwrap().checkpoint.as_ref().unwrap().encode();
                 self.recorder = Recorder::resume(Checkpoint::decode(&stored).unwrap(), self.on_break);
                 self.clock_error_ms = [0, 90_000, -90_000][self.rng.below(3) as usize];
             }
             1 => {
                 self.standby.playback = Playback::default();
-                self.standby.playback.on_failed(self.journal.len() as u64);
+                self.standby.playback.on_failed(self.stored_count as u64);
                 self.standby.last_played = None;
             }
             2 => self.server.restart(&mut self.rng),
@@ -245,8 +249,9 @@ impl World {
     }
 
     fn holdings(&self) -> Holdings {
-        let last_of = |kind| self.journal.iter().rposition(|batch| batch.header.kind == kind).map(|at| at as u64 + 1);
-        let last_stored = self.journal.len() as u64;
+        let stored = &self.journal[..self.stored_count];
+        let last_of = |kind| stored.iter().rposition(|batch| batch.header.kind == kind).map(|at| at as u64 + 1);
+        let last_stored = stored.len() as u64;
         let last_base = last_of(Kind::Base).unwrap_or(0);
         Holdings {
             journal: JOURNAL,
@@ -265,6 +270,7 @@ impl World {
         let first = match standby.playback.align(&holdings, &[position]) {
             Alignment::At(batch) | Alignment::Rebase(Position { batch, .. }) => batch,
             Alignment::AwaitsCopy => return Ok(()),
+            Alignment::NeedsBase { .. } if self.stored_count < self.journal.len() => return Ok(()),
             Alignment::NeedsBase { .. } => {
                 self.connection = None;
                 self.recorder.start_over(self.now());
@@ -307,11 +313,15 @@ impl World {
         }
         self.recorder.advance(self.now());
         self.store_batches()?;
+        let waiting_count = self.journal.len() - self.stored_count;
+        let is_disk_slow = is_busy && self.on_break == OnBreak::Wait && self.rng.below(2) == 0;
+        self.stored_count += if is_disk_slow { waiting_count.min(self.rng.below(2) as usize) } else { waiting_count };
         if self.on_break == OnBreak::Mark {
             return Ok(());
         }
         self.run_standby()?;
-        if self.recorder.awaits_operator() && (!is_busy || self.rng.below(3) == 0) {
+        let is_settled = self.stored_count == self.journal.len();
+        if self.recorder.awaits_operator() && is_settled && (!is_busy || self.rng.below(3) == 0) {
             self.trace += "rejoin\n";
             self.recorder.accept_breaks(self.mono);
             self.standby.playback.on_consent();
@@ -323,6 +333,7 @@ impl World {
     fn run(&mut self) -> Result<(), String> {
         self.recorder.start_over(self.now());
         self.store_batches()?;
+        self.stored_count = self.journal.len();
         for second in 0..BUSY_SECONDS + CALM_SECONDS {
             self.run_second(second < BUSY_SECONDS)?;
             let keys = if self.on_break == OnBreak::Mark { &self.backup_keys } else { &self.standby.keys };
@@ -348,6 +359,7 @@ fn play(seed: u64, mistake: Option<Mistake>) -> Outcome {
         recorder: Recorder::new(Identity::default(), on_break),
         connection: None,
         journal: Vec::new(),
+        stored_count: 0,
         backup_keys: Keys::new(),
         unbroken_keys: Keys::new(),
         standby: Standby { capacity: [1, 99][rng.below(2) as usize], ..Standby::default() },

@@ -74,11 +74,43 @@ fn share_location(rng: &mut Rng) -> Result<(), String> {
     Ok(())
 }
 
+/// A running backup keeps its location from later ones, although each read and each write takes up to 4 s. It stops when the
+/// storage is full, before another one may begin.
+fn renew_slowly(rng: &mut Rng) -> Result<(), String> {
+    let at = |second: u64| Mono(second * 1_000_000);
+    let [mut holder, mut rival] = [0, 1].map(Tenant::new);
+    let mut stored = None;
+    let mut second = 0;
+    for _ in 0..=rng.below(20) {
+        let began = second;
+        second += rng.below(5);
+        let Claim::Write(lease) = holder.on_read(at(second), stored) else { return Err("stuck".to_owned()) };
+        let landed = second + rng.below(5);
+        second += 4;
+        if stored.is_some()
+            && (matches!(rival.on_read(at(landed), stored), Claim::Write(_)) || !holder.may_write(at(second)))
+        {
+            return Err(format!("two writers: a slow backup loses its location at {second} s"));
+        }
+        stored = Some(lease);
+        rival.on_read(at(landed), stored);
+        holder.on_written(at(began));
+        second += rng.below(11);
+    }
+    for second in second..second + 60 {
+        if matches!(rival.on_read(at(second), stored), Claim::Write(_)) && holder.may_write(at(second)) {
+            return Err(format!("two writers: after a slow renewal, at {second} s"));
+        }
+    }
+    Ok(())
+}
+
 fn play(seed: u64, mistake: Option<Mistake>) -> Result<(), String> {
     PLANTED.set(mistake);
     let mut rng = Rng::new(seed);
     switch_sites(&mut rng)?;
-    share_location(&mut rng)
+    share_location(&mut rng)?;
+    renew_slowly(&mut rng)
 }
 
 #[test]
@@ -90,4 +122,8 @@ fn a_pair_of_sites_and_a_location_have_one_writer() {
 fn one_writer_needs_terms_and_an_end_of_the_lease() {
     assert_caught(Mistake::SwitchInAnyTerm, 100, "switched back", play);
     assert_caught(Mistake::EndlessLease, 100, "two writers", play);
+    assert_caught(Mistake::UnseenRenewal, 100, "two writers", |seed, mistake| {
+        PLANTED.set(mistake);
+        renew_slowly(&mut Rng::new(seed))
+    });
 }

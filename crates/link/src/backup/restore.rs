@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use quorate_archive::Archive;
+use quorate_journal::restoration::{DONE_BATCH, Start, Step, Wish, next_step};
 use quorate_journal::{Batch, Position};
 use quorate_stdx::UnixMs;
 
@@ -23,8 +24,6 @@ use crate::process::confirm;
 use crate::timing::{HEARTBEAT, LastingError, PATIENCE, now, retry};
 use crate::units::{shown_size, shown_time};
 
-/// The position of slots that only wait to be opened. Others may be open already, and have keys.
-const DONE_BATCH: u64 = u64::MAX;
 const MAX_SHOWN_BREAKS: usize = 5;
 
 pub(super) fn run(options: &Restore) -> Result<()> {
@@ -38,18 +37,19 @@ pub(super) fn run(options: &Restore) -> Result<()> {
     let mut player = Player::new(&target);
     let positions = retry(PATIENCE, || player.positions())?;
     let positions = Vec::from_iter(positions.into_iter().flatten());
-    let is_of_backup = |position: &Position| journals.iter().any(|journal| journal.id == position.journal);
-    if !positions.iter().all(is_of_backup) {
-        bail!(
+    let wish = Wish { at: options.at, is_before_flush: options.before_flush };
+    let ids = Vec::from_iter(journals.iter().map(|journal| journal.id));
+    let chosen_end = match wish.start(&ids, &positions, &resumption::recall(&target)) {
+        Start::Refuse => bail!(
             "the target is a standby, or has a part of another backup. To reuse it, send JOURNAL RELEASE and FLUSHALL to each primary"
-        );
-    }
-    if let Some(done) = positions.iter().find(|position| position.batch == DONE_BATCH) {
-        println!("An earlier restore had all data already.");
-        return if options.dry_run { Ok(()) } else { open(&target, &mut player, done.journal) };
-    }
+        ),
+        Start::Open { journal } => {
+            println!("An earlier restore had all data already.");
+            return if options.dry_run { Ok(()) } else { open(&target, &mut player, journal) };
+        }
+        Start::Play { chosen_end } => chosen_end,
+    };
     player.require_empty()?;
-    let chosen_end = if positions.is_empty() { None } else { resumption::recall(&target, options) };
     let Prepared { journal, plan, pin } = prepare(&archive, &journals, options, chosen_end)?;
     retry(PATIENCE, || player.require_support(plan.header.database_count, plan.header.spans_slots))?;
     announce(&archive, &journals, &plan, options)?;
@@ -57,7 +57,7 @@ pub(super) fn run(options: &Restore) -> Result<()> {
         return Ok(());
     }
     let end = Position { journal: journal.id, batch: plan.last_batch };
-    retry(PATIENCE, || resumption::remember(&target, options, end))?;
+    retry(PATIENCE, || resumption::remember(&target, &wish.name(end)))?;
     let time = shown_time(plan.header.time);
     let verb = if positions.is_empty() { "Restoring" } else { "Resuming" };
     println!("{verb} the state of {time}: {}", shown_size(plan.entry_bytes));
@@ -248,22 +248,21 @@ fn one_step(frames: &[Frame], last: u64) -> &[Frame] {
 }
 
 impl Replay<'_> {
-    /// Plays some batches. Returns true if all slots had the last one already.
+    /// Returns true if all slots had the last batch already.
     fn step(&mut self, player: &mut Player) -> Result<bool> {
-        let start = Position { journal: self.journal.id, batch: 0 };
-        let last = self.plan.last_batch;
-        player.start_empty_slots_at(start)?;
-        let is_usable = |position: &Position| position.journal == start.journal && position.batch <= last;
-        // Slots of a restore to another instant begin again. The first batch empties them.
-        player.shift_positions(|position| match position {
-            Some(position) if is_usable(&position) => Some(position),
-            _ => Some(start),
-        })?;
-        let lowest = player.lowest_position()?;
-        let next = lowest.map_or(1, |position| position.batch + 1);
-        if next > last {
-            return Ok(true);
+        let end = Position { journal: self.journal.id, batch: self.plan.last_batch };
+        match next_step(end, &player.positions()?) {
+            Step::Close(start) => player.start_empty_slots_at(start)?,
+            Step::Rewind { from, to } => player.shift_positions(|at| if at == Some(from) { Some(to) } else { at })?,
+            Step::Play(next) => self.play(player, next)?,
+            Step::Finish => return Ok(true),
         }
+        Ok(false)
+    }
+
+    /// Plays some batches, from `next` on.
+    fn play(&mut self, player: &mut Player, next: u64) -> Result<()> {
+        let last = self.plan.last_batch;
         if !self.frames.iter().any(|frame| frame.position.batch == next) {
             let index =
                 self.journal.parts.iter().position(|part| part.last_batch >= next).expect("the plan has read it");
@@ -280,6 +279,6 @@ impl Replay<'_> {
             let percent = next * 100 / last;
             println!("  {percent:3} %, batch {next} of {last}, at {}", shown_time(frames[0].header.time));
         }
-        Ok(false)
+        Ok(())
     }
 }

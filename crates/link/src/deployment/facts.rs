@@ -1,12 +1,15 @@
 //! Asks one server or Sentinel for its role, and for the others that it knows.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use quorate_client::Reply;
+use quorate_journal::occupancy::Rival;
+use quorate_journal::picture::{Duty, Membership, Sighting};
 use quorate_journal::{Mark, Registration, SourceClock};
-use quorate_stdx::{Lineage, Offset, ReplId, Slots, UnixMs};
-use quorate_topology::{Address, Cluster, Info, Journal, Watched, part};
+use quorate_stdx::{Lineage, Mono, Offset, ReplId, Slots, UnixMs};
+use quorate_topology::{Address, Cluster, Info, Journal, JournalKind, Watched, part};
 
 use crate::connection::{Access, Connection};
 use crate::timing::{SILENCE_LIMIT, now};
@@ -30,10 +33,47 @@ pub(crate) struct Facts {
     /// Set for a Sentinel.
     pub(crate) watched: Option<Watched>,
     pub(crate) plain_address: Option<Address>,
-    pub(super) known_addresses: Vec<Address>,
+    known_addresses: Vec<Address>,
 }
 
 impl Facts {
+    pub(super) fn into_sighting(self) -> Sighting<Address, Arc<Facts>> {
+        let duty = match &self.watched {
+            Some(watched) => Duty::Sentinel { primary: watched.primary.clone(), epoch: watched.epoch },
+            None if self.is_primary => Duty::Primary,
+            None if self.info.is_primary() => Duty::LoadingPrimary,
+            None => Duty::Replica { primary: self.info.primary() },
+        };
+        let cluster = self.cluster.as_ref().map(|cluster| Membership {
+            node_id: self.node_id().cloned().unwrap_or_default(),
+            epoch: cluster.myself().map_or(0, |myself| myself.epoch),
+            member_ids: cluster.members.iter().filter(|it| !it.has("handshake")).map(|it| it.id.clone()).collect(),
+        });
+        Sighting {
+            asked_at: Mono(now().mono.0.saturating_sub(self.asked_at.elapsed().as_micros() as u64)),
+            address: self.address.clone(),
+            run_id: self.run_id.clone(),
+            duty,
+            history: self.history(),
+            branches: self.branches.clone(),
+            offset: Offset(self.info.number("master_repl_offset")),
+            slots: self.slots.clone(),
+            has_replicas: self.info.number("connected_slaves") > 0,
+            is_held: self.info.says("tenure", "held"),
+            may_expect_us: self.registration.is_some() || !self.has_journal_command,
+            cluster,
+            known_addresses: self.known_addresses.clone(),
+            details: Arc::new(self),
+        }
+    }
+
+    /// The links that it knows as its writers, except the one with this name.
+    pub(crate) fn rivals_of(&self, own_name: &str) -> Vec<Rival> {
+        let others =
+            Journal::list(&self.info).into_iter().filter(|it| it.kind == JournalKind::Standby && it.name != own_name);
+        others.map(|other| Rival { is_running: self.has_recent_report_of(&other.name), name: other.name }).collect()
+    }
+
     /// Its replication ID.
     pub(crate) fn history(&self) -> ReplId {
         self.replication_id("master_replid")

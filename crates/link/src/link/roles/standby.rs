@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use quorate_journal::occupancy::Verdict;
 use quorate_journal::{Alignment, Batch, Holdings, Playback, Position, Site};
 use quorate_stdx::ReplId;
-use quorate_topology::{Journal, JournalKind};
 
 use super::Worker;
-use crate::deployment::Deployment;
+use crate::deployment::{Deployment, Facts};
 use crate::link::message::Progress;
 use crate::recording::BREAK_REMEDY;
 use crate::spool::Spool;
@@ -48,16 +48,15 @@ pub(super) struct Refusal {
     pub(super) why: String,
 }
 
+fn rival_text(name: &str, primary: &Facts) -> String {
+    format!("another link ({name}) writes to {}. Stop one of them, or name other servers", primary.address)
+}
+
 /// Fails while another link writes to these servers.
 pub(in crate::link) fn require_no_rival(local: &Deployment) -> Result<()> {
     for primary in local.primaries() {
-        for Journal { name, kind, .. } in Journal::list(&primary.info) {
-            let is_rival = kind == JournalKind::Standby && name != local.name && primary.has_recent_report_of(&name);
-            ensure!(
-                !is_rival,
-                "another link ({name}) writes to {}. Stop one of them, or name other servers",
-                primary.address
-            );
+        if let Some(rival) = primary.rivals_of(&local.name).iter().find(|rival| rival.is_running) {
+            bail!(rival_text(&rival.name, &primary));
         }
     }
     Ok(())
@@ -106,12 +105,33 @@ impl Worker {
 
     /// Fails if the servers have another writer, or keys that this link can't account for.
     pub(super) fn require_sole_writer(&mut self) -> Result<()> {
-        require_no_rival(&self.link.local)?;
         let has_met_source = self.saved.site.pair_id != 0;
-        if has_met_source && let Some(primary) = self.player.foreign_primary(self.saved.journal_id())? {
+        if !has_met_source {
+            return require_no_rival(&self.link.local);
+        }
+        let mut former = BTreeSet::new();
+        for (primary, verdict) in self.player.verdicts(self.saved.journal_id())? {
+            let refusal = match verdict {
+                Verdict::Ours { former_links } => {
+                    former.extend(former_links);
+                    continue;
+                }
+                Verdict::Contested { rival } => anyhow!(rival_text(&rival, &primary)),
+                Verdict::ForeignKeys => {
+                    let remedy = "quorate link rejoin replaces them with a new copy";
+                    anyhow!(LastingError(format!(
+                        "{} has keys that this link has not written. {remedy}",
+                        primary.address
+                    )))
+                }
+            };
             self.player.refresh_positions()?;
-            let remedy = "quorate link rejoin replaces them with a new copy";
-            bail!(LastingError(format!("{} has keys that this link has not written. {remedy}", primary.address)));
+            return Err(refusal);
+        }
+        for name in former {
+            self.link.local.forget(&name)?;
+            self.link.local.refresh_topology_soon();
+            self.player.refresh_positions()?;
         }
         let why = "the journal in --dir was lost, or set back to an older state";
         ensure!(!self.is_journal_set_back()?, LastingError(format!("{why}. {BREAK_REMEDY}")));
