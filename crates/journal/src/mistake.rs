@@ -32,6 +32,8 @@ pub(crate) enum Mistake {
     OwnClock,
     /// An order to switch counts in any term.
     SwitchInAnyTerm,
+    /// A link believes its folder, although its servers know a later term.
+    OldFolder,
     /// A backup goes on writing without renewing its lease.
     EndlessLease,
     /// A backup waits only one term, even if the lease is renewed meanwhile.

@@ -146,6 +146,36 @@ impl Site {
         Site { role, ..*peer }
     }
 
+    /// Whether `other` still takes writes in a term that has ended.
+    pub fn outdates(&self, other: &Site) -> bool {
+        self.pair_id == other.pair_id && other.role.writes_journal() && other.term < self.term
+    }
+
+    /// The state after a start, given the newest entry of this link at its servers. Its folder may be from an earlier term.
+    #[must_use]
+    pub fn after_start(self, registration: &Registration, are_servers_open: bool) -> Site {
+        if self.pair_id == 0 || registration.term <= self.term || Mistake::OldFolder.is_planted() {
+            return self;
+        }
+        let role = match (registration.kind.as_str(), are_servers_open) {
+            ("standby", _) => Role::Standby,
+            (_, true) => Role::Source,
+            (_, false) => Role::Fenced,
+        };
+        Site { term: registration.term, role, origin: NO_ORIGIN, ..self }
+    }
+
+    /// The state of a source whose servers were fenced. If its link has lost its folder, no meeting ends its term.
+    #[must_use]
+    pub fn after_fence(self, peer: &Site) -> Site {
+        let is_replaced = peer.pair_id != self.pair_id && peer.role.writes_journal() && peer.term > self.term;
+        if self.role == Role::Source && is_replaced {
+            Site { role: Role::Fencing { term: self.term, batch: 0 }, ..self }
+        } else {
+            self
+        }
+    }
+
     /// The state after the standby of `term` has asked for the writes. A request that is repeated or late changes nothing.
     #[must_use]
     pub fn yielding(self, term: u64) -> Site {

@@ -17,7 +17,7 @@ use quorate_journal::{CopyBackoff, Primary, Registration, SourceClock};
 use quorate_stdx::{Now, Slots, UnixMs};
 use quorate_topology::Address;
 
-pub(crate) use self::facts::{Facts, branches_in, own_slots, read_cluster};
+pub(crate) use self::facts::{Facts, branches_in, own_slots, read_cluster, registration_in};
 use self::facts::{Observer, Report};
 use crate::connection::{Access, Connection, with_certificate_warning};
 use crate::process::spawn;

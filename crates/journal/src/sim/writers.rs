@@ -1,5 +1,5 @@
 //! Lets sites compete for the writes of clients, and backups for a location. Orders are repeated and arrive late, and processes
-//! sleep and restart.
+//! sleep and restart, also with the folder of an earlier term.
 
 use quorate_sim::{assert_all_pass, assert_caught};
 use quorate_stdx::{Mono, Rng, seeds};
@@ -17,10 +17,11 @@ fn switch_sites(rng: &mut Rng) -> Result<(), String> {
     // The terms of all requests that each site was sent. Any of them may arrive again.
     let mut requests = [Vec::new(), Vec::new()];
     let mut wanted = 0;
+    let mut old_folders = sites;
     for _ in 0..300 {
         let at = rng.below(2) as usize;
         let site = sites[at];
-        match (rng.below(6), site.role) {
+        match (rng.below(7), site.role) {
             (0, _) if sites[wanted].role == Role::Source => wanted = at,
             (1, _) if at == wanted && site.follows(&heard[at]) => requests[1 - at].push(site.term),
             (1, _) => {}
@@ -30,6 +31,11 @@ fn switch_sites(rng: &mut Rng) -> Result<(), String> {
             (3, _) => heard[at] = sites[1 - at],
             (4, Role::Closing) => sites[at].role = Role::Closed { last_batch: LAST_BATCH },
             (5, Role::Closing | Role::Opening) => sites[at].role = Role::Source,
+            (4, Role::Fencing { .. }) => sites[at].role = Role::Standby,
+            (6, _) if rng.below(4) == 0 => old_folders[at] = site,
+            (6, Role::Source | Role::Standby) if (1..site.term).contains(&old_folders[at].term) => {
+                sites[at] = old_folders[at].after_start(&site.registration(), site.role == Role::Source);
+            }
             _ => sites[at] = site.after_meeting(&heard[at], Some(LAST_BATCH - rng.below(2))),
         }
         if sites.iter().all(|site| matches!(site.role, Role::Source | Role::Closing | Role::Opening)) {
@@ -121,6 +127,7 @@ fn a_pair_of_sites_and_a_location_have_one_writer() {
 #[test]
 fn one_writer_needs_terms_and_an_end_of_the_lease() {
     assert_caught(Mistake::SwitchInAnyTerm, 100, "switched back", play);
+    assert_caught(Mistake::OldFolder, 100, "Site {", play);
     assert_caught(Mistake::EndlessLease, 100, "two writers", play);
     assert_caught(Mistake::UnseenRenewal, 100, "two writers", |seed, mistake| {
         PLANTED.set(mistake);

@@ -237,7 +237,7 @@ impl Observer {
 }
 
 /// The server's entry for the backup or link with this name.
-fn registration_in(info: &Info, name: &str) -> Option<Registration> {
+pub(crate) fn registration_in(info: &Info, name: &str) -> Option<Registration> {
     let (_, entry) = info.numbered("journal").find(|(_, entry)| part(entry, "name") == Some(name))?;
     let kind = part(entry, "kind")?.to_owned();
     let term = part(entry, "term")?.parse().ok()?;

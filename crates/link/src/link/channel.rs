@@ -139,7 +139,7 @@ impl Channel {
     /// Sends an order, and waits for its result.
     pub(super) fn order(&mut self, order: Order) -> Result<Vec<u8>> {
         self.connection.set_timeout(match order {
-            Order::Status | Order::Readiness | Order::Outline | Order::AcceptBreaks => GRACE,
+            Order::Status | Order::Readiness | Order::Outline | Order::AcceptBreaks | Order::Name => GRACE,
             Order::Cut => PATIENCE,
             _ => DAY,
         })?;

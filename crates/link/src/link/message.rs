@@ -89,6 +89,8 @@ pub(super) enum Order {
     Readiness,
     /// The other link's part of that check.
     Outline,
+    /// Asks for the name under which the servers know the link.
+    Name,
     /// The others are the questions of `verify` to the source. This one asks for the number of a batch with all writes up to now.
     Cut,
     Catalog,
@@ -125,6 +127,7 @@ wire!(enum Order {
     13 => AcceptBreaks {},
     14 => Readiness {},
     15 => Outline {},
+    16 => Name {},
 });
 
 /// The reply to [`Order::Status`].

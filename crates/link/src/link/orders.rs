@@ -32,6 +32,7 @@ pub(super) fn serve(link: &Link, mut channel: Channel, mut message: Message, req
         drop(state);
         let result = match (&order, &link.options.peer) {
             (Order::Status, _) => Ok(link.report().encode()),
+            (Order::Name, _) => Ok(link.local.name.clone().into_bytes()),
             (Order::Readiness, _) => Ok(readiness::findings(link).encode()),
             (Order::Outline, _) => readiness::own_outline(link).map(|outline| outline.encode()),
             (Order::AcceptBreaks, _) => {

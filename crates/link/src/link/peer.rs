@@ -7,7 +7,8 @@ use anyhow::{Context as _, Result, bail, ensure};
 use quorate_journal::{Batch, Position, Role};
 
 use super::channel::Channel;
-use super::message::{Message, Servers, Standing};
+use super::fence;
+use super::message::{Message, Order, Servers, Standing};
 use super::state::{Link, State};
 use crate::frame::{BatchId, Frame};
 use crate::recording::Recording;
@@ -168,22 +169,50 @@ fn standby_resumes_after(spool: &Spool, standby: &Standing) -> Option<u64> {
 
 pub(super) fn receive(link: &Link, mut channel: Channel, first: Standing) -> Result<()> {
     ensure!(first.servers.link_name != link.local.name, "--peer names this link itself");
+    let mut checked_against = String::new();
+    require_peer(link, &first, &mut checked_against)?;
     link.change_state(|state| {
         state.incoming_connections += 1;
         state.peer = Some(first);
     });
-    let ended = keep_receiving(link, &mut channel);
+    let ended = keep_receiving(link, &mut channel, checked_against);
     link.change_state(|state| state.incoming_connections -= 1);
     ended
 }
 
+/// Fails for the link of a site that was replaced, and fences its servers. It has the secret, but `--peer` leads elsewhere.
+///
+/// `checked_against` is the name of the known peer at the last check of this connection.
+fn require_peer(link: &Link, caller: &Standing, checked_against: &mut String) -> Result<()> {
+    let known_name = link.state().other_link_name.clone();
+    let is_checked = std::mem::replace(checked_against, known_name.clone()) == known_name;
+    if is_checked || known_name == caller.servers.link_name {
+        return Ok(());
+    }
+    let site = link.state().site;
+    let address = link.options.peer.as_ref().context("this link has no peer")?;
+    let is_peer = match link.dial(address).and_then(|mut channel| channel.order(Order::Name)) {
+        Ok(name) => name == caller.servers.link_name.as_bytes(),
+        // The peer is down, or runs version 0.2.0.
+        Err(_) => !site.outdates(&caller.site),
+    };
+    if !is_peer && site.outdates(&caller.site) {
+        fence::close_all(&link.local.access, &caller.servers, site.term)?;
+    }
+    ensure!(is_peer, "--peer leads to another link");
+    Ok(())
+}
+
 /// Only an error ends it.
-fn keep_receiving(link: &Link, channel: &mut Channel) -> Result<()> {
+fn keep_receiving(link: &Link, channel: &mut Channel, mut checked_against: String) -> Result<()> {
     loop {
         let message = channel.receive()?;
         link.require_network()?;
         match message {
-            Message::Standing { standing } => link.change_state(|state| state.peer = Some(standing)),
+            Message::Standing { standing } => {
+                require_peer(link, &standing, &mut checked_against)?;
+                link.change_state(|state| state.peer = Some(standing));
+            }
             Message::Batches { frames } => store_batches(link, frames)?,
             _ => bail!("the other link has sent an order"),
         }

@@ -43,6 +43,8 @@ pub(super) struct Worker {
     checked_at: Option<Instant>,
     fence_thread: Option<JoinHandle<()>>,
     late_writes: LateWrites,
+    /// Whether the stored role was compared with the servers' since the start.
+    is_role_confirmed: bool,
     /// At a source: the batch whose catalog is in `saved`.
     saved_catalog_batch: Option<u64>,
 }
@@ -64,6 +66,7 @@ impl Worker {
             checked_at: None,
             fence_thread: None,
             late_writes: LateWrites::default(),
+            is_role_confirmed: false,
             saved_catalog_batch: None,
         }
     }
@@ -199,9 +202,19 @@ impl Worker {
             if next != self.saved.site {
                 return self.enter_state(next);
             }
-            if peer.site.pair_id == next.pair_id && peer.servers != self.saved.other_servers {
+            // A link that has lost its folder has another pair and name, but its servers are the same.
+            let has_same_servers =
+                peer.servers.addresses.iter().any(|it| self.saved.other_servers.addresses.contains(it));
+            let is_other_site =
+                peer.site.pair_id == next.pair_id || (has_same_servers && peer.site.role.writes_journal());
+            if is_other_site && peer.servers != self.saved.other_servers {
                 self.save(|saved| saved.other_servers = peer.servers)?;
+                self.link.state().other_link_name.clone_from(&self.saved.other_servers.link_name);
             }
+        }
+        if let Err(error) = self.confirm_role() {
+            self.fence_other_site();
+            return Err(error);
         }
         self.require_own_servers()?;
         if self.saved.site.role == Role::Standby {
@@ -218,6 +231,25 @@ impl Worker {
         };
         let checked = self.repair_if_due();
         worked.and(checked)
+    }
+
+    /// Keeps a folder from an old snapshot from opening the servers, or from writing to them.
+    fn confirm_role(&mut self) -> Result<()> {
+        let site = self.saved.site;
+        if self.is_role_confirmed || self.saved.is_migration || matches!(site.role, Role::Fencing { .. }) {
+            return Ok(());
+        }
+        let primaries = self.link.local.primaries_of_all_slots()?;
+        let are_open = primaries.iter().all(|primary| !primary.info.flag("journal_read_only"));
+        let newest =
+            primaries.iter().filter_map(|primary| primary.registration.as_ref()).max_by_key(|entry| entry.term);
+        let next = newest.map_or(site, |registration| site.after_start(registration, are_open));
+        if next != site {
+            log("Warning: --dir is from an earlier term than the servers, so this link takes its role from them");
+            self.enter_state(next)?;
+        }
+        self.is_role_confirmed = true;
+        Ok(())
     }
 
     /// Repairs what a failover or a restart of a server may have undone.
@@ -260,6 +292,10 @@ impl Worker {
         self.player.refresh_positions()?;
         self.player.shift_positions(|position| position.filter(|position| !is_ours(position.journal)))?;
         let is_fenced = self.player.positions()?.contains(&Some(Position::VOID));
+        let next = self.link.state().connected_peer().map_or(site, |peer| site.after_fence(&peer.site));
+        if is_fenced && next != site {
+            return self.enter_state(next);
+        }
         let why = "the other site was promoted, and has fenced these servers. Connect the links again";
         ensure!(!is_fenced, LastingError(why.to_owned()));
         Ok(())
@@ -272,7 +308,7 @@ impl Worker {
         let other_servers = self.saved.other_servers.clone();
         let is_due = site.must_fence_peer(link.state().peer.as_ref().map(|peer| &peer.site));
         let is_idle = self.fence_thread.as_ref().is_none_or(JoinHandle::is_finished);
-        if is_due && is_idle && link.require_network().is_ok() {
+        if is_due && is_idle && !other_servers.addresses.is_empty() && link.require_network().is_ok() {
             self.fence_thread = Some(spawn(move || {
                 let closed = fence::close_all(&link.local.access, &other_servers, site.term);
                 link.state().problems.fence = closed.err().map(|error| format!("{error:#}"));
@@ -403,9 +439,10 @@ impl Worker {
 
     fn fenced_text(&self) -> String {
         let folder = self.link.options.dir.join(set_aside::FOLDER);
+        let warning = set_aside::snapshot_warning(&self.link.options.dir);
         format!(
             "the servers are fenced, because their standby was promoted. Writes that it lacks are in {}. quorate link rejoin makes \
-             them the standby",
+             them the standby{warning}",
             std::path::absolute(&folder).unwrap_or(folder).display()
         )
     }

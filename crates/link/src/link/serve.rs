@@ -12,6 +12,7 @@ use parking_lot::{Condvar, Mutex};
 use quorate_config::{ClientAuthentication, Text, Tls};
 use quorate_journal::{Position, Role, Site};
 use quorate_tls::{Contexts, Encryption};
+use quorate_topology::part;
 
 use super::channel::{Channel, Security};
 use super::message::{Message, Progress, Servers};
@@ -35,7 +36,7 @@ pub(super) fn run(options: Serve) -> Result<()> {
     let _lock = lock_folder(&folder)?;
     let stop = stop_flag()?;
     let loaded = Saved::load(&folder)?;
-    let saved = loaded.clone().unwrap_or_else(|| first_state(&options));
+    let mut saved = loaded.clone().unwrap_or_else(|| first_state(&options));
     let is_same_task = saved.is_migration == options.migration.from.is_some();
     let is_ours = is_same_task && (loaded.is_some() || Spool::list(&folder)?.is_empty());
     ensure!(
@@ -53,6 +54,9 @@ pub(super) fn run(options: Serve) -> Result<()> {
     let foreign = watch_foreign(&options, &saved.link_name)?;
     // A first start shows mistakes at once. A later one must outlast an outage.
     if loaded.is_none() {
+        if !saved.is_migration {
+            saved.site = inherited_site(&local, saved.site)?;
+        }
         prepare_servers(&local, foreign.as_deref(), saved.site.role)?;
         saved.store(&folder)?;
     }
@@ -65,6 +69,7 @@ pub(super) fn run(options: Serve) -> Result<()> {
         progress: Progress::default(),
         problems: Problems::default(),
         peer: None,
+        other_link_name: saved.other_servers.link_name.clone(),
         incoming_connections: 0,
         copied_shards: 0,
     };
@@ -123,6 +128,24 @@ fn first_state(options: &Serve) -> Saved {
         catalog: None,
         source_users: BTreeSet::new(),
     }
+}
+
+/// Servers that take writes under an earlier link stay a source in its term, although that link's folder is lost.
+fn inherited_site(local: &Deployment, first: Site) -> Result<Site> {
+    let primaries = local.await_primaries()?;
+    let entries = primaries.iter().flat_map(|primary| primary.info.numbered("journal"));
+    let of_sources = entries.filter(|(_, entry)| part(entry, "kind") == Some("link"));
+    let Some(term) = of_sources.filter_map(|(_, entry)| part(entry, "term")?.parse::<u64>().ok()).max() else {
+        return Ok(first);
+    };
+    let is_open = primaries.iter().all(|primary| !primary.info.flag("journal_read_only"));
+    // A site that began as the standby has taken the writes in a later term.
+    let has_taken_over = term > 1 && primaries.iter().any(|primary| primary.info.keys() > 0);
+    if !is_open || !has_taken_over {
+        return Ok(first);
+    }
+    log("These servers have taken the writes under a link with another --dir, so this one begins as the source");
+    Ok(Site { term, ..Site::new_source(rand::random()) })
 }
 
 /// Checks that the servers fit the role, and closes those of a standby.

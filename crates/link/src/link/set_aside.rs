@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, bail};
 use quorate_formats::{dump, rdb};
 use quorate_journal::{Batch, Entry, removal};
 use quorate_resp::{Requests, encode_request};
-use quorate_stdx::{Slots, UnixMs};
+use quorate_stdx::{Slots, UnixMs, set_aside};
 use quorate_values::{StrRef, ValueRef};
 
 use super::late_catalog::LateCatalog;
@@ -111,6 +111,16 @@ pub(super) fn write(
         log(format_args!("Set aside {}", path.display()));
     }
     Ok(files.paths)
+}
+
+/// Follows a sentence without its period. It is empty unless a snapshot is set aside below `parent`.
+pub(super) fn snapshot_warning(parent: &Path) -> &'static str {
+    let files = set_aside::list(&parent.join(FOLDER)).unwrap_or_default();
+    if !files.iter().any(|file| file.kind == set_aside::Kind::Snapshot) {
+        return "";
+    }
+    ". Warning: an .rdb file there has all keys, because the single writes are unknown. A replay would bring deleted keys back, so \
+     load it into a spare server, and copy the keys that you need"
 }
 
 impl Files {

@@ -107,6 +107,8 @@ pub(super) struct State {
     pub(super) problems: Problems,
     /// The last word of the other link.
     pub(super) peer: Option<Standing>,
+    /// That in [`Saved::other_servers`].
+    pub(super) other_link_name: String,
     pub(super) incoming_connections: usize,
     /// The shards that earlier recordings have copied.
     pub(super) copied_shards: u64,
@@ -290,7 +292,7 @@ fn problem_between_sites(state: &State, peer: Option<&Standing>) -> Option<Strin
         None => broken
             .unwrap_or("the other link doesn't connect to this one. Check that it runs, its --peer, and the network"),
         Some(other) if other.role.writes_journal() && site.role.writes_journal() && other.pair_id != site.pair_id => {
-            "both links have begun as a source. Start one with --standby and an empty --dir"
+            "both links have begun as a source. Start one with --standby, an empty --dir and empty servers"
         }
         Some(other) if other.pair_id != site.pair_id && other.pair_id != 0 && site.pair_id != 0 => {
             "the source's link has begun anew, so the standby keeps its data. If that link has a wrong --dir, correct it. Otherwise \

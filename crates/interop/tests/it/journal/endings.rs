@@ -114,6 +114,7 @@ fn a_replica_of_redis_6_prolongs_no_expiry_when_it_restarts() {
     });
     let latest_start = now() + 1000;
     await_that("a replay would prolong it", || now() > latest_start);
+    replica.await_info("aof_rewrite_in_progress", "0");
     replica.kill();
     replica.restart();
     await_that("the file is loaded", || replica.ask("EXISTS lease") == "1");

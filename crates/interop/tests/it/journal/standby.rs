@@ -429,3 +429,83 @@ fn a_removed_standby_has_the_last_write_whichever_link_ends_first() {
         assert_eq!(pair.sites[1].node(0).ask("GET last; SET next 1"), "1; OK");
     });
 }
+
+#[test]
+fn a_link_with_an_old_or_empty_folder_takes_its_role_from_its_servers() {
+    let mut pair = Pair::of([1, 1], Duration::ZERO);
+    let state_file = pair.tools.path("site-0/link-state");
+    let old_state = std::fs::read(&state_file).unwrap();
+    pair.tools.must(&pair.line("switch --to", 1));
+    pair.sites[1].node(0).order("SET a 1");
+    await_that("the servers know the new term", || pair.sites[0].node(0).info("journal0").contains("term=2"));
+    for link in &mut pair.links {
+        link.kill();
+    }
+    std::fs::write(&state_file, old_state).unwrap();
+    pair.links[0].restart();
+    await_that("the link is the standby again", || {
+        assert!(pair.sites[0].node(0).ask("SET split 1").starts_with("READONLY"));
+        pair.status(0)["role"] == "standby"
+    });
+
+    std::fs::remove_dir_all(pair.tools.path("site-1")).unwrap();
+    pair.links[1].restart();
+    await_that("the standby asks", || pair.status(0)["problem"].to_string().contains("begun anew"));
+    pair.tools.must(&pair.line("rejoin", 0));
+    assert_eq!(pair.await_source(), 1);
+    assert_eq!(pair.sites[0].node(0).ask("GET a"), "1");
+}
+
+/// Makes a server look as if it had never met the link.
+fn forget_link(server: &quorate_interop::Server) {
+    let entry = server.info("journal0");
+    assert_eq!(server.ask(&format!("JOURNAL FORGET {}", entry.split(['=', ',']).nth(1).unwrap())), "1");
+}
+
+#[test]
+fn a_promotion_fences_a_site_whose_link_has_lost_its_folder() {
+    let mut pair = Pair::of([1, 1], Duration::ZERO);
+    pair.links[0].kill();
+    forget_link(pair.sites[0].node(0));
+    pair.sites[0].node(0).order("SET late 1");
+    std::fs::remove_dir_all(pair.tools.path("site-0")).unwrap();
+    pair.links[0].restart();
+    pair.tools.must(&format!("{} --yes", pair.line("promote", 1)));
+    await_that("the late key is set aside", || pair.status(0)["problem"].to_string().contains("has all keys"));
+    assert!(pair.sites[0].node(0).ask("SET split 1").starts_with("READONLY"));
+    pair.tools.must(&pair.line("rejoin", 0));
+    assert_eq!(pair.await_source(), 1);
+}
+
+#[test]
+fn a_promotion_fences_a_shard_that_the_old_link_has_never_met() {
+    let mut pair = Pair::of([2, 1], Duration::ZERO);
+    pair.links[0].kill();
+    forget_link(pair.sites[0].node(1));
+    pair.tools.must(&format!("{} --yes", pair.line("promote", 1)));
+    pair.sites[0].node(1).await_info("journal_read_only", "1");
+}
+
+#[test]
+fn a_replaced_site_that_returns_is_fenced_and_not_taken_for_the_peer() {
+    let mut pair = Pair::of([1, 1], Duration::ZERO);
+    pair.links[0].kill();
+    // It obeys no fence until its link is back, like a server that is down.
+    forget_link(pair.sites[0].node(0));
+    pair.tools.must(&format!("{} --yes", pair.line("promote", 1)));
+    pair.links[1].kill();
+    let heir = Site::start(1, 0);
+    let west = pair.addresses[1];
+    let north = format!("127.0.0.1:{}", free_port());
+    let _links = [
+        format!("link serve {} --dir site-1 --listen {west} --peer {north}", pair.sites[1].node(0).address()),
+        format!("link serve {} --dir north --listen {north} --peer {west} --standby", heir.address()),
+    ]
+    .map(|line| pair.tools.start(&line));
+    await_that("the new site follows", || pair.tools.run(&format!("link status {north}")).is_ok());
+    pair.tools.must(&format!("link switch --to {north}"));
+    pair.links[0].restart();
+    pair.sites[0].node(0).await_info("journal_read_only", "1");
+    heir.node(0).order("SET next 1");
+    await_data("the standby goes on", || pair.sites[1].node(0).ask("GET next") == "1");
+}

@@ -27,6 +27,7 @@ enum Until {
 impl Worker {
     /// Returns the text for the operator.
     pub(super) fn obey(&mut self, order: &Order) -> Result<String> {
+        retry(GRACE, || self.confirm_role()).context("nothing was changed")?;
         let role = self.saved.site.role;
         self.require_own_servers().context("nothing was changed")?;
         match (order, role) {
@@ -146,6 +147,7 @@ impl Worker {
         let peer = self.link.state().peer.as_ref().map(|peer| peer.site);
         // A source that has begun anew has another pair, which this site joins.
         let new_source = peer.filter(|peer| peer.pair_id != site.pair_id && peer.role.writes_journal());
+        let next = Site { role: Role::Standby, ..new_source.unwrap_or(site) };
         retry(GRACE, || {
             require_no_rival(&self.link.local)?;
             self.player.refresh_positions()?;
@@ -154,14 +156,16 @@ impl Worker {
                 self.player.move_closed_slots(Position::VOID)?;
             }
             // Servers that expect this link count as its own.
-            self.link.local.register(&site.registration())
+            self.link.local.register(&next.registration())
         })?;
         // The users of a fenced site have come from its own time as the source, so the new source decides about them.
         if site.role == Role::Fenced {
             let catalog = Reader::new(&self.link.local).catalog()?;
             self.save(|saved| saved.note_users(&catalog))?;
         }
-        self.enter_state(Site { role: Role::Standby, ..new_source.unwrap_or(site) })?;
+        self.enter_state(next)?;
+        // The last answers of the servers may still have the term of the old pair.
+        self.is_role_confirmed = true;
         self.standby.last_accepted = self.spool().index().last_number();
         self.standby.playback.on_consent();
         Ok("This site is the standby, and takes the data of the source. quorate link status shows when it has them."
@@ -219,8 +223,10 @@ impl Worker {
             let deletions = self.late_writes.deletions(link.source());
             let files =
                 set_aside::write(&self.spool(), batch, last, &link.options.dir, deletions, self.late_catalog(batch)?)?;
-            for file in files {
-                text += &format!("\nLater changes at the old servers are in {}.", file.display());
+            if !files.is_empty() {
+                let names = Vec::from_iter(files.iter().map(|file| file.display().to_string())).join(" and ");
+                let warning = set_aside::snapshot_warning(&link.options.dir);
+                text += &format!("\nLater changes at the old servers are in {names}{warning}.");
             }
         }
         if site.role == Role::Source
