@@ -52,6 +52,8 @@ pub struct Cluster {
     pub(crate) rng: Rng,
     pub(crate) now: Now,
     pub(crate) me: NodeId,
+    /// Tells this process from others with its ID; see `rivals`.
+    pub(crate) run: u32,
     pub(crate) membership: Membership,
     pub(crate) joining: Joining,
     pub(crate) rejoining: Rejoining,
@@ -140,6 +142,7 @@ impl Cluster {
             rng,
             now,
             me: me.id,
+            run: (seed as u32).max(1),
             membership: Membership::of(saved.cluster),
             joining: Joining::of(saved.acceptor_state.clone(), now.mono),
             rejoining: Rejoining::after_start(!is_new),
@@ -630,6 +633,7 @@ impl Cluster {
             self.tend_manual();
             self.look_for_orphans();
             self.tend_identity();
+            self.tend_rivals();
             self.tend_joining();
             self.tend_rejoining();
             self.tend_retirement();

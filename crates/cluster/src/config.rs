@@ -114,6 +114,8 @@ pub enum Planted {
     IgnoresStandstill,
     /// A node processes packets of other clusters.
     TrustsStrangers,
+    /// An ID moves to any process that claims it.
+    FollowsRivals,
     /// Half of the expected nodes can found a cluster.
     FoundsWithHalf,
     /// A replica begins to vote although it is cut off from the majority.

@@ -7,3 +7,4 @@ pub(crate) mod joining;
 pub mod placement;
 pub(crate) mod rejoining;
 pub(crate) mod retirement;
+mod rivals;

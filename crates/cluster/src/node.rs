@@ -206,6 +206,8 @@ pub(crate) struct Node {
 pub(crate) struct Outgoing {
     pub(crate) id: LinkId,
     pub(crate) is_up: bool,
+    /// The process that has answered on this link.
+    pub(crate) run: Option<u32>,
     pub(crate) since: Mono,
 }
 

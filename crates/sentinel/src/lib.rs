@@ -43,6 +43,7 @@ mod order;
 mod planted;
 mod primary;
 mod restart;
+mod rivals;
 mod round_trips;
 pub mod saved;
 mod scripts;

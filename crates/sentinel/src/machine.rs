@@ -569,6 +569,14 @@ impl Sentinel {
         Ok(Some(self.core.shown(primary.current())))
     }
 
+    /// The address of another Sentinel, and whether it answers there.
+    pub fn place_of(&self, id: &str) -> Option<(quorate_stdx::Addr, bool)> {
+        let id = ReplId::parse(id.as_bytes())?;
+        let peer = self.primaries.values().find_map(|primary| primary.peers.get(&id))?;
+        let Addr { host, port } = &peer.node.addr;
+        Some((quorate_stdx::Addr::new(host, *port), peer.holds_its_address(&self.core)))
+    }
+
     /// Whether the driver still has to report about an [`Output::Persist`].
     pub fn is_saving(&self) -> bool {
         !self.core.was_written(self.core.save_point())

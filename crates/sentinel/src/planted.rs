@@ -6,6 +6,8 @@ pub enum Planted {
     VotesBeforePersist,
     /// A Sentinel votes twice in the same epoch.
     VotesTwice,
+    /// The id of a Sentinel moves to the sender of any hello with it.
+    FollowsRivals,
     /// A majority of the reachable Sentinels is enough.
     MajorityOfLive,
     /// A replica with other data than the primary can be chosen like any other.

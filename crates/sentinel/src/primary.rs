@@ -550,11 +550,16 @@ impl Primary {
 
     /// Handles a hello about this primary, from a channel or directly.
     pub(crate) fn on_hello(&mut self, core: &mut Core, hello: &Hello, is_direct: bool) {
-        self.meet(core, hello);
+        let is_rival = self.is_rival(core, hello);
+        if !is_rival {
+            self.meet(core, hello);
+        }
         // The sender will ask about the primary by this name.
         core.resolve(&hello.primary.host);
         if let Some(peer) = self.peers.get_mut(&hello.id) {
-            peer.heard = Some(core.mono());
+            if !is_rival {
+                peer.heard = Some(core.mono());
+            }
             if is_direct {
                 peer.report.on_hello(hello.epoch);
             }

@@ -194,6 +194,9 @@ impl Cluster {
         if let Err(why) = self.judge(link, &header) {
             return self.refuse(link, &header, &body, why);
         }
+        if !self.accept_process(link, &header) {
+            return;
+        }
         let sender = self.known(header.sender);
         if let Some(sender) = sender {
             self.note_header(link, sender, &header);
@@ -526,6 +529,7 @@ impl Cluster {
             && entry.address.ip.is_some()
             && !entry.flags.any(NodeFlags::NO_ADDRESS)
             && (node.address.ip != entry.address.ip || node.address.bus_port != entry.address.bus_port)
+            && self.answering_run(entry.node).is_none()
         {
             return self.move_to(entry.node, entry.address.clone());
         }

@@ -70,7 +70,7 @@ impl Cluster {
         }
         let now = self.now.mono;
         let node = self.node_mut(id);
-        node.link = Some(Outgoing { id: link, is_up: true, since: now });
+        node.link = Some(Outgoing { id: link, is_up: true, run: None, since: now });
         // A new link is no sign of life: the node still owes the answer to an older ping.
         let owed = node.ping_sent;
         let kind = if std::mem::take(&mut node.greet) { Heartbeat::Meet } else { Heartbeat::Ping };
@@ -121,7 +121,7 @@ impl Cluster {
         let Address { ip: Some(ip), bus_port: port, .. } = node.address.clone() else { return };
         // From now on the node owes an answer. So it will be suspected if it can't be reached.
         node.ping_sent.get_or_insert(now);
-        node.link = Some(Outgoing { id: link, is_up: false, since: now.mono });
+        node.link = Some(Outgoing { id: link, is_up: false, run: None, since: now.mono });
         self.links.insert(link, id);
         self.push(Output::Connect { link, ip: ip.to_string(), port });
     }

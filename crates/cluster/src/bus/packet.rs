@@ -220,9 +220,10 @@ impl Header {
         let sender = reader.name("the sender")?;
         let slots = Slots::from_bytes(&reader.array(WHAT)?);
         let primary = reader.optional_name("the sender's primary")?;
+        let run = identity::decode_run(reader.0);
         let ip = reader.address("the sender's address")?;
         let extensions = reader.u16(WHAT)?;
-        let identity = Identity::decode(reader)?;
+        let identity = Identity::decode(reader, run)?;
         let second_port = reader.u16(WHAT)?;
         let bus_port = reader.u16(WHAT)?;
         let flags = NodeFlags(reader.u16(WHAT)?);
@@ -253,6 +254,7 @@ impl Header {
         writer.bytes(&self.slots.to_bytes());
         writer.optional_name(self.primary);
         writer.address(self.address.ip.as_deref());
+        identity::encode_run(self.identity, writer);
         writer.u16(extensions);
         identity::encode(self.identity, writer);
         writer.u16(self.address.second_port);

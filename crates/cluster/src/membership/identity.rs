@@ -38,6 +38,8 @@ pub(crate) struct Membership {
     /// Since when this node could choose the ID.
     nameless_since: Option<Mono>,
     pub(crate) refused: BTreeMap<NodeId, Refused>,
+    /// The links of other processes with the ID of a node that still answers.
+    pub(crate) rivals: BTreeMap<LinkId, NodeId>,
 }
 
 /// A node whose packets this one refuses.
@@ -61,6 +63,7 @@ impl Cluster {
     pub(crate) fn identity(&self) -> Identity {
         Identity {
             cluster: self.membership.cluster,
+            run: Some(self.run),
             has_vote: self.myself().has_vote,
             is_witness: self.is_witness(),
             leaves: self.leaves(),

@@ -6,7 +6,7 @@ use super::Malformed;
 use crate::{NodeId, text};
 
 /// Size of an address in bytes: the longest text of an IPv6 address and a zero byte.
-const ADDRESS: usize = 46;
+pub(super) const ADDRESS: usize = 46;
 /// Size of an ID in bytes.
 const NAME: usize = 40;
 

@@ -6,10 +6,12 @@
 //!
 //! The MAC proves that the sender knows the cluster's secret. The driver computes and checks it, over the whole packet
 //! with zeros in place of the MAC.
+//!
+//! The number of the sender's process takes the last 4 bytes of the field for its announced address, behind the end of the text.
 
 use std::ops::Range;
 
-use super::bytes::{Reader, Writer};
+use super::bytes::{ADDRESS, Reader, Writer};
 use super::{LIGHT, Malformed};
 use crate::ClusterId;
 
@@ -35,6 +37,8 @@ pub struct Identity {
     /// The beginning of the receiver's ID. `None` if the sender doesn't know the receiver, or if the packet is for
     /// several nodes.
     pub to: Option<u64>,
+    /// A random number of the sender's process, not 0. `None` from earlier releases, and beside an address of more than 41 bytes.
+    pub run: Option<u32>,
     /// The sender votes, with and without slots.
     pub has_vote: bool,
     /// The sender never holds data.
@@ -67,7 +71,7 @@ pub enum Proof {
 }
 
 impl Identity {
-    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Option<Identity>, Malformed> {
+    pub(super) fn decode(reader: &mut Reader<'_>, run: Option<u32>) -> Result<Option<Identity>, Malformed> {
         let bytes: [u8; SIZE] = reader.array("the header")?;
         if bytes[0] != VERSION {
             return Ok(None);
@@ -78,6 +82,7 @@ impl Identity {
         Ok(Some(Identity {
             cluster: ClusterId::of(number(2)),
             to,
+            run,
             has_vote: has(VOTE),
             is_witness: has(WITNESS),
             leaves: has(LEAVES),
@@ -88,6 +93,21 @@ impl Identity {
             has_bad_disk: has(BAD_DISK),
             proof: Proof::None,
         }))
+    }
+}
+
+/// Reads the number of the process. `bytes` begin with the field of the sender's address.
+pub(super) fn decode_run(bytes: &[u8]) -> Option<u32> {
+    let [0, number @ ..] = *bytes.get(..ADDRESS)?.last_chunk::<5>()? else { return None };
+    Some(u32::from_be_bytes(number)).filter(|run| *run != 0)
+}
+
+/// Puts the number of the process into the field of the sender's address, which was written last.
+pub(super) fn encode_run(identity: Option<Identity>, writer: &mut Writer<'_>) {
+    if let Some(run) = identity.and_then(|identity| identity.run)
+        && let Some([0, number @ ..]) = writer.0.last_chunk_mut::<5>()
+    {
+        *number = run.to_be_bytes();
     }
 }
 

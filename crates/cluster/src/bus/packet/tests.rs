@@ -29,6 +29,7 @@ fn header() -> Header {
             has_bad_disk: true,
             cluster: ClusterId::of(0x0a0b),
             to: Some(0x0c0d),
+            run: Some(0x0e0f),
             has_vote: true,
             is_witness: false,
             leaves: true,
