@@ -3,6 +3,7 @@
 //! It replaces no file. Each new folder is written under another name first, so a failure leaves nothing behind.
 
 mod certificates;
+mod copies;
 mod folder;
 mod host;
 pub(crate) mod password;
@@ -30,7 +31,8 @@ const PASSWORD: &str = "password";
     group = clap::ArgGroup::new("task").required(true).args(["hosts", "add", "renew"]),
     after_help = "Examples:\n  quorate init shop --hosts db1 db2 db3     writes shop/db1, shop/db2 and shop/db3\n  \
                   quorate init shop --add db4 db5 db6       three more hosts make a second shard\n  \
-                  quorate init shop --renew                 new certificates for all hosts"
+                  quorate init shop --renew                 new certificates for all hosts\n  \
+                  quorate init staging --hosts st1 st2 st3 --from copy-of-db1"
 )]
 pub(crate) struct Options {
     /// Folder for the deployment. Keep it: it has the key that signs further certificates.
@@ -59,6 +61,9 @@ pub(crate) struct Options {
     /// Write a standby of the deployment in this folder, with its profile, CA and password, and a link for each site.
     #[arg(long, value_name = "FOLDER", conflicts_with_all = ["add", "renew", "no_tls", "profile"])]
     standby_of: Option<PathBuf>,
+    /// Begin with the data in these copies of servers' directories, at least one for each shard. They are only read.
+    #[arg(long, value_name = "DIRECTORY", num_args = 1.., conflicts_with_all = ["add", "renew", "standby_of", "profile"])]
+    from: Vec<PathBuf>,
 }
 
 /// All that the hosts of a deployment share.
@@ -114,8 +119,19 @@ fn create(options: &Options) -> Result<String> {
         Some(folder) => Certificates::InFolder(folder.clone()),
         None => Certificates::Ours(Box::new(Authority::new()?)),
     };
+    if !options.from.is_empty() {
+        return create_from_copies(options, &plan, &certificates);
+    }
     write_site(options, &plan, &certificates)?.finish()?;
     Ok(plan.next_steps(&options.folder, &options.hosts))
+}
+
+fn create_from_copies(options: &Options, plan: &Plan, certificates: &Certificates) -> Result<String> {
+    let sources = copies::choose(&options.from, options.hosts.len())?;
+    let site = write_site(options, plan, certificates)?;
+    copies::write(site.path(), &options.hosts, &sources)?;
+    site.finish()?;
+    Ok(copies::summary(&options.hosts, &sources) + &plan.next_steps(&options.folder, &options.hosts))
 }
 
 fn write_site(options: &Options, plan: &Plan, certificates: &Certificates) -> Result<NewFolder> {

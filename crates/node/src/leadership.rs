@@ -12,8 +12,8 @@ use quorate_stdx::{Mono, ReplId};
 use quorate_syncset::{Addr, Closed, Rule, View};
 
 use crate::Planted;
-pub use crate::timers::UNKNOWN_AFTER;
 use crate::timers::{ELECTION_WAIT, FOREIGNER_VALIDITY, REDIRECTION_WAIT, REFUSED_AFTER, SECOND_COPY_WAIT};
+pub use crate::timers::{LONGEST_ACK_GAP, UNKNOWN_AFTER};
 use applicants::Applicants;
 
 const NO_SECOND_COPY: &str = "No replica can store a second copy. Start the replicas, and wait until one has synced. To go \
@@ -148,10 +148,8 @@ impl Leadership {
             let has_shard = replica.shard.is_some() && !Planted::OverwritesMembers.is(self.planted);
             return if needs_all && has_shard { Err(KEEP_YOUR_DATA) } else { Ok(()) };
         };
-        let mut is_duplicate = id == own_id;
-        if !is_duplicate {
-            is_duplicate = self.applicants.track_duplicate(id, addr, application.other_lag, now);
-        }
+        // An ID doesn't move while its old link answers.
+        let is_duplicate = id == own_id || application.other_lag.is_some_and(|lag| lag < LONGEST_ACK_GAP);
         if is_duplicate && !Planted::AdmitsDuplicates.is(self.planted) {
             return Err(DUPLICATE_MEMBER);
         }

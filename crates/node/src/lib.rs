@@ -18,6 +18,7 @@
 pub mod cluster;
 pub mod leadership;
 mod planted;
+pub mod presence;
 pub mod reach;
 pub mod readiness;
 pub mod replication;

@@ -12,6 +12,14 @@ pub enum Planted {
     AdmitsDuplicates,
     /// CLUSTER RESET of a replica counts as a promotion in its shard.
     ResetPromotes,
+    /// A copy that was refused tries again at its next start.
+    ForgetsRefusal,
+    /// A process at a new address becomes a member although no peer answers.
+    TakesSilenceForMove,
+    /// A process at a new address doesn't wait although its peers have just been copied.
+    IgnoresOtherCopies,
+    /// A former address that accepts connections and doesn't answer counts as free.
+    ReplacesFrozenOriginal,
 }
 
 impl Planted {

@@ -23,9 +23,7 @@ pub(crate) const APPLICANT_VALIDITY: Duration = Duration::from_millis(1500);
 /// A refused replica of another shard has gone if it has not asked again for this time.
 pub(crate) const FOREIGNER_VALIDITY: Duration = Duration::from_secs(5);
 /// A replica that lives acknowledges something within this time.
-pub(crate) const LONGEST_ACK_GAP: Duration = Duration::from_secs(3);
-/// A message that comes this much later was not on its way before.
-pub(crate) const LONGEST_FLIGHT: Duration = Duration::from_millis(500);
+pub const LONGEST_ACK_GAP: Duration = Duration::from_secs(3);
 
 // ---- the sync set ---------------------------------------------------------------------------------------
 
@@ -59,3 +57,22 @@ pub(crate) const STOPPED_PEER_WAIT: Duration = Duration::from_secs(2);
 pub(crate) const SILENT_PEER_WAIT: Duration = Duration::from_secs(20);
 /// The balance gives a new node its shard within this time.
 pub(crate) const SHARD_WAIT: Duration = Duration::from_secs(15);
+
+// ---- the search for our IDs -----------------------------------------------------------------------------
+
+/// A silent peer delays an ordinary restart by this time.
+pub(crate) const HOME_ROUND: Duration = Duration::from_millis(250);
+/// The wait for the answers of any other round. It covers a TLS handshake between continents.
+pub(crate) const MOVED_ROUND: Duration = Duration::from_secs(1);
+/// The time between two rounds of a process that is no member yet.
+pub(crate) const ROUND_PAUSE: Duration = Duration::from_millis(250);
+/// The time between two rounds of a member that has moved, or that no peer has answered yet.
+pub(crate) const WATCH_PAUSE: Duration = Duration::from_secs(1);
+/// A process at a new address looks for its original for this time, because the two may have been started together.
+pub(crate) const MOVE_GRACE: Duration = Duration::from_millis(1500);
+/// It waits this long for a first answer if a peer accepts connections.
+pub(crate) const SLOW_PEER_WAIT: Duration = Duration::from_secs(10);
+/// A member that has moved counts as this much later. So it yields to an original that has started before the peers knew of the move.
+pub(crate) const HEAD_START: Duration = Duration::from_secs(5);
+/// A mere sign of an original delays a start by at most this time. A host reboots within it.
+pub(crate) const COPY_MEMORY: Duration = Duration::from_secs(120);

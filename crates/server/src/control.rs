@@ -12,6 +12,7 @@ pub mod certificates;
 pub mod cluster;
 pub mod drivers;
 pub mod observers;
+pub mod presence;
 pub mod reach;
 pub mod relay;
 pub mod replication;

@@ -19,6 +19,7 @@ pub mod check;
 pub mod file;
 pub mod leftovers;
 pub mod load;
+pub mod new_dataset;
 pub mod peek;
 pub mod replication;
 pub mod save;

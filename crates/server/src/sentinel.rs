@@ -12,6 +12,7 @@ mod commands;
 mod events;
 mod file;
 mod links;
+mod presence;
 mod scripts;
 mod shell;
 mod start;

@@ -421,6 +421,11 @@ fn complaints(info: &Info) -> Vec<String> {
             complaints.push(what.to_owned());
         }
     }
+    if info.flag("sentinel_copy_refused") {
+        complaints.push(
+            "a Sentinel with a copy of its file was refused, so fewer than three vote. See that one's log".to_owned(),
+        );
+    }
     complaints.extend(crate::disk::complaints(info));
     if info.get("disk_status").is_some_and(|status| status != "ok") {
         complaints.push("its disk hangs. Repair the disk, or move this server to another one".to_owned());

@@ -16,10 +16,10 @@ const PLAIN_PRIMARY: &str = "the master runs without sync-replication, and may l
 /// The reason why the answer to PSYNC ends this attempt, if only an operator can remove it.
 pub(super) fn obstacle(config: &Config, origin: &Origin, reply: &Reply, answer: &PsyncReply) -> Option<&'static str> {
     let says = |text: &str| matches!(reply, Reply::Error(error) if error == text);
+    // Replicas of earlier releases match these two texts on the wire. Their advice would do harm.
     if says(DUPLICATE_MEMBER) {
-        return DUPLICATE_MEMBER.strip_prefix("NOMASTERLINK ");
+        return Some("Another server has the id of this replica. If this folder is a copy, see quorate init --from");
     }
-    // Replicas of earlier releases match the text on the wire. Its advice would destroy the data.
     if says(OTHER_SHARD) {
         return Some("This replica has the data of another shard");
     }

@@ -14,6 +14,7 @@ use quorate_syncset::{Addr, Input, Request};
 
 use crate::admin::declaration::{Declaration, OPERATOR, command, container};
 use crate::admin::reply::Compound;
+use crate::control::presence;
 use crate::control::replication::{self, settings};
 use crate::control::server::Server;
 use crate::control::sync_set::{SyncSetThread, UNKNOWN_HOST, policy_of, reason};
@@ -39,6 +40,8 @@ static SUBCOMMANDS: &[Declaration] = &[
         .about("7.2.0", "Returns the members of the sync set and of the voters."),
     command(Group::Server, "leave", Exactly(2), ANYTIME.and(Flags::EXCLUSIVE), leave)
         .about("7.2.0", "Makes this replica give up its shard and its claim to the data."),
+    command(Group::Server, "locate", Exactly(3), ANYTIME.and(Flags::NO_AUTH), locate)
+        .about("7.2.0", "Tells a starting server where its ID runs. Servers use it among themselves."),
     command(Group::Server, "retire", Exactly(3), ANYTIME, retire)
         .about("7.2.0", "Removes a voter from the shard of this primary."),
     command(Group::Server, "vote", Exactly(3), ANYTIME, vote)
@@ -88,6 +91,11 @@ fn name(addr: &Addr) -> String {
 
 fn thread<'a>(cx: &Cx<'a, '_>) -> Result<&'a SyncSetThread, CommandError> {
     cx.server().sync_set.as_ref().ok_or(CommandError::text("ERR sync-replication is off on this server"))
+}
+
+fn locate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    let answer = presence::server::answer(cx.server(), args.at(2)).map_err(CommandError::text)?;
+    cx.bulk(answer.as_bytes())
 }
 
 fn vote(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -195,6 +203,8 @@ static HELP: &[&str] = &[
     "    Return the members of the sync set, those that lag, the voters, and why writes wait.",
     "LEAVE",
     "    Make this replica give up its shard, so that any primary may replace its data.",
+    "LOCATE <request>",
+    "    Tell a starting server where its ID runs. Servers use it among themselves.",
     "RETIRE <host:port>",
     "    Remove a server or a witness from the voters of this primary's shard.",
     "VOTE <request>",

@@ -35,6 +35,7 @@ use crate::data::clients::client::ClientId;
 use crate::persist::Storage;
 pub use events::reason;
 use file::VotesFile;
+pub use file::read_votes;
 use proof::Proof;
 
 /// File in `dir`: our id, our votes and the newest membership.

@@ -4,8 +4,26 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_config::{Config, Text};
+use quorate_stdx::Addr;
 use socket2::{Domain, Protocol, Socket as RawSocket, Type};
+
+static HELD: Mutex<Vec<SocketAddr>> = Mutex::new(Vec::new());
+
+/// Lets each connection to these addresses fail until [`release`]. A process that may be a copy must not reach its original's peers.
+pub fn hold<'a>(addresses: impl Iterator<Item = &'a Addr>) {
+    let resolved = addresses.flat_map(|addr| resolve(&addr.host, addr.port).unwrap_or_default()).collect();
+    *HELD.lock() = resolved;
+}
+
+pub fn release() {
+    HELD.lock().clear();
+}
+
+fn require_free(address: SocketAddr) -> io::Result<()> {
+    if HELD.lock().contains(&address) { Err(io::ErrorKind::HostUnreachable.into()) } else { Ok(()) }
+}
 
 /// The address at which this process can connect to itself. Its port is `tls-port` if `port` is 0.
 pub fn own_address(config: &Config) -> SocketAddr {
@@ -40,8 +58,26 @@ pub fn resolve_in_background(
 
 /// Connects to the first address of `host` that accepts within `timeout`, from `bind-source-addr` if that is set.
 pub fn connect(config: &Config, host: &str, port: u16, timeout: Duration) -> io::Result<std::net::TcpStream> {
+    let addresses = resolve(host, port)?;
+    for address in &addresses {
+        require_free(*address)?;
+    }
+    connect_to_any(config, addresses, timeout)
+}
+
+/// Like [`connect`], for the question that ends a [`hold`].
+pub fn connect_despite_hold(
+    config: &Config,
+    host: &str,
+    port: u16,
+    timeout: Duration,
+) -> io::Result<std::net::TcpStream> {
+    connect_to_any(config, resolve(host, port)?, timeout)
+}
+
+fn connect_to_any(config: &Config, addresses: Vec<SocketAddr>, timeout: Duration) -> io::Result<std::net::TcpStream> {
     let mut connected = Err(io::ErrorKind::NotFound.into());
-    for address in resolve(host, port)? {
+    for address in addresses {
         connected = connected.or_else(|_: io::Error| {
             let socket = outgoing(address, config.network.source_address.as_ref())?;
             socket.connect_timeout(&address.into(), timeout).map(|()| socket.into())
@@ -55,6 +91,7 @@ pub fn connect(config: &Config, host: &str, port: u16, timeout: Duration) -> io:
 /// # Errors
 /// There is no route to the address, or this machine doesn't have the address `source`.
 pub fn begin_to_connect(address: SocketAddr, source: Option<&Text>) -> io::Result<mio::net::TcpStream> {
+    require_free(address)?;
     let socket = outgoing(address, source)?;
     socket.set_nonblocking(true)?;
     match socket.connect(&address.into()) {

@@ -14,7 +14,7 @@ use crate::control::acceptor::Acceptor;
 use crate::control::reach::{self, readiness};
 use crate::control::server::Server;
 use crate::control::shared_settings::Stored;
-use crate::control::{cluster, drivers, replication};
+use crate::control::{cluster, drivers, presence, replication};
 use crate::data::clients::handoff::OBSERVERS;
 use crate::data::clients::sessions::Everyone;
 use crate::data::mail::Mail;
@@ -168,6 +168,7 @@ fn serve_in_place(options: &Options, config: Config, mut besides: Besides) -> an
         users::configured(&config, &besides.user_lines, users::terms(&config)).map_err(anyhow::Error::msg)?;
     besides.shared.set_users(&mut users, &config);
     crate::data::forward::login::check(&config, &users).map_err(anyhow::Error::msg)?;
+    presence::server::check(&config, contexts.as_ref())?;
     let server = drivers::connect(Server::open(config, options.file.clone(), seed).map_err(anyhow::Error::msg)?);
     server.publish(|published| published.users = Arc::new(users));
     server.tls.store(contexts.map(Arc::new));
@@ -207,6 +208,7 @@ fn serve_in_place(options: &Options, config: Config, mut besides: Besides) -> an
     }
     threads.push(lead_on(&server, source, seed).context("can't start the control thread")?);
     server.shared.start(&server);
+    presence::server::watch(&server)?;
     reach::start(&server).context("can't start the thread that tries the other nodes")?;
     only_poll.map_or(Ok(()), |poll| acceptor.share_with(poll))?;
     acceptor.run();
@@ -268,6 +270,7 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
             process::notify("STATUS=Redis is loading...");
             match persist::boot::finish(&server.storage, source) {
                 Ok(mut found) => {
+                    persist::new_dataset::forget_history(&mut found);
                     server.control.loaded(&server, &mut found, seed);
                     left_out = std::mem::take(&mut found.left_out);
                     loaded = Some(found);
@@ -301,6 +304,7 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
                 std::process::exit(1);
             }
         }
+        persist::new_dataset::finish();
         persist::boot::open_doors(&server);
         crate::os::mappings::shed_clean_pages();
         say_ready(&server);

@@ -305,6 +305,11 @@ impl Shell {
             }
             self.links.flush(&mut self.inputs);
             let Some(input) = self.inputs.pop_front() else { return };
+            if let Input::Heard { hello, .. } = &input
+                && hello.id == self.machine.id()
+            {
+                crate::control::presence::suspect(quorate_stdx::Addr::new(&hello.from.host, hello.from.port));
+            }
             self.machine.handle(self.now(), input);
         }
     }

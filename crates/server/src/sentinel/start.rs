@@ -85,6 +85,7 @@ fn serve_in_place(options: &Options, config: Config, lines: &[Kept], saved: Save
     let users = crate::data::users::configured(&config, lines, users::terms(&config)).map_err(anyhow::Error::msg)?;
     let file = options.file.clone().context("a Sentinel needs a configuration file")?;
     let tls = crate::program::start::contexts(&config)?;
+    let watch_for_copies = super::presence::check(&file, &config, tls.as_ref(), &saved)?;
     // Other Sentinels connect as we do, so announce the TLS port with `tls-replication`.
     let announced = if config.tls.replication && config.tls.port > 0 { config.tls.port } else { config.network.port };
     let mut listeners = Vec::new();
@@ -104,6 +105,7 @@ fn serve_in_place(options: &Options, config: Config, lines: &[Kept], saved: Save
     let machine = Sentinel::new(saved, setup, seed, now(started));
     log::notice(&format!("Running mode=sentinel, port={}.", config.network.port));
     log::warning(&format!("Sentinel ID is {}", machine.id()));
+    watch_for_copies(machine.id())?;
     let run_id = RunId::random(&mut Rng::new(!seed)).to_string();
     let key: [u8; 32] = rand::random();
     crate::program::metrics::of_sentinel(&config, tls.as_ref(), key)?;

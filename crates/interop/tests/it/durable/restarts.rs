@@ -156,11 +156,17 @@ fn a_second_server_in_the_same_folder_does_not_start() {
     assert!(said.contains("Another process uses"), "{said}");
 }
 
-/// Starts a server with a copy of the folder of `original`.
-fn copy_of(original: &Server, lines: &str) -> (Server, tempfile::TempDir) {
+/// Starts a server with a copy of the folder of `original`. It must end, and name the original.
+fn require_refusal_of_copy(original: &Server, lines: &str) {
     let place = tempfile::tempdir().unwrap();
-    assert!(Command::new("cp").arg("-aT").arg(original.directory()).arg(place.path()).status().unwrap().success());
-    (durable(&format!("dir {}\n{lines}", place.path().display())), place)
+    let copy = || Command::new("cp").arg("-aT").arg(original.directory()).arg(place.path()).status().unwrap();
+    await_that("no file is replaced during the copy", || copy().success());
+    let file = place.path().join("copy.conf");
+    let own = format!("port {}\nbind 127.0.0.1\ndir {}\nlogfile copy.log", free_port(), place.path().display());
+    std::fs::write(&file, format!("{own}\n{DURABLE}\n{lines}\n")).unwrap();
+    assert_eq!(Process::start(quorate("server").arg(file)).await_end(), Some(1));
+    let log = std::fs::read_to_string(place.path().join("copy.log")).unwrap();
+    assert!(log.contains(&format!("a copy of the process at {}", original.address())), "{log}");
 }
 
 #[test]
@@ -171,16 +177,14 @@ fn a_server_with_a_copied_folder_neither_follows_nor_leads() {
     set(&primary, "order", "new");
     await_that("the witness votes", || voters(&replica) == 3);
     for original in [&replica, &primary] {
-        let (copy, _place) = copy_of(original, &format!("{lines}\n{}", primary.replicaof()));
-        await_that("the copy is refused", || copy.info("master_link_error").contains("its folder is a copy"));
+        require_refusal_of_copy(original, &format!("{lines}\n{}", primary.replicaof()));
     }
 
     replica.kill();
     set(&primary, "order", "packed");
     await_members(&primary, 1);
-    let (copy, _place) = copy_of(&primary, &lines);
+    require_refusal_of_copy(&primary, &lines);
     set(&primary, "order", "paid");
-    await_that("the copy finds the original", || copy.try_ask("GET order").contains("this folder is a copy"));
     assert_eq!(primary.ask("GET order"), "paid");
 }
 

@@ -2,7 +2,6 @@
 
 use quorate_syncset::{Addr, Closed, Event};
 
-use super::FILE;
 use crate::data::state::Data;
 use crate::os::log;
 
@@ -33,8 +32,7 @@ pub(super) fn announce(data: &Data, event: &Event) {
             name(voter)
         )),
         Event::Duplicate { of } => explain(format!(
-            "{} has the id of this server, so this folder is a copy. Stop this server, delete its {FILE}, and start it as a \
-             replica",
+            "{} has the id of this server, so this folder is a copy. Stop this server, and see quorate init --from",
             name(of)
         )),
         Event::Alone => log::warning("Writes are acknowledged with one copy, until a replica has synced"),

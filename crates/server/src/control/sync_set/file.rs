@@ -102,6 +102,11 @@ impl VotesFile {
     }
 }
 
+/// Reads a file without its lock; `None` if it is missing or damaged.
+pub fn read_votes(path: &Path) -> Option<(ReplId, Saved)> {
+    parse(&String::from_utf8_lossy(&replace::read(path).ok()?)).ok()?
+}
+
 fn lock(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
     // Some file systems have no locks.

@@ -129,7 +129,7 @@ mod tests {
         for own in ["explain", "forget", "tilt"] {
             assert_eq!(found(&format!("sentinel|{own}")), None, "{own}");
         }
-        assert_eq!(found("syncset"), Some(("syncset".to_owned(), "syncset", 2)), "HELP and VOTE");
+        assert_eq!(found("syncset"), Some(("syncset".to_owned(), "syncset", 3)), "HELP, LOCATE and VOTE");
         for absent in ["get", "debug", "client|capa", "syncset|force", ""] {
             assert_eq!(found(absent), None, "{absent}");
         }

@@ -165,6 +165,10 @@ fn sentinel(lines: &mut Lines, cx: &Cx<'_>) {
     lines.field("sentinel_scripts_queue_length", scripts.len());
     let flags = u8::from(failpoints.after_election) + 2 * u8::from(failpoints.after_promotion);
     lines.field("sentinel_simulate_failure_flags", flags);
+    // With three, the copy was not needed for a majority.
+    if crate::control::presence::has_met_copy() && summaries.iter().any(|primary| primary.sentinels < 3) {
+        lines.flag("sentinel_copy_refused", true);
+    }
     for (index, primary) in summaries.iter().enumerate() {
         lines.named(
             format_args!("master{index}"),

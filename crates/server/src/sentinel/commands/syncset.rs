@@ -1,11 +1,15 @@
-//! SYNCSET: data servers ask this Sentinel for its vote.
+//! SYNCSET: data servers ask this Sentinel for its vote, and other Sentinels look for their IDs.
 
+use quorate_node::presence::Record;
 use quorate_syncset::Request;
 
 use super::{Cx, Outcome, unknown_subcommand, wrong_number};
+use crate::control::presence;
 
-const HELP: [&str; 5] = [
+const HELP: [&str; 7] = [
     "SYNCSET <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "LOCATE <request>",
+    "    Tell a starting Sentinel where its ID runs.",
     "VOTE <request>",
     "    Ask this Sentinel for its vote. Servers with sync-replication do so.",
     "HELP",
@@ -15,11 +19,21 @@ const HELP: [&str; 5] = [
 pub(super) fn syncset(cx: &mut Cx<'_>) -> Outcome {
     let sub = cx.text(1).to_lowercase();
     match (sub.as_str(), cx.words.len()) {
+        ("locate", 3) => locate(cx),
         ("vote", 3) => vote(cx),
         ("help", 2) => cx.lines(&HELP),
-        ("vote" | "help", _) => Err(wrong_number(&format!("syncset|{sub}"))),
+        ("locate" | "vote" | "help", _) => Err(wrong_number(&format!("syncset|{sub}"))),
         _ => Err(unknown_subcommand(cx)),
     }
+}
+
+fn locate(cx: &mut Cx<'_>) -> Outcome {
+    let machine = &cx.shell.machine;
+    let answer = presence::answer(cx.word(2), &[machine.id().to_string()], |question| {
+        let (addr, is_reached) = question.ids.iter().find_map(|id| machine.place_of(id))?;
+        Some(Record { addr, is_reached })
+    })?;
+    cx.bulk(answer)
 }
 
 /// The answer follows when the vote is on disk.

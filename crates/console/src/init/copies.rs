@@ -1,0 +1,216 @@
+//! `quorate init --from`: a new deployment that begins with the data in copied directories.
+//!
+//! It only reads these directories. The first hosts get the data of one shard each, and the others begin as their empty replicas. So no
+//! vote, ID, address or secret of the original comes along.
+
+use std::cmp::Reverse;
+use std::fs::{self, File, TryLockError};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use quorate_formats::aof::Manifest;
+use quorate_stdx::{Slots, file};
+
+use super::folder::{Access, create, read};
+use super::host::Host;
+use super::random_word;
+
+/// The server gives the data a new lineage when it finds this file.
+const NEW_DATASET: &str = "new-dataset";
+const SLOTS: usize = 16384;
+
+/// A copied directory.
+pub(super) struct Source {
+    path: PathBuf,
+    shard: Shard,
+    /// No server starts in the directory while these files are open.
+    _locks: Vec<File>,
+}
+
+/// The shard of a directory, as its nodes.conf has it.
+struct Shard {
+    slots: Slots,
+    epoch: u64,
+    is_replica: bool,
+    cluster: Option<String>,
+    /// The slots of other shards whose keys are left over here.
+    dirty: Option<String>,
+}
+
+/// Returns one directory for each shard: that of the latest primary, or else that of one of its replicas.
+pub(super) fn choose(paths: &[PathBuf], hosts: usize) -> Result<Vec<Source>> {
+    let mut sources = Vec::new();
+    for path in paths {
+        sources.push(Source::open(path).with_context(|| format!("can't use {}", path.display()))?);
+    }
+    sources.sort_by_key(|source| (Reverse(source.shard.epoch), source.shard.is_replica));
+    let is_one_cluster = sources.windows(2).all(|pair| pair[0].shard.cluster == pair[1].shard.cluster);
+    ensure!(is_one_cluster, "the directories belong to different deployments; name those of one");
+    let mut chosen: Vec<Source> = Vec::new();
+    let mut missing = Slots::all();
+    for source in sources {
+        let slots = &source.shard.slots;
+        if slots.is_empty() || chosen.iter().any(|other| other.shard.slots == *slots) {
+            continue;
+        }
+        ensure!(slots.are_in(&missing), "slots have moved between the copies; copy all shards again while none move");
+        missing = missing.without(slots);
+        chosen.push(source);
+    }
+    ensure!(
+        missing.is_empty(),
+        "no directory has the slots {}; add a copy of each shard to --from",
+        missing.to_words(" ")
+    );
+    let needed = chosen.len() * super::FEWEST_HOSTS;
+    ensure!(hosts >= needed, "the copies have {} shards; name at least {needed} hosts", chosen.len());
+    Ok(chosen)
+}
+
+/// Adds the data and a nodes.conf to the hosts' folders in `site`. The nodes find each other's addresses through their seeds.
+pub(super) fn write(site: &Path, hosts: &[Host], sources: &[Source]) -> Result<()> {
+    let ids = Vec::from_iter(hosts.iter().map(|_| random_word()));
+    let cluster = format!("{:016x}", rand::random::<u64>().max(1));
+    for (own, host) in hosts.iter().enumerate() {
+        let mut text = String::new();
+        for (index, id) in ids.iter().enumerate() {
+            let shard = index % sources.len();
+            let epoch = shard + 1;
+            let flag = if index == own { "myself" } else { "noaddr" };
+            let line = match sources.get(index) {
+                Some(source) => format!("master - 0 0 {epoch} disconnected {}", source.shard.slots.to_words(" ")),
+                None => format!("slave {} 0 0 {epoch} disconnected", ids[shard]),
+            };
+            text += &format!("{id} :0@0 {flag},{line}\n");
+        }
+        text +=
+            &format!("vars currentEpoch {} lastVoteEpoch 0 cluster {cluster} seats {}", sources.len(), ids.join(","));
+        let folder = site.join(host.name());
+        if let Some(source) = sources.get(own) {
+            source.copy_data(&folder).with_context(|| format!("can't take the data of {}", source.path.display()))?;
+            if let Some(dirty) = &source.shard.dirty {
+                text += &format!(" dirty {dirty}");
+            }
+        }
+        create(&folder.join("nodes.conf"), &format!("{text}\n"), Access::All)?;
+        file::sync_folder(&folder)?;
+    }
+    Ok(())
+}
+
+pub(super) fn summary(hosts: &[Host], sources: &[Source]) -> String {
+    let mut text = String::new();
+    for (host, source) in hosts.iter().zip(sources) {
+        text += &format!("{} has the data of {}.\n", host.name(), source.path.display());
+    }
+    text + "The copied directories are unchanged, and no longer needed. Their users and settings are not taken over.\n"
+}
+
+impl Source {
+    fn open(path: &Path) -> Result<Source> {
+        let mut locks = Vec::new();
+        let mut shard = None;
+        // `cluster-config-file` may have any name.
+        for conf in files_ending_in(path, "conf")? {
+            let file = File::open(&conf).with_context(|| format!("can't read {}", conf.display()))?;
+            if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+                bail!("a server runs in this directory. Name a copy of it, or stop the server");
+            }
+            locks.push(file);
+            let text = read(&conf).unwrap_or_default();
+            if text.contains("\nvars currentEpoch ") {
+                ensure!(shard.is_none(), "it has the files of several nodes; keep those of one");
+                ensure!(!text.contains(" ["), "its slots were moving; copy it again while none move");
+                shard = Some(Shard::parse(&text).with_context(|| format!("{} is damaged", conf.display()))?);
+            }
+        }
+        let shard = match shard {
+            Some(shard) => shard,
+            None => {
+                let votes = read(&path.join("sync-set.conf"));
+                Shard::of_member(&votes.context("it is no directory of a node, or of a server with sync-replication")?)
+            }
+        };
+        Ok(Source { path: path.to_owned(), shard, _locks: locks })
+    }
+
+    /// Copies the append-only file. Without one, the snapshot becomes its base.
+    fn copy_data(&self, host_folder: &Path) -> Result<()> {
+        let mut manifests = Vec::new();
+        for entry in fs::read_dir(&self.path)? {
+            // Most entries are no folders.
+            manifests.extend(files_ending_in(&entry?.path(), "manifest").unwrap_or_default());
+        }
+        let snapshots = files_ending_in(&self.path, "rdb")?;
+        let (mut manifest, beside) = match (&manifests[..], &snapshots[..]) {
+            ([path], _) => (Manifest::parse(&file::read_text(path)?)?, path),
+            ([], [path]) => (Manifest::of_old_file(path.file_name().unwrap_or_default().as_encoded_bytes()), path),
+            ([], []) => bail!("it has no data files, as in a cache. Leave --from out"),
+            _ => bail!("it has several append-only files or snapshots; keep only the right one"),
+        };
+        manifest.history.clear();
+        let target = host_folder.join("appendonlydir");
+        fs::create_dir(&target)?;
+        for part in manifest.parts() {
+            let name = &*String::from_utf8_lossy(&part.name);
+            fs::copy(beside.with_file_name(name), target.join(name))
+                .and_then(|_| File::open(target.join(name))?.sync_all())
+                .with_context(|| format!("can't copy {name}"))?;
+        }
+        create(&target.join("appendonly.aof.manifest"), &String::from_utf8_lossy(&manifest.to_bytes()), Access::All)?;
+        file::sync_folder(&target)?;
+        create(&host_folder.join(NEW_DATASET), "", Access::All)
+    }
+}
+
+impl Shard {
+    fn parse(nodes_conf: &str) -> Option<Shard> {
+        let lines = Vec::from_iter(nodes_conf.lines().map(|line| Vec::from_iter(line.split_whitespace())));
+        let line_of = |first: &str| lines.iter().find(|words| words.first() == Some(&first));
+        let vars = line_of("vars")?;
+        let var = |name: &str| vars.windows(2).find(|pair| pair[0] == name).map(|pair| pair[1].to_owned());
+        let own = lines.iter().find(|words| words.get(2).is_some_and(|flags| flags.contains("myself")))?;
+        let primary = line_of(own.get(3)?).unwrap_or(own);
+        let mut slots = Slots::none();
+        for range in primary.get(8..)? {
+            let (first, last) = range.split_once('-').unwrap_or((range, range));
+            for slot in first.parse::<u16>().ok()?..=last.parse().ok()? {
+                if usize::from(slot) >= SLOTS {
+                    return None;
+                }
+                slots.insert(slot);
+            }
+        }
+        // The replica has not synced with this shard yet.
+        if var("data").is_some_and(|origin| origin == "other-shard") {
+            slots = Slots::none();
+        }
+        let epoch = primary[6].parse().ok()?;
+        Some(Shard { slots, epoch, is_replica: primary != own, cluster: var("cluster"), dirty: var("dirty") })
+    }
+
+    /// A member of a sync set without a cluster has all slots. Its last vote names the term and the leader.
+    fn of_member(votes: &str) -> Shard {
+        let words_after = |start: &str| {
+            let rest = votes.lines().find_map(|line| line.strip_prefix(start));
+            rest.unwrap_or_default().split_whitespace()
+        };
+        let id = words_after("data ").next().unwrap_or_default();
+        let mut vote = words_after(&format!("vote {id} "));
+        let epoch = vote.next().and_then(|term| term.parse().ok()).unwrap_or(0);
+        let is_replica = vote.next() != words_after("member ").next();
+        Shard { slots: Slots::all(), epoch, is_replica, cluster: Some(id.to_owned()), dirty: None }
+    }
+}
+
+fn files_ending_in(folder: &Path, extension: &str) -> Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        let is_unfinished = entry.file_name().to_string_lossy().starts_with("temp-");
+        if entry.path().extension().is_some_and(|own| own == extension) && !is_unfinished {
+            found.push(entry.path());
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,160 @@
+//! Copies of the directories of running hosts and Sentinels, and the advice that they print.
+
+use quorate_interop::{Make, free_port};
+
+use super::*;
+
+impl Shop {
+    /// Gives the folder of a host its own address.
+    fn rebind(&self, host: u8) {
+        let file = self.path(&format!("host{host}/quorate.conf"));
+        let lines = std::fs::read_to_string(&file).unwrap();
+        std::fs::write(file, format!("{lines}bind {}.{host}\n", self.network)).unwrap();
+    }
+
+    /// Host 1N gets a snapshot of host N.
+    fn clone_host(&self, host: u8) {
+        self.servers[&host].signal("-STOP");
+        // A rename may be under way when the signal arrives.
+        await_that("the folder is copied", || self.run("cp", &format!("-aT host{host} host1{host}")).is_ok());
+        self.servers[&host].signal("-CONT");
+        std::fs::remove_file(self.path(&format!("host1{host}/log"))).unwrap();
+        self.rebind(10 + host);
+    }
+
+    fn output_of(&self, host: u8) -> String {
+        std::fs::read_to_string(self.path(&format!("host{host}/log"))).unwrap()
+    }
+
+    /// Returns the last line of its log.
+    #[track_caller]
+    fn await_refusal(&mut self, host: u8) -> String {
+        assert_eq!(self.servers.get_mut(&host).unwrap().await_end(), Some(1));
+        self.output_of(host).lines().last().unwrap().to_owned()
+    }
+
+    fn await_reply(&self, host: u8, line: &str, reply: &str) {
+        await_data(&format!("{line} gives {reply}"), || self.ask(host, 6379, line) == reply);
+    }
+
+    /// The IDs of a host's node, member and dataset.
+    fn ids_of(&self, host: u8) -> [String; 3] {
+        let member = self.ask(host, 6380, "syncset info").lines().nth(1).unwrap().to_owned();
+        let dataset = self.ask(host, 6380, "info replication").split_once("lineage:").unwrap().1[..40].to_owned();
+        [self.ask(host, 6380, "cluster myid"), member, dataset]
+    }
+}
+
+fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
+    text.split_once(start).unwrap_or_else(|| panic!("{text}")).1.split(end).next().unwrap()
+}
+
+#[test]
+fn copies_of_all_hosts_stay_out_and_their_advice_makes_a_deployment_of_their_own() {
+    if !is_redis_installed() {
+        return;
+    }
+    let mut shop = three_hosts(60);
+    shop.roles();
+    shop.await_reply(1, "set order paid", "OK");
+    for host in 1..=3 {
+        shop.clone_host(host);
+    }
+    shop.roles();
+    shop.kill(3);
+    shop.start(11);
+    shop.start(12);
+    shop.await_refusal(11);
+    let refusal = shop.await_refusal(12);
+    shop.start(13);
+    await_that("the copy of the stopped host waits", || shop.output_of(13).contains("has just been copied"));
+    shop.start(3);
+    shop.await_refusal(13);
+    assert!((11..=13).all(|host| !shop.output_of(host).contains("Server initialized")));
+
+    let mut staging = Shop::new(61);
+    let advice = between(&refusal, "run: quorate ", "\n").replace("FOLDER", "shop").replace("HOST...", "#.1 #.2 #.3");
+    assert!(
+        staging.run(binary(), &advice.replace("host12", "host2")).said().contains("a server runs in this directory")
+    );
+    staging.run(binary(), &advice).must();
+    assert!(staging.run(binary(), &advice).said().contains("nothing is overwritten"));
+    for host in 1..=3 {
+        staging.start(host);
+    }
+    staging.roles();
+    let ids = staging.ids_of(1);
+    assert!((1..=3).flat_map(|host| shop.ids_of(host)).all(|id| !ids.contains(&id)), "{ids:?}");
+    staging.servers.clear();
+    for host in 1..=3 {
+        staging.start(host);
+    }
+    staging.roles();
+    assert_eq!(staging.ids_of(1), ids);
+    staging.await_reply(2, "get order", "paid");
+    staging.await_reply(2, "flushall", "OK");
+    shop.roles();
+    shop.await_reply(1, "get order", "paid");
+}
+
+#[test]
+fn a_refused_copy_replaces_its_original_only_on_request_and_all_hosts_may_move_at_once() {
+    if !is_redis_installed() {
+        return;
+    }
+    let mut shop = three_hosts(62);
+    shop.roles();
+    shop.await_reply(1, "set order paid", "OK");
+    shop.clone_host(3);
+    shop.start(13);
+    shop.await_refusal(13);
+    shop.kill(3);
+    shop.start(13);
+    std::fs::remove_file(between(&shop.await_refusal(13), " delete ", ". ")).unwrap();
+    shop.start(13);
+    let moved = format!("{}.13:6380", shop.network);
+    await_that("the ID moves", || (1..=2).all(|host| shop.ask(host, 6380, "cluster nodes").contains(&moved)));
+    await_that("the move is final", || {
+        between(&shop.ask(13, 6380, "info server"), "uptime_in_seconds:", "\r").parse::<u64>().unwrap() > 5
+    });
+    shop.start(3);
+    assert!(shop.await_refusal(3).contains("stop that process and start this one again"));
+    shop.kill(13);
+    shop.start(3);
+    shop.roles();
+
+    shop.servers.clear();
+    for host in 21..=23 {
+        shop.run("mv", &format!("host{} host{host}", host - 20)).must();
+        shop.rebind(host);
+        shop.run("sed", &format!("-i /^cluster-join/s/#./#.2/g host{host}/quorate.conf")).must();
+        shop.start(host);
+    }
+    shop.await_reply(22, "get order", "paid");
+    await_that("all have settled", || (21..=23).all(|host| !shop.path(&format!("host{host}/nodes.origin")).exists()));
+}
+
+#[test]
+fn a_sentinel_with_a_copied_file_is_refused_until_it_follows_its_advice() {
+    let primary = Server::configured(Make::Ours, "repl-diskless-sync-delay 0");
+    let replica = primary.replica("");
+    replica.await_link();
+    let lines = format!("sentinel monitor m 127.0.0.1 {} 2", primary.port());
+    let [first, second] = [(); 2].map(|()| Server::sentinel(Make::Ours, &lines));
+    let saved = |sentinel: &Server| std::fs::read_to_string(sentinel.file()).unwrap();
+    await_that("they know each other", || [&first, &second].iter().all(|it| saved(it).contains("known-sentinel")));
+
+    let place = tempfile::tempdir().unwrap();
+    let file = place.path().join("sentinel.conf");
+    let log = place.path().join("log");
+    std::fs::write(&file, format!("{}port {}\nlogfile {}\n", saved(&second), free_port(), log.display())).unwrap();
+    let start = || Process::start(Command::new(binary()).arg("sentinel").arg(&file));
+    assert_eq!(start().await_end(), Some(1));
+    let status = || quorate_interop::tool(&format!("status {}", first.address()));
+    status().require(1, "a copy of its file");
+
+    let log = std::fs::read_to_string(log).unwrap();
+    Ran::of(Command::new("sh").arg("-c").arg(between(&log, "run: ", "\n"))).must();
+    let _third = start();
+    await_that("three Sentinels vote", || first.info("master0").contains("sentinels=3") && status().is_ok());
+}
