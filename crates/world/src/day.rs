@@ -44,7 +44,29 @@ pub(crate) fn play(seed: u64, bug: Option<Bug>, is_traced: bool) -> Outcome {
     day.world.end(result)
 }
 
+/// A shard with durable writes whose folders are copied; see `copies.rs`.
+pub(crate) fn play_copies(seed: u64, bug: Option<Bug>, is_traced: bool) -> Outcome {
+    let mut dice = Rng::new(seed);
+    let mut day = loop {
+        let world = World::new(Rng::new(dice.next_u64()), 500 * MS, bug, is_traced);
+        let day = Day::deploy(world, seed.is_multiple_of(4));
+        if day.settings.is_durable && day.settings.persistence == Persistence::Always {
+            break day;
+        }
+    };
+    let result = day.suffer_copies();
+    day.world.end(result)
+}
+
 impl Day {
+    fn suffer_copies(&mut self) -> Result<(), String> {
+        self.world.env.ledger.is_promising = true;
+        self.await_whole()?;
+        crate::copies::suffer(&mut self.world, &[&self.servers[..], &self.sentinels].concat())?;
+        self.restore_roles()?;
+        self.await_whole()
+    }
+
     fn deploy(mut world: World, has_sentinels: bool) -> Day {
         use Persistence::{Always, EverySecond, None, Snapshot};
         let sentinels = if has_sentinels { vec![10, 11, 12] } else { Vec::new() };

@@ -8,6 +8,7 @@
 //! | `day.rs` | one shard, with or without Sentinels and durable writes, through maintenance and accidents |
 //! | `day/outage.rs` | the same shard after an outage of all processes, with an operator who follows `quorate status` |
 //! | `year.rs` | a cluster that forms, balances and repairs itself |
+//! | `copies.rs` | copies of folders that start at other addresses, in a shard or a cluster |
 //! | `swarm/` | random faults in quick succession, each swarm aimed at one machine |
 //! | `world.rs` | hosts, their faults, and the loop of events |
 //! | `env.rs` | what a process sees of the world: the time, timers and connections |
@@ -19,6 +20,7 @@
 //! | `elections.rs` | checks the votes of Sentinels, and records the steps of their failovers |
 #![cfg(test)]
 
+mod copies;
 mod day;
 mod elections;
 mod env;

@@ -47,6 +47,8 @@ pub(crate) enum Incident {
     HandOver,
     /// `quorate cluster del-node` of a replica. A new node takes its place.
     DeleteReplica,
+    /// See `copies.rs`.
+    Copies,
     /// See `outage.rs`.
     Outage,
     /// A primary loses power, freezes, or is cut off in one direction or both. See `quick.rs` for this and the rest.
@@ -89,6 +91,12 @@ impl Plan {
         let incidents = (0..12).map(|_| kinds[dice.below(kinds.len() as u64) as usize]).collect();
         let nodes = if seed % 16 == 7 { 6 + dice.below(7) as usize } else { FEWEST_NODES };
         Plan { nodes, is_durable: seed % 32 == 9, profile: None, incidents }
+    }
+
+    /// Copied folders of a store with one or two shards.
+    pub(crate) fn copied(seed: u64) -> Plan {
+        let nodes = if seed % 16 == 7 { 6 } else { 3 };
+        Plan { nodes, is_durable: true, profile: Some(Profile::Store), incidents: vec![Copies] }
     }
 
     /// An operator's steps in a cluster with durable writes.
@@ -278,6 +286,7 @@ impl Year {
             LosePower => return self.lose_power(any),
             BlockPort => return self.block_port(any),
             ReturnWithoutOne => return self.return_without(any),
+            Copies => return crate::copies::suffer(&mut self.world, &members),
             Outage => return self.suffer_outage(),
             HandOver | DeleteReplica => return self.maintain(incident, free),
             Silence | Stutter | FreezeAll | FlapReplicas | FlapAll => return self.suffer_quickly(incident),
