@@ -1,6 +1,6 @@
 //! Backups and migrations whose source or target is no longer what it was.
 
-use quorate_interop::{Make, Server, await_that, free_port};
+use quorate_interop::{Make, Server, await_that, free_port, side_by_side};
 
 use super::backup::await_upload;
 use super::tools::Tools;
@@ -137,6 +137,10 @@ fn a_migration_sets_late_writes_aside_also_after_a_break() {
 
 #[test]
 fn one_loss_is_one_break_and_hides_no_flush_of_an_earlier_journal() {
+    side_by_side([("1h", 1), ("2s", 2)], |(full_every, copies)| lose_source_after_flush(full_every, copies));
+}
+
+fn lose_source_after_flush(full_every: &str, copies: u64) {
     let tools = Tools::new();
     let [mut source, target] = [(); 2].map(|()| Server::start(&["--save", ""]));
     let run = format!("backup run {} archive --upload-every 100ms", source.address());
@@ -145,11 +149,11 @@ fn one_loss_is_one_break_and_hides_no_flush_of_an_earlier_journal() {
     await_upload(&tools, "archive");
     source.order("FLUSHALL");
     backup.stop();
-    let mut backup = tools.start(&format!("{run} --dir second --full-every 3s"));
+    let mut backup = tools.start(&format!("{run} --dir second --full-every {full_every}"));
     await_upload(&tools, "archive");
     source.kill();
     source.restart();
-    await_that("two journals have copied the new server", || source.figure("sync_full") >= 2);
+    await_that("the journals have copied the new server", || source.figure("sync_full") >= copies);
     await_upload(&tools, "archive");
     backup.stop();
     let list = tools.json("backup list archive");
