@@ -336,8 +336,8 @@ fn sentinels_watch_and_fail_over_as_a_user_that_may_do_no_more() {
         let deployment = Deployment::start_with(&[servers; 2], &server_lines, &[sentinels], &lines);
         let Some(mut deployment) = deployment else { return };
         let next = deployment.kill_primary();
-        let list = deployment.servers[next].ask("CLIENT LIST");
-        assert!(list.contains("user=sent"), "{list}");
+        // The promotion closes the Sentinel's connections.
+        await_that("the Sentinel logs in", || deployment.servers[next].try_ask("CLIENT LIST").contains("user=sent"));
     }
 }
 
