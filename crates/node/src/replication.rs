@@ -86,7 +86,7 @@ impl ReplicationPart {
             up: machine.streams() && is_applying,
             has_history: machine.has_history(),
             is_stuck: machine.is_stuck(),
-            refuses: machine.refuses(),
+            accepted: machine.accepted(),
         }
     }
 

@@ -25,8 +25,8 @@ pub struct LinkState {
     pub has_history: bool,
     /// See [`quorate_replication::Replication::is_stuck`].
     pub is_stuck: bool,
-    /// See [`quorate_replication::Replication::refuses`].
-    pub refuses: bool,
+    /// See [`quorate_replication::Replication::accepted`].
+    pub accepted: quorate_replication::Acceptance,
 }
 
 impl State {

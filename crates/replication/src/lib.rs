@@ -32,6 +32,7 @@
 //! 4. After `Fed`, hand in [`Input::Wrote`] before each input for which [`Input::needs_writes`] holds.
 //! 5. Outputs about the role, the log and the pause of writes take effect before the next output is performed.
 
+mod acceptance;
 mod backlog;
 pub mod clock;
 mod config;
@@ -51,6 +52,7 @@ mod view;
 mod wakes;
 pub mod wire;
 
+pub use acceptance::Acceptance;
 pub use config::{Config, Planted, Secret};
 pub use event::{Event, FailoverEvent, Level, LinkEvent, PeerEvent};
 pub use history::{History, Writes};

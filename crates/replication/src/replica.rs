@@ -536,6 +536,9 @@ impl Replica {
         if let Some(why) = membership::obstacle(cx.config, &origin, &reply, &answer) {
             return self.keep_data(cx, why, &answer);
         }
+        if let Some(upstream) = &mut self.upstream {
+            upstream.on_answered(cx.now, &cx.lineage(), &origin, cx.config.has_shard());
+        }
         let text = || format!("{reply:?}");
         match answer {
             PsyncReply::FullResync { id, at } => {
@@ -666,6 +669,7 @@ impl Replica {
             upstream.trouble.on_stream(cx.now);
             upstream.streams_from = cx.backlog.end();
             upstream.run = origin.run;
+            upstream.accepted = crate::Acceptance::of(origin.run);
         }
         if broken {
             cx.announce(LinkEvent::Lost { phase: Phase::Loading, why: "closed by the master".into() });

@@ -287,6 +287,11 @@ impl Replication {
         self.replica.refuses()
     }
 
+    /// The primary to which the plain port may forward.
+    pub fn accepted(&self) -> crate::Acceptance {
+        self.replica.accepted()
+    }
+
     /// Whether the last stream came from a primary without `sync-replication`. Only a member of a sync set finds this out.
     pub fn has_plain_primary(&self) -> bool {
         self.replica.has_plain_primary

@@ -32,6 +32,7 @@ impl Replica {
     /// Ends the attempt, and shows the reason in INFO.
     pub(super) fn keep_data(&mut self, cx: &mut Cx<'_>, why: &'static str, answer: &PsyncReply) -> Turn {
         if let Some(upstream) = &mut self.upstream {
+            upstream.is_stranger = true;
             let is_new = upstream.trouble.show(why);
             if is_new {
                 cx.announce(LinkEvent::DataKept { why });

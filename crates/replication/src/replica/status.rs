@@ -4,7 +4,7 @@ use quorate_stdx::{Mono, Offset};
 
 use super::{Phase, PrimaryLink, Replica, Stage};
 use crate::handover::Takeover;
-use crate::{Addr, LinkView, PrimaryView, SyncView};
+use crate::{Acceptance, Addr, LinkView, PrimaryView, SyncView};
 
 /// The worst priority with which Sentinels still promote a replica. Those of Redis read it into an `int`.
 const LAST_PRIORITY: u32 = i32::MAX as u32;
@@ -18,6 +18,14 @@ impl Replica {
 
     pub(crate) fn refuses(&self) -> bool {
         self.upstream.as_ref().is_some_and(|upstream| upstream.refused)
+    }
+
+    pub(crate) fn accepted(&self) -> Acceptance {
+        match &self.upstream {
+            Some(upstream) if upstream.refused || upstream.is_stranger => Acceptance::Refused,
+            Some(upstream) => upstream.accepted,
+            None => Acceptance::Nobody,
+        }
     }
 
     pub(super) fn phase(&self) -> Option<Phase> {

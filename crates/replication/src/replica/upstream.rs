@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use quorate_stdx::{Lineage, Mono, Offset, ReplId};
+use quorate_stdx::{Lineage, Mono, Offset, Relation, ReplId};
 
 use crate::handover::Takeover;
 use crate::timers::{STABLE_STREAM, trouble_pause};
 use crate::wire::Origin;
-use crate::{Addr, OrderedBy};
+use crate::{Acceptance, Addr, OrderedBy};
 
 use super::RefusedOffer;
 use super::rejoining::Rejoin;
@@ -48,6 +48,9 @@ pub(super) struct Upstream {
     pub(super) down_since: Option<Mono>,
     /// Whether its last dataset was refused.
     pub(super) refused: bool,
+    /// Whether its last answer has shown that it can't be the primary of our sync set.
+    pub(super) is_stranger: bool,
+    pub(super) accepted: Acceptance,
     /// The history that was refused last, and why.
     refusal: Option<(ReplId, RefusedOffer)>,
     /// Whether our dataset is a state of its history. This is so once it has let us continue, or once we have loaded
@@ -194,6 +197,17 @@ impl Upstream {
         self.has_history = offer.had_history;
         self.refusal = offer.history.map(|(id, _)| (id, refused));
         self.trouble.error = Some(format!("full resync refused: {refused}"));
+    }
+
+    /// The primary has answered PSYNC. A snapshot may take long, so it is accepted at once if the guard has no reason to refuse one.
+    pub(super) fn on_answered(&mut self, now: Mono, ours: &Lineage, origin: &Origin, has_shard: bool) {
+        self.is_stranger = false;
+        let has_our_data =
+            |theirs: &Lineage| ours.compare(theirs) == Relation::Covered || (has_shard && ours.is_related_to(theirs));
+        let is_ordered = self.is_ordered(now) && !has_shard;
+        if is_ordered || ours.is_blank() || origin.lineage.as_ref().is_some_and(has_our_data) {
+            self.accepted = Acceptance::of(origin.run);
+        }
     }
 
     /// Why the offered history was refused before.

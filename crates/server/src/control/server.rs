@@ -123,8 +123,8 @@ impl Server {
         let published = self.published();
         let role = match published.role {
             published::Role::Primary => Role::Primary,
-            published::Role::Replica(Following { link_up: up, has_history, is_stuck, refuses, .. }) => {
-                Role::Replica(LinkState { up, has_history, is_stuck, refuses })
+            published::Role::Replica(Following { link_up: up, has_history, is_stuck, accepted, .. }) => {
+                Role::Replica(LinkState { up, has_history, is_stuck, accepted })
             }
         };
         let is_loading = published.loading != Loading::No;

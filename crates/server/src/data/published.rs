@@ -185,8 +185,8 @@ pub struct Following {
     pub has_history: bool,
     /// Whether the primary has writes that this replica failed to apply or to load.
     pub is_stuck: bool,
-    /// This replica keeps its data, and refuses those of its primary.
-    pub refuses: bool,
+    /// The process from which clients may get data, and this server its users.
+    pub accepted: quorate_replication::Acceptance,
     /// Whether this server was the primary, and has handed all its writes over to the one that it follows.
     pub has_handed_over: bool,
     /// Until then, this server relays clients to the replica that has taken its place (`data/request/route/relay.rs`). `None` if it

@@ -129,18 +129,18 @@ impl Inner {
     }
 
     pub(super) fn publish_link(&mut self, server: &Arc<Server>) {
-        let LinkState { up, has_history, is_stuck, refuses } = self.link_state();
+        let LinkState { up, has_history, is_stuck, accepted } = self.link_state();
         if up != self.told_link.up {
             note_streaming(server);
             server.commit_point.on_stream(server, up && self.part.machine.has_plain_primary());
         }
-        self.told_link = LinkState { up, has_history, is_stuck, refuses };
+        self.told_link = LinkState { up, has_history, is_stuck, accepted };
         server.publish(|next| {
             if let PublishedRole::Replica(following) = &mut next.role {
                 following.link_up = up;
                 following.has_history = has_history;
                 following.is_stuck = is_stuck;
-                following.refuses = refuses;
+                following.accepted = accepted;
             }
         });
     }

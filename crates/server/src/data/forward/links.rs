@@ -16,7 +16,7 @@ use quorate_stdx::Mono;
 use crate::data::clients::client::ClientId;
 use crate::data::clients::plain::Target;
 use crate::data::forward::login::{Login, Next, Purpose};
-use crate::data::forward::topology::Topology;
+use crate::data::forward::topology::{Topology, check_process};
 use crate::data::forward::wire::Wire;
 use crate::data::mail::Mail;
 use crate::data::state::Data;
@@ -227,6 +227,9 @@ impl Outgoing {
                 Next::Send(request) => link.output.extend_from_slice(&request),
                 Next::Wait => {}
                 Next::Done => {
+                    if let Target::At(address) = &self.target {
+                        check_process(data, address, &login.run_id)?;
+                    }
                     self.is_loop = login.run_id == data.run_id.as_bytes();
                     self.state = State::Open;
                     self.state_since = now;

@@ -8,6 +8,8 @@ use quorate_keyspace::Slot;
 use quorate_route::Address;
 
 use crate::data::clients::plain::Target;
+use crate::data::published::Role;
+use crate::data::state::Data;
 
 /// The entry of a slot without an owner.
 const NOBODY: u16 = u16::MAX;
@@ -57,6 +59,20 @@ pub fn followed(config: &Config) -> Option<Address> {
     Some(Address { host: primary.host.to_string().into(), port: primary.port })
 }
 
+/// Checks the process that a login has found at an address. At that of our primary, it must be the one that replication accepts.
+///
+/// # Errors
+/// The reason for the log.
+pub fn check_process(data: &Data, address: &Address, run_id: &[u8]) -> Result<(), &'static str> {
+    let Role::Replica(following) = &data.published().role else { return Ok(()) };
+    // In a cluster, the bus verifies addresses. A new node must get the users before it can replicate.
+    let is_our_primary = !data.is_clustered && followed(&data.config.load()).as_ref() == Some(address);
+    if is_our_primary && !following.accepted.includes(run_id) {
+        return Err("this replica has not accepted that server as its primary");
+    }
+    Ok(())
+}
+
 impl Topology {
     #[inline]
     pub fn is_made_from(&self, basis: Basis<'_>) -> bool {
@@ -69,11 +85,11 @@ impl Topology {
     }
 
     pub fn follow(&mut self, basis: Basis<'_>, config: &Config) {
-        let has_new_map = !self.has_map(basis.map);
+        let has_changed = !self.is_made_from(basis);
         self.map = basis.map.cloned();
         self.standing = basis.standing;
         match basis.map {
-            Some(map) if has_new_map => self.follow_map(map),
+            Some(map) if has_changed => self.follow_map(map),
             Some(_) => {}
             None => self.follow_config(config),
         }
@@ -99,7 +115,9 @@ impl Topology {
         let mut last_node: Option<&NodeEndpoint> = None;
         let mut index = NOBODY;
         for slot in 0..SLOTS {
-            let Some(node) = map.owner(slot) else {
+            let is_refused = self.standing == Standing::Refusing && map.is_held_here(slot);
+            let owner = if is_refused { None } else { map.owner(slot) };
+            let Some(node) = owner else {
                 owners.push(NOBODY);
                 continue;
             };
