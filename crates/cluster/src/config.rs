@@ -47,6 +47,8 @@ pub struct Config {
     /// Number of words in `cluster-join`. The driver resolves them for [`crate::Output::FindSeeds`]. With 0, this node
     /// waits for an operator to join it to others.
     pub seeds: usize,
+    /// With a profile, a cluster is founded only when all planned nodes are there. A missing one may have the data of an earlier one.
+    pub founds_with_all: bool,
     /// `cluster-shards`: number of primaries in a new cluster.
     pub shards: usize,
     /// `cluster-replicas`: number of replicas of each primary in a new cluster.
@@ -158,6 +160,7 @@ impl Default for Config {
             encrypted: false,
             has_secret: false,
             seeds: 0,
+            founds_with_all: false,
             shards: 3,
             replicas: 1,
             is_durable: false,

@@ -8,3 +8,4 @@ pub mod placement;
 pub(crate) mod rejoining;
 pub(crate) mod retirement;
 mod rivals;
+pub(crate) mod second_founding;

@@ -23,6 +23,8 @@ pub enum Order {
     },
     /// REJOIN: a replica that keeps its data sets them aside, and loads those of its primary.
     Rejoin,
+    /// REJOIN NEWCLUSTER: this node does the same in a second cluster that its seeds have founded.
+    JoinSecondCluster,
     /// REPLICATE NO ONE: a replica becomes a primary without keys and slots, and stays in the cluster.
     Detach,
     Reset {

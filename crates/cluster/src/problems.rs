@@ -24,7 +24,9 @@ impl Cluster {
             true => "was forgotten by its cluster, and is joining it again".to_owned(),
             false => NO_MEMBER.to_owned(),
         });
-        let problems = [self.founding_problem(), forgotten, self.restart_problem(), self.majority_problem()];
+        // The advice for a lost majority would leave two clusters.
+        let separation = self.second_founding_problem().or_else(|| self.majority_problem());
+        let problems = [self.founding_problem(), forgotten, self.restart_problem(), separation];
         let mut found = Problems { problems: problems.into_iter().flatten().collect(), warnings: Vec::new() };
         found.warnings.extend(self.idleness());
         self.add_refusals(&mut found);
@@ -91,7 +93,8 @@ impl Cluster {
         // A refused node tries again after its node timeout.
         let window = self.config.election_timeout();
         let recent = self.membership.refused.iter().filter(|(_, refused)| self.now.mono.since(refused.heard) <= window);
-        for (node, refused) in recent.take(MOST_NAMED) {
+        let others = recent.filter(|(node, _)| !self.membership.foreigners.contains_key(node));
+        for (node, refused) in others.take(MOST_NAMED) {
             let list = if self.nodes.has(*node) { &mut found.problems } else { &mut found.warnings };
             list.push(format!("refuses node {node} at {}: {}", refused.place, refused.why));
         }

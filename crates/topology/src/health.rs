@@ -399,7 +399,7 @@ fn judge_owners(views: &[(&Node, &Cluster)], found: &mut Findings) {
 fn judge_members(views: &[(&Node, &Cluster)], found: &mut Findings) {
     let by_id: BTreeMap<&str, &Cluster> =
         views.iter().filter_map(|(_, view)| Some((view.myself()?.id.as_str(), *view))).collect();
-    let largest = views.iter().map(|(_, view)| *view).max_by_key(|view| view.members.len());
+    let largest = views.iter().map(|(_, view)| *view).max_by_key(|view| (view.is_ok, view.members.len()));
     for (node, view) in views {
         let Some(me) = view.myself() else { continue };
         let others = view.members.iter().filter(|member| member.id != me.id);
@@ -409,6 +409,16 @@ fn judge_members(views: &[(&Node, &Cluster)], found: &mut Findings) {
         if is_apart || (others.peek().is_some() && others.all(|other| other.member(&me.id).is_none())) {
             let address = &node.address;
             let keys = node.live().map_or(0, |facts| facts.load.keys);
+            let mut complaints = node.live().into_iter().flat_map(|facts| &facts.complaints);
+            if is_apart && complaints.any(|text| text.starts_with("shares cluster-join")) {
+                let back_up = crate::recovery::Step::BackUp(address.clone());
+                found.add(
+                    Down,
+                    Some(address),
+                    format!("is left from another founding: (1) {back_up} (2) at {address}: REJOIN NEWCLUSTER"),
+                );
+                continue;
+            }
             let remedy = match keys {
                 0 => "Stop it, or send it CLUSTER RESET and add it with quorate cluster add-node".to_owned(),
                 _ => format!(

@@ -42,9 +42,7 @@ pub enum MemberEvent {
 /// Why a node's packets are refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    #[error(
-        "it belongs to cluster {theirs}, and this node to {ours}. To move it here, back its keys up, and send it CLUSTER RESET"
-    )]
+    #[error("it belongs to cluster {theirs}, and this node to {ours}")]
     OtherCluster { theirs: ClusterId, ours: ClusterId },
     /// The node has no `cluster-secret`.
     #[error(

@@ -40,6 +40,7 @@ pub(crate) struct Membership {
     pub(crate) refused: BTreeMap<NodeId, Refused>,
     /// The links of other processes with the ID of a node that still answers.
     pub(crate) rivals: BTreeMap<LinkId, NodeId>,
+    pub(crate) foreigners: BTreeMap<NodeId, super::second_founding::Foreigner>,
 }
 
 /// A node whose packets this one refuses.
@@ -134,6 +135,9 @@ impl Cluster {
             self.mention(link, header.sender, why);
         }
         let Body::Heartbeat { kind, .. } = body else { return };
+        if let Refusal::OtherCluster { theirs, .. } = why {
+            self.note_foreigner(link, header, *kind, theirs);
+        }
         match (kind, far_end) {
             (Heartbeat::Pong, Some(node)) if self.nodes[node].is_in_handshake() => self.remove_node(node),
             // A node with a wrong secret keeps its address: an operator will correct the secret.

@@ -20,6 +20,9 @@
 //! an IP address, or that node's `cluster-announce-hostname`. Every quorum shares a node with a majority of such words. So
 //! silent addresses don't count against that majority.
 //!
+//! A quorum of nodes may have lost their folders while the others are down. So with a profile, no ballot begins before all planned
+//! nodes are there and new. Without one, `second_founding` finds the two clusters when they meet.
+//!
 //! **Joining later.** If any of the new nodes learns of a cluster, all of them join that one. A node that is in no plan
 //! becomes an empty primary, and waits for its task.
 
@@ -172,7 +175,7 @@ impl Cluster {
     }
 
     /// Why this node has no cluster yet, as a sentence without its subject.
-    pub(crate) fn founding_problem(&self) -> Option<String> {
+    pub fn founding_problem(&self) -> Option<String> {
         if !self.may_found() {
             return None;
         }
@@ -188,6 +191,10 @@ impl Cluster {
             text += ". Start more nodes, or lower cluster-shards or cluster-replicas";
         }
         Some(text)
+    }
+
+    pub(crate) fn is_seed(&self, address: &Address) -> bool {
+        self.joining.seeds.iter().any(|seed| seed.address.ip == address.ip && seed.address.bus_port == address.bus_port)
     }
 
     /// The node at an address: the one that has answered there, otherwise the one that is expected there.
@@ -277,6 +284,13 @@ impl Cluster {
         nodes.len() * 2 > expected && words.len() * 2 > self.config.seeds
     }
 
+    /// Whether these nodes are as many as planned, and no word of `cluster-join` may stand for another one.
+    fn are_all_planned(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        let is_theirs = |seed: &&Seed| self.node_at(&seed.address).is_some_and(|node| nodes.contains(&node));
+        let words = BTreeSet::from_iter(self.joining.seeds.iter().filter(is_theirs).map(|seed| seed.word));
+        words.len() == self.config.seeds && nodes.len() >= self.planned()
+    }
+
     /// The acceptor states of all new nodes in reach, with ours.
     fn acceptor_states(&self) -> BTreeMap<NodeId, AcceptorState> {
         let is_new = |node: &&Node| {
@@ -311,7 +325,7 @@ impl Cluster {
         if (nodes.len() < self.expected() || lacks_replicas) && waits_for < FOUNDING_WAIT {
             return;
         }
-        if now < self.joining.listens_until {
+        if now < self.joining.listens_until || (self.config.founds_with_all && !self.are_all_planned(&nodes)) {
             return;
         }
         let mut acceptor_state = self.joining.acceptor_state.clone();
@@ -408,6 +422,15 @@ impl Cluster {
     }
 
     // ---- the new cluster --------------------------------------------------------------------------------
+
+    /// Whether no other node can know more about the deployment: this one has just founded it, or waits with its keys for an operator.
+    pub fn is_origin(&self) -> bool {
+        let is_our_plan =
+            |plan: &Plan| Some(plan.cluster) == self.membership.cluster && plan.place_of(self.me).is_some();
+        let has_founded =
+            self.joining.acceptor_state.accepted.as_ref().is_some_and(|accepted| is_our_plan(&accepted.plan));
+        has_founded || (self.joining.is_told && self.status.has_data && self.is_alone())
+    }
 
     /// Takes this node's place in a new cluster, and forgets the plan after a while.
     fn tend_plan(&mut self) {

@@ -25,6 +25,7 @@ impl Cluster {
             Order::Forget(node) => self.forget(node, FORGOTTEN_BAN).into(),
             Order::Replicate { primary, is_empty } => self.replicate(primary, is_empty).into(),
             Order::Rejoin => self.rejoin().into(),
+            Order::JoinSecondCluster => self.join_second_cluster().into(),
             Order::Detach => {
                 self.detach();
                 Answer::Ok
@@ -140,6 +141,12 @@ impl Cluster {
             self.push(Output::DropEverything);
             self.myself_mut().role = Role::Primary;
         }
+        self.forget_cluster(hard);
+        Ok(())
+    }
+
+    /// Forgets all slots and all other nodes.
+    pub(crate) fn forget_cluster(&mut self, takes_new_id: bool) {
         self.assign_slots(&Slots::all(), None);
         self.leave_role();
         for id in self.nodes.ids(|node| node.id != self.me) {
@@ -151,7 +158,7 @@ impl Cluster {
         (self.rejoining, self.retirement, self.restart) = Default::default();
         self.balance = crate::balance::driver::Balance::new(crate::balance::SavedBalance::default(), self.now.mono);
         self.myself_mut().shard = Some(ShardId::random(&mut self.rng));
-        if hard {
+        if takes_new_id {
             self.current_epoch = Epoch(0);
             self.last_vote_epoch = Epoch(0);
             let mut me = self.nodes.remove(self.me).expect("we know ourselves");
@@ -162,7 +169,6 @@ impl Cluster {
             self.announce(crate::Event::NewIdentity(self.me));
         }
         self.state.is_stale = true;
-        Ok(())
     }
 
     fn set_config_epoch(&mut self, epoch: i64) -> Result<(), String> {

@@ -79,7 +79,7 @@ fn replicaof(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     follow(cx, args, if cx.session.is_observer { Authority::Automatic } else { Authority::Operator })
 }
 
-/// REJOIN [host port [NEWSHARD]]
+/// REJOIN [host port [NEWSHARD] | NEWCLUSTER]
 fn rejoin(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if cx.data.is_clustered {
         return super::cluster::rejoin(cx, args);

@@ -31,8 +31,11 @@ pub(super) fn give_later(cx: &Cx<'_, '_>, order: Order) -> Outcome {
 
 /// REJOIN in a cluster, where a replica knows its primary.
 pub(crate) fn rejoin(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    if args.len() == 2 && args.is(1, "newcluster") {
+        return give(cx, Order::JoinSecondCluster);
+    }
     if args.len() > 1 {
-        return Err(error("In a cluster, REJOIN takes no arguments. It follows the node's own primary"));
+        return Err(error("In a cluster, REJOIN takes no arguments but NEWCLUSTER. It follows the node's own primary"));
     }
     give(cx, Order::Rejoin)
 }

@@ -25,6 +25,7 @@ pub(super) fn of(config: &Config) -> Settings {
         encrypted: config.tls.cluster,
         has_secret: cluster.secret.is_some(),
         seeds: cluster.join.len(),
+        founds_with_all: config.has_profile(),
         shards: cluster.shards.into(),
         replicas: cluster.replicas.into(),
         is_durable: config.replication.sync,

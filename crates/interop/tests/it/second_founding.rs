@@ -1,0 +1,42 @@
+//! Two clusters that one `cluster-join` has founded, because most nodes had lost their folders while the last one was down.
+
+use quorate_interop::joined::Joined;
+use quorate_interop::{await_data, await_that, tool};
+
+const OPTIONS: &str = "--cluster-shards 1 --cluster-replicas 2 --cluster-vote always --appendonly yes";
+
+#[test]
+fn both_sides_report_it_and_the_advice_keeps_both_datasets() {
+    let mut cluster = Joined::form(3, OPTIONS);
+    cluster.await_all_voting();
+    cluster.write(0..10);
+    let (primaries, emptied) = cluster.roles();
+    let old = primaries[0];
+    assert!(cluster.ask(old, "REJOIN NEWCLUSTER").starts_with("ERR No node of a second cluster"));
+    cluster.running[&old].order("CLUSTER SAVECONFIG");
+    cluster.kill(&[0, 1, 2]);
+    for host in &emptied {
+        cluster.lose_folder(*host);
+        cluster.start(*host);
+    }
+    cluster.await_whole();
+    cluster.write(10..15);
+    cluster.start(old);
+    await_that("the new cluster reports it", || {
+        cluster.run(emptied[0], "status @").said().contains("a second cluster")
+    });
+
+    let node = &cluster.running[&old];
+    let step = format!("at {}: REJOIN NEWCLUSTER", node.address());
+    await_that("status names the step", || {
+        cluster.run(emptied[0], &format!("status @ {}", node.address())).out.contains(&step)
+    });
+    node.order("REJOIN NEWCLUSTER");
+    cluster.await_whole();
+    await_data("the old node has the new keys", || node.info("db0").starts_with("keys=5,"));
+    let file = std::fs::read_dir(node.directory().join("set-aside")).unwrap().next().unwrap().unwrap().path();
+    let shown = tool(&format!("set-aside show {}", file.display())).must();
+    assert!((0..10).all(|number| shown.contains(&format!("key:{number}"))), "{shown}");
+    tool(&format!("set-aside remove {}", file.display())).must();
+    await_that("the cluster is healthy", || cluster.run(old, "status @").is_ok());
+}
