@@ -76,6 +76,11 @@ impl Version {
 }
 
 impl Setting {
+    /// Whether the change is older than `time`, by the clock of the node that made it.
+    pub fn is_from_before(&self, time: UnixMs) -> bool {
+        u64::try_from(time.0).is_ok_and(|time| self.version.time < time)
+    }
+
     /// The form in which it travels between nodes. It has no line break.
     pub fn line(&self) -> Vec<u8> {
         let (kind, name) = match &self.subject {

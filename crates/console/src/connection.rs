@@ -38,7 +38,11 @@ impl NodeConnection {
         let mut refusal = None;
         for password in &options.passwords {
             let words = Vec::from_iter([Some("AUTH"), options.user.as_deref(), Some(password)].into_iter().flatten());
-            refusal = connection.call(&words).await?.error().filter(|said| said.starts_with("WRONGPASS"));
+            refusal = connection
+                .call(&words)
+                .await?
+                .error()
+                .filter(|said| said.starts_with("WRONGPASS") || said.starts_with("LOADING"));
             if refusal.is_none() {
                 // The login succeeded, or no password is needed. Otherwise the next command fails with a clear error.
                 break;

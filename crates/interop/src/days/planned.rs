@@ -21,8 +21,10 @@ impl Site {
             self.configure(*host, 0)?;
         }
         // durable.md: the first primary starts before its replicas.
-        self.start(&others[..1])?;
-        self.start(&others[1..])?;
+        // production.md: new hosts with a profile admit nobody before all of them run.
+        let first_count = if self.model.topology.forms_itself() { others.len() } else { 1 };
+        self.start(&others[..first_count])?;
+        self.start(&others[first_count..])?;
         self.form_cluster()?;
         if !sentinels.is_empty() {
             self.await_links()?;

@@ -123,6 +123,11 @@ fn let_in(cx: &mut Cx<'_, '_>, word: &[u8], user: &[u8], password: &[u8]) -> Out
         cx.session.become_superuser();
         return Ok(());
     }
+    let server = cx.server();
+    if server.shared.is_blank(server) {
+        let knows_password = cx.local.published.users.get(user).is_some_and(|known| known.lets_in(password));
+        return Err(CommandError::Bytes(server.shared.refusal_of_login(server, knows_password).into_bytes()));
+    }
     // In a transaction that changes users, this thread's own copy is outdated.
     let published = cx.data.published();
     let Some(known) = published.users.get(user).filter(|known| known.lets_in(password)) else {

@@ -33,6 +33,9 @@ pub(super) fn settings(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if !cx.session.is_peer() {
         return Err(NO_NODE);
     }
+    if cx.server().shared.is_blank(cx.server()) {
+        return Err(CommandError::text("LOADING This node has no settings of its deployment yet"));
+    }
     let digest = quorate_values::parse_u64_leniently(args.at(2)).ok_or(CommandError::Syntax)?;
     let Some(lines) = cx.server().shared.lines_unless(cx.server(), digest) else {
         return cx.ok();

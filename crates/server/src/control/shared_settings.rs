@@ -5,6 +5,7 @@
 
 mod exchange;
 mod file;
+mod first_users;
 pub mod state;
 
 use std::sync::Arc;
@@ -79,10 +80,14 @@ fn implied_by(subject: &Subject) -> Option<Subject> {
 
 impl Shared {
     /// Takes over the settings that the server has read at its start.
-    pub fn restore(&self, stored: Stored) {
+    pub fn restore(&self, server: &Server, stored: Stored) {
+        if stored.settings.is_empty() {
+            self.note_start_without_settings(server);
+        }
         let mut state = self.state.lock();
         state.settings = stored.settings;
         state.sources = stored.sources;
+        state.started_at = unix_now();
         state.is_outdated = !state.settings.is_empty();
     }
 
@@ -165,6 +170,8 @@ impl Shared {
             return Ok(());
         }
         let due = Vec::from_iter(&due);
+        let earlier_users = Arc::clone(&server.published().users);
+        let is_catching_up = due.iter().any(|setting| setting.is_from_before(state.started_at));
         let conditions = Conditions { loading: server.published().loading != Loading::No, local: true };
         let mut refused = set_directives(&due, |pairs| {
             let change = Change::of(&server.config.load(), pairs, conditions);
@@ -174,6 +181,9 @@ impl Shared {
             let mut users = Users::clone(&server.published().users);
             refused.extend(set_users(&due, &mut users, users::terms(&server.config.load())));
             user_changes::put_in_force(server, everyone, own, users);
+        }
+        if is_catching_up {
+            user_changes::close_outdated_logins(server, everyone, &earlier_users);
         }
         for Setting { subject, .. } in due {
             match refused.iter().find(|(other, _)| *other == subject) {

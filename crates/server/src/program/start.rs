@@ -182,7 +182,7 @@ fn serve_in_place(options: &Options, config: Config, mut besides: Besides) -> an
     let bus = cluster::open(&server, seed)?;
     let mut acceptor = Acceptor::open(&server)?;
     process::write_pid_file(&server.config.load());
-    server.shared.restore(besides.shared);
+    server.shared.restore(&server, besides.shared);
     let (mut threads, only_poll) = start_workers(&server.data, threads, seed)?;
     threads.push(crate::data::upkeep::start(&server.data, !seed).context("can't start the upkeep thread")?);
     threads.push(crate::data::upkeep::start_reclaiming(&server.data).context("can't start the freeing thread")?);

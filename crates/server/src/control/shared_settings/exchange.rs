@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use quorate_cluster::NodeId;
 use quorate_config::shared::{Setting, SharedSettings};
+use quorate_replication::Acceptance;
 use quorate_resp::Reply;
 use quorate_route::Address;
 use quorate_stdx::Mono;
@@ -19,11 +20,13 @@ use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
 use crate::data::clients::sessions::Everyone;
 use crate::data::forward::topology::{address_of, followed};
-use crate::data::published::Loading;
+use crate::data::published::{Loading, Role};
 use crate::os::log;
 
 /// The thread looks for new nodes and changes at this interval.
 const PEER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Both that interval and the pause after a failure, while this node admits no client.
+const BLANK_RETRY: Duration = Duration::from_millis(100);
 /// The limit of each step of an exchange, and the pause after one has failed.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The gateway sends a change to all nodes that it reaches. They check each other this much later, once for a whole series of changes.
@@ -67,9 +70,13 @@ pub(super) fn run(server: &Arc<Server>) {
                 Ok(()) => *contact = Contact { agreed: Some(digest), due: None },
                 Err(error) => {
                     log::verbose(&format!("Can't compare the shared settings with {}: {error}", peer.address));
-                    contact.due = Some(server.mono() + STEP_TIMEOUT);
+                    let pause = if server.shared.is_blank(server) { BLANK_RETRY } else { STEP_TIMEOUT };
+                    contact.due = Some(server.mono() + pause);
                 }
             }
+        }
+        if contacts.values().any(|contact| contact.agreed.is_some()) {
+            server.shared.on_compared();
         }
         if server.published().loading != Loading::No {
             // Some directives are refused only now.
@@ -78,13 +85,18 @@ pub(super) fn run(server: &Arc<Server>) {
             adopt(server, &server.shared.waiting());
             retry_at = server.mono() + APPLY_RETRY;
         }
-        std::thread::sleep(PEER_CHECK_INTERVAL);
+        std::thread::sleep(if server.shared.is_blank(server) { BLANK_RETRY } else { PEER_CHECK_INTERVAL });
     }
 }
 
 fn peers(server: &Arc<Server>) -> Vec<Peer> {
     if server.is_clustered {
         let published = server.published();
+        // New nodes that have only met each other know nothing about the users.
+        let has_cluster = server.node().is_some_and(|node| node.look(|cluster| cluster.cluster_id().is_some()));
+        if !has_cluster && server.shared.is_blank(server) {
+            return Vec::new();
+        }
         let nodes = published.cluster.iter().flat_map(|routing| routing.map.other_nodes());
         return nodes
             .filter_map(|node| Some(Peer { address: address_of(node)?, id: Some(node.id), takes: true, gives: true }))
@@ -92,7 +104,14 @@ fn peers(server: &Arc<Server>) -> Vec<Peer> {
     }
     let peer = |address, is_replica| Peer { address, id: None, takes: is_replica, gives: !is_replica };
     let replicas = server.drivers().replica_addresses().into_iter().map(|address| peer(address, true));
-    followed(&server.config.load()).map(|address| peer(address, false)).into_iter().chain(replicas).collect()
+    let mut peers = Vec::from_iter(replicas);
+    // A server at the address of our primary may belong to another deployment.
+    if let Role::Replica(following) = &server.published().role
+        && !matches!(following.accepted, Acceptance::Nobody | Acceptance::Refused)
+    {
+        peers.extend(followed(&server.config.load()).map(|address| peer(address, false)));
+    }
+    peers
 }
 
 fn adopt(server: &Arc<Server>, settings: &[Setting]) {

@@ -1,11 +1,13 @@
 //! A node's copy of the shared settings, and the changes that it has not saved yet.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use quorate_config::Source;
 use quorate_config::shared::{Effect, Setting, SharedSettings, Subject};
+use quorate_stdx::UnixMs;
 
 /// The longest wait of a network thread for the file. After it, the change relies on the other nodes' disks.
 const SAVE_WAIT: Duration = Duration::from_millis(300);
@@ -15,6 +17,8 @@ pub struct Shared {
     pub(super) state: Mutex<State>,
     /// Signals work for the thread that writes the file, and the end of that work.
     pub(super) file_signal: Condvar,
+    /// See `first_users.rs`. Each login reads it, so it needs no lock.
+    pub(super) is_blank: AtomicBool,
 }
 
 #[derive(Default)]
@@ -32,6 +36,8 @@ pub(super) struct State {
     /// The last write has failed on a full disk.
     pub(super) lacks_room: bool,
     pub(super) has_threads: bool,
+    /// The start of this process.
+    pub(super) started_at: UnixMs,
 }
 
 impl State {

@@ -50,6 +50,24 @@ pub fn bring_up_to_date(data: &Data, everyone: &mut Everyone<'_, '_>, own: Clien
     data.dismiss(victims);
 }
 
+/// Closes the clients of each user that has lost a password since `earlier`. They may have logged in with it after its end.
+pub fn close_outdated_logins(data: &Data, everyone: &mut Everyone<'_, '_>, earlier: &Users) {
+    let mut victims = Vec::new();
+    for client in &data.clients.all() {
+        let session = everyone.session(client);
+        let Some(user) = &session.user else { continue };
+        let has_lost_password =
+            |before: &Arc<User>| before.passwords().iter().any(|digest| !user.passwords().contains(digest));
+        let has_logged_in = session.authenticated && session.guest().is_none() && !session.is_peer();
+        if has_logged_in && earlier.get(user.name()).is_some_and(has_lost_password) {
+            client.condemn();
+            session.socket.shut();
+            victims.push(client.id);
+        }
+    }
+    data.dismiss(victims);
+}
+
 /// Gives a session the present rules of its user. Returns false if the client must be closed.
 fn update_user(data: &Data, published: &Published, client: &Client, session: &mut Session) -> bool {
     // The gateway decides about the user of a guest.
