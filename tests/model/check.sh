@@ -1,7 +1,8 @@
 #!/bin/sh
 # Checks the model of the sync set with spin. All rules together must pass, and the model must fail without any one of them.
-# With arguments, it runs one search: check.sh SERVERS TERMS MEMBERSHIPS [REMOVED_RULE]
+# With arguments, it runs one search: [OLD_DISKS=1] check.sh SERVERS TERMS MEMBERSHIPS [REMOVED_RULE]
 set -eu
+old_disks=${OLD_DISKS:-0}
 command -v spin >/dev/null || { echo 'The model needs spin and a C compiler: apt-get install spin gcc' >&2; exit 2; }
 model=$(realpath "$(dirname "$0")/sync-set.pml")
 work=$(mktemp -d)
@@ -10,14 +11,14 @@ cd "$work"
 
 # Prints the result of one search, and fails unless it is the expected one.
 search() {
-    spin -a -DSERVERS="$1" -DTERMS="$2" -DMEMBERSHIPS="$3" ${4:+"-D$4"} "$model"
+    spin -a -DSERVERS="$1" -DTERMS="$2" -DMEMBERSHIPS="$3" -DOLD_DISKS="$old_disks" ${4:+"-D$4"} "$model"
     # A short way to a violation is found sooner without the compiler's optimizations.
     cc -w "-O$([ -z "${4:-}" ] && echo 1 || echo 0)" -DSAFETY -DNOREDUCE -DMEMLIM=8000 -o pan pan.c
     ./pan -n -E -m1000000 -w22 >report || true
     states=$(sed -n 's/^ *\([0-9.e+]*\) states, stored.*/\1/p' report)
     violation=$(sed -n 's/^pan:1: assertion violated *\(.*\) (at depth.*/\1/p' report)
-    printf '%s servers, %s terms, %s memberships, %s: %s states, %s\n' \
-        "$1" "$2" "$3" "${4:-all rules}" "$states" "${violation:+violates }${violation:-no violation}"
+    printf '%s servers, %s terms, %s memberships, %s old disks, %s: %s states, %s\n' \
+        "$1" "$2" "$3" "$old_disks" "${4:-all rules}" "$states" "${violation:+violates }${violation:-no violation}"
     if [ -n "${4:-}" ]; then
         [ -n "$violation" ]
     elif ! grep -q 'errors: 0' report || grep -q 'Search not completed\|depth too small\|MEMLIM' report; then
@@ -38,3 +39,7 @@ for rule in REMOVES_EARLY JOINS_UNCOUNTED ELECTS_OUTDATED CHANGES_TWO_VOTERS; do
 for rule in VOTES_TWICE SKIPS_PROMISES FORGETS_PROMISES SKIPS_SET_ASIDE; do search 3 2 2 $rule; done
 for rule in ACCEPTS_OLD_TERMS JOINS_BEHIND; do search 3 2 3 $rule; done
 search 3 2 3
+
+old_disks=1
+for rule in BELIEVES_OWN_DISK BELIEVES_OTHER_DISK; do search 3 1 1 $rule; done
+search 3 2 2

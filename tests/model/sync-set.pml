@@ -6,7 +6,8 @@
  * election is one step, and so is the renewal of a lease. A server that loses its folder is one that never acts again, and a server
  * outside of the first membership is its successor.
  *
- * SERVERS (3 or 4), TERMS (at most 4) and MEMBERSHIPS (at most 5) bound the search. Each other macro in a condition removes a rule.
+ * SERVERS (3 or 4), TERMS (at most 4) and MEMBERSHIPS (at most 5) bound the search. OLD_DISKS (0 or 1) is the number of disks that go
+ * back in time. Each other macro in a condition removes a rule.
  */
 
 #define BIT(s) (1 << (s))
@@ -25,6 +26,9 @@ byte term[4], stored[4];
 byte has, complete, promised;
 /* The servers that have set the acknowledged write aside. */
 byte aside;
+/* The server with an old disk, until it has led or a leader has confirmed its data. It takes itself for complete. */
+byte aged;
+byte old_disks;
 
 /* In the memory of each leader. `previous` counts until a majority has stored `current`. */
 byte current[4], previous[4], has_stored[4], acked[4];
@@ -78,7 +82,18 @@ byte compared;
 #endif
 
 /* Once all members have lost data, any server may lead. That includes the one with the most data, and SYNCSET FORCE. */
-#define HAVE_ALL_LOST(m) !(members[m] & complete)
+#define HAVE_ALL_LOST(m) !(members[m] & complete & ~aged)
+
+/* Rule 13: a candidate that rests on one disk yields to a complete member with more. All members answer in time, because a silent one
+ * would be a second failure. Good disks are compared, too, but that only prevents elections. */
+#if defined(BELIEVES_OWN_DISK)
+#define RESTS_ON_DISK(s, m) (aged && !IN(s, FIT(m)))
+#elif defined(BELIEVES_OTHER_DISK)
+#define RESTS_ON_DISK(s, m) IN(s, aged)
+#else
+#define RESTS_ON_DISK(s, m) (IN(s, aged) || (aged && !IN(s, FIT(m))))
+#endif
+#define YIELDS(s, m) (RESTS_ON_DISK(s, m) && !IN(s, has) && (FIT(m) & has))
 
 /* Rule 4: a voter refuses a candidate with an older membership. */
 #ifdef ELECTS_OUTDATED
@@ -154,7 +169,7 @@ inline elect(s, m, t, quorum) {
         for (v : 0 .. SERVERS - 1) {
             if :: IN(v, quorum | BIT(s)) -> raise_term(v, t) :: else fi
         }
-        leaders = leaders | BIT(s); complete = complete | BIT(s); owes = owes | INHERITS(s);
+        leaders = leaders | BIT(s); complete = complete | BIT(s); aged = aged & ~BIT(s); owes = owes | INHERITS(s);
         propose(s, members[m] & ~BIT(leader_of[m]) | BIT(s), voters[m]);
         previous[s] = current[s]
     :: else /* The search ends here, but the election was checked. */
@@ -182,11 +197,22 @@ inline restart(s) {
 
 /* The files have survived, but nothing proves that. */
 inline crash(s) {
-    step_down(s); complete = complete & ~BIT(s)
+    step_down(s); complete = complete & ~BIT(s); aged = aged & ~BIT(s)
 }
 
 inline lose_data(s) {
     crash(s); has = has & ~BIT(s); aside = aside & ~BIT(s)
+}
+
+/* The log loses the write, and the record of intact files stays or comes back. */
+inline age_log(s) {
+    lose_data(s); complete = complete | BIT(s); aged = BIT(s); old_disks++
+}
+
+/* The votes go back, too. A voter that had missed them would be a second failure. */
+#define KNOWS_VOTES(o, s) (o >= SERVERS || (term[o] >= term[s] && !IS_NEWER(stored[s], stored[o])))
+inline age_volume(s) {
+    age_log(s); term[s] = 1; stored[s] = 0
 }
 
 /* A snapshot or a move replaces the data of `s`, without a fault and without an operator. */
@@ -237,7 +263,7 @@ byte who, base, new_term, quorum;
     STEP(o < SERVERS && !IN(o, leaders) && IN(o, has) && !IN(s, has) && MAY_REPLACE(s, o), \
         assert(!IS_PROMISED); /* No snapshot removes an acknowledged write. */ aside = aside | SET_ASIDE(o); replace(o)) \
     STEP(o < SERVERS && !IN(o, leaders) && MAY_MOVE(s, o), replace(o)) \
-    STEP(o < SERVERS && !IN(o, leaders) && IN(s, leased) && IN(o, has) == IN(s, has), complete = complete | BIT(o)) \
+    STEP(o < SERVERS && !IN(o, leaders) && IN(s, leased) && IN(o, has) == IN(s, has), complete = complete | BIT(o); aged = aged & ~BIT(o)) \
     STEP(MAY_CHANGE(s) && IN(o, members[current[s]]), propose(s, members[current[s]] & ~BIT(o), voters[current[s]])) \
     STEP(MAY_CHANGE(s) && IN(o, voters[current[s]]), propose(s, members[current[s]] & ~BIT(o), voters[current[s]] & ~BIT(o))) \
     STEP(o < SERVERS && MAY_CHANGE(s) && !IN(o, members[current[s]]) && (IN(o, acked[s]) || !IN(s, owes)), \
@@ -250,6 +276,8 @@ byte who, base, new_term, quorum;
     STEP(IN(s, leased & has) && !(NEEDED(s) & ~acked[s]), is_acknowledged = true; owes = owes | BIT(s)) \
     STEP(IN(s, leased), assert(!IS_PROMISED || IN(s, has))) /* Each answer shows each acknowledged write. */ \
     STEP(true, restart(s)) STEP(true, crash(s)) STEP(true, lose_data(s)) STEP(true, leave(s)) \
+    STEP(old_disks < OLD_DISKS, age_log(s)) \
+    STEP(old_disks < OLD_DISKS && KNOWS_VOTES(a, s) && KNOWS_VOTES(b, s) && KNOWS_VOTES(c, s), age_volume(s)) \
     ACCEPT(s, 1) ACCEPT(s, 2) ACCEPT(s, 3) ACCEPT(s, 4) \
     WITH(s, a) WITH(s, b) WITH(s, c) BOLD_CHANGE(s) EARLY_COMPARISON(s)
 
@@ -278,7 +306,7 @@ init {
         :: !IN(who, leaders) ->
             select(base : 0 .. proposed - 1);
             if
-            :: IN(who, FIT(base)) || WINS_COMPARISON(who, base) || HAVE_ALL_LOST(base) ->
+            :: (IN(who, FIT(base)) || WINS_COMPARISON(who, base) || HAVE_ALL_LOST(base)) && !YIELDS(who, base) ->
                 select(new_term : term_of[base] + 1 .. TERMS + 1);
                 select(quorum : 1 .. BIT(SERVERS) - 1);
                 if

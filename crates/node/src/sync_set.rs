@@ -85,6 +85,8 @@ pub enum Action {
     Follow(replication::Order),
     /// Lead again: this server has led last, and follows its own replica.
     Resume,
+    /// Lead in the place of a primary that has returned with a shorter log.
+    TakeOver,
     /// Give replication our new identity, which our primary must learn with the next handshake.
     Reconfigure,
     /// Requests that wait for this primary are refused from now on.
@@ -277,6 +279,7 @@ impl SyncSetPart {
         let report = Report {
             at: are_data_known.then(|| Position { history: history.id(), end }),
             previous: history.previous().map(|(id, _)| id),
+            lineage: history.lineage(offset, replication::Writes::default()),
             committed: committed.unwrap_or(offset),
             replicas,
             witnesses,
@@ -461,13 +464,14 @@ impl SyncSetPart {
             }
             Output::Lease { until } => Some(Action::Lease { until }),
             // A cluster tells each node itself which primary to follow.
-            Output::Leader { .. } | Output::Resume if host.state().is_clustered => None,
+            Output::Leader { .. } | Output::Resume | Output::TakeOver if host.state().is_clustered => None,
             Output::Leader { at } => {
                 self.leader_to_follow = Some(at);
                 None
             }
             Output::Resume if host.state().hands_over => None,
             Output::Resume => Some(Action::Resume),
+            Output::TakeOver => host.candidates().sentinels.is_empty().then_some(Action::TakeOver),
             Output::Announce(event) => Some(Action::Announce(event)),
         }
     }

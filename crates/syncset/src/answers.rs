@@ -28,6 +28,18 @@ struct Answer {
     /// The number of the newest membership that the voter has stored.
     stored_number: MembershipNumber,
     data: Option<Data>,
+    /// Instead of `data`; see [`Data::into_claim`].
+    claim: Option<Data>,
+}
+
+/// The log of another server, as it describes it.
+pub(crate) struct Log<'a> {
+    pub(crate) at: &'a Addr,
+    pub(crate) data: Data,
+    /// The number of the newest membership that the server has stored.
+    pub(crate) stored_number: MembershipNumber,
+    /// The candidate's membership or a newer one has the server in its sync set.
+    pub(crate) is_of_member: bool,
 }
 
 impl Answers {
@@ -42,7 +54,9 @@ impl Answers {
         data: Option<Data>,
     ) -> bool {
         let stored_number = membership.map(Membership::number).unwrap_or_default();
-        self.by_voter.insert(by, Answer { from: from.clone(), term, stored_number, data });
+        let claim = data.filter(Data::is_claim);
+        let data = data.filter(|data| !data.is_claim());
+        self.by_voter.insert(by, Answer { from: from.clone(), term, stored_number, data, claim });
         let Some(membership) = membership else { return false };
         let is_new = !self.memberships.contains_key(&stored_number);
         if is_new {
@@ -66,6 +80,39 @@ impl Answers {
             }
         }
         located
+    }
+
+    /// Whether `base` or a newer membership has this server in its sync set. A newer one may have held by a vote that a disk has lost.
+    fn is_member_since(&self, base: &Membership, id: ReplId) -> bool {
+        self.memberships.range(base.number()..).any(|(_, membership)| membership.sync.contains(&id))
+    }
+
+    /// The logs of the other servers, for a candidate that stands with `base`.
+    pub(crate) fn logs(&self, base: &Membership) -> Vec<Log<'_>> {
+        let mut logs = Vec::new();
+        for (id, answer) in &self.by_voter {
+            if let Some(data) = answer.data.or(answer.claim) {
+                let is_of_member = self.is_member_since(base, *id);
+                logs.push(Log { at: &answer.from, data, stored_number: answer.stored_number, is_of_member });
+            }
+        }
+        logs
+    }
+
+    /// The voters of `base` and of newer memberships at whose addresses nobody has answered.
+    pub(crate) fn unheard_since(&self, base: &Membership) -> impl Iterator<Item = (&ReplId, &Addr)> {
+        let voters = self.memberships.range(base.number()..).flat_map(|(_, membership)| &membership.voters);
+        voters.filter(|(id, addr)| !self.by_voter.iter().any(|(by, answer)| by == *id || answer.from == **addr))
+    }
+
+    /// Whether another member has not shown its log. An answer without one, or without its provenance, may belong to an
+    /// earlier `Ask`.
+    pub(crate) fn lacks_log_of_member(&self, base: &Membership, own_id: ReplId) -> bool {
+        let is_vague = |data: Data| data.is_complete && data.provenance.is_none();
+        let without_log =
+            self.by_voter.iter().filter(|(_, answer)| answer.data.is_none_or(is_vague) && answer.claim.is_none());
+        let mut unknown = self.unheard_since(base).map(|(id, _)| id).chain(without_log.map(|(id, _)| id));
+        unknown.any(|id| *id != own_id && self.is_member_since(base, *id))
     }
 
     /// The highest term of all answers.

@@ -15,6 +15,7 @@
 //! it stands a second time. Answers with the second term were given after the promises had expired, and from then on,
 //! nothing can be committed.
 
+mod cross_check;
 mod fitness;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,7 @@ use crate::leader::Leader;
 use crate::planted::Planted;
 use crate::timers::{CANDIDATE_ROUND, DEPOSED_REST, ELECTION_TIMEOUT, FORCED_WAIT, HOPELESS_AFTER, OUTVOTED_REST};
 use crate::{Addr, BEAT, Closed, Event, Membership, Reply, Request, Timer, Verdict};
+use cross_check::{CrossCheck, Finding};
 
 /// Maximum number of possible voters that are asked in each round.
 const STRANGERS_MAX: usize = 8;
@@ -53,6 +55,7 @@ pub(crate) struct Candidate {
     /// It leads with the data that it has. If no majority elects it before this time, it founds a shard of its own.
     forced_deadline: Option<Mono>,
     answers: Answers,
+    cross_check: CrossCheck,
     election: Option<Election>,
     /// The highest term of all replies.
     heard_term: u64,
@@ -214,7 +217,7 @@ impl Candidate {
             Verdict::Known { membership, data } if reply.by == core.id() => {
                 // Only a leader with a lease calls its own data complete, and this server has none.
                 let names_us_as_leader = membership.as_ref().is_some_and(|membership| membership.leader == core.id());
-                let has_lease = data.is_some_and(|data| data.is_complete);
+                let has_lease = data.is_some_and(|data| data.is_complete && !data.is_claim());
                 if names_us_as_leader && has_lease && self.forced_deadline.is_none() {
                     core.close_rule(now, Closed::Deposed);
                     self.announce_once(core, Event::Duplicate { of: from.clone() });
@@ -301,9 +304,13 @@ impl Candidate {
             let lacks_majority = self.election.is_some() || self.answers.newest_standing_membership().is_none();
             if lacks_majority {
                 core.close_rule(now, Closed::NoMajority);
+                if self.election.is_none() {
+                    self.cross_check.on_majority_missed(now);
+                }
             }
             core.announce_wait();
             self.announce_awaited_voter(core);
+            self.call_successor(core, now);
         }
         let may_still_win =
             self.election.as_ref().is_some_and(|election| !election.is_refused && now < election.expires_at);
@@ -378,7 +385,16 @@ impl Candidate {
             core.close_rule(now, reason);
             return None;
         };
-        Some(self.answers.with_current_addresses(base))
+        let base = self.answers.with_current_addresses(base);
+        match self.cross_check(core, now, &base) {
+            Finding::Passed => Some(base),
+            Finding::Pending => None,
+            Finding::Outranked => {
+                self.incomplete_since.get_or_insert(now);
+                core.close_rule(now, Closed::Incomplete);
+                None
+            }
+        }
     }
 
     fn stand(&mut self, core: &mut Core, now: Mono, base: Membership, attempt: Attempt) {

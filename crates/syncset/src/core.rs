@@ -19,6 +19,8 @@ pub(crate) struct Core {
     /// The last report.
     pub(crate) report: Report,
     pub(crate) completeness_basis: Basis,
+    /// This process has led, or has heard from a leader how much is committed.
+    pub(crate) has_heard_leader: bool,
     /// Rule 11 is lifted.
     pub(crate) may_commit_alone: bool,
     rng: Rng,
@@ -49,9 +51,11 @@ struct PendingSave {
 pub(crate) enum Basis {
     /// None, because the dataset is still being loaded.
     Loading,
-    /// The record of an earlier process. An operator may have put older files in its place.
+    /// None, because no record holds for the files.
+    Nothing,
+    /// The record of an earlier process. The disk may have gone back in time since (rule 13).
     Files,
-    /// This process has led, or has heard from a leader how much is committed.
+    /// This process has led, or has had all that a leader had.
     Leader,
 }
 
@@ -66,6 +70,7 @@ impl Core {
             bugs,
             report: Report::default(),
             completeness_basis: Basis::Loading,
+            has_heard_leader: false,
             may_commit_alone: false,
             rng: Rng::new(seed),
             rule: None,
@@ -172,6 +177,11 @@ impl Core {
         self.completeness_basis != Basis::Loading && self.voter.saved().is_complete
     }
 
+    /// Whether more than our own disk says that our data are complete.
+    pub(crate) fn has_confirmed_data(&self) -> bool {
+        self.completeness_basis == Basis::Leader && self.has_complete_data()
+    }
+
     pub(crate) fn set_data_complete(&mut self, is_complete: bool) {
         if self.voter.saved().is_complete != is_complete {
             self.voter.saved_mut().is_complete = is_complete;
@@ -191,15 +201,38 @@ impl Core {
         Some(self.own_data())
     }
 
+    /// What a candidate learns if [`Core::data_for_others`] says nothing.
+    pub(crate) fn claim(&self) -> Option<Data> {
+        if self.completeness_basis == Basis::Loading {
+            return Some(Data::LOADING);
+        }
+        self.report.at?;
+        Some(self.own_data().into_claim())
+    }
+
     pub(crate) fn own_data(&self) -> Data {
         let at = self.report.at.unwrap_or(Position { history: ReplId::NONE, end: Offset(0) });
         let provenance = self.voter.saved().source.map(|Source { term, committed }| {
             let is_from_source = at.history == committed.history || self.report.previous == Some(committed.history);
-            let term = if is_from_source { term } else { 0 };
+            let term = if is_from_source {
+                term
+            } else if !self.has_complete_data() {
+                0
+            } else if self.report.lineage.contains(committed.history) {
+                // Each start as a primary renames the history, but only a leader has added writes.
+                term
+            } else {
+                // The log is older than the votes beside it.
+                term.saturating_sub(1)
+            };
             let committed_end_in_our_data = committed.end.min(at.end);
             Provenance { term, committed: committed_end_in_our_data }
         });
         Data { at, is_complete: self.has_complete_data(), provenance }
+    }
+
+    pub(crate) fn source_term(&self) -> Option<u64> {
+        self.voter.saved().source.map(|source| source.term)
     }
 
     /// Whether this server has less than it had of the committed data.
@@ -210,15 +243,18 @@ impl Core {
     /// The leader of this term says how much is committed. That concerns our data only if they are from its log.
     pub(crate) fn note_source(&mut self, term: u64, committed: Position) {
         let Some(at) = self.report.at else { return };
-        if self.completeness_basis == Basis::Files {
-            self.completeness_basis = Basis::Leader;
+        if !self.has_heard_leader && self.completeness_basis != Basis::Loading {
+            self.has_heard_leader = true;
             if at.end < committed.end {
                 self.set_data_complete(false);
             }
         }
-        if at.history != committed.history {
-            return;
-        }
+        self.set_source(term, committed);
+    }
+
+    /// Does nothing unless our data are from the log of this leader.
+    pub(crate) fn set_source(&mut self, term: u64, committed: Position) {
+        let Some(at) = self.report.at.filter(|at| at.history == committed.history) else { return };
         let source = &mut self.voter.saved_mut().source;
         // A new leader knows of nothing committed before its members have acknowledged.
         let known_committed = match source {
@@ -318,6 +354,7 @@ impl Core {
         saved.shard = Some(shard);
         saved.is_complete = true;
         self.completeness_basis = Basis::Leader;
+        self.has_heard_leader = true;
         self.named_leader = Some(self.id());
     }
 

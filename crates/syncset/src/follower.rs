@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_stdx::{Mono, Offset, ReplId};
 
-use crate::core::Core;
+use crate::core::{Basis, Core};
 use crate::leader::Leader;
 use crate::planted::Planted;
 use crate::survey::Survey;
@@ -49,7 +49,7 @@ impl Part {
     }
 }
 
-/// A replica. If it has lost data, it asks its leader for the end of the data.
+/// A replica. If it has lost data or has restarted, it asks its leader for the end of the data.
 ///
 /// The leader may have counted acknowledgements that the replica gave before the loss. They can't exceed the data that
 /// the leader has when it answers. So the replica is complete when it has all of these (rule 7). Only a leader that may
@@ -58,6 +58,7 @@ impl Part {
 pub(crate) struct Follower {
     /// The end of the leader's data.
     leader_position: Option<Position>,
+    leader_term: u64,
     /// Since when this server, the last leader, has followed its own replica.
     in_circle_since: Option<Mono>,
     pub(crate) survey: Survey,
@@ -81,8 +82,10 @@ impl Follower {
             && membership.leader == reply.by
             && Some(membership.shard) == core.shard()
             && data.is_complete
+            && !data.is_claim()
         {
             self.leader_position = Some(data.at);
+            self.leader_term = membership.term;
         }
     }
 
@@ -177,12 +180,17 @@ impl Follower {
         } else {
             self.survey.stop();
         }
-        if core.has_complete_data() {
+        if core.has_confirmed_data() {
             return;
         }
         match self.leader_position {
             Some(leader_position) if leader_position.history == at.history => {
                 if at.end >= leader_position.end {
+                    // A complete log must never be stored with the term of an earlier one.
+                    if !core.has_complete_data() {
+                        core.set_source(self.leader_term, Position { history: at.history, end: Offset(0) });
+                    }
+                    core.completeness_basis = Basis::Leader;
                     core.set_data_complete(true);
                 }
             }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_stdx::{Mono, Offset, ReplId};
+use quorate_stdx::{Lineage, Mono, Offset, ReplId};
 
 use crate::{Addr, Membership, Position, Reply, Request};
 
@@ -46,7 +46,7 @@ pub struct Saved {
     /// Whether this server has lost nothing that it acknowledged, or has it again (rule 7). A clean restart doesn't
     /// repair an earlier loss.
     pub is_complete: bool,
-    /// The last leader whose data this server had. It is stored with the next change of the other fields.
+    /// The last leader whose data this server had. Its offset is stored only with other changes.
     pub source: Option<Source>,
     /// The last shard that this server has left (rule 10).
     pub left: Option<ReplId>,
@@ -143,6 +143,8 @@ pub struct Report {
     pub at: Option<Position>,
     /// The history that ours continues.
     pub previous: Option<ReplId>,
+    /// All histories that our data have passed.
+    pub lineage: Lineage,
     /// Everything up to here is committed, by the current rule.
     pub committed: Offset,
     pub replicas: Vec<Replica>,
@@ -207,6 +209,8 @@ pub enum Output {
     },
     /// This server has led last, and now follows its own replica. Outside of a cluster, it becomes a primary again.
     Resume,
+    /// A primary has yielded to our longer log. A server that no Sentinel and no cluster directs becomes the primary.
+    TakeOver,
     Announce(Event),
 }
 
@@ -236,7 +240,7 @@ pub enum Closed {
     NoMajority,
     /// It may lack acknowledged writes, and other members have more.
     Incomplete,
-    /// It may lack acknowledged writes, and leads soon unless a silent member answers (rule 12).
+    /// It may lack acknowledged writes, and leads soon unless a silent member answers (rules 12 and 13).
     AwaitsMembers,
     /// It waits until the promises to the previous leader have expired.
     AwaitsPromises,

@@ -55,6 +55,9 @@
 //!     sync set. Rule 7 covers its data meanwhile. An operator can lift this rule until a replica is a member again.
 //! 12. *With [`Policy::accepts_loss`], waits for missing members end.* The leader lifts rule 11 itself. A candidate counts
 //!     silent members as empty in rule 9. It still needs a majority, so there are never two leaders.
+//! 13. *No single disk is believed.* A record may be as old as the files beside it. So until a leader has confirmed its data, a
+//!     candidate hears the other servers first, and yields to a member with a longer or later log. So does one that rests on
+//!     another member's prefix. The wait for silent servers ends, because one of them may have failed for good.
 //!
 //! Only replicas of the leader can be members. So a replica passes the leader's proposals on to its own replicas, and these
 //! follow the leader from then on.

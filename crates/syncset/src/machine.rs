@@ -16,7 +16,7 @@ use crate::{
 /// Later questions are answered without the state of our data.
 const QUESTIONS_MAX: usize = 1024;
 /// Terms begin at 1.
-const NO_TERM: u64 = 0;
+pub(crate) const NO_TERM: u64 = 0;
 
 /// A server's part in the sync set.
 ///
@@ -77,7 +77,7 @@ impl SyncSet {
             closed: self.core.closed_reason(),
             has_second_copy: leader.is_some_and(|leader| leader.has_copy_with_room(&self.core)),
             is_complete: self.core.has_complete_data(),
-            has_heard_leader: self.core.completeness_basis == Basis::Leader,
+            has_heard_leader: self.core.has_heard_leader,
             has_more_than_primary,
         };
         let Some(membership) = membership else { return view };
@@ -98,7 +98,7 @@ impl SyncSet {
     pub fn is_idle(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => leader.is_idle,
-            Role::Follower(_) => self.core.has_complete_data() && self.core.report.is_linked,
+            Role::Follower(_) => self.core.has_confirmed_data() && self.core.report.is_linked,
             Role::Founder(_) | Role::Candidate(_) => false,
         }
     }
@@ -106,7 +106,7 @@ impl SyncSet {
     // ---- orders -----------------------------------------------------------------------------------------
 
     fn on_loaded(&mut self, is_intact: bool) {
-        self.core.completeness_basis = Basis::Files;
+        self.core.completeness_basis = if is_intact { Basis::Files } else { Basis::Nothing };
         if !is_intact {
             self.core.voter.saved_mut().is_complete = false;
         }
@@ -211,6 +211,11 @@ impl SyncSet {
             self.on_proposed(now, by, &request);
             return;
         }
+        let is_asked_to_lead = is_about_our_shard && matches!(request, Request::Resign { term: NO_TERM, .. });
+        let lacks_primary = matches!(self.role, Role::Follower(_)) && !self.core.report.is_linked;
+        if is_asked_to_lead && lacks_primary && self.core.has_complete_data() {
+            self.core.push_output(Output::TakeOver);
+        }
         let reply = if request.is_question() && self.core.has_left(request.shard()) {
             // Without this answer, the others would wait for data that this server has given up.
             let at = Position { history: ReplId::NONE, end: Offset(0) };
@@ -239,13 +244,19 @@ impl SyncSet {
         if joins {
             self.core.join_shard(membership.shard);
         }
+        let earlier_source = self.core.source_term();
         if is_accepted && part != Part::Witness {
             self.core.note_source(membership.term, *committed);
         }
-        if must_store || joins {
+        let is_stored = must_store || joins;
+        if is_stored {
             self.core.store_state();
         }
         self.core.push_output(Output::Answer { by, reply });
+        // Rule 13 orders logs by this term. The promise need not wait for it.
+        if !is_stored && self.core.source_term() != earlier_source {
+            self.core.store_state();
+        }
         self.step_down_if_outvoted(now);
         if !is_accepted || part == Part::Witness {
             return;
@@ -327,7 +338,11 @@ impl SyncSet {
         let own_data = self.core.data_for_others(self.leads_with_lease(now));
         for Question { by, request } in std::mem::take(&mut self.questions) {
             // This server may have changed its shard since the question came.
-            let data = if request.shard() == shard { own_data } else { None };
+            let data = match request {
+                _ if request.shard() != shard => None,
+                Request::Compare { .. } => own_data.or_else(|| self.core.claim()),
+                _ => own_data,
+            };
             let (mut reply, _) = self.core.voter.handle(now, &request, data);
             if matches!(request, Request::Compare { .. })
                 && let Verdict::Known { membership: Some(known), .. } = &mut reply.verdict

@@ -24,11 +24,30 @@ pub struct Data {
     pub provenance: Option<Provenance>,
 }
 
+impl Data {
+    /// The claim of a server that still loads its files, and so may have any length.
+    pub(crate) const LOADING: Data = Data {
+        at: Position { history: ReplId::NONE, end: Offset(i64::MAX as u64) },
+        is_complete: true,
+        provenance: None,
+    };
+
+    /// A claim has a length, but no history. So it can stop a candidate (rule 13), and no release takes it for a proof.
+    pub(crate) fn into_claim(self) -> Data {
+        Data { at: Position { history: ReplId::NONE, end: self.at.end }, ..self }
+    }
+
+    pub(crate) fn is_claim(&self) -> bool {
+        self.is_complete && self.at.history == ReplId::NONE
+    }
+}
+
 /// How much of a server's data is known to be the shard's. A deposed leader may have more data than any member, but the
 /// end of them was never committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Provenance {
-    /// All data are from the log of this term's leader; 0 if that is unknown.
+    /// All data are from the log of this term's leader; 0 if that is unknown. For a log that is older than its server's
+    /// votes, it is the last term that may be so.
     pub term: u64,
     /// The data up to here are committed.
     pub committed: Offset,
@@ -58,7 +77,8 @@ pub enum Request {
         /// The length of the promise, from [`PROMISE`] to [`PROMISE_MAX`](crate::PROMISE_MAX).
         promise: Duration,
     },
-    /// The leader gives up its leadership, and with it all promises.
+    /// The leader gives up its leadership, and with it all promises. With the term 0, a candidate asks the receiver to lead in its
+    /// place (rule 13). Earlier releases ignore that.
     Resign { shard: ReplId, term: u64 },
 }
 
@@ -105,7 +125,8 @@ pub enum Verdict {
     Known {
         /// The newest membership that the voter has stored.
         membership: Option<Membership>,
-        /// The voter's data. `None` for a witness, and for a server that no longer leads under this membership.
+        /// The voter's data. `None` for a witness, and for a server that no longer leads under this membership. To `Compare`, the
+        /// latter answers with data that name no history.
         data: Option<Data>,
     },
     /// The voter votes for the candidate.

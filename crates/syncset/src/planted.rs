@@ -38,7 +38,8 @@ pub enum Planted {
     CountsUnsaved,
     /// A candidate raises its term in each round. With slow disks, no vote is stored in time.
     HurriesElections,
-    /// After a restart, a voter assumes that its last promise was a short one, although its leader is distant.
+    /// After a restart, a voter assumes that its last promise was a short one, although its leader is distant. It also skips the wait
+    /// of rule 13, which outlasts the promises of the simulated distances.
     ForgetsLongPromises,
     /// Rule 9: only members are compared. A leader that was alone returns with less than the removed member has.
     IgnoresOutsiders,
@@ -60,6 +61,12 @@ pub enum Planted {
     CommitsAlone,
     /// A delay of all members counts against each of them, so the slower of two equal replicas is removed.
     BlamesSharedDelay,
+    /// Rule 13: a restarted member leads by its own record. Its log was cut while all servers were down.
+    BelievesOwnDisk,
+    /// Rule 13: a candidate compares only with the first majority. The member with the longer log answers a moment later.
+    SkipsHearing,
+    /// Rule 13: the prefix of a member with an old disk lets a server lead that has missed writes.
+    BelievesOtherDisk,
 }
 
 /// The planted bug of this run, if there is one.

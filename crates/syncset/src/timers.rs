@@ -68,6 +68,12 @@ pub(crate) const FORCED_WAIT: Duration = Duration::from_secs(1);
 pub(crate) const HEARING: Duration = CANDIDATE_ROUND.saturating_mul(2);
 /// The same if the candidate knows that it has lost committed writes. A refused replica asks again within a second.
 pub(crate) const LONG_HEARING: Duration = Duration::from_millis(1500);
+/// A candidate with unconfirmed data waits this long for silent servers, from the moment when a majority answers.
+pub(crate) const CROSS_CHECK: Duration = Duration::from_secs(1);
+/// The same for a silent member, if no other member's disk agrees with its own.
+pub(crate) const LONE_CROSS_CHECK: Duration = Duration::from_secs(5);
+/// A candidate that has yielded for this time asks the better member to lead. Sentinels have greeted that one by then.
+pub(crate) const SUCCESSOR_CALLED_AFTER: Duration = Duration::from_secs(3);
 /// An answer with more data counts for this time, which is longer than a round.
 pub(crate) const OUTDONE_FOR: Duration = Duration::from_millis(250);
 

@@ -27,6 +27,7 @@ mod env;
 mod folder;
 mod history;
 mod keys;
+mod old_disk;
 mod sentinel;
 mod server;
 mod swarm;

@@ -63,6 +63,11 @@ mod passing {
     }
 
     #[test]
+    fn a_store_with_one_old_disk_loses_nothing_and_needs_no_operator() {
+        assert_all_pass(seeds(6), |seed, is_traced| year::play(seed, &Plan::old_disks(seed), None, is_traced));
+    }
+
+    #[test]
     fn a_drained_primary_follows_the_node_that_has_once_replaced_it() {
         assert_eq!(year::play(293, &Plan::year(293), None, false).0, Ok(()));
     }
@@ -87,8 +92,8 @@ fn the_same_seed_gives_the_same_trace() {
 #[test]
 fn each_planted_bug_is_caught_in_a_day() {
     for (bug, first, property) in [
-        (Bug::Node(InNode::StartsWithoutShard), 113, "no server leads"),
-        (Bug::Node(InNode::TrustsSettings), 0, "key"),
+        (Bug::Node(InNode::StartsWithoutShard), 113, "all start with old roles"),
+        (Bug::Node(InNode::TrustsSettings), 51, "no server leads"),
         (Bug::Link(InNode::OverwritesMembers, InReplication::TrustsPlainPrimary), 8, "without the directive"),
         (Bug::SyncSet(InSyncSet::IgnoresOutsiders), 8, "returns with less"),
         (Bug::Node(InNode::AdmitsDuplicates), 21, "one identity"),

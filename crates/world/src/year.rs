@@ -5,6 +5,7 @@
 //! table. With durable writes, each acknowledged key is promised. Otherwise all are but those that were written around an accident.
 
 mod hosts;
+mod old_disks;
 mod outage;
 mod quick;
 
@@ -65,6 +66,8 @@ pub(crate) enum Incident {
     BlockPort,
     /// All hosts lose power, and one stays away.
     ReturnWithoutOne,
+    /// See `old_disks.rs`.
+    OldDisk,
 }
 
 use Incident::*;
@@ -132,6 +135,16 @@ impl Plan {
         Plan { nodes, is_durable, profile: has_profile.then_some(Profile::Store), incidents: vec![Outage] }
     }
 
+    /// A store in which one host after the other gets an old disk.
+    pub(crate) fn old_disks(seed: u64) -> Plan {
+        Plan {
+            nodes: if seed % 8 == 7 { 6 } else { 3 },
+            is_durable: true,
+            profile: Some(Profile::Store),
+            incidents: vec![OldDisk; 2],
+        }
+    }
+
     fn copies(&self) -> usize {
         if self.profile.is_some() { 3 } else { 2 }
     }
@@ -155,6 +168,7 @@ pub(crate) fn play(seed: u64, plan: &Plan, bug: Option<Bug>, is_traced: bool) ->
     let cluster = Config {
         node_timeout: Duration::from_secs(world.pick(&[2, 3, 5])),
         seeds: SEEDS,
+        founds_with_all: plan.profile.is_some(),
         shards: 1,
         replicas: plan.copies() - 1,
         quick_failover: plan.profile.is_some(),
@@ -288,6 +302,7 @@ impl Year {
             ReturnWithoutOne => return self.return_without(any),
             Copies => return crate::copies::suffer(&mut self.world, &members),
             Outage => return self.suffer_outage(),
+            OldDisk => return self.return_with_old_disk(any),
             HandOver | DeleteReplica => return self.maintain(incident, free),
             Silence | Stutter | FreezeAll | FlapReplicas | FlapAll => return self.suffer_quickly(incident),
             Grow | Shrink | LoseSeeds => {}
@@ -320,9 +335,7 @@ impl Year {
         let damage = self.world.draw(3);
         let backup = self.backups[members.partition_point(|host| *host < victim)].take();
         match damage {
-            // The manual forbids old files beside sync-set.proof.
-            0 if !self.settings.is_durable => self.world.folder(victim).save(backup),
-            0 => {}
+            0 => self.world.folder(victim).save(backup),
             1 => self.world.folder(victim).save(None),
             _ => self.world.wipe(victim),
         }

@@ -4,6 +4,7 @@
 mod exits;
 mod force;
 mod membership;
+mod old_disks;
 mod restarts;
 mod timing;
 

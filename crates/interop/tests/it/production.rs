@@ -8,6 +8,7 @@ mod copies;
 mod full_disks;
 mod health;
 mod limits;
+mod old_disks;
 mod page;
 mod restarts;
 mod standby;

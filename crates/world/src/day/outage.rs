@@ -106,7 +106,7 @@ impl Day {
         let is_watched = self.sentinels.iter().all(|host| self.named_in_file(*host) == Some(self.primary));
         let primary = self.world.folder(self.primary);
         let waits = primary.was_confirmed && primary.votes.is_some() == self.settings.is_durable;
-        // A sync set trusts a member that has the proof of its files, and compares no further.
+        // A member with the proof of its files waits only briefly for the others. `swarm/sync_set/old_disks.rs` checks that.
         let has_proof = self.servers.clone().into_iter().any(|host| self.world.folder(host).is_intact());
         if has_proof || !self.has_sentinels() || !are_intact || !is_watched || !waits {
             return Vec::new();

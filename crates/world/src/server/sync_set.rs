@@ -241,7 +241,7 @@ impl Turn<'_> {
             Action::Committed(upto) => server.data.commit_point.advance(upto),
             Action::Follow(_) if server.data.folder.settings.is_directed => {}
             Action::Follow(order) => drop(server.order(env, order)),
-            Action::Resume => drop(server.order(env, Order::Lead)),
+            Action::Resume | Action::TakeOver => drop(server.order(env, Order::Lead)),
             Action::Reconfigure => {
                 server.reconfigure(env);
                 server.run_replication(env);

@@ -4,17 +4,19 @@
 //! fault takes the data of the last member that has everything: such a loss is outside of the promise.
 
 mod cases;
+mod old_disks;
 mod scenarios;
 mod second_copy;
 mod shard;
 
 use quorate_sim::{Delay, Drift, MS, Outcome, assert_all_pass, assert_caught, assert_reached, assert_replays};
 use quorate_stdx::{Rng, seeds};
-use quorate_syncset::{Planted, Policy};
+use quorate_syncset::{Closed, Planted, Policy};
 
 use crate::Bug;
 use crate::env::Odds;
 use crate::folder::Settings;
+use crate::server::Server;
 use crate::world::World;
 use scenarios::{MAINTENANCE, SCENARIOS};
 use shard::{Loss, Shard};
@@ -23,6 +25,8 @@ use shard::{Loss, Shard};
 const RECOVERY: (u64, u64) = (5000 * MS, 600 * MS);
 /// The same if disks stay slow. An election takes three writes, one after the other.
 const SLOW_RECOVERY: (u64, u64) = (20_000 * MS, 4000 * MS);
+/// The waits of two candidates for a member that is gone come on top.
+const LONGEST_HEARING: u64 = 10_000 * MS;
 
 fn play(seed: u64, bug: Option<Bug>, is_traced: bool) -> Outcome {
     let scenario = seed as usize % (SCENARIOS.len() + 2);
@@ -167,8 +171,15 @@ fn heal(shard: &mut Shard) -> Result<(), String> {
     let end = shard.env.now + bound;
     let mut next_order = shard.env.now + 400 * MS;
     let mut orders = 0;
+    let mut hearing = 0;
     while !shard.history().is_served() {
         shard.pass(20 * MS)?;
+        // The operator doesn't interrupt a candidate which says that it waits for silent members.
+        let is_hearing = |host: &usize| shard.server(*host).and_then(Server::closed) == Some(Closed::AwaitsMembers);
+        if hearing < LONGEST_HEARING && shard.servers.iter().any(is_hearing) {
+            hearing += 20 * MS;
+            next_order += 20 * MS;
+        }
         let mut leader = shard.leader();
         if leader.is_none() && shard.env.now >= next_order {
             let heir = shard.heirs()[orders % shard.servers.len()];
@@ -182,7 +193,7 @@ fn heal(shard: &mut Shard) -> Result<(), String> {
                 shard.follow(host, leader);
             }
         }
-        if shard.env.now > end {
+        if shard.env.now > end + hearing {
             return Err("the shard never serves its clients again".to_owned());
         }
     }

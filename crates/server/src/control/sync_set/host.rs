@@ -148,6 +148,10 @@ impl Host for ServerHost<'_> {
                 log::warning("This server and its primary follow each other. It has led last, so it leads again");
                 self.order(Order::Lead);
             }
+            Action::TakeOver => {
+                log::warning("The primary has returned with less data than this server, so this server takes over");
+                self.order(Order::Lead);
+            }
             Action::Reconfigure => {
                 let settings = settings::of(&server.config.load(), server.commit_point.identity());
                 replication::submit(server, Input::Configure(Box::new(settings)));

@@ -9,7 +9,8 @@
 //! | `stopped` | at a clean end, with the last offset | the first acknowledgement of the next process |
 //!
 //! A record names its member and its folders, and the loaded dataset must reach its offset. So it says nothing about a copy,
-//! about files that were moved away, or about a snapshot that was never saved.
+//! about files that were moved away, or about a snapshot that was never saved. A log that was cut behind that offset, or a volume
+//! that was rolled back, still has its record. So the sync set also compares the data with those of the other members.
 //!
 //! The first release wrote no records. So the first start after it still infers `synced` from its settings, if there is an
 //! append-only file.

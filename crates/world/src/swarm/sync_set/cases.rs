@@ -175,6 +175,8 @@ fn a_new_leader_is_not_deposed_by_a_predecessor_that_has_stood_in_vain() -> Chec
         shard.pass(moment * MS)?;
         // Only the predecessor's own voter learns its term.
         shard.block(1, 0);
+        // Like a server of 0.2.0, it stands without a wait for the silent member.
+        shard.env.bug = Some(crate::Bug::SyncSet(quorate_syncset::Planted::SkipsHearing));
         shard.boot(0)?;
         shard.pass(500 + moment % 4 * 100)?;
         shard.isolate(&[0]);

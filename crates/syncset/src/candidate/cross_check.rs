@@ -1,0 +1,154 @@
+//! Compares a candidate's log with those of the other servers, if only a disk says that it may lead (rule 13).
+//!
+//! Each complete member has all committed writes, unless its disk was cut or has gone back in time. So the best log of two such
+//! members has them in any case. Its further writes may never have been acknowledged, but no server can know that.
+
+use quorate_stdx::Mono;
+
+use super::{ANY_TERM, Candidate, fitness};
+use crate::answers::Log;
+use crate::core::{Basis, Core};
+use crate::machine::NO_TERM;
+use crate::planted::Planted;
+use crate::timers::{ANSWER_VALIDITY, CROSS_CHECK, HEARING, LONE_CROSS_CHECK, SUCCESSOR_CALLED_AFTER};
+use crate::{Addr, Closed, Data, Event, Membership, Request};
+
+/// The state that outlasts a round.
+#[derive(Debug, Default)]
+pub(super) struct CrossCheck {
+    /// The start of the wait for silent servers.
+    waits_since: Option<Mono>,
+    /// When a majority has last answered.
+    checked_at: Mono,
+    /// When a server with a better log has last answered.
+    outranked_at: Option<Mono>,
+}
+
+pub(super) enum Finding {
+    Passed,
+    /// A server may still show a better log.
+    Pending,
+    Outranked,
+}
+
+impl CrossCheck {
+    /// A candidate that was cut off has given nobody the time to answer.
+    pub(super) fn on_majority_missed(&mut self, now: Mono) {
+        if now.since(self.checked_at) >= LONE_CROSS_CHECK {
+            self.waits_since = None;
+        }
+    }
+}
+
+/// The term of the leader from whose log the data are; `None` if that is unknown.
+fn source_term(data: &Data) -> Option<u64> {
+    data.provenance.map(|provenance| provenance.term).filter(|term| *term != NO_TERM)
+}
+
+impl Log<'_> {
+    fn is_loading(&self) -> bool {
+        self.data == Data::LOADING
+    }
+
+    fn may_lead(&self) -> bool {
+        self.is_of_member && self.data.is_complete && !self.is_loading()
+    }
+
+    /// Whether it may have committed writes that ours lacks. The tail of a deposed leader has none, however long it is.
+    fn outranks(&self, core: &Core, base: &Membership) -> bool {
+        let own = core.own_data();
+        let is_longer = self.data.at.end > own.at.end;
+        let history = self.data.at.history;
+        let has_same_history = core.report.lineage.contains(history);
+        if core.voter.saved().source.is_some_and(|source| source.committed.history == history) {
+            return is_longer || (self.may_lead() && source_term(&own) < core.source_term() && !has_same_history);
+        }
+        match (source_term(&self.data), source_term(&own)) {
+            (theirs, _) if !self.may_lead() => is_longer && theirs >= Some(base.term),
+            (Some(theirs), Some(ours)) => (theirs > ours && !has_same_history) || (theirs >= ours && is_longer),
+            (None, Some(ours)) => is_longer && self.stored_number.term >= ours,
+            (_, None) => is_longer,
+        }
+    }
+}
+
+impl Candidate {
+    /// Decides whether this server may stand with `base`, which the other rules allow.
+    pub(super) fn cross_check(&mut self, core: &mut Core, now: Mono, base: &Membership) -> Finding {
+        if !self.rests_on_one_disk(core, base) {
+            return Finding::Passed;
+        }
+        self.cross_check.checked_at = now;
+        if let Some(member) = self.better_member(core, base) {
+            return self.yield_to(core, now, member);
+        }
+        let logs = self.answers.logs(base);
+        let is_seconded = logs.iter().any(Log::may_lead);
+        let may_know_more = |log: &Log<'_>| (log.is_of_member && !is_seconded) || log.stored_number > base.number();
+        let awaits_load = logs.iter().any(|log| log.is_loading() && may_know_more(log));
+        let outsider = logs.iter().find(|log| log.outranks(core, base)).map(|log| log.at.clone());
+        let misses_member = self.answers.lacks_log_of_member(base, core.id());
+        let misses_server = self.answers.unheard_since(base).any(|(_, addr)| !core.report.witnesses.contains(addr));
+        let misses_log = misses_member || misses_server || logs.iter().any(Log::is_loading);
+
+        if awaits_load {
+            self.cross_check.waits_since = Some(now);
+        }
+        let waited = now.since(*self.cross_check.waits_since.get_or_insert(now));
+        let limit = if misses_member && !is_seconded { LONE_CROSS_CHECK } else { CROSS_CHECK };
+        let skips_wait = core.bugs.has(Planted::SkipsHearing) || core.bugs.has(Planted::ForgetsLongPromises);
+        if misses_log && waited < limit && !skips_wait {
+            // The better server may not have answered in this round yet.
+            if self.cross_check.outranked_at.is_some_and(|at| now.since(at) < ANSWER_VALIDITY) {
+                return Finding::Outranked;
+            }
+            if awaits_load || waited >= HEARING {
+                core.close_rule(now, Closed::AwaitsMembers);
+            }
+            return Finding::Pending;
+        }
+        match outsider {
+            // Rule 9 decides from here on.
+            Some(server) if !is_seconded => self.yield_to(core, now, server),
+            _ => Finding::Passed,
+        }
+    }
+
+    fn rests_on_one_disk(&self, core: &Core, base: &Membership) -> bool {
+        if fitness::is_complete_member(core, base) {
+            return core.completeness_basis == Basis::Files && !core.bugs.has(Planted::BelievesOwnDisk);
+        }
+        self.answers.has_member_with_prefix(base, &core.own_data(), ANY_TERM)
+            && !core.bugs.has(Planted::BelievesOtherDisk)
+    }
+
+    /// The complete member with the longest of the logs that outrank ours.
+    fn better_member(&self, core: &Core, base: &Membership) -> Option<Addr> {
+        let better = self.answers.logs(base).into_iter().filter(|log| log.may_lead() && log.outranks(core, base));
+        better.max_by_key(|log| log.data.at.end).map(|log| log.at.clone())
+    }
+
+    fn yield_to(&mut self, core: &mut Core, now: Mono, server: Addr) -> Finding {
+        core.set_data_complete(false);
+        self.cross_check.waits_since = Some(now);
+        if self.cross_check.outranked_at.is_none() {
+            self.announce_once(core, Event::Outdone { by: server });
+        }
+        self.cross_check.outranked_at = Some(now);
+        Finding::Outranked
+    }
+
+    /// Asks the better member to lead. Without Sentinels or a cluster, a mere restart would otherwise need an operator.
+    pub(super) fn call_successor(&self, core: &mut Core, now: Mono) {
+        let has_yielded = core.completeness_basis == Basis::Files || self.cross_check.outranked_at.is_some();
+        let is_due = self.incomplete_since.is_some_and(|since| now.since(since) >= SUCCESSOR_CALLED_AFTER);
+        if has_yielded
+            && is_due
+            && let Some(base) = self.answers.newest_standing_membership()
+            && !self.answers.has_leader_with_lease(base)
+            && let Some(member) = self.better_member(core, base)
+        {
+            core.send(member, Request::Resign { shard: base.shard, term: NO_TERM });
+        }
+    }
+}

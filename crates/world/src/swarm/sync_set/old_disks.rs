@@ -1,0 +1,82 @@
+//! One server returns with an old disk, alone or after a power failure, and any server may be promoted then. `history.rs` checks
+//! that no reply lacks an acknowledged key, and that no two leaders answer.
+
+use quorate_sim::{MS, Outcome, SECOND, assert_all_pass, assert_caught};
+use quorate_stdx::seeds;
+use quorate_syncset::Planted;
+
+use super::shard::{Loss, Shard};
+use super::{deploy, found, heal};
+use crate::Bug;
+
+fn play(seed: u64, bug: Option<Bug>, is_traced: bool) -> Outcome {
+    let is_split = false;
+    let mut shard = deploy(seed, bug, is_traced, is_split);
+    for host in shard.servers.clone() {
+        // A write that only the old disk has had is outside of the promise.
+        shard.folder(host).settings.policy.requires_second_copy = true;
+    }
+    let result = found(&mut shard, is_split).and_then(|()| suffer(&mut shard)).and_then(|()| heal(&mut shard));
+    shard.world.end(result)
+}
+
+fn suffer(shard: &mut Shard) -> Result<(), String> {
+    let victim = shard.any_server();
+    let mut copies = vec![shard.copy_folder(victim)];
+    for _ in 0..shard.draw(3) {
+        if let Some((old, new)) = shard.pair() {
+            // The old leader gets a tail that nobody acknowledges.
+            shard.isolate(&[old]);
+            shard.pass_some(100 * MS)?;
+            shard.replace(old, new);
+        }
+        shard.pass_some(300 * MS)?;
+        shard.at_server(victim, |server, _| server.rewrite_config());
+        copies.push(shard.copy_folder(victim));
+        heal(shard)?;
+        // A replica that is still syncing would be a second failure.
+        shard.watch(SECOND, |shard| shard.servers.iter().all(|host| shard.is_whole(*host)))?;
+    }
+    let early = shard.any_server();
+    if shard.one_in(2) {
+        shard.crash(early, Loss::Nothing);
+    }
+    shard.pass_some(500 * MS)?;
+    let stopped = if shard.one_in(3) { vec![victim] } else { shard.hosts() };
+    for host in stopped {
+        shard.crash(host, Loss::Nothing);
+    }
+    let earlier = copies.swap_remove(shard.draw(copies.len()));
+    shard.age_disk(victim, earlier);
+    if shard.one_in(2) {
+        // The worst two return first.
+        shard.boot(early)?;
+        shard.boot(victim)?;
+        shard.promote(early);
+        shard.follow(victim, early);
+        shard.pass_some(200 * MS)?;
+    }
+    let hosts = shard.hosts();
+    for host in shard.shuffled(hosts) {
+        shard.boot(host)?;
+        shard.pass_some(100 * MS)?;
+    }
+    if shard.one_in(2) {
+        let any = shard.any_server();
+        shard.promote(any);
+        shard.follow(victim, any);
+    }
+    shard.pass_some(SECOND / 2)
+}
+
+#[test]
+fn a_shard_with_one_old_disk_loses_nothing() {
+    assert_all_pass(seeds(200), |seed, is_traced| play(seed, None, is_traced));
+}
+
+#[test]
+fn each_belief_in_one_disk_is_caught() {
+    for bug in [Planted::BelievesOwnDisk, Planted::SkipsHearing, Planted::BelievesOtherDisk] {
+        assert_caught(Bug::SyncSet(bug), 1000, "", |seed, bug| play(seed, bug, false).0);
+    }
+}
