@@ -40,7 +40,7 @@ pub(crate) struct Membership {
     pub(crate) refused: BTreeMap<NodeId, Refused>,
     /// The links of other processes with the ID of a node that still answers.
     pub(crate) rivals: BTreeMap<LinkId, NodeId>,
-    pub(crate) foreigners: BTreeMap<NodeId, super::second_founding::Foreigner>,
+    pub(crate) foreigners: BTreeMap<NodeId, Foreigner>,
 }
 
 /// A node whose packets this one refuses.
@@ -52,6 +52,18 @@ pub(crate) struct Refused {
     pub(crate) heard: Mono,
     /// When the log mentioned it.
     mentioned: Mono,
+}
+
+/// A node of another cluster that is our seed, or whose seed we are.
+#[derive(Debug, Clone)]
+pub(crate) struct Foreigner {
+    pub(super) id: NodeId,
+    pub(super) cluster: ClusterId,
+    pub(super) address: Address,
+    /// Its shard has slots.
+    pub(super) serves: bool,
+    pub(super) is_primary: bool,
+    pub(super) counts_until: Mono,
 }
 
 impl Membership {

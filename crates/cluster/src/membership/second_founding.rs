@@ -3,29 +3,16 @@
 //! An address proves nothing, so the nodes only report each other. An operator moves those of one cluster to the other, where they
 //! set their data aside like any replica with another dataset.
 
-use quorate_stdx::Mono;
-
 use crate::bus::packet::{Header, Heartbeat};
 use crate::cluster::Cluster;
 use crate::id::LinkId;
 use crate::membership::bootstrap::AcceptorState;
+use crate::membership::identity::Foreigner;
 use crate::membership::joining::Joining;
 use crate::node::{Contact, Node, Role};
-use crate::{Address, ClusterId, Consent, NodeId};
+use crate::{ClusterId, Consent};
 
 const FOREIGNERS_MAX: usize = 100;
-
-/// A node of another cluster that is our seed, or whose seed we are.
-#[derive(Debug, Clone)]
-pub(crate) struct Foreigner {
-    id: NodeId,
-    cluster: ClusterId,
-    address: Address,
-    /// Its shard has slots.
-    serves: bool,
-    is_primary: bool,
-    counts_until: Mono,
-}
 
 impl Cluster {
     /// A heartbeat of another cluster was refused.
