@@ -92,6 +92,8 @@ impl Cluster {
             gives_up_at: self.now.mono + MANUAL_FAILOVER_TIME,
         });
         self.announce(Event::ManualAccepted("Manual failover user request accepted."));
+        // A primary ignores the request unless it knows that this node follows it, which may be news right after a failover.
+        self.send_heartbeat(primary, Heartbeat::Pong);
         self.send(primary, Body::ManualStart);
     }
 
@@ -231,5 +233,45 @@ impl Cluster {
             );
         }
         Ok(primary)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::Machine as _;
+
+    use crate::fixture::{LINK, NOW, id, primary, replica, started};
+    use crate::{Cluster, Config, Input, NodeFlags, Output, Slots};
+
+    fn outputs(machine: &mut Cluster) -> Vec<Output> {
+        std::iter::from_fn(|| machine.poll_output()).collect()
+    }
+
+    #[test]
+    fn a_new_primary_pauses_for_a_replica_that_it_still_counts_to_its_predecessor() {
+        let nodes = |followed| vec![primary(1, 2, Slots::all()), replica(2, followed), primary(3, 1, Slots::none())];
+        let mut leader = started(Config::default(), nodes(3));
+        let mut seen_by_replica = nodes(1);
+        seen_by_replica[0].flags = NodeFlags::PRIMARY;
+        seen_by_replica[0].address.ip = Some("10.0.0.1".into());
+        seen_by_replica[1].flags = NodeFlags::REPLICA.and(NodeFlags::MYSELF);
+        let mut follower = started(Config::default(), seen_by_replica);
+        let (mono, _) = follower.poll_timeout().unwrap();
+        let now = quorate_stdx::Now { mono, ..NOW };
+        follower.handle(now, Input::Timeout);
+        for output in outputs(&mut follower) {
+            if let Output::Connect { link, .. } = output {
+                follower.handle(now, Input::Connected { link, local: "10.0.0.2".into() });
+            }
+        }
+        outputs(&mut follower);
+
+        follower.begin_manual(id(1));
+        for output in outputs(&mut follower) {
+            if let Output::Send { packet, .. } = output {
+                leader.handle(now, Input::Received { link: LINK, packet: (*packet).clone() });
+            }
+        }
+        assert!(leader.hands_over_to(id(2)));
     }
 }
