@@ -4,6 +4,8 @@ mod member;
 
 use std::time::Duration;
 
+use quorate_advice::Advice;
+
 use crate::{Epoch, NodeId, Slots, TransferId};
 
 pub(crate) use member::NO_MEMBER;
@@ -109,10 +111,10 @@ pub enum Event {
     WritesGoOn,
     #[error(
         "This node has keys of slots that belong to other nodes: {}. It keeps the keys, and marks the slots as \
-         importing. Run redis-cli --cluster fix to move the keys to the owners of the slots.",
-        .0.to_words(" ")
+         importing. {advice}",
+        .slots.to_words(" ")
     )]
-    StraysKept(Slots),
+    StraysKept { slots: Slots, advice: Advice },
     #[error(
         "This node takes slots that it imports, because their owner no longer claims them: {}",
         .0.to_words(" ")

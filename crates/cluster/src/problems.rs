@@ -1,6 +1,8 @@
 //! What this node waits for or fails at, in words for operators. Each text is a sentence without its subject, which is this node.
 //! It names the reason and the remedy. INFO shows the texts, and `quorate status` collects them from all nodes.
 
+use quorate_advice::{Advice, BusAddress};
+
 use crate::NodeId;
 use crate::cluster::Cluster;
 use crate::event::NO_MEMBER;
@@ -22,7 +24,7 @@ impl Cluster {
     pub fn problems(&self) -> Problems {
         let forgotten = self.rejoining.is_forgotten.then(|| match self.manages_itself() {
             true => "was forgotten by its cluster, and is joining it again".to_owned(),
-            false => NO_MEMBER.to_owned(),
+            false => format!("{NO_MEMBER}. {}", self.advice_to_join()),
         });
         // The advice for a lost majority would leave two clusters.
         let separation = self.second_founding_problem().or_else(|| self.majority_problem());
@@ -40,19 +42,36 @@ impl Cluster {
         known.map_or_else(|| id.to_string(), |node| node.address.to_text())
     }
 
+    fn advice_to_join(&self) -> Advice {
+        let mut members = Vec::new();
+        for node in self.nodes.iter().filter(|node| node.id != self.me && node.is_linked()) {
+            if let Some(ip) = node.address.ip.as_deref() {
+                members.push(BusAddress {
+                    ip: ip.to_owned(),
+                    port: node.address.port,
+                    bus_port: node.address.bus_port,
+                });
+            }
+        }
+        members.sort();
+        // Gossip tells the others.
+        members.truncate(MOST_NAMED);
+        Advice::MeetMembers { members }
+    }
+
     fn restart_problem(&self) -> Option<String> {
         match self.standing_after_restart() {
             Standing::Leads => None,
             Standing::Awaits(node) if node == self.me => None,
             Standing::Awaits(node) => Some(format!(
-                "has restarted, and waits for its replica {}, which may have more data. Start that node. If it is lost for \
-                 good, run quorate cluster del-node with its ID {node}",
-                self.name_of(node)
+                "has restarted, and waits for its replica {}, which may have more data. Start that node. {}",
+                self.name_of(node),
+                Advice::DeleteAwaitedReplica { entry: self.name_of(self.me), id: node.to_string() }
             )),
             Standing::Yields(node) => Some(format!(
-                "has restarted with less data than its replica {}, which should take over. If it doesn't, send it CLUSTER \
-                 FAILOVER FORCE",
-                self.name_of(node)
+                "has restarted with less data than its replica {}, which should take over. {}",
+                self.name_of(node),
+                Advice::PromoteReplica { replica: self.name_of(node) }
             )),
         }
     }
@@ -70,10 +89,11 @@ impl Cluster {
             return None;
         }
         Some(format!(
-            "reaches only {} of {} voters, which is no majority. Start {}. If they are lost for good, run quorate cluster recover",
+            "reaches only {} of {} voters, which is no majority. Start {}. {}",
             self.voter_count() - absent.len(),
             self.voter_count(),
-            names.join(", ")
+            names.join(", "),
+            Advice::RecoverMajority { entry: self.name_of(self.me) }
         ))
     }
 
@@ -82,9 +102,13 @@ impl Cluster {
         if !self.state.is_ok || !me.is_primary() || !me.slots.is_empty() || self.is_witness() || self.leaves() {
             return None;
         }
-        let remedy = match self.config.balance {
-            Some(_) => "quorate cluster balance shows the plan",
-            None => "Give it slots with quorate cluster rebalance, or a primary with CLUSTER REPLICATE",
+        let remedy = if self.config.balance.is_some() {
+            "quorate cluster balance shows the plan".to_owned()
+        } else {
+            let primaries = self.nodes.iter().filter(|node| node.leads_shard());
+            let neediest = primaries.min_by_key(|node| self.replicas(node.id).count())?;
+            let follow = Advice::FollowPrimary { id: neediest.id.to_string() };
+            format!("{follow}. {}", Advice::TakeSlots { entry: self.name_of(self.me) })
         };
         Some(format!("is idle, with neither slots nor a primary. {remedy}"))
     }

@@ -37,6 +37,26 @@ pub(crate) struct ConnectOptions {
 }
 
 impl Access {
+    /// The options with which another tool, or redis-cli, reaches the same nodes.
+    pub(crate) fn words(&self) -> Vec<String> {
+        let tls = &self.encryption;
+        let path = |path: &Option<std::path::PathBuf>| path.as_ref().map(|path| path.display().to_string());
+        let mut words = Vec::from_iter(tls.tls.then(|| "--tls".to_owned()));
+        for (option, value) in [
+            ("--sni", tls.sni.as_ref().map(|name| name.to_str().into_owned())),
+            ("--cacert", path(&tls.cacert)),
+            ("--cacertdir", path(&tls.cacertdir)),
+            ("--cert", path(&tls.cert)),
+            ("--key", path(&tls.key)),
+            ("--user", self.user.clone()),
+        ] {
+            if let Some(value) = value {
+                words.extend([option.to_owned(), value]);
+            }
+        }
+        words
+    }
+
     /// The settings of connections, from the options and the environment.
     ///
     /// # Errors

@@ -69,7 +69,11 @@ pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
     let explored = watch.until("exploring the deployment", Explorer::is_settled);
     let is_whole = tokio::time::timeout(timeout, explored).await.is_ok();
     let topology = watch.explorer().topology();
-    let health = if options.nodes_only { topology.health_of_nodes() } else { topology.health() };
+    let mut health = if options.nodes_only { topology.health_of_nodes() } else { topology.health() };
+    let access = options.access.words();
+    for problem in health.problems.iter_mut().chain(&mut health.warnings) {
+        problem.text = quorate_advice::with_options(&problem.text, &access);
+    }
     if options.json {
         println!("{:#}", json::topology(topology, &health));
     } else if !options.quiet {

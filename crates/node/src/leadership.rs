@@ -6,6 +6,7 @@ mod applicants;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_advice::Advice;
 use quorate_replication::Introduction;
 use quorate_replication::wire::{DUPLICATE_MEMBER, KEEP_YOUR_DATA, OTHER_SHARD};
 use quorate_stdx::{Mono, ReplId};
@@ -16,8 +17,7 @@ use crate::timers::{ELECTION_WAIT, FOREIGNER_VALIDITY, REDIRECTION_WAIT, REFUSED
 pub use crate::timers::{LONGEST_ACK_GAP, UNKNOWN_AFTER};
 use applicants::Applicants;
 
-const NO_SECOND_COPY: &str = "No replica can store a second copy. Start the replicas, and wait until one has synced. To go \
-                              on with one copy, send SYNCSET ALONE to the primary";
+const NO_SECOND_COPY: &str = "No replica can store a second copy. Start the replicas, and wait until one has synced";
 
 #[derive(Debug, Default)]
 pub struct Leadership {
@@ -190,9 +190,9 @@ impl Leadership {
     }
 
     /// The reason with its remedy, if that has lasted so long that writes are refused.
-    pub fn missing_copy(&self, now: Mono) -> Option<&'static str> {
+    pub fn missing_copy(&self, now: Mono) -> Option<String> {
         let since = self.lacks_copy_since?;
-        (now.since(since) >= SECOND_COPY_WAIT).then_some(NO_SECOND_COPY)
+        (now.since(since) >= SECOND_COPY_WAIT).then(|| format!("{NO_SECOND_COPY}. {}", Advice::GoOnAlone))
     }
 
     /// Adds to the time for which this primary has been closed. The process has run for `running_time` since the last call.

@@ -230,16 +230,14 @@ impl std::fmt::Display for LinkEvent {
             LinkEvent::Loading => f.write_str("MASTER <-> REPLICA sync: Loading DB in memory"),
             LinkEvent::Loaded => f.write_str("MASTER <-> REPLICA sync: Finished with success"),
             LinkEvent::LoadFailed { why, pause: None } => write!(f, "MASTER <-> REPLICA sync failed: {why}"),
-            LinkEvent::LoadFailed { why, pause: Some(pause) } => write!(
-                f,
-                "MASTER <-> REPLICA sync failed: {why}. The next attempt is in {} s; repeat REPLICAOF to try now",
-                pause.as_secs()
-            ),
+            LinkEvent::LoadFailed { why, pause: Some(pause) } => {
+                write!(f, "MASTER <-> REPLICA sync failed: {why}. The next attempt is in {} s", pause.as_secs())
+            }
             LinkEvent::DataKept { why } => write!(f, "This replica keeps its data, and doesn't follow: {why}"),
             LinkEvent::Unapplied { why, pause } => write!(
                 f,
                 "== CRITICAL == This replica can't apply its master's stream and closes the link: {why}. It requests \
-                 the whole dataset in {} s; repeat REPLICAOF to request it now",
+                 the whole dataset in {} s",
                 pause.as_secs()
             ),
         }

@@ -307,7 +307,13 @@ impl Primary {
         if self.peers.contains_key(&replica) {
             return; // A second request on the same connection is ignored.
         }
-        if cx.standing == Standing::Unlinked {
+        let may_serve = match cx.standing {
+            Standing::Primary | Standing::Linked => true,
+            // An operator may need to save the only copy.
+            Standing::Unlinked => introduction.rdb_only,
+            Standing::Loading => false,
+        };
+        if !may_serve {
             cx.push(Output::Refuse { replica, why: Refusal::NoMasterLink });
             return;
         }
@@ -343,7 +349,8 @@ impl Primary {
             Resync::Full(reason) => {
                 self.peers.insert(replica, peer);
                 cx.announce(PeerEvent::NeedsAll { addr, reason });
-                if !cx.backlog.is_open() {
+                // A download must not change the history by which this replica judges its primary.
+                if !cx.backlog.is_open() && cx.standing != Standing::Unlinked {
                     let id = cx.open_backlog();
                     cx.announce(PeerEvent::BacklogCreated { id });
                 }
@@ -737,6 +744,11 @@ impl Primary {
 
     pub(crate) fn has_replicas(&self) -> bool {
         self.peers.values().any(|peer| !peer.introduction.is_recorder)
+    }
+
+    /// Whether a peer wants more than a snapshot.
+    pub(crate) fn needs_log(&self) -> bool {
+        self.peers.values().any(|peer| !peer.introduction.rdb_only)
     }
 
     pub(crate) fn is_alone(&self) -> bool {

@@ -128,6 +128,8 @@ pub(crate) enum Standing {
     Linked,
     /// We are a replica, and don't receive the stream.
     Unlinked,
+    /// We are a replica, and a snapshot is replacing our dataset.
+    Loading,
 }
 
 /// The context in which the parts of the machine decide, and the queue for their outputs.
@@ -301,6 +303,7 @@ impl Replication {
         match self.replica.following() {
             None => Standing::Primary,
             Some(_) if self.replica.is_streaming() => Standing::Linked,
+            Some(_) if self.replica.is_replacing_data() => Standing::Loading,
             Some(_) => Standing::Unlinked,
         }
     }
@@ -715,7 +718,7 @@ impl Replication {
         let primary = self.standing() == Standing::Primary;
         assert!(!waiting || primary, "only a primary waits for a replica to catch up");
         assert!(!handing_over || !primary, "a server that hands over is a replica");
-        assert!(self.backlog.is_open() || self.primary.is_alone(), "a replica is served from no backlog");
+        assert!(self.backlog.is_open() || !self.primary.needs_log(), "a replica is served from no backlog");
         if self.backlog.is_open()
             && let Some((_, limit)) = self.history.previous()
         {

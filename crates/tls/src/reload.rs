@@ -141,9 +141,7 @@ impl Reloader {
             return Err(fault);
         }
         match new.doubt(&old, now) {
-            Some(doubt) => {
-                Err(format!("{doubt}. If the files are right, restart, or send a server CONFIG SET tls-cert-file FILE"))
-            }
+            Some(doubt) => Err(format!("{doubt}. If the files are right, restart this process")),
             None => Ok(new),
         }
     }

@@ -4,12 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_advice::Advice;
+
 use self::HealthVerdict::{Degraded, Down, Healthy, Unreachable};
 use crate::address::Address;
 use crate::cluster::{Cluster, SLOTS};
 use crate::facts::{Attached, Facts, Make, Part, Role};
 use crate::groups::{Group, Shard};
-use crate::journal::{Journal, ReadOnly};
 use crate::node::{Fault, Node, State, Topology};
 use crate::recovery;
 use crate::sentinel::Watched;
@@ -84,10 +85,12 @@ impl Topology {
     /// Finds the problems of the deployment, with those of its backups and links.
     pub fn health(&self) -> Health {
         let mut found = self.judge_nodes();
-        for text in self.journals().into_iter().filter_map(Journal::complaint) {
+        let primaries = self.live().filter(|(_, facts)| facts.is_primary());
+        let primaries = Vec::from_iter(primaries.map(|(node, _)| node.address.to_string()));
+        for text in self.journals().into_iter().filter_map(|journal| journal.complaint(&primaries)) {
             found.add(Degraded, None, text);
         }
-        if let Some(text) = self.read_only().and_then(ReadOnly::complaint) {
+        if let Some(text) = self.read_only().and_then(|reason| reason.complaint(&primaries)) {
             found.add(Down, None, text);
         }
         found.into_health()
@@ -176,7 +179,7 @@ impl Topology {
                 let verdict = if self.works_without(cluster) { Degraded } else { Down };
                 found.add(verdict, address, "says that the cluster is down");
             }
-            judge_view(&node.address, cluster, found);
+            judge_view(self, &node.address, cluster, found);
         }
     }
 
@@ -304,8 +307,7 @@ impl Topology {
         // A Sentinel of Redis adopts only a configuration with a higher epoch.
         let epoch = views().map(|watched| watched.epoch).max().unwrap_or(0);
         if epoch > 0 && views().all(|watched| watched.epoch == epoch && !watched.has("failover_in_progress")) {
-            text += ". They have the same epoch, so that stays. Stop the Sentinel that is wrong, delete the line \
-                     `sentinel config-epoch` from its file, and start it";
+            text = format!("{text}. They have the same epoch, so that stays. {}", Advice::ResetSentinelEpoch);
         }
         found.add(Degraded, None, text);
     }
@@ -368,9 +370,9 @@ fn judge_set_aside(address: &Address, copy: &recovery::Copy, found: &mut Finding
     let kinds = [(copy.tails, "tail", Healthy), (copy.snapshots, "snapshot", Degraded)];
     for (count, kind, verdict) in kinds.into_iter().filter(|(count, ..)| *count > 0) {
         let text = format!(
-            "has set aside {count} {kind}{} with writes that its primary lacked. On its host, run quorate set-aside list DIR, \
-             and replay or remove each file",
-            if count == 1 { "" } else { "s" }
+            "has set aside {count} {kind}{} with writes that its primary lacked. {}",
+            if count == 1 { "" } else { "s" },
+            Advice::ClearSetAside { folder: copy.folder.clone() }
         );
         found.add(verdict, Some(address), text);
     }
@@ -408,6 +410,8 @@ fn judge_members(views: &[(&Node, &Cluster)], found: &mut Findings) {
             largest.is_some_and(|other| other.members.iter().all(|member| view.member(&member.id).is_none()));
         if is_apart || (others.peek().is_some() && others.all(|other| other.member(&me.id).is_none())) {
             let address = &node.address;
+            let members = views.iter().filter(|(_, other)| other.member(&me.id).is_none());
+            let Some((entry, _)) = members.max_by_key(|(_, other)| other.members.len()) else { continue };
             let keys = node.live().map_or(0, |facts| facts.load.keys);
             let mut complaints = node.live().into_iter().flat_map(|facts| &facts.complaints);
             if is_apart && complaints.any(|text| text.starts_with("shares cluster-join")) {
@@ -420,7 +424,7 @@ fn judge_members(views: &[(&Node, &Cluster)], found: &mut Findings) {
                 continue;
             }
             let remedy = match keys {
-                0 => "Stop it, or send it CLUSTER RESET and add it with quorate cluster add-node".to_owned(),
+                0 => Advice::AddEmptyNode { entry: entry.address.to_string(), node: address.to_string() }.to_string(),
                 _ => format!(
                     "It may have the only copy of its {keys} keys. Back it up with redis-cli --rdb FILE. To lead with them, stop \
                      the other nodes, and run quorate cluster recover {address}"
@@ -459,16 +463,19 @@ fn judge_differences(views: &[(&Node, &Cluster)], found: &mut Findings) {
 }
 
 /// Judges a cluster node's view of the cluster.
-fn judge_view(address: &Address, cluster: &Cluster, found: &mut Findings) {
+fn judge_view(topology: &Topology, address: &Address, cluster: &Cluster, found: &mut Findings) {
     for text in &cluster.warnings {
         found.add(Healthy, Some(address), text.as_str());
     }
     for member in &cluster.members {
         let name = member.address.as_ref().map_or_else(|| member.id.clone(), Address::to_string);
         if member.has("fail") && member.address.is_none() {
+            // All views name the same node, so that the problem is listed once.
+            let first = topology.views().find(|(_, view)| view.member(&member.id).is_some());
+            let entry = first.map_or(address, |(node, _)| &node.address).to_string();
             let remedy = match member.slots.is_empty() {
-                true => format!("If the cluster doesn't forget it, run quorate cluster del-node HOST:PORT {name}"),
-                false => "If it is lost for good and no replica takes over, run quorate cluster recover".to_owned(),
+                true => Advice::DeleteReplacedNode { entry, id: member.id.clone() },
+                false => Advice::RecoverShard { entry },
             };
             let text = format!("node {name} has failed, and has no address. {remedy}");
             found.add(Degraded, None, text);

@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_advice::Advice;
+
 use crate::info::{Info, part};
 use crate::node::Topology;
 
@@ -97,21 +99,28 @@ impl Journal {
     }
 
     /// The problem and its remedy. None unless it has stalled, or needs attention.
-    pub(crate) fn complaint(&self) -> Option<String> {
+    pub(crate) fn complaint(&self, primaries: &[String]) -> Option<String> {
+        let needs_attention = self.problem.as_ref().is_some_and(|text| text.starts_with(Journal::NEEDS_ATTENTION));
+        if !self.is_stalled() && !needs_attention {
+            return None;
+        }
         let (subject, remedy) = match (self.kind, self.is_silent()) {
-            (JournalKind::Backup, true) => {
-                ("the backup", "Start quorate backup run, or give the backup up with quorate backup forget")
-            }
+            (JournalKind::Backup, true) => ("the backup", "Start quorate backup run"),
             (JournalKind::Backup, false) => ("the backup", "Read the log of quorate backup run"),
-            (_, true) => (
-                "the standby of",
-                "Start quorate link serve. If that link is gone for good, send JOURNAL FORGET with its name to each primary",
-            ),
+            (_, true) => ("the standby of", "Start quorate link serve"),
             (_, false) => ("the standby of", "Run quorate link status at both sites"),
         };
-        let needs_attention = self.problem.as_ref().is_some_and(|text| text.starts_with(Journal::NEEDS_ATTENTION));
-        (self.is_stalled() || needs_attention)
-            .then(|| format!("{subject} {} is {}. {remedy}", self.name, self.summary()))
+        let text = format!("{subject} {} is {}. {remedy}", self.name, self.summary());
+        if primaries.is_empty() || !self.is_silent() {
+            return Some(text);
+        }
+        let primaries = primaries.to_vec();
+        let name = self.name.clone();
+        let advice = match self.kind {
+            JournalKind::Backup => Advice::ForgetBackup { primaries, name },
+            JournalKind::Link | JournalKind::Standby => Advice::ForgetLink { primaries, name },
+        };
+        Some(format!("{text}. {advice}"))
     }
 }
 
@@ -147,17 +156,19 @@ impl ReadOnly {
     }
 
     /// The problem and its remedy. None for a standby, which is meant to be read-only.
-    pub(crate) fn complaint(self) -> Option<&'static str> {
-        match self {
-            ReadOnly::Standby => None,
-            ReadOnly::Fenced => Some(
-                "the deployment is read-only: the other site takes over. Send clients there, and run quorate link status",
-            ),
-            ReadOnly::Restore => Some(
-                "the deployment is read-only: a restore is unfinished, or it was the standby of a link that has ended. Run quorate \
-                 backup restore again, or open it with JOURNAL RELEASE at each primary",
-            ),
+    pub(crate) fn complaint(self, primaries: &[String]) -> Option<String> {
+        let reason = match self {
+            ReadOnly::Standby => return None,
+            ReadOnly::Fenced => "the other site takes over. Send clients there, and run quorate link status",
+            ReadOnly::Restore => {
+                "a restore is unfinished, or it was the standby of a link that has ended. Repeat an unfinished restore"
+            }
+        };
+        let text = format!("the deployment is read-only: {reason}");
+        if self == ReadOnly::Fenced || primaries.is_empty() {
+            return Some(text);
         }
+        Some(format!("{text}. {}", Advice::OpenDeployment { primaries: primaries.to_vec() }))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use quorate_advice::Advice;
 use quorate_resp::Reply;
 use quorate_stdx::UnixMs;
 
@@ -38,11 +39,10 @@ impl Fault {
         };
         match said.split(' ').next() {
             Some("NOAUTH" | "WRONGPASS" | "NOPERM") => Fault::Denied(said),
-            Some("BUSY") => Fault::Other(
-                "it runs a long script. Send it SCRIPT KILL or FUNCTION KILL. If the script has written, \
-                 restart this server"
-                    .to_owned(),
-            ),
+            Some("BUSY") => {
+                let advice = Advice::KillScript { is_function: said.contains("FUNCTION") };
+                Fault::Other(format!("it runs a long script. {advice}. If the script has written, restart this server"))
+            }
             _ => Fault::Foreign(format!("it answers INFO with: {said}")),
         }
     }

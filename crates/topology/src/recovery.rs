@@ -38,6 +38,10 @@ pub struct Copy {
     /// Number of the files that it has set aside.
     pub tails: u64,
     pub snapshots: u64,
+    /// The folder that has them. Earlier releases don't tell it.
+    pub folder: String,
+    /// It refuses CONFIG REWRITE.
+    lacks_config_file: bool,
 }
 
 impl Copy {
@@ -61,6 +65,8 @@ impl Copy {
             is_complete: info.flag("sync_repl_complete"),
             tails: info.number("set_aside_tails"),
             snapshots: info.number("set_aside_snapshots"),
+            folder: info.get("set_aside_dir").unwrap_or("DIR").to_owned(),
+            lacks_config_file: info.says("config_file", ""),
         }
     }
 
@@ -142,7 +148,39 @@ impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Step::Command(at, words) => write!(f, "at {at}: {}", words.join(" ")),
-            Step::BackUp(at) => write!(f, "back up {at} with redis-cli --rdb FILE"),
+            Step::BackUp(at) => quorate_advice::Step::BackUp(at.to_string()).fmt(f),
+        }
+    }
+}
+
+/// What is wrong with a server. Each kind has a test that follows its plan with real processes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Trouble {
+    SecondPrimary { first: Address },
+    KeepsKeys { count: u64 },
+    NamedAsPrimary,
+    OtherSyncSet,
+    LostSyncSet { replica: Address },
+    CannotLead,
+    Circle,
+    Separate,
+}
+
+impl fmt::Display for Trouble {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Trouble::SecondPrimary { first } => {
+                write!(f, "is a primary of the same data as {first}, and neither gets the writes of the other")
+            }
+            Trouble::KeepsKeys { count } => write!(f, "keeps {count} keys that its primary would replace"),
+            Trouble::NamedAsPrimary => f.write_str("is a replica, but Sentinels name it as the primary"),
+            Trouble::OtherSyncSet => f.write_str("belongs to another sync set than its primary"),
+            Trouble::LostSyncSet { replica } => {
+                write!(f, "has lost the sync set to which its replica {replica} belongs")
+            }
+            Trouble::CannotLead => f.write_str("can't lead its sync set"),
+            Trouble::Circle => f.write_str("follows a circle of replicas"),
+            Trouble::Separate => f.write_str("and the other servers have separate primaries and data"),
         }
     }
 }
@@ -152,7 +190,7 @@ impl fmt::Display for Step {
 pub struct Plan {
     /// The server that `trouble` is about.
     pub subject: Address,
-    pub trouble: String,
+    pub trouble: Trouble,
     /// Otherwise the servers have nothing in common, and may be separate on purpose.
     pub is_outage: bool,
     pub steps: Vec<Step>,
@@ -161,7 +199,12 @@ pub struct Plan {
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let condition = if self.is_outage { "the outage lasts for 30 s" } else { "they belong together" };
-        write!(f, "{}. If {condition}, run these commands, which lose no write:", self.trouble)?;
+        write!(f, "{}. ", self.trouble)?;
+        // A Sentinel promotes a server only after it has asked that server for its data.
+        if matches!(self.steps.first(), Some(Step::Command(_, words)) if words[0] == "SENTINEL") {
+            f.write_str("Repeat the first command while it answers NOGOODSLAVE. ")?;
+        }
+        write!(f, "If {condition}, run these commands, which lose no write:")?;
         for (index, step) in self.steps.iter().enumerate() {
             write!(f, " ({}) {step}", index + 1)?;
         }
@@ -186,9 +229,10 @@ pub fn plans(servers: &[Server], all_answer: bool) -> Vec<Plan> {
     // A server that has lost its data, and starts as a primary, knows nothing of the others.
     let names: BTreeSet<&String> = servers.iter().filter_map(|server| Some(&server.watch.as_ref()?.name)).collect();
     if plans.is_empty() && groups > 1 && names.len() < 2 {
-        plans.extend(plan(&Vec::from_iter(servers), false).map(|plan| {
-            let trouble = "and the other servers have separate primaries and data".to_owned();
-            Plan { trouble, is_outage: false, ..plan }
+        plans.extend(plan(&Vec::from_iter(servers), false).map(|plan| Plan {
+            trouble: Trouble::Separate,
+            is_outage: false,
+            ..plan
         }));
     }
     plans
@@ -209,11 +253,11 @@ pub fn plans_of_cluster(nodes: &[Server], all_answer: bool) -> Vec<Plan> {
         let trouble = match primary.copy.refusal? {
             // It does not resign by itself, because it may hold a backup.
             Refusal::NeedsReplica if primary.copy.shard.is_none() => {
-                format!("has lost the sync set to which its replica {} belongs", leader(&copies, None)?.address)
+                Trouble::LostSyncSet { replica: leader(&copies, None)?.address.clone() }
             }
             _ if is_stuck && all_answer && nodes.iter().filter(is_rival).count() == 1 => {
                 copies.push(primary);
-                "can't lead its sync set".to_owned()
+                Trouble::CannotLead
             }
             _ => return None,
         };
@@ -229,10 +273,10 @@ pub fn plans_of_cluster(nodes: &[Server], all_answer: bool) -> Vec<Plan> {
 fn plan_of_replica(Server { address, copy, .. }: &Server, primary: &Copy) -> Option<Plan> {
     let back_up = Step::BackUp(address.clone());
     let (trouble, steps) = if copy.is_of_other_shard(primary) && !copy.is_linked {
-        ("belongs to another sync set than its primary".to_owned(), vec![back_up, command(address, "SYNCSET LEAVE")])
+        (Trouble::OtherSyncSet, vec![back_up, command(address, "SYNCSET LEAVE")])
     } else if copy.keeps_data && copy.knows_rejoin {
         let steps = (!copy.sets_aside).then_some(back_up).into_iter().chain([command(address, "REJOIN")]);
-        (format!("keeps {} keys that its primary would replace", copy.keys), steps.collect())
+        (Trouble::KeepsKeys { count: copy.keys }, steps.collect())
     } else {
         return None;
     };
@@ -302,12 +346,14 @@ fn plan(group: &[&Server], all_answer: bool) -> Option<Plan> {
     if steps.is_empty() && all_answer && must_force(group, leader) {
         steps.push(command(&leader.address, "SYNCSET FORCE"));
     }
-    steps.extend(moved.into_iter().map(|address| command(address, "CONFIG REWRITE")));
+    for server in group.iter().filter(|server| moved.contains(&server.address) && !server.copy.lacks_config_file) {
+        steps.push(command(&server.address, "CONFIG REWRITE"));
+    }
     (!steps.is_empty()).then(|| Plan { subject: subject.address.clone(), trouble, is_outage: true, steps })
 }
 
 /// The first thing that keeps the group from having one primary that all follow.
-fn trouble<'a>(group: &[&'a Server]) -> Option<(&'a Server, String)> {
+fn trouble<'a>(group: &[&'a Server]) -> Option<(&'a Server, Trouble)> {
     let find = |is_it: &dyn Fn(&Copy) -> bool| group.iter().copied().find(|server| is_it(&server.copy));
     let is_of_other_shard = |copy: &Copy| {
         let primary = group.iter().find(|it| copy.follows.as_ref() == Some(&it.address) && !copy.is_linked);
@@ -318,22 +364,20 @@ fn trouble<'a>(group: &[&'a Server]) -> Option<(&'a Server, String)> {
     };
     let mut primaries = group.iter().copied().filter(|server| server.copy.follows.is_none());
     if let (Some(first), Some(second)) = (primaries.next(), primaries.next()) {
-        let text =
-            format!("is a primary of the same data as {}, and neither gets the writes of the other", first.address);
-        Some((second, text))
-    } else if let Some(server) = find(&|copy| copy.keeps_data) {
-        Some((server, format!("keeps {} keys that its primary would replace", server.copy.keys)))
-    } else if let Some(server) = group.iter().find(is_misnamed) {
-        Some((server, "is a replica, but Sentinels name it as the primary".to_owned()))
+        Some((second, Trouble::SecondPrimary { first: first.address.clone() }))
     } else if let Some(server) = find(&is_of_other_shard) {
-        Some((server, "belongs to another sync set than its primary".to_owned()))
+        Some((server, Trouble::OtherSyncSet))
+    } else if let Some(server) = find(&|copy| copy.keeps_data) {
+        Some((server, Trouble::KeepsKeys { count: server.copy.keys }))
+    } else if let Some(server) = group.iter().find(is_misnamed) {
+        Some((server, Trouble::NamedAsPrimary))
     } else if let Some(server) = find(&Copy::is_closed).filter(|_| group.len() > 1) {
-        Some((server, "can't lead its sync set".to_owned()))
+        Some((server, Trouble::CannotLead))
     } else {
         let primary_of =
             |server: &&'a Server| group.iter().copied().find(|it| server.copy.follows.as_ref() == Some(&it.address));
         let circles = |server: &&'a Server| std::iter::successors(Some(*server), primary_of).nth(group.len()).is_some();
-        group.iter().copied().find(circles).map(|server| (server, "follows a circle of replicas".to_owned()))
+        group.iter().copied().find(circles).map(|server| (server, Trouble::Circle))
     }
 }
 

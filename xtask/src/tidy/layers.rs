@@ -32,6 +32,7 @@ use Imports::{Except, Only};
 pub(super) const LAYERS: &[Layer] = &[
     layer(FEATURES, Only(&[])),
     layer("quorate-stdx", Only(&[])),
+    layer("quorate-advice", Only(&[])),
     layer(SIM, Only(&["quorate-stdx"])),
     layer("quorate-resp", Only(&["quorate-stdx"])),
     layer("quorate-values", Only(&["quorate-resp", "quorate-stdx"])),
@@ -48,8 +49,11 @@ pub(super) const LAYERS: &[Layer] = &[
     machine("quorate-txn", Only(&["quorate-stdx"])),
     // It reads the records of transactions.
     machine("quorate-journal", Only(&["quorate-stdx", "quorate-txn"])),
-    machine("quorate-cluster", Only(&["quorate-stdx"])),
-    machine("quorate-node", Only(&["quorate-cluster", "quorate-replication", "quorate-syncset", "quorate-stdx"])),
+    machine("quorate-cluster", Only(&["quorate-advice", "quorate-stdx"])),
+    machine(
+        "quorate-node",
+        Only(&["quorate-advice", "quorate-cluster", "quorate-replication", "quorate-syncset", "quorate-stdx"]),
+    ),
     // It parses replies, so that no malformed reply reaches the machine.
     machine("quorate-sentinel", Only(&["quorate-resp", "quorate-stdx"])),
     Layer {
@@ -93,11 +97,12 @@ pub(super) const LAYERS: &[Layer] = &[
     // It merges replies.
     machine("quorate-route", Only(&["quorate-resp", "quorate-stdx"])),
     // It parses replies, too.
-    machine("quorate-topology", Only(&["quorate-resp", "quorate-stdx"])),
+    machine("quorate-topology", Only(&["quorate-advice", "quorate-resp", "quorate-stdx"])),
     // Its page lets the operator crate plan the moves of slots.
     layer(
         "quorate-console",
         Only(&[
+            "quorate-advice",
             "quorate-client",
             "quorate-formats",
             "quorate-http",
@@ -116,6 +121,8 @@ pub(super) const LAYERS: &[Layer] = &[
     layer(
         "quorate-interop",
         Only(&[
+            "quorate-advice",
+            "quorate-topology",
             "quorate-archive",
             "quorate-client",
             "quorate-redlock",

@@ -1,10 +1,11 @@
 //! Events about the nodes that belong to this cluster, and about those that don't.
 
+use quorate_advice::Advice;
+
 use super::Level;
 use crate::{ClusterId, NodeId};
 
-pub(crate) const NO_MEMBER: &str = "is no member of its cluster, which has forgotten it. Send it CLUSTER MEET with the address \
-                                    of each member to join again, or CLUSTER RESET to start anew";
+pub(crate) const NO_MEMBER: &str = "is no member of its cluster, which has forgotten it";
 
 /// An event about the cluster's members. Its text explains it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -13,10 +14,7 @@ pub enum MemberEvent {
     Belongs(ClusterId),
     #[error("The nodes in cluster-join have founded cluster {cluster} with {shards} shards")]
     Founded { cluster: ClusterId, shards: usize },
-    #[error(
-        "This node holds keys, so it founds no cluster with the nodes in cluster-join. Delete the keys, or run \
-         quorate cluster create"
-    )]
+    #[error("This node holds keys, so it founds no cluster with the nodes in cluster-join. {}", Advice::EmptyFounder)]
     HoldsKeys,
     #[error("This node {0}")]
     Waits(String),
@@ -24,7 +22,7 @@ pub enum MemberEvent {
     Retired(NodeId),
     #[error("The cluster has forgotten this node, which joins it again")]
     Rejoins,
-    #[error("This node {NO_MEMBER}")]
+    #[error("This node {NO_MEMBER}. quorate status names the next steps")]
     WasForgotten,
     #[error("This node votes from now on, also without slots")]
     VoteTaken,
@@ -46,8 +44,7 @@ pub enum Refusal {
     OtherCluster { theirs: ClusterId, ours: ClusterId },
     /// The node has no `cluster-secret`.
     #[error(
-        "it doesn't prove that it knows cluster-secret. Set that there; to admit a node of Redis or Valkey, \
-         send CLUSTER MEET with its address to this node"
+        "it doesn't prove that it knows cluster-secret. Set that there. A node of Redis or Valkey joins only if this node meets it"
     )]
     NoSecret,
     /// The node has another `cluster-secret`.

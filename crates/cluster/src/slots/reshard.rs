@@ -153,7 +153,8 @@ impl Cluster {
         if kept.is_empty() {
             return;
         }
-        self.announce(Event::StraysKept(kept.clone()));
+        let advice = quorate_advice::Advice::MoveStrayKeys { entry: self.name_of(self.me) };
+        self.announce(Event::StraysKept { slots: kept.clone(), advice });
         for slot in kept.iter() {
             let owner = self.owner(slot).expect("it is a slot of another node");
             self.importing.insert(slot, owner);

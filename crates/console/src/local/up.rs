@@ -349,7 +349,5 @@ fn is_on_path(own: &Path) -> bool {
 
 /// A path as a word for a shell.
 fn quoted(path: &Path) -> String {
-    let text = path.display().to_string();
-    let is_plain = text.chars().all(|c| c.is_alphanumeric() || "/._-+".contains(c));
-    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+    quorate_advice::shell_word(&path.display().to_string())
 }

@@ -66,8 +66,7 @@ impl Site {
             self.has_needed_operator = true;
         }
         // All processes run, so the nodes that the cluster misses are lost for good.
-        let entry = self.deployment.endpoint(self.deployment.servers()[0]);
-        if let Some(line) = tool_for_lost_nodes(&report, &entry).filter(|_| commands(&report).is_empty()) {
+        if let Some(line) = tool_for_lost_nodes(&report).filter(|_| commands(&report).is_empty()) {
             self.note(self.tool_line(&line));
             self.run_tool(&line)?;
             self.has_needed_operator = true;
@@ -120,10 +119,16 @@ fn commands(report: &str) -> Vec<(&str, &str)> {
 }
 
 /// The command of `quorate cluster` that a report names for nodes that are lost for good.
-fn tool_for_lost_nodes(report: &str, entry: &str) -> Option<String> {
-    let awaited = report.lines().find_map(|line| after(line, "run quorate cluster del-node with its ID "));
-    let recovery = report.contains("run quorate cluster recover\n").then(|| format!("cluster recover --yes {entry}"));
-    recovery.or(awaited.map(|id| format!("cluster del-node --yes {entry} {id}")))
+fn tool_for_lost_nodes(report: &str) -> Option<String> {
+    // `run_tool` adds the options of the connection, so this takes only the last words.
+    let printed = |condition: &str, verb: &str, argument_count: usize| {
+        let marker = format!("{condition}, run quorate cluster {verb} ");
+        let words = Vec::from_iter(report.lines().find_map(|line| after(line, &marker))?.split(' '));
+        Some(format!("cluster {verb} --yes {}", words.rchunks(argument_count).next()?.join(" ")))
+    };
+    printed("lost for good", "recover", 1)
+        .or_else(|| printed("no replica takes over", "recover", 1))
+        .or_else(|| printed("lost for good", "del-node", 2))
 }
 
 /// The numbers of the clients' writes in a file.

@@ -13,7 +13,7 @@ use quorate_interop::cluster::shares;
 use quorate_interop::{Make, Server, await_data, await_that, fields, free_port, shown};
 
 const DURABLE: &str = "sync-replication yes\nnetwork-threads 1";
-const ALWAYS: &str = "appendonly yes\nappendfsync always";
+pub(crate) const ALWAYS: &str = "appendonly yes\nappendfsync always";
 
 /// The keys in database 0, by INFO, which never waits for replicas. Those of a snapshot count only when the server has loaded all of
 /// it, and serves clients.
@@ -22,12 +22,12 @@ fn keys(server: &Server) -> u64 {
     if server.info("loading") == "0" { count } else { 0 }
 }
 
-fn durable(lines: &str) -> Server {
+pub(crate) fn durable(lines: &str) -> Server {
     Server::configured(Make::Ours, &format!("{DURABLE}\n{lines}"))
 }
 
 /// A primary and its replicas, after all have become complete members.
-fn shard<const N: usize>(lines: &str) -> [Server; N] {
+pub(crate) fn shard<const N: usize>(lines: &str) -> [Server; N] {
     let mut servers = vec![durable(lines)];
     for _ in 1..N {
         servers.push(servers[0].replica(&format!("{DURABLE}\n{lines}")));
@@ -69,11 +69,11 @@ pub(crate) fn is_complete(server: &Server) -> bool {
     answer_to_candidate(server).contains(" complete ")
 }
 
-fn set(primary: &Server, key: &str, value: &str) {
+pub(crate) fn set(primary: &Server, key: &str, value: &str) {
     await_that("a write is accepted", || primary.try_ask(&format!("SET {key} {value}")) == "OK");
 }
 
-fn await_value(server: &Server, key: &str, value: &str) {
+pub(crate) fn await_value(server: &Server, key: &str, value: &str) {
     await_data(&format!("{key} is {value}"), || server.try_ask(&format!("GET {key}")) == value);
 }
 

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod acl;
+mod advice;
 mod applications;
 mod blocking;
 mod byte_streams;
@@ -129,5 +130,4 @@ mod top;
 mod tracking;
 mod tutorials;
 mod unapplied;
-mod unloaded_snapshot;
 mod valgrind;

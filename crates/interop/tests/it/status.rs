@@ -74,22 +74,6 @@ fn our_sentinels_and_servers_are_told_as_they_are() {
     tell_the_truth_about_sentinels(Make::Ours);
 }
 
-#[test]
-fn the_remedy_for_sentinels_that_disagree_in_one_epoch_works() {
-    let Some(servers) = Make::Redis.program().and_then(|_| Server::pair(Make::Ours, &[])) else { return };
-    let watching = |server: &Server| {
-        format!("sentinel monitor {NAME} 127.0.0.1 {} 2\nsentinel config-epoch {NAME} 4", server.port())
-    };
-    let [right, mut wrong] = [0, 1].map(|server| Server::sentinel(Make::Redis, &watching(&servers[server])));
-    let (_, report) = status(&[right.address(), wrong.address()], &[]);
-    assert!(report.contains("They have the same epoch") && report.contains("`sentinel config-epoch`"), "{report}");
-
-    wrong.kill();
-    wrong.edit(|text| text.split_inclusive('\n').filter(|line| !line.starts_with("sentinel config-epoch")).collect());
-    wrong.restart();
-    await_that("the Sentinels agree", || wrong.named_primary() == Some(servers[0].port()));
-}
-
 fn tell_the_truth_about_a_cluster(make: Make) {
     let Some(mut nodes) = cluster::form(make, cluster::EVEN) else { return };
     for node in &nodes {

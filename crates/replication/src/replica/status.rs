@@ -66,6 +66,10 @@ impl Replica {
         self.phase() == Some(Phase::Streaming)
     }
 
+    pub(crate) fn is_replacing_data(&self) -> bool {
+        matches!(self.link, PrimaryLink::Active { stage: Stage::Loading { .. }, .. })
+    }
+
     pub(crate) fn view(&self, now: Mono, offset: Offset, config: &crate::Config) -> Option<PrimaryView> {
         let upstream = self.upstream.as_ref()?;
         let link = match self.phase() {

@@ -235,7 +235,8 @@ fn synchronise(cx: &mut Cx<'_, '_>, asks: Asks) -> Outcome {
     if is_replica && cx.data.is_clustered && cx.data.space.databases() > 1 && !introduction.knows_cluster_databases() {
         return Err(CommandError::text("ERR With cluster-databases, replicas must run Quorate or Valkey 9"));
     }
-    let needs_all = needs_all(cx.server(), &asks);
+    // A download replaces no dataset.
+    let needs_all = !introduction.rdb_only && needs_all(cx.server(), &asks);
     super::sync_set::admit(cx.server(), &introduction, &ip, needs_all)?;
     if let Some(node) = cx.server().node() {
         node.look(|machine| quorate_node::cluster::admit(machine, needs_all)).map_err(CommandError::text)?;

@@ -26,6 +26,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use crossbeam_channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
+use quorate_advice::Advice;
 use quorate_config::Config;
 use quorate_node::sync_set::{WITNESSES_MAX, has_all_writes};
 use quorate_stdx::{Mono, Offset, ReplId};
@@ -145,7 +146,8 @@ impl SyncSetThread {
             return None;
         }
         let Addr { host, port } = &view.voters.iter().find(is_silent)?.addr;
-        Some(format!("its voter {host}:{port} is silent. Start it, or remove it with SYNCSET RETIRE"))
+        let advice = Advice::RetireVoter { voter: format!("{host}:{port}") };
+        Some(format!("its voter {host}:{port} is silent. Start it. {advice}"))
     }
 
     /// Whether this server has all acknowledged writes, as far as it knows, or at least more of them than its primary.

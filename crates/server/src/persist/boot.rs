@@ -12,6 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use quorate_advice::Advice;
+
 use super::aof::start::Files;
 use super::load::{LoadError, Loaded, load};
 use super::{aof, path};
@@ -73,8 +75,8 @@ fn keep_unloaded(path: &Path) -> Result<(), String> {
     let name = kept.display();
     log::warning(&format!(
         "The dataset is empty, because there is no append-only file yet. With 'appendonly yes', the server does not \
-         load the RDB file ('dbfilename'). It is kept as {name}. To load it, start with 'appendonly no' and \
-         'dbfilename {name}'. Then run CONFIG SET appendonly yes"
+         load the RDB file ('dbfilename'). It is kept as {name}. {}",
+        Advice::LoadKeptSnapshot { name: name.to_string() }
     ));
     Ok(())
 }

@@ -12,6 +12,8 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use quorate_advice::Advice;
+
 use crate::os::log;
 use crate::persist::Storage;
 use crate::persist::aof::folder::Folder;
@@ -128,12 +130,11 @@ pub fn clean_snapshots(storage: &Storage) {
         abandoned.remove();
     }
     if let Some(file) = needed {
-        let target = super::path(&config);
+        let file = file.path.display().to_string();
+        let advice =
+            Advice::LoadUnfinishedSave { file: file.clone(), target: super::path(&config).display().to_string() };
         log::warning(&format!(
-            "{} was left by a killed process, and may hold data that the loaded dataset lacks. To load it, stop the \
-             server, rename the file to {}, and start with 'appendonly no'. Otherwise remove it",
-            file.path.display(),
-            target.display()
+            "{file} was left by a killed process, and may hold data that the loaded dataset lacks. {advice}. Otherwise remove it"
         ));
     }
 }

@@ -35,6 +35,11 @@ pub(super) fn section(lines: &mut Lines, &Subject { server, ref config, now, .. 
     lines.field("set_aside_tails", set_aside.tails);
     lines.field("set_aside_snapshots", set_aside.snapshots);
     lines.field("set_aside_bytes", set_aside.bytes);
+    if set_aside.bytes > 0
+        && let Ok(folder) = std::env::current_dir()
+    {
+        lines.field("set_aside_dir", folder.to_string_lossy().replace(['\r', '\n'], " "));
+    }
     let (standing, monitors) = server.lease.standing();
     let word = match standing {
         Standing::Unwatched => "unwatched",
@@ -98,7 +103,7 @@ fn sync_set(lines: &mut Lines, server: &Server, set: &SyncSetThread) {
         lines.field("sync_repl_lagging_members", lagging);
         lines.field("sync_repl_lease_ms", view.and_then(|view| view.lease).unwrap_or_default().as_millis());
         let obstacle = commit_point.leadership().obstacle().map(str::to_owned);
-        let missing_copy = commit_point.leadership().missing_copy(server.mono()).map(str::to_owned);
+        let missing_copy = commit_point.leadership().missing_copy(server.mono());
         if let Some(obstacle) = obstacle.or(missing_copy).or_else(|| set.missing_vote(server.mono())) {
             lines.field("sync_repl_obstacle", obstacle);
         }

@@ -162,7 +162,7 @@ impl Inner {
             P::FullResync { replica, id, at, line } => {
                 let Some(link) = peer(replica) else { return };
                 let is_held = link.try_hold_log(&server.replog, at);
-                if !is_held {
+                if !is_held && !link.is_download {
                     server.condemn(link.client);
                 } else if line {
                     link.write_line(format!("{}\r\n", full_resync_line(id, at)).as_bytes());

@@ -34,6 +34,8 @@ pub struct Link {
     pub worker: usize,
     /// Its id in the sync set, if it has one.
     pub member: Option<ReplId>,
+    /// It wants only a snapshot, and no stream.
+    pub is_download: bool,
     /// With `appendfsync always`, it acknowledges only what its disk has.
     acks_only_from_disk: bool,
     /// It is a server, but no cluster node of ours.
@@ -82,6 +84,7 @@ impl Link {
             client: client.id,
             worker: client.worker,
             member: introduction.member,
+            is_download: introduction.rdb_only,
             acks_only_from_disk: introduction.sync_disk,
             may_be_valkey: !introduction.names_node && introduction.port != 0,
             is_recorder: introduction.is_recorder,

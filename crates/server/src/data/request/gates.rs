@@ -276,7 +276,10 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
         if let Some(diverted) = relay::divert(data, published, session, command, args) {
             return diverted;
         }
-        if published.refuses_stale() && !always_has(session, command, flags, Flags::STALE) {
+        if published.refuses_stale()
+            && !always_has(session, command, flags, Flags::STALE)
+            && !is_download(session, command)
+        {
             return Gate::Refused(PRIMARY_DOWN);
         }
     }
@@ -292,6 +295,11 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
         return Gate::Refused(DOES_NOT_FIT);
     }
     pass_pauses(data, published, session, command, may_write, || has(Flags::READONLY))
+}
+
+/// Whether an operator asks for a snapshot, as with `redis-cli --rdb`.
+fn is_download(session: &Session, command: &Command) -> bool {
+    command.spec.name == "sync" && session.introduction.as_ref().is_some_and(|introduction| introduction.rdb_only)
 }
 
 /// Whether the log would no longer fit on the disk with this request.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use quorate_advice::Advice;
 use quorate_formats::aof::{Manifest, Part};
 use quorate_keyspace::{Exclusive, Member};
 
@@ -140,6 +141,16 @@ impl Files {
     }
 }
 
+fn advice_to_repair(storage: &Storage) -> Advice {
+    let folder = Folder::of(&storage.config.load());
+    // The operator's shell is not in `dir`.
+    let home = std::env::current_dir().unwrap_or_default();
+    Advice::RepairLog {
+        folder: home.join(folder.path()).display().to_string(),
+        manifest: home.join(folder.manifest()).display().to_string(),
+    }
+}
+
 /// Decides whether to continue after a file has not loaded completely. An incomplete end may be cut off.
 fn judge(storage: &Storage, trouble: Trouble, path: &Path, name: &str, is_last: bool) -> Result<(), String> {
     Err(match trouble {
@@ -155,9 +166,8 @@ fn judge(storage: &Storage, trouble: Trouble, path: &Path, name: &str, is_last: 
             }
             if is_last {
                 format!(
-                    "Unexpected end of file reading the append only file {name}. You can: 1) Make a backup of your AOF \
-                     file, then use ./redis-check-aof --fix <filename.manifest>. 2) Alternatively you can set the \
-                     'aof-load-truncated' configuration option to yes and restart the server."
+                    "Unexpected end of file reading the append only file {name}. 'aof-load-truncated' is off. {}",
+                    advice_to_repair(storage)
                 )
             } else {
                 format!(
@@ -167,8 +177,8 @@ fn judge(storage: &Storage, trouble: Trouble, path: &Path, name: &str, is_last: 
             }
         }
         Trouble::Malformed { at, expected } => format!(
-            "Bad file format reading the append only file {name} (byte {at}: expected {expected}): make a backup of \
-             your AOF file, then use ./redis-check-aof --fix <filename.manifest>"
+            "Bad file format reading the append only file {name} (byte {at}: expected {expected}). {}",
+            advice_to_repair(storage)
         ),
         Trouble::BeyondLimit(why) => format!(
             "The append only file {name} exceeds a limit: {why}. Restore the earlier value of databases, cluster-databases or \

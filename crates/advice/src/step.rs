@@ -1,0 +1,121 @@
+//! One thing that an operator does, and its text.
+
+use std::fmt;
+
+/// Stands for an address in a text that is about one server.
+pub const THIS_SERVER: &str = "this server";
+
+const DOWNLOAD: &str = "redis-cli --rdb FILE";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    Send {
+        to: String,
+        words: Vec<String>,
+    },
+    Run {
+        tool: Tool,
+        arguments: Vec<String>,
+    },
+    /// Download a snapshot from this server.
+    BackUp(String),
+    Stop(String),
+    /// Start the server that the text is about, with these lines added to its configuration.
+    Start {
+        directives: Vec<String>,
+    },
+    CopyFolder(String),
+    Rename {
+        from: String,
+        to: String,
+    },
+    /// Delete a directive from the file of the server that was stopped.
+    DeleteLine(&'static str),
+    /// Deal with the files that [`Tool::ListSetAside`] has printed.
+    ReplayOrRemove,
+}
+
+/// A command of `quorate`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Tool {
+    AddNode,
+    DeleteNode,
+    Fix,
+    Rebalance,
+    Recover,
+    ListSetAside,
+    RepairLog,
+}
+
+impl Tool {
+    const CONNECTING: [Tool; 5] = [Tool::AddNode, Tool::DeleteNode, Tool::Fix, Tool::Rebalance, Tool::Recover];
+
+    fn command(self) -> &'static str {
+        match self {
+            Tool::AddNode => "quorate cluster add-node",
+            Tool::DeleteNode => "quorate cluster del-node",
+            Tool::Fix => "quorate cluster fix",
+            Tool::Rebalance => "quorate cluster rebalance",
+            Tool::Recover => "quorate cluster recover",
+            Tool::ListSetAside => "quorate set-aside list",
+            Tool::RepairLog => "quorate check-aof --fix",
+        }
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Step::Send { to, words } => write!(f, "send {} to {to}", shell_words(words)),
+            Step::Run { tool, arguments } => write!(f, "run {} {}", tool.command(), shell_words(arguments)),
+            Step::BackUp(server) => write!(f, "back up {server} with {DOWNLOAD}"),
+            Step::Stop(server) => write!(f, "stop {server}"),
+            Step::Start { directives } if directives.is_empty() => f.write_str("start it"),
+            Step::Start { directives } => write!(f, "start it with '{}'", directives.join("' and '")),
+            Step::CopyFolder(folder) => write!(f, "make a copy of {}", shell_word(folder)),
+            Step::Rename { from, to } => write!(f, "rename {} to {}", shell_word(from), shell_word(to)),
+            Step::DeleteLine(line) => write!(f, "delete the line `{line}` from its file"),
+            Step::ReplayOrRemove => f.write_str("replay or remove each file"),
+        }
+    }
+}
+
+/// Adds options such as `--tls` to each command in `text` that connects to servers. Servers write most of the advice, and they don't
+/// know where an operator keeps the certificates.
+pub fn with_options(text: &str, options: &[String]) -> String {
+    let mut text = text.to_owned();
+    if options.is_empty() {
+        return text;
+    }
+    for command in Tool::CONNECTING.map(Tool::command).into_iter().chain([DOWNLOAD]) {
+        text = text.replace(command, &format!("{command} {}", shell_words(options)));
+    }
+    text
+}
+
+/// Quotes a text, unless a shell takes it as one word already.
+pub fn shell_word(text: &str) -> String {
+    let is_plain = !text.is_empty() && text.chars().all(|c| c.is_alphanumeric() || "/._-+:".contains(c));
+    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}
+
+fn shell_words(words: &[String]) -> String {
+    let quoted: Vec<String> = words.iter().map(|word| shell_word(word)).collect();
+    quoted.join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arguments_stay_text_and_only_commands_that_connect_get_options() {
+        let options = ["--cacert".to_owned(), "my shop/ca.crt".to_owned()];
+        let printed = |tool| {
+            let step = Step::Run { tool, arguments: vec!["it's $HOME".to_owned()] };
+            with_options(&step.to_string(), &options)
+        };
+        assert_eq!(printed(Tool::Recover), r"run quorate cluster recover --cacert 'my shop/ca.crt' 'it'\''s $HOME'");
+        assert_eq!(printed(Tool::ListSetAside), r"run quorate set-aside list 'it'\''s $HOME'");
+    }
+}

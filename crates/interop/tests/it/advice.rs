@@ -1,0 +1,151 @@
+//! Provokes each kind of advice with real processes, follows it as printed, and requires that the problem ends.
+
+mod cluster;
+mod downloads;
+mod outages;
+mod servers;
+
+use std::net::SocketAddr;
+use std::process::Command;
+
+use quorate_advice::{Advice, Step};
+use quorate_interop::cluster::addresses;
+use quorate_interop::{Ran, Server, await_that, binary, tool, try_ask};
+use quorate_topology::recovery::Trouble;
+
+/// Declares a test for each variant of an enum. The `match` doesn't compile if one is left out.
+macro_rules! test_each {
+    ($kinds:ident: $($kind:ident => $module:ident::$test:ident,)*) => {
+        const _: fn(&$kinds) = |kind| match kind {
+            $($kinds::$kind { .. })|* => {}
+        };
+        $(#[test]
+        fn $test() {
+            let followed = $module::$test();
+            assert!(matches!(followed, $kinds::$kind { .. }), "{followed:?}");
+        })*
+    };
+}
+
+test_each! { Advice:
+    RecoverMajority => cluster::a_lost_majority_is_recovered,
+    RecoverShard => cluster::a_shard_without_any_node_is_recovered,
+    DeleteAwaitedReplica => cluster::an_awaited_replica_is_deleted,
+    DeleteReplacedNode => cluster::a_replaced_node_is_deleted,
+    PromoteReplica => cluster::a_replica_with_more_data_is_promoted,
+    TakeSlots => cluster::an_idle_node_takes_slots,
+    FollowPrimary => cluster::an_idle_node_becomes_a_replica,
+    MoveStrayKeys => cluster::stray_keys_reach_their_owner,
+    MeetMembers => cluster::a_forgotten_node_joins_again,
+    AddEmptyNode => cluster::an_unknown_node_is_added,
+    EmptyFounder => cluster::a_node_with_keys_founds_a_cluster_without_them,
+    GoOnAlone => servers::a_primary_goes_on_with_one_copy,
+    RetireVoter => servers::a_silent_voter_is_retired,
+    ResetSentinelEpoch => servers::sentinels_with_one_epoch_agree,
+    KillScript => servers::a_long_script_or_function_ends,
+    ClearSetAside => servers::files_that_were_set_aside_are_found,
+    RepairLog => servers::a_damaged_log_is_repaired,
+    LoadKeptSnapshot => servers::a_snapshot_beside_a_new_append_only_file_is_loaded,
+    LoadUnfinishedSave => servers::the_snapshot_of_a_killed_process_is_loaded,
+    ForgetBackup => servers::a_silent_backup_is_forgotten,
+    ForgetLink => servers::a_silent_link_is_forgotten,
+    OpenDeployment => servers::a_read_only_deployment_opens,
+}
+
+test_each! { Trouble:
+    SecondPrimary => outages::two_primaries_become_one,
+    KeepsKeys => outages::the_replica_of_an_emptied_primary_leads,
+    NamedAsPrimary => outages::sentinels_name_a_primary_again,
+    OtherSyncSet => outages::a_replica_changes_its_sync_set,
+    LostSyncSet => outages::a_primary_without_its_sync_set_is_replaced,
+    CannotLead => outages::an_incomplete_primary_is_replaced,
+    Circle => outages::a_circle_of_replicas_gets_a_primary,
+    Separate => outages::separate_servers_are_joined,
+}
+
+fn status<'s>(servers: impl IntoIterator<Item = &'s Server>) -> Ran {
+    tool(&format!("status {}", addresses(servers).join(" ")))
+}
+
+/// Returns the first report that fits. The output of a failed test has all others.
+#[track_caller]
+fn await_status<'s>(servers: impl IntoIterator<Item = &'s Server>, what: &str, fits: impl Fn(&Ran) -> bool) -> String {
+    let servers = Vec::from_iter(servers);
+    let mut last = String::new();
+    await_that(&format!("status says: {what}"), || {
+        let report = status(servers.iter().copied());
+        let problems = |text: &str| text.split_once("\nproblems").map(|(_, rest)| rest.to_owned());
+        if problems(&report.out) != problems(&last) {
+            println!("{}", report.out);
+        }
+        last.clone_from(&report.out);
+        fits(&report)
+    });
+    last
+}
+
+#[track_caller]
+fn await_advice<'s>(servers: impl IntoIterator<Item = &'s Server>, advice: &Advice) {
+    let text = advice.to_string();
+    await_status(servers, &text, |report| report.out.contains(&text));
+}
+
+#[track_caller]
+fn await_healthy<'s>(servers: impl IntoIterator<Item = &'s Server>) {
+    await_status(servers, "healthy", Ran::is_ok);
+}
+
+/// Performs the steps. `subject` is the server that the advice is about.
+#[track_caller]
+fn follow(advice: &Advice, subject: &mut Server) {
+    let own_address = subject.address();
+    let mut printed = String::new();
+    for step in advice.steps() {
+        match &step {
+            Step::Send { to, words } => send(to.parse().unwrap_or(own_address), &words.join(" ")),
+            Step::Run { .. } => printed = paste(step.to_string().strip_prefix("run ").unwrap()),
+            Step::BackUp(server) => _ = download(server.parse().unwrap_or(own_address)),
+            Step::Stop(_) => subject.kill(),
+            Step::Start { directives } => {
+                subject.configure(&directives.join("\n"));
+                subject.restart();
+            }
+            Step::CopyFolder(folder) => _ = paste(&format!("cp -a '{folder}' '{folder}.copy'")),
+            Step::Rename { from, to } => {
+                std::fs::rename(subject.directory().join(from), subject.directory().join(to)).unwrap();
+            }
+            Step::DeleteLine(start) => {
+                subject.edit(|text| text.split_inclusive('\n').filter(|line| !line.starts_with(start)).collect());
+            }
+            Step::ReplayOrRemove => {
+                for line in printed.lines() {
+                    tool(&format!("set-aside remove {}", line.rsplit(' ').next().unwrap())).must();
+                }
+            }
+        }
+    }
+}
+
+#[track_caller]
+fn send(to: SocketAddr, command: &str) {
+    let reply = try_ask(to, command);
+    assert!(reply.starts_with("OK") || reply == "1", "{command} at {to}: {reply}");
+}
+
+/// Runs a line in a shell, and confirms its question.
+#[track_caller]
+fn paste(line: &str) -> String {
+    // These ask only at a terminal.
+    let consent = if line.starts_with("quorate cluster") { "--yes" } else { "" };
+    let script = format!("quorate() {{ \"$0\" \"$@\"; }}; echo yes | {line} {consent}");
+    Ran::of(Command::new("sh").args(["-c", &script]).arg(binary())).must()
+}
+
+/// Runs `redis-cli --rdb`, and returns what `quorate check-rdb` says about the file.
+#[track_caller]
+fn download(server: SocketAddr) -> String {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("copy.rdb");
+    paste(&format!("redis-cli -h {} -p {} --rdb {}", server.ip(), server.port(), file.display()));
+    tool(&format!("check-rdb {}", file.display())).must()
+}

@@ -1,0 +1,225 @@
+//! The advice for clusters.
+
+use quorate_advice::{Advice, BusAddress};
+use quorate_interop::cluster::{join, keys_in, lone, shares, start};
+use quorate_interop::joined::Joined;
+use quorate_interop::{Make, Server, await_data, await_that};
+
+use super::{await_advice, await_healthy, await_status, follow};
+
+pub(super) const ONE_SHARD: &str =
+    "--cluster-shards 1 --cluster-replicas 2 --cluster-vote always --cluster-balance yes";
+const OPTIONS: [&str; 6] = ["--cluster-node-timeout", "2000", "--network-threads", "1", "--save", "3600 1"];
+
+/// The primaries come first.
+fn form(primaries: usize, count: usize) -> Vec<Server> {
+    join((0..count).map(|_| start(Make::Ours, &OPTIONS).unwrap()).collect(), &shares(primaries))
+}
+
+fn bus_port(node: &Server) -> u16 {
+    node.ask("CONFIG GET cluster-port").trim_end_matches(']').rsplit(' ').next().unwrap().parse().unwrap()
+}
+
+/// `status` names the node with the lowest address.
+fn first_address(nodes: &[Server]) -> String {
+    nodes.iter().map(Server::address).min().unwrap().to_string()
+}
+
+/// Restarts a node at its address with a new ID, and returns the old one.
+fn restart_blank(node: &mut Server) -> String {
+    let id = node.id();
+    node.kill();
+    std::fs::remove_file(node.directory().join("nodes.conf")).unwrap();
+    node.restart();
+    id
+}
+
+fn introduce(new: &Server, member: &Server) {
+    new.meet(member);
+    await_that("the new node knows the cluster", || new.is_cluster_ok());
+}
+
+/// Gives a primary the replica that a healthy cluster needs.
+fn add_replica(nodes: &mut Vec<Server>, primary: usize) {
+    let new = lone(&OPTIONS);
+    introduce(&new, &nodes[primary]);
+    new.replicate(&nodes[primary]);
+    nodes.push(new);
+}
+
+/// A primary that has lost its keys, and its replica that has saved one.
+fn pair_with_a_saved_replica() -> Vec<Server> {
+    let nodes = form(1, 2);
+    assert_eq!(nodes[0].ask("SET kept 1; WAIT 1 0"), "OK; 1");
+    nodes[1].order("SAVE");
+    await_that("the primary knows of the saved keys", || nodes[0].read("nodes.conf").contains("savers"));
+    nodes
+}
+
+pub(super) fn a_lost_majority_is_recovered() -> Advice {
+    let mut cluster = Joined::form(3, ONE_SHARD);
+    cluster.await_all_voting();
+    cluster.write(0..10);
+    let (primaries, replicas) = cluster.roles();
+    let lost = [primaries[0], replicas[0]];
+    cluster.kill(&lost);
+    let last = cluster.running.get_mut(&replicas[1]).unwrap();
+    let advice = Advice::RecoverMajority { entry: last.address().to_string() };
+    await_advice([&*last], &advice);
+    follow(&advice, last);
+    for host in lost {
+        cluster.lose_folder(host);
+        cluster.start(host);
+    }
+    await_healthy(cluster.running.values());
+    assert_eq!(cluster.count(0..10), 10);
+    advice
+}
+
+pub(super) fn a_shard_without_any_node_is_recovered() -> Advice {
+    let mut nodes = form(3, 5);
+    let mut lost = nodes.remove(2);
+    restart_blank(&mut lost);
+    let advice = Advice::RecoverShard { entry: first_address(&nodes) };
+    await_advice(&nodes, &advice);
+    follow(&advice, &mut nodes[0]);
+    await_healthy(&nodes);
+    advice
+}
+
+pub(super) fn an_awaited_replica_is_deleted() -> Advice {
+    let mut nodes = pair_with_a_saved_replica();
+    let advice = Advice::DeleteAwaitedReplica { entry: nodes[0].address().to_string(), id: nodes[1].id() };
+    nodes.truncate(1);
+    nodes[0].restart();
+    await_advice(&nodes, &advice);
+    follow(&advice, &mut nodes[0]);
+    add_replica(&mut nodes, 0);
+    await_healthy(&nodes);
+    advice
+}
+
+pub(super) fn a_replaced_node_is_deleted() -> Advice {
+    let mut nodes = form(1, 3);
+    let mut lost = nodes.remove(2);
+    let advice = Advice::DeleteReplacedNode { entry: first_address(&nodes), id: restart_blank(&mut lost) };
+    await_advice(&nodes, &advice);
+    follow(&advice, &mut nodes[0]);
+    await_healthy(&nodes);
+    advice
+}
+
+pub(super) fn a_replica_with_more_data_is_promoted() -> Advice {
+    let mut nodes = pair_with_a_saved_replica();
+    nodes[1].order("CONFIG SET cluster-replica-no-failover yes");
+    nodes[0].restart();
+    let advice = Advice::PromoteReplica { replica: nodes[1].address().to_string() };
+    await_advice(&nodes, &advice);
+    follow(&advice, &mut nodes[0]);
+    await_healthy(&nodes);
+    assert_eq!(nodes[1].ask("GET kept"), "1");
+    advice
+}
+
+pub(super) fn an_idle_node_takes_slots() -> Advice {
+    let mut nodes = form(1, 2);
+    nodes.push(lone(&OPTIONS));
+    introduce(&nodes[2], &nodes[0]);
+    await_healthy(&nodes);
+    let advice = Advice::TakeSlots { entry: nodes[2].address().to_string() };
+    await_advice(&nodes, &advice);
+    follow(&advice, &mut nodes[2]);
+    assert_eq!(nodes[2].own_slots().len(), 8192);
+    add_replica(&mut nodes, 2);
+    await_healthy(&nodes);
+    advice
+}
+
+pub(super) fn an_idle_node_becomes_a_replica() -> Advice {
+    let mut nodes = form(2, 3);
+    nodes.push(lone(&OPTIONS));
+    introduce(&nodes[3], &nodes[0]);
+    let advice = Advice::FollowPrimary { id: nodes[1].id() };
+    await_advice(&nodes, &advice);
+    follow(&advice, &mut nodes[3]);
+    await_healthy(&nodes);
+    advice
+}
+
+/// Replaces the snapshot of a stopped node by one with this key.
+fn give_key(folder: &std::path::Path, key: &str) {
+    let other = Server::start(&[]);
+    other.order(&format!("SET {key} 1; SAVE"));
+    std::fs::copy(other.directory().join("dump.rdb"), folder.join("dump.rdb")).unwrap();
+}
+
+pub(super) fn stray_keys_reach_their_owner() -> Advice {
+    let mut nodes = form(2, 2);
+    let key = keys_in(9000..16384).next().unwrap();
+    nodes[0].order("CLUSTER SAVECONFIG");
+    nodes[0].kill();
+    give_key(nodes[0].directory(), &key);
+    nodes[0].restart();
+    let advice = Advice::MoveStrayKeys { entry: nodes[0].address().to_string() };
+    nodes[0].await_log(&advice.to_string());
+    await_that("the restart is over", || nodes.iter().all(Server::is_cluster_ok));
+    follow(&advice, &mut nodes[0]);
+    await_data("the owner has the key", || nodes[1].ask(&format!("GET {key}")) == "1");
+    add_replica(&mut nodes, 0);
+    add_replica(&mut nodes, 1);
+    await_healthy(&nodes);
+    advice
+}
+
+/// Three nodes. The first two have forgotten the third one.
+fn with_a_forgotten_replica() -> Vec<Server> {
+    let mut nodes = form(1, 3);
+    for node in &nodes {
+        node.await_log("This node belongs to cluster");
+    }
+    let id = nodes[2].id();
+    nodes[2].order("CLUSTER SAVECONFIG");
+    nodes[2].kill();
+    nodes[0].order(&format!("CLUSTER FORGET {id}"));
+    await_that("both have forgotten it", || !nodes[1].ask("CLUSTER NODES").contains(&id));
+    nodes[2].restart();
+    nodes
+}
+
+pub(super) fn a_forgotten_node_joins_again() -> Advice {
+    let mut nodes = with_a_forgotten_replica();
+    let address =
+        |node: &Server| BusAddress { ip: "127.0.0.1".to_owned(), port: node.port(), bus_port: bus_port(node) };
+    let mut members = Vec::from_iter(nodes[..2].iter().map(address));
+    members.sort();
+    let advice = Advice::MeetMembers { members };
+    await_advice(&nodes, &advice);
+    follow(&advice, &mut nodes[2]);
+    await_healthy(&nodes);
+    advice
+}
+
+pub(super) fn an_unknown_node_is_added() -> Advice {
+    let mut nodes = with_a_forgotten_replica();
+    let entry = nodes[0].address().max(nodes[1].address()).to_string();
+    let advice = Advice::AddEmptyNode { entry, node: nodes[2].address().to_string() };
+    await_advice(&nodes, &advice);
+    follow(&advice, &mut nodes[2]);
+    await_status(&nodes[..1], "3 nodes are healthy", |report| report.is_ok() && report.out.contains("3 nodes"));
+    advice
+}
+
+pub(super) fn a_node_with_keys_founds_a_cluster_without_them() -> Advice {
+    let mut cluster = Joined::new(3, ONE_SHARD);
+    cluster.start(0);
+    cluster.kill(&[0]);
+    give_key(cluster.folder(0), "old");
+    cluster.start(0);
+    let advice = Advice::EmptyFounder;
+    cluster.running[&0].await_log(&advice.to_string());
+    follow(&advice, cluster.running.get_mut(&0).unwrap());
+    cluster.start(1);
+    cluster.start(2);
+    await_healthy(cluster.running.values());
+    advice
+}

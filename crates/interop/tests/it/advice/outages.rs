@@ -1,0 +1,115 @@
+//! The numbered commands that `quorate status` plans after an outage.
+
+use quorate_advice::Advice;
+use quorate_interop::cluster::{ask_any, join, shares, start};
+use quorate_interop::deployment::NAME;
+use quorate_interop::{Make, Server, await_data, await_that, try_ask};
+use quorate_topology::Address;
+use quorate_topology::recovery::Trouble;
+
+use super::{await_healthy, await_status, download, follow, send};
+use crate::durable::{ALWAYS, is_complete, set, shard};
+
+const SAVES: [&str; 2] = ["--save", "3600 1"];
+
+fn address(server: &Server) -> Address {
+    Address::parse(&server.address().to_string()).unwrap()
+}
+
+/// Waits for the plan, and runs its commands once. Afterwards all servers must have the key `kept`.
+#[track_caller]
+fn follow_plan(servers: &mut [Server], trouble: Trouble) -> Trouble {
+    let beginning = format!("{trouble}. ");
+    let report = await_status(&*servers, &beginning, |report| report.out.contains(&beginning));
+    let line = report.lines().find(|line| line.contains(&beginning)).unwrap();
+    for step in line.split(" (").skip(1) {
+        let (_, step) = step.split_once(") ").unwrap();
+        if let Some(rest) = step.strip_prefix("back up ") {
+            download(rest.split(' ').next().unwrap().parse().unwrap());
+        } else {
+            let (at, command) = step.strip_prefix("at ").unwrap().split_once(": ").unwrap();
+            let at = at.parse().unwrap();
+            if command.starts_with("SENTINEL") && line.contains("Repeat the first command") {
+                await_that("the Sentinel knows the server", || !try_ask(at, command).starts_with("NOGOODSLAVE"));
+            } else {
+                send(at, command);
+            }
+        }
+    }
+    for server in servers.iter_mut().filter(|server| server.info("redis_mode") != "sentinel") {
+        await_that("the server leads or follows", || server.is_primary() || server.is_linked());
+        if server.figure("set_aside_snapshots") > 0 {
+            follow(&Advice::ClearSetAside { folder: server.directory().display().to_string() }, server);
+        }
+    }
+    await_healthy(&*servers);
+    await_data("the key is there", || ask_any(&*servers, "GET kept") == "1");
+    trouble
+}
+
+/// They have no config files.
+fn pair() -> [Server; 2] {
+    let servers = Server::pair(Make::Ours, &SAVES).unwrap();
+    assert_eq!(servers[0].ask("SET kept 1; WAIT 1 0"), "OK; 1");
+    servers
+}
+
+pub(super) fn two_primaries_become_one() -> Trouble {
+    let mut servers = pair();
+    servers[1].order("REPLICAOF NO ONE; SET later 1");
+    let first = servers.iter().map(address).min().unwrap();
+    follow_plan(&mut servers, Trouble::SecondPrimary { first })
+}
+
+pub(super) fn the_replica_of_an_emptied_primary_leads() -> Trouble {
+    let mut servers = pair();
+    servers[0].restart();
+    follow_plan(&mut servers, Trouble::KeepsKeys { count: 1 })
+}
+
+pub(super) fn sentinels_name_a_primary_again() -> Trouble {
+    let [primary, replica] = pair();
+    let sentinel = Server::sentinel(Make::Ours, &format!("sentinel monitor {NAME} 127.0.0.1 {} 1", replica.port()));
+    follow_plan(&mut [primary, replica, sentinel], Trouble::NamedAsPrimary)
+}
+
+pub(super) fn a_replica_changes_its_sync_set() -> Trouble {
+    let [primary, replica] = shard(ALWAYS);
+    let [other_primary, stranger] = shard(ALWAYS);
+    set(&primary, "kept", "1");
+    drop(other_primary);
+    stranger.order(&primary.replicaof());
+    follow_plan(&mut [primary, replica, stranger], Trouble::OtherSyncSet)
+}
+
+pub(super) fn a_primary_without_its_sync_set_is_replaced() -> Trouble {
+    let options = ["--sync-replication", "yes", "--appendonly", "yes", "--appendfsync", "always"];
+    let mut nodes = join((0..3).map(|_| start(Make::Ours, &options).unwrap()).collect(), &shares(1));
+    await_that("all are members", || nodes.iter().all(is_complete));
+    set(&nodes[0], "kept", "1");
+    nodes[0].kill();
+    std::fs::remove_file(nodes[0].directory().join("sync-set.conf")).unwrap();
+    nodes[0].restart();
+    let report = await_status(&nodes, "the sync set is lost", |report| report.out.contains("has lost the sync set"));
+    let mut troubles = nodes.iter().map(|node| Trouble::LostSyncSet { replica: address(node) });
+    let trouble = troubles.find(|trouble| report.contains(&trouble.to_string())).unwrap();
+    follow_plan(&mut nodes, trouble)
+}
+
+pub(super) fn an_incomplete_primary_is_replaced() -> Trouble {
+    let mut servers: [Server; 3] = shard("");
+    set(&servers[0], "kept", "1");
+    servers[0].restart();
+    follow_plan(&mut servers, Trouble::CannotLead)
+}
+
+pub(super) fn a_circle_of_replicas_gets_a_primary() -> Trouble {
+    let mut servers = pair();
+    servers[0].order(&servers[1].replicaof());
+    follow_plan(&mut servers, Trouble::Circle)
+}
+
+pub(super) fn separate_servers_are_joined() -> Trouble {
+    let [primary, replica] = pair();
+    follow_plan(&mut [Server::start(&[]), primary, replica], Trouble::Separate)
+}
