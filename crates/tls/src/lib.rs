@@ -29,4 +29,5 @@ pub use blocking::Connection;
 pub use check::{Fault, FaultKind, Report, Validity};
 pub use contexts::{Contexts, Error, Outgoing, Web, check_node};
 pub use encryption::Encryption;
+pub use sessions::session_bytes;
 pub use stream::Stream;

@@ -5,10 +5,22 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rustls::server::StoresServerSessions;
+
+/// The memory of a session beside its value: two copies of its key, and its places in tables that may be half empty.
+const OVERHEAD_BYTES: usize = 320;
+
+/// A reload creates another cache, and open connections keep the old one.
+static BYTES_OF_ALL_CACHES: AtomicUsize = AtomicUsize::new(0);
+
+/// An estimate of the memory that this process uses for cached sessions.
+pub fn session_bytes() -> usize {
+    BYTES_OF_ALL_CACHES.load(Ordering::Relaxed)
+}
 
 pub(crate) struct Sessions {
     /// Most sessions in the cache; 0 is no limit.
@@ -22,6 +34,19 @@ struct Session {
     number: u64,
     added: Instant,
     value: Vec<u8>,
+}
+
+impl Session {
+    fn new(number: u64, added: Instant, value: Vec<u8>) -> Session {
+        BYTES_OF_ALL_CACHES.fetch_add(OVERHEAD_BYTES + value.capacity(), Ordering::Relaxed);
+        Session { number, added, value }
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        BYTES_OF_ALL_CACHES.fetch_sub(OVERHEAD_BYTES + self.value.capacity(), Ordering::Relaxed);
+    }
 }
 
 #[derive(Default)]
@@ -43,9 +68,9 @@ impl Sessions {
         if !takes {
             return kept.by_key.get(key).map(|session| session.value.clone());
         }
-        let Session { number, value, .. } = kept.by_key.remove(key)?;
-        kept.by_age.remove(&number);
-        Some(value)
+        let session = kept.by_key.remove(key)?;
+        kept.by_age.remove(&session.number);
+        Some(session.value.clone())
     }
 }
 
@@ -73,7 +98,7 @@ impl StoresServerSessions for Sessions {
         }
         let number = kept.next;
         kept.next += 1;
-        if let Some(earlier) = kept.by_key.insert(key.clone(), Session { number, added: now, value }) {
+        if let Some(earlier) = kept.by_key.insert(key.clone(), Session::new(number, now, value)) {
             kept.by_age.remove(&earlier.number);
         }
         kept.by_age.insert(number, key);

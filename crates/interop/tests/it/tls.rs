@@ -240,3 +240,14 @@ fn the_timeout_for_idle_clients_ends_no_handshake() {
     assert!(idle.receive().is_err());
     assert!(server.ask("CLIENT LIST").contains(&format!(" addr={} ", slow.local_addr().unwrap())));
 }
+
+#[test]
+fn the_sessions_of_closed_connections_do_not_count_for_eviction() {
+    let authority = Authority::with_both();
+    let (server, port) = authority.start(Make::Ours, &[]).unwrap();
+    let before = server.figure("mem_not_counted_for_evict");
+    for _ in 0..20 {
+        authority.connect(port).unwrap().call(&["PING"]).unwrap();
+    }
+    assert!(server.figure("mem_not_counted_for_evict") > before + 20 * 1000);
+}

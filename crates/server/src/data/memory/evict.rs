@@ -232,7 +232,9 @@ pub fn uncounted(data: &Data, maxmemory: u64) -> u64 {
     let invalidations = data.memory.waited().max(data.trackers.unsent() as u64);
     let lazily_freed = data.space.reclaim().pending_bytes() as u64;
     let old_values = data.space.drafts().bytes() as u64;
-    log + snapshot + invalidations + lazily_freed + old_values + data.scripts.passing_bytes()
+    // Otherwise a client that connects for each request would evict keys.
+    let tls_sessions = quorate_tls::session_bytes() as u64;
+    log + snapshot + invalidations + lazily_freed + old_values + tls_sessions + data.scripts.passing_bytes()
 }
 
 /// Bytes in use over the limit.
