@@ -40,6 +40,8 @@ pub enum Message<'a> {
     End(End),
     /// Either end has closed the guest. The outcome of its batch is unknown.
     Close,
+    /// The gateway stops, and wants a request back that waits for keys. An owner of 6d01ed5 closes the link instead.
+    Recall,
 }
 
 /// The state of a client that seldom changes.
@@ -367,6 +369,7 @@ impl<'a> Message<'a> {
             Message::Output { has_pushes, bytes } => writer.kind(5).number(*has_pushes).text(bytes),
             Message::End(end) => writer.kind(6).end(end),
             Message::Close => writer.kind(7),
+            Message::Recall => writer.kind(8),
         };
     }
 
@@ -381,6 +384,7 @@ impl<'a> Message<'a> {
             5 => Message::Output { has_pushes: reader.flag()?, bytes: reader.text()? },
             6 => Message::End(reader.end()?),
             7 => Message::Close,
+            8 => Message::Recall,
             _ => return Err(Malformed),
         })
     }
@@ -406,8 +410,14 @@ mod tests {
         let queue = Some(&b"PING\r\n"[..]);
         let batch =
             Batch { db: 300, waits: Some(false), watch: 7, scripts, queue, requests: &[9; 200], ..Batch::default() };
-        let mut samples =
-            vec![Message::Ping, Message::Pong, Message::Close, Message::Profile(profile), Message::Run(batch)];
+        let mut samples = vec![
+            Message::Ping,
+            Message::Pong,
+            Message::Close,
+            Message::Recall,
+            Message::Profile(profile),
+            Message::Run(batch),
+        ];
         samples.push(Message::Listen { topic: Topic::ShardChannel, is_on: true, names: vec![b"news"] });
         samples.push(Message::Output { has_pushes: true, bytes: b"+OK\r\n" });
         let follows = Stop::Follows(address.clone());

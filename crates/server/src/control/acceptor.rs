@@ -103,6 +103,10 @@ impl Acceptor {
             if shutdown::step(&server) == shutdown::Step::End {
                 listeners.lock().close();
                 server.relay.see_off();
+                // A primary would take writes meanwhile, after its replicas and its files have caught up.
+                if server.published().role != crate::data::published::Role::Primary {
+                    crate::data::forward::drain::run(&server);
+                }
                 return;
             }
         }

@@ -16,6 +16,7 @@ mod batch;
 mod bundle;
 mod busy;
 pub mod by_slot;
+pub mod drain;
 mod front;
 mod gateway;
 mod gather;

@@ -130,6 +130,8 @@ pub enum Mail {
     ResetStatistics,
     /// A gateway has logged in on the connection of one of its clients, which becomes a link.
     Link(ClientId),
+    /// The server stops. The thread drops this sender when it has closed its clients of the plain port.
+    Drain(crossbeam_channel::Sender<()>),
     /// The address for one of its links to an owner.
     Resolved { link: usize, found: std::io::Result<std::net::SocketAddr> },
     /// Replies that were held back may be sent: the disk or the replicas have more of the replication log.

@@ -76,12 +76,23 @@ impl Worker {
                 self.thread.net.links.touched_guests.push(guest.id);
                 self.resume_requests(&guest);
             }
+            (Message::Recall, Some(guest)) => self.recall(&guest),
             (Message::Close, Some(guest)) => self.close(&guest),
             // The gateway has not heard yet that the guest is closed.
-            (Message::Listen { .. } | Message::Run(_) | Message::Close, None) => {}
+            (Message::Listen { .. } | Message::Run(_) | Message::Recall | Message::Close, None) => {}
             _ => return Err(Malformed),
         }
         Ok(())
+    }
+
+    /// Hands back the request of a guest that waits for keys, unless another thread is serving it.
+    fn recall(&mut self, client: &Arc<Client>) {
+        let Some(Blocked::OnKeys { ticket, .. }) = self.thread.presence.session(client).blocked else { return };
+        let Some(waiter) = self.thread.data.waiters.get(ticket) else { return };
+        if waiter.claim() && self.take_request_back(client, &waiter) {
+            hand_back(&mut self.thread.presence.session(client), Stop::Wait);
+            self.thread.net.links.touched_guests.push(client.id);
+        }
     }
 
     /// Makes a guest; `None` if the process lacks a descriptor.

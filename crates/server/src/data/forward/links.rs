@@ -135,7 +135,18 @@ pub struct Links {
     /// A request may need a timeout, so the thread sweeps often.
     pub needs_early_sweep: bool,
     pub swept_at: Option<Mono>,
+    pub drain: Option<Drain>,
     last_number: u64,
+}
+
+/// The state of a thread whose server stops.
+pub struct Drain {
+    pub since: Mono,
+    /// No further request is forwarded.
+    pub is_closing: bool,
+    pub next_recall: Mono,
+    /// The main thread waits until this is dropped.
+    pub unfinished: Option<crossbeam_channel::Sender<()>>,
 }
 
 impl Outgoing {

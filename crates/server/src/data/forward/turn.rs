@@ -24,6 +24,8 @@ use crate::os::link::Link;
 use crate::os::log;
 
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
+/// The process waits for the drain before it exits.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(2);
 /// An owner closes the link of a gateway that is silent for this long. Its blocked guests would take elements that nobody gets.
 const GATEWAY_SILENCE_MAX: Duration = Duration::from_secs(15);
 /// A longer time between two sweeps means that this thread has stood still, which says nothing about a gateway.
@@ -47,6 +49,9 @@ impl Worker {
         let now = self.thread.data.mono();
         if links.has_work() {
             return Duration::ZERO;
+        }
+        if links.drain.is_some() {
+            return DRAIN_INTERVAL;
         }
         let until_timer = links.timers.first().map_or(Duration::MAX, |timer| timer.at.since(now));
         if links.needs_early_sweep { until_timer.min(SWEEP_INTERVAL) } else { until_timer }
@@ -73,6 +78,9 @@ impl Worker {
             self.sweep_links(is_due);
         }
         self.weigh_links();
+        if self.thread.net.links.drain.is_some() {
+            self.drain_fronts();
+        }
         self.run_fronts();
         self.run_guests();
     }

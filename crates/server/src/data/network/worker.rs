@@ -310,6 +310,7 @@ impl Worker {
             }
             Mail::Link(client) => self.adopt_link(client),
             Mail::Resolved { link, found } => self.on_resolved(link, found),
+            Mail::Drain(unfinished) => self.begin_drain(unfinished),
             Mail::AdoptOwn(socket) => self.adopt_own_connection(socket),
             Mail::Message { clients, message } => self.pass_message(&clients, &message),
             Mail::Maintenance(notice) => self.pass_notice(&notice),

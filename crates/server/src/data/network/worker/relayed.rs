@@ -58,15 +58,25 @@ impl Worker {
     #[cold]
     pub(super) fn ask_again(&mut self, waiter: &Waiter) {
         let Some(client) = self.thread.client(waiter.client) else { return };
-        let mut session = self.thread.presence.session(&client);
+        if self.take_request_back(&client, waiter) {
+            self.resume_requests(&client);
+        }
+    }
+
+    /// Ends the wait of a claimed waiter, and puts its request into the input again. Returns whether the client still waited.
+    pub(crate) fn take_request_back(&mut self, client: &Client, waiter: &Waiter) -> bool {
+        let mut session = self.thread.presence.session(client);
         match session.blocked.take() {
             Some(Blocked::OnKeys { ticket, until, slots, keys }) if ticket == waiter.ticket => {
                 self.thread.local.stats.gauges.blocked.add(-1);
-                self.leave_queues(&client, ticket, until, slots, &keys);
-                self.put_request_first(&client, waiter.request(self.thread.now.unix));
-                self.resume_requests(&client);
+                self.leave_queues(client, ticket, until, slots, &keys);
+                self.put_request_first(client, waiter.request(self.thread.now.unix));
+                true
             }
-            other => session.blocked = other,
+            other => {
+                session.blocked = other;
+                false
+            }
         }
     }
 
