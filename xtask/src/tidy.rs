@@ -4,6 +4,7 @@
 //! disk itself, so its tests need only a few lines that break it. Exceptions are in tables beside their rule or in
 //! `xtask/ratchet.txt`, with reasons. An exception that is no longer needed is a violation, too.
 
+mod advice;
 mod conventions;
 mod folders;
 mod imports;
@@ -73,6 +74,7 @@ pub(crate) fn run() -> Result<Tally> {
     size::check(&tree, &sources, &mut found);
     text::check(&tree, &mut found);
     conventions::check(&sources, &mut found);
+    advice::check(&sources, &mut found);
     plain::check(&sources, &mut found);
     links::check(&tree, &mut found);
     paths::check(&tree, &mut found);

@@ -21,7 +21,7 @@ pub enum Advice {
     TakeSlots { entry: String },
     FollowPrimary { id: String },
     MoveStrayKeys { entry: String },
-    MeetMembers { members: Vec<BusAddress> },
+    MeetMember { ip: String, port: u16, bus_port: u16 },
     AddEmptyNode { entry: String, node: String },
     EmptyFounder,
     GoOnAlone,
@@ -37,14 +37,6 @@ pub enum Advice {
     OpenDeployment { primaries: Vec<String> },
 }
 
-/// The arguments of CLUSTER MEET.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct BusAddress {
-    pub ip: String,
-    pub port: u16,
-    pub bus_port: u16,
-}
-
 impl Advice {
     /// What only the operator can know or decide.
     fn condition(&self) -> &'static str {
@@ -56,8 +48,8 @@ impl Advice {
             Advice::PromoteReplica { .. } => "If it doesn't",
             Advice::TakeSlots { .. } => "To give it slots",
             Advice::FollowPrimary { .. } => "To make it a replica",
-            Advice::MoveStrayKeys { .. } => "To move the keys to the owners of the slots",
-            Advice::MeetMembers { .. } => "To join again",
+            Advice::MoveStrayKeys { .. } => "If they are not outdated",
+            Advice::MeetMember { .. } => "To join again",
             Advice::AddEmptyNode { .. } => "To add it as a replica",
             Advice::EmptyFounder => "To found one without these keys",
             Advice::GoOnAlone => "To go on with one copy",
@@ -82,7 +74,9 @@ impl Advice {
             Advice::TakeSlots { entry } => vec![run(Tool::Rebalance, &[entry])],
             Advice::FollowPrimary { id } => vec![send(THIS_SERVER, &["CLUSTER", "REPLICATE", id])],
             Advice::MoveStrayKeys { entry } => vec![run(Tool::Fix, &[entry])],
-            Advice::MeetMembers { members } => members.iter().map(meet).collect(),
+            Advice::MeetMember { ip, port, bus_port } => {
+                vec![send(THIS_SERVER, &["CLUSTER", "MEET", ip, &port.to_string(), &bus_port.to_string()])]
+            }
             Advice::AddEmptyNode { entry, node } => {
                 // The cluster bans a forgotten ID for a while.
                 vec![send(node, &["CLUSTER", "RESET", "HARD"]), run(Tool::AddNode, &[node, entry, "--replica-of"])]
@@ -141,10 +135,6 @@ fn send(to: &str, words: &[&str]) -> Step {
 
 fn send_to_each(servers: &[String], words: &[&str]) -> Vec<Step> {
     servers.iter().map(|server| send(server, words)).collect()
-}
-
-fn meet(member: &BusAddress) -> Step {
-    send(THIS_SERVER, &["CLUSTER", "MEET", &member.ip, &member.port.to_string(), &member.bus_port.to_string()])
 }
 
 fn start(directives: &[&str]) -> Step {

@@ -1,7 +1,7 @@
 //! What this node waits for or fails at, in words for operators. Each text is a sentence without its subject, which is this node.
 //! It names the reason and the remedy. INFO shows the texts, and `quorate status` collects them from all nodes.
 
-use quorate_advice::{Advice, BusAddress};
+use quorate_advice::Advice;
 
 use crate::NodeId;
 use crate::cluster::Cluster;
@@ -22,13 +22,9 @@ pub struct Problems {
 
 impl Cluster {
     pub fn problems(&self) -> Problems {
-        let forgotten = self.rejoining.is_forgotten.then(|| match self.manages_itself() {
-            true => "was forgotten by its cluster, and is joining it again".to_owned(),
-            false => format!("{NO_MEMBER}. {}", self.advice_to_join()),
-        });
         // The advice for a lost majority would leave two clusters.
         let separation = self.second_founding_problem().or_else(|| self.majority_problem());
-        let problems = [self.founding_problem(), forgotten, self.restart_problem(), separation];
+        let problems = [self.founding_problem(), self.membership_problem(), self.restart_problem(), separation];
         let mut found = Problems { problems: problems.into_iter().flatten().collect(), warnings: Vec::new() };
         found.warnings.extend(self.idleness());
         self.add_refusals(&mut found);
@@ -42,21 +38,17 @@ impl Cluster {
         known.map_or_else(|| id.to_string(), |node| node.address.to_text())
     }
 
-    fn advice_to_join(&self) -> Advice {
-        let mut members = Vec::new();
-        for node in self.nodes.iter().filter(|node| node.id != self.me && node.is_linked()) {
-            if let Some(ip) = node.address.ip.as_deref() {
-                members.push(BusAddress {
-                    ip: ip.to_owned(),
-                    port: node.address.port,
-                    bus_port: node.address.bus_port,
-                });
-            }
+    fn membership_problem(&self) -> Option<String> {
+        if !self.rejoining.is_forgotten {
+            return None;
         }
-        members.sort();
-        // Gossip tells the others.
-        members.truncate(MOST_NAMED);
-        Advice::MeetMembers { members }
+        if self.manages_itself() {
+            return Some("was forgotten by its cluster, and is joining it again".to_owned());
+        }
+        let member = &self.nodes.iter().find(|node| node.is_voter() && node.is_linked())?.address;
+        let advice =
+            Advice::MeetMember { ip: member.ip.as_deref()?.to_owned(), port: member.port, bus_port: member.bus_port };
+        Some(format!("{NO_MEMBER}. {advice}"))
     }
 
     fn restart_problem(&self) -> Option<String> {

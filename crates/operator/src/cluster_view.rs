@@ -45,6 +45,9 @@ pub(crate) struct Unreachable {
     pub(crate) why: String,
 }
 
+/// The place of a node whose address belongs to another node now.
+pub(crate) const NO_ADDRESS: &str = "an unknown address";
+
 pub(crate) struct ClusterView {
     /// The node that has named the others.
     pub(crate) entry: SocketAddr,
@@ -96,7 +99,7 @@ impl Member {
     fn reach(line: &SavedNode, credentials: &Credentials) -> Result<Member, Unreachable> {
         let unreachable = |place: String, why: String| Unreachable { id: line.id, place, why };
         let Some(place) = place(line) else {
-            return Err(unreachable("an unknown address".into(), "no address in CLUSTER NODES".into()));
+            return Err(unreachable(NO_ADDRESS.into(), "no address in CLUSTER NODES".into()));
         };
         let reached = address(&place).and_then(|address| Member::connect(address, credentials));
         match reached {

@@ -150,7 +150,7 @@ fn await_migration(source: &mut Node, to: NodeId, on_progress: OnProgress<'_>) -
 pub(crate) fn key_by_key(cluster: &mut ClusterView, slot: u16, from: NodeId, to: NodeId) -> Result<()> {
     cluster.node(to)?.node.say(&format!("CLUSTER SETSLOT {slot} IMPORTING {from}"))?;
     cluster.node(from)?.node.say(&format!("CLUSTER SETSLOT {slot} MIGRATING {to}"))?;
-    send_keys(cluster, slot, from, to)?;
+    send_keys(cluster, slot, from, to, &["REPLACE"])?;
     // The new owner comes first, so that the slot has a known owner if we are interrupted here.
     let others: Vec<NodeId> =
         cluster.primaries().map(|member| member.id()).filter(|id| *id != to && *id != from).collect();
@@ -174,22 +174,35 @@ fn has_become_replica(error: &anyhow::Error) -> bool {
         .any(|refusal| text.contains(refusal))
 }
 
-/// Sends all keys of a slot from one node to another, in all databases.
+/// Sends all keys of a slot from one node to another, in all databases. `options` are those of MIGRATE.
 ///
 /// # Errors
 /// As [`run`].
-pub(crate) fn send_keys(cluster: &mut ClusterView, slot: u16, from: NodeId, to: NodeId) -> Result<()> {
+pub(crate) fn send_keys(
+    cluster: &mut ClusterView,
+    slot: u16,
+    from: NodeId,
+    to: NodeId,
+    options: &[&str],
+) -> Result<()> {
     let credentials = cluster.credentials.clone();
     let target = cluster.node(to)?.address;
     let source = &mut cluster.node(from)?.node;
     for db in source.databases()? {
-        source.in_database(db, |source| send_database(source, db, slot, target, &credentials))?;
+        source.in_database(db, |source| send_database(source, db, slot, target, options, &credentials))?;
     }
     Ok(())
 }
 
 /// Sends the keys that the selected database has in a slot.
-fn send_database(source: &mut Node, db: u32, slot: u16, target: SocketAddr, credentials: &Credentials) -> Result<()> {
+fn send_database(
+    source: &mut Node,
+    db: u32,
+    slot: u16,
+    target: SocketAddr,
+    options: &[&str],
+    credentials: &Credentials,
+) -> Result<()> {
     let mut held_back = None;
     loop {
         let keys = source.call(&["CLUSTER", "GETKEYSINSLOT", &slot.to_string(), &KEYS.to_string()])?;
@@ -198,7 +211,7 @@ fn send_database(source: &mut Node, db: u32, slot: u16, target: SocketAddr, cred
             return Ok(());
         }
         let keys = keys.iter().map(|key| key.bytes().to_vec());
-        let words = migrate_words(target, db, &["REPLACE"], credentials, keys);
+        let words = migrate_words(target, db, options, credentials, keys);
         match source.call(&words) {
             // The target has just started, or has just rejoined the majority. Refused keys stay at the source.
             Err(error) if format!("{error:#}").contains("CLUSTERDOWN") => {

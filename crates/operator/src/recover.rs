@@ -17,7 +17,7 @@ use serde::Serialize;
 
 use crate::Options;
 use crate::change::{forget, promote};
-use crate::cluster_view::{ClusterView, Member};
+use crate::cluster_view::{ClusterView, Member, NO_ADDRESS};
 use crate::node::{self, Credentials};
 use crate::repair;
 use crate::report::ranges;
@@ -77,7 +77,7 @@ impl Inventory {
         let nodes = cluster.members.iter_mut().map(Survivor::of).collect::<Result<Vec<_>>>()?;
         let address = |id: NodeId| {
             let found = cluster.unreachable.iter().find(|node| node.id == id);
-            found.map_or_else(|| "an unknown address".to_owned(), |node| node.place.clone())
+            found.map_or_else(|| NO_ADDRESS.to_owned(), |node| node.place.clone())
         };
         let describe = |(id, slots): (NodeId, Slots)| LostPrimary {
             id: id.to_string(),
@@ -224,7 +224,14 @@ pub(crate) fn run(entry: SocketAddr, credentials: &Credentials, options: &Option
     let has_majority = state.has_majority(&inventory, cluster.unreachable.len());
     // A takeover moves the vote of a primary to its replica, but no other vote. A primary may also wait for a lost replica.
     let forgets = !state.is_ok && (inventory.lost.is_empty() || (state.has_slotless_voters && !has_majority));
-    let gone: Vec<NodeId> = cluster.unreachable.iter().filter(|_| forgets).map(|node| node.id).collect();
+    let lost = cluster.lost();
+    let mut gone = Vec::new();
+    for node in &cluster.unreachable {
+        let is_replaced = node.place == NO_ADDRESS && lost.contains_key(&node.id);
+        if forgets || is_replaced {
+            gone.push(node.id);
+        }
+    }
     for id in &gone {
         cluster.ensure_down(*id)?;
     }

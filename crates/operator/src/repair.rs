@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use quorate_cluster::{NodeId, Slots};
 
 use crate::cluster_view::{ClusterView, OpenSlot};
@@ -133,8 +133,14 @@ pub(crate) fn perform(cluster: &mut ClusterView, repair: &Repair) -> Result<()> 
         }
         Repair::BringBack(slot, from, to) => {
             moving::check_databases(cluster, &[*slot], *from, *to)?;
-            cluster.node(*to)?.node.say(&format!("CLUSTER SETSLOT {slot} IMPORTING {from}"))?;
-            moving::send_keys(cluster, *slot, *from, *to)?;
+            let holder = cluster.node(*from)?.address;
+            // Without REPLACE, because the owner's value may be newer.
+            moving::send_keys(cluster, *slot, *from, *to, &[]).with_context(|| {
+                format!(
+                    "stray keys of slot {slot} remain at {holder}. If the owner has them too, compare the values, delete the stray \
+                     ones with ASKING and DEL, and repeat this command"
+                )
+            })?;
             stable(cluster, *slot, *to)?;
             stable(cluster, *slot, *from)
         }

@@ -751,10 +751,6 @@ impl Primary {
         self.peers.values().any(|peer| !peer.introduction.rdb_only)
     }
 
-    pub(crate) fn is_alone(&self) -> bool {
-        self.peers.is_empty()
-    }
-
     pub(crate) fn views(&self, now: Mono) -> Vec<PeerView> {
         let replicas = self.peers.iter().filter(|(_, peer)| !peer.introduction.is_recorder);
         replicas.map(|(id, peer)| peer.view(*id, now)).collect()

@@ -107,9 +107,13 @@ impl Cluster {
             self.end_departure();
         }
         if self.manages_itself() {
-            self.rejoining.rejoins_until = now + FORGOTTEN_BAN;
-            self.send_heartbeats(Heartbeat::Meet, is_estranged);
+            self.meet_estranged_nodes();
         }
+    }
+
+    pub(crate) fn meet_estranged_nodes(&mut self) {
+        self.rejoining.rejoins_until = self.now.mono + FORGOTTEN_BAN;
+        self.send_heartbeats(Heartbeat::Meet, is_estranged);
     }
 
     /// Follows a primary with slots, if ours has none and is gone. The balance may choose another one later.

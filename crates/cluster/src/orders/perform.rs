@@ -19,6 +19,10 @@ impl Cluster {
         }
         match order {
             Order::Meet { address } => {
+                // Otherwise the members would tell each other to forget this node again.
+                if self.rejoining.is_forgotten {
+                    self.meet_estranged_nodes();
+                }
                 self.greet(address, Contact::Order);
                 Answer::Ok
             }

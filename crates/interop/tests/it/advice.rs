@@ -36,7 +36,7 @@ test_each! { Advice:
     TakeSlots => cluster::an_idle_node_takes_slots,
     FollowPrimary => cluster::an_idle_node_becomes_a_replica,
     MoveStrayKeys => cluster::stray_keys_reach_their_owner,
-    MeetMembers => cluster::a_forgotten_node_joins_again,
+    MeetMember => cluster::a_forgotten_node_joins_again,
     AddEmptyNode => cluster::an_unknown_node_is_added,
     EmptyFounder => cluster::a_node_with_keys_founds_a_cluster_without_them,
     GoOnAlone => servers::a_primary_goes_on_with_one_copy,

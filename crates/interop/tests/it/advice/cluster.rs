@@ -1,9 +1,9 @@
 //! The advice for clusters.
 
-use quorate_advice::{Advice, BusAddress};
+use quorate_advice::Advice;
 use quorate_interop::cluster::{join, keys_in, lone, shares, start};
 use quorate_interop::joined::Joined;
-use quorate_interop::{Make, Server, await_data, await_that};
+use quorate_interop::{Make, Server, await_data, await_that, tool};
 
 use super::{await_advice, await_healthy, await_status, follow};
 
@@ -163,6 +163,9 @@ pub(super) fn stray_keys_reach_their_owner() -> Advice {
     let advice = Advice::MoveStrayKeys { entry: nodes[0].address().to_string() };
     nodes[0].await_log(&advice.to_string());
     await_that("the restart is over", || nodes.iter().all(Server::is_cluster_ok));
+    await_that("the owner takes writes", || nodes[1].ask(&format!("SET {key} newer")) == "OK");
+    tool(&format!("cluster fix --yes {}", nodes[0].address())).require_refusal("BUSYKEY");
+    assert_eq!(nodes[1].ask(&format!("GETDEL {key}")), "newer");
     follow(&advice, &mut nodes[0]);
     await_data("the owner has the key", || nodes[1].ask(&format!("GET {key}")) == "1");
     add_replica(&mut nodes, 0);
@@ -188,11 +191,8 @@ fn with_a_forgotten_replica() -> Vec<Server> {
 
 pub(super) fn a_forgotten_node_joins_again() -> Advice {
     let mut nodes = with_a_forgotten_replica();
-    let address =
-        |node: &Server| BusAddress { ip: "127.0.0.1".to_owned(), port: node.port(), bus_port: bus_port(node) };
-    let mut members = Vec::from_iter(nodes[..2].iter().map(address));
-    members.sort();
-    let advice = Advice::MeetMembers { members };
+    let advice =
+        Advice::MeetMember { ip: "127.0.0.1".to_owned(), port: nodes[0].port(), bus_port: bus_port(&nodes[0]) };
     await_advice(&nodes, &advice);
     follow(&advice, &mut nodes[2]);
     await_healthy(&nodes);
