@@ -147,8 +147,11 @@ pub(crate) fn perform(cluster: &mut ClusterView, repair: &Repair) -> Result<()> 
         Repair::Adopt(slots, to) => {
             let node = &mut cluster.node(*to)?.node;
             // This node may still list a removed node as their owner.
-            for slot in slots.iter() {
-                let _ = node.say(&format!("CLUSTER DELSLOTS {slot}"));
+            // Each change costs the node an fsync, but it refuses the ranges if one slot has no owner.
+            if node.say(&format!("CLUSTER DELSLOTSRANGE {}", moving::bounds(slots))).is_err() {
+                for slot in slots.iter() {
+                    let _ = node.say(&format!("CLUSTER DELSLOTS {slot}"));
+                }
             }
             // With a new epoch, this owner wins over any other that a node has heard of. It must come first, or a node could
             // object.
