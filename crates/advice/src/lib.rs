@@ -22,8 +22,12 @@ pub enum Advice {
     FollowPrimary { id: String },
     MoveStrayKeys { entry: String },
     MeetMember { ip: String, port: u16, bus_port: u16 },
-    AddEmptyNode { entry: String, node: String },
+    AddUnknownNode { entry: String, node: String },
+    LeadWithKeys { node: String },
     EmptyFounder,
+    MakeOwnDeployment { folder: String },
+    ReplaceOriginal { note: String },
+    RenewSentinelId { votes: String },
     GoOnAlone,
     RetireVoter { voter: String },
     ResetSentinelEpoch,
@@ -50,8 +54,12 @@ impl Advice {
             Advice::FollowPrimary { .. } => "To make it a replica",
             Advice::MoveStrayKeys { .. } => "If they are not outdated",
             Advice::MeetMember { .. } => "To join again",
-            Advice::AddEmptyNode { .. } => "To add it as a replica",
+            Advice::AddUnknownNode { .. } => "To add it as a replica",
             Advice::EmptyFounder => "To found one without these keys",
+            Advice::LeadWithKeys { .. } => "To lead with them",
+            Advice::MakeOwnDeployment { .. } => "For a deployment of its own with these data",
+            Advice::ReplaceOriginal { .. } => "To replace that process",
+            Advice::RenewSentinelId { .. } => "For a further Sentinel of the same primaries",
             Advice::GoOnAlone => "To go on with one copy",
             Advice::ResetSentinelEpoch => "To make them agree",
             Advice::KillScript { .. } => "To end it",
@@ -77,18 +85,24 @@ impl Advice {
             Advice::MeetMember { ip, port, bus_port } => {
                 vec![send(THIS_SERVER, &["CLUSTER", "MEET", ip, &port.to_string(), &bus_port.to_string()])]
             }
-            Advice::AddEmptyNode { entry, node } => {
+            Advice::AddUnknownNode { entry, node } => {
                 // The cluster bans a forgotten ID for a while.
                 vec![send(node, &["CLUSTER", "RESET", "HARD"]), run(Tool::AddNode, &[node, entry, "--replica-of"])]
             }
             Advice::EmptyFounder => vec![Step::BackUp(THIS_SERVER.to_owned()), send(THIS_SERVER, &["FLUSHALL"])],
+            Advice::LeadWithKeys { node } => {
+                vec![Step::BackUp(node.clone()), stop("the other nodes"), run(Tool::Recover, &[node])]
+            }
+            Advice::MakeOwnDeployment { folder } => vec![run(Tool::InitFromCopy, &[folder])],
+            Advice::ReplaceOriginal { note } => vec![stop("it for good"), Step::DeleteFile(note.clone())],
+            Advice::RenewSentinelId { votes } => {
+                vec![Step::DeleteLine("sentinel myid"), Step::DeleteFile(votes.clone())]
+            }
             Advice::GoOnAlone => vec![send("the primary", &["SYNCSET", "ALONE"])],
             Advice::RetireVoter { voter } => vec![send(THIS_SERVER, &["SYNCSET", "RETIRE", voter])],
-            Advice::ResetSentinelEpoch => vec![
-                Step::Stop("the Sentinel that is wrong".to_owned()),
-                Step::DeleteLine("sentinel config-epoch"),
-                start(&[]),
-            ],
+            Advice::ResetSentinelEpoch => {
+                vec![stop("the Sentinel that is wrong"), Step::DeleteLine("sentinel config-epoch"), start(&[])]
+            }
             Advice::KillScript { is_function: false } => vec![send(THIS_SERVER, &["SCRIPT", "KILL"])],
             Advice::KillScript { is_function: true } => vec![send(THIS_SERVER, &["FUNCTION", "KILL"])],
             Advice::ClearSetAside { folder } => vec![run(Tool::ListSetAside, &[folder]), Step::ReplayOrRemove],
@@ -96,12 +110,12 @@ impl Advice {
                 vec![Step::CopyFolder(folder.clone()), run(Tool::RepairLog, &[manifest])]
             }
             Advice::LoadKeptSnapshot { name } => vec![
-                Step::Stop(THIS_SERVER.to_owned()),
+                stop(THIS_SERVER),
                 start(&["appendonly no", &format!("dbfilename {name}")]),
                 send(THIS_SERVER, &["CONFIG", "SET", "appendonly", "yes"]),
             ],
             Advice::LoadUnfinishedSave { file, target } => vec![
-                Step::Stop(THIS_SERVER.to_owned()),
+                stop(THIS_SERVER),
                 Step::Rename { from: file.clone(), to: target.clone() },
                 start(&["appendonly no"]),
             ],
@@ -135,6 +149,10 @@ fn send(to: &str, words: &[&str]) -> Step {
 
 fn send_to_each(servers: &[String], words: &[&str]) -> Vec<Step> {
     servers.iter().map(|server| send(server, words)).collect()
+}
+
+fn stop(server: &str) -> Step {
+    Step::Stop(server.into())
 }
 
 fn start(directives: &[&str]) -> Step {

@@ -25,11 +25,12 @@ pub enum Step {
         directives: Vec<String>,
     },
     CopyFolder(String),
+    DeleteFile(String),
     Rename {
         from: String,
         to: String,
     },
-    /// Delete a directive from the file of the server that was stopped.
+    /// Delete a directive from the file of a server that is stopped.
     DeleteLine(&'static str),
     /// Deal with the files that [`Tool::ListSetAside`] has printed.
     ReplayOrRemove,
@@ -45,6 +46,7 @@ pub enum Tool {
     Recover,
     ListSetAside,
     RepairLog,
+    InitFromCopy,
 }
 
 impl Tool {
@@ -58,6 +60,7 @@ impl Tool {
             Tool::Rebalance => "quorate cluster rebalance",
             Tool::Recover => "quorate cluster recover",
             Tool::ListSetAside => "quorate set-aside list",
+            Tool::InitFromCopy => "quorate init FOLDER --hosts HOST... --from",
             Tool::RepairLog => "quorate check-aof --fix",
         }
     }
@@ -73,6 +76,7 @@ impl fmt::Display for Step {
             Step::Start { directives } if directives.is_empty() => f.write_str("start it"),
             Step::Start { directives } => write!(f, "start it with '{}'", directives.join("' and '")),
             Step::CopyFolder(folder) => write!(f, "make a copy of {}", shell_word(folder)),
+            Step::DeleteFile(file) => write!(f, "delete {}", shell_word(file)),
             Step::Rename { from, to } => write!(f, "rename {} to {}", shell_word(from), shell_word(to)),
             Step::DeleteLine(line) => write!(f, "delete the line `{line}` from its file"),
             Step::ReplayOrRemove => f.write_str("replay or remove each file"),

@@ -410,27 +410,23 @@ fn judge_members(views: &[(&Node, &Cluster)], found: &mut Findings) {
             largest.is_some_and(|other| other.members.iter().all(|member| view.member(&member.id).is_none()));
         if is_apart || (others.peek().is_some() && others.all(|other| other.member(&me.id).is_none())) {
             let address = &node.address;
-            let members = views.iter().filter(|(_, other)| other.member(&me.id).is_none());
-            let Some((entry, _)) = members.max_by_key(|(_, other)| other.members.len()) else { continue };
+            let without_it = views.iter().filter(|(_, other)| other.member(&me.id).is_none());
+            let Some((entry, members)) = without_it.max_by_key(|(_, other)| other.members.len()) else { continue };
             let keys = node.live().map_or(0, |facts| facts.load.keys);
             let mut complaints = node.live().into_iter().flat_map(|facts| &facts.complaints);
             if is_apart && complaints.any(|text| text.starts_with("shares cluster-join")) {
-                let back_up = crate::recovery::Step::BackUp(address.clone());
-                found.add(
-                    Down,
-                    Some(address),
-                    format!("is left from another founding: (1) {back_up} (2) at {address}: REJOIN NEWCLUSTER"),
-                );
+                found.add(Down, Some(address), recovery::plan_of_second_founding(address).to_string());
                 continue;
             }
-            let remedy = match keys {
-                0 => Advice::AddEmptyNode { entry: entry.address.to_string(), node: address.to_string() }.to_string(),
-                _ => format!(
-                    "It may have the only copy of its {keys} keys. Back it up with redis-cli --rdb FILE. To lead with them, stop \
-                     the other nodes, and run quorate cluster recover {address}"
-                ),
+            let is_linked =
+                node.live().is_some_and(|facts| matches!(facts.role, Role::Replica { is_linked: true, .. }));
+            let follows_member = is_linked && me.primary.as_ref().is_some_and(|id| members.member(id).is_some());
+            let node = address.to_string();
+            let (verdict, remedy) = if keys == 0 || follows_member {
+                (Degraded, Advice::AddUnknownNode { entry: entry.address.to_string(), node }.to_string())
+            } else {
+                (Down, format!("It may have the only copy of its {keys} keys. {}", Advice::LeadWithKeys { node }))
             };
-            let verdict = if keys == 0 { Degraded } else { Down };
             found.add(verdict, Some(address), format!("is unknown to the other nodes of its cluster. {remedy}"));
         }
     }

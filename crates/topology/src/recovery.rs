@@ -164,6 +164,7 @@ pub enum Trouble {
     CannotLead,
     Circle,
     Separate,
+    SecondFounding,
 }
 
 impl fmt::Display for Trouble {
@@ -179,6 +180,7 @@ impl fmt::Display for Trouble {
                 write!(f, "has lost the sync set to which its replica {replica} belongs")
             }
             Trouble::CannotLead => f.write_str("can't lead its sync set"),
+            Trouble::SecondFounding => f.write_str("is left from another founding"),
             Trouble::Circle => f.write_str("follows a circle of replicas"),
             Trouble::Separate => f.write_str("and the other servers have separate primaries and data"),
         }
@@ -281,6 +283,12 @@ fn plan_of_replica(Server { address, copy, .. }: &Server, primary: &Copy) -> Opt
         return None;
     };
     Some(Plan { subject: address.clone(), trouble, is_outage: true, steps })
+}
+
+/// The plan for a node whose seeds have founded another cluster.
+pub(crate) fn plan_of_second_founding(node: &Address) -> Plan {
+    let steps = vec![Step::BackUp(node.clone()), command(node, "REJOIN NEWCLUSTER")];
+    Plan { subject: node.clone(), trouble: Trouble::SecondFounding, is_outage: true, steps }
 }
 
 fn command(at: &Address, line: &str) -> Step {

@@ -3,6 +3,7 @@
 mod cluster;
 mod downloads;
 mod outages;
+mod second_founding;
 mod servers;
 
 use std::net::SocketAddr;
@@ -12,6 +13,8 @@ use quorate_advice::{Advice, Step};
 use quorate_interop::cluster::addresses;
 use quorate_interop::{Ran, Server, await_that, binary, tool, try_ask};
 use quorate_topology::recovery::Trouble;
+
+use crate::production::clones;
 
 /// Declares a test for each variant of an enum. The `match` doesn't compile if one is left out.
 macro_rules! test_each {
@@ -37,8 +40,12 @@ test_each! { Advice:
     FollowPrimary => cluster::an_idle_node_becomes_a_replica,
     MoveStrayKeys => cluster::stray_keys_reach_their_owner,
     MeetMember => cluster::a_forgotten_node_joins_again,
-    AddEmptyNode => cluster::an_unknown_node_is_added,
+    AddUnknownNode => cluster::an_unknown_node_is_added,
     EmptyFounder => cluster::a_node_with_keys_founds_a_cluster_without_them,
+    LeadWithKeys => cluster::an_unknown_node_leads_with_its_keys,
+    MakeOwnDeployment => clones::copies_of_all_hosts_stay_out_and_their_advice_makes_a_deployment_of_their_own,
+    ReplaceOriginal => clones::a_refused_copy_replaces_its_original_only_on_request_and_all_hosts_may_move_at_once,
+    RenewSentinelId => clones::a_sentinel_with_a_copied_file_is_refused_until_it_follows_its_advice,
     GoOnAlone => servers::a_primary_goes_on_with_one_copy,
     RetireVoter => servers::a_silent_voter_is_retired,
     ResetSentinelEpoch => servers::sentinels_with_one_epoch_agree,
@@ -60,6 +67,7 @@ test_each! { Trouble:
     LostSyncSet => outages::a_primary_without_its_sync_set_is_replaced,
     CannotLead => outages::an_incomplete_primary_is_replaced,
     Circle => outages::a_circle_of_replicas_gets_a_primary,
+    SecondFounding => second_founding::two_foundings_are_reported_and_keep_both_datasets,
     Separate => outages::separate_servers_are_joined,
 }
 
@@ -111,6 +119,7 @@ fn follow(advice: &Advice, subject: &mut Server) {
                 subject.restart();
             }
             Step::CopyFolder(folder) => _ = paste(&format!("cp -a '{folder}' '{folder}.copy'")),
+            Step::DeleteFile(file) => std::fs::remove_file(file).unwrap(),
             Step::Rename { from, to } => {
                 std::fs::rename(subject.directory().join(from), subject.directory().join(to)).unwrap();
             }

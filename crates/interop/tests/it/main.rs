@@ -102,7 +102,6 @@ mod renamed_commands;
 mod replication;
 mod script_engine;
 mod scripts;
-mod second_founding;
 mod sentinel;
 mod sentinel_busy_primary;
 mod sentinel_connections;

@@ -3,7 +3,7 @@
 mod addresses;
 mod careless;
 mod certificates;
-mod clones;
+pub(crate) mod clones;
 mod copies;
 mod full_disks;
 mod health;

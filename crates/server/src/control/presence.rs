@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context as _, bail};
 use parking_lot::{Condvar, Mutex};
+use quorate_advice::Advice;
 use quorate_node::presence::{ASKED_MAX, Answer, Doubt, Origin, Presence, Question, Record, Standing};
 use quorate_stdx::Addr;
 
@@ -18,10 +19,6 @@ use crate::os::clock::Uptime;
 use crate::os::{dial, log, process};
 use note::{Note, NoteFile};
 pub use probe::Prober;
-
-/// The advice to each copy of a server's directory.
-pub const OWN_DEPLOYMENT: &str =
-    "For a deployment of its own with these data, run: quorate init FOLDER --hosts HOST... --from";
 
 static SEARCH: OnceLock<Search> = OnceLock::new();
 
@@ -210,9 +207,8 @@ impl Search {
 
     fn refusal_of_copy(&self, holder: &Addr) -> String {
         format!(
-            "This is a copy of the process at {holder}, so it takes no part. To replace that process, stop it for good and \
-             delete {}. {}",
-            self.note.path().display(),
+            "This is a copy of the process at {holder}, so it takes no part. {}. {}",
+            Advice::ReplaceOriginal { note: self.note.path().display().to_string() },
             self.advice
         )
     }

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_advice::Advice;
 use quorate_config::Config;
 use quorate_sentinel::saved::Saved;
 use quorate_stdx::{Addr, ReplId};
@@ -36,8 +37,8 @@ pub(super) fn check(
     };
     let name = file.display();
     let advice = format!(
-        "quorate init --from turns copied servers into a deployment of their own. For a further Sentinel of the same \
-         primaries, run: sed -i '/^sentinel myid /d' '{name}' && rm -f '{name}.votes'"
+        "quorate init --from turns copied servers into a deployment of their own. {} if that exists",
+        Advice::RenewSentinelId { votes: format!("{name}.votes") }
     );
     presence::check(&identity, prober.clone(), Path::new(&format!("{name}.origin")), advice)?;
     Ok(move |id: ReplId| {

@@ -202,7 +202,7 @@ pub(super) fn a_forgotten_node_joins_again() -> Advice {
 pub(super) fn an_unknown_node_is_added() -> Advice {
     let mut nodes = with_a_forgotten_replica();
     let entry = nodes[0].address().max(nodes[1].address()).to_string();
-    let advice = Advice::AddEmptyNode { entry, node: nodes[2].address().to_string() };
+    let advice = Advice::AddUnknownNode { entry, node: nodes[2].address().to_string() };
     await_advice(&nodes, &advice);
     follow(&advice, &mut nodes[2]);
     await_status(&nodes[..1], "3 nodes are healthy", |report| report.is_ok() && report.out.contains("3 nodes"));
@@ -221,5 +221,21 @@ pub(super) fn a_node_with_keys_founds_a_cluster_without_them() -> Advice {
     cluster.start(1);
     cluster.start(2);
     await_healthy(cluster.running.values());
+    advice
+}
+
+pub(super) fn an_unknown_node_leads_with_its_keys() -> Advice {
+    let mut nodes = pair_with_a_saved_replica();
+    let mut emptied = nodes.remove(0);
+    restart_blank(&mut emptied);
+    await_that("the primary has lost its address", || nodes[0].ask("CLUSTER NODES").contains("noaddr"));
+    let mut others = form(1, 3);
+    let advice = Advice::LeadWithKeys { node: nodes[0].address().to_string() };
+    await_advice(nodes.iter().chain(&others), &advice);
+    others.truncate(1);
+    follow(&advice, &mut others[0]);
+    add_replica(&mut nodes, 0);
+    await_healthy(&nodes);
+    assert_eq!(nodes[0].ask("GET kept"), "1");
     advice
 }

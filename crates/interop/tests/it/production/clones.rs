@@ -1,5 +1,6 @@
-//! Copies of the directories of running hosts and Sentinels, and the advice that they print.
+//! Copies of the directories of running hosts and Sentinels, and the advice that they print. `advice.rs` runs these tests.
 
+use quorate_advice::Advice;
 use quorate_interop::{Make, free_port};
 
 use super::*;
@@ -49,11 +50,7 @@ fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
     text.split_once(start).unwrap_or_else(|| panic!("{text}")).1.split(end).next().unwrap()
 }
 
-#[test]
-fn copies_of_all_hosts_stay_out_and_their_advice_makes_a_deployment_of_their_own() {
-    if !is_redis_installed() {
-        return;
-    }
+pub(crate) fn copies_of_all_hosts_stay_out_and_their_advice_makes_a_deployment_of_their_own() -> Advice {
     let mut shop = three_hosts(60);
     shop.roles();
     shop.await_reply(1, "set order paid", "OK");
@@ -73,12 +70,12 @@ fn copies_of_all_hosts_stay_out_and_their_advice_makes_a_deployment_of_their_own
     assert!((11..=13).all(|host| !shop.output_of(host).contains("Server initialized")));
 
     let mut staging = Shop::new(61);
-    let advice = between(&refusal, "run: quorate ", "\n").replace("FOLDER", "shop").replace("HOST...", "#.1 #.2 #.3");
-    assert!(
-        staging.run(binary(), &advice.replace("host12", "host2")).said().contains("a server runs in this directory")
-    );
-    staging.run(binary(), &advice).must();
-    assert!(staging.run(binary(), &advice).said().contains("nothing is overwritten"));
+    let advice = Advice::MakeOwnDeployment { folder: shop.path("host12").display().to_string() };
+    assert!(refusal.ends_with(&advice.to_string()), "{refusal}");
+    let line = between(&refusal, "run quorate ", "\n").replace("FOLDER", "shop").replace("HOST...", "#.1 #.2 #.3");
+    assert!(staging.run(binary(), &line.replace("host12", "host2")).said().contains("a server runs in this directory"));
+    staging.run(binary(), &line).must();
+    assert!(staging.run(binary(), &line).said().contains("nothing is overwritten"));
     for host in 1..=3 {
         staging.start(host);
     }
@@ -95,13 +92,10 @@ fn copies_of_all_hosts_stay_out_and_their_advice_makes_a_deployment_of_their_own
     staging.await_reply(2, "flushall", "OK");
     shop.roles();
     shop.await_reply(1, "get order", "paid");
+    advice
 }
 
-#[test]
-fn a_refused_copy_replaces_its_original_only_on_request_and_all_hosts_may_move_at_once() {
-    if !is_redis_installed() {
-        return;
-    }
+pub(crate) fn a_refused_copy_replaces_its_original_only_on_request_and_all_hosts_may_move_at_once() -> Advice {
     let mut shop = three_hosts(62);
     shop.roles();
     shop.await_reply(1, "set order paid", "OK");
@@ -110,7 +104,10 @@ fn a_refused_copy_replaces_its_original_only_on_request_and_all_hosts_may_move_a
     shop.await_refusal(13);
     shop.kill(3);
     shop.start(13);
-    std::fs::remove_file(between(&shop.await_refusal(13), " delete ", ". ")).unwrap();
+    let note = shop.path("host13/nodes.origin");
+    let advice = Advice::ReplaceOriginal { note: note.display().to_string() };
+    assert!(shop.await_refusal(13).contains(&advice.to_string()));
+    std::fs::remove_file(note).unwrap();
     shop.start(13);
     let moved = format!("{}.13:6380", shop.network);
     await_that("the ID moves", || (1..=2).all(|host| shop.ask(host, 6380, "cluster nodes").contains(&moved)));
@@ -132,10 +129,10 @@ fn a_refused_copy_replaces_its_original_only_on_request_and_all_hosts_may_move_a
     }
     shop.await_reply(22, "get order", "paid");
     await_that("all have settled", || (21..=23).all(|host| !shop.path(&format!("host{host}/nodes.origin")).exists()));
+    advice
 }
 
-#[test]
-fn a_sentinel_with_a_copied_file_is_refused_until_it_follows_its_advice() {
+pub(crate) fn a_sentinel_with_a_copied_file_is_refused_until_it_follows_its_advice() -> Advice {
     let primary = Server::configured(Make::Ours, "repl-diskless-sync-delay 0");
     let replica = primary.replica("");
     replica.await_link();
@@ -154,7 +151,10 @@ fn a_sentinel_with_a_copied_file_is_refused_until_it_follows_its_advice() {
     status().require(1, "a copy of its file");
 
     let log = std::fs::read_to_string(log).unwrap();
-    Ran::of(Command::new("sh").arg("-c").arg(between(&log, "run: ", "\n"))).must();
+    let advice = Advice::RenewSentinelId { votes: format!("{}.votes", file.display()) };
+    assert!(log.contains(&advice.to_string()), "{log}");
+    Ran::of(Command::new("sed").args(["-i", "/^sentinel myid /d"]).arg(&file)).must();
     let _third = start();
     await_that("three Sentinels vote", || first.info("master0").contains("sentinels=3") && status().is_ok());
+    advice
 }

@@ -4,6 +4,7 @@ use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_advice::Advice;
 use quorate_cluster::{NodeFlags, NodesConf};
 use quorate_config::{Config, Text, replace};
 use quorate_node::presence::LONGEST_ACK_GAP;
@@ -11,7 +12,7 @@ use quorate_node::{LinkState, Role};
 use quorate_stdx::{Addr, ReplId};
 use quorate_tls::Contexts;
 
-use super::{Identity, OWN_DEPLOYMENT, Prober};
+use super::{Identity, Prober};
 use crate::control::replication::settings;
 use crate::control::server::Server;
 use crate::control::sync_set::{self, UNKNOWN_HOST};
@@ -46,7 +47,8 @@ pub fn check(config: &Config, tls: Option<&Contexts>) -> anyhow::Result<()> {
     if !identity.ids.is_empty() {
         add_configured(&mut identity, config);
     }
-    let advice = format!("{OWN_DEPLOYMENT} {}", std::env::current_dir().unwrap_or_default().display());
+    let folder = std::env::current_dir().unwrap_or_default().display().to_string();
+    let advice = Advice::MakeOwnDeployment { folder }.to_string();
     super::check(&identity, prober(Arc::new(config.clone()), tls), &files[0].with_extension("origin"), advice)
 }
 

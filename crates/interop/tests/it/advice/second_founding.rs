@@ -2,11 +2,11 @@
 
 use quorate_interop::joined::Joined;
 use quorate_interop::{await_data, await_that, tool};
+use quorate_topology::recovery::Trouble;
 
 const OPTIONS: &str = "--cluster-shards 1 --cluster-replicas 2 --cluster-vote always --appendonly yes";
 
-#[test]
-fn both_sides_report_it_and_the_advice_keeps_both_datasets() {
+pub(super) fn two_foundings_are_reported_and_keep_both_datasets() -> Trouble {
     let mut cluster = Joined::form(3, OPTIONS);
     cluster.await_all_voting();
     cluster.write(0..10);
@@ -31,6 +31,7 @@ fn both_sides_report_it_and_the_advice_keeps_both_datasets() {
     await_that("status names the step", || {
         cluster.run(emptied[0], &format!("status @ {}", node.address())).out.contains(&step)
     });
+    assert!(super::download(node.address()).contains(" 10 keys"));
     node.order("REJOIN NEWCLUSTER");
     cluster.await_whole();
     await_data("the old node has the new keys", || node.info("db0").starts_with("keys=5,"));
@@ -39,4 +40,5 @@ fn both_sides_report_it_and_the_advice_keeps_both_datasets() {
     assert!((0..10).all(|number| shown.contains(&format!("key:{number}"))), "{shown}");
     tool(&format!("set-aside remove {}", file.display())).must();
     await_that("the cluster is healthy", || cluster.run(old, "status @").is_ok());
+    Trouble::SecondFounding
 }
