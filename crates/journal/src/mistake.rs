@@ -46,6 +46,8 @@ pub(crate) enum Mistake {
     NoDoubt,
     /// The address of a primary is forgotten when no replica names it.
     ForgottenPrimary,
+    /// A replica that was detached from a running primary may replace it.
+    DetachedHeir,
     /// A link writes beside another one that runs.
     BesideRival,
     /// A link replaces keys that it has not written.

@@ -84,11 +84,21 @@ struct Node<A, D> {
     failure: Option<String>,
     /// When a server last named this address, or it was last taken for the primary.
     last_mentioned_at: Mono,
+    detachment: Option<Detachment>,
+}
+
+/// Outside of a cluster, a replica has become a primary. That is a failover, or the start of a copy for another purpose.
+struct Detachment {
+    /// The process that was the primary then.
+    from_run_id: String,
+    noticed_at: Mono,
+    /// That process has gone on as a primary afterwards.
+    is_confirmed: bool,
 }
 
 impl<A, D> Node<A, D> {
     fn new(now: Mono) -> Self {
-        Node { seen: None, failure: None, last_mentioned_at: now }
+        Node { seen: None, failure: None, last_mentioned_at: now, detachment: None }
     }
 
     fn fresh_sighting(&self, now: Mono) -> Option<&Arc<Sighting<A, D>>> {
@@ -172,7 +182,11 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
         let node = self.nodes.entry(address.clone()).or_insert_with(|| Node::new(now));
         node.failure = answer.as_ref().err().cloned();
         let Ok(seen) = answer else { return Vec::new() };
-        node.seen = Some(Arc::clone(&seen));
+        if let Some(earlier) = node.seen.replace(Arc::clone(&seen))
+            && seen.cluster.is_none()
+        {
+            self.track_detachments(now, address, &earlier, &seen);
+        }
         if !seen.is_primary() {
             self.doubted_run_ids.remove(&seen.run_id);
         }
@@ -193,6 +207,49 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
             }
         }
         new_addresses
+    }
+
+    fn track_detachments(&mut self, now: Mono, address: &A, earlier: &Sighting<A, D>, seen: &Sighting<A, D>) {
+        let is_replica = matches!(seen.duty, Duty::Replica { .. });
+        // Another replica may have told us first.
+        let has_replica = self.fresh_sightings(now).any(|other| other.named_primary() == Some(address));
+        let is_promoted = matches!(earlier.duty, Duty::Replica { .. })
+            && seen.is_primary()
+            && self.chosen_address.as_ref() != Some(address);
+        let is_former_primary = self.chosen_address.as_ref() == Some(address);
+        let has_turned = is_replica && (is_former_primary || earlier.named_primary() != seen.named_primary());
+        for (at, node) in &mut self.nodes {
+            // A failover shows in the other servers, which begin to follow the new primary.
+            let has_its_history = node.seen.as_ref().is_some_and(|other| other.history == seen.history);
+            let is_followed = (has_turned && seen.named_primary() == Some(at))
+                || (is_former_primary && is_replica && has_its_history);
+            if is_followed || (at == address && is_replica) {
+                node.detachment = None;
+            } else if at == address
+                && is_promoted
+                && !has_replica
+                && let Some(from_run_id) = self.chosen_run_id.clone()
+            {
+                node.detachment = Some(Detachment { from_run_id, noticed_at: now, is_confirmed: false });
+            } else if let Some(detachment) = &mut node.detachment
+                && detachment.from_run_id == seen.run_id
+            {
+                detachment.is_confirmed |= seen.is_primary() && seen.asked_at > detachment.noticed_at;
+            }
+        }
+    }
+
+    /// Whether a primary has left ours while that one went on. Its writes may be those of a test, so only its name among the seeds
+    /// lets it take over.
+    fn is_detached(&self, now: Mono, address: &A) -> bool {
+        let Some(detachment) = self.nodes.get(address).and_then(|node| node.detachment.as_ref()) else { return false };
+        if self.doubted_run_ids.contains(&detachment.from_run_id) || Mistake::DetachedHeir.is_planted() {
+            return false;
+        }
+        let still_leads = self
+            .fresh_sightings(now)
+            .any(|seen| seen.run_id == detachment.from_run_id && seen.is_primary() && !seen.is_held);
+        still_leads || (detachment.is_confirmed && !self.seeds.contains(address))
     }
 
     /// Another deployment may get any address that was ours.
@@ -279,6 +336,8 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
         if let Some((_, primary)) = votes.max_by_key(|(epoch, _)| **epoch) {
             let named = self.nodes.get(primary).and_then(|node| node.fresh_sighting(now));
             claimants.retain(|seen| named.is_some_and(|named| named.run_id == seen.run_id));
+        } else {
+            claimants.retain(|seen| !self.is_detached(now, &seen.address));
         }
         // A primary that waits for the confirmation of Sentinels may be a former one.
         claimants.retain(|seen| !seen.is_held);
@@ -316,7 +375,15 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
     pub fn failure_for_slots(&self, slots: &Slots) -> Option<String> {
         let may_have = |seen: &Arc<Sighting<A, D>>| seen.is_primary() && !seen.slots.intersection(slots).is_empty();
         let mut owners = self.nodes.values().filter(|node| node.seen.as_ref().is_none_or(may_have));
-        owners.find_map(|node| node.failure.clone())
+        let failure = owners.find_map(|node| node.failure.clone())?;
+        let mut detached =
+            self.nodes.iter().filter(|(_, node)| node.detachment.as_ref().is_some_and(|it| it.is_confirmed));
+        match detached.next() {
+            Some((address, _)) => {
+                Some(format!("{failure}. If {address} has replaced it, restart this command with that address"))
+            }
+            None => Some(failure),
+        }
     }
 
     fn fresh_sightings(&self, now: Mono) -> impl Iterator<Item = &Arc<Sighting<A, D>>> {

@@ -32,6 +32,8 @@ enum Part {
     Replica,
     /// A former primary that has not heard of its successor.
     Deposed,
+    /// A former replica that an operator has taken away for tests.
+    Detached,
     Stranger,
 }
 
@@ -82,7 +84,7 @@ impl World {
             history: if is_sentinel { ReplId::NONE } else { end.history },
             branches: server.branches.clone(),
             offset: end.offset,
-            has_replicas: server.part == Part::Stranger || members.clone().count() > 1,
+            has_replicas: matches!(server.part, Part::Stranger | Part::Detached) || members.clone().count() > 1,
             is_held: false,
             may_expect_us: true,
             cluster: (self.shape == Shape::Cluster).then(|| Membership {
@@ -95,7 +97,7 @@ impl World {
         })
     }
 
-    fn change(&mut self) {
+    fn change(&mut self) -> Result<(), String> {
         let address = self.rng.below(ADDRESSES);
         let id = self.rng.next_u64().to_string();
         let branches = self.servers[&self.primary].branches.clone();
@@ -104,10 +106,28 @@ impl World {
             (Some(Part::Primary), 0) => self.picture = Picture::new(self.now, self.picture.remembered()),
             (Some(Part::Primary), _) => {}
             (Some(Part::Replica), 0 | 1) => self.fail_over(address, stranger),
+            (Some(Part::Replica), 2) if self.shape == Shape::Replicas && address != SEED_ADDRESS => {
+                return self.detach(address);
+            }
             (_, 0) => _ = self.servers.insert(address, Server { id, part: Part::Replica, branches }),
             (_, 1 | 2) => _ = self.servers.remove(&address),
             _ => _ = self.servers.insert(address, stranger),
         }
+        Ok(())
+    }
+
+    /// A replica serves tests for a while. Meanwhile the primary is away for a moment.
+    fn detach(&mut self, address: u64) -> Result<(), String> {
+        let server = self.servers.get_mut(&address).unwrap();
+        server.part = Part::Detached;
+        server.branches.push(new_branch(&mut self.rng));
+        self.run_second()?;
+        self.run_second()?;
+        let primary = self.servers.remove(&self.primary).unwrap();
+        self.run_second()?;
+        self.servers.insert(self.primary, primary);
+        self.servers.remove(&address);
+        Ok(())
     }
 
     fn fail_over(&mut self, heir: u64, stranger: Server) {
@@ -150,6 +170,9 @@ impl World {
             let primary = Primary { slots: seen.slots.clone(), branches: seen.branches.clone() };
             let admitted = self.recorder.admit(self.now, &Candidate { primary, ..Candidate::default() });
             self.picture.set_doubted(&seen.run_id, admitted.is_err());
+            if seen.details == Part::Detached {
+                return Err(format!("wrong server: a detached replica at {}", seen.address));
+            }
             if seen.details == Part::Stranger && (admitted.is_ok() || !self.leading_addresses.contains(&seen.address)) {
                 return Err(format!("wrong server: a stranger at {}, at {:?}", seen.address, self.now));
             }
@@ -195,7 +218,7 @@ fn play(seed: u64, mistake: Option<Mistake>) -> Result<(), String> {
             // The backup's machine sleeps.
             world.now.0 += 50_000_000;
         } else {
-            world.change();
+            world.change()?;
         }
     }
     Ok(())
@@ -209,7 +232,7 @@ fn a_backup_finds_its_primary_among_strangers() {
 #[test]
 fn the_picture_needs_each_of_its_rules() {
     use Mistake::*;
-    for mistake in [AnyMember, AnyEpoch, NoDoubt, ForgottenPrimary] {
+    for mistake in [AnyMember, AnyEpoch, NoDoubt, ForgottenPrimary, DetachedHeir] {
         assert_caught(mistake, 2000, "wrong server", play);
     }
 }
