@@ -24,7 +24,7 @@ pub enum Advice {
     MeetMember { ip: String, port: u16, bus_port: u16 },
     AddUnknownNode { entry: String, node: String },
     LeadWithKeys { node: String },
-    EmptyFounder,
+    DropKeys { node: String },
     MakeOwnDeployment { folder: String },
     ReplaceOriginal { note: String },
     RenewSentinelId { votes: String },
@@ -55,7 +55,7 @@ impl Advice {
             Advice::MoveStrayKeys { .. } => "If they are not outdated",
             Advice::MeetMember { .. } => "To join again",
             Advice::AddUnknownNode { .. } => "To add it as a replica",
-            Advice::EmptyFounder => "To found one without these keys",
+            Advice::DropKeys { .. } => "To go on without these keys",
             Advice::LeadWithKeys { .. } => "To lead with them",
             Advice::MakeOwnDeployment { .. } => "For a deployment of its own with these data",
             Advice::ReplaceOriginal { .. } => "To replace that process",
@@ -89,7 +89,7 @@ impl Advice {
                 // The cluster bans a forgotten ID for a while.
                 vec![send(node, &["CLUSTER", "RESET", "HARD"]), run(Tool::AddNode, &[node, entry, "--replica-of"])]
             }
-            Advice::EmptyFounder => vec![Step::BackUp(THIS_SERVER.to_owned()), send(THIS_SERVER, &["FLUSHALL"])],
+            Advice::DropKeys { node } => vec![Step::BackUp(node.clone()), send(node, &["FLUSHALL"])],
             Advice::LeadWithKeys { node } => {
                 vec![Step::BackUp(node.clone()), stop("the other nodes"), run(Tool::Recover, &[node])]
             }

@@ -9,6 +9,7 @@ use super::source::{Source, Sources};
 const CHECKED: &[&str] = &["cluster", "node", "replication", "sentinel", "server", "syncset", "tls", "topology"];
 /// These answer one command or one click, and have no advice for a state.
 const REPLIES: &[&str] = &[
+    "cluster/src/balance/driver.rs",
     "cluster/src/failover/manual.rs",
     "cluster/src/orders/",
     "server/src/admin/",

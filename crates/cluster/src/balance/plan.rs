@@ -667,7 +667,7 @@ impl<'s> Table<'s> {
                 lacks
                     .push(format!("{} gets no work, because it lacks the sync-replication of the primaries", entry.id));
             } else if entry.of.is_none() && !entry.is_empty {
-                let remedy = "Back them up if you need them, and send it FLUSHALL";
+                let remedy = quorate_advice::Advice::DropKeys { node: "that node".to_owned() };
                 lacks.push(format!("{} gets no work, because it has keys but no slots. {remedy}", entry.id));
             }
         }

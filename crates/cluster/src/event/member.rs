@@ -1,6 +1,6 @@
 //! Events about the nodes that belong to this cluster, and about those that don't.
 
-use quorate_advice::Advice;
+use quorate_advice::{Advice, THIS_SERVER};
 
 use super::Level;
 use crate::{ClusterId, NodeId};
@@ -14,7 +14,7 @@ pub enum MemberEvent {
     Belongs(ClusterId),
     #[error("The nodes in cluster-join have founded cluster {cluster} with {shards} shards")]
     Founded { cluster: ClusterId, shards: usize },
-    #[error("This node holds keys, so it founds no cluster with the nodes in cluster-join. {}", Advice::EmptyFounder)]
+    #[error("This node holds keys, so it founds no cluster with the nodes in cluster-join. {}", Advice::DropKeys { node: THIS_SERVER.to_owned() })]
     HoldsKeys,
     #[error("This node {0}")]
     Waits(String),

@@ -41,7 +41,7 @@ test_each! { Advice:
     MoveStrayKeys => cluster::stray_keys_reach_their_owner,
     MeetMember => cluster::a_forgotten_node_joins_again,
     AddUnknownNode => cluster::an_unknown_node_is_added,
-    EmptyFounder => cluster::a_node_with_keys_founds_a_cluster_without_them,
+    DropKeys => cluster::a_node_with_keys_founds_a_cluster_without_them,
     LeadWithKeys => cluster::an_unknown_node_leads_with_its_keys,
     MakeOwnDeployment => clones::copies_of_all_hosts_stay_out_and_their_advice_makes_a_deployment_of_their_own,
     ReplaceOriginal => clones::a_refused_copy_replaces_its_original_only_on_request_and_all_hosts_may_move_at_once,

@@ -1,6 +1,6 @@
 //! The advice for clusters.
 
-use quorate_advice::Advice;
+use quorate_advice::{Advice, THIS_SERVER};
 use quorate_interop::cluster::{join, keys_in, lone, shares, start};
 use quorate_interop::joined::Joined;
 use quorate_interop::{Make, Server, await_data, await_that, tool};
@@ -215,7 +215,7 @@ pub(super) fn a_node_with_keys_founds_a_cluster_without_them() -> Advice {
     cluster.kill(&[0]);
     give_key(cluster.folder(0), "old");
     cluster.start(0);
-    let advice = Advice::EmptyFounder;
+    let advice = Advice::DropKeys { node: THIS_SERVER.to_owned() };
     cluster.running[&0].await_log(&advice.to_string());
     follow(&advice, cluster.running.get_mut(&0).unwrap());
     cluster.start(1);

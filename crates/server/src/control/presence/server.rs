@@ -129,7 +129,7 @@ fn add_voters(identity: &mut Identity, member: ReplId, voters: impl Iterator<Ite
 
 fn add_configured(identity: &mut Identity, config: &Config) {
     let own_port = if config.tls.cluster { config.tls.port } else { config.network.port };
-    for seed in config.cluster.join.iter() {
+    for seed in &config.cluster.join {
         identity.seeds.push(Addr::new(&*seed.host, seed.port.unwrap_or(own_port)));
     }
     identity.seeds.extend(settings::primary(config));
