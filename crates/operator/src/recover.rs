@@ -251,7 +251,9 @@ pub(crate) fn run(entry: SocketAddr, credentials: &Credentials, options: &Option
         return Ok(());
     }
     println!("If you can start a lost primary again with its data, do that instead. Otherwise make sure that it has");
-    println!("stopped: writes that it still accepts will be lost, and its data is replaced when it comes back.");
+    println!(
+        "stopped: writes that it still accepts will be lost. If it comes back, quorate status names the next steps."
+    );
     options.confirm(if gone.is_empty() { "Replace the lost primaries?" } else { "Go on without the lost nodes?" })?;
     replace(&mut cluster, &inventory, has_majority)?;
     for id in &gone {

@@ -668,7 +668,11 @@ impl<'s> Table<'s> {
                     .push(format!("{} gets no work, because it lacks the sync-replication of the primaries", entry.id));
             } else if entry.of.is_none() && !entry.is_empty {
                 let remedy = quorate_advice::Advice::DropKeys { node: "that node".to_owned() };
-                lacks.push(format!("{} gets no work, because it has keys but no slots. {remedy}", entry.id));
+                let otherwise = "A former member of a sync set refuses that, so start it with a blank directory";
+                lacks.push(format!(
+                    "{} gets no work, because it has keys but no slots. {remedy}. {otherwise}",
+                    entry.id
+                ));
             }
         }
         let is_held_back = |node: &usize| self.wanted > 0 && self.is_free(*node) && self.would_tie_vote(*node);

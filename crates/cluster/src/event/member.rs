@@ -14,7 +14,10 @@ pub enum MemberEvent {
     Belongs(ClusterId),
     #[error("The nodes in cluster-join have founded cluster {cluster} with {shards} shards")]
     Founded { cluster: ClusterId, shards: usize },
-    #[error("This node holds keys, so it founds no cluster with the nodes in cluster-join. {}", Advice::DropKeys { node: THIS_SERVER.to_owned() })]
+    #[error(
+        "This node holds keys, so it founds no cluster with the nodes in cluster-join. {}",
+        Advice::DropKeys { node: THIS_SERVER.to_owned() }
+    )]
     HoldsKeys,
     #[error("This node {0}")]
     Waits(String),

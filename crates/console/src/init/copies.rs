@@ -5,11 +5,13 @@
 
 use std::cmp::Reverse;
 use std::fs::{self, File, TryLockError};
+use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use quorate_formats::aof::Manifest;
-use quorate_stdx::{Slots, file};
+use quorate_formats::aof::{Manifest, Part, Reader, Verifier};
+use quorate_formats::rdb;
+use quorate_stdx::{Offset, Slots, file};
 
 use super::folder::{Access, create, read};
 use super::host::Host;
@@ -23,6 +25,8 @@ const SLOTS: usize = 16384;
 pub(super) struct Source {
     path: PathBuf,
     shard: Shard,
+    /// The end of its log, if its files state that.
+    end: Option<Offset>,
     /// No server starts in the directory while these files are open.
     _locks: Vec<File>,
 }
@@ -37,13 +41,13 @@ struct Shard {
     dirty: Option<String>,
 }
 
-/// Returns one directory for each shard: that of the latest primary, or else that of one of its replicas.
+/// Returns one directory for each shard: the one with the longest log under the latest primary.
 pub(super) fn choose(paths: &[PathBuf], hosts: usize) -> Result<Vec<Source>> {
     let mut sources = Vec::new();
     for path in paths {
         sources.push(Source::open(path).with_context(|| format!("can't use {}", path.display()))?);
     }
-    sources.sort_by_key(|source| (Reverse(source.shard.epoch), source.shard.is_replica));
+    sources.sort_by_key(|source| (Reverse(source.shard.epoch), Reverse(source.end), source.shard.is_replica));
     let is_one_cluster = sources.windows(2).all(|pair| pair[0].shard.cluster == pair[1].shard.cluster);
     ensure!(is_one_cluster, "the directories belong to different deployments; name those of one");
     let mut chosen: Vec<Source> = Vec::new();
@@ -103,7 +107,9 @@ pub(super) fn summary(hosts: &[Host], sources: &[Source]) -> String {
     for (host, source) in hosts.iter().zip(sources) {
         text += &format!("{} has the data of {}.\n", host.name(), source.path.display());
     }
-    text + "The copied directories are unchanged, and no longer needed. Their users and settings are not taken over.\n"
+    text + "The copied directories are unchanged. Their users and settings are not taken over.\n\
+            When the store is healthy, delete nodes.conf, new-dataset and appendonlydir from the host folders that you keep as spares.\n\
+            Otherwise a host that has lost its disk would return with the first data.\n"
 }
 
 impl Source {
@@ -131,16 +137,12 @@ impl Source {
                 Shard::of_member(&votes.context("it is no directory of a node, or of a server with sync-replication")?)
             }
         };
-        Ok(Source { path: path.to_owned(), shard, _locks: locks })
+        Ok(Source { path: path.to_owned(), shard, end: end_of_log(path), _locks: locks })
     }
 
     /// Copies the append-only file. Without one, the snapshot becomes its base.
     fn copy_data(&self, host_folder: &Path) -> Result<()> {
-        let mut manifests = Vec::new();
-        for entry in fs::read_dir(&self.path)? {
-            // Most entries are no folders.
-            manifests.extend(files_ending_in(&entry?.path(), "manifest").unwrap_or_default());
-        }
+        let manifests = manifests_in(&self.path)?;
         let snapshots = files_ending_in(&self.path, "rdb")?;
         let (mut manifest, beside) = match (&manifests[..], &snapshots[..]) {
             ([path], _) => (Manifest::parse(&file::read_text(path)?)?, path),
@@ -203,6 +205,40 @@ impl Shard {
     }
 }
 
+fn manifests_in(directory: &Path) -> Result<Vec<PathBuf>> {
+    let mut manifests = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        // Most entries are no folders.
+        manifests.extend(files_ending_in(&entry?.path(), "manifest").unwrap_or_default());
+    }
+    Ok(manifests)
+}
+
+fn end_of_log(directory: &Path) -> Option<Offset> {
+    let path = manifests_in(directory).ok()?.pop()?;
+    let manifest = Manifest::parse(&file::read_text(&path).ok()?).ok()?;
+    let open = |part: &Part| File::open(path.with_file_name(&*String::from_utf8_lossy(&part.name))).ok();
+    let start = manifest.base.as_ref().and_then(open).and_then(offset_of_snapshot);
+    let mut verifier = start.map(Verifier::new).unwrap_or_default();
+    for part in &manifest.increments {
+        let mut reader = Reader::new(BufReader::new(open(part)?), 0);
+        while let Ok(Some(item)) = reader.next() {
+            verifier.add(item);
+        }
+    }
+    verifier.offset()
+}
+
+fn offset_of_snapshot(file: File) -> Option<Offset> {
+    let mut reader = rdb::Reader::new(BufReader::new(file), rdb::ReadOptions::default()).ok()?;
+    while let Ok(rdb::Item::Aux { key, value }) = reader.next() {
+        if key == b"repl-offset" {
+            return String::from_utf8_lossy(&value).parse().ok().map(Offset);
+        }
+    }
+    None
+}
+
 fn files_ending_in(folder: &Path, extension: &str) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -213,4 +249,25 @@ fn files_ending_in(folder: &Path, extension: &str) -> Result<Vec<PathBuf>> {
         }
     }
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_with_a_longer_log_outranks_its_primary() {
+        let place = tempfile::tempdir().unwrap();
+        let copy = |member: &str, end: u64| {
+            let path = place.path().join(member);
+            fs::create_dir_all(path.join("log")).unwrap();
+            fs::write(path.join("sync-set.conf"), format!("member {member}\ndata shard\nvote shard 1 primary\n"))
+                .unwrap();
+            fs::write(path.join("log/a.manifest"), "file a.1.incr.aof seq 1 type i\n").unwrap();
+            fs::write(path.join("log/a.1.incr.aof"), format!("#POSITION:{}:{end}\r\n", "a".repeat(40))).unwrap();
+            path
+        };
+        let paths = [copy("primary", 10), copy("replica", 20)];
+        assert_eq!(choose(&paths, 3).unwrap()[0].path, paths[1]);
+    }
 }

@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 use anyhow::Context as _;
 use mio::Registry;
 use quorate_config::{Config, Kept, Mode, ParseError, Rename};
+use quorate_stdx::Evidence;
 
 use crate::control::acceptor::Acceptor;
 use crate::control::reach::{self, readiness};
@@ -271,6 +272,11 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
             match persist::boot::finish(&server.storage, source) {
                 Ok(mut found) => {
                     persist::new_dataset::forget_history(&mut found);
+                    if server.sync_set.is_some() && found.evidence == Evidence::Contradicted {
+                        // With its offset, a damaged log would rank like the whole ones of the other members.
+                        found.replication = None;
+                        found.tail = Default::default();
+                    }
                     server.control.loaded(&server, &mut found, seed);
                     left_out = std::mem::take(&mut found.left_out);
                     loaded = Some(found);

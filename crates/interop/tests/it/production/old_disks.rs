@@ -101,3 +101,28 @@ fn emptied_hosts_found_no_second_store_and_admit_no_ended_password() {
         await_that("the host has the users", || refusal(&shop, host).contains("WRONGPASS"));
     }
 }
+
+/// The files of a host's append-only folder with this ending.
+fn parts_of(shop: &Shop, host: u8, ending: &str) -> Vec<std::path::PathBuf> {
+    let entries = fs::read_dir(shop.path(&format!("host{host}/appendonlydir"))).unwrap();
+    entries.map(|entry| entry.unwrap().path()).filter(|path| path.to_str().unwrap().ends_with(ending)).collect()
+}
+
+#[test]
+fn a_changed_byte_or_an_emptied_base_harms_only_its_own_host() {
+    let mut shop = three_hosts(72);
+    let [primary, replica, _] = shop.roles();
+    write(&shop, "acknowledged");
+    lose_power(&mut shop);
+    for log in parts_of(&shop, primary, ".incr.aof") {
+        fs::write(&log, fs::read_to_string(&log).unwrap().replace("acknowledged", "acknowledgeD")).unwrap();
+    }
+    start_and_require(&mut shop, "acknowledged");
+
+    shop.kill(replica);
+    for base in parts_of(&shop, replica, ".base.rdb") {
+        fs::write(base, "").unwrap();
+    }
+    shop.start(replica);
+    assert_eq!(shop.servers.get_mut(&replica).unwrap().await_end(), Some(1));
+}

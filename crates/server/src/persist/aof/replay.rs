@@ -218,6 +218,10 @@ impl<'a, 'b> Player<'a, 'b> {
             if let (Some(verifier), Some((_, offset))) = (&mut self.verifier, self.loaded.replication) {
                 *verifier = Verifier::new(offset);
             }
+        } else if is_base && path.to_string_lossy().ends_with(".base.rdb") {
+            // An empty file would pass for a log without requests.
+            let why = "it is no snapshot. Restore it, or move its folder away so that a replica gets all data again";
+            return Err(Trouble::Io(std::io::Error::other(why)));
         }
         let mut session = self.client.session();
         session.db = quorate_keyspace::Db(0);
