@@ -105,8 +105,12 @@ fn the_cleanup_after_a_failed_migration_spares_the_keys_of_the_next_attempt() {
     let last = import(&shards, 'a', "e", 1);
     fail(import(&shards, 'b', "d", 300_000), 1);
     fail(import(&shards, 'c', "a", 0), 2);
-    let _again = import(&shards, 'd', "a", 1);
+    let mut again = import(&shards, 'd', "a", 1);
     fail(last, 3);
-    await_that("all cleanups are done", || count(b"e") == "0");
+    await_that("all cleanups are done", || {
+        // The target ends the migration of a silent source.
+        assert_eq!(say(&mut again, "CLUSTER SYNCSLOTS MARK"), "OK");
+        count(b"e") == "0"
+    });
     assert_eq!(count(b"a"), "1");
 }
