@@ -264,7 +264,7 @@ mod tests {
             fs::write(path.join("sync-set.conf"), format!("member {member}\ndata shard\nvote shard 1 primary\n"))
                 .unwrap();
             fs::write(path.join("log/a.manifest"), "file a.1.incr.aof seq 1 type i\n").unwrap();
-            fs::write(path.join("log/a.1.incr.aof"), format!("#POSITION:{}:{end}\r\n", "a".repeat(40))).unwrap();
+            fs::write(path.join("log/a.1.incr.aof"), format!("#REPL:{}:{end}\r\n", "a".repeat(40))).unwrap();
             path
         };
         let paths = [copy("primary", 10), copy("replica", 20)];
