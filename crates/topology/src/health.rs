@@ -241,7 +241,9 @@ impl Topology {
             Some(facts) if !facts.is_primary() => {
                 let text = match (name.is_some(), facts.primary()) {
                     (true, Some(of)) => format!("is the primary of {what} for Sentinels, but follows {of}"),
-                    (_, Some(of)) => format!("follows {of}, and no primary was found"),
+                    (_, Some(of)) => format!(
+                        "follows {of}, and no primary was found. Start it, or promote the replica with the most data"
+                    ),
                     _ => "is not a primary".to_owned(),
                 };
                 found.add(Down, Some(top), text);

@@ -10,7 +10,7 @@ use crate::answers::Log;
 use crate::core::{Basis, Core};
 use crate::machine::NO_TERM;
 use crate::planted::Planted;
-use crate::timers::{ANSWER_VALIDITY, CROSS_CHECK, HEARING, LONE_CROSS_CHECK, SUCCESSOR_CALLED_AFTER};
+use crate::timers::{ANSWER_VALIDITY, CROSS_CHECK, HEARING, LONE_CROSS_CHECK, LONG_HEARING, SUCCESSOR_CALLED_AFTER};
 use crate::{Addr, Closed, Data, Event, Membership, Request};
 
 /// The state that outlasts a round.
@@ -75,6 +75,11 @@ impl Log<'_> {
 impl Candidate {
     /// Decides whether this server may stand with `base`, which the other rules allow.
     pub(super) fn cross_check(&mut self, core: &mut Core, now: Mono, base: &Membership) -> Finding {
+        // No majority corrects a disk from before the other members joined. They must get the time to connect.
+        let is_only_voter = base.voters.len() == 1 && !core.has_heard_leader;
+        if is_only_voter && now.since(self.candidate_since) < LONG_HEARING {
+            return Finding::Pending;
+        }
         if !self.rests_on_one_disk(core, base) {
             return Finding::Passed;
         }
