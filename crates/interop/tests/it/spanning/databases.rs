@@ -102,8 +102,9 @@ fn the_cleanup_after_a_failed_migration_spares_the_keys_of_the_next_attempt() {
         });
     };
     // The cleanups run in turn. The first one keeps the second back, and the third shows that both are done.
+    let large = import(&shards, 'b', "d", 300_000);
     let last = import(&shards, 'a', "e", 1);
-    fail(import(&shards, 'b', "d", 300_000), 1);
+    fail(large, 1);
     fail(import(&shards, 'c', "a", 0), 2);
     let mut again = import(&shards, 'd', "a", 1);
     fail(last, 3);
