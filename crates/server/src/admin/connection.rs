@@ -126,7 +126,10 @@ fn let_in(cx: &mut Cx<'_, '_>, word: &[u8], user: &[u8], password: &[u8]) -> Out
     let server = cx.server();
     if server.shared.is_blank(server) {
         let knows_password = cx.local.published.users.get(user).is_some_and(|known| known.lets_in(password));
-        return Err(CommandError::Bytes(server.shared.refusal_of_login(server, knows_password).into_bytes()));
+        // Tools must be able to inspect a new node at its own port, which leads to no other node's data.
+        if cx.session.plain.is_some() || !knows_password {
+            return Err(CommandError::Bytes(server.shared.refusal_of_login(server, knows_password).into_bytes()));
+        }
     }
     // In a transaction that changes users, this thread's own copy is outdated.
     let published = cx.data.published();

@@ -72,7 +72,9 @@ fn hosts_replace_expired_certificates_by_themselves_and_refuse_those_of_others()
     for host in 1..=3 {
         shop.expire(host);
         shop.start(host);
-        await_that("the server runs", || shop.ask(host, 6380, "--insecure ping").contains("admits no password"));
+        await_that("the server runs", || {
+            shop.ask(host, 6380, "--insecure info server").contains("expires_in_seconds:0")
+        });
         shop.copy_identity(&format!("{renewed}/#.{host}/node"), &format!("host{host}/node"));
     }
     shop.await_health("3 nodes");

@@ -1,8 +1,9 @@
 //! Hosts that return with a cut log, or with the folder that `quorate init` once wrote.
 
 use std::fs;
+use std::process::{Command, Stdio};
 
-use quorate_interop::{await_that, binary, is_redis_installed};
+use quorate_interop::{Process, await_that, binary, is_redis_installed};
 
 use super::{Shop, three_hosts};
 
@@ -72,7 +73,8 @@ fn emptied_hosts_found_no_second_store_and_admit_no_ended_password() {
         shop.start(host);
     }
     shop.await_health("sync set of 3");
-    let old_login = format!("auth {}", shop.password());
+    let old_password = shop.password();
+    let old_login = format!("auth {old_password}");
     shop.run(binary(), "password shop").must();
     shop.run(binary(), "password shop --end-old").must();
     await_that("the last host has saved the change", || {
@@ -96,7 +98,16 @@ fn emptied_hosts_found_no_second_store_and_admit_no_ended_password() {
     await_that("the two have waited", || {
         refusal(&shop, 2).contains("no cluster yet") && met_at.elapsed().as_secs() >= 7
     });
+    // The node's own port admits the password of its config file for now.
+    let line = format!("--tls --insecure -h {}.1 -p 6380 subscribe early", shop.network);
+    let mut subscriber = Process::start(
+        Command::new("redis-cli").args(line.split(' ')).env("REDISCLI_AUTH", &old_password).stdout(Stdio::null()),
+    );
+    await_that("it has subscribed", || {
+        shop.ask(1, 6380, &format!("-a {old_password} pubsub channels")).contains("early")
+    });
     shop.start(3);
+    subscriber.await_end();
     for host in [1, 2] {
         await_that("the host has the users", || refusal(&shop, host).contains("WRONGPASS"));
     }

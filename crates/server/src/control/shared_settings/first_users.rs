@@ -1,8 +1,8 @@
 //! Keeps ended passwords out of a node that starts with old files.
 //!
-//! A *blank* node has only its config file, which may be years old. It admits no password until it has founded a cluster, or has the
-//! settings of a node that is not blank. Any other node must serve even if it is the only one left. It closes the connections of a
-//! user when it learns that a password has ended while it was down.
+//! A *blank* node has only its config file, which may be years old. Its plain port admits no password until it has founded a cluster,
+//! or has the settings of a node that is not blank. Any other node must serve even if it is the only one left. Each node closes the
+//! connections of a user when it learns that a password has ended while it was down.
 
 use std::sync::atomic::Ordering;
 
@@ -37,7 +37,7 @@ impl Shared {
         self.is_blank.store(false, Ordering::Release);
     }
 
-    /// The error of a blank node. An operator can't ask for INFO, so one who knows the password in the config file gets the reason.
+    /// The error of a blank node. A client that knows the password in the config file gets the reason.
     pub fn refusal_of_login(&self, server: &Server, knows_password: bool) -> String {
         match server.node().and_then(|node| node.look(|cluster| cluster.founding_problem())) {
             Some(problem) if knows_password => format!("{NO_USERS}. It {problem}"),
