@@ -218,6 +218,10 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
             && self.chosen_address.as_ref() != Some(address);
         let is_former_primary = self.chosen_address.as_ref() == Some(address);
         let has_turned = is_replica && (is_former_primary || earlier.named_primary() != seen.named_primary());
+        // A stranger may be chosen for a moment when the primary loses its last replica.
+        let followed = earlier.named_primary().and_then(|primary| self.nodes.get(primary)?.seen.as_ref());
+        let followed = followed.filter(|primary| primary.is_primary() && primary.history == earlier.history);
+        let followed_run_id = followed.map(|primary| &primary.run_id).or(self.chosen_run_id.as_ref()).cloned();
         for (at, node) in &mut self.nodes {
             // A failover shows in the other servers, which begin to follow the new primary.
             let has_its_history = node.seen.as_ref().is_some_and(|other| other.history == seen.history);
@@ -228,7 +232,7 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
             } else if at == address
                 && is_promoted
                 && !has_replica
-                && let Some(from_run_id) = self.chosen_run_id.clone()
+                && let Some(from_run_id) = followed_run_id.clone()
             {
                 node.detachment = Some(Detachment { from_run_id, noticed_at: now, is_confirmed: false });
             } else if let Some(detachment) = &mut node.detachment
