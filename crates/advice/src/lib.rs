@@ -42,7 +42,7 @@ pub enum Advice {
 }
 
 impl Advice {
-    /// What only the operator can know or decide.
+    /// The start of the sentence, which tells the operator when the steps apply.
     fn condition(&self) -> &'static str {
         match self {
             Advice::RecoverMajority { .. } => "If they are lost for good",

@@ -201,7 +201,7 @@ impl Core {
         Some(self.own_data())
     }
 
-    /// What a candidate learns if [`Core::data_for_others`] says nothing.
+    /// The description of our log for a candidate, used when [`Core::data_for_others`] returns `None`.
     pub(crate) fn claim(&self) -> Option<Data> {
         if self.completeness_basis == Basis::Loading {
             return Some(Data::LOADING);

@@ -153,7 +153,7 @@ impl fmt::Display for Step {
     }
 }
 
-/// What is wrong with a server. Each kind has a test that follows its plan with real processes.
+/// The problem that a plan ends. Each kind has a test that follows its plan with real processes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Trouble {
     SecondPrimary { first: Address },
