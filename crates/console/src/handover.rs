@@ -51,15 +51,15 @@ const LOOK_PAUSE: Duration = Duration::from_millis(10);
                   QUORATE_SENTINEL_AUTH too.\n\n\
                   Examples:\n  \
                   quorate handover 127.0.0.1:6379              then stop the server\n  \
-                  quorate handover --within 25 10.0.0.1:6379   gives up after 25 s, with exit status 1"
+                  quorate handover --within 25s 10.0.0.1:6379  gives up after 25 s, with exit status 1"
 )]
 pub(crate) struct Options {
     /// Server that will be stopped.
     #[arg(value_name = "HOST:PORT", value_parser = address)]
     server: Address,
-    /// Maximum time for the handover, in seconds.
-    #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=3600))]
-    within: u64,
+    /// Maximum time for the handover. A bare number means seconds.
+    #[arg(long, value_name = "DURATION", default_value = "30", value_parser = quorate_grammar::step_limit)]
+    within: Duration,
     #[command(flatten)]
     access: Access,
 }
@@ -68,8 +68,7 @@ pub(crate) async fn hand_over(options: Options) -> Result<u8> {
     let connect_options = options.access.connect_options()?;
     let interrupted = signals::catch(INTERRUPTIONS)?.map(drop);
     let tell = |line: &str| println!("{line}");
-    let done =
-        replace(&options.server, &connect_options, Duration::from_secs(options.within), &tell, interrupted).await;
+    let done = replace(&options.server, &connect_options, options.within, &tell, interrupted).await;
     done.map(|()| 0).context("don't stop the server yet")
 }
 

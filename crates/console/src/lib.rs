@@ -35,9 +35,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser};
-
-/// The exit status for a wrong command line, as in sysexits.h.
-const USAGE: u8 = 64;
+use quorate_grammar::USAGE;
 
 /// The exit status after an error, except for `quorate status`, where 1 has another meaning.
 const FAILURE: u8 = 1;
@@ -94,14 +92,7 @@ fn perform<T: Parser>(
     failure: u8,
     show: impl AsyncFnOnce(T) -> anyhow::Result<u8>,
 ) -> ExitCode {
-    let options = match T::try_parse_from([name.into()].iter().chain(words)) {
-        Ok(options) => options,
-        Err(error) => {
-            // If this can't be printed, there is no other way to report it.
-            let _ = error.print();
-            return ExitCode::from(if error.use_stderr() { USAGE } else { 0 });
-        }
-    };
+    let options = quorate_grammar::parse(name, words);
     let done = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -17,9 +17,9 @@ pub(crate) struct Access {
     /// User name for the nodes.
     #[arg(long, value_name = "NAME")]
     pub(crate) user: Option<String>,
-    /// Maximum time for the answer of a node, in milliseconds.
-    #[arg(long, value_name = "MS", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(10..=600_000))]
-    pub(crate) timeout: u64,
+    /// Maximum time for the answer of a node. A bare number means milliseconds.
+    #[arg(long, value_name = "DURATION", default_value = "2000", value_parser = quorate_grammar::answer_limit)]
+    pub(crate) timeout: Duration,
     #[command(flatten)]
     pub(crate) encryption: quorate_tls::Encryption,
 }
@@ -67,7 +67,7 @@ impl Access {
         Ok(ConnectOptions {
             user: self.user.clone(),
             passwords: passwords.collect(),
-            limit: Duration::from_millis(self.timeout),
+            limit: self.timeout,
             tls: self.encryption.outgoing()?,
         })
     }

@@ -10,6 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, Result, bail};
 use clap::{Parser, Subcommand, ValueHint};
 use quorate_stdx::set_aside::{self, FOLDER, File, Kind};
+use serde_json::json;
 
 use crate::text;
 use content::Write;
@@ -35,6 +36,9 @@ enum Action {
         /// The server's `dir`
         #[arg(default_value = ".", value_hint = ValueHint::DirPath)]
         dir: PathBuf,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
     },
     /// Print the commands of a tail, or the keys of a snapshot
     #[command(after_help = "Examples:\n  quorate set-aside show set-aside/1798597000-3f2a9c0d41be-60-80.aof")]
@@ -42,6 +46,9 @@ enum Action {
         /// A file that `list` names
         #[arg(value_hint = ValueHint::FilePath)]
         file: PathBuf,
+        /// Print JSON, with one object on each line.
+        #[arg(long)]
+        json: bool,
     },
     /// Apply the writes of a file at a primary or a plain port
     #[command(
@@ -59,26 +66,34 @@ enum Action {
 
 pub(crate) async fn run(options: Options) -> Result<u8> {
     match options.action {
-        Action::List { dir } => list(&dir)?,
-        Action::Show { file } => show(&file)?,
+        Action::List { dir, json } => list(&dir, json)?,
+        Action::Show { file, json } => show(&file, json)?,
         Action::Replay(options) => return replay::run(&options),
         Action::Remove { files } => remove(&files)?,
     }
     Ok(0)
 }
 
-fn list(dir: &Path) -> Result<()> {
+fn list(dir: &Path, as_json: bool) -> Result<()> {
     let dir = std::fs::canonicalize(dir).with_context(|| format!("can't open the folder {}", dir.display()))?;
     let folder = if dir.ends_with(FOLDER) { dir } else { dir.join(FOLDER) };
     let files = set_aside::list(&folder).with_context(|| format!("can't read {}", folder.display()))?;
+    let kind = |file: &File| if file.kind == Kind::Tail { "tail" } else { "snapshot" };
+    if as_json {
+        let entry = |file: &File| {
+            let time_ms = file.time.saturating_mul(1000);
+            json!({ "kind": kind(file), "time_ms": time_ms, "bytes": file.bytes, "path": file.path.to_string_lossy() })
+        };
+        println!("{}", json!({ "files": Vec::from_iter(files.iter().map(entry)) }));
+        return Ok(());
+    }
     if files.is_empty() {
         println!("Nothing is set aside in {}", folder.display());
     }
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     let row = |file: &File| {
-        let kind = if file.kind == Kind::Tail { "tail" } else { "snapshot" };
         let age = text::span(now.saturating_sub(file.time.unsigned_abs()));
-        vec![kind.to_owned(), format!("{age} ago"), text::bytes(file.bytes), file.path.display().to_string()]
+        vec![kind(file).to_owned(), format!("{age} ago"), text::bytes(file.bytes), file.path.display().to_string()]
     };
     for line in &text::table(&files.iter().map(row).collect::<Vec<_>>()) {
         println!("{line}");
@@ -86,7 +101,8 @@ fn list(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn show(file: &Path) -> Result<()> {
+fn show(file: &Path, as_json: bool) -> Result<()> {
+    let escaped = |word: &[u8]| word.escape_ascii().to_string();
     let quoted = |word: &[u8]| format!("\"{}\"", word.escape_ascii());
     let mut output = std::io::BufWriter::new(std::io::stdout().lock());
     let shown = content::read(file, |db, write| {
@@ -99,13 +115,29 @@ fn show(file: &Path) -> Result<()> {
                     {
                         db = number.escape_ascii().to_string();
                     }
-                    writeln!(output, "db{db} {}", words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" "))?;
+                    if as_json {
+                        let command = Vec::from_iter(words.iter().map(|word| escaped(word)));
+                        writeln!(output, "{}", json!({ "db": db.parse::<u64>().ok(), "command": command }))?;
+                    } else {
+                        writeln!(
+                            output,
+                            "db{db} {}",
+                            words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ")
+                        )?;
+                    }
                 }
+            }
+            Write::Key { name, payload, expires_at } if as_json => {
+                let db = db.parse::<u64>().ok();
+                let key =
+                    json!({ "db": db, "key": escaped(&name), "bytes": payload.len(), "expires_at_ms": expires_at });
+                writeln!(output, "{key}")?;
             }
             Write::Key { name, payload, expires_at } => {
                 let expiry = expires_at.map(|at| format!(", expires at {at} ms of Unix time")).unwrap_or_default();
                 writeln!(output, "db{db} key {}, {}{expiry}", quoted(&name), text::bytes(payload.len() as u64))?;
             }
+            Write::Library(code) if as_json => writeln!(output, "{}", json!({ "library": escaped(&code) }))?,
             Write::Library(code) => {
                 writeln!(output, "library {}", quoted(code.split(|byte| *byte == b'\n').next().unwrap_or_default()))?;
             }

@@ -24,7 +24,7 @@ const THIRDS: [[u16; 2]; 3] = [[0, 5460], [5461, 10922], [10923, 16383]];
 /// Runs the demonstration, and returns the number of acknowledged writes that were lost.
 pub(crate) fn show(options: &Options) -> Result<u64> {
     let mut story = Story::begin(options)?;
-    let time = Duration::from_secs(options.seconds);
+    let time = options.seconds;
     story.watch(time)?;
     story.lose_a_primary()?;
     story.watch(time)?;

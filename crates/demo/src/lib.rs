@@ -15,7 +15,9 @@ mod screen;
 mod sentinel;
 mod writer;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Parser;
 
@@ -72,9 +74,9 @@ struct Options {
     keep: bool,
     #[command(flatten)]
     setup: Setup,
-    /// Length of the writes before the primary dies, and again afterwards, in seconds.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3600))]
-    seconds: u64,
+    /// Length of the writes before the primary dies, and again afterwards. A bare number means seconds.
+    #[arg(long, value_name = "DURATION", default_value = "3", value_parser = quorate_grammar::step_limit)]
+    seconds: Duration,
 }
 
 /// Let eight clients share a lock on five servers, of which some crash or hang; count violations of the lock.
@@ -82,9 +84,9 @@ struct Options {
 struct RedlockOptions {
     #[command(flatten)]
     setup: Setup,
-    /// Length of each part of the demonstration, in seconds.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3600))]
-    seconds: u64,
+    /// Length of each part of the demonstration. A bare number means seconds.
+    #[arg(long, value_name = "DURATION", default_value = "3", value_parser = quorate_grammar::step_limit)]
+    seconds: Duration,
 }
 
 /// The command line of `quorate demo`.
@@ -93,9 +95,13 @@ pub fn command() -> clap::Command {
 }
 
 /// Runs `quorate demo` with the arguments that follow it. Succeeds if no acknowledged write was lost and no lock was held twice.
-pub fn run(words: &[String]) -> ExitCode {
-    let demo = Demo::parse_from(["quorate demo"].into_iter().chain(words.iter().map(String::as_str)));
-    let which = demo.which.unwrap_or(Which::Cluster(Options { keep: false, setup: Setup::default(), seconds: 3 }));
+pub fn run(words: &[OsString]) -> ExitCode {
+    let demo: Demo = quorate_grammar::parse("quorate demo", words);
+    let which = demo.which.unwrap_or(Which::Cluster(Options {
+        keep: false,
+        setup: Setup::default(),
+        seconds: Duration::from_secs(3),
+    }));
     let shown = interrupt::listen().and_then(|()| match which {
         Which::Cluster(options) => cluster::show(&options),
         Which::Replication(options) => replication::show(&options, false),

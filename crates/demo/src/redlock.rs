@@ -104,7 +104,7 @@ async fn contend(who: usize, redlock: RedLock, shared: Arc<Shared>) -> Result<()
 /// Runs the demonstration, and returns the number of violations.
 pub(crate) fn show(options: &RedlockOptions) -> Result<u64> {
     let mut story = Story::begin(options)?;
-    let time = Duration::from_secs(options.seconds);
+    let time = options.seconds;
     story.watch("all five servers work", time)?;
     story.nodes[0].kill()?;
     story.event(0, "is killed");

@@ -25,14 +25,14 @@ const HALF_STALL: Duration = Duration::from_millis(300);
 pub(crate) fn show(options: &Options, is_durable: bool) -> Result<u64> {
     let mut story = Story::begin(options, is_durable)?;
     let [primary, first, second] = [0, 1, 2];
-    story.watch(Duration::from_secs(options.seconds))?;
+    story.watch(options.seconds)?;
     if is_durable {
         story.stall(primary, [first, second])?;
     }
     story.lose(primary)?;
     let (best, other) = story.choose(first, second)?;
     story.promote(best, other)?;
-    story.watch(Duration::from_secs(options.seconds))?;
+    story.watch(options.seconds)?;
     let lost = story.count(best, other)?;
     story.screen.tell();
     println!("\n{lost} acknowledged writes were lost");

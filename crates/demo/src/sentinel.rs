@@ -38,9 +38,9 @@ const TOLD: [&str; 9] = [
 /// Runs the demonstration, and returns the number of acknowledged writes that were lost.
 pub(crate) fn show(options: &Options) -> Result<u64> {
     let mut story = Story::begin(options)?;
-    story.watch(Duration::from_secs(options.seconds))?;
+    story.watch(options.seconds)?;
     let next = story.lose_the_primary()?;
-    story.watch(Duration::from_secs(options.seconds))?;
+    story.watch(options.seconds)?;
     let lost = story.count(next)?;
     story.bring_back(next)?;
     story.screen.tell();

@@ -64,6 +64,9 @@ enum Line {
     Check {
         /// A folder, or s3://BUCKET/PREFIX.
         location: String,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
     },
     /// Fill an empty deployment of any shape, or resume doing so
     #[command(after_help = "Examples:\n  quorate backup restore s3://bucket/shop new1:6379 --before-flush")]
@@ -90,13 +93,13 @@ struct Run {
     #[arg(long, value_name = "FOLDER")]
     dir: PathBuf,
     /// Delete what no restore to an instant within this time needs (default: delete nothing).
-    #[arg(long, value_name = "DURATION", value_parser = units::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = quorate_grammar::duration)]
     keep: Option<Duration>,
     /// Time between two full copies. A restore replays the writes since the last one.
-    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = units::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = quorate_grammar::duration)]
     full_every: Duration,
     /// Longest time between two uploads.
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = units::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = quorate_grammar::duration)]
     upload_every: Duration,
     /// Pause recording while this much waits for its upload.
     #[arg(long, value_name = "SIZE", default_value = "10gb", value_parser = units::spool_size)]
@@ -165,7 +168,7 @@ pub fn run(words: &[OsString]) -> ExitCode {
         Line::Run(options) => service::run(&options),
         Line::Take { source, dir } => service::take(&source, dir),
         Line::List { location, json } => inspection::list(&Archive::open(&location)?, json),
-        Line::Check { location } => inspection::check(&Archive::open(&location)?),
+        Line::Check { location, json } => inspection::check(&Archive::open(&location)?, json),
         Line::Restore(options) => restore::run(&options),
         Line::Forget(source) => forget(&source),
     })

@@ -83,7 +83,13 @@ enum Line {
     Rejoin(Remote),
     /// Compare the keys, functions and users of both sides while they run
     #[command(after_help = "Examples:\n  quorate link verify west:7400")]
-    Verify(Remote),
+    Verify {
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        link: Remote,
+    },
     /// Stop this link for good
     #[command(after_help = "Examples:\n  quorate link end west:7400")]
     End {
@@ -226,7 +232,8 @@ pub fn run(words: &[OsString]) -> ExitCode {
             link.tell(Order::Promote { partial })
         }
         Line::Rejoin(link) => link.tell(Order::Rejoin),
-        Line::Verify(link) => link.tell(Order::Verify),
+        Line::Verify { json: true, link } => verify_as_json(&link),
+        Line::Verify { json: false, link } => link.tell(Order::Verify),
         Line::End { open, link } => link.tell(Order::End { open }),
     })
 }
@@ -281,6 +288,16 @@ fn status(link: &Remote, as_json: bool) -> Result<()> {
         Some(problem) => bail!("{problem}"),
         None => Ok(()),
     }
+}
+
+fn verify_as_json(link: &Remote) -> Result<()> {
+    let result = link.ask(Order::Verify);
+    let report = match &result {
+        Ok(reply) => String::from_utf8_lossy(reply).into_owned(),
+        Err(error) => format!("{error:#}"),
+    };
+    println!("{}", json!({ "verified": result.is_ok(), "report": Vec::from_iter(report.lines().map(str::trim)) }));
+    result.map(drop)
 }
 
 fn confirm(report: &Report) -> Result<()> {

@@ -20,9 +20,7 @@ use crate::units::shown_time;
 const FORCED_EXIT_STATUS: i32 = 1;
 
 pub(crate) fn run<L: clap::Parser>(name: &str, words: &[OsString], perform: fn(L) -> Result<()>) -> ExitCode {
-    let mut arguments = vec![OsString::from(name)];
-    arguments.extend_from_slice(words);
-    let Err(error) = perform(L::parse_from(arguments)) else { return ExitCode::SUCCESS };
+    let Err(error) = perform(quorate_grammar::parse(name, words)) else { return ExitCode::SUCCESS };
     eprintln!("{name}: {error:#}");
     ExitCode::FAILURE
 }

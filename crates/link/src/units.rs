@@ -1,29 +1,14 @@
-//! Reads and writes times, durations, sizes and addresses as people do.
-
-use std::time::Duration;
+//! Reads and writes times, sizes and addresses as people do.
 
 use jiff::tz::TimeZone;
-use jiff::{Span, SpanRelativeTo, Timestamp, civil};
+use jiff::{Timestamp, civil};
 use quorate_stdx::UnixMs;
 use quorate_topology::Address;
 
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    if text.trim().strip_suffix('M').is_some_and(|number| number.trim().parse::<f64>().is_ok()) {
-        return Err("M may mean months or minutes. Write days for months, such as 30d, or min for minutes".to_owned());
-    }
-    let span = text.trim().to_lowercase().parse::<Span>();
-    let signed = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
-    match signed.map(Duration::try_from) {
-        Ok(Ok(duration)) if !duration.is_zero() => Ok(duration),
-        _ => Err("expected a duration such as 500ms, 10s, 30m, 24h, 7d or 4w".to_owned()),
-    }
-}
-
 /// A spool needs room for several of its files.
 pub(crate) fn spool_size(text: &str) -> Result<u64, String> {
-    let normalized = text.to_lowercase().replace(' ', "").replace("ib", "b");
-    let size = quorate_config::parse_memory(normalized.as_bytes());
-    size.filter(|size| *size >= 1 << 20).ok_or_else(|| "expected a size of at least 1mb, such as 10gb".to_owned())
+    let size = quorate_grammar::size(text)?;
+    if size >= 1 << 20 { Ok(size) } else { Err("expected a size of at least 1mb, such as 10gb".to_owned()) }
 }
 
 /// The size of a Unix time tells its unit. Both ranges are the years 2001 to 5138.
@@ -92,8 +77,6 @@ mod tests {
             assert_eq!(time(text), Ok(noon), "{text}");
         }
         assert!(["", "noon", "NaN", "12"].into_iter().all(|text| time(text).is_err()));
-        assert!(["7d", "1W", "168 hours"].into_iter().all(|text| duration(text) == Ok(Duration::from_secs(7 * 86400))));
-        assert!(["7", "0s", "-1h", "1mo", "1M", "6 M"].into_iter().all(|text| duration(text).is_err()));
         assert!(["2gb", "2 GiB"].into_iter().all(|text| spool_size(text) == Ok(2 << 30)) && spool_size("5").is_err());
     }
 }

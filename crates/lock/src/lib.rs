@@ -10,7 +10,6 @@ extern crate quorate_stdx;
 
 mod command;
 mod signals;
-mod span;
 mod status;
 mod watchdog;
 
@@ -89,13 +88,13 @@ struct Run {
     /// Name of the resource to lock.
     resource: String,
     /// Time until the lock expires if this program dies; the lock is extended while the command runs.
-    #[arg(long, default_value = "30s", value_parser = span::parse)]
+    #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = quorate_grammar::duration_or_seconds)]
     ttl: Duration,
     /// Time to wait for the lock; 0 makes a single attempt.
-    #[arg(long, default_value = "10s", value_parser = span::parse)]
+    #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = quorate_grammar::duration_or_seconds)]
     wait: Duration,
     /// Maximum time to hold the lock; after it, the command is ended.
-    #[arg(long, default_value = "24h", value_parser = span::parse)]
+    #[arg(long, default_value = "24h", value_name = "DURATION", value_parser = quorate_grammar::duration_or_seconds)]
     max_hold: Duration,
     /// Get the lock in the order of arrival, among waiters with this option.
     #[arg(long)]
@@ -104,7 +103,7 @@ struct Run {
     #[arg(long, value_name = "NAME", default_value = "FENCING_TOKEN", value_parser = variable)]
     fence_env: String,
     /// Time between SIGTERM and SIGKILL, if the command must be ended; SIGKILL never comes later than the expiry of the lock.
-    #[arg(long, default_value = "5s", value_parser = span::parse)]
+    #[arg(long, default_value = "5s", value_name = "DURATION", value_parser = quorate_grammar::duration_or_seconds)]
     kill_after: Duration,
     /// Keep the command in this process group, so that it can read from the terminal. If the lock is lost, processes that the
     /// command has started go on.
@@ -132,6 +131,9 @@ struct Status {
     nodes: Nodes,
     /// Name of the resource.
     resource: String,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
 }
 
 /// The command line of `quorate lock`.
@@ -154,14 +156,10 @@ type Outcome = Result<ExitCode, Box<dyn std::error::Error>>;
 fn perform(words: &[std::ffi::OsString]) -> Outcome {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if words.first().is_some_and(|word| word == "status") {
-        let status = parse("quorate lock status", &words[1..]).unwrap_or_else(|error| error.exit());
+        let status = quorate_grammar::parse("quorate lock status", &words[1..]);
         return runtime.block_on(status::show(&status));
     }
-    runtime.block_on(command::run(&parse("quorate lock", words).unwrap_or_else(|error| error.exit())))
-}
-
-fn parse<T: Parser>(name: &str, words: &[std::ffi::OsString]) -> Result<T, clap::Error> {
-    T::try_parse_from([name.into()].iter().chain(words))
+    runtime.block_on(command::run(&quorate_grammar::parse("quorate lock", words)))
 }
 
 fn complain(code: u8, error: &dyn std::fmt::Display) -> ExitCode {
@@ -210,6 +208,10 @@ fn variable(text: &str) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse<T: Parser>(name: &str, words: &[std::ffi::OsString]) -> Result<T, clap::Error> {
+        T::try_parse_from([name.into()].iter().chain(words))
+    }
 
     fn words(text: &str) -> Vec<std::ffi::OsString> {
         text.split_whitespace().map(Into::into).collect()

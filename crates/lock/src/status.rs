@@ -4,19 +4,35 @@ use std::process::ExitCode;
 
 use quorate_redlock::{NodeView, quorum};
 use quorate_stdx::printable::line;
+use serde_json::{Value, json};
 
 use crate::{NOT_ACQUIRED, Outcome, Status};
 
 /// Prints the table. Succeeds if a majority names the same holder, so that scripts can test whether the lock is held.
 pub(crate) async fn show(status: &Status) -> Outcome {
     let views = status.nodes.lock()?.inspect(&status.resource).await;
-    print!("{}", table(&views));
-    let Some(token) = holder(&views) else {
-        println!("{}: no majority of the servers names the same holder", status.resource);
-        return Ok(ExitCode::from(NOT_ACQUIRED));
-    };
-    println!("{} is held by {}", status.resource, line(&token));
-    Ok(ExitCode::SUCCESS)
+    let holder = holder(&views);
+    if status.json {
+        let servers = Vec::from_iter(views.iter().map(server_as_json));
+        println!("{}", json!({ "resource": status.resource, "holder": holder, "servers": servers }));
+    } else {
+        print!("{}", table(&views));
+        match &holder {
+            Some(token) => println!("{} is held by {}", status.resource, line(token)),
+            None => println!("{}: no majority of the servers names the same holder", status.resource),
+        }
+    }
+    Ok(if holder.is_some() { ExitCode::SUCCESS } else { ExitCode::from(NOT_ACQUIRED) })
+}
+
+fn server_as_json(server: &NodeView) -> Value {
+    match &server.view {
+        Ok(view) => {
+            let ttl_ms = view.ttl.map(|ttl| ttl.as_millis());
+            json!({ "address": server.address, "holder": view.token, "ttl_ms": ttl_ms, "fence": view.fence })
+        }
+        Err(fault) => json!({ "address": server.address, "fault": fault.to_string() }),
+    }
 }
 
 fn table(views: &[NodeView]) -> String {

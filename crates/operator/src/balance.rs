@@ -30,9 +30,9 @@ pub(crate) enum Kind {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct LimitOptions {
-    /// Begin no change for this time; without a value, until --resume.
-    #[arg(long, value_name = "SECONDS", num_args = 0..=1, conflicts_with = "resume")]
-    pause: Option<Option<u64>>,
+    /// Begin no change for this time; without a value, until --resume. A bare number means seconds.
+    #[arg(long, value_name = "DURATION", num_args = 0..=1, value_parser = quorate_grammar::duration_or_seconds, conflicts_with = "resume")]
+    pause: Option<Option<Duration>>,
     /// End a pause.
     #[arg(long)]
     resume: bool,
@@ -49,9 +49,9 @@ pub(crate) struct LeaveOptions {
     /// Keep the node after all.
     #[arg(long)]
     cancel: bool,
-    /// Time after which to give up, in seconds; the node still leaves.
-    #[arg(long, default_value_t = 600, value_name = "SECONDS")]
-    timeout: u64,
+    /// Time after which to give up; the node still leaves. A bare number means seconds.
+    #[arg(long, value_name = "DURATION", default_value = "600", value_parser = quorate_grammar::duration_or_seconds)]
+    timeout: Duration,
 }
 
 impl Kind {
@@ -67,7 +67,10 @@ impl LimitOptions {
     /// The requests that set the limits.
     fn requests(&self) -> Vec<String> {
         let words = |kinds: &[Kind]| kinds.iter().map(|kind| kind.word()).collect::<Vec<_>>().join(" ");
-        let pause = self.pause.map(|time| time.map_or_else(|| "PAUSE".to_owned(), |time| format!("PAUSE {time}")));
+        let pause = self.pause.map(|time| match time {
+            Some(time) => format!("PAUSE {}", time.as_millis().div_ceil(1000)),
+            None => "PAUSE".to_owned(),
+        });
         let resume = self.resume.then(|| "RESUME".to_owned());
         let forbid = (!self.forbid.is_empty()).then(|| format!("FORBID {}", words(&self.forbid)));
         let allow = (!self.allow.is_empty()).then(|| format!("ALLOW {}", words(&self.allow)));
@@ -205,7 +208,7 @@ pub(crate) fn leave(entry: SocketAddr, how: &LeaveOptions, credentials: &Credent
     let mut looked = Instant::now();
     let mut said = String::new();
     while Balance::ask(&mut node)?.departure != "ready" {
-        let is_over = begun.elapsed() >= Duration::from_secs(how.timeout);
+        let is_over = begun.elapsed() >= how.timeout;
         if is_over || looked.elapsed() >= PROGRESS_INTERVAL {
             looked = Instant::now();
             // The coordinator may be changing. The node leaves all the same.
@@ -219,7 +222,7 @@ pub(crate) fn leave(entry: SocketAddr, how: &LeaveOptions, credentials: &Credent
             bail!(
                 "{entry} is still needed after {} s; quorate cluster balance {entry} shows the reason, and the option \
                  --cancel keeps the node",
-                how.timeout
+                how.timeout.as_secs()
             );
         }
         sleep(DEPARTURE_POLL);
@@ -265,7 +268,7 @@ mod tests {
     #[test]
     fn each_option_is_one_request() {
         let limits = LimitOptions {
-            pause: Some(Some(60)),
+            pause: Some(Some(Duration::from_secs(60))),
             resume: false,
             forbid: vec![Kind::Slots, Kind::Replicas],
             allow: Vec::new(),

@@ -151,16 +151,16 @@ enum Command {
     #[command(after_help = "Examples:\n  \
         quorate cluster rebalance 10.0.0.1:6379\n  \
         quorate cluster rebalance 10.0.0.1:6379 --weight 10.0.0.3:6379=2 --dry-run\n  \
-        quorate cluster rebalance 10.0.0.1:6379 --by load --measure 60")]
+        quorate cluster rebalance 10.0.0.1:6379 --by load --measure 1m")]
     Rebalance {
         /// Any node of the cluster, as HOST:PORT.
         node: String,
         /// What to balance by.
         #[arg(long, value_enum, default_value_t)]
         by: load::By,
-        /// Length of the measurement for --by load and --by traffic, in seconds.
-        #[arg(long, default_value_t = 10, value_name = "SECONDS")]
-        measure: u64,
+        /// Length of the measurement for --by load and --by traffic. A bare number means seconds.
+        #[arg(long, value_name = "DURATION", default_value = "10", value_parser = quorate_grammar::duration_or_seconds)]
+        measure: Duration,
         /// Relative share of slots for a node; 0 empties it (default: 1).
         #[arg(long, value_name = "NODE=WEIGHT", value_delimiter = ',')]
         weight: Vec<String>,
@@ -202,7 +202,7 @@ enum Command {
     /// Show the automatic balance of the cluster and its plan, or limit it.
     #[command(after_help = "Examples:\n  \
         quorate cluster balance 10.0.0.1:6379\n  \
-        quorate cluster balance 10.0.0.1:6379 --pause 600\n  \
+        quorate cluster balance 10.0.0.1:6379 --pause 10m\n  \
         quorate cluster balance 10.0.0.1:6379 --forbid slots")]
     Balance {
         /// Any node of the cluster, as HOST:PORT.
@@ -291,7 +291,7 @@ pub fn command() -> clap::Command {
 
 /// Runs `quorate cluster` with the arguments that follow it.
 pub fn run(words: &[OsString]) -> ExitCode {
-    let Line { access, options, command } = Line::parse_from([OsString::from("quorate cluster")].iter().chain(words));
+    let Line { access, options, command } = quorate_grammar::parse("quorate cluster", words);
     match access.credentials().and_then(|credentials| perform(command, &credentials, &options)) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
@@ -313,6 +313,7 @@ fn perform(command: Command, credentials: &Credentials, options: &Options) -> Re
             change::create(&addresses, replicas, &login(&nodes[0]), options)?;
         }
         Command::Check { node } => return report::check(&mut read(&node)?, options.json),
+        Command::Info { node } if options.json => _ = report::check(&mut read(&node)?, options.json)?,
         Command::Info { node } => report::summary(&mut read(&node)?)?,
         Command::Fix { node } => return fix(&mut read(&node)?, options),
         Command::Recover { node } => recover::run(address(&node)?, &login(&node), options)?,
@@ -323,7 +324,7 @@ fn perform(command: Command, credentials: &Credentials, options: &Options) -> Re
             let moves = match by {
                 load::By::Slots => plan::rebalance(&shares, threshold),
                 by => {
-                    let weights = load::weigh(&mut cluster, by, Duration::from_secs(measure))?;
+                    let weights = load::weigh(&mut cluster, by, measure)?;
                     let moves = weighted_balance::level(&shares, &weights, threshold);
                     if !options.json {
                         load::show(&cluster, &shares, &weights, &moves, by);
@@ -356,7 +357,7 @@ fn perform(command: Command, credentials: &Credentials, options: &Options) -> Re
         Command::Backup { node, place } => backup::run(&read(&node)?, &place, options)?,
         Command::Import { node, how } => import::run(&mut read_whole(&node)?, &how, options)?,
         Command::Call { node, only_primaries, only_replicas, words } => {
-            call(&mut read(&node)?, &words, (only_primaries, only_replicas));
+            call(&mut read(&node)?, &words, (only_primaries, only_replicas), options);
         }
     }
     Ok(true)
@@ -398,13 +399,26 @@ fn fix(cluster: &mut ClusterView, options: &Options) -> Result<bool> {
     report::check(cluster, options.json)
 }
 
-fn call(cluster: &mut ClusterView, words: &[String], (only_primaries, only_replicas): (bool, bool)) {
-    println!(">>> Calling {}", words.join(" "));
+fn call(cluster: &mut ClusterView, words: &[String], (only_primaries, only_replicas): (bool, bool), options: &Options) {
+    if !options.json {
+        println!(">>> Calling {}", words.join(" "));
+    }
+    let mut replies = Vec::new();
     for member in &mut cluster.members {
         let is_wanted = if member.is_primary() { !only_replicas } else { !only_primaries };
         if is_wanted {
-            let answer = member.node.call(words).map_or_else(|error| format!("{error:#}"), |reply| node::text(&reply));
-            println!("{}: {answer}", member.address);
+            let reply = member.node.call(words);
+            let is_ok = reply.is_ok();
+            let answer = reply.map_or_else(|error| format!("{error:#}"), |reply| node::text(&reply));
+            if options.json {
+                replies
+                    .push(serde_json::json!({ "address": member.address.to_string(), "ok": is_ok, "reply": answer }));
+            } else {
+                println!("{}: {answer}", member.address);
+            }
         }
+    }
+    if options.json {
+        println!("{}", serde_json::json!({ "replies": replies }));
     }
 }

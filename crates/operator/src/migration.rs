@@ -116,7 +116,7 @@ pub fn command() -> clap::Command {
 
 /// Runs `quorate migrate` with the arguments behind these two words.
 pub fn run(words: &[OsString], target: &dyn Target) -> ExitCode {
-    let line = CommandLine::parse_from(std::iter::once("quorate migrate".into()).chain(words.iter().cloned()));
+    let line: CommandLine = quorate_grammar::parse("quorate migrate", words);
     match check(line, target) {
         Ok(None | Some(Severity::Note)) => ExitCode::SUCCESS,
         Ok(Some(Severity::Blocker)) => ExitCode::FAILURE,

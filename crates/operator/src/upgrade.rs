@@ -27,9 +27,9 @@ pub(crate) struct UpgradeOptions {
     /// Continue even if a primary has no replica; its slots are unavailable while it restarts.
     #[arg(long)]
     allow_outage: bool,
-    /// Time limit for a node to restart and load its data, in seconds.
-    #[arg(long, default_value_t = 600, value_name = "SECONDS")]
-    patience: u64,
+    /// Time limit for a node to restart and load its data. A bare number means seconds.
+    #[arg(long, value_name = "DURATION", default_value = "600", value_parser = quorate_grammar::duration_or_seconds)]
+    patience: Duration,
 }
 
 /// A step of the plan.
@@ -71,7 +71,7 @@ pub(crate) fn run(cluster: &mut ClusterView, how: &UpgradeOptions, options: &Opt
 
 /// Promotes a replica of this node. A replica that has just started may not see its primary yet, and refuses for a moment.
 fn replace(cluster: &mut ClusterView, id: NodeId, how: &UpgradeOptions, options: &Options) -> Result<()> {
-    let deadline = Instant::now() + Duration::from_secs(how.patience);
+    let deadline = Instant::now() + how.patience;
     let mut shown = String::new();
     loop {
         let Err(error) = heir(cluster, id).and_then(|heir| failover(cluster, heir, options)) else { return Ok(()) };
@@ -158,7 +158,7 @@ fn restart(cluster: &mut ClusterView, id: NodeId, how: &UpgradeOptions) -> Resul
         }
         None => println!(">>> Restart {address} now"),
     }
-    let deadline = Instant::now() + Duration::from_secs(how.patience);
+    let deadline = Instant::now() + how.patience;
     let mut shown = "";
     let restarted = loop {
         let why = match back(address, &before, &cluster.credentials) {
@@ -166,7 +166,10 @@ fn restart(cluster: &mut ClusterView, id: NodeId, how: &UpgradeOptions) -> Resul
             Err(why) => why,
         };
         if Instant::now() > deadline {
-            bail!("{address} is not back after {} s: {why}; look at its log, or raise --patience", how.patience);
+            bail!(
+                "{address} is not back after {} s: {why}; look at its log, or raise --patience",
+                how.patience.as_secs()
+            );
         }
         if why != shown {
             println!(">>> Waiting for {address}: {why}");

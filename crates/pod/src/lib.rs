@@ -37,9 +37,6 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 
 use crate::pod::{Options, Pod};
 
-/// The exit status for a wrong command line, as in sysexits.h.
-const USAGE: u8 = 64;
-
 #[derive(Parser)]
 #[command(
     name = "quorate pod",
@@ -84,14 +81,7 @@ pub fn command() -> clap::Command {
 
 /// Runs `quorate pod` with the arguments that follow it.
 pub fn run(words: &[OsString]) -> ExitCode {
-    let line = match Line::try_parse_from(["quorate pod".into()].iter().chain(words)) {
-        Ok(line) => line,
-        Err(error) => {
-            // If this can't be printed, there is no other way to report it.
-            let _ = error.print();
-            return ExitCode::from(if error.use_stderr() { USAGE } else { 0 });
-        }
-    };
+    let line: Line = quorate_grammar::parse("quorate pod", words);
     match perform(line.command, &words[1..]) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -1,6 +1,7 @@
 //! The facts that the chart gives a pod: the options of its release, and its own variables.
 
 use std::net::{IpAddr, ToSocketAddrs as _};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use quorate_tls::Encryption;
@@ -49,11 +50,12 @@ pub(crate) struct Options {
     #[arg(long, value_name = "NAME")]
     pub(crate) secret: Option<String>,
     /// Time for which the other pods must be ready before this one stops, so that DNS caches have their addresses.
-    #[arg(long, default_value_t = 35, value_name = "SECONDS")]
-    pub(crate) settle: u32,
-    /// Time after which the pod stops in any case.
-    #[arg(long, default_value_t = 540, value_name = "SECONDS")]
-    pub(crate) within: u32,
+    /// A bare number means seconds.
+    #[arg(long, value_name = "DURATION", default_value = "35", value_parser = quorate_grammar::duration_or_seconds)]
+    pub(crate) settle: Duration,
+    /// Time after which the pod stops in any case. A bare number means seconds.
+    #[arg(long, value_name = "DURATION", default_value = "540", value_parser = quorate_grammar::duration_or_seconds)]
+    pub(crate) within: Duration,
     #[command(flatten)]
     pub(crate) encryption: Encryption,
 }

@@ -51,7 +51,7 @@ struct Hook {
 pub(crate) fn run(pod: Pod) -> Result<()> {
     let begun = Instant::now();
     let log = Log::of_hook();
-    let limit = Duration::from_secs(pod.options.within.into());
+    let limit = pod.options.within;
     let mut hook =
         Hook { pod, log, begun, limit, heard: begun, turn: None, is_password_current: false, is_leaving: false };
     let mut pause = LOOK_PAUSE;
@@ -82,7 +82,7 @@ impl Hook {
         if let Some(pod) = roster.as_ref().ok().and_then(|roster| roster.pod(name)) {
             let has_keys = |own: &mut Peer| own.info(&["INFO"]).is_ok_and(|info| has_keys(&info));
             let would_lose_keys = options.no_volume && own.as_mut().is_ok_and(has_keys);
-            self.limit = deadline::limit(pod, Duration::from_secs(options.within.into()), would_lose_keys);
+            self.limit = deadline::limit(pod, options.within, would_lose_keys);
         }
         let mut own = match own {
             Ok(own) => own,
@@ -126,7 +126,7 @@ impl Hook {
             return Ok(None);
         }
         self.update_password(roster)?;
-        let settle = SignedDuration::from_secs(self.pod.options.settle.into());
+        let settle = SignedDuration::try_from(self.pod.options.settle).unwrap_or(SignedDuration::MAX);
         Ok(turn::obstacle(roster, &self.pod.name, Timestamp::now(), settle))
     }
 

@@ -12,7 +12,7 @@ use quorate_server::persist::aof;
 use quorate_server::program::options::Options;
 use quorate_server::{REDIS_VERSION, VERSION};
 
-use crate::{COMMIT, PROFILE, manual};
+use crate::{COMMIT, PROFILE, manual, overview};
 
 /// The task of this process.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub enum Invocation {
     /// Check an append-only file.
     CheckAof(aof::check::Task, PathBuf),
     /// Run a demonstration with these arguments.
-    Demo(Vec<String>),
+    Demo(Vec<OsString>),
     /// Run `quorate lock` with these arguments.
     Lock(Vec<OsString>),
     /// Run `quorate cluster` with these arguments.
@@ -45,8 +45,10 @@ pub enum Invocation {
     Manual(PathBuf),
     /// Print this text and exit.
     Say(String),
-    /// Print this text to standard error and exit with an error.
+    /// Print this text to standard error and exit with 1, as Redis' programs do.
     Refuse(String),
+    /// Print this text to standard error and exit with the status for wrong arguments.
+    WrongArguments(String),
 }
 
 /// Parses the arguments. The first one is the program's name.
@@ -77,14 +79,16 @@ fn dispatch(what: &str, rest: &[Vec<u8>]) -> Invocation {
         "server" => server(rest),
         "completions" => match rest {
             [shell] => manual::completions_for(&String::from_utf8_lossy(shell)).map_or_else(
-                || Invocation::Refuse(manual::help(what)),
+                || Invocation::WrongArguments(manual::help(what)),
                 |script| Invocation::Say(String::from_utf8_lossy(&script).into_owned()),
             ),
-            _ => Invocation::Refuse(manual::help(what)),
+            _ => Invocation::WrongArguments(manual::help(what)),
         },
         "manual" => match rest {
-            [folder] => Invocation::Manual(PathBuf::from(std::ffi::OsStr::from_bytes(folder))),
-            _ => Invocation::Refuse(manual::help(what)),
+            [folder] if !folder.starts_with(b"-") => {
+                Invocation::Manual(PathBuf::from(std::ffi::OsStr::from_bytes(folder)))
+            }
+            _ => Invocation::WrongArguments(manual::help(what)),
         },
         "check-rdb" | "check-aof" if rest.len() == 1 && asks_for_version(rest) => {
             Invocation::Say(format!("redis-{what} {REDIS_VERSION}"))
@@ -103,7 +107,7 @@ fn dispatch(what: &str, rest: &[Vec<u8>]) -> Invocation {
                 "Usage: redis-check-aof [--fix|--truncate-to-timestamp $timestamp] <file.manifest|file.aof>".to_owned(),
             ),
         },
-        "demo" => Invocation::Demo(rest.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect()),
+        "demo" => Invocation::Demo(os_words(rest)),
         "lock" => Invocation::Lock(os_words(rest)),
         "cluster" => Invocation::Cluster(os_words(rest)),
         "migrate" => Invocation::Migrate(os_words(rest)),
@@ -120,7 +124,7 @@ fn dispatch(what: &str, rest: &[Vec<u8>]) -> Invocation {
         "-h" | "--help" | "help" => Invocation::Say(usage()),
         other => {
             let hint = manual::similar(other).map_or_else(String::new, |word| format!("; did you mean '{word}'?"));
-            Invocation::Refuse(format!("quorate: unknown command '{other}'{hint}\n\n{}", usage()))
+            Invocation::Refuse(format!("quorate: unknown command '{other}'{hint}\nquorate --help lists all commands"))
         }
     }
 }
@@ -191,33 +195,7 @@ fn version_as(name: &str) -> String {
 }
 
 fn usage() -> String {
-    "Usage: quorate server [/path/to/redis.conf | -] [--directive value ...]\n\
-     \x20      quorate sentinel /path/to/sentinel.conf [--directive value ...]\n\
-     \x20      quorate demo cluster | replication | sentinel | durable [--keep] [--binary PATH]\n\
-     \x20      quorate demo redlock [--binary PATH]\n\
-     \x20      quorate lock --nodes HOST:PORT,HOST:PORT,HOST:PORT RESOURCE [--ttl 30s] [--wait 10s] -- command ...\n\
-     \x20      quorate lock status RESOURCE --nodes HOST:PORT,...\n\
-     \x20      quorate cluster create|check|info|fix|reshard|rebalance|add-node|del-node|... HOST:PORT ...\n\
-     \x20      quorate backup run | take | list | check | restore | forget ...\n\
-     \x20      quorate link serve | status | switch | promote | rejoin | verify | end ...\n\
-     \x20      quorate migrate check HOST:PORT\n\
-     \x20      quorate up replication | sentinel | cluster | redlock [--dashboard PORT]\n\
-     \x20      quorate down | quorate chaos kill | pause | partition | heal NODE\n\
-     \x20      quorate status [--json] HOST:PORT\n\
-     \x20      quorate top HOST:PORT\n\
-     \x20      quorate handover HOST:PORT\n\
-     \x20      quorate set-aside list | show | replay | remove ...\n\
-     \x20      quorate dashboard --watch HOST:PORT [--actions]\n\
-     \x20      quorate pod start | stop ...   (in the Helm chart)\n\
-     \x20      quorate check-rdb | check-aof FILE\n\
-     \x20      quorate completions bash | zsh | fish\n\
-     \x20      quorate manual FOLDER\n\
-     \x20      quorate --version | --help\n\n\
-     Each command has a --help with examples.\n\
-     Each directive of redis.conf is also an option: quorate server --port 7777 --replicaof 127.0.0.1 8888\n\
-     Under the name redis-server or valkey-server, quorate runs a server.\n\
-     quorate server /path/to/sentinel.conf --sentinel runs a Sentinel."
-        .to_owned()
+    overview::text(&manual::command())
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ pub mod command_line;
 mod dashboard;
 pub mod manual;
 pub mod migration;
+mod overview;
 #[cfg(test)]
 mod reference;
 

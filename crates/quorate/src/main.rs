@@ -114,6 +114,10 @@ fn run(invocation: Invocation) -> ExitCode {
             println!("{text}");
             ExitCode::SUCCESS
         }
+        Invocation::WrongArguments(text) => {
+            eprintln!("{text}");
+            ExitCode::from(quorate_grammar::USAGE)
+        }
         Invocation::Refuse(text) => {
             eprintln!("{text}");
             ExitCode::FAILURE

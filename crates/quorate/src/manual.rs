@@ -25,25 +25,29 @@ const SENTINEL: &str = "The file must exist and stay writable: the Sentinel stor
 
 /// The command line of `quorate`, with all subcommands.
 pub fn command() -> Command {
-    let mut root = Command::new("quorate")
+    let root = Command::new("quorate")
         .version(quorate_server::VERSION)
-        .about("Replication, Sentinel, Cluster and majority locks, compatible with Redis and Valkey")
+        .about("A Redis-compatible server that stays available")
         .after_help(
-            "Under the name of one of these programs, quorate behaves like it: redis-server, redis-sentinel,\n\
+            "Durations and sizes take a unit, such as 500ms, 30s, 7d or 10gb. Commands that report have --json.\n\
+             Under the name of one of these programs, quorate behaves like it: redis-server, redis-sentinel,\n\
              redis-check-rdb, redis-check-aof, and the same names with valkey-.\n\n\
              Examples:\n  \
              quorate up --dashboard                  start three nodes on this machine, with a live page\n  \
-             quorate server /etc/quorate/main.conf   run a server\n  \
+             quorate init shop --hosts db1 db2 db3   write the folders of three hosts\n  \
+             quorate server shop/db1/quorate.conf    run the server of one of them\n  \
              quorate status 127.0.0.1:6379           show the state of a deployment",
         )
         .subcommand_required(true)
-        .arg_required_else_help(true)
-        .subcommand(own("server", "Run a server").after_help(SERVER))
-        .subcommand(own("sentinel", "Run a Sentinel").after_help(SENTINEL))
-        .subcommand(check_rdb())
-        .subcommand(check_aof())
-        .subcommand(completions())
-        .subcommand(manual());
+        .arg_required_else_help(true);
+    let mut all = vec![
+        own("server", "Run a server").after_help(SERVER),
+        own("sentinel", "Run a Sentinel").after_help(SENTINEL),
+        check_rdb(),
+        check_aof(),
+        completions(),
+        manual(),
+    ];
     let others = [
         quorate_demo::command(),
         quorate_lock::command(),
@@ -56,9 +60,10 @@ pub fn command() -> Command {
     for other in others.into_iter().chain(quorate_console::commands()) {
         // Each is named like a program of its own, such as `quorate lock`.
         let name = other.get_name().trim_start_matches("quorate ").to_owned();
-        root = root.subcommand(other.name(name));
+        all.push(other.name(name));
     }
-    root
+    all.sort_by_key(crate::overview::rank);
+    root.subcommands(all)
 }
 
 fn file(help: &'static str) -> Arg {
@@ -191,6 +196,32 @@ mod tests {
             }
         });
         assert!(seen > 30, "{seen}");
+    }
+
+    #[test]
+    fn every_duration_takes_a_unit_and_every_report_has_json() {
+        let mut root = command();
+        root.build();
+        walk(&root, "quorate", &mut |names, command| {
+            for argument in command.get_arguments() {
+                let value = argument.get_value_names().map_or("", |names| names[0].as_str());
+                // That one is a point in time, as in redis-check-aof.
+                assert!(!["SECONDS", "MS"].contains(&value) || names == "quorate check-aof", "{names} {argument}");
+                if value == "DURATION" {
+                    let alone =
+                        Command::new("x").arg(Arg::new("value").value_parser(argument.get_value_parser().clone()));
+                    let parsed = alone.try_get_matches_from(["x", "1m30s"]).unwrap();
+                    assert_eq!(
+                        parsed.get_one("value"),
+                        Some(&std::time::Duration::from_secs(90)),
+                        "{names} {argument}"
+                    );
+                }
+            }
+            if ["status", "list", "show", "check", "info", "verify"].contains(&command.get_name()) {
+                assert!(command.get_arguments().any(|argument| argument.get_id() == "json"), "{names}");
+            }
+        });
     }
 
     #[test]

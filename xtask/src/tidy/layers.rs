@@ -33,6 +33,7 @@ pub(super) const LAYERS: &[Layer] = &[
     layer(FEATURES, Only(&[])),
     layer("quorate-stdx", Only(&[])),
     layer("quorate-advice", Only(&[])),
+    layer("quorate-grammar", Only(&["quorate-config"])),
     layer(SIM, Only(&["quorate-stdx"])),
     layer("quorate-resp", Only(&["quorate-stdx"])),
     layer("quorate-values", Only(&["quorate-resp", "quorate-stdx"])),
@@ -87,12 +88,23 @@ pub(super) const LAYERS: &[Layer] = &[
     layer("quorate-tls", Only(&["quorate-config", "quorate-stdx"])),
     layer("quorate-client", Only(&["quorate-resp", "quorate-tls"])),
     layer("quorate-http", Only(&[])),
-    layer("quorate-demo", Only(&["quorate-client", "quorate-console", "quorate-redlock", "quorate-topology"])),
-    layer("quorate-lock", Only(&["quorate-redlock", "quorate-stdx"])),
+    layer(
+        "quorate-demo",
+        Only(&["quorate-client", "quorate-console", "quorate-grammar", "quorate-redlock", "quorate-topology"]),
+    ),
+    layer("quorate-lock", Only(&["quorate-grammar", "quorate-redlock", "quorate-stdx"])),
     // It parses CLUSTER NODES in the same way as a node parses its own file.
     layer(
         "quorate-operator",
-        Only(&["quorate-client", "quorate-cluster", "quorate-resp", "quorate-stdx", "quorate-tls", "quorate-topology"]),
+        Only(&[
+            "quorate-client",
+            "quorate-cluster",
+            "quorate-grammar",
+            "quorate-resp",
+            "quorate-stdx",
+            "quorate-tls",
+            "quorate-topology",
+        ]),
     ),
     // It merges replies.
     machine("quorate-route", Only(&["quorate-resp", "quorate-stdx"])),
@@ -105,6 +117,7 @@ pub(super) const LAYERS: &[Layer] = &[
             "quorate-advice",
             "quorate-client",
             "quorate-formats",
+            "quorate-grammar",
             "quorate-http",
             "quorate-operator",
             "quorate-topology",
@@ -116,7 +129,14 @@ pub(super) const LAYERS: &[Layer] = &[
     // It writes directives, and reads INFO.
     layer(
         "quorate-pod",
-        Only(&["quorate-client", "quorate-config", "quorate-stdx", "quorate-tls", "quorate-topology"]),
+        Only(&[
+            "quorate-client",
+            "quorate-config",
+            "quorate-grammar",
+            "quorate-stdx",
+            "quorate-tls",
+            "quorate-topology",
+        ]),
     ),
     layer(
         "quorate-interop",

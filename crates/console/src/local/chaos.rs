@@ -25,6 +25,9 @@ pub(crate) enum Chaos {
     /// Show the nodes.
     #[command(after_help = "Examples:\n  quorate chaos list\n  quorate chaos list --dir elsewhere")]
     List {
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
         #[command(flatten)]
         folder: DeploymentFolder,
     },
@@ -69,7 +72,7 @@ pub(crate) struct Node {
 
 pub(crate) async fn play(mut chaos: Chaos) -> Result<u8> {
     let (names, dir) = match &mut chaos {
-        Chaos::List { folder } => (&mut [][..], &mut folder.dir),
+        Chaos::List { folder, .. } => (&mut [][..], &mut folder.dir),
         Chaos::Partition { nodes, folder } => (&mut nodes[..], &mut folder.dir),
         Chaos::Kill(it) | Chaos::Pause(it) | Chaos::Heal(it) => {
             (std::slice::from_mut(&mut it.node), &mut it.folder.dir)
@@ -89,7 +92,7 @@ pub(crate) async fn play(mut chaos: Chaos) -> Result<u8> {
         }
     }
     match chaos {
-        Chaos::List { .. } => list(&paths)?,
+        Chaos::List { json, .. } => list(&paths, json)?,
         Chaos::Kill(node) => signal(&node, Signal::KILL, "was killed").await?,
         Chaos::Pause(node) => signal(&node, Signal::STOP, "is paused").await?,
         Chaos::Partition { nodes, folder } => {
@@ -154,14 +157,22 @@ pub(super) async fn heal_all(site: &mut Folder) -> Result<()> {
     require_all(&divide(site).await?)
 }
 
-fn list(paths: &[PathBuf]) -> Result<()> {
+fn list(paths: &[PathBuf], as_json: bool) -> Result<()> {
     let mut rows = Vec::new();
+    let mut nodes = Vec::new();
     for (site, path) in sites::NAMES.into_iter().zip(paths) {
         let folder = Folder::open(path)?;
         for process in &folder.processes {
             let name = if paths.len() > 1 { format!("{site}/{}", process.name) } else { process.name.clone() };
-            rows.push(vec![name, format!("127.0.0.1:{}", process.port), state(&folder, process).to_owned()]);
+            let address = format!("127.0.0.1:{}", process.port);
+            let state = state(&folder, process);
+            nodes.push(serde_json::json!({ "name": name, "address": address, "state": state }));
+            rows.push(vec![name, address, state.to_owned()]);
         }
+    }
+    if as_json {
+        println!("{}", serde_json::json!({ "nodes": nodes }));
+        return Ok(());
     }
     for line in &crate::text::table(&rows) {
         println!("{line}");

@@ -49,16 +49,16 @@ pub(super) enum Resize {
 
 #[derive(clap::Args)]
 pub(super) struct Common {
-    /// Maximum time for each step, in seconds.
-    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=3600))]
-    within: u64,
+    /// Maximum time for each step. A bare number means seconds.
+    #[arg(long, value_name = "DURATION", default_value = "60", value_parser = quorate_grammar::step_limit)]
+    within: Duration,
     #[command(flatten)]
     folder: DeploymentFolder,
 }
 
 pub(super) async fn resize(order: Resize) -> Result<u8> {
     let (Resize::Add { common, .. } | Resize::Remove { common, .. }) = &order;
-    let within = Duration::from_secs(common.within);
+    let within = common.within;
     let mut deployment = Deployment::open(&common.folder.dir)?;
     let (_, before) = deployment.explore(within, Explorer::is_settled).await;
     match &order {

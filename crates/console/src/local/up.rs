@@ -69,9 +69,9 @@ pub(crate) struct Up {
     /// Server program to start instead of this one: redis-server or valkey-server.
     #[arg(long, value_name = "PATH")]
     binary: Option<PathBuf>,
-    /// Maximum time for the nodes to become healthy, in seconds.
-    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=3600))]
-    within: u64,
+    /// Maximum time for the nodes to become healthy. A bare number means seconds.
+    #[arg(long, value_name = "DURATION", default_value = "60", value_parser = quorate_grammar::step_limit)]
+    within: Duration,
     /// Keep running, and stop all nodes at Ctrl+C or SIGTERM.
     #[arg(long)]
     foreground: bool,
@@ -210,9 +210,13 @@ async fn launch(options: &Up, deployment: &mut Deployment) -> Result<()> {
         println!("Forming a cluster of {} nodes", deployment.plan.nodes);
     }
     deployment.launch().await?;
-    let (is_healthy, state) = deployment.await_health(Duration::from_secs(options.within)).await;
+    let (is_healthy, state) = deployment.await_health(options.within).await;
     print!("{state}");
-    ensure!(is_healthy, "the deployment is not healthy after {} s; on a slow machine, raise --within", options.within);
+    ensure!(
+        is_healthy,
+        "the deployment is not healthy after {} s; on a slow machine, raise --within",
+        options.within.as_secs()
+    );
     if let Some(line) = deployment.serve_dashboard().await? {
         println!("\n{line}");
     }
@@ -239,7 +243,7 @@ async fn launch_sites(options: &Up, both: &mut [Deployment]) -> Result<()> {
         site.launch().await?;
     }
     await_sites(options, both).await?;
-    sites::link(both, Duration::from_secs(options.within)).await?;
+    sites::link(both, options.within).await?;
     present_sites(options, both).await
 }
 
@@ -251,16 +255,16 @@ async fn resume_sites(options: &Up, both: &mut [Deployment]) -> Result<()> {
     }
     await_sites(options, both).await?;
     // A fenced site keeps its problem until the user lets it rejoin.
-    sites::await_links(both, Duration::from_secs(options.within), |_| true).await?;
+    sites::await_links(both, options.within, |_| true).await?;
     present_sites(options, both).await
 }
 
 async fn await_sites(options: &Up, both: &[Deployment]) -> Result<()> {
     for (name, site) in sites::NAMES.into_iter().zip(both) {
-        let (is_healthy, state) = site.await_health(Duration::from_secs(options.within)).await;
+        let (is_healthy, state) = site.await_health(options.within).await;
         if !is_healthy {
             print!("{state}");
-            bail!("{name} is not healthy after {} s; on a slow machine, raise --within", options.within);
+            bail!("{name} is not healthy after {} s; on a slow machine, raise --within", options.within.as_secs());
         }
     }
     Ok(())
@@ -270,7 +274,7 @@ async fn await_sites(options: &Up, both: &[Deployment]) -> Result<()> {
 async fn present_sites(options: &Up, both: &mut [Deployment]) -> Result<()> {
     let mut source = 0;
     for (index, site) in both.iter_mut().enumerate() {
-        let (_, topology) = site.explore(Duration::from_secs(options.within), Explorer::is_settled).await;
+        let (_, topology) = site.explore(options.within, Explorer::is_settled).await;
         print!("\n{}: {}", sites::NAMES[index], crate::report::report(&topology, &topology.health()));
         println!("\n{}", how_to_connect(&site.plan));
         if let Some(port) = topology.live().map(|(_, facts)| facts.plain_ports[0]).find(|port| *port > 0) {

@@ -115,25 +115,40 @@ fn check_entries(frames: &[Frame]) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn check(archive: &Archive) -> Result<()> {
+pub(super) fn check(archive: &Archive, as_json: bool) -> Result<()> {
     let journals = Journal::usable(archive)?;
-    let mut is_intact = true;
+    let mut damage = Vec::new();
     for journal in &journals {
         let found = problems(archive, journal);
         // Retention may have deleted the journal meanwhile.
         if !found.is_empty() && Journal::usable(archive)?.iter().any(|present| present.id == journal.id) {
-            for problem in &found {
-                println!("{problem}");
-            }
-            is_intact = false;
+            damage.extend(found);
+        }
+    }
+    let newest = restorable_periods(&journals, &[]).pop().map(|period| period.to);
+    let objects: usize = journals.iter().map(|journal| journal.parts.len()).sum();
+    let bytes: u64 = journals.iter().map(|journal| journal.bytes).sum();
+    if as_json {
+        let is_intact = damage.is_empty() && newest.is_some();
+        let newest_ms = newest.map(|time| time.0);
+        println!(
+            "{}",
+            json!({ "intact": is_intact, "problems": damage, "objects": objects, "bytes": bytes, "newest_ms": newest_ms })
+        );
+    } else {
+        for problem in &damage {
+            println!("{problem}");
         }
     }
     let remedy = "For a new full copy, restart the backup with an empty --dir";
-    ensure!(is_intact, "objects in {archive} are damaged or missing. {remedy}");
-    let newest =
-        restorable_periods(&journals, &[]).pop().context("nothing can be restored: no full copy is complete")?.to;
-    let objects: usize = journals.iter().map(|journal| journal.parts.len()).sum();
-    let bytes = journals.iter().map(|journal| journal.bytes).sum();
-    println!("All {objects} objects are intact ({}). The newest instant is {}.", shown_size(bytes), shown_time(newest));
+    ensure!(damage.is_empty(), "objects in {archive} are damaged or missing. {remedy}");
+    let newest = newest.context("nothing can be restored: no full copy is complete")?;
+    if !as_json {
+        println!(
+            "All {objects} objects are intact ({}). The newest instant is {}.",
+            shown_size(bytes),
+            shown_time(newest)
+        );
+    }
     Ok(())
 }

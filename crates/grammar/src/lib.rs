@@ -1,0 +1,30 @@
+//! The rules that the command lines of all tools share: units, and the exit status for wrong arguments. docs/conventions.md states
+//! them for users.
+
+mod units;
+
+pub use units::{answer_limit, duration, duration_or_seconds, size, step_limit};
+
+use std::ffi::OsString;
+
+/// The exit status for wrong arguments, as in sysexits.h.
+pub const USAGE: u8 = 64;
+
+/// These tools were released with the exit status 2 for wrong arguments.
+const WITH_STATUS_2: [&str; 2] = ["quorate cluster", "quorate lock"];
+
+/// Parses the words behind `name`, such as `quorate backup`. Ends the process after `--help`, or if the words are wrong.
+pub fn parse<T: clap::Parser>(name: &str, words: &[OsString]) -> T {
+    let error = match T::try_parse_from([name.into()].iter().chain(words)) {
+        Ok(options) => return options,
+        Err(error) => error,
+    };
+    // If this can't be printed, there is no other way to report it.
+    let _ = error.print();
+    let status = if error.use_stderr() { usage_status(name) } else { 0 };
+    std::process::exit(status.into())
+}
+
+fn usage_status(name: &str) -> u8 {
+    if WITH_STATUS_2.iter().any(|tool| name.starts_with(tool)) { 2 } else { USAGE }
+}
