@@ -9,8 +9,9 @@ use crate::{Args, CommandError, Outcome};
 pub struct Timeout {
     /// `None` waits forever.
     pub until: Option<UnixMs>,
-    index: usize,
-    is_in_seconds: bool,
+    /// The place of the timeout among the words.
+    pub index: usize,
+    pub is_in_seconds: bool,
 }
 
 impl Timeout {

@@ -224,10 +224,18 @@ impl ReplicationLog {
     /// Appends several requests without those of other threads in between; as a transaction if there is more than one.
     /// Returns the offset behind them.
     pub fn append_all<'r>(&self, requests: impl ExactSizeIterator<Item = (Db, &'r [u8])>) -> Offset {
+        self.append_behind(&[], requests)
+    }
+
+    /// As [`ReplicationLog::append_all`]. `head` comes right before the requests, and outside of their transaction.
+    pub fn append_behind<'r>(&self, head: &[u8], requests: impl ExactSizeIterator<Item = (Db, &'r [u8])>) -> Offset {
         let mut state = self.lock();
         let transaction = requests.len() > 1;
         for (index, (db, request)) in requests.enumerate() {
             state.select(db);
+            if index == 0 && !head.is_empty() {
+                state.push(head);
+            }
             if transaction && index == 0 {
                 state.push(b"*1\r\n$5\r\nMULTI\r\n");
             }

@@ -87,6 +87,11 @@ impl Outbox {
         self.ready.is_empty() && self.queues.is_empty()
     }
 
+    /// Whether a small message would arrive behind all that wait.
+    pub fn keeps_order(&self) -> bool {
+        self.queues.is_empty()
+    }
+
     /// Replaces the contents of `out` by the next frames.
     pub fn take(&mut self, out: &mut Vec<u8>) {
         for _ in 0..PIECES_AT_ONCE {

@@ -2,23 +2,36 @@
 //!
 //! The *gateway* is the node that has a client's connection. It sends the client's requests over a *link* to the *owner* of their
 //! keys, which runs them in a session of its own, the client's *guest*. This crate knows no socket, clock or key.
+//!
+//! Each request runs once, also across a failover. The owner grants the right to write (`grant.rs`), and logs receipts (`receipt.rs`).
+//! A gateway that has lost a batch asks for them (`forwarder.rs`), and the next primary finds them in its backlog (`search.rs`).
 
 mod cursor;
 mod destination;
+pub mod forwarder;
 mod frame;
+mod grant;
 pub mod info;
+mod lateness;
 mod liveness;
 mod merge;
 mod message;
 mod policy;
+mod receipt;
+mod search;
 
 pub use cursor::{cursor_after, cursor_from, slot_of_cursor};
 pub use destination::{Destination, Needs, destination};
+pub use forwarder::{Decision, Effect, Forwarder, Sent};
 pub use frame::{Inbox, Malformed, Outbox};
+pub use grant::{Grant, Grantor, Incarnation, Incarnations, WATCH_INTERVAL};
+pub use lateness::{Age, Lateness};
 pub use liveness::{Health, Liveness, SilenceLimits, short_wait};
 pub use merge::{Answer, Coverage, Merge};
-pub use message::{AclUser, Address, Batch, End, Message, Profile, Reads, Span, Stop, Topic, Tracking};
+pub use message::{AclUser, Address, Batch, End, Message, Profile, Reads, Span, Stop, TimeLeft, Topic, Tracking};
 pub use policy::{Policy, is_about_one_node, policy_of};
+pub use receipt::{Follows, Recorder, SEAL_TEXT, Tag, follows_record, seal_record};
+pub use search::{Finding, Inquiry, LogPosition, Verdict};
 
 /// Number of slots in a cluster.
 const SLOTS: u64 = 16384;

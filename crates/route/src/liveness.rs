@@ -40,11 +40,13 @@ pub struct Liveness {
     awaited_since: Option<Mono>,
     /// Since when requests wait for an owner that has been replaced.
     stranded_since: Option<Mono>,
+    /// A request is blocked at the owner, which ends it unless it hears the gateway often.
+    pub has_blocked: bool,
 }
 
 impl Liveness {
     pub fn new(now: Mono) -> Liveness {
-        Liveness { heard_at: now, pinged_at: now, awaited_since: None, stranded_since: None }
+        Liveness { heard_at: now, pinged_at: now, awaited_since: None, stranded_since: None, has_blocked: false }
     }
 
     pub fn on_heard(&mut self, now: Mono) {
@@ -55,7 +57,8 @@ impl Liveness {
     /// Returns whether to send a ping now. `is_busy` says whether a request waits for the owner.
     pub fn on_tick(&mut self, now: Mono, is_busy: bool) -> bool {
         let is_silent = is_busy && self.awaited_since.is_none() && now.since(self.heard_at) >= PING_BUSY;
-        let pings = is_silent || now.since(self.pinged_at) >= PING_IDLE;
+        let interval = if self.has_blocked { PING_BUSY } else { PING_IDLE };
+        let pings = is_silent || now.since(self.pinged_at) >= interval;
         if pings {
             self.pinged_at = now;
             self.awaited_since.get_or_insert(now);

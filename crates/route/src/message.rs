@@ -6,7 +6,13 @@
 use std::fmt;
 use std::sync::Arc;
 
+use quorate_stdx::codec::Wire;
+use quorate_stdx::wire;
+
 use crate::frame::Malformed;
+use crate::grant::Grant;
+use crate::receipt::Tag;
+use crate::search::{Finding, Inquiry};
 
 /// The normal port of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -31,18 +37,51 @@ pub enum Message<'a> {
     /// Creates a guest, or changes it.
     Profile(Profile<'a>),
     /// Adds subscriptions to a guest, or removes them. No name means all names.
-    Listen { topic: Topic, is_on: bool, names: Vec<&'a [u8]> },
+    Listen {
+        topic: Topic,
+        is_on: bool,
+        names: Vec<&'a [u8]>,
+    },
     /// A guest has at most one batch at a time.
     Run(Batch<'a>),
     /// Whole replies in RESP. With `has_pushes`, there may be pushes among them, which are always in RESP3.
-    Output { has_pushes: bool, bytes: &'a [u8] },
+    Output {
+        has_pushes: bool,
+        bytes: &'a [u8],
+    },
     /// Follows the last reply of a batch.
     End(End),
     /// Either end has closed the guest. The outcome of its batch is unknown.
     Close,
     /// The gateway stops, and wants a request back that waits for keys. An owner of 6d01ed5 closes the link instead.
     Recall,
+    /// The gateway's first message, on stream 0. It asks for grants. An owner of 6d01ed5 takes it for a ping, and so never gets or
+    /// sends one of the following messages.
+    Open,
+    /// On stream 0, whenever the grant has changed.
+    Grant(Grant),
+    /// The request of a batch with a tag waits for keys. `request` takes its place after a loss; it has an id for XREAD's `$`.
+    Blocked {
+        request: &'a [u8],
+        time_left: Option<TimeLeft>,
+    },
+    Ask(Inquiry),
+    Answer {
+        id: u64,
+        finding: Finding,
+    },
 }
+
+/// The timeout of a blocked request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TimeLeft {
+    pub millis: i64,
+    /// The index of the word that states it.
+    pub word: u32,
+    pub is_in_seconds: bool,
+}
+
+wire!(struct TimeLeft { millis, word, is_in_seconds });
 
 /// The state of a client that seldom changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -112,6 +151,9 @@ pub struct Batch<'a> {
     pub requests: &'a [u8],
     /// The databases and names of all keys that the client watches, if the request is EXEC.
     pub watched: Vec<(u16, &'a [u8])>,
+    /// It is harmless to run the requests again. So the owner closes the guest if a change of its role voids the replies.
+    pub is_repeatable: bool,
+    pub tag: Option<Tag>,
 }
 
 /// The outcome of a batch.
@@ -169,12 +211,14 @@ pub enum Stop {
     Spans,
     /// The node answers only with this error now.
     Refused(Vec<u8>),
+    /// The batch's incarnation is sealed.
+    Sealed,
 }
 
-struct Writer<'o>(&'o mut Vec<u8>);
+pub(crate) struct Writer<'o>(pub(crate) &'o mut Vec<u8>);
 
 impl Writer<'_> {
-    fn number(&mut self, number: impl Into<u64>) -> &mut Self {
+    pub(crate) fn number(&mut self, number: impl Into<u64>) -> &mut Self {
         let mut number = number.into();
         while number >= 0x80 {
             self.0.push(number as u8 | 0x80);
@@ -190,6 +234,11 @@ impl Writer<'_> {
 
     fn text(&mut self, text: &[u8]) -> &mut Self {
         self.number(text.len() as u64).0.extend_from_slice(text);
+        self
+    }
+
+    fn value(&mut self, value: &impl Wire) -> &mut Self {
+        value.put(self.0);
         self
     }
 
@@ -221,10 +270,20 @@ impl Writer<'_> {
         self.number(batch.caches).number(batch.is_asking).number(batch.is_for_any_node);
         self.number(batch.watch).number(batch.is_watch_broken).number(batch.written);
         self.option(batch.scripts.as_deref(), Writer::texts).option(batch.queue, Writer::text).text(batch.requests);
-        if !batch.watched.is_empty() {
+        let tells_effects = batch.is_repeatable || batch.tag.is_some();
+        if !batch.watched.is_empty() || tells_effects {
             self.number(batch.watched.len() as u64);
         }
-        batch.watched.iter().fold(self, |writer, (db, key)| writer.number(*db).text(key))
+        for (db, key) in &batch.watched {
+            self.number(*db).text(key);
+        }
+        if tells_effects {
+            self.number(batch.is_repeatable);
+        }
+        if let Some(tag) = batch.tag {
+            self.value(&tag.incarnation).number(tag.number);
+        }
+        self
     }
 
     fn end(&mut self, end: &End) -> &mut Self {
@@ -235,6 +294,7 @@ impl Writer<'_> {
             Stop::NoScript => writer.kind(3),
             Stop::Spans => writer.kind(4),
             Stop::Refused(error) => writer.kind(5).text(error),
+            Stop::Sealed => writer.kind(6),
         });
         self.number(end.rest).text(&end.again).number(end.db).number(end.coverage);
         end.replicas.iter().fold(self.number(end.replicas.len() as u64), Writer::address);
@@ -242,12 +302,12 @@ impl Writer<'_> {
     }
 }
 
-struct Reader<'a>(&'a [u8]);
+pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
 type Read<T> = Result<T, Malformed>;
 
 impl<'a> Reader<'a> {
-    fn number<T: TryFrom<u64>>(&mut self) -> Read<T> {
+    pub(crate) fn number<T: TryFrom<u64>>(&mut self) -> Read<T> {
         let mut number = 0;
         for shift in (0..64).step_by(7) {
             let byte = *self.0.split_off_first().ok_or(Malformed)?;
@@ -257,6 +317,10 @@ impl<'a> Reader<'a> {
             }
         }
         Err(Malformed)
+    }
+
+    fn value<T: Wire>(&mut self) -> Read<T> {
+        T::take(&mut self.0).ok_or(Malformed)
     }
 
     fn flag(&mut self) -> Read<bool> {
@@ -325,6 +389,8 @@ impl<'a> Reader<'a> {
             watched: self
                 .added(|reader| reader.list(|reader| Ok((reader.number()?, reader.text()?))))?
                 .unwrap_or_default(),
+            is_repeatable: self.added(Reader::flag)?.unwrap_or_default(),
+            tag: self.added(|reader| Ok(Tag { incarnation: reader.value()?, number: reader.number()? }))?,
         })
     }
 
@@ -336,6 +402,7 @@ impl<'a> Reader<'a> {
             3 => Stop::NoScript,
             4 => Stop::Spans,
             5 => Stop::Refused(self.text()?.to_vec()),
+            6 => Stop::Sealed,
             _ => return Err(Malformed),
         })
     }
@@ -370,6 +437,11 @@ impl<'a> Message<'a> {
             Message::End(end) => writer.kind(6).end(end),
             Message::Close => writer.kind(7),
             Message::Recall => writer.kind(8),
+            Message::Open => writer.kind(9),
+            Message::Grant(grant) => writer.kind(10).value(grant),
+            Message::Blocked { request, time_left } => writer.kind(11).text(request).value(time_left),
+            Message::Ask(inquiry) => writer.kind(12).value(inquiry),
+            Message::Answer { id, finding } => writer.kind(13).number(*id).value(finding),
         };
     }
 
@@ -385,6 +457,11 @@ impl<'a> Message<'a> {
             6 => Message::End(reader.end()?),
             7 => Message::Close,
             8 => Message::Recall,
+            9 => Message::Open,
+            10 => Message::Grant(reader.value()?),
+            11 => Message::Blocked { request: reader.text()?, time_left: reader.value()? },
+            12 => Message::Ask(reader.value()?),
+            13 => Message::Answer { id: reader.number()?, finding: reader.value()? },
             _ => return Err(Malformed),
         })
     }
@@ -420,9 +497,26 @@ mod tests {
         ];
         samples.push(Message::Listen { topic: Topic::ShardChannel, is_on: true, names: vec![b"news"] });
         samples.push(Message::Output { has_pushes: true, bytes: b"+OK\r\n" });
+        let id = quorate_stdx::ReplId::random(&mut Rng::new(1));
+        let from = crate::LogPosition { shard: id, branch: id, offset: 9 };
+        let time_left = Some(TimeLeft { millis: 1500, word: 2, is_in_seconds: true });
+        let verdicts = vec![crate::Verdict::NotRun, crate::Verdict::Ran { replies: b":1\r\n".to_vec() }];
+        samples.push(Message::Open);
+        samples.push(Message::Grant(Grant { incarnation: 3, receipts_from: Some(from) }));
+        samples.push(Message::Blocked { request: b"BLPOP jobs 2\r\n", time_left });
+        samples.push(Message::Ask(Inquiry {
+            id: 1,
+            incarnation: 3,
+            numbers: vec![4, 5],
+            is_about_decisions: false,
+            from,
+        }));
+        samples.push(Message::Answer { id: 1, finding: Finding::Verdicts { verdicts } });
         let follows = Stop::Follows(address.clone());
         let ask = Stop::Ask(address.clone());
-        for stop in [Stop::Wait, follows, ask, Stop::NoScript, Stop::Spans, Stop::Refused(b"BUSY".to_vec())] {
+        for stop in
+            [Stop::Wait, follows, ask, Stop::NoScript, Stop::Spans, Stop::Sealed, Stop::Refused(b"BUSY".to_vec())]
+        {
             let replicas = vec![address.clone()];
             samples.push(Message::End(End {
                 stop: Some(stop),
@@ -451,7 +545,10 @@ mod tests {
     fn the_fields_that_earlier_versions_lack_follow_all_others() {
         let watched = vec![(3, &b"key"[..])];
         let span = Some(Span { has_written: true, reads: Reads::Untracked });
+        let tag = Some(Tag { incarnation: u64::MAX, number: 300 });
         for (new, old) in [
+            (Message::Run(Batch { tag, ..Batch::default() }), Message::Run(Batch::default())),
+            (Message::Run(Batch { is_repeatable: true, ..Batch::default() }), Message::Run(Batch::default())),
             (Message::Run(Batch { watched, ..Batch::default() }), Message::Run(Batch::default())),
             (Message::End(End { span, ..End::default() }), Message::End(End::default())),
         ] {

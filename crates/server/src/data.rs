@@ -3,6 +3,7 @@
 pub mod clients;
 pub mod drivers;
 pub mod forward;
+pub mod grants;
 pub mod idle;
 pub mod journal;
 pub mod knobs;

@@ -11,7 +11,7 @@ use crate::host::{Call, Host, Peer, RequestId};
 use crate::message::{Age, Query, Request, Response, Slot, Terms, TxnId};
 use crate::mistake::Mistake;
 use crate::timers::{
-    BACKOFF, BACKOFF_MAX, DECISION_TIMEOUT, PATIENCE, PATIENCE_MAX, RENEWAL, REQUEST_TIMEOUT, STALLED,
+    BACKOFF, BACKOFF_MAX, DECISION_TIMEOUT, PATIENCE, PATIENCE_MAX, RENEWAL, REPLACED_DECIDER, REQUEST_TIMEOUT, STALLED,
 };
 
 /// A request that only reads takes locks after this number of attempts that have met a write.
@@ -285,6 +285,11 @@ impl Coordinator {
                 Stage::Deciding if now.since(attempt.since) >= DECISION_TIMEOUT => {
                     self.end(host, request, Outcome::Unknown)
                 }
+                Stage::Deciding
+                    if now.since(attempt.since) >= REPLACED_DECIDER && attempt.awaits_former_owner(host) =>
+                {
+                    self.end(host, request, Outcome::Unknown)
+                }
                 Stage::Running | Stage::Deciding => {}
                 _ if now >= *deadline => self.give_up(host, request, Outcome::TimedOut),
                 Stage::BackingOff { until } if now >= until => {
@@ -299,6 +304,13 @@ impl Coordinator {
             self.renewed_at = now;
             self.renew(host);
         }
+    }
+
+    /// Whether the present attempt of a request has writes, and none of them at this node.
+    pub fn decides_elsewhere(&self, host: &impl Host, request: RequestId) -> bool {
+        let Some(open) = self.open.get(&request) else { return false };
+        let mut written = open.attempt.shares.values().filter_map(|share| share.written).peekable();
+        written.peek().is_some() && !written.any(|slot| host.serves(slot))
     }
 
     pub fn is_idle(&self) -> bool {

@@ -6,6 +6,8 @@ use std::time::Duration;
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// The wait for the decider's response.
 pub(crate) const DECISION_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same if the decider has been replaced. One that has handed its role over responds within `CONFIRMATIONS`.
+pub(crate) const REPLACED_DECIDER: Duration = Duration::from_millis(1500);
 /// The wait after a shard was unavailable. It doubles with each further time, up to `BACKOFF_MAX`.
 pub(crate) const BACKOFF: Duration = Duration::from_millis(5);
 pub(crate) const BACKOFF_MAX: Duration = Duration::from_millis(100);

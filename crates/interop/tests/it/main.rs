@@ -91,6 +91,7 @@ mod plain_cost;
 mod plain_faults;
 mod plain_libraries;
 mod plain_port;
+mod plain_receipts;
 mod plain_stops;
 mod probes;
 mod production;

@@ -14,6 +14,7 @@ use crate::data::push::pubsub::{Listener, leave};
 use crate::data::request::call::Cx;
 use crate::data::request::call::functions::ServerRun;
 use crate::data::request::dispatch::bad_subcommand;
+use crate::data::request::receipts;
 
 const PUBLISHING: Flags = ASKING.and(Flags::FAST).and(Flags::MAY_REPLICATE);
 const ASKING: Flags = Flags::PUBSUB.and(ANY_STATE);
@@ -108,15 +109,30 @@ fn publish(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         observed::hear(cx.server(), args.at(2));
     }
     cx.session.durability.shows_data |= args.at(1) != CHANNEL.as_bytes();
+    let is_sharded = false;
+    log_receipt(cx, args, is_sharded);
     let count = cx.data.pubsub.publish(cx.data, args.at(1), args.at(2));
-    pass_on(cx, args, false);
+    pass_on(cx, args, is_sharded);
     cx.count(count)
 }
 
 fn spublish(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    let is_sharded = true;
+    log_receipt(cx, args, is_sharded);
     let count = cx.data.pubsub.publish_to_shard(cx.data, args.at(1), args.at(2));
-    pass_on(cx, args, true);
+    pass_on(cx, args, is_sharded);
     cx.count(count)
+}
+
+/// The receipt must be in the log before a subscriber's thread has the message.
+fn log_receipt(cx: &mut Cx<'_, '_>, args: Args<'_>, is_sharded: bool) {
+    if cx.origin == Origin::Client
+        && let Some(recorder) = cx.session.recorder()
+    {
+        let mut reply = Vec::new();
+        quorate_resp::push_int(&mut reply, cx.data.pubsub.receivers(args.at(1), is_sharded) as i64);
+        receipts::log_message(cx.data, cx.local, recorder, &reply);
+    }
 }
 
 /// Forwards a message to our replicas, or in a cluster to the other nodes.

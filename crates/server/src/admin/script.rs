@@ -14,6 +14,7 @@ use crate::data::request::blocked;
 use crate::data::request::call::functions::ServerRun;
 use crate::data::request::call::{Access, After, Cx, log_total_effects};
 use crate::data::request::gates::PRIMARY_DOWN;
+use crate::data::request::receipts;
 use crate::data::request::script_host::{Keys, Rules, ScriptHost};
 use crate::data::request::trial;
 pub(super) use crate::data::scripts::Program;
@@ -199,7 +200,7 @@ pub(super) fn run(
     host.local.unmute();
     host.session.db = db;
     host.session.protocol = protocol;
-    let outcome = finish(host, is_loner.then_some(&id), interpreter);
+    let outcome = finish(host, &reply, is_loner.then_some(&id), interpreter);
     interpreter.end(&cx.data.memory, &mut cx.local.meter, &cx.data.trackers);
     conclude(cx, interpreter, id, outcome, (end, &reply));
     reply.clear();
@@ -244,7 +245,12 @@ enum Finished {
 }
 
 /// Ends a script while its slots are still locked. Its effects are logged as one transaction, or undone.
-fn finish(mut host: ScriptHost<'_, '_>, loner: Option<&ScriptId>, interpreter: &mut Interpreter) -> Finished {
+fn finish(
+    mut host: ScriptHost<'_, '_>,
+    reply: &[u8],
+    loner: Option<&ScriptId>,
+    interpreter: &mut Interpreter,
+) -> Finished {
     if host.state.must_run_again {
         host.take_back();
         return Finished::Again { spans: host.state.spans_shards };
@@ -258,14 +264,16 @@ fn finish(mut host: ScriptHost<'_, '_>, loner: Option<&ScriptId>, interpreter: &
     {
         interpreter.note_harmless(id);
     }
+    // Messages wait for the log as it is when they are sent, so the effects come first.
+    if let Keys::Held(view) = &mut host.keys {
+        view.keep_changes();
+        receipts::prepare_total(&mut host.session, host.local, reply);
+        log_total_effects(host.data, host.local);
+    }
     host.reveal_held_back();
     let ScriptHost { data, local, keys, .. } = host;
     match keys {
-        Keys::Held(mut view) => {
-            view.keep_changes();
-            log_total_effects(data, local);
-            Finished::Done { later: blocked::serve(data, local, &mut view) }
-        }
+        Keys::Held(mut view) => Finished::Done { later: blocked::serve(data, local, &mut view) },
         Keys::Exclusive(_) | Keys::Remote => Finished::Done { later: Vec::new() },
     }
 }
@@ -284,6 +292,7 @@ fn answer(cx: &mut Cx<'_, '_>, end: End, reply: &[u8]) {
     }
     // A script that ran with exclusive access is logged here. Within a transaction, the transaction does this.
     if cx.origin == Origin::Client && matches!(cx.access, Access::Exclusive(_)) {
+        receipts::prepare_total(&mut cx.session, cx.local, reply);
         log_total_effects(cx.data, cx.local);
     }
 }

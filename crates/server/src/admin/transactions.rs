@@ -21,6 +21,7 @@ use crate::data::request::call::{
 };
 use crate::data::request::guard;
 use crate::data::request::nested::run_nested;
+use crate::data::request::receipts;
 use crate::data::request::slow;
 use crate::data::request::trial;
 use crate::data::state::Data;
@@ -197,7 +198,8 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
     }
     local.total_effects.clear();
     local.mute_without_log(data);
-    let mut load = TransactionLoad::new(cx.out.len());
+    let start = cx.out.len();
+    let mut load = TransactionLoad::new(start);
     quorate_resp::push_multibulk(cx.out, queue.len());
     for queued in queue {
         let words = queued.words();
@@ -233,6 +235,7 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
         gather_effects(&mut view, local, session.db, args);
     }
     local.unmute();
+    receipts::prepare_total(session, local, &cx.out[start..]);
     log_total_effects(data, local);
     let later = blocked::serve(data, local, &mut view);
     drop(view);
@@ -294,7 +297,8 @@ fn exec_exclusively(cx: &mut Cx<'_, '_>, queue: &[Queued]) {
         trial::begin(cx);
     }
     cx.local.total_effects.clear();
-    let mut load = TransactionLoad::new(cx.out.len());
+    let start = cx.out.len();
+    let mut load = TransactionLoad::new(start);
     quorate_resp::push_multibulk(cx.out, queue.len());
     for queued in queue {
         let words = queued.words();
@@ -314,6 +318,7 @@ fn exec_exclusively(cx: &mut Cx<'_, '_>, queue: &[Queued]) {
     cx.session.watch = watch;
     if trial::end(cx) {
         forget_watched(cx);
+        receipts::prepare_total(&mut cx.session, cx.local, &cx.out[start..]);
         log_total_effects(cx.data, cx.local);
         cx.local.effects.clear();
     }

@@ -25,6 +25,10 @@ impl Drivers for Arc<Server> {
         replication::submit(self, input);
     }
 
+    fn lineage(&self) -> quorate_stdx::Lineage {
+        crate::persist::Storage::lineage(self)
+    }
+
     fn replica_addresses(&self) -> Vec<quorate_route::Address> {
         let replicas = self.control.view(self).replicas.into_iter().filter(|replica| replica.addr.port > 0);
         replicas

@@ -13,6 +13,7 @@
 mod awaits;
 mod backup;
 mod blocking;
+mod decisions;
 mod host;
 mod links;
 mod query;
@@ -30,7 +31,7 @@ use mio::{Poll, Token, Waker};
 use quorate_cluster::{Map, TransferId};
 use quorate_stdx::Mono;
 use quorate_stdx::codec::Wire as _;
-use quorate_txn::{Call, Coordinator, Host as _, Participant, Ran, RequestId, Response};
+use quorate_txn::{Call, Coordinator, Host as _, Participant, Ran, Request, RequestId, Response};
 
 use self::awaits::Awaits;
 use self::blocking::Blocked;
@@ -143,7 +144,10 @@ impl Driver {
             for (purpose, received) in std::mem::take(&mut self.node.links.received) {
                 self.on_received(purpose, received);
             }
-            while let Some((request, ran)) = self.node.ran.pop() {
+            while let Some((request, mut ran)) = self.node.ran.pop() {
+                if ran == Ran::Complete {
+                    ran = self.node.complete(&self.coordinator, request);
+                }
                 self.coordinator.on_ran(&mut self.node, request, ran);
             }
             for OwnMessage { message, purpose } in std::mem::take(&mut self.node.loopback) {
@@ -211,6 +215,12 @@ impl Driver {
                 // A node of another release still needs the connection to end its open votes.
                 None => self.node.reply(Origin::Peer(origin), Response::Unavailable.encode()),
             },
+            Event::Abort { ids, unfinished } => {
+                for id in ids {
+                    self.on_message(Message::Request { request: Request::Abort { id } }, Origin::Here(None));
+                }
+                drop(unfinished);
+            }
             Event::Postponed(work, slots) => {
                 let slots = slots.map(|slots| slots.iter().map(query::number_of).collect());
                 let ticket = self.node.ticket(work);

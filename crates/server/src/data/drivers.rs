@@ -5,7 +5,7 @@ use std::any::Any;
 use mio::Token;
 use quorate_cluster::TransferId;
 use quorate_replication::Input;
-use quorate_stdx::{Mono, Offset};
+use quorate_stdx::{Lineage, Mono, Offset};
 
 use crate::data::clients::handoff::Batch;
 use crate::data::clients::id::ClientId;
@@ -33,6 +33,9 @@ pub trait Drivers: Any + Send + Sync {
 
     /// Reports that a client which has been relayed is gone.
     fn end_relay(&self, client: ClientId);
+
+    /// The lineage of the dataset, up to the end of the log.
+    fn lineage(&self) -> Lineage;
 
     /// The addresses that our replicas have announced.
     fn replica_addresses(&self) -> Vec<quorate_route::Address>;

@@ -10,7 +10,8 @@
 //!
 //! A request stays in the front's input until it is answered. An owner that can't run it *hands it back*, and the front routes it again
 //! until `plain-wait-limit` has passed. Only then is LOADING true: the request was not done. If a guest is lost with a batch that may
-//! write, the gateway closes the client.
+//! write, the gateway asks the shard's primary for the batch's receipts (`losses.rs`, `inquiries.rs`). It closes the client only if
+//! the outcome stays unknown. Writes that may be old never begin (`grants.rs`, `late.rs`).
 
 mod batch;
 mod bundle;
@@ -20,9 +21,13 @@ pub mod drain;
 mod front;
 mod gateway;
 mod gather;
+mod grants;
 mod guest;
+mod inquiries;
+mod late;
 pub mod links;
 pub mod login;
+mod losses;
 pub mod placement;
 mod replies;
 mod scatter;

@@ -130,6 +130,8 @@ pub enum Mail {
     ResetStatistics,
     /// A gateway has logged in on the connection of one of its clients, which becomes a link.
     Link(ClientId),
+    /// An incarnation is sealed. The thread checks its links in each turn.
+    Sealed,
     /// The server stops. The thread drops this sender when it has closed its clients of the plain port.
     Drain(crossbeam_channel::Sender<()>),
     /// The address for one of its links to an owner.

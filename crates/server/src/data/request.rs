@@ -8,6 +8,7 @@ pub mod gates;
 pub mod guard;
 pub mod held_back;
 pub mod nested;
+pub mod receipts;
 pub mod route;
 pub mod script_host;
 pub mod shutdown;

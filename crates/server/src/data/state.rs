@@ -11,12 +11,14 @@ use quorate_keyspace::{Db, Keyspace, WriteFence};
 use quorate_replication::History;
 use quorate_replication::clock::{Facts, GroupClock};
 use quorate_replog::ReplicationLog;
+use quorate_route::LogPosition;
 use quorate_stdx::{Mono, Now, Offset, ReplId, Rng};
 
 use crate::data::clients::client::{ClientId, Peer, Socket};
 use crate::data::clients::handoff::{OBSERVERS, UpstreamHandle};
 use crate::data::clients::registry::Registry;
 use crate::data::drivers::Drivers;
+use crate::data::grants::Grants;
 use crate::data::idle::IdleBackoff;
 use crate::data::journal::{Journal, Promotion};
 use crate::data::knobs::Knobs;
@@ -138,6 +140,7 @@ pub struct Data {
     /// Transactions over shards.
     pub txn: Transactions,
     pub journal: Journal,
+    pub grants: Grants,
 }
 
 impl Data {
@@ -164,6 +167,7 @@ impl Data {
             migrations: Migrations::default(),
             txn: Transactions::default(),
             journal: Journal::default(),
+            grants: Grants::default(),
             ttl_clock: ttl_clock::Clock::default(),
             lock_quarantine: Quarantine::default(),
             replicas: Replicas::default(),
@@ -350,6 +354,13 @@ impl Data {
     /// The history and offset of the dataset; None while there is no log. Exact only with exclusive access.
     pub fn position(&self) -> Option<(ReplId, Offset)> {
         self.replog.backlog().map(|held| (self.history.load().id(), held.end))
+    }
+
+    /// The end of the log; `None` unless forwarded writes get receipts. Without a commit, a second failover could overturn them.
+    pub fn receipt_position(&self) -> Option<LogPosition> {
+        let (_, shard) = self.commit_point.identity()?;
+        let (branch, Offset(offset)) = self.position()?;
+        Some(LogPosition { shard: shard?, branch, offset })
     }
 
     /// All threads that answer clients.

@@ -110,6 +110,7 @@ pub struct GatewayStats {
     pub waits: Tally,
     pub timeouts: Tally,
     pub unknown: Tally,
+    pub recovered: Tally,
 }
 
 /// Figures about the thread's clients at this moment. Each sweep updates them. `blocked` is also updated whenever a
@@ -310,8 +311,8 @@ impl Statistics {
         let of_sockets = [&self.bytes_in, &self.bytes_out, &self.reads, &self.writes, &self.batches];
         let of_loop =
             [&self.replica_waits, &self.replica_wait_micros, &self.turns, &self.cpu_nanos, &self.command_nanos];
-        let GatewayStats { broken_links, forwarded, spanning, waits, timeouts, unknown, .. } = &self.gateway;
-        let of_gateway = [broken_links, forwarded, spanning, waits, timeouts, unknown];
+        let GatewayStats { broken_links, forwarded, spanning, waits, timeouts, unknown, recovered, .. } = &self.gateway;
+        let of_gateway = [broken_links, forwarded, spanning, waits, timeouts, unknown, recovered];
         for tally in of_clients.into_iter().chain(of_sockets).chain(of_loop).chain(of_gateway) {
             tally.add(-tally.get());
         }

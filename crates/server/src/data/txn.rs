@@ -19,7 +19,7 @@ use quorate_txn::{Ledger, Record};
 use self::guests::Guests;
 pub use self::guests::{KnownGuest, KnownWatch};
 use self::hot_keys::HotKeys;
-pub use self::job::{Asker, Call, Job, JobKind, Spanned, Watched};
+pub use self::job::{Asker, Call, InDoubt, Job, JobKind, Spanned, Watched};
 use crate::data::clients::id::ClientId;
 use crate::data::published::Published;
 use crate::data::state::Data;
@@ -54,6 +54,11 @@ pub enum Event {
     Job(Box<Job>),
     /// A message from another node.
     Message(Vec<u8>, Sender),
+    /// A gateway asks about these attempts, so they must not commit any more. The driver then drops `unfinished`.
+    Abort {
+        ids: Vec<quorate_txn::TxnId>,
+        unfinished: Arc<()>,
+    },
     /// Work needs these slots; `None` stands for all.
     Postponed(Postponed, Option<SlotSet>),
     /// A request would move a slot that an open record pins. It tries again in a moment.

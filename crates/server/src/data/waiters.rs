@@ -11,11 +11,13 @@ use quorate_acl::User;
 use quorate_commands::{Args, Block, CommandError, Group, Timeout};
 use quorate_keyspace::{Db, Holder, KeyView, SlotSet, Ticket};
 use quorate_resp::{Protocol, ReplyWriter};
+use quorate_route::TimeLeft;
 use quorate_stdx::UnixMs;
 use quorate_values::ValueRef;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Session};
 use crate::data::clients::output_limit;
+use crate::data::clients::plain::WriteRight;
 use crate::data::mail::Mail;
 use crate::data::published::Role;
 use crate::data::state::Data;
@@ -49,6 +51,7 @@ pub struct Waiter {
     pub(super) holder: Option<Holder>,
     /// The user whose rules apply when the request runs again; `None` for connections of the server itself.
     pub(super) user: Mutex<Option<Arc<User>>>,
+    pub(super) write_right: Option<WriteRight>,
 }
 
 impl Waiter {
@@ -64,6 +67,12 @@ impl Waiter {
         let mut request = Vec::new();
         quorate_resp::encode_request(&mut request, &words);
         request
+    }
+
+    /// `None` if it waits forever.
+    pub fn time_left(&self, now: UnixMs) -> Option<TimeLeft> {
+        let Timeout { until, index, is_in_seconds } = self.timeout;
+        Some(TimeLeft { millis: until?.0 - now.0, word: index as u32, is_in_seconds })
     }
 
     /// The reply when the timeout has passed.
@@ -255,6 +264,7 @@ pub fn begin(
         sender: Sender { address: session.peer.remote(), name: session.name.clone() },
         holder: tracks_reads.then_some(Holder(client.id.0)),
         user: Mutex::new(session.user.clone()),
+        write_right: session.write_right().cloned(),
     });
     data.waiters.all.lock().insert(waiter);
     if block.wakes_on_loss {

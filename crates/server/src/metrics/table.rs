@@ -203,6 +203,7 @@ pub(super) static FIELDS: &[Field] = &[
     counter("quorate_plain_spanning_requests_total", "Requests that needed several shards."),
     counter("quorate_plain_delayed_requests_total", "Requests that waited for a primary."),
     counter("quorate_plain_timed_out_requests_total", "Requests that got LOADING after that."),
+    counter("quorate_plain_recovered_outcomes_total", "Lost batches of writes whose outcome was found."),
     counter("quorate_plain_unknown_outcomes_total", "Clients closed because an outcome was unknown."),
     odd("redis_replica_resyncs_full", "Full synchronizations with replicas.").of("sync_full"),
     odd("redis_replica_partial_resync_accepted", "Accepted partial resynchronizations.").of("sync_partial_ok"),

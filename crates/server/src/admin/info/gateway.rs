@@ -31,5 +31,6 @@ pub(super) fn gateway(lines: &mut Lines, subject: &Subject<'_>) {
     lines.field("plain_spanning_requests", sum(|stats| &stats.spanning));
     lines.field("plain_delayed_requests", sum(|stats| &stats.waits));
     lines.field("plain_timed_out_requests", sum(|stats| &stats.timeouts));
+    lines.field("plain_recovered_outcomes", sum(|stats| &stats.recovered));
     lines.field("plain_unknown_outcomes", sum(|stats| &stats.unknown));
 }

@@ -60,6 +60,7 @@ impl Inner {
             Output::CloseLog => {
                 server.aof.suspend(server);
                 server.replog.close();
+                seal_grants(server);
                 if let Some(set) = &server.sync_set {
                     set.on_log_closed(server);
                 }
@@ -68,10 +69,12 @@ impl Inner {
                 // The stream of a new primary must meet only committed data.
                 everyone.expect("a change of role has exclusive access").exclusive().drop_drafts();
                 self.publish_role(server, &role);
+                seal_grants(server);
             }
             Output::Adopt(history) => {
                 server.history.store(Arc::new(history));
                 server.aof.renamed(server);
+                seal_grants(server);
             }
             Output::PauseWrites => {
                 server.publish(|next| next.handover = true);
@@ -297,6 +300,12 @@ impl Inner {
             }
         }
     }
+}
+
+/// A forwarded write may run only in the branch that its gateway will ask about.
+fn seal_grants(server: &Server) {
+    server.grants.incarnations.lock().seal_all();
+    server.mail_all(|| Mail::Sealed);
 }
 
 /// Records that our primary's stream starts or ends now. At this moment we hold its data, however briefly the stream

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use quorate_commands::{Args, Group, Split, split};
 use quorate_resp::ReplyWriter;
+use quorate_route::Reads;
 use quorate_stdx::UnixMs;
 use quorate_txn::{Host as _, Outcome, RequestId};
 
@@ -19,7 +20,7 @@ use super::query::{Key, Message, StreamVersion, Version, Wait, WaiterId, borrowe
 use super::runner::exec;
 use super::work::{Attempt, Product, Work};
 use crate::data::mail::Mail;
-use crate::data::txn::{JobKind, Spanned};
+use crate::data::txn::{InDoubt, Job, JobKind, Spanned};
 
 /// The interval at which a waiting request renews its wait. That finds new owners, and clients that are gone.
 pub(super) const RENEWAL: Duration = Duration::from_secs(1);
@@ -152,14 +153,36 @@ impl Blocked {
 
 /// Sends the end of a request to its client: that it is done, its reply if it is not, or `None` if the outcome is unknown.
 fn answer(node: &mut Node, request: RequestId, end: Option<Result<(), Vec<u8>>>) {
-    let Work { job, product, .. } = node.works.remove(&request).expect("a request is answered once");
+    let Work { job, product, decision, goes_back, .. } =
+        node.works.remove(&request).expect("a request is answered once");
     let Product { reply, db, notes } = product;
     let spanned = match end {
+        _ if goes_back => Spanned::HandedBack { request: request_of(&job) },
         Some(Ok(())) => Spanned::Done { reply, db, has_written: notes.has_written, reads: notes.reads },
         Some(Err(reply)) => Spanned::NotDone { reply },
+        // The gateway of a guest with receipts asks for itself.
+        None if let Some(decision) = decision
+            && job.recorder().is_none() =>
+        {
+            let waits_on = job.is_blocking() && split::is_null(&reply);
+            // The decider no longer tracks keys for the client.
+            let reads = if notes.reads == Reads::None { Reads::None } else { Reads::Untracked };
+            let done = (!waits_on).then_some(Spanned::Done { reply, db, has_written: notes.has_written, reads });
+            Spanned::InDoubt(Box::new(InDoubt { decision, job: Job::clone(&job), done }))
+        }
         None => Spanned::Unknown,
     };
     node.server.mail(job.worker, Mail::Spanned { client: job.client, spanned });
+}
+
+/// The request of a guest's job, in RESP. The gateway still has the queue of a transaction.
+fn request_of(job: &Job) -> Vec<u8> {
+    let mut request = Vec::new();
+    match job.kind {
+        JobKind::Transaction => quorate_resp::encode_request(&mut request, &[b"EXEC"]),
+        JobKind::Command | JobKind::Pipeline => quorate_resp::encode_request(&mut request, &job.calls[0].words),
+    }
+    request
 }
 
 /// The wait of a blocking command that has got nothing. Replaces each `$` of an XREAD by the id that it stands for.

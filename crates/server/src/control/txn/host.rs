@@ -14,6 +14,7 @@ use quorate_txn::{
     Terms, Ticket, TxnId,
 };
 
+use super::decisions;
 use super::links::{Links, Purpose, Received};
 use super::query::Message;
 use super::runner::{Results, Runners};
@@ -27,7 +28,7 @@ use crate::persist::Storage;
 
 /// Without durable writes, a record waits this long for a replica.
 const REPLICA_TIMEOUT: Duration = Duration::from_millis(100);
-const HERE: Peer = Peer(u32::MAX);
+pub(super) const HERE: Peer = Peer(u32::MAX);
 
 /// The sender of a message.
 pub(super) enum Origin {
@@ -187,6 +188,9 @@ impl Host for Node {
     }
 
     fn call(&mut self, to: Peer, call: Call, request: Request) {
+        if let (Call::Step { request, id, .. }, Request::Commit { .. }) = (call, &request) {
+            self.note_decider(request, id, to);
+        }
         self.send(to, Message::Request { request }, (call != Call::Notice).then_some(Purpose::Call(call)));
     }
 
@@ -216,7 +220,9 @@ impl Host for Node {
     }
 
     fn commit(&mut self, id: TxnId, writes: &[Piece], record: Option<Record>) {
-        self.store.commit(id, writes, record);
+        let decides = !matches!(record, Some(Record::Applied { .. }));
+        let receipt = (decides && self.server.commit_point.is_on()).then(|| decisions::receipt(&self.works, id));
+        self.store.commit(id, writes, record, receipt);
     }
 
     fn log(&mut self, record: Record) {
@@ -273,6 +279,7 @@ impl Host for Node {
                     let _ = thread.send(answers);
                 }
             }
+            (Attempt::Complete, _) => self.ran.push((request, Ran::Complete)),
             (_, answers) => self.ran.push((request, work.run_here(answers))),
         }
     }

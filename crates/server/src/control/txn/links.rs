@@ -94,6 +94,10 @@ impl Links {
         Peer(index as u32)
     }
 
+    pub(super) fn address(&self, Peer(index): Peer) -> SocketAddr {
+        self.peers[index as usize].address
+    }
+
     /// Queues a message until the next [`Links::flush`]. Only one with a purpose is answered.
     pub(super) fn send(&mut self, data: &Data, to: Peer, message: &Message, purpose: Option<Purpose>) {
         if !self.connections.contains_key(&to) {

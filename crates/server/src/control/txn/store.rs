@@ -10,6 +10,7 @@ use quorate_cluster::{Map, packet};
 use quorate_commands::{Args, Class, Origin};
 use quorate_keyspace::{Db, Expiry, KeyView, Member, Scope, Slot, SlotSet};
 use quorate_resp::{Protocol, Requests, encode_request};
+use quorate_route::Follows;
 use quorate_stdx::codec::Wire as _;
 use quorate_stdx::{Now, Offset, Rng};
 use quorate_txn::{Piece, Record, TxnId};
@@ -17,6 +18,7 @@ use quorate_txn::{Piece, Record, TxnId};
 use self::drafts::Draft;
 
 pub(super) use self::drafts::version_of;
+use super::decisions::Receipt;
 use super::query::{Key, Write};
 use crate::data::clients::sessions::Private;
 use crate::data::published::{Loading, Role};
@@ -180,10 +182,16 @@ impl Store {
     }
 
     /// See [`quorate_txn::Host::commit`].
-    pub(super) fn commit(&mut self, id: TxnId, writes: &[Piece], record: Option<Record>) {
+    pub(super) fn commit(&mut self, id: TxnId, writes: &[Piece], record: Option<Record>, receipt: Option<Receipt<'_>>) {
         let (slots, held_back) = self.drafts.remove(&id).map(|draft| (draft.slots, draft.held_back)).unzip();
         let scope = Scope { expiry: Expiry::Ignore, ..self.local.published.scope(self.now.unix, Rng::new(0)) };
         let writes = Vec::from_iter(writes.iter().filter(|write| !write.bytes.is_empty()).filter_map(decode));
+        if let Some(Receipt { mut recorder, reply }) = receipt {
+            let has_effects =
+                writes.iter().any(|(_, write)| matches!(write, Write::Effect { .. } | Write::Databases { .. }));
+            let follows = if has_effects || record.is_some() { Follows::Effects } else { Follows::Nothing };
+            recorder.write(reply, follows, &mut self.local.receipt);
+        }
         let is_logged = if self.is_outdated {
             false
         } else if writes.iter().any(|(_, write)| matches!(write, Write::Databases { .. })) {
@@ -200,6 +208,7 @@ impl Store {
             true
         };
         if !is_logged {
+            self.local.receipt.clear();
             return self.drop_drafts(slots.unwrap_or_default());
         }
         match held_back {

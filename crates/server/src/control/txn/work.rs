@@ -8,6 +8,7 @@ use crossbeam_channel::Sender;
 use quorate_cluster::Map;
 use quorate_commands::Args;
 use quorate_keyspace::Db;
+use quorate_route::Decision;
 use quorate_txn::Ran;
 
 use super::query::{Answer, borrowed};
@@ -28,6 +29,8 @@ pub(super) enum Attempt {
     Here(Sequence, Arc<Map>),
     /// Takes the answers to the thread. That one gives the attempt up when this is dropped.
     Thread(Sender<Vec<Vec<u8>>>),
+    /// It has its reply, and only adds a write at this shard (`decisions.rs`).
+    Complete,
 }
 
 pub(super) struct Work {
@@ -36,6 +39,10 @@ pub(super) struct Work {
     pub(super) product: Product,
     /// Its scripts may send calls in batches (`runner/batch.rs`).
     pub(super) may_batch: bool,
+    /// The last commit that it has asked for, if the decider logs receipts.
+    pub(super) decision: Option<Decision>,
+    /// It ends without a change, and its gateway routes it again.
+    pub(super) goes_back: bool,
 }
 
 impl Product {
@@ -63,7 +70,14 @@ pub(super) fn only_reads(job: &Job) -> bool {
 
 impl Work {
     pub(super) fn new(job: Job) -> Work {
-        Work { product: Product::of(&job), job: Arc::new(job), attempt: Attempt::None, may_batch: true }
+        Work {
+            product: Product::of(&job),
+            job: Arc::new(job),
+            attempt: Attempt::None,
+            may_batch: true,
+            decision: None,
+            goes_back: false,
+        }
     }
 
     pub(super) fn needs_thread(&self, map: &Map) -> bool {

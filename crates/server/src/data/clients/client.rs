@@ -13,12 +13,13 @@ use quorate_commands::Spec;
 use quorate_keyspace::{Db, SlotSet, Ticket, WatchFlag};
 use quorate_replication::Introduction;
 use quorate_resp::{Lent, Limits, Protocol, ReplyWriter, RequestParser};
+use quorate_route::Recorder;
 use quorate_stdx::{Mono, Offset};
 
 use crate::data::clients::durability::Durability;
 pub use crate::data::clients::id::ClientId;
 use crate::data::clients::permit::ConnectionPermit;
-use crate::data::clients::plain::{Front, Guest, Plain};
+use crate::data::clients::plain::{Front, Guest, Plain, WriteRight};
 use crate::data::clients::relay_state::RelayState;
 use crate::data::clients::sessions::{Owner, SessionCell};
 use crate::data::clients::subscriptions::{self, Subscriptions};
@@ -632,6 +633,18 @@ impl Session {
             && self.tracking.is_none()
             && self.reply_mode == ReplyMode::On
             && !self.is_subscriber()
+            && self.write_right().is_none()
+    }
+
+    #[inline]
+    pub fn write_right(&self) -> Option<&WriteRight> {
+        self.guest()?.write_right.as_ref()
+    }
+
+    /// `None` unless it is a guest whose batch gets receipts.
+    #[inline]
+    pub fn recorder(&mut self) -> Option<&mut Recorder> {
+        self.guest_mut()?.write_right.as_mut()?.recorder.as_mut()
     }
 
     /// Records that all present output may be sent.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use quorate_acl::User;
 use quorate_commands::{Args, Flags};
 use quorate_keyspace::{Db, Slot};
-use quorate_route::{Address, Answer, Merge, Span, Stop, Topic};
-use quorate_stdx::Mono;
+use quorate_route::{Address, Answer, Effect, Incarnation, Merge, Recorder, Sent, Span, Stop, TimeLeft, Topic};
+use quorate_stdx::{Mono, Offset};
 
 pub enum Plain {
     Front(Front),
@@ -127,6 +127,14 @@ pub struct Attempt {
     pub outcome: Option<Outcome>,
 }
 
+impl Attempt {
+    /// Whether the request has neither waited nor been at another node.
+    #[inline]
+    pub fn is_first(&self) -> bool {
+        self.outcome.is_none() && self.ask_address.is_none() && self.waiting_since.is_none()
+    }
+}
+
 /// The results of a request at other nodes.
 pub enum Outcome {
     /// A whole reply.
@@ -144,12 +152,21 @@ pub struct SentBatch {
     /// Their length in the front's input, in bytes.
     pub input_len: usize,
     pub request_count: u64,
-    /// It is harmless to run them twice.
-    pub is_repeatable: bool,
+    pub identity: Sent,
     pub is_blocking: bool,
-    /// Some of their replies have reached the client's output.
-    pub has_replied: bool,
+    pub blocked: Option<Box<BlockedRequest>>,
+    /// So many of their replies have reached the client's output.
+    pub reply_count: u64,
     pub is_exec: bool,
+    /// The guest is gone, and the forwarder has no verdict yet.
+    pub is_lost: bool,
+}
+
+/// A request that waits for keys, as its owner has reported it.
+pub struct BlockedRequest {
+    pub request: Vec<u8>,
+    pub time_left: Option<TimeLeft>,
+    pub since: Mono,
 }
 
 /// A request that several nodes are running.
@@ -221,7 +238,7 @@ pub struct Scatter {
     pub moved_request: Option<MovedRequest>,
     /// An owner has handed requests back, so the next round must not follow at once.
     pub must_wait: bool,
-    /// A guest was lost with a write.
+    /// The outcome of a lost share stays unknown.
     pub has_unknown_outcome: bool,
 }
 
@@ -236,7 +253,7 @@ pub struct Scattered {
     /// Its place in the front's input.
     pub bytes: Range<usize>,
     pub slot: Slot,
-    pub is_repeatable: bool,
+    pub effect: Effect,
     /// Its place in [`Scatter::replies`].
     pub reply: Option<Range<usize>>,
 }
@@ -244,7 +261,8 @@ pub struct Scattered {
 /// The batch of one guest in a [`Scatter`].
 pub struct Share {
     pub guest: u64,
-    pub link: usize,
+    pub identity: Sent,
+    pub request_count: usize,
     /// The indices of its requests that have no reply yet.
     pub unanswered: VecDeque<usize>,
 }
@@ -282,4 +300,20 @@ pub struct Guest {
     pub is_monitor: bool,
     /// Its output waits for room in the link.
     pub is_stalled: bool,
+    /// Set while a batch with a tag can still run requests.
+    pub write_right: Option<WriteRight>,
+    /// Set until the end of such a batch is reported. All of its receipts are behind this offset.
+    pub receipts_from: Option<Offset>,
+    /// The gateway can find the outcome of the batch if the guest closes.
+    pub is_recoverable: bool,
+    /// The gateway knows that the request waits for keys.
+    pub has_reported_block: bool,
+}
+
+/// The right of a batch to write. Each thread that may run one of its requests has a clone, so that a seal can wait for them.
+#[derive(Clone)]
+pub struct WriteRight {
+    pub incarnation: Arc<Incarnation>,
+    /// `None` without durable writes.
+    pub recorder: Option<Recorder>,
 }

@@ -6,14 +6,14 @@ use std::sync::atomic::Ordering;
 use quorate_commands::{Args, Flags, Special};
 use quorate_keyspace::{Db, Slot};
 use quorate_resp::{Limits, Request, Requests, encode_request};
-use quorate_route::{Batch, End, Message, Policy, Stop};
+use quorate_route::{Age, Batch, Effect, End, Message, Policy, Stop};
 use quorate_scripting::ScriptId;
 
 use crate::data::clients::client::{Closing, ReplyMode, Session};
 use crate::data::clients::plain::{GuestHandle, Outcome, SentBatch, Task};
 use crate::data::clients::transaction::Transaction;
 use crate::data::forward::gateway::Gateway;
-use crate::data::forward::placement::{self, Placement, is_repeatable, policy};
+use crate::data::forward::placement::{self, Placement, effect_of, policy};
 use crate::data::request::dispatch::resolve;
 use crate::data::table::Command;
 
@@ -47,7 +47,7 @@ fn encode_queue(transaction: &Transaction) -> Vec<u8> {
 impl Gateway<'_> {
     /// Sends the batch of a front that is [`Task::Ready`].
     pub(super) fn send_batch(&mut self, link: usize) {
-        if !self.links.outgoing[link].is_open() {
+        if !self.links.outgoing[link].is_ready() {
             self.reroute_later();
             return;
         }
@@ -86,6 +86,8 @@ impl Gateway<'_> {
             queue: queue.as_deref(),
             requests: &input[..sent.input_len],
             watched,
+            is_repeatable: sent.identity.effect == Effect::None,
+            tag: sent.identity.tag,
             ..self.empty_batch()
         };
         self.links.outgoing[link].wire.send(guest.number, &Message::Run(batch));
@@ -107,35 +109,30 @@ impl Gateway<'_> {
 
     /// Finds the requests that go to the guest together, and the sources that its owner has asked for.
     fn collect_batch(&mut self, guest: GuestHandle, input: &[u8]) -> (SentBatch, Vec<Arc<[u8]>>) {
-        let mut sent = SentBatch {
-            guest,
-            sent_at: self.now,
-            input_len: 0,
-            request_count: 0,
-            is_repeatable: true,
-            is_blocking: false,
-            has_replied: false,
-            is_exec: false,
-        };
+        let mut input_len = 0;
+        let mut request_count = 0;
+        let mut effect = Effect::None;
+        let mut is_blocking = false;
+        let mut is_exec = false;
         let mut requests = Requests::new(input);
         let mut sources = Vec::new();
         let must_go_alone = self.must_go_alone();
-        while sent.input_len < BATCH_MAX_BYTES {
-            if sent.request_count > 0 {
+        while input_len < BATCH_MAX_BYTES {
+            if request_count > 0 {
                 // The first request has passed the limits already, which may have changed since.
                 requests.limits = Limits::authenticated(self.local.published.settings.max_string);
             }
             let Some(Request { words, bytes }) = requests.read() else { break };
             let args = Args::new(&words);
             let Ok(command) = resolve(args) else { break };
-            if sent.request_count > 0 && !self.may_follow(guest, command, args) {
+            if request_count > 0 && !self.may_follow(guest, command, args) {
                 break;
             }
-            sent.input_len += bytes.len();
-            sent.request_count += 1;
+            input_len += bytes.len();
+            request_count += 1;
             self.session.last_command = Some(command);
-            sent.is_repeatable &= is_repeatable(command);
-            sent.is_blocking = command.spec.flags.has(Flags::BLOCKING);
+            effect = effect.max(effect_of(self.session, command));
+            is_blocking = command.spec.flags.has(Flags::BLOCKING);
             self.front.note_sent(command.spec.flags, args);
             if self.front.attempt.sends_scripts {
                 let scripts = scripts_of(self.session, command, args);
@@ -144,13 +141,25 @@ impl Gateway<'_> {
             match command.spec.special {
                 // The client may use the script's name for keys of another node.
                 Special::Eval if has_valid_key_count(args) => self.data.scripts.remember(args.at(1)),
-                Special::Exec => sent.is_exec = true,
+                Special::Exec => is_exec = true,
                 _ => {}
             }
-            if must_go_alone || sent.is_blocking || sent.is_exec {
+            if must_go_alone || is_blocking || is_exec {
                 break;
             }
         }
+        let sent = SentBatch {
+            guest,
+            identity: self.name_batch(guest.link, effect),
+            sent_at: self.now,
+            input_len,
+            request_count,
+            is_blocking,
+            blocked: None,
+            reply_count: 0,
+            is_exec,
+            is_lost: false,
+        };
         (sent, sources)
     }
 
@@ -160,6 +169,7 @@ impl Gateway<'_> {
             || self.session.tracking.as_ref().is_some_and(|tracking| tracking.has_sent_caching)
             || self.front.attempt.ask_address.is_some()
             || self.front.attempt.sends_scripts
+            || self.age() == Age::Overdue
     }
 
     /// Whether a request may join the batch for a guest.
@@ -188,22 +198,22 @@ impl Gateway<'_> {
         } else {
             self.session.input.splice(..sent.input_len, end.again);
         }
+        if sent.reply_count > 0
+            && let Some(guest) = self.front.guests.iter_mut().find(|guest| guest.number == sent.guest.number)
+        {
+            guest.has_written |= sent.identity.effect != Effect::None;
+        }
         if done_len > 0 {
-            self.session.input.drain(..done_len);
-            if let Some(guest) = self.front.guests.iter_mut().find(|guest| guest.number == sent.guest.number) {
-                guest.has_written |= !sent.is_repeatable;
-            }
             let count = if done_len == sent.input_len { sent.request_count } else { 1 };
             self.local.stats.gateway.forwarded.add(count as i64);
-            if sent.is_exec {
-                self.session.transaction = None;
-                self.session.watch = None;
-                self.session.db = Db(end.db);
-            }
+            self.remove_answered(&sent, done_len, Db(end.db));
             if let Some(span) = end.span {
                 self.after_span(span);
             }
             self.count_answered(count);
+        } else if end.stop == Some(Stop::Sealed) && !sent.is_blocking {
+            // The batch may have been on its way for a long time.
+            self.front.attempt.waiting_since.get_or_insert(sent.sent_at);
         }
         match end.stop {
             Some(stop) => self.on_handed_back(sent.guest.link, stop),
@@ -221,7 +231,7 @@ impl Gateway<'_> {
             return;
         }
         match stop {
-            Stop::Wait | Stop::Spans => {
+            Stop::Wait | Stop::Spans | Stop::Sealed => {
                 self.reroute_later();
                 return;
             }
@@ -234,16 +244,14 @@ impl Gateway<'_> {
         self.resume();
     }
 
-    /// The guest of the batch is gone, and has not reported its end.
-    pub(super) fn lose_batch(&mut self, sent: &SentBatch) {
-        if sent.is_repeatable && !sent.has_replied {
-            self.front.attempt.waiting_since.get_or_insert(sent.sent_at);
-            self.reroute_later();
-            return;
+    /// Removes the first `len` bytes of a batch from the input. They have left `db` selected.
+    pub(super) fn remove_answered(&mut self, batch: &SentBatch, len: usize, db: Db) {
+        self.session.input.drain(..len);
+        if batch.is_exec {
+            self.session.transaction = None;
+            self.session.watch = None;
+            self.session.db = db;
         }
-        self.local.stats.gateway.unknown.add(1);
-        self.session.closing = Some(Closing::AfterReplies);
-        self.resume();
     }
 }
 

@@ -66,8 +66,10 @@ impl Gateway<'_> {
                 self.front.has_written_anywhere |= has_written;
                 self.count_answered(count);
             }
-            Spanned::NotDone { .. } => self.front.last_unbundled_request = self.session.command_count + count,
-            Spanned::Unknown => {
+            Spanned::NotDone { .. } | Spanned::HandedBack { .. } => {
+                self.front.last_unbundled_request = self.session.command_count + count
+            }
+            Spanned::Unknown | Spanned::InDoubt(_) => {
                 self.local.stats.gateway.unknown.add(1);
                 self.session.closing = Some(Closing::AfterReplies);
             }

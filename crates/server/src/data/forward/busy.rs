@@ -27,7 +27,7 @@ impl Links {
         for link in self.incoming.values_mut() {
             link.wire.is_readable = true;
         }
-        self.read_incoming(|| Message::Pong);
+        self.read_incoming(|| now, || Message::Pong);
         for arrived in std::mem::take(&mut self.arrived_messages) {
             if let Ok(Message::Run(batch)) = Message::decode(&arrived.message)
                 && let Some(link) = self.incoming.get_mut(&arrived.link)

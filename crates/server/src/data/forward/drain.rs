@@ -102,7 +102,9 @@ impl Gateway<'_> {
     }
 
     fn recall(&mut self) {
-        if let Task::Batch(sent) = &self.front.task {
+        if let Task::Batch(sent) = &self.front.task
+            && !sent.is_lost
+        {
             self.links.outgoing[sent.guest.link].wire.send(sent.guest.number, &Message::Recall);
         }
     }

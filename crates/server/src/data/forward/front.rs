@@ -79,9 +79,7 @@ impl Worker {
         let Thread { data, presence, local, .. } = &mut self.thread;
         let mut session = presence.session(client);
         let is_here = placement::is_settled_here(&local.published, std::iter::once(place.slot))
-            && session
-                .front()
-                .is_some_and(|front| front.attempt.outcome.is_none() && front.attempt.ask_address.is_none())
+            && session.front().is_some_and(|front| front.attempt.is_first())
             && session.transaction.is_none()
             && session.tracking.is_none();
         if !is_here {
@@ -359,8 +357,14 @@ impl Gateway<'_> {
             // The balance must keep these slots together.
             self.data.txn.note_together(&self.local.published, slots);
         }
+        let is_own = placement == Placement::At(Target::Own);
+        // While this node leads the keys, its stalls are those of one server.
+        let may_be_late = !is_own || self.front.attempt.waiting_since.is_some();
+        if may_be_late && self.give_up_if_late(command) {
+            return Decision::Made(Step::Postponed);
+        }
         let reach = match placement {
-            Placement::At(Target::Own) if self.may_run_here(command, needs, slots) => return Decision::Run,
+            _ if is_own && self.may_run_here(command, needs, slots) => return Decision::Run,
             Placement::At(target) | Placement::Home(target) => self.reach(&target),
             Placement::Gateway => return Decision::Spans(command),
             Placement::Nowhere => Reach::No,

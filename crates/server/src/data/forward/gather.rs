@@ -327,6 +327,7 @@ impl Gateway<'_> {
         let written_here = if link == OWN { self.session.last_write_end.0 } else { 0 };
         let request = if part.gets_fallback { &gather.fallback_request } else { &gather.request };
         let batch = Batch {
+            is_repeatable: matches!(gather.kind, GatherKind::Read { .. }),
             is_for_any_node: gather.kind == GatherKind::Nodes,
             written: if covers_all { u64::MAX } else { written_here },
             requests: if watch.is_empty() { request } else { &watch },

@@ -14,17 +14,18 @@ use quorate_commands::split::Shards;
 use quorate_commands::{Args, Group, Special, Split};
 use quorate_keyspace::{Db, Place, Slot};
 use quorate_resp::{Protocol, Request, Requests};
-use quorate_route::{AclUser, Batch, End, Malformed, Message, Profile, Stop, Topic};
+use quorate_route::{AclUser, Batch, End, Malformed, Message, Profile, Recorder, Stop, Topic};
 use quorate_stdx::Offset;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Peer, Session, Socket};
-use crate::data::clients::plain::{Guest, Plain};
+use crate::data::clients::plain::{Guest, Plain, WriteRight};
 use crate::data::clients::prefixes::Prefixes;
 use crate::data::clients::subscriptions;
 use crate::data::clients::tracking::{Mode, Tracking};
 use crate::data::clients::transaction::Transaction;
 use crate::data::forward::batch::scripts_of;
-use crate::data::forward::placement::{is_settled, leads};
+use crate::data::forward::links::Links;
+use crate::data::forward::placement::{is_repeatable, is_settled, leads};
 use crate::data::forward::spanning;
 use crate::data::forward::topology::{address_of, followed};
 use crate::data::network::thread::{OnBusyScript, Thread};
@@ -34,6 +35,7 @@ use crate::data::push::pubsub::{self, Listener};
 use crate::data::push::tracking;
 use crate::data::request::call::Access;
 use crate::data::request::dispatch::{self, Step};
+use crate::data::request::receipts;
 use crate::data::request::trial::is_here;
 use crate::data::state::Data;
 use crate::data::table::{Command, Runner};
@@ -76,6 +78,7 @@ impl Worker {
                 self.thread.net.links.touched_guests.push(guest.id);
                 self.resume_requests(&guest);
             }
+            (Message::Ask(inquiry), None) => self.on_inquiry(link, inquiry),
             (Message::Recall, Some(guest)) => self.recall(&guest),
             (Message::Close, Some(guest)) => self.close(&guest),
             // The gateway has not heard yet that the guest is closed.
@@ -86,7 +89,7 @@ impl Worker {
     }
 
     /// Hands back the request of a guest that waits for keys, unless another thread is serving it.
-    fn recall(&mut self, client: &Arc<Client>) {
+    pub(super) fn recall(&mut self, client: &Arc<Client>) {
         let Some(Blocked::OnKeys { ticket, .. }) = self.thread.presence.session(client).blocked else { return };
         let Some(waiter) = self.thread.data.waiters.get(ticket) else { return };
         if waiter.claim() && self.take_request_back(client, &waiter) {
@@ -178,8 +181,49 @@ impl Worker {
         Ok(())
     }
 
-    /// Runs a request of a guest, or hands it back.
+    /// Runs a request of a guest, or hands it back. Its reply is in its own receipt, or in the next one.
     pub(super) fn request_of_guest(
+        &mut self,
+        client: &Arc<Client>,
+        words: &[&[u8]],
+        raw: Option<&[u8]>,
+        place: Option<Place>,
+    ) -> Step {
+        let mut session = self.thread.presence.session(client);
+        let start = session.out.len();
+        let Some(recorder) = session.recorder() else { return self.run_for_guest(client, words, raw, place) };
+        let receipt_count = recorder.receipt_count();
+        if !recorder.takes_write() && !dispatch::resolve(Args::new(words)).is_ok_and(is_repeatable) {
+            session.blocked = Some(Blocked::OnLink);
+            if let Some(guest) = session.guest_mut() {
+                guest.is_cut_short = true;
+            }
+            self.thread.net.links.touched_guests.push(client.id);
+            return Step::Postponed;
+        }
+        let message_count = self.thread.local.bus_messages.len();
+        let step = self.run_for_guest(client, words, raw, place);
+        let Thread { data, presence, local, .. } = &mut self.thread;
+        let mut session = presence.session(client);
+        let out = std::mem::take(&mut session.out);
+        let is_answered_later = matches!(session.blocked, Some(Blocked::OnAnswer));
+        if let Some(recorder) = session.recorder()
+            && step == Step::Done
+            && recorder.receipt_count() == receipt_count
+        {
+            match out.get(start..) {
+                Some(reply) if local.bus_messages.len() > message_count => {
+                    receipts::log_message(data, local, recorder, reply)
+                }
+                Some(reply) if !is_answered_later => recorder.note_read(reply),
+                _ => recorder.note_gap(),
+            }
+        }
+        session.out = out;
+        step
+    }
+
+    fn run_for_guest(
         &mut self,
         client: &Arc<Client>,
         words: &[&[u8]],
@@ -261,9 +305,28 @@ impl Worker {
         self.note_passed_to_link(client, passed_bytes);
     }
 
+    /// Tells the gateway once that the request of a guest waits for keys.
+    fn report_block(&mut self, client: &Client) {
+        let Thread { data, presence, net, now, .. } = &mut self.thread;
+        let mut session = presence.session(client);
+        let Some(Blocked::OnKeys { ticket, .. }) = session.blocked else { return };
+        if let Some(guest) = session.guest_mut()
+            && guest.write_right.is_some()
+            && !guest.has_reported_block
+            && let Some(waiter) = data.waiters.get(ticket)
+            && let Some(link) = net.links.incoming.get_mut(&guest.link)
+        {
+            guest.has_reported_block = true;
+            let request = &waiter.request(now.unix);
+            link.wire.send(guest.stream, &Message::Blocked { request, time_left: waiter.time_left(now.unix) });
+            net.links.has_blocked_guests = true;
+        }
+    }
+
     /// Tells the gateway if the batch of a guest has ended, and all of its replies are in the link.
     pub(super) fn end_batch_if_done(&mut self, id: ClientId) {
         let Some(client) = self.thread.client(id) else { return };
+        self.report_block(&client);
         let Thread { data, presence, net, .. } = &mut self.thread;
         let mut session = presence.session(&client);
         let has_run = session.input.is_empty() && session.blocked.is_none();
@@ -276,6 +339,8 @@ impl Worker {
         }
         guest.is_running_batch = false;
         guest.is_cut_short = false;
+        guest.write_right = None;
+        guest.receipts_from = None;
         let link = guest.link;
         let stream = guest.stream;
         let has_new_request = guest.has_new_request;
@@ -336,6 +401,9 @@ fn stop_before_gates(
     }
     if let Some(stop) = stop_unless_leading(data, published) {
         return Some(stop);
+    }
+    if guest.write_right.as_ref().is_some_and(|right| right.incarnation.is_sealed()) {
+        return Some(Stop::Wait);
     }
     if published.held && command.spec.special != Special::Info && data.commit_point.refusal(data).is_some() {
         return Some(Stop::Wait);
@@ -412,7 +480,7 @@ fn listen(thread: &mut Thread, client: &Client, topic: Topic, is_on: bool, names
 
 /// Gives a guest its next batch.
 fn begin_batch(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Result<(), Malformed> {
-    let Thread { data, presence, local, scope, now, .. } = thread;
+    let Thread { data, presence, local, scope, now, net, .. } = thread;
     let (mut session, locker) = presence.split(client);
     let guest = session.guest_mut().ok_or(Malformed)?;
     if guest.is_running_batch {
@@ -421,6 +489,7 @@ fn begin_batch(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Resul
     guest.is_running_batch = true;
     guest.has_new_request = false;
     guest.coverage = 0;
+    let is_admitted = admit(&net.links, guest, batch);
     guest.has_scripts = batch.scripts.is_some();
     guest.is_for_any_node = batch.is_for_any_node;
     guest.caches_reads = batch.caches;
@@ -432,6 +501,10 @@ fn begin_batch(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Resul
         }
     }
     session.input.extend_from_slice(batch.requests);
+    if !is_admitted {
+        hand_back(&mut session, Stop::Sealed);
+        return Ok(());
+    }
     if usize::from(batch.db) >= data.space.databases() {
         let error = b"ERR DB index is out of range at the primary. Give all nodes the same number of databases";
         hand_back(&mut session, Stop::Refused(error.to_vec()));
@@ -466,6 +539,19 @@ fn begin_batch(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Resul
         hand_back(&mut session, stop);
     }
     Ok(())
+}
+
+/// Gives a batch with a tag its right to write. Returns false if its incarnation is sealed.
+fn admit(links: &Links, guest: &mut Guest, batch: &Batch<'_>) -> bool {
+    guest.is_recoverable = batch.is_repeatable;
+    guest.has_reported_block = false;
+    let Some(tag) = batch.tag else { return true };
+    let Some(grantor) = links.incoming.get(&guest.link).and_then(|link| link.grantor.as_ref()) else { return false };
+    let Some(incarnation) = grantor.admit(tag) else { return false };
+    guest.is_recoverable = grantor.has_receipts() && batch.waits != Some(false);
+    guest.write_right = Some(WriteRight { incarnation, recorder: guest.is_recoverable.then(|| Recorder::new(tag)) });
+    guest.receipts_from = Some(links.swept_log_end);
+    true
 }
 
 /// A guest must have watched each of its client's keys that is here now. The coordinator asks the owners of the others.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Weak;
 use std::time::Duration;
 
 use foldhash::HashMap;
@@ -10,16 +11,18 @@ use mio::event::Event;
 use mio::{Registry, Token};
 use quorate_config::Config;
 use quorate_resp::parse_reply;
-use quorate_route::{Address, Health, Liveness, Malformed, Message};
-use quorate_stdx::Mono;
+use quorate_route::{Address, Forwarder, Grantor, Health, Inquiry, Lateness, Liveness, Malformed, Message, Verdict};
+use quorate_stdx::{Mono, Offset};
 
 use crate::data::clients::client::ClientId;
+use crate::data::clients::durability::Held;
 use crate::data::clients::plain::Target;
 use crate::data::forward::login::{Login, Next, Purpose};
 use crate::data::forward::topology::{Topology, check_process};
 use crate::data::forward::wire::Wire;
 use crate::data::mail::Mail;
 use crate::data::state::Data;
+use crate::data::txn::InDoubt;
 use crate::os::link::Link;
 use crate::os::{dial, log};
 
@@ -27,6 +30,8 @@ use crate::os::{dial, log};
 pub const OWN: usize = 0;
 /// The stream of pings and their answers. No guest has this number.
 pub const PING_STREAM: u64 = 0;
+/// The stream of inquiries and their answers, which may be large.
+pub const INQUIRY_STREAM: u64 = u64::MAX;
 /// The tokens of links begin here, far above the IDs of clients.
 const FIRST_OUTGOING_TOKEN: usize = 1 << 62;
 const FIRST_INCOMING_TOKEN: usize = 1 << 61;
@@ -63,6 +68,8 @@ pub struct Outgoing {
     pub health: Health,
     /// The other end is this process, under an address that another node has named.
     pub is_loop: bool,
+    /// The owner has answered `Message::Open`, so it is known whether writes get a tag.
+    pub is_greeted: bool,
     /// The front of each guest.
     pub fronts: HashMap<u64, ClientId>,
 }
@@ -80,6 +87,23 @@ pub struct Incoming {
     pub guests: HashMap<u64, ClientId>,
     /// Guests whose output waits for room.
     pub stalled_guests: Vec<ClientId>,
+    /// `None` for a gateway of an earlier release.
+    pub grantor: Option<Grantor>,
+}
+
+/// An inquiry that this thread has to answer.
+pub struct OpenInquiry {
+    /// Number of the incoming link.
+    pub link: u64,
+    pub inquiry: Inquiry,
+    pub stage: InquiryStage,
+}
+
+pub enum InquiryStage {
+    /// Other threads may still run its requests. `aborts` is dead when the driver of transactions has ended its attempts.
+    Sealing { aborts: Weak<()> },
+    /// The seal is in the log.
+    Committing { held: Held, verdicts: Vec<Verdict> },
 }
 
 /// The addresses of an incoming link.
@@ -136,6 +160,15 @@ pub struct Links {
     pub needs_early_sweep: bool,
     pub swept_at: Option<Mono>,
     pub drain: Option<Drain>,
+    pub forwarder: Forwarder,
+    pub lateness: Lateness,
+    /// The requests on several shards that wait for a verdict of the forwarder.
+    pub decisions: HashMap<ClientId, Box<InDoubt>>,
+    pub inquiries: Vec<OpenInquiry>,
+    /// The end of the log when the grants were last checked.
+    pub swept_log_end: Offset,
+    /// A request of another node's client waits for keys here.
+    pub has_blocked_guests: bool,
     last_number: u64,
 }
 
@@ -153,6 +186,7 @@ impl Outgoing {
     fn new(target: Target, now: Mono) -> Outgoing {
         Outgoing {
             state: if target == Target::Own { State::Open } else { State::Down },
+            is_greeted: target == Target::Own,
             target,
             wire: Wire::default(),
             state_since: now,
@@ -167,6 +201,11 @@ impl Outgoing {
 
     pub fn is_open(&self) -> bool {
         matches!(self.state, State::Open)
+    }
+
+    /// Whether batches may be sent.
+    pub fn is_ready(&self) -> bool {
+        self.is_open() && self.is_greeted
     }
 
     pub fn is_login_overdue(&self, now: Mono) -> bool {
@@ -243,6 +282,8 @@ impl Outgoing {
                     }
                     self.is_loop = login.run_id == data.run_id.as_bytes();
                     self.state = State::Open;
+                    self.is_greeted = false;
+                    self.wire.send(PING_STREAM, &Message::Open);
                     self.state_since = now;
                     self.failure_count = 0;
                     self.last_failure = String::new();
@@ -270,7 +311,7 @@ impl Links {
         if !self.is_used {
             self.is_used = true;
             self.outgoing.push(Outgoing::new(Target::Own, now));
-            self.incoming.insert(OWN as u64, Incoming::default());
+            self.incoming.insert(OWN as u64, Incoming { grantor: Some(Grantor::new(now)), ..Incoming::default() });
         }
     }
 
@@ -311,7 +352,7 @@ impl Links {
 
     pub fn is_usable(&self, index: usize) -> bool {
         let link = &self.outgoing[index];
-        link.is_open() && link.health == Health::Fine && !link.wire.is_full()
+        link.is_ready() && link.health == Health::Fine && !link.wire.is_full()
     }
 
     /// Finds the link to a node, and begins to open it if it is down.
@@ -333,6 +374,7 @@ impl Links {
         }
         match link.state {
             State::Resolving | State::Opening(_) if link.failure_count == 0 => Reach::Soon,
+            State::Open if !link.is_greeted && link.health == Health::Fine => Reach::Soon,
             _ => Reach::No,
         }
     }
@@ -361,7 +403,7 @@ impl Links {
     }
 
     /// Reads the links from gateways, answers their pings, and queues their other messages in `arrived_messages`.
-    pub fn read_incoming(&mut self, answer: impl Fn() -> Message<'static>) {
+    pub fn read_incoming(&mut self, clock: impl Fn() -> Mono, answer: impl Fn() -> Message<'static>) {
         for (number, link) in &mut self.incoming {
             let len_before = link.wire.inbox.bytes.len();
             if link.wire.read().is_err() {
@@ -373,9 +415,19 @@ impl Links {
             }
             if inbox.bytes.len() > len_before {
                 link.silent_for = Duration::ZERO;
+                if let Some(grantor) = &mut link.grantor {
+                    grantor.on_heard(clock());
+                }
             }
             let drained = inbox.drain(|stream, message| {
                 match stream {
+                    // The first grant answers it. During a busy script, that has to wait.
+                    PING_STREAM if Message::decode(message) == Ok(Message::Open) => {
+                        link.grantor = Some(Grantor::new(clock()));
+                        if answer() == Message::Pong {
+                            outbox.send(PING_STREAM, |out| Message::Pong.encode(out));
+                        }
+                    }
                     PING_STREAM => outbox.send(PING_STREAM, |out| answer().encode(out)),
                     _ => self.arrived_messages.push_back(Arrived { link: *number, stream, message: message.to_vec() }),
                 }

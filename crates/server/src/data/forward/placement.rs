@@ -7,7 +7,7 @@ use quorate_commands::split::Shards;
 use quorate_commands::{Args, CommandError, Flags, Special, Split};
 use quorate_keyspace::{Slot, SlotSet};
 use quorate_replication::Acceptance;
-use quorate_route::{Destination, Needs, Policy, destination, policy_of, slot_of_cursor};
+use quorate_route::{Destination, Effect, Needs, Policy, destination, policy_of, slot_of_cursor};
 use quorate_values::parse_u64_leniently;
 
 use crate::data::clients::client::Session;
@@ -164,6 +164,21 @@ pub fn is_repeatable(command: &Command) -> bool {
     // A second XREAD with `$` would skip entries.
     let blocks_or_writes = flags.has(Flags::BLOCKING) || flags.has(Flags::WRITE);
     (flags.has(Flags::READONLY) || only_looks) && !blocks_or_writes
+}
+
+/// The most that a second run of a request could do.
+#[inline]
+pub(super) fn effect_of(session: &Session, command: &Command) -> Effect {
+    let is_unlogged =
+        |command: &Command| command.spec.flags.has(Flags::ADMIN) || command.spec.special == Special::Migrate;
+    let mut queue = session.transaction.iter().flat_map(|transaction| &transaction.queue);
+    if is_repeatable(command) {
+        Effect::None
+    } else if is_unlogged(command) || queue.any(|queued| is_unlogged(queued.command)) {
+        Effect::Unlogged
+    } else {
+        Effect::Logged
+    }
 }
 
 impl Gateway<'_> {

@@ -1,7 +1,7 @@
 //! Takes the messages of guests to their front: replies, pushes, the end of a batch, and the loss of a guest.
 
 use quorate_resp::{Framer, Reply, ReplyWriter, parse_reply};
-use quorate_route::{Malformed, Message};
+use quorate_route::{Effect, Malformed, Message};
 
 use crate::data::clients::client::{Closing, Kind};
 use crate::data::clients::plain::{PartState, SentBatch, Task};
@@ -23,6 +23,7 @@ impl Gateway<'_> {
                 Task::Scatter(scatter) => self.end_share(scatter, guest, end.stop),
                 task => self.front.task = task,
             },
+            Message::Blocked { request, time_left } => self.on_blocked(guest, request, time_left),
             Message::Close => self.on_lost(guest),
             _ => return Err(Malformed),
         }
@@ -46,7 +47,11 @@ impl Gateway<'_> {
     fn on_replies(&mut self, guest: u64, bytes: &[u8]) {
         match &mut self.front.task {
             Task::Batch(sent) if sent.guest.number == guest => {
-                sent.has_replied = true;
+                if sent.request_count == 1 {
+                    sent.reply_count = 1;
+                } else {
+                    Framer::of_replies().feed(bytes, |_| sent.reply_count += 1);
+                }
                 self.write_replies(bytes);
             }
             Task::Scatter(scatter) => {
@@ -102,7 +107,10 @@ impl Gateway<'_> {
         // A profile that was on its way may have made the guest anew.
         self.dismiss_guest(guest);
         match std::mem::take(&mut self.front.task) {
-            Task::Batch(sent) if sent.guest.number == guest => self.lose_batch(&sent),
+            Task::Batch(sent) if sent.guest.number == guest => {
+                self.report_loss(sent.identity);
+                self.front.task = Task::Batch(SentBatch { is_lost: true, ..sent });
+            }
             Task::Gather(gather) => self.lose_part(gather, guest),
             Task::Scatter(scatter) => self.lose_share(scatter, guest),
             task => self.front.task = task,
@@ -130,7 +138,7 @@ impl Gateway<'_> {
 
     /// Whether a batch that may run twice has waited long enough for a silent node.
     fn is_batch_overdue(&self, sent: &SentBatch) -> bool {
-        let may_give_up = sent.is_repeatable && !sent.has_replied;
+        let may_give_up = sent.identity.effect == Effect::None && sent.reply_count == 0 && !sent.is_lost;
         let waiting_since = self.front.attempt.waiting_since.unwrap_or(sent.sent_at);
         may_give_up && !self.links.is_usable(sent.guest.link) && self.now.since(waiting_since) >= self.wait_limit()
     }

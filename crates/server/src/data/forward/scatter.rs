@@ -7,14 +7,15 @@ use quorate_commands::{Args, Flags};
 use quorate_config::PipelineOrder;
 use quorate_keyspace::{Slot, SlotSet};
 use quorate_resp::{Framer, Limits, Request, Requests};
-use quorate_route::{Batch, Message, Policy, Stop};
+use quorate_route::{Age, Batch, Effect, Message, Policy, Stop, Verdict};
 
 use crate::data::clients::client::Closing;
 use crate::data::clients::plain::{MovedRequest, Scatter, Scattered, Share, Target, Task};
 use crate::data::forward::batch::BATCH_MAX_BYTES;
 use crate::data::forward::gateway::Gateway;
 use crate::data::forward::links::Reach;
-use crate::data::forward::placement::{self, cluster_policy, is_repeatable};
+use crate::data::forward::losses::replies_of;
+use crate::data::forward::placement::{self, cluster_policy, effect_of};
 use crate::data::request::dispatch::resolve;
 use crate::data::table::{Command, Runner};
 
@@ -34,7 +35,7 @@ impl Gateway<'_> {
         {
             let start = at;
             at += bytes.len();
-            requests.push(Scattered { bytes: start..at, slot, is_repeatable: is_repeatable(command), reply: None });
+            requests.push(Scattered { bytes: start..at, slot, effect: effect_of(self.session, command), reply: None });
         }
         let Some(first) = requests.first() else { return false };
         let first_owner = self.links.topology.owner(first.slot);
@@ -102,13 +103,27 @@ impl Gateway<'_> {
         for (link, indices) in batches {
             let guest = self.ensure_guest_at(link).number;
             let mut requests = Vec::new();
+            let mut effect = Effect::None;
             for &index in &indices {
+                effect = effect.max(scatter.requests[index].effect);
                 let range = scatter.requests[index].bytes.clone();
                 requests.extend_from_slice(&self.session.input[range]);
             }
-            let batch = Batch { is_asking: asked.is_some(), requests: &requests, ..self.empty_batch() };
+            let sent = self.name_batch(link, effect);
+            let batch = Batch {
+                is_repeatable: effect == Effect::None,
+                tag: sent.tag,
+                is_asking: asked.is_some(),
+                requests: &requests,
+                ..self.empty_batch()
+            };
             self.links.outgoing[link].wire.send(guest, &Message::Run(batch));
-            scatter.shares.push(Share { guest, link, unanswered: indices.into() });
+            scatter.shares.push(Share {
+                guest,
+                identity: sent,
+                request_count: indices.len(),
+                unanswered: indices.into(),
+            });
         }
         self.begin_task(Task::Scatter(scatter));
     }
@@ -137,31 +152,50 @@ impl Gateway<'_> {
     }
 
     /// A guest is gone, and has not reported the end of its share.
-    pub(super) fn lose_share(&mut self, mut scatter: Box<Scatter>, guest: u64) {
-        let Some(share) = scatter.take_share(guest) else {
-            self.begin_task(Task::Scatter(scatter));
-            return;
-        };
-        if !scatter.is_repeatable(&share) {
-            scatter.has_unknown_outcome = true;
+    pub(super) fn lose_share(&mut self, scatter: Box<Scatter>, guest: u64) {
+        if let Some(share) = scatter.shares.iter().find(|share| share.guest == guest) {
+            self.report_loss(share.identity);
+        }
+        self.begin_task(Task::Scatter(scatter));
+    }
+
+    /// Ends the lost share with this number.
+    pub(super) fn settle_share(&mut self, mut scatter: Box<Scatter>, number: u64, verdict: &Verdict) {
+        if let Some(share) = scatter.shares.iter().find(|share| share.identity.number == number) {
+            let guest = share.guest;
+            let reply_count = share.request_count - share.unanswered.len();
+            let replies = replies_of(verdict);
+            if replies.is_some() && share.identity.effect != Effect::None {
+                self.local.stats.gateway.recovered.add(1);
+            }
+            scatter.has_unknown_outcome |= replies.is_none() && !scatter.is_repeatable(share);
+            for reply in replies.into_iter().flatten().skip(reply_count) {
+                self.front.has_lost_writer |= scatter.on_replies(guest, reply);
+            }
+            scatter.take_share(guest);
         }
         self.go_on_scattered(scatter);
     }
 
     /// Gives up a share of reads that has waited long enough for a silent node, or ends the pause after a refusal.
     pub(super) fn sweep_scattered(&mut self, mut scatter: Box<Scatter>) {
-        let is_lost = |share: &&Share| !self.links.is_usable(share.link) && scatter.is_repeatable(share);
+        let is_lost =
+            |share: &&Share| !self.links.is_usable(share.identity.link) && share.identity.effect == Effect::None;
         if self.is_late(&scatter)
             && let Some(&Share { guest, .. }) = scatter.shares.iter().find(is_lost)
         {
             self.dismiss_guest(guest);
-            self.lose_share(scatter, guest);
-            return;
+            scatter.take_share(guest);
         }
         if scatter.shares.is_empty() {
             scatter.must_wait = false;
         }
         self.go_on_scattered(scatter);
+    }
+
+    fn is_given_up(&self, scatter: &Scatter) -> bool {
+        let age = self.links.lateness.age(self.now, self.session.active_at, Some(scatter.began_at), self.wait_limit());
+        age != Age::Fresh && self.session.has_input_ended
     }
 
     fn is_late(&self, scatter: &Scatter) -> bool {
@@ -176,7 +210,7 @@ impl Gateway<'_> {
             self.begin_task(Task::Scatter(scatter));
         } else if !needs_round {
             self.finish_scattered(&scatter);
-        } else if self.is_late(&scatter) {
+        } else if self.is_late(&scatter) || self.is_given_up(&scatter) {
             self.time_out_scattered(&mut scatter);
             self.finish_scattered(&scatter);
         } else {
@@ -219,7 +253,7 @@ impl Scatter {
 
     /// Whether it is harmless to send the unanswered requests of a share again.
     fn is_repeatable(&self, share: &Share) -> bool {
-        share.unanswered.iter().all(|index| self.requests[*index].is_repeatable)
+        share.unanswered.iter().all(|index| self.requests[*index].effect == Effect::None)
     }
 
     /// Takes whole replies of a guest. Returns whether one of them is for a write.
@@ -234,7 +268,7 @@ impl Scatter {
             start = reply.end;
             if let Some(index) = share.unanswered.pop_front() {
                 self.requests[index].reply = Some(reply);
-                has_written |= !self.requests[index].is_repeatable;
+                has_written |= self.requests[index].effect != Effect::None;
             }
         });
         has_written

@@ -4,15 +4,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_acl::Context;
-use quorate_commands::{Args, CommandError};
+use quorate_commands::{Args, CommandError, Flags};
 use quorate_keyspace::{Slot, SlotSet};
 use quorate_resp::ReplyWriter;
-use quorate_route::Span;
+use quorate_route::forwarder::Input;
+use quorate_route::{Span, Stop, Verdict};
+use quorate_stdx::Machine;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Closing, Session};
 use crate::data::clients::output_limit;
 use crate::data::clients::plain::{Plain, Task};
-use crate::data::forward::{gateway, placement};
+use crate::data::forward::{gateway, guest, placement};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::published::Published;
@@ -23,7 +25,7 @@ use crate::data::request::trial::is_here;
 use crate::data::state::Data;
 use crate::data::table::Command;
 use crate::data::txn::intents::has_other_shards;
-use crate::data::txn::{Asker, Call, Event, Job, JobKind, Spanned, Watched};
+use crate::data::txn::{Asker, Call, Event, InDoubt, Job, JobKind, Spanned, Watched};
 
 /// Whether a guest must coordinate a request, as far as that is known before it runs.
 pub(super) fn must_coordinate(published: &Published, session: &Session, command: &Command, args: Args<'_>) -> bool {
@@ -49,8 +51,14 @@ pub(super) fn must_coordinate(published: &Published, session: &Session, command:
 
 /// Coordinates a request of a front or a guest. The client's earlier requests are answered, and its user may send this one.
 pub fn on_request(thread: &mut Thread, client: &Arc<Client>, command: &'static Command, args: Args<'_>) -> Step {
-    let Thread { data, presence, local, .. } = thread;
+    let Thread { data, presence, local, net, .. } = thread;
     let mut session = presence.session(client);
+    if session.write_right().is_some() && command.spec.flags.has(Flags::BLOCKING) {
+        // No seal would end its wait. The gateway coordinates it as soon as it has our slot map.
+        guest::hand_back(&mut session, Stop::Wait);
+        net.links.touched_guests.push(client.id);
+        return Step::Postponed;
+    }
     local.stats.gateway.spanning.add(1);
     session.command_count += 1;
     session.last_command = Some(command);
@@ -154,18 +162,49 @@ pub(super) fn submit(
         kind,
         calls,
         watched,
+        write_right: session.write_right().cloned(),
     };
+    if let Some(recorder) = session.recorder() {
+        recorder.note_gap();
+    }
     session.spanning = Some(alive);
     data.txn.send(data, Event::Job(Box::new(job)));
 }
 
 impl Worker {
+    /// Ends a request whose decider was lost, or runs it again.
+    pub(super) fn settle_decision(&mut self, id: ClientId, doubt: InDoubt, verdict: &Verdict) {
+        let Some(client) = self.thread.client(id) else { return };
+        if *verdict == Verdict::Unknown {
+            self.on_spanned(id, Spanned::Unknown);
+            return;
+        }
+        self.thread.local.stats.gateway.recovered.add(1);
+        if let (Verdict::Ran { .. }, Some(done)) = (verdict, doubt.done) {
+            self.on_spanned(id, done);
+        } else if self.thread.presence.session(&client).has_input_ended {
+            // The client may have repeated it elsewhere.
+            self.close(&client);
+        } else {
+            self.thread.data.txn.send(&self.thread.data, Event::Job(Box::new(doubt.job)));
+        }
+    }
+
     /// Answers a request that has spanned shards.
     #[cold]
     pub(crate) fn on_spanned(&mut self, client: ClientId, spanned: Spanned) {
         let Some(client) = self.thread.client(client) else { return };
         let mut session = self.thread.presence.session(&client);
         if session.spanning.is_none() {
+            return;
+        }
+        if let Spanned::InDoubt(doubt) = spanned {
+            let Thread { data, net, now, .. } = &mut self.thread;
+            let wait_limit = data.config.load().plain.wait_limit;
+            net.links
+                .forwarder
+                .handle(*now, Input::LostDecision { client: client.id.0, decision: doubt.decision, wait_limit });
+            net.links.decisions.insert(client.id, doubt);
             return;
         }
         session.spanning = None;
@@ -188,7 +227,14 @@ impl Worker {
                 gateway::with(&mut self.thread, &client, |gateway| gateway.after_span(span));
             }
             Spanned::NotDone { reply } => dispatch::append_committed_reply(&mut session, &reply),
-            Spanned::Unknown => session.closing = Some(Closing::AfterReplies),
+            Spanned::HandedBack { request } => {
+                guest::hand_back(&mut session, Stop::Wait);
+                self.put_request_first(&client, request);
+            }
+            Spanned::Unknown | Spanned::InDoubt(_) => {
+                self.thread.local.stats.gateway.unknown.add(i64::from(session.front().is_some()));
+                session.closing = Some(Closing::AfterReplies);
+            }
         }
         gateway::with(&mut self.thread, &client, |gateway| gateway.count_answered(0));
         self.thread.net.links.touched_guests.push(client.id);

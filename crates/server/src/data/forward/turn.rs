@@ -10,11 +10,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mio::{Registry, Token};
-use quorate_route::{End, Health, Malformed, Message, SilenceLimits, Stop, short_wait};
+use quorate_route::forwarder::Input;
+use quorate_route::{End, Health, Malformed, Message, SilenceLimits, Stop, WATCH_INTERVAL, short_wait};
+use quorate_stdx::Machine;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Peer, PeerSide, Session, Socket};
 use crate::data::clients::plain::{Plain, Task};
-use crate::data::forward::links::{Arrived, Dialer, Ends, Incoming, Links, OWN, PING_STREAM, State, Timer};
+use crate::data::forward::links::{
+    Arrived, Dialer, Ends, INQUIRY_STREAM, Incoming, Links, OWN, PING_STREAM, State, Timer,
+};
 use crate::data::forward::placement::basis;
 use crate::data::forward::{gateway, guest};
 use crate::data::network::thread::Thread;
@@ -24,9 +28,9 @@ use crate::os::link::Link;
 use crate::os::log;
 
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
-/// The process waits for the drain before it exits.
-const DRAIN_INTERVAL: Duration = Duration::from_millis(2);
-/// An owner closes the link of a gateway that is silent for this long. Its blocked guests would take elements that nobody gets.
+/// The longest turn during a drain or an inquiry. They are short, and clients wait for them.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// An owner closes the link of a gateway that is silent for this long. For a gateway of 6d01ed5, only this ends blocked requests.
 const GATEWAY_SILENCE_MAX: Duration = Duration::from_secs(15);
 /// A longer time between two sweeps means that this thread has stood still, which says nothing about a gateway.
 const STALL_AFTER: Duration = Duration::from_secs(2);
@@ -50,11 +54,15 @@ impl Worker {
         if links.has_work() {
             return Duration::ZERO;
         }
-        if links.drain.is_some() {
-            return DRAIN_INTERVAL;
+        if links.drain.is_some() || !links.inquiries.is_empty() || links.forwarder.poll_timeout().is_some() {
+            return POLL_INTERVAL;
         }
         let until_timer = links.timers.first().map_or(Duration::MAX, |timer| timer.at.since(now));
-        if links.needs_early_sweep { until_timer.min(SWEEP_INTERVAL) } else { until_timer }
+        if links.needs_early_sweep {
+            return until_timer.min(SWEEP_INTERVAL);
+        }
+        let has_blocked = links.has_blocked_guests || links.outgoing.iter().any(|link| link.liveness.has_blocked);
+        if has_blocked { until_timer.min(WATCH_INTERVAL) } else { until_timer }
     }
 
     /// Handles the messages that have arrived, and sends the next batches.
@@ -81,8 +89,12 @@ impl Worker {
         if self.thread.net.links.drain.is_some() {
             self.drain_fronts();
         }
+        self.run_forwarder();
         self.run_fronts();
         self.run_guests();
+        if !self.thread.net.links.inquiries.is_empty() {
+            self.advance_inquiries();
+        }
     }
 
     fn run_fronts(&mut self) {
@@ -137,7 +149,8 @@ impl Worker {
         let published = &self.thread.local.published;
         let answer_to_ping =
             || Message::End(End { stop: guest::stop_unless_leading(data, published), ..End::default() });
-        links.read_incoming(answer_to_ping);
+        links.read_incoming(|| data.mono(), answer_to_ping);
+        self.replace_sealed_grants();
         self.weigh_links();
         while let Some(Arrived { link, stream, message }) = self.thread.net.links.arrived_messages.pop_front() {
             if self.on_gateway(link, stream, &message) == Err(Malformed) {
@@ -222,22 +235,34 @@ impl Worker {
 
     fn on_owner(&mut self, link: usize, stream: u64, message: &[u8]) -> Result<(), Malformed> {
         let message = Message::decode(message)?;
-        let Links { topology, outgoing, .. } = &mut *self.thread.net.links;
-        if stream == PING_STREAM
-            && let Message::End(end) = &message
-        {
-            match &end.stop {
-                None => topology.on_leads(&outgoing[link].target),
-                Some(Stop::Follows(primary)) => topology.on_follows(&outgoing[link].target, primary.clone()),
-                Some(_) => {}
-            }
+        if stream == PING_STREAM || stream == INQUIRY_STREAM {
+            self.on_link_message(link, message);
+            return Ok(());
         }
-        let front = outgoing[link].fronts.get(&stream).copied();
+        let front = self.thread.net.links.outgoing[link].fronts.get(&stream).copied();
         let Some(client) = front.and_then(|id| self.thread.client(id)) else { return Ok(()) };
         let handled = gateway::with(&mut self.thread, &client, |gateway| gateway.on_message(stream, message));
         self.note_weight(&client);
         self.queue_write(&client);
         handled.unwrap_or(Ok(()))
+    }
+
+    /// Handles a message of an owner that is for no front.
+    fn on_link_message(&mut self, link: usize, message: Message<'_>) {
+        let now = self.thread.now;
+        let Links { topology, outgoing, forwarder, has_link_changed, .. } = &mut *self.thread.net.links;
+        *has_link_changed |= !outgoing[link].is_greeted;
+        outgoing[link].is_greeted = true;
+        match message {
+            Message::End(End { stop: None, .. }) => topology.on_leads(&outgoing[link].target),
+            Message::End(End { stop: Some(Stop::Follows(primary)), .. }) => {
+                topology.on_follows(&outgoing[link].target, primary)
+            }
+            Message::Grant(grant) => forwarder.handle(now, Input::Granted { link, grant }),
+            Message::Answer { id, finding } => forwarder.handle(now, Input::Answered { link, id, finding }),
+            _ => {}
+        }
+        self.share_position(link);
     }
 
     fn fail_outgoing(&mut self, index: usize, why: String) {
@@ -258,6 +283,7 @@ impl Worker {
             gateway::with(&mut self.thread, &client, |gateway| gateway.on_lost(guest));
             self.queue_write(&client);
         }
+        self.thread.net.links.forwarder.handle(self.thread.now, Input::LinkDown { link: index });
     }
 
     fn close_incoming(&mut self, number: u64) {
@@ -288,6 +314,9 @@ impl Worker {
             links.swept_at = Some(now);
         }
         links.needs_early_sweep = false;
+        for link in &mut links.outgoing {
+            link.liveness.has_blocked = false;
+        }
         let mut busy_links = BTreeSet::new();
         let mut waiting_count = 0;
         let clients: Vec<_> = self.thread.net.clients.values().cloned().collect();
@@ -296,9 +325,14 @@ impl Worker {
                 gateway.sweep(have_keys_moved);
                 match &gateway.front.task {
                     Task::Waiting => waiting_count += 1,
+                    Task::Batch(sent) if sent.is_lost => waiting_count += 1,
                     Task::Batch(sent) if !sent.is_blocking => {
                         busy_links.insert(sent.guest.link);
                     }
+                    Task::Batch(sent) if sent.guest.link != OWN => {
+                        gateway.links.outgoing[sent.guest.link].liveness.has_blocked = true
+                    }
+                    Task::Scatter(scatter) => busy_links.extend(scatter.shares.iter().map(|share| share.identity.link)),
                     _ => {}
                 }
             });
@@ -310,6 +344,7 @@ impl Worker {
         }
         self.thread.local.stats.gateway.waiting.set(waiting_count);
         self.check_links(&busy_links, listened_for);
+        self.sweep_grants();
     }
 
     /// Hands a request back that waits for a failover or a slot, so that its gateway keeps the time. Does nothing unless the
@@ -339,6 +374,7 @@ impl Worker {
         let links = &mut *net.links;
         let now = now.mono;
         let config = data.config.load();
+        links.lateness.on_sweep(now, config.plain.wait_limit);
         let primaries = if config.plain.is_on() { links.topology.primaries.clone() } else { Vec::new() };
         let dialer = Dialer { data, registry: net.poll.registry(), worker: net.index, now };
         for target in &primaries {

@@ -204,6 +204,9 @@ impl Worker {
         self.thread.enter();
         self.thread.local.stats.steps.add(1);
         self.thread.refresh();
+        if self.thread.net.links.is_used {
+            self.thread.net.links.lateness.on_turn(self.thread.now.mono);
+        }
         let role_changes = self.thread.data.commit_point.role_changes();
         while let Some(mail) = self.thread.net.take_mail(&self.thread.data) {
             self.deliver_mail(mail);
@@ -353,7 +356,7 @@ impl Worker {
             Mail::Relayed { client, replies, end } => self.take_relayed(client, &replies, end),
             Mail::Repeat { client, request } => self.repeat_request(client, request),
             Mail::Again(waiter) => self.ask_again(&waiter),
-            Mail::Observe(_) | Mail::ResetStatistics => {}
+            Mail::Observe(_) | Mail::ResetStatistics | Mail::Sealed => {}
             Mail::Durable => {
                 self.release_held_replies();
                 self.acknowledge_durable();

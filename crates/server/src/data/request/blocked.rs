@@ -18,6 +18,7 @@ use quorate_resp::ReplyWriter;
 use crate::data::mail::Mail;
 use crate::data::request::call::{Access, End, Job, Local, log_effects, log_notices, run_data};
 use crate::data::request::guard;
+use crate::data::request::receipts::{self, Answered};
 use crate::data::request::slow;
 use crate::data::state::Data;
 use crate::data::stats::slot_load::Load;
@@ -197,7 +198,12 @@ fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter
     }
     // Even a request that waits on may have changed something (a consumer of a group).
     let raw = None;
-    log_effects(data, view, local, db, args, raw);
+    match waiter.write_right.as_ref().and_then(|right| right.recorder.clone()) {
+        Some(mut recorder) if !matches!(end, End::Blocks(_)) => {
+            receipts::log_command(data, view, local, &mut recorder, &Answered { db, args, raw, reply: &reply });
+        }
+        _ => log_effects(data, view, local, db, args, raw),
+    }
     if let End::Blocks(_) = end {
         // It could not be served now, and keeps its place in the queue.
         waiter.over.store(false, Ordering::Release);

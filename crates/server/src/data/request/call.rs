@@ -39,6 +39,8 @@ pub struct Local {
     pub effects: Effects,
     /// Effects of the current transaction or script as a whole.
     pub total_effects: Effects,
+    /// The receipt that precedes the next effects in the log; empty between two requests.
+    pub receipt: Vec<u8>,
     /// Keyspace events of the current command.
     pub events: Events,
     /// Keys that may serve blocked clients, once the current command is in the replication log.
@@ -175,6 +177,7 @@ impl Local {
         Local {
             effects: Effects::default(),
             total_effects: Effects::default(),
+            receipt: Vec::new(),
             events,
             ready_keys: Vec::new(),
             flushed_databases: Vec::new(),
@@ -567,9 +570,12 @@ pub fn gather(local: &mut Local, db: Db, args: Args<'_>) {
 /// Appends the effects of a transaction or script to the replication log, as a whole.
 pub fn log_total_effects(data: &Data, local: &mut Local) {
     if data.replog.is_on() && local.total_effects.recorded().len() > 0 {
-        let end = data.replog.append_all(local.total_effects.recorded());
+        let end = data.replog.append_behind(&local.receipt, local.total_effects.recorded());
         local.appender.note_append(end);
+    } else if !local.receipt.is_empty() && data.replog.is_on() {
+        data.replog.append_aside(&local.receipt);
     }
+    local.receipt.clear();
     local.total_effects.clear();
 }
 

@@ -21,6 +21,7 @@ use quorate_keyspace::Expiry;
 use quorate_replication::wire::Request as ToPrimary;
 use quorate_replication::{Input, replica};
 use quorate_resp::{Parsed, RequestParser};
+use quorate_route::{Follows, SEAL_TEXT, follows_record};
 use quorate_stdx::{Now, Rng};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -64,6 +65,11 @@ pub fn request(thread: &mut Thread, client: &Arc<Client>, words: &[&[u8]], raw: 
     }
     let may_apply = ensure_array_form(data, raw, &mut session);
     if !may_apply {
+        return Step::Done;
+    }
+    // Each forwarded write has a receipt, which only the log needs.
+    if let Some(follows) = follows_record(words) {
+        append(data, &mut session, raw, Matter::of_receipt(follows));
         return Step::Done;
     }
     let args = Args::new(words);
@@ -253,9 +259,18 @@ pub enum Matter {
 }
 
 impl Matter {
+    /// The files keep the receipts of writes, so that a restart leaves no gap between them.
+    fn of_receipt(follows: Follows) -> Matter {
+        match follows {
+            Follows::Effects => Matter::Data,
+            Follows::Nothing => Matter::Aside,
+        }
+    }
+
     pub fn of(command: &Command, args: Args<'_>) -> Matter {
         match command.spec.special {
             Special::Ping if args.get(1).is_some_and(is_record) => Matter::Data,
+            Special::Ping if let Some(follows) = follows_record(args.words()) => Matter::of_receipt(follows),
             Special::Ping | Special::ReplConf => Matter::Aside,
             _ if matches!(command.spec.split, Split::Message { .. }) => Matter::Aside,
             Special::Select => Matter::Select,
@@ -265,7 +280,7 @@ impl Matter {
 }
 
 fn is_record(text: &[u8]) -> bool {
-    quorate_txn::Record::is_text(text) || quorate_journal::Record::is_text(text)
+    quorate_txn::Record::is_text(text) || quorate_journal::Record::is_text(text) || text == SEAL_TEXT
 }
 
 fn is_getack(words: &[&[u8]]) -> bool {

@@ -7,10 +7,11 @@ use quorate_acl::User;
 use quorate_commands::{Args, Flags};
 use quorate_keyspace::Db;
 use quorate_resp::Protocol;
-use quorate_route::Reads;
+use quorate_route::{Decision, Reads};
 use quorate_stdx::wire;
 
 use crate::data::clients::client::{ClientId, Peer};
+use crate::data::clients::plain::WriteRight;
 use crate::data::table::Command;
 
 #[derive(Clone)]
@@ -31,6 +32,7 @@ pub struct Job {
     pub kind: JobKind,
     pub calls: Vec<Call>,
     pub watched: Option<Watched>,
+    pub write_right: Option<WriteRight>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,13 +85,34 @@ pub enum Spanned {
     NotDone { reply: Vec<u8> },
     /// It has taken effect on all shards or on none.
     Unknown,
+    /// The same, but the decider's shard may have a receipt.
+    InDoubt(Box<InDoubt>),
+    /// Nothing was changed, and the guest returns this request to its gateway.
+    HandedBack { request: Vec<u8> },
+}
+
+pub struct InDoubt {
+    pub decision: Decision,
+    /// It runs again if it has not taken effect.
+    pub job: Job,
+    /// Its end otherwise. `None` for a blocking command that has got nothing, and so runs again too.
+    pub done: Option<Spanned>,
 }
 
 impl Job {
+    /// Set if its receipt is that of a guest's batch.
+    pub fn recorder(&self) -> Option<&quorate_route::Recorder> {
+        self.write_right.as_ref()?.recorder.as_ref()
+    }
+
     /// Whether it is a blocking command whose client is gone. Other requests run even then, as on one server.
     pub fn is_abandoned(&self) -> bool {
         let is_client_gone = self.alive.strong_count() == 0;
-        is_client_gone && self.kind == JobKind::Command && self.calls[0].command.spec.flags.has(Flags::BLOCKING)
+        is_client_gone && self.is_blocking()
+    }
+
+    pub fn is_blocking(&self) -> bool {
+        self.kind == JobKind::Command && self.calls[0].command.spec.flags.has(Flags::BLOCKING)
     }
 }
 

@@ -207,6 +207,11 @@ impl Worker {
                     }
                     continue;
                 }
+                Some(Fate::Unknown)
+                    if held.is_some_and(|held| held.role_changes != data.commit_point.role_changes()) =>
+                {
+                    void_replies_of_former_role(stats, &mut session);
+                }
                 Some(Fate::Unknown) => replace_uncleared_by_errors(stats, &mut session),
                 Some(Fate::Send) => later_output = take_later_output(&mut session),
                 // It was released during a busy script. Its later output has not been judged yet.
@@ -264,7 +269,7 @@ fn close_if_role_lost(data: &Data, local: &Local, session: &mut Session, leads: 
     }
     let may_serve = data.commit_point.may_serve(session.durability.role_changes);
     if !may_serve && !relay::keeps_client(data, &local.published, session) {
-        replace_uncleared_by_errors(&local.stats, session);
+        void_replies_of_former_role(&local.stats, session);
         session.closing.get_or_insert(Closing::AfterReplies);
     }
 }
@@ -275,6 +280,18 @@ fn take_later_output(session: &mut Session) -> Vec<u8> {
     match session.durability.held {
         Some(held) if held.output_len < session.out.len() => session.out.split_off(held.output_len),
         _ => Vec::new(),
+    }
+}
+
+/// A guest closes without its replies, if its gateway can learn their outcome from the next primary. Other clients get errors.
+#[cold]
+fn void_replies_of_former_role(stats: &Statistics, session: &mut Session) {
+    if session.guest().is_some_and(|guest| guest.is_recoverable) {
+        session.take_uncleared();
+        session.mark_output_cleared();
+        session.closing.get_or_insert(Closing::AfterReplies);
+    } else {
+        replace_uncleared_by_errors(stats, session);
     }
 }
 

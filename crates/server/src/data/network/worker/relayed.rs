@@ -93,7 +93,7 @@ impl Worker {
     }
 
     /// Puts a request before those that a client has sent meanwhile.
-    fn put_request_first(&mut self, client: &Client, mut request: Vec<u8>) {
+    pub(crate) fn put_request_first(&mut self, client: &Client, mut request: Vec<u8>) {
         let mut session = self.thread.presence.session(client);
         request.append(&mut session.input);
         session.input = request;

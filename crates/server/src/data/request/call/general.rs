@@ -6,6 +6,7 @@ use quorate_resp::FEW_WORDS;
 
 use super::{Access, After, Began, Cx, End, Job, account, log_effects, log_notices, run_data, write_error};
 use crate::data::push::tracking;
+use crate::data::request::receipts::{self, Answered};
 use crate::data::request::{blocked, route};
 use crate::data::stats::Verdict;
 use crate::data::stats::slot_load::{self, Load};
@@ -58,11 +59,18 @@ impl Cx<'_, '_> {
             // `ahead.rs` has done this for shorter requests.
             view.prefetch(db, spec.keys_of(args));
         }
+        let start = self.out.len();
         let end = run_data(&mut view, self.local, &job, self.out);
         if self.session.tracking.is_some() {
             tracking::remember(&mut view, self.client, &self.session, self.command, args);
         }
-        log_effects(self.data, &mut view, self.local, db, args, raw);
+        match self.session.recorder() {
+            Some(recorder) if !matches!(end, End::Blocks(_)) => {
+                let answered = Answered { db, args, raw, reply: &self.out[start..] };
+                receipts::log_command(self.data, &mut view, self.local, recorder, &answered);
+            }
+            _ => log_effects(self.data, &mut view, self.local, db, args, raw),
+        }
         if !self.local.published.fast_path && self.local.effects.dirty() > 0 {
             self.data.own_expiries.note(&self.local.published, &view, self.origin, db, spec.keys_of(args));
         }
@@ -186,7 +194,13 @@ impl Cx<'_, '_> {
         }
         if self.origin == Origin::Client {
             let mut view = self.access.view(SlotSet::None, self.scope);
-            log_effects(self.data, &mut view, self.local, db, args, raw);
+            match self.session.recorder() {
+                Some(recorder) => {
+                    let answered = Answered { db, args, raw, reply: &self.out[start..] };
+                    receipts::log_command(self.data, &mut view, self.local, recorder, &answered);
+                }
+                None => log_effects(self.data, &mut view, self.local, db, args, raw),
+            }
             drop(view);
             if !self.local.ready_keys.is_empty() {
                 blocked::serve_noted(self.data, self.local, self.access.exclusive(), self.scope);

@@ -1,0 +1,253 @@
+//! The gateway's side of its links: names each batch, and finds the outcome of those whose guest is lost.
+//!
+//! A lost batch keeps its client waiting. The gateway sends an [`Inquiry`] to all primaries, because receipts stay with their shard
+//! when a slot moves. It asks until that shard's primary answers, or until the wait limit. It never guesses.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use quorate_stdx::{Machine, Mono, Now};
+
+use crate::grant::Grant;
+use crate::receipt::Tag;
+use crate::search::{Finding, Inquiry, LogPosition, Verdict};
+
+/// The delay before a node is asked again that doesn't lead yet. It adds to the pause of a failover.
+const ASK_INTERVAL: Duration = Duration::from_millis(5);
+/// The same for a node of another shard. One that has just started may not know its shard yet.
+const OTHER_SHARD_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The most that a second run of some requests could do. A batch has the greatest value of its requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Effect {
+    None,
+    /// All their effects are in the replication log.
+    Logged,
+    /// They may change the server, or another one.
+    Unlogged,
+}
+
+/// A batch, from its sending to its end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Sent {
+    /// No other batch of its forwarder has the same.
+    pub number: u64,
+    pub link: usize,
+    pub effect: Effect,
+    /// `None` for reads, and for an owner of an earlier release.
+    pub tag: Option<Tag>,
+    receipts_from: Option<LogPosition>,
+}
+
+/// A transaction over shards whose decider has not answered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Decision {
+    pub tag: Tag,
+    /// A position of the decider from before it was asked.
+    pub receipt_from: LogPosition,
+}
+
+#[derive(Debug)]
+pub enum Input {
+    Granted {
+        link: usize,
+        grant: Grant,
+    },
+    /// The guest of a batch is gone without its end. The outcome is unknown after `wait_limit`.
+    Lost {
+        client: u64,
+        sent: Sent,
+        wait_limit: Duration,
+    },
+    LostDecision {
+        client: u64,
+        decision: Decision,
+        wait_limit: Duration,
+    },
+    /// It follows the losses of that link.
+    LinkDown {
+        link: usize,
+    },
+    Answered {
+        link: usize,
+        id: u64,
+        finding: Finding,
+    },
+    /// `primaries` are the usable links to primaries.
+    Timeout {
+        primaries: Vec<usize>,
+    },
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Output {
+    Ask {
+        link: usize,
+        inquiry: Inquiry,
+    },
+    /// Each loss ends with one of these. `number` is that of the batch or the decision.
+    Settle {
+        client: u64,
+        number: u64,
+        verdict: Verdict,
+    },
+}
+
+/// An inquiry that has no answer yet.
+#[derive(Debug)]
+struct Doubt {
+    inquiry: Inquiry,
+    /// The client of each number.
+    clients: Vec<u64>,
+    /// The link that had the batches. Its node may have given all its slots away.
+    origin: Option<usize>,
+    deadline: Mono,
+    /// When each link may be asked again; `None` while its answer is awaited.
+    asked: BTreeMap<usize, Option<Mono>>,
+}
+
+/// See the module's text. Each network thread has one.
+#[derive(Debug, Default)]
+pub struct Forwarder {
+    grants: BTreeMap<usize, Grant>,
+    last_number: u64,
+    doubts: Vec<Doubt>,
+    next_round: Mono,
+    outputs: VecDeque<Output>,
+}
+
+impl Forwarder {
+    /// Names a batch. It is no input, because each request takes this path.
+    pub fn send(&mut self, link: usize, effect: Effect) -> Sent {
+        let number = self.next_number();
+        let grant = if effect == Effect::None { None } else { self.grants.get(&link) };
+        let tag = grant.map(|grant| Tag { incarnation: grant.incarnation, number });
+        Sent { number, link, effect, tag, receipts_from: grant.and_then(|grant| grant.receipts_from) }
+    }
+
+    /// The last position that the owner of a link has granted.
+    pub fn position(&self, link: usize) -> Option<LogPosition> {
+        self.grants.get(&link)?.receipts_from
+    }
+
+    fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    fn on_lost(&mut self, client: u64, sent: Sent, deadline: Mono) {
+        let (Effect::Logged, Some(tag), Some(mut from)) = (sent.effect, sent.tag, sent.receipts_from) else {
+            let verdict = if sent.effect == Effect::None { Verdict::NotRun } else { Verdict::Unknown };
+            self.outputs.push_back(Output::Settle { client, number: sent.number, verdict });
+            return;
+        };
+        // A request may have been blocked for longer than the backlog reaches.
+        if let Some(latest) = self.position(sent.link)
+            && latest.shard == from.shard
+            && latest.branch == from.branch
+        {
+            from = latest;
+        }
+        self.doubt(client, tag, from, Some(sent.link), deadline);
+    }
+
+    /// Losses of one moment share an inquiry, so that the primary reads its log once.
+    fn doubt(&mut self, client: u64, tag: Tag, from: LogPosition, origin: Option<usize>, deadline: Mono) {
+        let fits = |doubt: &&mut Doubt| {
+            doubt.asked.is_empty() && doubt.inquiry.incarnation == tag.incarnation && doubt.inquiry.from == from
+        };
+        if let Some(doubt) = self.doubts.iter_mut().find(fits) {
+            doubt.inquiry.numbers.push(tag.number);
+            doubt.clients.push(client);
+            return;
+        }
+        let inquiry = Inquiry {
+            id: self.next_number(),
+            incarnation: tag.incarnation,
+            numbers: vec![tag.number],
+            is_about_decisions: origin.is_none(),
+            from,
+        };
+        self.doubts.push(Doubt { inquiry, clients: vec![client], origin, deadline, asked: BTreeMap::new() });
+    }
+
+    fn on_answered(&mut self, now: Mono, link: usize, id: u64, finding: Finding) {
+        let Some(at) = self.doubts.iter().position(|doubt| doubt.inquiry.id == id) else { return };
+        let delay = match finding {
+            Finding::Verdicts { verdicts } => {
+                let doubt = self.doubts.remove(at);
+                self.settle(doubt, verdicts);
+                return;
+            }
+            Finding::NotLeading => Duration::ZERO,
+            Finding::OtherShard => OTHER_SHARD_INTERVAL,
+        };
+        self.doubts[at].asked.insert(link, Some(now + delay));
+    }
+
+    /// Numbers without a verdict are unknown.
+    fn settle(&mut self, doubt: Doubt, verdicts: Vec<Verdict>) {
+        let mut verdicts = verdicts.into_iter();
+        for (client, number) in doubt.clients.into_iter().zip(doubt.inquiry.numbers) {
+            let verdict = verdicts.next().unwrap_or(Verdict::Unknown);
+            self.outputs.push_back(Output::Settle { client, number, verdict });
+        }
+    }
+
+    fn on_timeout(&mut self, now: Mono, primaries: &[usize]) {
+        self.next_round = now + ASK_INTERVAL;
+        for mut doubt in std::mem::take(&mut self.doubts) {
+            if now >= doubt.deadline {
+                self.settle(doubt, Vec::new());
+                continue;
+            }
+            for &link in primaries.iter().chain(&doubt.origin) {
+                let is_due = doubt.asked.get(&link).is_none_or(|again| again.is_some_and(|at| now >= at));
+                // An owner without a grant is of an earlier release, and would close the link.
+                if is_due && self.grants.contains_key(&link) {
+                    doubt.asked.insert(link, None);
+                    self.outputs.push_back(Output::Ask { link, inquiry: doubt.inquiry.clone() });
+                }
+            }
+            self.doubts.push(doubt);
+        }
+    }
+
+    fn on_link_down(&mut self, now: Mono, link: usize) {
+        self.grants.remove(&link);
+        for doubt in &mut self.doubts {
+            if let Some(again) = doubt.asked.get_mut(&link) {
+                *again = Some(now);
+            }
+        }
+    }
+}
+
+impl Machine for Forwarder {
+    type Input = Input;
+    type Output = Output;
+    type Timer = ();
+
+    fn handle(&mut self, now: Now, input: Input) {
+        let now = now.mono;
+        match input {
+            Input::Granted { link, grant } => _ = self.grants.insert(link, grant),
+            Input::Lost { client, sent, wait_limit } => self.on_lost(client, sent, now + wait_limit),
+            Input::LostDecision { client, decision, wait_limit } => {
+                let origin = None;
+                self.doubt(client, decision.tag, decision.receipt_from, origin, now + wait_limit);
+            }
+            Input::LinkDown { link } => self.on_link_down(now, link),
+            Input::Answered { link, id, finding } => self.on_answered(now, link, id, finding),
+            Input::Timeout { primaries } => self.on_timeout(now, &primaries),
+        }
+    }
+
+    fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    fn poll_timeout(&self) -> Option<(Mono, ())> {
+        (!self.doubts.is_empty()).then_some((self.next_round, ()))
+    }
+}

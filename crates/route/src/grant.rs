@@ -1,0 +1,182 @@
+//! The owner's side of a link: decides whether a gateway's writes may still run.
+//!
+//! The owner *grants* each link an *incarnation*, which the link's batches name. Once that is *sealed*, no request of these batches
+//! begins, and the blocked ones go back. Replies and subscriptions go on. So a needless seal costs only a round trip.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use quorate_stdx::{Mono, wire};
+
+use crate::receipt::Tag;
+use crate::search::LogPosition;
+
+/// Both ends of a link with blocked requests look at it at least this often.
+pub const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+/// The blocked requests of a gateway end after this silence. They would take elements that nobody gets.
+const BLOCKED_SILENCE: Duration = Duration::from_secs(1);
+/// A batch that comes after this silence may be old, whichever end has stood still. Idle gateways ping every 1 to 2 s.
+const STALE_SILENCE: Duration = Duration::from_secs(3);
+
+/// The owner's leave to send writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Grant {
+    pub incarnation: u64,
+    /// The link's unfinished and future batches have all their receipts behind this. `None` without durable writes.
+    pub receipts_from: Option<LogPosition>,
+}
+
+wire!(struct Grant { incarnation, receipts_from });
+
+/// Everything that can still run a request of an incarnation has an `Arc` of it. So it has ended when the last one is dropped.
+#[derive(Debug)]
+pub struct Incarnation {
+    id: u64,
+    is_sealed: AtomicBool,
+}
+
+impl Incarnation {
+    pub fn is_sealed(&self) -> bool {
+        self.is_sealed.load(Ordering::Acquire)
+    }
+
+    fn seal(&self) {
+        self.is_sealed.store(true, Ordering::Release);
+    }
+}
+
+/// The incarnations of all links of a server.
+#[derive(Debug, Default)]
+pub struct Incarnations {
+    by_id: BTreeMap<u64, Weak<Incarnation>>,
+}
+
+impl Incarnations {
+    /// `id` is a random number.
+    pub fn open(&mut self, id: u64) -> Arc<Incarnation> {
+        self.by_id.retain(|_, known| known.strong_count() > 0);
+        let incarnation = Arc::new(Incarnation { id, is_sealed: AtomicBool::new(false) });
+        self.by_id.insert(id, Arc::downgrade(&incarnation));
+        incarnation
+    }
+
+    pub fn seal(&self, id: u64) {
+        if let Some(incarnation) = self.by_id.get(&id).and_then(Weak::upgrade) {
+            incarnation.seal();
+        }
+    }
+
+    /// The server's role or replication id has changed.
+    pub fn seal_all(&self) {
+        for id in self.by_id.keys() {
+            self.seal(*id);
+        }
+    }
+
+    /// Whether no request of this incarnation can run here any more.
+    pub fn has_ended(&self, id: u64) -> bool {
+        self.by_id.get(&id).is_none_or(|known| known.strong_count() == 0)
+    }
+}
+
+/// Keeps the grant of one link. Dropping it seals the incarnation.
+#[derive(Debug)]
+pub struct Grantor {
+    incarnation: Option<Arc<Incarnation>>,
+    receipts_from: Option<LogPosition>,
+    /// The grant that the gateway has.
+    sent: Option<Grant>,
+    heard_at: Mono,
+    /// The time for which the owner has listened in vain. Its own stalls don't count.
+    silent_for: Duration,
+    listened_at: Mono,
+}
+
+impl Grantor {
+    pub fn new(now: Mono) -> Grantor {
+        Grantor {
+            incarnation: None,
+            receipts_from: None,
+            sent: None,
+            heard_at: now,
+            silent_for: Duration::ZERO,
+            listened_at: now,
+        }
+    }
+
+    /// Bytes of the gateway have come. Call it before their messages are handled.
+    pub fn on_heard(&mut self, now: Mono) {
+        if now.since(self.heard_at) >= STALE_SILENCE {
+            self.seal();
+        }
+        self.heard_at = now;
+        self.listened_at = now;
+        self.silent_for = Duration::ZERO;
+    }
+
+    /// Call it at least every [`WATCH_INTERVAL`] while a request of the link is blocked.
+    pub fn on_blocked(&mut self, now: Mono) {
+        self.silent_for += now.since(self.listened_at).min(WATCH_INTERVAL);
+        self.listened_at = now;
+        if self.silent_for >= BLOCKED_SILENCE {
+            self.seal();
+        }
+    }
+
+    /// The incarnation in which a batch runs; `None` if the batch must go back.
+    pub fn admit(&self, tag: Tag) -> Option<Arc<Incarnation>> {
+        let incarnation = self.incarnation.as_ref()?;
+        let is_open = incarnation.id == tag.incarnation && !incarnation.is_sealed();
+        is_open.then(|| Arc::clone(incarnation))
+    }
+
+    /// Whether batches get receipts.
+    pub fn has_receipts(&self) -> bool {
+        self.receipts_from.is_some()
+    }
+
+    /// Whether [`Grantor::renew`] must come before the next batch.
+    pub fn is_sealed(&self) -> bool {
+        self.incarnation.as_ref().is_none_or(|incarnation| incarnation.is_sealed())
+    }
+
+    /// Opens a new incarnation if the last one is sealed, or belongs to another branch. `log_end` is `None` without durable writes.
+    pub fn renew(&mut self, log_end: Option<LogPosition>, open: impl FnOnce() -> Arc<Incarnation>) {
+        let history = |position: LogPosition| (position.shard, position.branch);
+        if log_end.map(history) != self.receipts_from.map(history) {
+            self.seal();
+            self.receipts_from = log_end;
+        }
+        if self.is_sealed() {
+            self.incarnation = Some(open());
+        }
+    }
+
+    /// No batch has a receipt before `offset`, except those whose end the gateway will get before the next grant.
+    pub fn advance(&mut self, offset: u64) {
+        if let Some(position) = &mut self.receipts_from {
+            position.offset = position.offset.max(offset);
+        }
+    }
+
+    /// The grant to send, if it has changed.
+    pub fn take_news(&mut self) -> Option<Grant> {
+        let grant = Grant { incarnation: self.incarnation.as_ref()?.id, receipts_from: self.receipts_from };
+        let before = self.sent.replace(grant);
+        (before != Some(grant)).then_some(grant)
+    }
+
+    fn seal(&self) {
+        if let Some(incarnation) = &self.incarnation {
+            incarnation.seal();
+        }
+    }
+}
+
+impl Drop for Grantor {
+    fn drop(&mut self) {
+        self.seal();
+    }
+}

@@ -1,0 +1,109 @@
+//! Performs the decisions of each incoming link's `Grantor`: sends its grants, and ends the requests of sealed incarnations.
+
+use std::sync::Arc;
+
+use quorate_route::{Message, Stop};
+use quorate_stdx::Offset;
+
+use crate::data::clients::client::{Blocked, Client};
+use crate::data::forward::guest::hand_back;
+use crate::data::forward::links::{OWN, PING_STREAM};
+use crate::data::network::thread::Thread;
+use crate::data::network::worker::Worker;
+
+/// The unfinished writes of a link.
+struct Unfinished {
+    /// All their receipts are behind this offset.
+    receipts_from: Offset,
+    has_blocked: bool,
+}
+
+impl Worker {
+    /// Gives new and sealed links a grant, before their next batches run.
+    #[inline]
+    pub(super) fn replace_sealed_grants(&mut self) {
+        let mut grantors = self.thread.net.links.incoming.values().filter_map(|link| link.grantor.as_ref());
+        if grantors.any(|grantor| grantor.is_sealed()) {
+            self.sweep_grants();
+        }
+    }
+
+    pub(super) fn sweep_grants(&mut self) {
+        // A request that is found blocked after this line has its receipt behind this position.
+        let position = self.thread.data.receipt_position();
+        let log_end = Offset(position.map_or(0, |position| position.offset));
+        let links = &mut *self.thread.net.links;
+        links.swept_log_end = log_end;
+        links.has_blocked_guests = false;
+        for number in Vec::from_iter(links.incoming.keys().copied()) {
+            let Thread { data, net, .. } = &mut self.thread;
+            let Some(grantor) = net.links.incoming.get_mut(&number).and_then(|link| link.grantor.as_mut()) else {
+                continue;
+            };
+            grantor.renew(position, || data.grants.incarnations.lock().open(rand::random()));
+            let unfinished = self.sweep_writers(number, log_end);
+
+            let links = &mut *self.thread.net.links;
+            let Some(link) = links.incoming.get_mut(&number) else { continue };
+            let Some(grantor) = &mut link.grantor else { continue };
+            if link.wire.outbox.keeps_order() {
+                grantor.advance(unfinished.receipts_from.0);
+            }
+            if let Some(grant) = grantor.take_news() {
+                link.wire.send(PING_STREAM, &Message::Grant(grant));
+                // While the log grows, the position must stay within the backlog.
+                links.needs_early_sweep = true;
+            }
+            if unfinished.has_blocked && number != OWN as u64 {
+                links.has_blocked_guests = true;
+                grantor.on_blocked(self.thread.now.mono);
+            }
+        }
+    }
+
+    fn sweep_writers(&mut self, link: u64, log_end: Offset) -> Unfinished {
+        let mut unfinished = Unfinished { receipts_from: log_end, has_blocked: false };
+        for id in Vec::from_iter(self.thread.net.links.incoming[&link].guests.values().copied()) {
+            let Some(client) = self.thread.client(id) else { continue };
+            self.end_if_sealed(&client);
+            let Thread { data, presence, .. } = &mut self.thread;
+            let mut session = presence.session(&client);
+            let is_blocked = matches!(session.blocked, Some(Blocked::OnKeys { ticket, .. }) if !data.waiters.is_being_served(ticket));
+            let Some(from) = session.guest_mut().and_then(|guest| guest.receipts_from.as_mut()) else { continue };
+            if is_blocked {
+                // A blocking request is alone in its batch.
+                *from = log_end;
+                unfinished.has_blocked = true;
+            }
+            unfinished.receipts_from = unfinished.receipts_from.min(*from);
+        }
+        unfinished
+    }
+
+    /// Hands back the waiting request of a sealed incarnation. Other requests meet the seal before they begin.
+    fn end_if_sealed(&mut self, client: &Arc<Client>) {
+        let mut session = self.thread.presence.session(client);
+        if !session.write_right().is_some_and(|right| right.incarnation.is_sealed()) {
+            return;
+        }
+        match session.blocked {
+            Some(Blocked::OnKeys { .. }) => self.recall(client),
+            Some(Blocked::OnPause) if session.durability.export_deadline.is_none() => {
+                self.thread.local.stats.gauges.blocked.add(-1);
+                hand_back(&mut session, Stop::Wait);
+                self.thread.net.links.touched_guests.push(client.id);
+            }
+            _ => {}
+        }
+        // The incarnation must end even if the gateway takes no more replies.
+        let mut session = self.thread.presence.session(client);
+        let runs_no_more = match session.blocked {
+            None | Some(Blocked::OnDisk) => session.input.is_empty(),
+            Some(Blocked::OnLink) => true,
+            Some(_) => false,
+        };
+        if runs_no_more && let Some(guest) = session.guest_mut() {
+            guest.write_right = None;
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Logs the receipts of a guest's requests together with their effects. `quorate_route::Recorder` has their form.
+
+use quorate_commands::Args;
+use quorate_keyspace::{Db, KeyView};
+use quorate_route::{Follows, Recorder};
+
+use crate::data::clients::client::Session;
+use crate::data::request::call::{Local, log_effects, log_notices};
+use crate::data::state::Data;
+
+/// A buffer for receipts keeps at most this much memory, in bytes.
+const KEPT_BYTES: usize = 64 << 10;
+
+/// A command that has its reply.
+pub struct Answered<'a> {
+    pub db: Db,
+    pub args: Args<'a>,
+    /// The request as it came; `None` if it has to be encoded again.
+    pub raw: Option<&'a [u8]>,
+    pub reply: &'a [u8],
+}
+
+/// As [`log_effects`], with a receipt before the effects.
+pub fn log_command(
+    data: &Data,
+    view: &mut KeyView<'_>,
+    local: &mut Local,
+    recorder: &mut Recorder,
+    command: &Answered<'_>,
+) {
+    let Answered { db, args, raw, reply } = *command;
+    let is_verbatim = local.effects.is_verbatim();
+    let has_effects = is_verbatim || local.effects.recorded().len() > 0;
+    if !has_effects || !data.replog.is_on() {
+        log_effects(data, view, local, db, args, raw);
+        return;
+    }
+    if view.has_notices() {
+        log_notices(data, view, local);
+    }
+    local.stats.dirty.add(local.effects.dirty() as i64);
+    recorder.write(reply, Follows::Effects, &mut local.receipt);
+    match raw {
+        Some(raw) if is_verbatim && raw.len() < KEPT_BYTES => {
+            local.receipt.extend_from_slice(raw);
+            local.appender.append(&data.replog, view, db, &local.receipt);
+        }
+        Some(raw) if is_verbatim => {
+            let end = data.replog.append_behind(&local.receipt, std::iter::once((db, raw)));
+            local.appender.note_append(end);
+        }
+        None if is_verbatim => {
+            quorate_resp::encode_request(&mut local.receipt, args.words());
+            local.appender.append(&data.replog, view, db, &local.receipt);
+        }
+        _ => {
+            let end = data.replog.append_behind(&local.receipt, local.effects.recorded());
+            local.appender.note_append(end);
+        }
+    }
+    local.receipt.clear();
+    local.receipt.shrink_to(KEPT_BYTES);
+}
+
+/// Makes the receipt of a transaction or script, which `log_total_effects` must log next.
+#[inline]
+pub fn prepare_total(session: &mut Session, local: &mut Local, reply: &[u8]) {
+    if let Some(recorder) = session.recorder()
+        && local.total_effects.recorded().len() > 0
+    {
+        recorder.write(reply, Follows::Effects, &mut local.receipt);
+    }
+}
+
+/// Logs the receipt of a request that only publishes. Its messages wait for the commit, so no subscriber gets one twice.
+pub fn log_message(data: &Data, local: &Local, recorder: &mut Recorder, reply: &[u8]) {
+    // During a handover, the log must stand still.
+    if data.replog.is_on() && !local.published.handover {
+        let mut receipt = Vec::new();
+        recorder.write(reply, Follows::Nothing, &mut receipt);
+        data.replog.append_aside(&receipt);
+    } else {
+        recorder.note_gap();
+    }
+}
