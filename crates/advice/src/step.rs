@@ -94,6 +94,11 @@ pub fn with_options(text: &str, options: &[String]) -> String {
     for command in Tool::CONNECTING.map(Tool::command).into_iter().chain([DOWNLOAD]) {
         text = text.replace(command, &format!("{command} {}", shell_words(options)));
     }
+    // redis-cli can't read a folder.
+    if options[0] == "--login" {
+        let options = shell_words(options);
+        text = text.replace(&format!("{DOWNLOAD} {options}"), &format!("quorate cli {options} HOST:PORT --rdb FILE"));
+    }
     text
 }
 

@@ -4,12 +4,14 @@
 //! neither reconnects nor retries. Only a caller that knows how often each request was sent can tell whether a write
 //! was lost.
 
+mod login;
 pub mod step_down;
 
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+pub use login::{ANSWER_TIMEOUT, Handshake, Login};
 pub use quorate_resp::Reply;
 use quorate_resp::{ReplyReader, encode_request};
 use quorate_tls::{Connection, Outgoing};
@@ -86,6 +88,10 @@ impl Client {
                 Some(read) => self.input.buffer().extend_from_slice(&chunk[..read]),
             }
         }
+    }
+
+    pub fn socket(&self) -> &TcpStream {
+        self.connection.socket()
     }
 
     /// The connection, for a protocol of another kind. All replies must have been received.

@@ -8,13 +8,7 @@ use std::time::Duration;
 
 use quorate_tls::Outgoing;
 
-/// A login at another server or at a Sentinel.
-#[derive(Debug, Clone)]
-pub struct Login {
-    /// `None` for the default user.
-    pub user: Option<String>,
-    pub password: String,
-}
+use crate::Login;
 
 /// The means of a server that hands over by itself.
 pub struct StepDown<'a> {

@@ -26,7 +26,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use quorate_topology::Address;
+use quorate_access::{Login, TARGET_HELP, Target};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
@@ -34,7 +34,7 @@ use tokio::time::Instant;
 use self::board::Board;
 use self::jobs::Jobs;
 use crate::local::RosterFolder;
-use crate::options::{ANSWER_TIMEOUT, Access, ConnectOptions, address};
+use crate::options::NodeOptions;
 use crate::watch::Watch;
 
 /// The longest time between two publications of the state. Events and progress of jobs are published earlier.
@@ -48,21 +48,20 @@ const TOKEN: &str = "QUORATE_DASHBOARD_TOKEN";
 #[command(
     name = "quorate dashboard",
     about = "Serve a page that shows a deployment live",
-    after_help = "Set the password in QUORATE_AUTH or REDISCLI_AUTH. If Sentinels have another password, set QUORATE_SENTINEL_AUTH \
-                  too.\n\n\
-                  With --actions, the page asks for a token. Set it in QUORATE_DASHBOARD_TOKEN; otherwise the command creates one and \
+    after_help = "With --actions, the page asks for a token. Set it in QUORATE_DASHBOARD_TOKEN; otherwise the command creates one and \
                   prints it.\n\n\
                   Examples:\n  \
                   quorate dashboard                                        the deployment that quorate up started in this folder\n  \
-                  quorate dashboard --watch 127.0.0.1:6379                 then open http://127.0.0.1:7379\n  \
+                  quorate dashboard shop                                   then open http://127.0.0.1:7379\n  \
                   quorate dashboard --watch db1:26379,db2:26379 --actions  several addresses, in case some nodes are down\n  \
                   quorate dashboard --watch db1:7000 --listen 0.0.0.0:80 --name board.example"
 )]
 pub(crate) struct Options {
-    /// Addresses of any servers, Sentinels or cluster nodes, which lead to all others. Without any, show the deployment that
-    /// quorate up started.
-    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = address)]
-    watch: Vec<Address>,
+    #[arg(value_name = "TARGET", help = format!("{TARGET_HELP} Default: that of quorate up."))]
+    nodes: Vec<Target>,
+    /// The deployment, as an option.
+    #[arg(long, value_name = "TARGET")]
+    watch: Vec<Target>,
     /// Address of the page.
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:7379")]
     listen: SocketAddr,
@@ -76,11 +75,11 @@ pub(crate) struct Options {
     #[command(flatten)]
     folder: RosterFolder,
     #[command(flatten)]
-    access: Access,
+    access: NodeOptions,
 }
 
 pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
-    let (seeds, roster) = options.folder.locate(&options.watch)?;
+    let (target, roster) = options.folder.locate(&[options.nodes, options.watch].concat())?;
     let listener = quorate_http::bind(options.listen).and_then(TcpListener::from_std);
     let listener = listener.with_context(|| format!("can't bind {}", options.listen))?;
     let place = listener.local_addr().context("can't read the address of the listener")?;
@@ -97,7 +96,7 @@ pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
     // The first process of a container ignores signals without a handler.
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
-        () = serve(listener, Watch::following(&seeds, roster, options.access.connect_options()?), gate) => {}
+        () = serve(listener, Watch::following(&target, roster, options.access.login(&target)?), gate) => {}
         _ = terminate.recv() => {}
     }
     Ok(0)
@@ -109,23 +108,21 @@ pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
 /// # Errors
 /// The address can't be bound, or the thread can't be started.
 pub fn start(address: SocketAddr, node: SocketAddr, password: Option<String>) -> std::io::Result<SocketAddr> {
-    let seed = Address { host: node.ip().to_string(), port: node.port() };
-    let connect_options =
-        ConnectOptions { user: None, passwords: password.into_iter().collect(), limit: ANSWER_TIMEOUT, tls: None };
+    let login = Login { passwords: password.into_iter().collect(), ..Login::default() };
     quorate_http::spawn("dashboard", address, async move |listener| {
-        serve(listener, Watch::new(&[seed], connect_options), gate::Gate::default()).await;
+        serve(listener, Watch::new(&[node.into()], login), gate::Gate::default()).await;
     })
 }
 
 /// Serves the page forever.
 async fn serve(listener: TcpListener, mut watch: Watch, gate: gate::Gate) {
-    let connect_options = watch.connect_options().clone();
+    let login = watch.login().clone();
     let (board, mut requests) = Board::new();
     let may_act = gate.token.is_some();
-    let mut jobs = Jobs::new(connect_options.clone());
+    let mut jobs = Jobs::new(login.clone());
     let local = tokio::task::LocalSet::new();
     let everything = async {
-        let parts = http::Service { board: Rc::clone(&board), gate, connect_options };
+        let parts = http::Service { board: Rc::clone(&board), gate, login };
         tokio::task::spawn_local(http::accept(listener, parts));
         let mut published = Instant::now();
         let mut last_event = 0;

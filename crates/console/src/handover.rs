@@ -23,14 +23,16 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use futures_util::FutureExt as _;
-use quorate_client::step_down::{Login, StepDown};
+use quorate_access::discovery::{self, Survey};
+use quorate_access::{LastingError, Login, Target, fault_of};
+use quorate_client::step_down::StepDown;
 use quorate_topology::Address;
 use quorate_topology::handover::{FailoverState, ServerState};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::hold::Hold;
 use self::peer::Peer;
-use crate::options::{ANSWER_TIMEOUT, Access, ConnectOptions, address};
+use crate::options::NodeOptions;
 use crate::signals::{self, INTERRUPTIONS};
 
 /// The delay between two attempts.
@@ -47,44 +49,62 @@ const LOOK_PAUSE: Duration = Duration::from_millis(10);
                   lag. The other replicas then follow the new primary.\n\n\
                   The command returns when the server is no longer a primary and can be stopped. It returns at once if the server is \
                   a replica, or has no slots. If it gives up or is interrupted, the primary accepts writes again.\n\n\
-                  Set the password in QUORATE_AUTH or REDISCLI_AUTH. If Redis' Sentinels have another password, set \
-                  QUORATE_SENTINEL_AUTH too.\n\n\
                   Examples:\n  \
-                  quorate handover 127.0.0.1:6379              then stop the server\n  \
+                  quorate handover shop/db1                    then stop the server\n  \
                   quorate handover --within 25s 10.0.0.1:6379  gives up after 25 s, with exit status 1"
 )]
 pub(crate) struct Options {
-    /// Server that will be stopped.
-    #[arg(value_name = "HOST:PORT", value_parser = address)]
-    server: Address,
+    /// Server that will be stopped: its folder such as shop/db1, its config file, a URL or HOST:PORT. A whole deployment stands for
+    /// its primary.
+    #[arg(value_name = "TARGET")]
+    server: Target,
     /// Maximum time for the handover. A bare number means seconds.
     #[arg(long, value_name = "DURATION", default_value = "30", value_parser = quorate_grammar::step_limit)]
     within: Duration,
     #[command(flatten)]
-    access: Access,
+    access: NodeOptions,
 }
 
 pub(crate) async fn hand_over(options: Options) -> Result<u8> {
-    let connect_options = options.access.connect_options()?;
+    let login = options.access.login(&options.server)?;
+    let server = leaving_server(&options.server, &login).context("don't stop the server yet")?;
     let interrupted = signals::catch(INTERRUPTIONS)?.map(drop);
     let tell = |line: &str| println!("{line}");
-    let done = replace(&options.server, &connect_options, options.within, &tell, interrupted).await;
+    let done = replace(&server, &login, options.within, &tell, interrupted).await;
     done.map(|()| 0).context("don't stop the server yet")
+}
+
+/// The own port of the server that the user means.
+fn leaving_server(target: &Target, login: &Login) -> Result<Address> {
+    if let Some(node) = target.one_node() {
+        return match discovery::enter(&node, login) {
+            Ok(entry) => Ok(entry.connection.address),
+            // The handover waits for a busy server, and has further logins.
+            Err(error) if fault_of(&error).is_some() || error.is::<LastingError>() => Ok(node.addresses[0].clone()),
+            Err(error) => Err(error),
+        };
+    }
+    let entry = discovery::enter(target, login)?;
+    let survey = Survey::take(entry.connection, &entry.login)?;
+    match Vec::from_iter(survey.servers.iter().filter(|server| server.is_primary))[..] {
+        [primary] => Ok(primary.node.address.clone()),
+        [] => bail!("no primary of {target} answers; see quorate status"),
+        _ => bail!("{target} has several primaries; name one, as FOLDER/HOST or HOST:PORT"),
+    }
 }
 
 /// Promotes another server in place of the one at this address. Gives up `within` this time, or when `interrupted` is ready.
 pub(crate) async fn replace(
     server: &Address,
-    connect_options: &ConnectOptions,
+    login: &Login,
     within: Duration,
     tell: &dyn Fn(&str),
     interrupted: impl Future<Output = ()>,
 ) -> Result<()> {
     // Sentinels need not know the user of the servers.
-    let as_default = connect_options.user.as_ref().map(|_| ConnectOptions { user: None, ..connect_options.clone() });
-    let anonymous = ConnectOptions { passwords: Vec::new(), ..connect_options.clone() };
-    let logins: Vec<ConnectOptions> =
-        [connect_options.clone()].into_iter().chain(as_default).chain([anonymous]).collect();
+    let as_default = login.user.as_ref().map(|_| Login { user: None, ..login.clone() });
+    let anonymous = login.anonymous();
+    let logins: Vec<Login> = [login.clone()].into_iter().chain(as_default).chain([anonymous]).collect();
     let routes = Routes { servers: &logins, sentinels: &logins, needs_coordinator: false };
     Handover::new(Peer::at(server.clone(), &logins), routes, within, tell).finish(interrupted).await
 }
@@ -94,10 +114,9 @@ pub(crate) async fn replace(
 /// # Errors
 /// No other server has taken over in time, or other replicas still follow this one.
 pub fn step_down(means: &StepDown<'_>, tell: &dyn Fn(&str)) -> Result<()> {
-    let options = |logins: &[Login]| -> Vec<ConnectOptions> {
-        let with = |user, passwords| ConnectOptions { user, passwords, limit: ANSWER_TIMEOUT, tls: means.tls.clone() };
-        let named = logins.iter().map(|login| with(login.user.clone(), vec![login.password.clone()]));
-        named.chain([with(None, Vec::new())]).collect()
+    let options = |logins: &[Login]| -> Vec<Login> {
+        let all = logins.iter().cloned().chain([Login::default()]);
+        all.map(|login| Login { tls: means.tls.clone(), ..login }).collect()
     };
     let servers = options(&means.servers);
     let sentinels = options(&means.sentinels);
@@ -117,8 +136,8 @@ pub fn step_down(means: &StepDown<'_>, tell: &dyn Fn(&str)) -> Result<()> {
 /// The ways to the other parties. Each list has at least one login.
 #[derive(Clone, Copy)]
 struct Routes<'a> {
-    servers: &'a [ConnectOptions],
-    sentinels: &'a [ConnectOptions],
+    servers: &'a [Login],
+    sentinels: &'a [Login],
     needs_coordinator: bool,
 }
 

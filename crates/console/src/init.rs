@@ -292,23 +292,17 @@ impl Plan {
     fn next_steps(&self, folder: &Path, hosts: &[Host]) -> String {
         let first = &hosts[0];
         let folder = folder.display();
-        let (tls, scheme) = if self.has_tls {
-            (format!(" --tls --cacert {folder}/ca.crt"), "rediss")
-        } else {
-            (String::new(), "redis")
-        };
+        let scheme = if self.has_tls { "rediss" } else { "redis" };
         let starts = String::from_iter(
             hosts.iter().map(|host| format!("  quorate server {folder}/{}/quorate.conf\n", host.name())),
         );
         format!(
             "Wrote a folder for each host. Copy it to its host, where it will also hold the data, and start the server:\n\n{starts}\n\
              Then check the deployment, and connect to any host:\n\n  \
-             export REDISCLI_AUTH=$(cat {folder}/password)\n  \
-             quorate status{tls} {address}:6380\n  \
-             redis-cli{tls} -h {name}\n\n\
+             quorate status {folder}\n  \
+             quorate cli {folder}\n\n\
              In a program: {scheme}://default:PASSWORD@{address}:6379\n",
             address = first.in_address(),
-            name = first.name(),
         )
     }
 }

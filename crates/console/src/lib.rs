@@ -2,7 +2,7 @@
 //! `up`, `down` and `chaos` for local deployments.
 //!
 //! All of them see a deployment from outside, as `quorate-topology` explores it. They know nothing of our server, so they work with
-//! Redis and Valkey too. This crate adds the connections, the terminal and the web page.
+//! Redis and Valkey too. This crate adds the terminal and the web page.
 //!
 //! Every text from a server passes through `plain` before it reaches a terminal. In the page it is data, never markup.
 
@@ -10,14 +10,13 @@
 #[macro_use]
 extern crate quorate_stdx;
 
-mod connection;
+mod cli;
 mod dashboard;
 mod handover;
 mod history;
 mod init;
 mod json;
 mod local;
-mod maybe_tls;
 mod options;
 mod report;
 mod set_aside;
@@ -47,12 +46,13 @@ struct WrongArguments(String);
 
 /// The subcommands of `quorate` that this crate implements.
 pub const COMMANDS: &[&str] =
-    &["chaos", "dashboard", "down", "handover", "init", "password", "set-aside", "status", "top", "up"];
+    &["chaos", "cli", "dashboard", "down", "handover", "init", "password", "set-aside", "status", "top", "up"];
 
 /// The command line of each of [`COMMANDS`].
 pub fn commands() -> Vec<clap::Command> {
     vec![
         local::Chaos::command(),
+        cli::Options::command(),
         dashboard::Options::command(),
         local::Down::command(),
         handover::Options::command(),
@@ -70,6 +70,7 @@ pub fn run(command: &str, words: &[OsString]) -> ExitCode {
     match command {
         "dashboard" => perform("quorate dashboard", words, FAILURE, dashboard::show),
         "chaos" => perform("quorate chaos", words, FAILURE, local::play),
+        "cli" => perform("quorate cli", words, FAILURE, cli::run),
         "down" => perform("quorate down", words, FAILURE, local::down),
         "handover" => perform("quorate handover", words, FAILURE, handover::hand_over),
         "init" => perform("quorate init", words, FAILURE, init::run),

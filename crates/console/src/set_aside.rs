@@ -16,7 +16,7 @@ use crate::text;
 use content::Write;
 
 /// List, show, replay or remove the writes that a server has set aside
-#[derive(Debug, Parser)]
+#[derive(Parser)]
 #[command(
     name = "set-aside",
     after_help = "A server sets writes aside when its new primary lacks them. Run these commands on that server's host.\n\n\
@@ -28,7 +28,7 @@ pub(crate) struct Options {
     action: Action,
 }
 
-#[derive(Debug, Subcommand)]
+#[derive(Subcommand)]
 enum Action {
     /// List the files of a server, the oldest first
     #[command(after_help = "Examples:\n  quorate set-aside list /var/lib/quorate")]

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use quorate_access::{Login, TARGET_HELP, Target, call_once};
 use quorate_topology::{Address, Explorer, HealthVerdict};
 
-use crate::connection::call_once;
 use crate::local::RosterFolder;
-use crate::options::{Access, ConnectOptions, address};
+use crate::options::NodeOptions;
 use crate::report;
 use crate::watch::Watch;
 use crate::{json, text};
@@ -26,9 +26,8 @@ pub(crate) const UNKNOWN: u8 = 3;
                   2   down: some data takes no writes\n  \
                   3   unknown: no node answered, or the TLS options are invalid\n  \
                   64  wrong arguments\n\n\
-                  Set the password in QUORATE_AUTH or REDISCLI_AUTH. If Sentinels have another password, set QUORATE_SENTINEL_AUTH \
-                  too.\n\n\
                   Examples:\n  \
+                  quorate status shop                       the deployment of quorate init shop\n  \
                   quorate status                            the deployment that quorate up started in this folder\n  \
                   quorate status 127.0.0.1:6379             any server, Sentinel or cluster node will do\n  \
                   quorate status --json 127.0.0.1:26379     prints JSON for programs\n  \
@@ -36,10 +35,8 @@ pub(crate) const UNKNOWN: u8 = 3;
                   quorate status --quiet db1:6379 || page   for probes: prints nothing, only sets the exit status"
 )]
 pub(crate) struct Options {
-    /// Addresses of any nodes of the deployment, which lead to all others; give several in case some are down. Without any, show the
-    /// deployment that quorate up started.
-    #[arg(value_name = "HOST:PORT", value_parser = address)]
-    nodes: Vec<Address>,
+    #[arg(value_name = "TARGET", help = format!("{TARGET_HELP} Default: that of quorate up."))]
+    nodes: Vec<Target>,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -55,22 +52,23 @@ pub(crate) struct Options {
     #[command(flatten)]
     folder: RosterFolder,
     #[command(flatten)]
-    access: Access,
+    access: NodeOptions,
 }
 
 pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
-    let connect_options = options.access.connect_options()?;
-    let (seeds, roster) = options.folder.locate(&options.nodes)?;
+    let (target, roster) = options.folder.locate(&options.nodes)?;
+    let login = options.access.login(&target)?;
     if options.live {
-        return Ok(probe(&seeds, connect_options, options.quiet).await);
+        let target = target.one_node().unwrap_or(target);
+        return Ok(probe(&target.addresses, login, options.quiet).await);
     }
-    let timeout = connect_options.limit * ROUNDS + Duration::from_secs(5);
-    let mut watch = Watch::following(&seeds, roster, connect_options);
+    let timeout = login.limit * ROUNDS + Duration::from_secs(5);
+    let mut watch = Watch::following(&target, roster, login);
     let explored = watch.until("exploring the deployment", Explorer::is_settled);
     let is_whole = tokio::time::timeout(timeout, explored).await.is_ok();
     let topology = watch.explorer().topology();
     let mut health = if options.nodes_only { topology.health_of_nodes() } else { topology.health() };
-    let access = options.access.words();
+    let access = options.access.login.words(&target);
     for problem in health.problems.iter_mut().chain(&mut health.warnings) {
         problem.text = quorate_advice::with_options(&problem.text, &access);
     }
@@ -91,11 +89,11 @@ pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
 }
 
 /// Sends a PING to each process, without a login. Also a process that wants a password or loads its dataset is alive.
-async fn probe(nodes: &[Address], connect_options: ConnectOptions, is_quiet: bool) -> u8 {
-    let connect_options = ConnectOptions { passwords: Vec::new(), ..connect_options };
+async fn probe(nodes: &[Address], login: Login, is_quiet: bool) -> u8 {
+    let login = login.anonymous();
     let mut status = 0;
     for node in nodes {
-        let said = match call_once(node, &connect_options, &["PING"]).await {
+        let said = match call_once(node, &login, &["PING"]).await {
             Ok(_) => "answers".to_owned(),
             Err(fault) => {
                 status = UNKNOWN;

@@ -17,7 +17,7 @@ mod ui_state;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use quorate_topology::Address;
+use quorate_access::{TARGET_HELP, Target};
 use ratatui::crossterm::event::{self, Event};
 use tokio::signal::unix::SignalKind;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
@@ -28,7 +28,7 @@ use self::terminal::FullScreen;
 use self::ui_state::{KeyAction, UiState};
 use crate::history::History;
 use crate::local::RosterFolder;
-use crate::options::{Access, address};
+use crate::options::NodeOptions;
 use crate::signals;
 use crate::watch::Watch;
 
@@ -53,32 +53,29 @@ const SIGNALLED: u8 = 128;
                   /             filter the nodes\n  \
                   ?             show all keys\n  \
                   q             quit\n\n\
-                  Set the password in QUORATE_AUTH or REDISCLI_AUTH. If Sentinels have another password, set QUORATE_SENTINEL_AUTH \
-                  too.\n\n\
                   Examples:\n  \
+                  quorate top shop                      the deployment of quorate init shop\n  \
                   quorate top                           the deployment that quorate up started in this folder\n  \
                   quorate top 127.0.0.1:6379            any server, Sentinel or cluster node will do\n  \
                   quorate top db1:26379 db2:26379       several addresses, in case some nodes are down\n  \
                   quorate top --sort lag db1:6379       largest replication lag first"
 )]
 pub(crate) struct Options {
-    /// Addresses of any nodes of the deployment, which lead to all others; give several in case some are down. Without any, show the
-    /// deployment that quorate up started.
-    #[arg(value_name = "HOST:PORT", value_parser = address)]
-    nodes: Vec<Address>,
+    #[arg(value_name = "TARGET", help = format!("{TARGET_HELP} Default: that of quorate up."))]
+    nodes: Vec<Target>,
     /// Order of the nodes.
     #[arg(long, value_enum, default_value_t = ui_state::Sort::Topology)]
     sort: ui_state::Sort,
     #[command(flatten)]
     folder: RosterFolder,
     #[command(flatten)]
-    access: Access,
+    access: NodeOptions,
 }
 
 pub(crate) async fn show(options: Options) -> Result<u8> {
-    let (seeds, roster) = options.folder.locate(&options.nodes)?;
+    let (target, roster) = options.folder.locate(&options.nodes)?;
     ensure!(terminal::is_terminal(), "standard input and output must be a terminal; use quorate status instead");
-    let mut watch = Watch::following(&seeds, roster, options.access.connect_options()?);
+    let mut watch = Watch::following(&target, roster, options.access.login(&target)?);
     let mut history = History::default();
     let mut ui = UiState::new(options.sort);
     let mut ended =

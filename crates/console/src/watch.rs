@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use quorate_access::{AsyncConnection, Login, Target, discovery, fault_of};
 use quorate_operator::ProgressBar;
 use quorate_resp::Reply;
 use quorate_stdx::{Machine, Mono, Now, UnixMs};
-use quorate_topology::{Address, Channels, Explorer, Input, Output, Question};
+use quorate_topology::{Address, Channels, Explorer, Fault, Input, Output, Question};
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use crate::connection::NodeConnection;
 use crate::local::Roster;
-use crate::options::ConnectOptions;
 
 /// The delay before a task listens to a node again.
 const RESUBSCRIBE_PAUSE: Duration = Duration::from_millis(500);
@@ -32,30 +32,38 @@ struct Tasks {
 
 pub(crate) struct Watch {
     explorer: Explorer,
-    connect_options: ConnectOptions,
+    login: Login,
     start: Instant,
     nodes: BTreeMap<Address, Tasks>,
     sender: UnboundedSender<Input>,
     inputs: UnboundedReceiver<Input>,
     seeds: Vec<Address>,
+    /// The addresses that the user has given. Each may be any port of its node.
+    given: Vec<Address>,
     /// The list of a local deployment, and when it was read.
     roster: Option<(Roster, Instant)>,
 }
 
 impl Watch {
-    pub(crate) fn new(seeds: &[Address], connect_options: ConnectOptions) -> Watch {
+    pub(crate) fn new(seeds: &[Address], login: Login) -> Watch {
         let start = Instant::now();
         let (sender, inputs) = mpsc::unbounded_channel();
         let explorer = Explorer::new(seeds, now(start));
         let seeds = seeds.to_vec();
-        Watch { explorer, connect_options, start, nodes: BTreeMap::new(), sender, inputs, seeds, roster: None }
+        Watch { explorer, login, start, nodes: BTreeMap::new(), sender, inputs, seeds, given: Vec::new(), roster: None }
     }
 
     /// Like [`Watch::new`], and takes the password and the names of the nodes from the list of a local deployment, which may change.
-    pub(crate) fn following(seeds: &[Address], roster: Option<Roster>, mut connect_options: ConnectOptions) -> Watch {
+    pub(crate) fn following(target: &Target, roster: Option<Roster>, mut login: Login) -> Watch {
         // Slots move with the first password only.
-        connect_options.passwords.splice(..0, roster.as_ref().and_then(|roster| roster.password.clone()));
-        let mut watch = Watch::new(seeds, connect_options);
+        login.passwords.splice(..0, roster.as_ref().and_then(|roster| roster.password.clone()));
+        let mut watch = Watch::new(&target.addresses, login);
+        if !roster.as_ref().is_some_and(|roster| roster.has_seeds) {
+            watch.given.clone_from(&target.addresses);
+        }
+        if target.is_listed {
+            watch.explorer.handle(watch.now(), Input::SeedsAreListed);
+        }
         watch.roster = roster.map(|roster| (roster, Instant::now()));
         watch.read_roster();
         watch
@@ -65,8 +73,8 @@ impl Watch {
         self.explorer.handle(self.now(), Input::Names(names));
     }
 
-    pub(crate) fn connect_options(&self) -> &ConnectOptions {
-        &self.connect_options
+    pub(crate) fn login(&self) -> &Login {
+        &self.login
     }
 
     /// The addresses from which the deployment is explored.
@@ -127,7 +135,7 @@ impl Watch {
             match output {
                 Output::Ask(address, questions) => self.ask(address, questions),
                 Output::Listen(address, channels) => {
-                    let task = listen(address.clone(), channels, self.connect_options.clone(), self.sender.clone());
+                    let task = listen(address.clone(), channels, self.login.clone(), self.sender.clone());
                     self.nodes.entry(address).or_default().all.spawn(task);
                 }
                 Output::Leave(address) => drop(self.nodes.remove(&address)),
@@ -141,7 +149,8 @@ impl Watch {
         while tasks.all.try_join_next().is_some() {}
         let ask = tasks.ask.get_or_insert_with(|| {
             let (ask, asked) = mpsc::unbounded_channel();
-            tasks.all.spawn(answer(address, asked, self.connect_options.clone(), self.sender.clone()));
+            let is_given = self.given.contains(&address);
+            tasks.all.spawn(answer(address, is_given, asked, self.login.clone(), self.sender.clone()));
             ask
         });
         // The task lives as long as its sender.
@@ -158,11 +167,12 @@ fn now(start: Instant) -> Now {
 /// Sends questions to one node, over a connection that stays open.
 async fn answer(
     address: Address,
+    is_given: bool,
     mut asked: UnboundedReceiver<Vec<Question>>,
-    connect_options: ConnectOptions,
+    login: Login,
     inputs: UnboundedSender<Input>,
 ) {
-    let mut connection: Option<NodeConnection> = None;
+    let mut connection: Option<AsyncConnection> = None;
     loop {
         let questions = match &mut connection {
             None => asked.recv().await,
@@ -176,12 +186,19 @@ async fn answer(
             },
         };
         let Some(questions) = questions else { return };
+        if is_given
+            && connection.is_none()
+            && let Some(input) = locate(&address, &login, &inputs).await
+        {
+            let _ = inputs.send(input);
+            continue;
+        }
         let words: Vec<Vec<&str>> = questions.iter().map(Question::words).collect();
         let exchange = async {
             let is_new = connection.is_none();
             let mut open = match connection.take() {
                 Some(open) => open,
-                None => NodeConnection::connect(&address, &connect_options).await?,
+                None => AsyncConnection::connect(&address, &login).await?,
             };
             let replies = open.ask(&words).await?;
             // The first reply must belong to a question, because it may be the reason for which the server refuses the connection.
@@ -201,9 +218,33 @@ async fn answer(
     }
 }
 
+/// Looks for the own port of the node at an address. Returns `None` if the questions should go to this address.
+async fn locate(address: &Address, login: &Login, inputs: &UnboundedSender<Input>) -> Option<Input> {
+    let (sender, outcome) = oneshot::channel();
+    let address = address.clone();
+    let login = login.clone();
+    let inputs = inputs.clone();
+    // The runtime would wait for a thread of its own pool when the command ends.
+    let started = std::thread::Builder::new().spawn(move || {
+        let ips = Vec::from_iter(discovery::ips_of(&address.host).iter().map(ToString::to_string));
+        if ips.is_empty() {
+            return drop(sender.send(Input::Failed(address, Fault::Unresolved)));
+        }
+        let _ = inputs.send(Input::Resolved(address.host.clone(), ips));
+        let input = match discovery::open_node(&address, &login).map(|node| node.address) {
+            Ok(own) if own != address => Input::Redirected(address, own),
+            Err(error) if fault_of(&error) == Some(Fault::Silent) => Input::Failed(address, Fault::Silent),
+            _ => return,
+        };
+        let _ = sender.send(input);
+    });
+    started.ok()?;
+    outcome.await.ok()
+}
+
 /// Listens to one node until the connection breaks.
-async fn listen(address: Address, channels: Channels, connect_options: ConnectOptions, inputs: UnboundedSender<Input>) {
-    if let Ok(mut connection) = NodeConnection::connect(&address, &connect_options).await
+async fn listen(address: Address, channels: Channels, login: Login, inputs: UnboundedSender<Input>) {
+    if let Ok(mut connection) = AsyncConnection::connect(&address, &login).await
         && connection.call(&channels.words()).await.is_ok()
     {
         while let Ok(message) = connection.receive().await {

@@ -172,6 +172,18 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
         self.nodes.keys().cloned().collect()
     }
 
+    /// Adds or keeps an address that no server names. Returns whether it is new.
+    pub fn mention(&mut self, now: Mono, address: &A) -> bool {
+        let is_new = !self.nodes.contains_key(address);
+        self.nodes.entry(address.clone()).or_insert_with(|| Node::new(now)).last_mentioned_at = now;
+        is_new
+    }
+
+    /// The fresh answer at an address, if it comes from a member of the deployment.
+    pub fn answer_of(&self, now: Mono, address: &A) -> Option<&Arc<Sighting<A, D>>> {
+        self.nodes.get(address)?.fresh_sighting(now)
+    }
+
     /// Takes an answer. Returns the addresses that are new.
     pub fn note_answer(&mut self, now: Mono, address: &A, answer: Result<Sighting<A, D>, String>) -> Vec<A> {
         let answer = match answer {

@@ -20,29 +20,30 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use clap::{CommandFactory as _, Parser};
+use quorate_access::{TARGET_HELP, Target, Variables};
 use quorate_archive::Archive;
 use quorate_stdx::UnixMs;
 
-use crate::connection::AccessOptions;
+use crate::connection::ServerOptions;
 use crate::deployment::Deployment;
 use crate::player::catalog::KeptUsers;
 use crate::timing::{SILENCE_LIMIT, retry};
-use crate::units::{self, Seeds};
+use crate::units;
 
 const EXAMPLES: &str = "Examples:
-  quorate backup run db1:6379 s3://bucket/shop --dir spool --keep 7d
+  quorate backup run shop s3://bucket/shop --keep 7d
   quorate backup list s3://bucket/shop
-  quorate backup restore s3://bucket/shop new1:6379 --before-flush";
+  quorate backup restore s3://bucket/shop new-shop --before-flush";
 
 /// Back up a deployment continuously, and restore any instant
 #[derive(Parser)]
 #[command(name = "quorate backup", after_help = EXAMPLES)]
 enum Line {
     /// Record all writes until the process is stopped
-    #[command(after_help = "Examples:\n  quorate backup run db1:6379 s3://bucket/shop --dir spool --keep 7d")]
+    #[command(after_help = "Examples:\n  quorate backup run shop s3://bucket/shop --keep 7d")]
     Run(Run),
     /// Save one consistent instant, and end
-    #[command(after_help = "Examples:\n  quorate backup take db1:6379 backups")]
+    #[command(after_help = "Examples:\n  quorate backup take shop backups")]
     Take {
         #[command(flatten)]
         source: Source,
@@ -69,29 +70,29 @@ enum Line {
         json: bool,
     },
     /// Fill an empty deployment of any shape, or resume doing so
-    #[command(after_help = "Examples:\n  quorate backup restore s3://bucket/shop new1:6379 --before-flush")]
+    #[command(after_help = "Examples:\n  quorate backup restore s3://bucket/shop new-shop --before-flush")]
     Restore(Restore),
     /// Tell the servers that a stopped backup is no longer expected
-    #[command(after_help = "Examples:\n  quorate backup forget db1:6379 s3://bucket/shop")]
+    #[command(after_help = "Examples:\n  quorate backup forget shop s3://bucket/shop")]
     Forget(Source),
 }
 
 #[derive(clap::Args)]
 struct Source {
-    /// Any server or Sentinel of the deployment, or several with commas.
-    #[arg(value_name = "HOST:PORT", value_parser = units::seeds)]
-    servers: Seeds,
+    #[arg(value_name = "TARGET", help = TARGET_HELP)]
+    servers: Target,
     /// A folder, or s3://BUCKET/PREFIX.
     location: String,
     #[command(flatten)]
-    access: AccessOptions,
+    access: ServerOptions,
 }
 
 #[derive(clap::Args)]
 struct Run {
-    /// Folder for writes that wait for their upload. With it, a restart needs no new copy.
+    /// Folder for writes that wait for their upload. With it, a restart needs no new copy (default: one for each location,
+    /// named quorate-spool-*, in the current folder).
     #[arg(long, value_name = "FOLDER")]
-    dir: PathBuf,
+    dir: Option<PathBuf>,
     /// Delete what no restore to an instant within this time needs (default: delete nothing).
     #[arg(long, value_name = "DURATION", value_parser = quorate_grammar::duration)]
     keep: Option<Duration>,
@@ -115,9 +116,8 @@ struct Run {
 struct Restore {
     /// A folder, or s3://BUCKET/PREFIX.
     location: String,
-    /// Any server or Sentinel of the target, or several with commas.
-    #[arg(value_name = "HOST:PORT", value_parser = units::seeds, required_unless_present = "dry_run")]
-    servers: Option<Seeds>,
+    #[arg(value_name = "TARGET", help = TARGET_HELP, required_unless_present = "dry_run")]
+    servers: Option<Target>,
     /// Restore this instant, such as 2026-12-30T14:05:00Z, and not the latest. A time without a zone is local.
     #[arg(long, value_name = "TIME", value_parser = units::time)]
     at: Option<UnixMs>,
@@ -133,13 +133,20 @@ struct Restore {
     #[command(flatten)]
     users: KeptUsers,
     #[command(flatten)]
-    access: AccessOptions,
+    access: ServerOptions,
 }
 
 /// `run` registers under the plain name of its location.
 const RUN_SUFFIX: &str = "";
 /// Follows the name of a backup while `take` runs, which must not end a `run` to the same location.
 const TAKE_SUFFIX: &str = "#take";
+
+impl Run {
+    fn dir(&self) -> PathBuf {
+        let hash = xxhash_rust::xxh3::xxh3_64(self.source.location.trim_end_matches('/').as_bytes());
+        self.dir.clone().unwrap_or_else(|| format!("quorate-spool-{hash:016x}").into())
+    }
+}
 
 impl Source {
     /// The servers know the backup by its location, in a form that fits into INFO.
@@ -154,7 +161,9 @@ impl Source {
             }
         }
         name += suffix;
-        let servers = Deployment::watch(&self.servers, self.access.access()?, &name, address_file);
+        let login = self.access.login(&self.servers, Variables::TARGET)?;
+        let servers =
+            Deployment::watch(&self.servers.addresses, &login, self.access.master_name.as_deref(), &name, address_file);
         Ok((Arc::new(archive), servers))
     }
 }

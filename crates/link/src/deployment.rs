@@ -4,29 +4,33 @@
 
 mod address_file;
 mod facts;
+mod sentinels;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use parking_lot::{Condvar, Mutex};
+pub(crate) use quorate_access::discovery::read_cluster;
+use quorate_access::{Connection, Login};
 use quorate_client::Reply;
 use quorate_journal::picture::Picture;
 use quorate_journal::{CopyBackoff, Primary, Registration, SourceClock};
 use quorate_stdx::{Now, Slots, UnixMs};
 use quorate_topology::Address;
 
-pub(crate) use self::facts::{Facts, branches_in, own_slots, read_cluster, registration_in};
+pub(crate) use self::facts::{Facts, branches_in, own_slots, registration_in};
 use self::facts::{Observer, Report};
-use crate::connection::{Access, Connection, with_certificate_warning};
+use self::sentinels::SentinelSearch;
+use crate::connection::with_certificate_warning;
 use crate::process::spawn;
 use crate::timing::{GRACE, HEARTBEAT, LastingError, RETRY_PAUSE, SILENCE_LIMIT, now, retry};
-use crate::units::Seeds;
 
 /// Its threads end when it is dropped.
 pub(crate) struct Deployment {
-    pub(crate) access: Access,
+    pub(crate) login: Login,
+    sentinels: SentinelSearch,
     /// The name under which the servers know this backup or link.
     pub(crate) name: String,
     /// Remembers the addresses, for a start at which the seeds are gone.
@@ -80,17 +84,24 @@ struct Health {
 }
 
 impl Deployment {
-    pub(crate) fn watch(seeds: &Seeds, access: Access, name: &str, file: Option<&Path>) -> Arc<Deployment> {
+    pub(crate) fn watch(
+        seeds: &[Address],
+        login: &Login,
+        master_name: Option<&str>,
+        name: &str,
+        file: Option<&Path>,
+    ) -> Arc<Deployment> {
         let remembered = file.and_then(|file| quorate_config::replace::read(file).ok()).unwrap_or_default();
         let remembered = String::from_utf8_lossy(&remembered).into_owned();
-        let picture = Picture::new(now().mono, address_file::parse(&seeds.0, &remembered));
+        let picture = Picture::new(now().mono, address_file::parse(seeds, &remembered));
         let addresses = picture.addresses();
         let picture = Mutex::new(picture);
         let name = name.to_owned();
         // A file of the user may have the same name.
         let address_file = if address_file::is_text(&remembered) { file.map(Path::to_owned) } else { None };
         let deployment = Arc::new(Deployment {
-            access,
+            login: login.with_limit(SILENCE_LIMIT),
+            sentinels: SentinelSearch::new(master_name),
             name,
             address_file,
             stored_text: Mutex::new(remembered),
@@ -107,8 +118,8 @@ impl Deployment {
     }
 
     /// For a command that neither registers at the servers nor remembers their addresses.
-    pub(crate) fn watch_anonymously(seeds: &Seeds, access: Access) -> Arc<Deployment> {
-        Deployment::watch(seeds, access, "", None)
+    pub(crate) fn watch_anonymously(seeds: &[Address], login: &Login, master_name: Option<&str>) -> Arc<Deployment> {
+        Deployment::watch(seeds, login, master_name, "", None)
     }
 
     /// Waits until all slots have a primary. Fails at once if no server accepts us.
@@ -122,7 +133,15 @@ impl Deployment {
             drop(picture);
             match refusal {
                 Some(why) if !may_change => Err(LastingError(why).into()),
-                _ => self.primaries_of_all_slots(),
+                _ => {
+                    // The first answer of a server begins the search.
+                    self.primaries_of_all_slots()?;
+                    ensure!(
+                        !self.sentinels.is_under_way() || started_at.elapsed() > GRACE / 2,
+                        "its Sentinels are still unknown"
+                    );
+                    self.primaries_of_all_slots()
+                }
             }
         })
     }
@@ -191,7 +210,7 @@ impl Deployment {
     }
 
     pub(crate) fn connect(&self, server: &Facts, limit: Duration) -> Result<Connection> {
-        self.access.connect(&server.address, limit)
+        Connection::open(&server.address, &self.login)?.with_limit(limit)
     }
 
     /// Looks at the servers often for a moment, because a role may be changing.
@@ -208,7 +227,7 @@ impl Deployment {
     }
 
     pub(crate) fn report_health(&self, safe_until: UnixMs, problem: Option<&str>) {
-        let problem = with_certificate_warning(problem, self.access.tls.as_ref());
+        let problem = with_certificate_warning(problem, self.login.tls.as_ref());
         *self.health.lock() = Some(Health { safe_until, problem: problem.unwrap_or_default() });
     }
 
@@ -269,6 +288,14 @@ impl Deployment {
         let answer = self.ask(address, observer).map(Facts::into_sighting);
         let mut picture = self.picture.lock();
         let new_addresses = picture.note_answer(now().mono, address, answer.map_err(|error| format!("{error:#}")));
+        if let Some(seen) = picture.answer_of(now().mono, address).cloned() {
+            self.search_sentinels(&seen.details);
+            let is_only_sentinel =
+                seen.details.watched.is_some() && seen.known_addresses.len() == 1 && self.sentinels.has_found(address);
+            if is_only_sentinel {
+                picture.mention(now().mono, address);
+            }
+        }
         let is_still_needed = picture.retain_if_needed(now().mono, address);
         let text = address_file::to_text(picture.remembered());
         let clocks = Vec::from_iter(picture.servers(now().mono).iter().map(|seen| seen.details.clock));
@@ -300,10 +327,10 @@ impl Deployment {
         let report = health.map(|health| Report { lag: self.age(health.safe_until), problem: health.problem });
         let mut connected = match observer.take() {
             Some(connected) => connected,
-            None => Observer::connect(&self.access, address)?,
+            None => Observer::connect(&self.login, address)?,
         };
         let clock = SourceClock::local(self.now().unwrap_or_else(now));
-        let facts = connected.look(&self.access, &self.name, report, clock)?;
+        let facts = connected.look(&self.login, self.sentinels.master_name().as_deref(), &self.name, report, clock)?;
         *observer = Some(connected);
         Ok(facts)
     }

@@ -24,6 +24,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{CommandFactory as _, Parser};
+use quorate_access::{TARGET_HELP, Target};
 use quorate_journal::Role;
 use quorate_journal::readiness::Findings;
 use quorate_stdx::codec::Wire as _;
@@ -34,12 +35,12 @@ use serde_json::json;
 use self::channel::Security;
 use self::message::{Order, Report};
 pub(crate) use self::state::STATE_FILE;
-use crate::connection::AccessOptions;
+use crate::connection::ServerOptions;
 use crate::player::catalog::KeptUsers;
-use crate::units::{self, Seeds, shown_size, shown_time};
+use crate::units::{self, shown_size, shown_time};
 
 const EXAMPLES: &str = "Both links, and all commands, need the same secret in QUORATE_LINK_SECRET.
-A folder from quorate init --standby-of, such as west/link, stands for HOST:PORT, the secret and all options.
+A folder from quorate init --standby-of, such as west or west/link, stands for HOST:PORT, the secret and all options.
 
 Examples:
   quorate link serve east-1:6379 --dir link --peer west:7400
@@ -103,15 +104,15 @@ enum Line {
 
 #[derive(clap::Args)]
 struct Remote {
-    /// The address at which a link listens.
+    /// The folder of a site or of its link, or the address at which the link listens.
     #[arg(value_name = "HOST:PORT", value_parser = units::address)]
     address: Address,
     #[command(flatten)]
-    login: Login,
+    channel: ChannelOptions,
 }
 
 #[derive(clap::Args)]
-struct Login {
+struct ChannelOptions {
     /// File with the secret, in place of QUORATE_LINK_SECRET.
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
@@ -131,14 +132,13 @@ struct Switch {
     #[arg(long, conflicts_with = "address")]
     force: bool,
     #[command(flatten)]
-    login: Login,
+    channel: ChannelOptions,
 }
 
 #[derive(clap::Args)]
 struct Serve {
-    /// Any server or Sentinel of this site, or several with commas.
-    #[arg(value_name = "HOST:PORT", value_parser = units::seeds)]
-    servers: Seeds,
+    #[arg(value_name = "TARGET", help = TARGET_HELP)]
+    servers: Target,
     /// Folder for the role and the journal.
     #[arg(long, value_name = "FOLDER")]
     dir: PathBuf,
@@ -175,7 +175,7 @@ struct Serve {
     #[command(flatten)]
     users: KeptUsers,
     #[command(flatten)]
-    access: AccessOptions,
+    access: ServerOptions,
     #[command(flatten)]
     migration: Migration,
 }
@@ -184,8 +184,8 @@ struct Serve {
 #[command(next_help_heading = "Migration")]
 struct Migration {
     /// Follow this server, Sentinel or cluster in place of another link. Passwords: QUORATE_FROM_AUTH, QUORATE_FROM_SENTINEL_AUTH.
-    #[arg(long, value_name = "HOST:PORT", value_parser = units::seeds, conflicts_with = "peer")]
-    from: Option<Seeds>,
+    #[arg(long, value_name = "TARGET", conflicts_with = "peer")]
+    from: Option<Target>,
     /// As --user, for the source.
     #[arg(long, value_name = "NAME", requires = "from")]
     from_user: Option<String>,
@@ -196,7 +196,7 @@ struct Migration {
     #[arg(long, requires = "from")]
     from_tls: bool,
     /// As --cacert, for the source.
-    #[arg(long, value_name = "FILE", requires = "from_tls")]
+    #[arg(long, value_name = "FILE", requires = "from")]
     from_cacert: Option<PathBuf>,
     /// As --cert, for the source.
     #[arg(long, value_name = "FILE", requires = "from_key")]
@@ -221,9 +221,9 @@ pub fn run(words: &[OsString]) -> ExitCode {
     crate::process::run("quorate link", &words, |line| match line {
         Line::Serve(options) => serve::run(*options),
         Line::Status { json, link } => status(&link, json),
-        Line::Switch(Switch { address, to, force, login }) => {
+        Line::Switch(Switch { address, to, force, channel }) => {
             let order = if to.is_some() { Order::SwitchHere { is_forced: force } } else { Order::Switch };
-            Remote { address: to.or(address).context("name a link")?, login }.tell(order)
+            Remote { address: to.or(address).context("name a link")?, channel }.tell(order)
         }
         Line::Promote { yes, partial, link } => {
             if !yes {
@@ -241,7 +241,8 @@ pub fn run(words: &[OsString]) -> ExitCode {
 impl Remote {
     fn ask(&self, order: Order) -> Result<Vec<u8>> {
         let incoming = None;
-        let security = Security::new(self.login.secret_file.as_deref(), self.login.encryption.outgoing()?, incoming)?;
+        let security =
+            Security::new(self.channel.secret_file.as_deref(), self.channel.encryption.outgoing()?, incoming)?;
         security.dial(&self.address)?.order(order)
     }
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use quorate_access::Connection;
 use quorate_client::Reply;
 use quorate_journal::occupancy::{Occupancy, Verdict};
 use quorate_journal::{Batch, Entry, Position};
@@ -17,7 +18,6 @@ use quorate_stdx::Slots;
 use quorate_stdx::codec::Wire;
 use quorate_topology::Info;
 
-use crate::connection::Connection;
 use crate::deployment::{Deployment, Facts};
 use crate::frame::Frame;
 use crate::timing::{HEARTBEAT, LastingError, PATIENCE};

@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+pub(crate) use quorate_access::LastingError;
 use quorate_stdx::{Mono, Now, UnixMs};
 
 /// The time between two polls while writes arrive, and so between two instants that can be restored.
@@ -52,8 +53,3 @@ pub(crate) fn retry<T>(limit: Duration, mut attempt: impl FnMut() -> anyhow::Res
         }
     }
 }
-
-/// An error that only an operator can end.
-#[derive(Debug, Clone, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct LastingError(pub(crate) String);

@@ -41,14 +41,6 @@ pub(crate) fn address(text: &str) -> Result<Address, String> {
     address.ok_or_else(|| "expected HOST:PORT, such as 127.0.0.1:6379".to_owned())
 }
 
-/// Servers of one deployment.
-#[derive(Debug, Clone)]
-pub(crate) struct Seeds(pub(crate) Vec<Address>);
-
-pub(crate) fn seeds(text: &str) -> Result<Seeds, String> {
-    text.split(',').map(address).collect::<Result<_, _>>().map(Seeds)
-}
-
 /// In the form that [`time`] reads.
 pub(crate) fn shown_time(time: UnixMs) -> String {
     Timestamp::from_millisecond(time.0).map_or_else(|_| time.0.to_string(), |time| format!("{time:.3}"))

@@ -17,7 +17,7 @@ use crate::watchdog::{self, Watchdog};
 use crate::{CANNOT_RUN, LOST, NOT_ACQUIRED, NOT_FOUND, Outcome, Run, complain};
 
 pub(crate) async fn run(run: &Run) -> Outcome {
-    let redlock = run.nodes.lock()?;
+    let redlock = run.nodes.lock(&run.resource)?;
     // Both wait for the same connections, so a silent server delays the start only once.
     let (checked, evicting_servers) = tokio::join!(redlock.check(), redlock.evicting_servers());
     checked?;

@@ -9,15 +9,18 @@
 extern crate quorate_stdx;
 
 mod command;
+mod shard;
 mod signals;
 mod status;
 mod watchdog;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use quorate_redlock::{BuildError, MAX_TTL, RedLock};
+use quorate_access::LoginOptions;
+use quorate_redlock::{MAX_TTL, RedLock};
 
 /// Exit status: the lock could not be acquired in time.
 const NOT_ACQUIRED: u8 = 120;
@@ -34,23 +37,25 @@ const NOT_FOUND: u8 = 127;
 const NODES: &str = "QUORATE_LOCK_NODES";
 const SHARD: &str = "QUORATE_LOCK_SHARD";
 
-/// The content of a PEM file.
 #[derive(Clone)]
-struct Pem(Vec<u8>);
+struct Pem {
+    path: PathBuf,
+    text: Vec<u8>,
+}
 
 fn pem(path: &str) -> std::io::Result<Pem> {
-    quorate_stdx::file::read_text(path.as_ref()).map(Pem)
+    Ok(Pem { path: path.into(), text: quorate_stdx::file::read_text(path.as_ref())? })
 }
 
 #[derive(clap::Args)]
 struct Nodes {
     /// Servers that grant the lock, as host:port or redis://[user][:password@]host[:port][/db], with rediss:// for TLS; list
     /// an odd number of independent ones (default: the variable QUORATE_LOCK_NODES).
-    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',')]
+    #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
     nodes: Vec<String>,
-    /// All servers of one shard with sync-replication, which grants the lock in place of a majority (default: the variable
-    /// QUORATE_LOCK_SHARD).
-    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', conflicts_with = "nodes")]
+    /// A deployment of quorate init as a folder, a config file or a URL, or all servers of another shard with sync-replication. It
+    /// grants the lock in place of a majority (default: the variable QUORATE_LOCK_SHARD).
+    #[arg(long, value_name = "TARGET", conflicts_with = "nodes")]
     shard: Vec<String>,
     /// Trust the certificate authorities in this PEM file for rediss:// addresses (default: those of the system).
     #[arg(long, value_name = "FILE", value_parser = pem)]
@@ -79,7 +84,7 @@ struct Nodes {
                   quorate lock status RESOURCE --nodes ... shows the state of a lock on each server.\n\n\
                   Examples:\n  \
                   quorate lock --nodes a:6379,b:6379,c:6379 nightly -- ./nightly.sh\n  \
-                  quorate lock --shard a:6379,b:6379,c:6379 nightly -- ./nightly.sh     with durable writes\n  \
+                  quorate lock --shard shop '{nightly}' -- ./nightly.sh     in the deployment of quorate init shop\n  \
                   quorate lock nightly --ttl 1m --wait 0 -- ./only-if-free.sh     with QUORATE_LOCK_NODES set"
 )]
 struct Run {
@@ -168,7 +173,7 @@ fn complain(code: u8, error: &dyn std::fmt::Display) -> ExitCode {
 }
 
 impl Nodes {
-    fn lock(&self) -> Result<RedLock, BuildError> {
+    fn lock(&self, resource: &str) -> Result<RedLock, Box<dyn std::error::Error>> {
         let mut nodes = self.nodes.clone();
         let mut shard = self.shard.clone();
         if nodes.is_empty() && shard.is_empty() {
@@ -177,17 +182,35 @@ impl Nodes {
                 None => shard = listed(SHARD).unwrap_or_default(),
             }
         }
+        let mut options = LoginOptions::default();
+        let path = |file: &Option<Pem>| file.as_ref().map(|file| file.path.clone());
+        options.encryption.cacert = path(&self.cacert);
+        options.encryption.cert = path(&self.cert);
+        options.encryption.key = path(&self.key);
         let mut builder = RedLock::builder().extend_for(MAX_TTL);
-        if let Some(Pem(authorities)) = &self.cacert {
-            builder = builder.authorities(authorities.clone());
+        let mut files = options.encryption.clone();
+        if shard.is_empty() {
+            builder = builder.nodes(nodes.iter().map(|node| node.trim()));
+        } else if let Some(found) =
+            shard::find(&shard.join(","), &options, resource).map_err(|error| format!("{error:#}"))?
+        {
+            builder = builder.shard(found.urls.iter().map(String::as_str));
+            files = found.login.encryption;
+        } else {
+            builder = builder.shard(shard.iter().flat_map(|list| list.split(',')).map(str::trim));
         }
-        if let (Some(Pem(certificate)), Some(Pem(key))) = (&self.cert, &self.key) {
-            builder = builder.client_certificate(certificate.clone(), key.clone());
+        // A pipe can be read only once.
+        let text = |given: &Option<Pem>, path: Option<PathBuf>| match given {
+            Some(file) => Ok(Some(file.text.clone())),
+            None => path.as_deref().map(quorate_stdx::file::read_text).transpose(),
+        };
+        if let Some(authorities) = text(&self.cacert, files.cacert)? {
+            builder = builder.authorities(authorities);
         }
-        match shard.is_empty() {
-            true => builder.nodes(nodes.iter().map(|node| node.trim())).build(),
-            false => builder.shard(shard.iter().map(|node| node.trim())).build(),
+        if let (Some(certificate), Some(key)) = (text(&self.cert, files.cert)?, text(&self.key, files.key)?) {
+            builder = builder.client_certificate(certificate, key);
         }
+        Ok(builder.build()?)
     }
 }
 
@@ -223,7 +246,7 @@ mod tests {
         assert_eq!((run.nodes.nodes.len(), run.resource.as_str(), run.ttl), (3, "r", Duration::from_millis(500)));
         assert_eq!(run.command, words("sh -c x"));
         let run: Run = parse("x", &words("--shard a:1,b:2 r -- ls")).unwrap();
-        assert!(run.nodes.lock().is_ok(), "a shard may have an even number of servers");
+        assert!(run.nodes.lock("r").is_ok(), "a shard may have an even number of servers");
         for bad in [
             "--nodes a:1 --shard b:1 r -- ls",
             "--nodes a:1 r",

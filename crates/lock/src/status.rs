@@ -10,7 +10,7 @@ use crate::{NOT_ACQUIRED, Outcome, Status};
 
 /// Prints the table. Succeeds if a majority names the same holder, so that scripts can test whether the lock is held.
 pub(crate) async fn show(status: &Status) -> Outcome {
-    let views = status.nodes.lock()?.inspect(&status.resource).await;
+    let views = status.nodes.lock(&status.resource)?.inspect(&status.resource).await;
     let holder = holder(&views);
     if status.json {
         let servers = Vec::from_iter(views.iter().map(server_as_json));

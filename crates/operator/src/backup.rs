@@ -3,18 +3,16 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use quorate_resp::encode_request;
-use quorate_tls::Connection;
+use quorate_access::{Connection, Login};
 use serde::Serialize;
 
 use crate::Options;
 use crate::cluster_view::{ClusterView, Member};
-use crate::node::Credentials;
 use crate::report::ranges;
 
 /// How long a node may be silent while it prepares a snapshot. It sends an empty line every few seconds.
@@ -42,7 +40,7 @@ pub(crate) fn run(cluster: &ClusterView, place: &Path, options: &Options) -> Res
     fs::create_dir_all(place).with_context(|| format!("can't create {}", place.display()))?;
     for (primary, source) in &shards {
         let path = place.join(file(primary));
-        let bytes = write_file(&path, |out| fetch(source.address, &cluster.credentials, out))?;
+        let bytes = write_file(&path, |out| fetch(source.address, &cluster.login, out))?;
         println!("{}: {bytes} bytes", path.display());
     }
     let nodes: Vec<BackupNode> = cluster.members.iter().map(BackupNode::of).collect();
@@ -113,21 +111,10 @@ fn write_file<T>(path: &Path, write: impl FnOnce(&mut File) -> Result<T>) -> Res
 }
 
 /// Requests a snapshot with SYNC, as a replica does, and writes it to `out`. Returns its length in bytes.
-fn fetch(address: SocketAddr, credentials: &Credentials, out: &mut File) -> Result<u64> {
-    let stream = TcpStream::connect_timeout(&address, SNAPSHOT_SILENCE)
-        .with_context(|| format!("can't connect to {address}"))?;
-    let mut reader = BufReader::new(Connection::over(stream, credentials.tls.as_ref(), SNAPSHOT_SILENCE)?);
-    let ask = |reader: &mut BufReader<Connection>, words: &[&str]| {
-        let mut request = Vec::new();
-        encode_request(&mut request, words);
-        reader.get_mut().write_all(&request)
-    };
-    if let Some(words) = credentials.auth() {
-        ask(&mut reader, &words)?;
-        let line = read_line(&mut reader)?;
-        ensure!(line == "+OK", "{address} answers AUTH: {line}");
-    }
-    ask(&mut reader, &["SYNC"])?;
+fn fetch(address: SocketAddr, login: &Login, out: &mut File) -> Result<u64> {
+    let mut node = Connection::open(&address.into(), &login.with_limit(SNAPSHOT_SILENCE))?;
+    node.send(&["SYNC"])?;
+    let mut reader = BufReader::new(node.client.into_connection());
     // Empty lines only show that the node is alive.
     let mut header = String::new();
     while header.is_empty() {
@@ -208,7 +195,7 @@ mod tests {
         fs::create_dir_all(&place).unwrap();
         let path = place.join("a.rdb");
         fs::write(&path, "an earlier backup").unwrap();
-        let error = write_file(&path, |out| fetch(address, &Credentials::default(), out)).unwrap_err();
+        let error = write_file(&path, |out| fetch(address, &Login::default(), out)).unwrap_err();
         assert!(format!("{error:#}").contains("only 5 of 10 bytes"), "{error:#}");
         assert_eq!(fs::read_to_string(&path).unwrap(), "an earlier backup");
         assert_eq!(fs::read_dir(&place).unwrap().count(), 1);

@@ -6,12 +6,13 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
+use quorate_access::{Connection, Login};
 use quorate_client::Reply;
 use quorate_cluster::{ChangeKind, NodeFlags, SavedNode};
 use serde::Serialize;
 
 use crate::Options;
-use crate::node::{Credentials, Node, address, place};
+use crate::node::{address, place};
 
 /// Delay between two questions whether a node may stop.
 const DEPARTURE_POLL: Duration = Duration::from_millis(200);
@@ -95,7 +96,7 @@ struct Balance {
 }
 
 impl Balance {
-    fn ask(node: &mut Node) -> Result<Balance> {
+    fn ask(node: &mut Connection) -> Result<Balance> {
         Balance::read(&node.call(&["CLUSTER", "BALANCE"])?)
             .with_context(|| format!("{} answers CLUSTER BALANCE in an unknown form", node.address))
     }
@@ -141,7 +142,7 @@ impl Balance {
 }
 
 /// The balance as the coordinator of `node` sees it, and the nodes that `node` knows.
-fn ask_coordinator(node: &mut Node, credentials: &Credentials) -> Result<(Balance, Vec<SavedNode>)> {
+fn ask_coordinator(node: &mut Connection, login: &Login) -> Result<(Balance, Vec<SavedNode>)> {
     let mut balance = Balance::ask(node)?;
     let lines = node.say("CLUSTER NODES")?;
     let known = Vec::from_iter(lines.lines().filter_map(|line| SavedNode::parse_line(line.as_bytes()).ok()));
@@ -149,14 +150,14 @@ fn ask_coordinator(node: &mut Node, credentials: &Credentials) -> Result<(Balanc
     if let Some(place) = coordinator.and_then(place)
         && balance.state == "coordinated"
     {
-        balance = Balance::ask(&mut Node::connect(address(&place)?, credentials)?)?;
+        balance = Balance::ask(&mut Connection::open_patient(address(&place)?, login)?)?;
     }
     Ok((balance, known))
 }
 
 /// How far the departure of a node is, and what it waits for, in one line.
-fn progress(node: &mut Node, credentials: &Credentials) -> Result<String> {
-    let (balance, known) = ask_coordinator(node, credentials)?;
+fn progress(node: &mut Connection, login: &Login) -> Result<String> {
+    let (balance, known) = ask_coordinator(node, login)?;
     let slots = known.iter().find(|line| line.flags.any(NodeFlags::MYSELF)).map_or(0, |line| line.slots.len());
     let text = Balance { plan: Vec::new(), ..balance }.describe(&known);
     let sentences = Vec::from_iter(text.lines().map(|line| line.trim_end_matches('.')));
@@ -167,15 +168,15 @@ fn progress(node: &mut Node, credentials: &Credentials) -> Result<String> {
 ///
 /// # Errors
 /// A node doesn't answer, or refuses.
-pub(crate) fn run(entry: SocketAddr, how: &LimitOptions, credentials: &Credentials, options: &Options) -> Result<()> {
-    let mut node = Node::connect(entry, credentials)?;
+pub(crate) fn run(entry: SocketAddr, how: &LimitOptions, login: &Login, options: &Options) -> Result<()> {
+    let mut node = Connection::open_patient(entry, login)?;
     for request in how.requests() {
         match options.dry_run {
             true => println!(">>> {request}"),
             false => _ = node.say(&request)?,
         }
     }
-    let (mut balance, known) = ask_coordinator(&mut node, credentials)?;
+    let (mut balance, known) = ask_coordinator(&mut node, login)?;
     if !how.requests().is_empty() {
         // The coordinator may not have heard of the new limits yet.
         let Balance { paused_until, forbidden, .. } = Balance::ask(&mut node)?;
@@ -192,8 +193,8 @@ pub(crate) fn run(entry: SocketAddr, how: &LimitOptions, credentials: &Credentia
 ///
 /// # Errors
 /// The node doesn't answer, the balance is off, or others still need the node when the time is over.
-pub(crate) fn leave(entry: SocketAddr, how: &LeaveOptions, credentials: &Credentials, options: &Options) -> Result<()> {
-    let mut node = Node::connect(entry, credentials)?;
+pub(crate) fn leave(entry: SocketAddr, how: &LeaveOptions, login: &Login, options: &Options) -> Result<()> {
+    let mut node = Connection::open_patient(entry, login)?;
     let request = if how.cancel { "CLUSTER LEAVE CANCEL" } else { "CLUSTER LEAVE" };
     if options.dry_run {
         println!(">>> {request}");
@@ -212,7 +213,7 @@ pub(crate) fn leave(entry: SocketAddr, how: &LeaveOptions, credentials: &Credent
         if is_over || looked.elapsed() >= PROGRESS_INTERVAL {
             looked = Instant::now();
             // The coordinator may be changing. The node leaves all the same.
-            let news = progress(&mut node, credentials).unwrap_or_else(|error| format!("{error:#}"));
+            let news = progress(&mut node, login).unwrap_or_else(|error| format!("{error:#}"));
             if news != said {
                 eprintln!("after {} s: {news}", begun.elapsed().as_secs());
             }

@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use quorate_access::{Connection, Login};
 use quorate_cluster::{NodeId, placement};
 use serde::Serialize;
 
 use crate::cluster_view::{ClusterView, GOSSIP_WAIT, Member};
-use crate::node::{Credentials, Node};
 use crate::plan::{self, Move, Share};
 use crate::terminal::{ProgressBar, await_that, await_within};
 use crate::{Options, moving};
@@ -132,19 +132,13 @@ fn least_replicated(cluster: &ClusterView, except: Option<NodeId>) -> Option<Nod
 /// # Errors
 /// There are fewer than 3 primaries, a node isn't empty, or the nodes don't find each other in time. A node that isn't empty is
 /// found before any node is changed.
-pub(crate) fn create(
-    addresses: &[SocketAddr],
-    replicas: usize,
-    credentials: &Credentials,
-    options: &Options,
-) -> Result<()> {
+pub(crate) fn create(addresses: &[SocketAddr], replicas: usize, login: &Login, options: &Options) -> Result<()> {
     let primaries = addresses.len() / (replicas + 1);
     if primaries < 3 {
         let needed = 3 * (replicas + 1);
         bail!("a cluster needs at least 3 primaries; with {replicas} replicas each, give at least {needed} nodes");
     }
-    let mut nodes: Vec<Member> =
-        addresses.iter().map(|address| empty_node(*address, credentials)).collect::<Result<_>>()?;
+    let mut nodes: Vec<Member> = addresses.iter().map(|address| empty_node(*address, login)).collect::<Result<_>>()?;
     let machines: Vec<String> = addresses.iter().map(|address| address.ip().to_string()).collect();
     let placement::Roles { leading, following } = placement::roles(&machines, primaries);
     println!(">>> Performing hash slots allocation on {} nodes...", addresses.len());
@@ -164,7 +158,7 @@ pub(crate) fn create(
     options.confirm("Can I set the above configuration?")?;
     join(&mut nodes, &leading, &shares, &following)?;
     let first = addresses[leading[0]];
-    let mut cluster = ClusterView::read(first, credentials)?;
+    let mut cluster = ClusterView::read(first, login)?;
     settle(&mut cluster)?;
     crate::report::check(&mut cluster, options.json).map(drop)
 }
@@ -173,8 +167,8 @@ pub(crate) fn create(
 ///
 /// # Errors
 /// It knows other nodes, or has slots or keys.
-fn empty_node(address: SocketAddr, credentials: &Credentials) -> Result<Member> {
-    let (mut member, lines) = Member::connect(address, credentials)?;
+fn empty_node(address: SocketAddr, login: &Login) -> Result<Member> {
+    let (mut member, lines) = Member::connect(address, login)?;
     if lines.len() > 1 || !member.reported.slots.is_empty() || member.node.count_keys()? > 0 {
         bail!(
             "node {address} is not empty: it knows other nodes, or has slots or keys; choose an empty node, or send it \
@@ -252,11 +246,11 @@ pub(crate) fn add(
     entry: SocketAddr,
     follows: Option<Option<String>>,
     rebalance: bool,
-    credentials: &Credentials,
+    login: &Login,
     options: &Options,
 ) -> Result<()> {
-    let mut cluster = ClusterView::read(entry, credentials)?;
-    let (mut joining, _) = Member::connect(new, credentials)?;
+    let mut cluster = ClusterView::read(entry, login)?;
+    let (mut joining, _) = Member::connect(new, login)?;
     let id = joining.id();
     let is_known = cluster.member(id).is_some();
     let node = &mut joining.node;
@@ -283,7 +277,7 @@ pub(crate) fn add(
     }
     let begun = Instant::now();
     await_that("the new node to join", || {
-        cluster = ClusterView::read(entry, credentials)?;
+        cluster = ClusterView::read(entry, login)?;
         if cluster.member(id).is_none() && begun.elapsed() > HANDSHAKE_WAIT {
             fail_if_refused(&mut cluster.members[0], &joining)?;
             fail_if_refused(&mut joining, &cluster.members[0])?;
@@ -409,9 +403,9 @@ fn await_known_as_replica(cluster: &mut ClusterView, id: NodeId) -> Result<()> {
 ///
 /// # Errors
 /// The node refuses, or doesn't become primary in time.
-pub(crate) fn promote(node: &mut Node, request: &str) -> Result<()> {
+pub(crate) fn promote(node: &mut Connection, request: &str) -> Result<()> {
     // After its start, a node has no bus link to its primary for a moment.
-    let ask = |node: &mut Node| match node.say(request) {
+    let ask = |node: &mut Connection| match node.say(request) {
         Err(error) if format!("{error:#}").contains("Master is down or failed") => Ok(false),
         told => told.map(|_| true),
     };

@@ -6,15 +6,19 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use quorate_access::discovery::{self, ips_of};
+use quorate_access::{Connection, Login, Target};
 use quorate_cluster::{NodeFlags, NodeId, SavedNode, Slots};
 
-use crate::node::{Credentials, Node, address, place};
+use crate::node::{address, place};
 use crate::terminal::await_within;
 
 /// How long to wait until all nodes know of a change; gossip takes a few seconds.
 pub(crate) const GOSSIP_WAIT: Duration = Duration::from_secs(20);
 /// How many nodes are contacted at the same time. A host that is gone delays only its group.
 const AT_ONCE: usize = 16;
+/// The beginning of an ID is not taken for a host name if it has this many digits.
+const LONG_ID: usize = 6;
 
 /// A node of the cluster.
 pub(crate) struct Member {
@@ -22,7 +26,7 @@ pub(crate) struct Member {
     pub(crate) reported: SavedNode,
     /// The address at which we reach it.
     pub(crate) address: SocketAddr,
-    pub(crate) node: Node,
+    pub(crate) node: Connection,
     /// The slots of each node, as this node sees them. Nodes without slots are left out.
     pub(crate) view: BTreeMap<NodeId, Slots>,
     /// The nodes that it knows, except those in handshake.
@@ -54,7 +58,7 @@ pub(crate) struct ClusterView {
     /// The nodes that we reach, by address.
     pub(crate) members: Vec<Member>,
     pub(crate) unreachable: Vec<Unreachable>,
-    pub(crate) credentials: Credentials,
+    pub(crate) login: Login,
 }
 
 impl Member {
@@ -70,8 +74,8 @@ impl Member {
     ///
     /// # Errors
     /// The node doesn't answer, or isn't part of a cluster.
-    pub(crate) fn connect(address: SocketAddr, credentials: &Credentials) -> Result<(Member, Vec<SavedNode>)> {
-        let mut node = Node::connect(address, credentials)?;
+    pub(crate) fn connect(address: SocketAddr, login: &Login) -> Result<(Member, Vec<SavedNode>)> {
+        let mut node = Connection::open_patient(address, login)?;
         let text = node.say("CLUSTER NODES")?;
         let lines = text.lines().map(|line| {
             let parsed = SavedNode::parse_line(line.as_bytes());
@@ -96,12 +100,12 @@ impl Member {
     ///
     /// # Errors
     /// It can't be reached.
-    fn reach(line: &SavedNode, credentials: &Credentials) -> Result<Member, Unreachable> {
+    fn reach(line: &SavedNode, login: &Login) -> Result<Member, Unreachable> {
         let unreachable = |place: String, why: String| Unreachable { id: line.id, place, why };
         let Some(place) = place(line) else {
             return Err(unreachable(NO_ADDRESS.into(), "no address in CLUSTER NODES".into()));
         };
-        let reached = address(&place).and_then(|address| Member::connect(address, credentials));
+        let reached = address(&place).and_then(|address| Member::connect(address, login));
         match reached {
             // The ID of a node in handshake is made up.
             Ok((member, _)) if member.id() == line.id || line.flags.any(NodeFlags::HANDSHAKE) => Ok(member),
@@ -116,15 +120,13 @@ impl ClusterView {
     ///
     /// # Errors
     /// The first node doesn't answer, or isn't part of a cluster.
-    pub(crate) fn read(entry: SocketAddr, credentials: &Credentials) -> Result<ClusterView> {
-        let (first, lines) = Member::connect(entry, credentials)?;
-        let mut cluster =
-            ClusterView { entry, members: vec![first], unreachable: Vec::new(), credentials: credentials.clone() };
+    pub(crate) fn read(entry: SocketAddr, login: &Login) -> Result<ClusterView> {
+        let (first, lines) = Member::connect(entry, login)?;
+        let mut cluster = ClusterView { entry, members: vec![first], unreachable: Vec::new(), login: login.clone() };
         let others: Vec<SavedNode> = lines.into_iter().filter(|line| !line.flags.any(NodeFlags::MYSELF)).collect();
         for group in others.chunks(AT_ONCE) {
             let reached: Vec<_> = thread::scope(|scope| {
-                let begun: Vec<_> =
-                    group.iter().map(|line| scope.spawn(move || Member::reach(line, credentials))).collect();
+                let begun: Vec<_> = group.iter().map(|line| scope.spawn(move || Member::reach(line, login))).collect();
                 begun.into_iter().map(|attempt| attempt.join().expect("it returns its errors")).collect()
             });
             for attempt in reached {
@@ -142,11 +144,9 @@ impl ClusterView {
     ///
     /// # Errors
     /// As [`ClusterView::read`].
-    pub(crate) fn settled(entry: SocketAddr, credentials: &Credentials) -> Result<ClusterView> {
+    pub(crate) fn settled(entry: SocketAddr, login: &Login) -> Result<ClusterView> {
         let mut last = None;
-        await_within(GOSSIP_WAIT, "the nodes to agree", || {
-            Ok(last.insert(ClusterView::read(entry, credentials)?).agrees())
-        })?;
+        await_within(GOSSIP_WAIT, "the nodes to agree", || Ok(last.insert(ClusterView::read(entry, login)?).agrees()))?;
         Ok(last.expect("the wait has looked at least once"))
     }
 
@@ -155,7 +155,7 @@ impl ClusterView {
     /// # Errors
     /// As [`ClusterView::read`].
     pub(crate) fn refresh(&mut self) -> Result<()> {
-        *self = ClusterView::settled(self.members[0].address, &self.credentials)?;
+        *self = ClusterView::settled(self.members[0].address, &self.login)?;
         Ok(())
     }
 
@@ -200,11 +200,11 @@ impl ClusterView {
     /// # Errors
     /// No node matches, or several do.
     pub(crate) fn named(&self, name: &str) -> Result<NodeId> {
-        let by_address = address(name).ok();
-        let is_it = |member: &&Member| member.id().to_string().starts_with(name) || Some(member.address) == by_address;
+        let meant = self.meant_by(name);
+        let is_it = |member: &&Member| meant.contains(&member.id());
         let found: Vec<&Member> = self.members.iter().filter(is_it).collect();
         match &found[..] {
-            [one] => Ok(one.id()),
+            [one] if meant.len() == 1 || address(name).is_ok() => Ok(one.id()),
             [] => bail!("no reachable node has the ID or address {name}; quorate cluster check lists them"),
             _ => bail!("several nodes match {name}; give more digits of the ID"),
         }
@@ -212,13 +212,38 @@ impl ClusterView {
 
     /// Finds a node that we can't reach by the beginning of its name, or by its address.
     pub(crate) fn named_unreachable(&self, name: &str) -> Option<NodeId> {
-        let by_address = address(name).ok().map(|address| address.to_string());
-        let is_named =
-            |node: &&Unreachable| node.id.to_string().starts_with(name) || Some(&node.place) == by_address.as_ref();
-        match self.unreachable.iter().filter(is_named).collect::<Vec<_>>()[..] {
-            [node] => Some(node.id),
+        let meant = self.meant_by(name);
+        match Vec::from_iter(self.unreachable.iter().filter(|node| meant.contains(&node.id)))[..] {
+            [node] if meant.len() == 1 || address(name).is_ok() => Some(node.id),
             _ => None,
         }
+    }
+
+    /// The nodes with this address or host, or whose ID begins like this. A name such as db1 can be both.
+    fn meant_by(&self, name: &str) -> BTreeSet<NodeId> {
+        let reached = self.members.iter().map(|member| (member.id(), Some(member.address)));
+        let unreached = self.unreachable.iter().map(|node| (node.id, address(&node.place).ok()));
+        let nodes = Vec::from_iter(reached.chain(unreached));
+        let at = |fits: &dyn Fn(SocketAddr) -> bool| {
+            BTreeSet::from_iter(nodes.iter().filter(|(_, place)| place.is_some_and(fits)).map(|(id, _)| *id))
+        };
+        let target = name.parse::<Target>().ok().and_then(|target| target.one_node());
+        let Some(named) = target.as_ref().map(|target| &target.addresses[0]) else {
+            let mut meant =
+                BTreeSet::from_iter(nodes.iter().map(|(id, _)| *id).filter(|id| id.to_string().starts_with(name)));
+            if name.len() < LONG_ID || meant.is_empty() {
+                let ips = ips_of(name);
+                meant.extend(at(&|place| ips.contains(&place.ip())));
+            }
+            return meant;
+        };
+        let ips = ips_of(&named.host);
+        let exact = at(&|place| ips.contains(&place.ip()) && place.port() == named.port);
+        if !exact.is_empty() {
+            return exact;
+        }
+        let own = discovery::open_node(named, &self.login).ok().map(|node| node.peer);
+        at(&|place| Some(place) == own)
     }
 
     /// Fails if a member still reaches a node that we don't.

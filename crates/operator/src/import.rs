@@ -4,27 +4,24 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, bail};
+use quorate_access::{Connection, LoginOptions, Target, Variables, discovery, text};
 use quorate_client::Reply;
 
 use crate::Options;
 use crate::cluster_view::ClusterView;
 use crate::moving::migrate_words;
-use crate::node::{Credentials, Node, text};
 use crate::terminal::ProgressBar;
 
 /// The COUNT of each SCAN.
 const COUNT: usize = 100;
-/// The variable that may hold the password for the source, which keeps it out of process lists. REDISCLI_AUTH is for the cluster: the
-/// source must not see it, and refuses it if it has no password.
-const SOURCE_PASSWORD: &str = "QUORATE_FROM_AUTH";
 const NEEDS_CERTIFICATES: &str =
     "can't move keys over TLS; give the source tls-cluster yes and certificates, or use --copy";
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct ImportOptions {
     /// Server to take the keys from.
-    #[arg(long, value_name = "HOST:PORT")]
-    from: String,
+    #[arg(long, value_name = "TARGET")]
+    from: Target,
     /// Keep the keys on that server (default: move them).
     #[arg(long)]
     copy: bool,
@@ -44,11 +41,12 @@ pub(crate) struct ImportOptions {
 /// # Errors
 /// The server is a cluster node, the cluster lacks one of its databases, or a key is refused. Keys moved by then stay moved.
 pub(crate) fn run(cluster: &mut ClusterView, how: &ImportOptions, options: &Options) -> Result<()> {
-    let from = crate::node::address(&how.from)?;
-    // Connect without TLS even if the cluster uses it. For MIGRATE, the server's own configuration decides.
-    let password = how.from_pass.clone().or_else(|| std::env::var(SOURCE_PASSWORD).ok());
-    let theirs = Credentials { password, user: how.from_user.clone(), tls: None };
-    let mut source = Node::connect(from, &theirs)?;
+    // The options for TLS are those of the cluster. For MIGRATE, the server's own configuration decides.
+    let theirs =
+        LoginOptions { password: how.from_pass.clone(), user: how.from_user.clone(), ..LoginOptions::default() };
+    let login = theirs.login_with(&how.from, Variables::SOURCE, |_| ())?.with_limit(crate::node::CONNECT_TIMEOUT);
+    let mut source = discovery::enter_as_named(&how.from, &login)?.connection.patient()?;
+    let from = source.peer;
     if source.info("INFO cluster")?.flag("cluster_enabled") {
         bail!("can't import from {from}: it is a cluster node");
     }
@@ -95,12 +93,12 @@ fn check_database(cluster: &mut ClusterView, db: u32) -> Result<()> {
 /// Sends the keys of the selected database `db`, and reports each batch to `count`.
 fn import_database(
     cluster: &mut ClusterView,
-    source: &mut Node,
+    source: &mut Connection,
     db: u32,
     how: &ImportOptions,
     mut count: impl FnMut(usize),
 ) -> Result<()> {
-    let from = source.address;
+    let from = source.peer;
     let mut cursor = "0".to_owned();
     let options = Vec::from_iter(how.copy.then_some("COPY").into_iter().chain(how.replace.then_some("REPLACE")));
     loop {
@@ -110,14 +108,13 @@ fn import_database(
         let found: Vec<Vec<u8>> = found.iter().map(|key| key.bytes().to_vec()).collect();
         for (target, keys) in by_target(cluster, found)? {
             // MIGRATE has TLS only if the source has certificates. But only MIGRATE moves a key without losing a write to it.
-            let has_tls = cluster.credentials.tls.is_some();
+            let has_tls = cluster.login.tls.is_some();
             if has_tls && how.copy {
                 let target = cluster.primaries_mut().find(|it| it.address == target).context("a primary has left")?;
                 copy(source, &mut target.node, db, &keys, how)?;
             } else {
                 // If a key has expired since SCAN, MIGRATE ignores it.
-                let sent =
-                    source.call(&migrate_words(target, db, &options, &cluster.credentials, keys.iter().cloned()));
+                let sent = source.call(&migrate_words(target, db, &options, &cluster.login, keys.iter().cloned()));
                 sent.map_err(|error| if has_tls { error.context(NEEDS_CERTIFICATES) } else { error })?;
             }
             count(keys.len());
@@ -146,11 +143,17 @@ fn by_target(cluster: &mut ClusterView, keys: Vec<Vec<u8>>) -> Result<BTreeMap<S
 }
 
 /// Copies keys through this process, with DUMP and RESTORE.
-fn copy(source: &mut Node, target: &mut Node, db: u32, keys: &[Vec<u8>], how: &ImportOptions) -> Result<()> {
+fn copy(
+    source: &mut Connection,
+    target: &mut Connection,
+    db: u32,
+    keys: &[Vec<u8>],
+    how: &ImportOptions,
+) -> Result<()> {
     let reads = keys.iter().flat_map(|key| [&b"DUMP"[..], b"PTTL"].map(|name| vec![name.to_vec(), key.clone()]));
     let replies = source.call_all(&Vec::from_iter(reads))?;
     let mut restores = Vec::new();
-    ensure_no_error(source.address, &replies)?;
+    ensure_no_error(source.peer, &replies)?;
     for (key, pair) in keys.iter().zip(replies.chunks(2)) {
         // Other replies mean that the key has expired since SCAN.
         if let [Reply::Bulk(payload), Reply::Int(ttl @ (-1 | 1..))] = pair {
@@ -158,7 +161,7 @@ fn copy(source: &mut Node, target: &mut Node, db: u32, keys: &[Vec<u8>], how: &I
             restores.push(Vec::from_iter(words.into_iter().chain(how.replace.then(|| b"REPLACE".to_vec()))));
         }
     }
-    target.in_database(db, |node| ensure_no_error(node.address, &node.call_all(&restores)?))
+    target.in_database(db, |node| ensure_no_error(node.peer, &node.call_all(&restores)?))
 }
 
 fn ensure_no_error(node: SocketAddr, replies: &[Reply]) -> Result<()> {

@@ -31,20 +31,19 @@ mod upgrade;
 mod weighted_balance;
 
 use std::ffi::OsString;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Parser, Subcommand};
+use quorate_access::{LoginOptions, TARGET_HELP, Target};
 
-pub use crate::node::Credentials;
 pub use crate::resharder::PlannedMove;
 pub use crate::terminal::ProgressBar;
 
 use crate::cluster_view::ClusterView;
-use crate::node::{AccessOptions, address};
+use crate::node::{enter, locate};
 
 /// Options that all commands share.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -78,7 +77,7 @@ impl Options {
 )]
 struct Line {
     #[command(flatten)]
-    access: AccessOptions,
+    access: LoginOptions,
     #[command(flatten)]
     options: Options,
     #[command(subcommand)]
@@ -92,55 +91,55 @@ enum Command {
         quorate cluster create 10.0.0.1:6379 10.0.0.2:6379 10.0.0.3:6379 10.0.0.4:6379 10.0.0.5:6379 10.0.0.6:6379 --replicas 1\n  \
         quorate cluster create --dry-run 127.0.0.1:7000 127.0.0.1:7001 127.0.0.1:7002")]
     Create {
-        /// Addresses of the nodes.
-        #[arg(required = true, value_name = "HOST:PORT")]
-        nodes: Vec<String>,
+        /// The nodes, as HOST:PORT, URLs or config files.
+        #[arg(required = true, value_name = "NODE")]
+        nodes: Vec<Target>,
         /// Number of replicas for each primary.
         #[arg(long, default_value_t = 0)]
         replicas: usize,
     },
     /// Show the nodes and all problems; the exit status is 1 if there are any.
     #[command(after_help = "Examples:\n  \
-        quorate cluster check 10.0.0.1:6379\n  \
+        quorate cluster check shop\n  \
         quorate cluster check --json 10.0.0.1:6379")]
     Check {
-        /// Any node of the cluster, as HOST:PORT.
-        node: String,
+        #[arg(value_name = "TARGET", help = TARGET_HELP)]
+        node: Target,
     },
     /// Show the primaries with their keys and slots.
     #[command(after_help = "Examples:\n  \
         quorate cluster info 10.0.0.1:6379")]
     Info {
-        /// Any node of the cluster, as HOST:PORT.
-        node: String,
+        #[arg(value_name = "TARGET", help = TARGET_HELP)]
+        node: Target,
     },
     /// Finish interrupted moves of slots, and give every slot an owner.
     #[command(after_help = "Examples:\n  \
         quorate cluster fix --dry-run 10.0.0.1:6379\n  \
         quorate cluster fix --yes 10.0.0.1:6379")]
     Fix {
-        /// Any node of the cluster, as HOST:PORT.
-        node: String,
+        #[arg(value_name = "TARGET", help = TARGET_HELP)]
+        node: Target,
     },
     /// Replace primaries that are gone for good, even if they were the majority.
     #[command(after_help = "It shows first what would be lost.\n\nExamples:\n  \
         quorate cluster recover --dry-run 10.0.0.1:6379\n  \
         quorate cluster recover 10.0.0.1:6379")]
     Recover {
-        /// Any node that still answers, as HOST:PORT.
-        node: String,
+        #[arg(value_name = "TARGET", help = TARGET_HELP)]
+        node: Target,
     },
     /// Move a number of slots to one node.
     #[command(after_help = "Examples:\n  \
         quorate cluster reshard 10.0.0.1:6379 --to 10.0.0.4:6379 --slots 1000\n  \
         quorate cluster reshard 10.0.0.1:6379 --from 10.0.0.2:6379 --to 10.0.0.4:6379 --slots 100 --yes")]
     Reshard {
-        /// Any node of the cluster, as HOST:PORT.
-        node: String,
-        /// Nodes that give slots, by ID or address (default: all others).
+        #[arg(value_name = "TARGET", help = TARGET_HELP)]
+        node: Target,
+        /// Nodes that give slots, by ID, host or address (default: all others).
         #[arg(long, value_delimiter = ',')]
         from: Vec<String>,
-        /// Node that gets the slots, by ID or address.
+        /// Node that gets the slots, by ID, host or address.
         #[arg(long)]
         to: String,
         /// Number of slots to move.
@@ -153,8 +152,8 @@ enum Command {
         quorate cluster rebalance 10.0.0.1:6379 --weight 10.0.0.3:6379=2 --dry-run\n  \
         quorate cluster rebalance 10.0.0.1:6379 --by load --measure 1m")]
     Rebalance {
-        /// Any node of the cluster, as HOST:PORT.
-        node: String,
+        #[arg(value_name = "TARGET", help = TARGET_HELP)]
+        node: Target,
         /// What to balance by.
         #[arg(long, value_enum, default_value_t)]
         by: load::By,
@@ -176,10 +175,11 @@ enum Command {
         quorate cluster add-node 10.0.0.7:6379 10.0.0.1:6379\n  \
         quorate cluster add-node 10.0.0.8:6379 10.0.0.1:6379 --replica-of")]
     AddNode {
-        /// New node, as HOST:PORT.
-        new: String,
-        /// Any node of the cluster, as HOST:PORT.
-        node: String,
+        /// New node, as HOST:PORT, a URL or its config file.
+        #[arg(value_name = "NODE")]
+        new: Target,
+        #[arg(value_name = "TARGET", help = TARGET_HELP)]
+        node: Target,
         /// Make it a replica of this primary; without a value, of the primary with the fewest replicas.
         #[arg(long, value_name = "PRIMARY", num_args = 0..=1)]
         replica_of: Option<Option<String>>,
@@ -191,9 +191,9 @@ enum Command {
     #[command(after_help = "Examples:\n  \
         quorate cluster del-node 10.0.0.1:6379 10.0.0.7:6379")]
     DelNode {
-        /// Any node of the cluster, as HOST:PORT.
-        node: String,
-        /// Node to remove, by ID or address.
+        #[arg(value_name = "TARGET", help = TARGET_HELP)]
+        node: Target,
+        /// Node to remove, by ID, host or address.
         leaving: String,
         /// Refuse if the node has slots.
         #[arg(long)]
@@ -201,22 +201,23 @@ enum Command {
     },
     /// Show the automatic balance of the cluster and its plan, or limit it.
     #[command(after_help = "Examples:\n  \
-        quorate cluster balance 10.0.0.1:6379\n  \
+        quorate cluster balance shop\n  \
         quorate cluster balance 10.0.0.1:6379 --pause 10m\n  \
         quorate cluster balance 10.0.0.1:6379 --forbid slots")]
     Balance {
-        /// Any node of the cluster, as HOST:PORT.
-        node: String,
+        #[arg(value_name = "TARGET", help = TARGET_HELP)]
+        node: Target,
         #[command(flatten)]
         limits: balance::LimitOptions,
     },
     /// Let the automatic balance empty a node, and wait until the node may stop.
     #[command(after_help = "Examples:\n  \
-        quorate cluster leave 10.0.0.7:6379\n  \
+        quorate cluster leave shop/db6\n  \
         quorate cluster leave 10.0.0.7:6379 --cancel")]
     Leave {
-        /// Node that leaves, as HOST:PORT.
-        node: String,
+        /// Node that leaves: its folder such as shop/db6, its config file, a URL or HOST:PORT.
+        #[arg(value_name = "NODE")]
+        node: Target,
         #[command(flatten)]
         how: balance::LeaveOptions,
     },
@@ -224,8 +225,8 @@ enum Command {
     #[command(after_help = "Examples:\n  \
         quorate cluster forget 10.0.0.1:6379 07c37dfeb235213a872192d90877d0cd55635b91")]
     Forget {
-        /// Any node of the cluster, as HOST:PORT.
-        node: String,
+        #[arg(value_name = "TARGET", help = TARGET_HELP)]
+        node: Target,
         /// ID of that node, 40 hexadecimal digits.
         gone: String,
     },
@@ -233,26 +234,26 @@ enum Command {
     #[command(after_help = "Examples:\n  \
         quorate cluster failover 10.0.0.1:6379 10.0.0.4:6379")]
     Failover {
-        /// Any node of the cluster, as HOST:PORT.
-        node: String,
-        /// Replica to promote, by ID or address.
+        #[arg(value_name = "TARGET", help = TARGET_HELP)]
+        node: Target,
+        /// Replica to promote, by ID, host or address.
         replica: String,
     },
     /// Restart every node, replicas first, without an outage.
     #[command(after_help = "Examples:\n  \
         quorate cluster upgrade 10.0.0.1:6379 --dry-run")]
     Upgrade {
-        /// Any node of the cluster, as HOST:PORT.
-        node: String,
+        #[arg(value_name = "TARGET", help = TARGET_HELP)]
+        node: Target,
         #[command(flatten)]
         how: upgrade::UpgradeOptions,
     },
     /// Save a snapshot of each shard.
     #[command(after_help = "Examples:\n  \
-        quorate cluster backup 10.0.0.1:6379 /srv/backup")]
+        quorate cluster backup shop /srv/backup")]
     Backup {
-        /// Any node of the cluster, as HOST:PORT.
-        node: String,
+        #[arg(value_name = "TARGET", help = TARGET_HELP)]
+        node: Target,
         /// Directory for the files.
         place: PathBuf,
     },
@@ -260,8 +261,8 @@ enum Command {
     #[command(after_help = "Examples:\n  \
         quorate cluster import 10.0.0.1:6379 --from 10.0.0.99:6379 --copy")]
     Import {
-        /// Any node of the cluster, as HOST:PORT.
-        node: String,
+        #[arg(value_name = "TARGET", help = TARGET_HELP)]
+        node: Target,
         #[command(flatten)]
         how: import::ImportOptions,
     },
@@ -270,8 +271,8 @@ enum Command {
         quorate cluster call 10.0.0.1:6379 INFO server\n  \
         quorate cluster call 10.0.0.1:6379 --only-primaries DBSIZE")]
     Call {
-        /// Any node of the cluster, as HOST:PORT.
-        node: String,
+        #[arg(value_name = "TARGET", help = TARGET_HELP)]
+        node: Target,
         /// Send it to primaries only.
         #[arg(long, conflicts_with = "only_replicas")]
         only_primaries: bool,
@@ -292,7 +293,7 @@ pub fn command() -> clap::Command {
 /// Runs `quorate cluster` with the arguments that follow it.
 pub fn run(words: &[OsString]) -> ExitCode {
     let Line { access, options, command } = quorate_grammar::parse("quorate cluster", words);
-    match access.credentials().and_then(|credentials| perform(command, &credentials, &options)) {
+    match perform(command, &access, &options) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -303,20 +304,19 @@ pub fn run(words: &[OsString]) -> ExitCode {
 }
 
 /// Returns false if the cluster has problems afterwards.
-fn perform(command: Command, credentials: &Credentials, options: &Options) -> Result<bool> {
-    let login = |node: &str| credentials.entering_at(node);
-    let read = |node: &str| ClusterView::settled(address(node)?, &login(node));
-    let read_whole = |node: &str| read(node).and_then(|cluster| whole(&cluster).map(|()| cluster));
+fn perform(command: Command, access: &LoginOptions, options: &Options) -> Result<bool> {
+    let read = |node: &Target| enter(node, access).and_then(|(entry, login)| ClusterView::settled(entry, &login));
+    let read_whole = |node: &Target| read(node).and_then(|cluster| whole(&cluster).map(|()| cluster));
     match command {
-        Command::Create { nodes, replicas } => {
-            let addresses: Vec<SocketAddr> = nodes.iter().map(|node| address(node)).collect::<Result<_>>()?;
-            change::create(&addresses, replicas, &login(&nodes[0]), options)?;
-        }
+        Command::Create { nodes, replicas } => create(&nodes, replicas, access, options)?,
         Command::Check { node } => return report::check(&mut read(&node)?, options.json),
         Command::Info { node } if options.json => _ = report::check(&mut read(&node)?, options.json)?,
         Command::Info { node } => report::summary(&mut read(&node)?)?,
         Command::Fix { node } => return fix(&mut read(&node)?, options),
-        Command::Recover { node } => recover::run(address(&node)?, &login(&node), options)?,
+        Command::Recover { node } => {
+            let (entry, login) = enter(&node, access)?;
+            recover::run(entry, &login, options)?;
+        }
         Command::Reshard { node, from, to, slots } => reshard(&mut read_whole(&node)?, &from, &to, slots, options)?,
         Command::Rebalance { node, by, measure, weight, skip_empty, threshold } => {
             let mut cluster = read_whole(&node)?;
@@ -335,13 +335,20 @@ fn perform(command: Command, credentials: &Credentials, options: &Options) -> Re
             change::carry_out(&mut cluster, &moves, options)?;
         }
         Command::AddNode { new, node, replica_of, no_rebalance } => {
-            change::add(address(&new)?, address(&node)?, replica_of, !no_rebalance, &login(&node), options)?;
+            let (entry, login) = enter(&node, access)?;
+            change::add(locate(&new, &login)?, entry, replica_of, !no_rebalance, &login, options)?;
         }
         Command::DelNode { node, leaving, no_rebalance } => {
             change::remove(read(&node)?, &leaving, !no_rebalance, options)?;
         }
-        Command::Balance { node, limits } => balance::run(address(&node)?, &limits, &login(&node), options)?,
-        Command::Leave { node, how } => balance::leave(address(&node)?, &how, &login(&node), options)?,
+        Command::Balance { node, limits } => {
+            let (entry, login) = enter(&node, access)?;
+            balance::run(entry, &limits, &login, options)?;
+        }
+        Command::Leave { node, how } => {
+            let (entry, login) = enter(&node.require_one_node()?, access)?;
+            balance::leave(entry, &how, &login, options)?;
+        }
         Command::Forget { node, gone } => {
             let mut cluster = read(&node)?;
             let id =
@@ -361,6 +368,17 @@ fn perform(command: Command, credentials: &Credentials, options: &Options) -> Re
         }
     }
     Ok(true)
+}
+
+fn create(nodes: &[Target], replicas: usize, access: &LoginOptions, options: &Options) -> Result<()> {
+    let (_, login) = enter(&nodes[0], access)?;
+    let mut addresses = Vec::new();
+    for node in nodes {
+        for address in node.one_node().unwrap_or_else(|| node.clone()).addresses {
+            addresses.push(locate(&Target::at(vec![address]), &login)?);
+        }
+    }
+    change::create(&addresses, replicas, &login, options)
 }
 
 /// Fails if the cluster has problems, because slots may move only while their owners are certain.
@@ -399,9 +417,17 @@ fn fix(cluster: &mut ClusterView, options: &Options) -> Result<bool> {
     report::check(cluster, options.json)
 }
 
+/// A request for people. One that may have a password is cut off behind its command.
+fn without_passwords(words: &[String]) -> String {
+    let line = words.join(" ");
+    let may_have_one =
+        ["auth", "pass", "secret", "setuser", "://"].iter().any(|sign| line.to_lowercase().contains(sign));
+    if may_have_one { format!("{} ...", line.split(' ').next().unwrap_or_default()) } else { line }
+}
+
 fn call(cluster: &mut ClusterView, words: &[String], (only_primaries, only_replicas): (bool, bool), options: &Options) {
     if !options.json {
-        println!(">>> Calling {}", words.join(" "));
+        println!(">>> Calling {}", without_passwords(words));
     }
     let mut replies = Vec::new();
     for member in &mut cluster.members {
@@ -409,7 +435,7 @@ fn call(cluster: &mut ClusterView, words: &[String], (only_primaries, only_repli
         if is_wanted {
             let reply = member.node.call(words);
             let is_ok = reply.is_ok();
-            let answer = reply.map_or_else(|error| format!("{error:#}"), |reply| node::text(&reply));
+            let answer = reply.map_or_else(|error| format!("{error:#}"), |reply| quorate_access::text(&reply));
             if options.json {
                 replies
                     .push(serde_json::json!({ "address": member.address.to_string(), "ok": is_ok, "reply": answer }));

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
+use quorate_access::Connection;
 use quorate_client::Reply;
 
 use crate::cluster_view::{ClusterView, Member};
-use crate::node::Node;
 use crate::plan::{Move, Share};
 use crate::terminal::ProgressBar;
 use crate::weighted_balance::{Weights, carried};
@@ -104,7 +104,7 @@ fn keys(member: &mut Member) -> Result<Weights> {
 }
 
 /// The cost of each slot since the node began to count.
-fn costs(node: &mut Node, by: By) -> Result<Weights> {
+fn costs(node: &mut Connection, by: By) -> Result<Weights> {
     let stats = node.call(&["CLUSTER", "SLOT-STATS", "SLOTSRANGE", "0", "16383"]).with_context(|| {
         format!("{} does not report the load of each slot; use --by keys or --by slots instead", node.address)
     })?;

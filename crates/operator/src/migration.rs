@@ -1,9 +1,8 @@
 //! `quorate migrate check`: examines a running Redis or Valkey deployment, and lists what would block its migration.
 //!
-//! It sends only commands that read. `discovery` finds the servers, and `examination` asks each of them.
+//! It sends only commands that read. `examination` asks each server.
 //! `link` adds the needs of `quorate link serve --from`. They have a verdict of their own, because a replica can migrate without them.
 
-mod discovery;
 mod examination;
 mod link;
 mod target;
@@ -13,11 +12,14 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{CommandFactory as _, Parser, Subcommand};
+use quorate_access::discovery::{self, Entry, Survey};
+use quorate_access::{Login, LoginOptions, TARGET_HELP, Variables};
+use quorate_topology::Address;
 use serde::Serialize;
 use serde_json::json;
 
-pub use self::target::{Login, Readiness};
-use crate::node::{AccessOptions, address};
+pub use self::target::Readiness;
+use crate::node::CONNECT_TIMEOUT;
 
 /// The abilities of the server to which the deployment would migrate.
 pub trait Target {
@@ -46,7 +48,7 @@ pub trait Target {
     ///
     /// # Errors
     /// The reason why the two can't be compared.
-    fn check_deployment(&self, old: Login, new: Login) -> Result<Readiness, String>;
+    fn check_deployment(&self, old: (&[Address], &Login), new: (&[Address], &Login)) -> Result<Readiness, String>;
 }
 
 #[derive(Parser)]
@@ -59,7 +61,7 @@ struct CommandLine {
     #[command(subcommand)]
     command: Command,
     #[command(flatten)]
-    access: AccessOptions,
+    access: LoginOptions,
     /// Print JSON.
     #[arg(long, global = true)]
     json: bool,
@@ -74,9 +76,8 @@ enum Command {
         quorate migrate check 10.0.0.1:26379 --max-keys 100000 --json"
     )]
     Check {
-        /// Any server, Sentinel or cluster node of the deployment.
-        #[arg(value_name = "HOST:PORT")]
-        server: String,
+        #[arg(value_name = "TARGET", help = TARGET_HELP)]
+        server: quorate_access::Target,
         /// Look at no more than about NUM keys of each database (default: all).
         #[arg(long, value_name = "NUM")]
         max_keys: Option<u64>,
@@ -132,17 +133,30 @@ pub fn run(words: &[OsString], target: &dyn Target) -> ExitCode {
 fn check(line: CommandLine, target: &dyn Target) -> Result<Option<Severity>> {
     let Command::Check { server, max_keys, link, new } = line.command;
     let is_for_link = link || new.target.is_some();
-    let encryption = line.access.encryption.clone();
-    let credentials = line.access.credentials()?;
-    let (mut servers, mut findings) = discovery::find(address(&server)?, &credentials)?;
+    // Beside a new deployment, QUORATE_AUTH is for that one.
+    let passwords: &[&str] = match new.target {
+        Some(_) => &["QUORATE_FROM_AUTH", "REDISCLI_AUTH"],
+        None => &["QUORATE_FROM_AUTH", "REDISCLI_AUTH", "QUORATE_AUTH"],
+    };
+    let login = line.access.login_with(&server, Variables { passwords, ..Variables::TARGET }, |_| ())?;
+    let Entry { connection, login } = discovery::enter(&server, &login.with_limit(CONNECT_TIMEOUT))?;
+    let Survey { mut servers, unreachable, .. } = Survey::take(connection, &login)?;
+    let mut findings = Vec::new();
+    for (address, error) in unreachable {
+        findings.push(Finding {
+            severity: Severity::Unchecked,
+            server: address.to_string(),
+            topic: "server",
+            text: format!("{error:#}"),
+        });
+    }
     let names: Vec<String> = servers.iter().map(|server| server.node.address.to_string()).collect();
     // This comes first, because a server may close an idle connection during the scan of another one.
-    let mut of_link = link::examine(&mut servers, credentials.user.as_deref().unwrap_or("default"));
+    let mut of_link = link::examine(&mut servers, login.user.as_deref().unwrap_or("default"));
     for mut server in servers {
         findings.extend(examination::examine(&mut server, target, max_keys.unwrap_or(u64::MAX)));
     }
-    let old = Login { server, user: credentials.user, password: credentials.password, encryption };
-    of_link.extend(new.examine(old, target));
+    of_link.extend(new.examine((&server.addresses, &login), target));
     for list in [&mut findings, &mut of_link] {
         list.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     }

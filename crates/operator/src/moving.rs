@@ -10,11 +10,12 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
+use quorate_access::{Connection, Login};
 use quorate_client::Reply;
 use quorate_cluster::{NodeId, Slots};
 
 use crate::cluster_view::ClusterView;
-use crate::node::{Credentials, Node, POLL_PAUSE};
+use crate::node::POLL_PAUSE;
 use crate::plan::Move;
 
 /// Keys in one MIGRATE.
@@ -73,7 +74,7 @@ fn copy_libraries(cluster: &mut ClusterView, step: &Move) -> Result<()> {
 }
 
 /// The code of a node's function libraries, by name. Empty if the node doesn't tell them.
-fn libraries(node: &mut Node) -> BTreeMap<String, String> {
+fn libraries(node: &mut Connection) -> BTreeMap<String, String> {
     let entry = |library: &Reply| Some((library.field("library_name")?.text(), library.field("library_code")?.text()));
     node.call(&["FUNCTION", "LIST", "WITHCODE"]).iter().flat_map(Reply::items).filter_map(entry).collect()
 }
@@ -126,7 +127,7 @@ fn is_unknown_protocol(error: &anyhow::Error) -> bool {
 }
 
 /// Waits for the end of the latest migration to `to`.
-fn await_migration(source: &mut Node, to: NodeId, on_progress: OnProgress<'_>) -> Result<()> {
+fn await_migration(source: &mut Connection, to: NodeId, on_progress: OnProgress<'_>) -> Result<()> {
     loop {
         let Reply::Array(migrations) = source.call(&["CLUSTER", "GETSLOTMIGRATIONS"])? else {
             bail!("{} does not list its migrations", source.address)
@@ -185,23 +186,23 @@ pub(crate) fn send_keys(
     to: NodeId,
     options: &[&str],
 ) -> Result<()> {
-    let credentials = cluster.credentials.clone();
+    let login = cluster.login.clone();
     let target = cluster.node(to)?.address;
     let source = &mut cluster.node(from)?.node;
     for db in source.databases()? {
-        source.in_database(db, |source| send_database(source, db, slot, target, options, &credentials))?;
+        source.in_database(db, |source| send_database(source, db, slot, target, options, &login))?;
     }
     Ok(())
 }
 
 /// Sends the keys that the selected database has in a slot.
 fn send_database(
-    source: &mut Node,
+    source: &mut Connection,
     db: u32,
     slot: u16,
     target: SocketAddr,
     options: &[&str],
-    credentials: &Credentials,
+    login: &Login,
 ) -> Result<()> {
     let mut held_back = None;
     loop {
@@ -211,7 +212,7 @@ fn send_database(
             return Ok(());
         }
         let keys = keys.iter().map(|key| key.bytes().to_vec());
-        let words = migrate_words(target, db, options, credentials, keys);
+        let words = migrate_words(target, db, options, login, keys);
         match source.call(&words) {
             // The target has just started, or has just rejoined the majority. Refused keys stay at the source.
             Err(error) if format!("{error:#}").contains("CLUSTERDOWN") => {
@@ -231,7 +232,7 @@ pub(crate) fn migrate_words(
     to: SocketAddr,
     db: u32,
     options: &[&str],
-    credentials: &Credentials,
+    login: &Login,
     keys: impl Iterator<Item = Vec<u8>>,
 ) -> Vec<Vec<u8>> {
     let ip = to.ip().to_string();
@@ -239,7 +240,7 @@ pub(crate) fn migrate_words(
     let db = db.to_string();
     let mut words = vec!["MIGRATE", &ip, &port, "", &db, MIGRATE_TIMEOUT_MS];
     words.extend(options);
-    match (&credentials.password, &credentials.user) {
+    match (login.password(), &login.user) {
         (Some(password), Some(user)) => words.extend(["AUTH2", user, password]),
         (Some(password), None) => words.extend(["AUTH", password]),
         (None, _) => {}

@@ -9,6 +9,7 @@ mod durable;
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, bail};
+use quorate_access::Login;
 use quorate_client::Reply;
 use quorate_cluster::{NodeId, Slots};
 use quorate_stdx::Lineage;
@@ -18,7 +19,7 @@ use serde::Serialize;
 use crate::Options;
 use crate::change::{forget, promote};
 use crate::cluster_view::{ClusterView, Member, NO_ADDRESS};
-use crate::node::{self, Credentials};
+use crate::node::{self};
 use crate::repair;
 use crate::report::ranges;
 use crate::terminal::await_that;
@@ -147,20 +148,20 @@ impl State {
 }
 
 /// The cluster as a node sees it that knows the owners of slots. One that has lost its folder knows only its seeds, if anything.
-fn read_with_slots(entry: SocketAddr, credentials: &Credentials) -> Result<ClusterView> {
+fn read_with_slots(entry: SocketAddr, login: &Login) -> Result<ClusterView> {
     let has_slots = |cluster: &ClusterView| cluster.members.iter().any(|member| !member.view.is_empty());
-    let mut cluster = ClusterView::read(entry, credentials)?;
+    let mut cluster = ClusterView::read(entry, login)?;
     if cluster.members.iter().any(|member| member.address == entry && !member.view.is_empty()) {
         return Ok(cluster);
     }
     let mut others: Vec<SocketAddr> = cluster.members.iter().map(|member| member.address).collect();
     for member in &mut cluster.members {
         if let Ok(Reply::Array(pair)) = member.node.call(&["CONFIG", "GET", "cluster-join"]) {
-            let seeds = pair.last().map(node::text).unwrap_or_default();
+            let seeds = pair.last().map(quorate_access::text).unwrap_or_default();
             others.extend(seeds.split_whitespace().filter_map(|seed| node::address(seed.split('@').next()?).ok()));
         }
     }
-    let found = others.into_iter().filter_map(|other| ClusterView::read(other, credentials).ok()).filter(has_slots);
+    let found = others.into_iter().filter_map(|other| ClusterView::read(other, login).ok()).filter(has_slots);
     match found.max_by_key(|cluster| cluster.members.len() + cluster.unreachable.len()) {
         Some(cluster) => Ok(cluster),
         None => bail!("{entry} knows no node with slots. Run this command at a node that has kept its folder"),
@@ -214,8 +215,8 @@ impl Survivor {
 ///
 /// # Errors
 /// A node still reaches a primary that we don't, a node refuses, or the cluster doesn't work in time.
-pub(crate) fn run(entry: SocketAddr, credentials: &Credentials, options: &Options) -> Result<()> {
-    let mut cluster = read_with_slots(entry, credentials)?;
+pub(crate) fn run(entry: SocketAddr, login: &Login, options: &Options) -> Result<()> {
+    let mut cluster = read_with_slots(entry, login)?;
     for id in cluster.lost().keys() {
         cluster.ensure_down(*id)?;
     }

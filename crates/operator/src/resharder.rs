@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, bail};
+use quorate_access::Login;
 
 use crate::change::{describe, drain, shares};
 use crate::cluster_view::ClusterView;
-use crate::node::Credentials;
 use crate::plan::{self, Move};
 use crate::{moving, whole};
 
@@ -27,8 +27,8 @@ impl PlannedMove {
     ///
     /// # Errors
     /// The node doesn't answer, or the cluster has problems that must be fixed first.
-    pub fn rebalance(entry: SocketAddr, credentials: &Credentials) -> Result<Vec<PlannedMove>> {
-        let cluster = ClusterView::settled(entry, credentials)?;
+    pub fn rebalance(entry: SocketAddr, login: &Login) -> Result<Vec<PlannedMove>> {
+        let cluster = ClusterView::settled(entry, login)?;
         whole(&cluster)?;
         let moves = plan::rebalance(&shares(&cluster, &[], true)?, 0.0);
         Ok(moves.into_iter().map(|step| PlannedMove::of(&cluster, step)).collect())
@@ -38,8 +38,8 @@ impl PlannedMove {
     ///
     /// # Errors
     /// The node doesn't answer or isn't in a cluster, or no other node can take its slots.
-    pub fn drain(from: SocketAddr, credentials: &Credentials) -> Result<Vec<PlannedMove>> {
-        let cluster = ClusterView::settled(from, credentials)?;
+    pub fn drain(from: SocketAddr, login: &Login) -> Result<Vec<PlannedMove>> {
+        let cluster = ClusterView::settled(from, login)?;
         let member = cluster.members.iter().find(|member| member.address == from);
         let member = member.with_context(|| format!("{from} is no node of the cluster"))?;
         let moves = drain(&cluster, member)?
@@ -56,8 +56,8 @@ impl PlannedMove {
     /// # Errors
     /// The slots have moved since they were planned, or a node refuses or is gone. Slots moved by then stay moved; a new plan covers
     /// the rest.
-    pub fn carry_out(&self, credentials: &Credentials, on_progress: &mut dyn FnMut(usize, &str)) -> Result<()> {
-        let mut cluster = ClusterView::settled(self.entry, credentials)?;
+    pub fn carry_out(&self, login: &Login, on_progress: &mut dyn FnMut(usize, &str)) -> Result<()> {
+        let mut cluster = ClusterView::settled(self.entry, login)?;
         let source = cluster.node(self.step.from)?;
         if !self.step.slots.are_in(&source.reported.slots) {
             bail!("{} no longer owns all of these slots; make a new plan", source.address);

@@ -6,12 +6,12 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
+use quorate_access::{Connection, Login};
 use quorate_cluster::NodeId;
 
 use crate::Options;
 use crate::change::failover;
 use crate::cluster_view::{ClusterView, Member};
-use crate::node::{Credentials, Node};
 
 /// The delay between two looks at a node that restarts or takes over. Both take seconds.
 const RESTART_POLL: Duration = Duration::from_millis(100);
@@ -122,7 +122,7 @@ fn describe(cluster: &ClusterView, step: Step) -> String {
 }
 
 /// Whether INFO reports this version, either as the node's own or as the one that it is compatible with.
-fn is_version(node: &mut Node, version: &str) -> Result<bool> {
+fn is_version(node: &mut Connection, version: &str) -> Result<bool> {
     Ok(node.info("INFO server")?.fields().any(|(name, told)| name.ends_with("_version") && told == version))
 }
 
@@ -161,7 +161,7 @@ fn restart(cluster: &mut ClusterView, id: NodeId, how: &UpgradeOptions) -> Resul
     let deadline = Instant::now() + how.patience;
     let mut shown = "";
     let restarted = loop {
-        let why = match back(address, &before, &cluster.credentials) {
+        let why = match back(address, &before, &cluster.login) {
             Ok(node) => break node,
             Err(why) => why,
         };
@@ -188,15 +188,15 @@ fn restart(cluster: &mut ClusterView, id: NodeId, how: &UpgradeOptions) -> Resul
     Ok(())
 }
 
-fn run_id(node: &mut Node) -> Result<String> {
+fn run_id(node: &mut Connection) -> Result<String> {
     node.info("INFO server")?.get("run_id").map(str::to_owned).context("INFO has no run_id")
 }
 
 /// A connection to the restarted node, once it has loaded its data and sees a working cluster. `before` is its previous
 /// run ID. The error says what is still missing.
-fn back(address: std::net::SocketAddr, before: &str, credentials: &Credentials) -> Result<Node, &'static str> {
+fn back(address: std::net::SocketAddr, before: &str, login: &Login) -> Result<Connection, &'static str> {
     let silent = |_| "it does not answer";
-    let mut node = Node::connect(address, credentials).map_err(silent)?;
+    let mut node = Connection::open_patient(address, login).map_err(silent)?;
     if run_id(&mut node).map_err(silent)? == before {
         return Err("it has not restarted yet");
     }
@@ -223,7 +223,7 @@ mod tests {
         for (loading, expected) in [(1, Some("it is loading its dataset")), (0, None)] {
             let info = format!("run_id:new\nloading:{loading}\nasync_loading:0\nrole:master\ncluster_state:ok\n");
             let address = answering(vec![format!("${}\r\n{info}\r\n", info.len()); 4]);
-            assert_eq!(back(address, "old", &Credentials::default()).err(), expected);
+            assert_eq!(back(address, "old", &Login::default()).err(), expected);
         }
     }
 }

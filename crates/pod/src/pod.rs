@@ -4,10 +4,10 @@ use std::net::{IpAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use quorate_access::Login;
 use quorate_tls::Encryption;
 
 use crate::api::Api;
-use crate::peer::Access;
 use crate::roster::{Component, Roster};
 
 /// The name under which the Sentinels know the primary.
@@ -64,20 +64,24 @@ pub(crate) struct Pod {
     pub(crate) options: Options,
     pub(crate) name: String,
     pub(crate) ip: IpAddr,
-    pub(crate) access: Access,
+    pub(crate) login: Login,
 }
 
 impl Pod {
     pub(crate) fn new(options: Options) -> Result<Pod> {
         let name = variable("POD")?;
         let ip = variable("POD_IP")?.parse().context("POD_IP is no IP address")?;
-        let access = Access { passwords: vec![variable("REDISCLI_AUTH")?], tls: options.encryption.outgoing()? };
-        Ok(Pod { options, name, ip, access })
+        let login = Login {
+            passwords: vec![variable("REDISCLI_AUTH")?],
+            tls: options.encryption.outgoing()?,
+            ..Login::default()
+        };
+        Ok(Pod { options, name, ip, login })
     }
 
     /// The password with which this pod has started.
     pub(crate) fn password(&self) -> &str {
-        &self.access.passwords[0]
+        &self.login.passwords[0]
     }
 
     /// The name that resolves to all servers, or to all Sentinels.

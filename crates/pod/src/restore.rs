@@ -7,9 +7,9 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use quorate_access::Connection;
 
 use crate::log::Log;
-use crate::peer::Peer;
 use crate::pod::Pod;
 use crate::role::Role;
 use crate::roster::Component;
@@ -19,7 +19,7 @@ use crate::volume::Volume;
 const TAKEOVER_POLL: Duration = Duration::from_millis(200);
 
 /// Makes a replica the source of the copy.
-pub(crate) fn prepare(source: &mut Peer) -> Result<()> {
+pub(crate) fn prepare(source: &mut Connection) -> Result<()> {
     // Clients of its plain port could write. The pause must outlast any copy, so it is a day long.
     source.call(&["CLIENT", "PAUSE", "86400000", "WRITE"])?;
     source.call(&["REPLICAOF", "NO", "ONE"]).map(drop)
@@ -37,14 +37,14 @@ pub(crate) fn run(pod: &Pod) -> Result<()> {
 }
 
 fn take_over(pod: &Pod) -> Result<()> {
-    let mut own = pod.access.own(Component::Server)?;
-    let info = own.info(&["INFO"])?;
+    let mut own = pod.own(Component::Server)?;
+    let info = own.info("INFO")?;
     if !info.is_primary() {
         ensure!(info.is_linked(), "it still copies the data");
         // The next start trusts the volume, so the data must be there.
         let is_saving = info.flag("aof_rewrite_in_progress") || info.flag("aof_rewrite_scheduled");
         ensure!(!is_saving, "it still writes the data to its volume");
-        let mut source = pod.access.primary_of(&info)?;
+        let mut source = pod.primary_of(&info)?;
         if own.has_durable_writes()? {
             // The lost server had the same name, and is a member until it lags.
             let set = source.fields(&["SYNCSET", "INFO"])?;
@@ -52,7 +52,7 @@ fn take_over(pod: &Pod) -> Result<()> {
             let is_known = set.get("leader") == own.fields(&["SYNCSET", "INFO"])?.get("leader");
             ensure!(is_known && is_in("sync-set") && !is_in("lagging"), "it is not in the sync set yet");
         }
-        let offset = |server: &mut Peer| server.info(&["INFO"]).map(|info| info.number("master_repl_offset"));
+        let offset = |server: &mut Connection| server.info("INFO").map(|info| info.number("master_repl_offset"));
         ensure!(offset(&mut source)? <= offset(&mut own)?, "it still receives the last writes");
         own.call(&["REPLICAOF", "NO", "ONE"])?;
     }
@@ -61,7 +61,7 @@ fn take_over(pod: &Pod) -> Result<()> {
     let port = Component::Server.port().to_string();
     // A server without an address gets its role at its start.
     for ip in pod.others(Component::Server, pod.roster().ok().as_ref()).into_iter().flatten() {
-        let mut other = pod.access.connect(ip, Component::Server)?;
+        let mut other = pod.connect(ip, Component::Server)?;
         // A link to a machine that has died would stay for a minute.
         other.call(&["CLIENT", "KILL", "TYPE", "master"])?;
         other.call(&["REPLICAOF", &primary, &port])?;

@@ -5,10 +5,10 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use quorate_access::{Connection, text};
 use quorate_topology::Info;
 
 use crate::log::Log;
-use crate::peer::{Peer, text};
 use crate::pod::{PRIMARY_NAME, Pod};
 use crate::roster::{Component, Roster};
 use crate::volume::Volume;
@@ -18,8 +18,8 @@ const ABSENCE_TIMEOUT: Duration = Duration::from_secs(10);
 const ABSENCE_POLL: Duration = Duration::from_millis(200);
 
 /// Does as much as the other pods allow, because this one ends anyway.
-pub(crate) fn run(pod: &Pod, own: &mut Peer, roster: Option<&Roster>, log: &mut Log) -> Result<()> {
-    let info = own.info(&["INFO"])?;
+pub(crate) fn run(pod: &Pod, own: &mut Connection, roster: Option<&Roster>, log: &mut Log) -> Result<()> {
+    let info = own.info("INFO")?;
     match leave_primary(pod, own, &info) {
         Ok(()) => Volume::of_this_pod().mark_as_left()?,
         Err(error) => log.say(format!("The primary may still count this replica: {error:#}")),
@@ -28,17 +28,16 @@ pub(crate) fn run(pod: &Pod, own: &mut Peer, roster: Option<&Roster>, log: &mut 
     let port = Component::Server.port().to_string();
     for ip in pod.others(Component::Sentinel, roster).into_iter().flatten() {
         let forget = ["SENTINEL", "FORGET", PRIMARY_NAME, "REPLICA", &host, &port];
-        if let Err(error) = pod.access.connect(ip, Component::Sentinel).and_then(|mut sentinel| sentinel.call(&forget))
-        {
+        if let Err(error) = pod.connect(ip, Component::Sentinel).and_then(|mut sentinel| sentinel.call(&forget)) {
             log.say(format!("A Sentinel may still know this replica: {error:#}"));
         }
     }
     Ok(())
 }
 
-fn leave_primary(pod: &Pod, own: &mut Peer, info: &Info) -> Result<()> {
+fn leave_primary(pod: &Pod, own: &mut Connection, info: &Info) -> Result<()> {
     ensure!(info.is_linked(), "it has no link");
-    let mut primary = pod.access.primary_of(info)?;
+    let mut primary = pod.primary_of(info)?;
     let host = pod.host();
     if own.has_durable_writes()? {
         primary.call(&["SYNCSET", "RETIRE", &format!("{host}:{}", Component::Server.port())])?;
@@ -51,7 +50,7 @@ fn leave_primary(pod: &Pod, own: &mut Peer, info: &Info) -> Result<()> {
 }
 
 /// Waits until the reply to a request no longer names `host`. Older replies to other clients have arrived then, too.
-fn await_absence(primary: &mut Peer, words: &[&str], host: &str) -> Result<()> {
+fn await_absence(primary: &mut Connection, words: &[&str], host: &str) -> Result<()> {
     let deadline = Instant::now() + ABSENCE_TIMEOUT;
     loop {
         let is_named = text(&primary.call(words)?).contains(host);

@@ -10,12 +10,13 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use quorate_access::Connection;
 use quorate_config::{Source, load};
 use quorate_stdx::Lineage;
 use quorate_topology::Info;
 
 use crate::log::Log;
-use crate::peer::{Peer, has_keys};
+use crate::peer::has_keys;
 use crate::pod::{Mode, PRIMARY_NAME, Pod};
 use crate::role::{self, Opinion, Other, Role, Start};
 use crate::roster::{Component, Roster};
@@ -80,7 +81,7 @@ fn prepare_server(pod: &Pod, volume: &Volume, log: &mut Log, arguments: &[OsStri
             Start::As(role) => return volume.store_role(&role),
             Start::Restore(source) => {
                 log.say(format!("This server lacks the data, so it copies them from {source} before it leads"));
-                restore::prepare(&mut pod.access.connect(source, Component::Server)?)?;
+                restore::prepare(&mut pod.connect(source, Component::Server)?)?;
                 volume.store_role(&Role::ReplicaOf(source.to_string()))?;
                 Command::new(std::env::current_exe()?).args(["pod", "restore"]).args(arguments).spawn()?;
                 return Ok(());
@@ -110,7 +111,7 @@ fn find_primary(pod: &Pod, log: &mut Log) -> String {
         return opinion.primary.clone();
     }
     let named = ask_all(pod, Component::Server, roster.as_ref(), |_, server| {
-        let info = server.info(&["INFO"])?;
+        let info = server.info("INFO")?;
         let announced = server.fields(&["CONFIG", "GET", "replica-announce-ip"])?;
         let primary = if info.is_primary() { announced.get("replica-announce-ip") } else { info.get("master_host") };
         // After a change of the mode, replicas still follow a Service.
@@ -139,7 +140,7 @@ fn servers(pod: &Pod, roster: Option<&Roster>) -> Vec<Other> {
         Some(lineage) if lineage.is_blank() && !has_keys(info) => Other::Empty,
         Some(lineage) => Other::HasData { ip, is_primary: info.is_primary(), lineage },
     };
-    let states = ask_all(pod, Component::Server, roster, |ip, server| Ok(judge(ip, &server.info(&["INFO"])?)));
+    let states = ask_all(pod, Component::Server, roster, |ip, server| Ok(judge(ip, &server.info("INFO")?)));
     states.into_iter().map(|state| state.unwrap_or(Other::Unknown)).collect()
 }
 
@@ -148,8 +149,8 @@ fn ask_all<T>(
     pod: &Pod,
     component: Component,
     roster: Option<&Roster>,
-    ask: impl Fn(IpAddr, &mut Peer) -> Result<T>,
+    ask: impl Fn(IpAddr, &mut Connection) -> Result<T>,
 ) -> Vec<Option<T>> {
-    let answer = |ip: Option<IpAddr>| ask(ip?, &mut pod.access.connect(ip?, component).ok()?).ok();
+    let answer = |ip: Option<IpAddr>| ask(ip?, &mut pod.connect(ip?, component).ok()?).ok();
     pod.others(component, roster).into_iter().map(answer).collect()
 }

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use jiff::{SignedDuration, Timestamp};
+use quorate_access::{Connection, text};
 use quorate_topology::Refusal;
 
 use crate::api::{Api, Status};
 use crate::log::Log;
-use crate::peer::{Peer, has_keys, text};
+use crate::peer::has_keys;
 use crate::pod::{MAJORITY, Mode, PRIMARY_NAME, Pod};
 use crate::roster::{Component, Roster};
 use crate::shard::{Place, Server, Step};
@@ -70,7 +71,7 @@ pub(crate) fn run(pod: Pod) -> Result<()> {
             Err(error) => hook.log.say(format!("This pod can't end yet: {error:#}")),
         }
     }
-    hook.stay(&mut hook.pod.access.own(hook.pod.options.component)?)?;
+    hook.stay(&mut hook.pod.own(hook.pod.options.component)?)?;
     bail!("the deployment still needs this pod after {} s; its log has the reason", hook.limit.as_secs())
 }
 
@@ -78,9 +79,9 @@ impl Hook {
     fn look(&mut self, roster: Result<Roster>) -> Result<Outcome> {
         let options = &self.pod.options;
         let name = &self.pod.name;
-        let mut own = self.pod.access.own(options.component);
+        let mut own = self.pod.own(options.component);
         if let Some(pod) = roster.as_ref().ok().and_then(|roster| roster.pod(name)) {
-            let has_keys = |own: &mut Peer| own.info(&["INFO"]).is_ok_and(|info| has_keys(&info));
+            let has_keys = |own: &mut Connection| own.info("INFO").is_ok_and(|info| has_keys(&info));
             let would_lose_keys = options.no_volume && own.as_mut().is_ok_and(has_keys);
             self.limit = deadline::limit(pod, options.within, would_lose_keys);
         }
@@ -137,15 +138,15 @@ impl Hook {
         let password =
             Api::of_this_pod()?.password(secret).with_context(|| format!("can't read the Secret {secret}"))?;
         if password != self.pod.password() {
-            self.pod.access.passwords.splice(1.., [password.clone()]);
-            password::spread(&self.pod.access, roster, &password).context("can't tell all pods the new password")?;
+            self.pod.login.passwords.splice(1.., [password.clone()]);
+            password::spread(&self.pod, roster, &password).context("can't tell all pods the new password")?;
             self.log.say("All pods accept the new password");
         }
         self.is_password_current = true;
         Ok(())
     }
 
-    fn end_server(&mut self, own: &mut Peer, fate: Fate, roster: Option<&Roster>) -> Result<Outcome> {
+    fn end_server(&mut self, own: &mut Connection, fate: Fate, roster: Option<&Roster>) -> Result<Outcome> {
         let server = self.examine(own, fate, roster)?;
         match server.step() {
             Step::Wait(event) => return Ok(Outcome::Wait(event.to_owned())),
@@ -168,13 +169,13 @@ impl Hook {
         Ok(Outcome::Stop("no other server depends on it"))
     }
 
-    fn examine(&mut self, own: &mut Peer, fate: Fate, roster: Option<&Roster>) -> Result<Server> {
+    fn examine(&mut self, own: &mut Connection, fate: Fate, roster: Option<&Roster>) -> Result<Server> {
         let options = &self.pod.options;
-        let info = own.info(&["INFO"])?;
+        let info = own.info("INFO")?;
         let place = if info.is_primary() {
             let has_replica = info.numbered("slave").any(|(_, replica)| replica.contains("state=online"));
             let is_cluster = options.mode == Mode::Cluster;
-            let is_down = is_cluster && own.info(&["CLUSTER", "INFO"])?.get("cluster_state") != Some("ok");
+            let is_down = is_cluster && own.info("CLUSTER INFO")?.get("cluster_state") != Some("ok");
             let needs_replica = match roster {
                 _ if is_cluster => options.replicas > 0,
                 Some(roster) => fate == Fate::Leaves || roster.wanted(Component::Server).count() > 1,
@@ -183,7 +184,7 @@ impl Hook {
             Place::Primary { needs_replica, has_replica, takes_writes: !is_down && Refusal::of(&info).is_none() }
         } else {
             // A link to a machine that has died stays up for a minute.
-            let answers = || self.pod.access.primary_of(&info).and_then(|mut primary| primary.info(&["INFO"]));
+            let answers = || self.pod.primary_of(&info).and_then(|mut primary| primary.info("INFO"));
             Place::Replica { has_primary: info.is_linked() && answers().is_ok_and(|info| info.is_primary()) }
         };
         Ok(Server {
@@ -201,14 +202,10 @@ impl Hook {
         let seconds = self.limit.saturating_sub(self.begun.elapsed()).as_secs().clamp(1, 10).to_string();
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["handover", "--within", &seconds, &format!("127.0.0.1:{}", Component::Server.port())]);
-        let tls = &self.pod.options.encryption;
-        command.args(tls.tls.then_some("--tls"));
-        for (option, file) in [("--cacert", &tls.cacert), ("--cert", &tls.cert), ("--key", &tls.key)] {
-            command.args(file.iter().flat_map(|file| [option.as_ref(), file.as_os_str()]));
-        }
+        command.args(self.pod.options.encryption.words());
         // All pods accept the newest password.
         let output =
-            command.envs(self.pod.access.passwords.last().map(|password| ("QUORATE_AUTH", password))).output()?;
+            command.envs(self.pod.login.passwords.last().map(|password| ("QUORATE_AUTH", password))).output()?;
         if !output.status.success() {
             bail!("{}", String::from_utf8_lossy(&output.stderr).trim());
         }
@@ -216,8 +213,8 @@ impl Hook {
     }
 
     /// Lets the balance of the cluster take all work from this node.
-    fn leave(&mut self, own: &mut Peer) -> Result<Outcome> {
-        let cluster = own.info(&["CLUSTER", "INFO"])?;
+    fn leave(&mut self, own: &mut Connection) -> Result<Outcome> {
+        let cluster = own.info("CLUSTER INFO")?;
         if cluster.number("cluster_known_nodes") == 1 && cluster.number("cluster_size") == 0 {
             return Ok(Outcome::Stop("its node has never joined the cluster"));
         }
@@ -234,7 +231,7 @@ impl Hook {
     }
 
     /// Takes back a departure, because the node would still want to leave after its restart.
-    fn stay(&mut self, own: &mut Peer) -> Result<()> {
+    fn stay(&mut self, own: &mut Connection) -> Result<()> {
         if self.is_leaving {
             own.call(&["CLUSTER", "LEAVE", "CANCEL"])?;
             self.is_leaving = false;
@@ -244,7 +241,7 @@ impl Hook {
 }
 
 /// A Sentinel stays while it is needed for the majority. If there is none anyway, its restart can only help.
-fn end_sentinel(own: &mut Peer) -> Outcome {
+fn end_sentinel(own: &mut Connection) -> Outcome {
     // The reply is such as "OK 2 usable Sentinels."
     let reply = own.call(&["SENTINEL", "CKQUORUM", PRIMARY_NAME]).map(|reply| text(&reply)).unwrap_or_default();
     if reply.split(' ').nth(1).and_then(|usable| usable.parse().ok()) == Some(MAJORITY) {

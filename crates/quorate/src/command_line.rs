@@ -72,7 +72,12 @@ pub fn read(arguments: &[Vec<u8>]) -> Invocation {
 
 fn dispatch(what: &str, rest: &[Vec<u8>]) -> Invocation {
     let asks_for_help = matches!(rest, [option] if is_help(option));
+    let has_url = rest.first().is_some_and(|word| quorate_grammar::is_url(&String::from_utf8_lossy(word)));
     match what {
+        // Their messages would repeat its password.
+        "server" | "sentinel" | "manual" | "check-rdb" | "check-aof" if has_url => {
+            Invocation::Refuse(format!("quorate {what}: expected a path, and not the URL of a server"))
+        }
         "server" | "sentinel" | "completions" | "manual" | "check-rdb" | "check-aof" if asks_for_help => {
             Invocation::Say(manual::help(what))
         }
@@ -124,6 +129,7 @@ fn dispatch(what: &str, rest: &[Vec<u8>]) -> Invocation {
         "-h" | "--help" | "help" => Invocation::Say(usage()),
         other => {
             let hint = manual::similar(other).map_or_else(String::new, |word| format!("; did you mean '{word}'?"));
+            let other = quorate_grammar::without_passwords(other, &[other.into()]);
             Invocation::Refuse(format!("quorate: unknown command '{other}'{hint}\nquorate --help lists all commands"))
         }
     }

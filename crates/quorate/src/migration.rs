@@ -1,8 +1,9 @@
 //! The abilities of this server, for `quorate migrate check`. The answers come from the code that a start would use.
 
+use quorate_access::{Address, Login};
 use quorate_config::{Config, Meaning, directives};
-use quorate_link::link::forecast::{self, Side};
-use quorate_operator::migration::{Login, Readiness, Target};
+use quorate_link::link::forecast;
+use quorate_operator::migration::{Readiness, Target};
 use quorate_server::data::scripts::functions;
 use quorate_server::data::table::table;
 use quorate_server::data::users;
@@ -40,9 +41,8 @@ impl Target for ThisServer {
         parsed.map(drop).map_err(|error| error.lines().trim_start_matches("ACL LIST:1: ").trim_end().to_owned())
     }
 
-    fn check_deployment(&self, old: Login, new: Login) -> Result<Readiness, String> {
-        let side = |Login { server, user, password, encryption }| Side { server, user, password, encryption };
-        let findings = forecast::check(&side(old), &side(new)).map_err(|error| format!("{error:#}"))?;
+    fn check_deployment(&self, old: (&[Address], &Login), new: (&[Address], &Login)) -> Result<Readiness, String> {
+        let findings = forecast::check(old, new).map_err(|error| format!("{error:#}"))?;
         Ok(Readiness { blockers: findings.blockers, notes: findings.notes })
     }
 

@@ -42,6 +42,10 @@ impl Connection {
         Ok(Connection { socket, tls: Some(Box::new(tls)), timeout })
     }
 
+    pub fn socket(&self) -> &TcpStream {
+        &self.socket
+    }
+
     /// Limits each further wait to `timeout`.
     ///
     /// # Errors

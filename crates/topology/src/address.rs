@@ -1,6 +1,7 @@
 //! The address of a node, as users and servers write it.
 
 use std::fmt;
+use std::net::SocketAddr;
 
 /// A host, by name or IP address, and a port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -27,6 +28,12 @@ impl Address {
         let (host, port) = text.trim().rsplit_once(':')?;
         let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         Address::of(host, port)
+    }
+}
+
+impl From<SocketAddr> for Address {
+    fn from(address: SocketAddr) -> Address {
+        Address { host: address.ip().to_string(), port: address.port() }
     }
 }
 

@@ -46,6 +46,8 @@ pub struct Member {
     pub id: String,
     /// None if the reporting node doesn't know the address.
     pub address: Option<Address>,
+    /// `cluster-announce-hostname`
+    pub hostname: Option<String>,
     /// The port of its cluster bus.
     pub bus: Option<u16>,
     /// `myself`, `master`, `slave`, `fail?`, `fail`, `handshake`, `noaddr`, `nofailover`.
@@ -195,6 +197,7 @@ fn member(line: &str, moving: &mut Vec<OpenSlot>) -> Option<Member> {
     Some(Member {
         id: id.to_owned(),
         address: place_of(place),
+        hostname: hostname_of(place).map(str::to_owned),
         bus: place.split_once('@').and_then(|(_, rest)| rest.split(',').next()?.parse().ok()).filter(|port| *port > 0),
         flags: flags.split(',').map(str::to_owned).collect(),
         primary: (primary != "-").then(|| primary.to_owned()),
@@ -203,14 +206,17 @@ fn member(line: &str, moving: &mut Vec<OpenSlot>) -> Option<Member> {
     })
 }
 
+fn hostname_of(place: &str) -> Option<&str> {
+    let (_, rest) = place.split_once('@')?;
+    rest.split(',').nth(1).filter(|name| !name.is_empty() && !name.contains('='))
+}
+
 /// `ip:port@bus,hostname,aux=value`
 fn place_of(place: &str) -> Option<Address> {
-    let (address, rest) = place.split_once('@').unwrap_or((place, ""));
-    let address = address.split(',').next()?;
-    let hostname = rest.split(',').nth(1).filter(|name| !name.is_empty() && !name.contains('='));
+    let address = place.split(['@', ',']).next()?;
     match address.strip_prefix(':') {
         // A node without an announced IP address has only a host name.
-        Some(port) => Address::of(hostname?, port),
+        Some(port) => Address::of(hostname_of(place)?, port),
         None => Address::parse(address),
     }
 }

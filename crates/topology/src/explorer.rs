@@ -7,7 +7,9 @@
 //!               └──► failed ──► down, until its next round
 //! ```
 //!
-//! The driver answers each `Ask` with exactly one `Answered` or `Failed`, within a time limit.
+//! The driver answers each `Ask` with exactly one `Answered`, `Failed` or `Redirected`, within a time limit.
+
+mod identity;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -54,6 +56,12 @@ pub enum Input {
     Deaf(Address),
     /// Explore this address, too.
     Look(Address),
+    /// The process at the first address has its own port at the second.
+    Redirected(Address, Address),
+    /// A host name, and its IP addresses.
+    Resolved(String, Vec<String>),
+    /// The seeds come from a file, which may list hosts that are no members.
+    SeedsAreListed,
     /// The user has removed this node from the deployment.
     Removed(Address),
     /// All names of nodes.
@@ -121,6 +129,11 @@ pub struct Explorer {
     hello: Hello,
     /// Whether nodes were left out because there are too many.
     is_full: bool,
+    are_seeds_listed: bool,
+    /// The IP addresses of the host names that the user has given.
+    resolved: BTreeMap<String, Vec<String>>,
+    /// They count before the names of hosts.
+    given_names: BTreeMap<Address, String>,
 }
 
 impl Explorer {
@@ -235,7 +248,13 @@ impl Explorer {
     /// Handles the end of a successful round.
     fn complete_round(&mut self, now: Now, address: &Address, mut facts: Facts) {
         if let Some(other) = self.same_process(address, &facts) {
-            self.merge(address, &other);
+            let is_announced = facts.myself().is_some_and(|own| own.address.as_ref() == Some(address));
+            if is_announced {
+                self.merge(&other, address);
+            } else {
+                self.merge(address, &other);
+            }
+            self.name_nodes();
             return;
         }
         if let Some(cluster) = &mut facts.cluster {
@@ -282,7 +301,11 @@ impl Explorer {
     fn merge(&mut self, one: &Address, other: &Address) {
         let is_seed = |address: &Address| self.topology.nodes.get(address).is_some_and(|node| node.is_seed);
         let (gone, kept) = if is_seed(other) && !is_seed(one) { (other, one) } else { (one, other) };
-        let was_seed = is_seed(gone);
+        self.make_alias(gone, kept);
+    }
+
+    fn make_alias(&mut self, gone: &Address, kept: &Address) {
+        let was_seed = self.topology.nodes.get(gone).is_some_and(|node| node.is_seed);
         self.tracks.remove(gone);
         self.topology.nodes.remove(gone);
         self.topology.aliases.retain(|_, to| to != gone);
@@ -321,7 +344,12 @@ impl Explorer {
         for draft in events::of_node(&self.topology, before, &after) {
             self.record(now, draft);
         }
+        let is_news = after.state != self.topology.nodes[address].state || (after.is_seed && after.fault().is_some());
         self.topology.nodes.insert(address.clone(), after);
+        if is_news {
+            self.place_silent_seeds();
+            self.name_nodes();
+        }
     }
 
     fn record(&mut self, now: Now, draft: Event) {
@@ -411,7 +439,13 @@ impl Machine for Explorer {
             }
             Input::Look(address) => self.meet(now, &address, true),
             Input::Removed(address) => self.drop_node(now, address, "was removed"),
-            Input::Names(names) => self.topology.names = names,
+            Input::Names(names) => {
+                self.given_names = names;
+                self.name_nodes();
+            }
+            Input::Redirected(from, to) => self.on_redirected(now, &from, &to),
+            Input::Resolved(host, ips) => _ = self.resolved.insert(host, ips),
+            Input::SeedsAreListed => self.are_seeds_listed = true,
         }
         if matches!(self.hello, Hello::Until(until) if until <= now.mono) {
             self.hello = Hello::Over;
@@ -673,6 +707,29 @@ mod tests {
         let nodes: Vec<String> = explorer.topology().nodes.keys().map(Address::to_string).collect();
         assert_eq!(nodes, ["p.x:1", "r.x:2"]);
         assert_eq!(explorer.topology().node(&at("localhost:1")).unwrap().address, at("p.x:1"));
+    }
+
+    #[test]
+    fn a_dead_host_counts_once_under_any_name_and_port() {
+        for seed in ["db2:2", "db2:1", "10.0.0.2:1", "10.0.0.2:3", "other-name:2"] {
+            let mut world = World::default();
+            world.info("10.0.0.1:2", "redis_mode:cluster role:master plain_port:1");
+            let nodes = "a 10.0.0.1:2@3,db1 myself,master - 0 0 1 connected 0-16383\nb 10.0.0.2:2@3,db2 slave a 0 0 1 connected\n";
+            world.says("10.0.0.1:2", "NODES", Reply::Bulk(nodes.into()));
+            let mut explorer = Explorer::new(&[at(seed), at("10.0.0.1:2")], world.now);
+            explorer.handle(world.now, Input::Resolved("other-name".into(), vec!["10.0.0.2".into()]));
+            world.perform(&mut explorer);
+            let topology = explorer.topology();
+            let labels = Vec::from_iter(topology.nodes.keys().map(|address| topology.label(address)));
+            assert_eq!(labels, ["db1 10.0.0.1:2", "db2 10.0.0.2:2"], "{seed}");
+
+            explorer.handle(world.now, Input::Look(at("removed:2")));
+            world.round(&mut explorer);
+            assert_eq!(explorer.topology().nodes.len(), 3);
+            explorer.handle(world.now, Input::SeedsAreListed);
+            world.round(&mut explorer);
+            assert_eq!(explorer.topology().nodes.len(), 2);
+        }
     }
 
     #[test]

@@ -120,7 +120,7 @@ pub struct Topology {
     pub nodes: BTreeMap<Address, Node>,
     /// Additional addresses of nodes, each with the address under which the node is in `nodes`.
     pub aliases: BTreeMap<Address, Address>,
-    /// The names that the user knows nodes by. Only the nodes of `quorate up` have one.
+    /// The names that the user knows nodes by. They come from `quorate up`, or are the names of their hosts.
     pub names: BTreeMap<Address, String>,
 }
 

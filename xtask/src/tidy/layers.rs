@@ -87,16 +87,22 @@ pub(super) const LAYERS: &[Layer] = &[
     // It creates connections from directives.
     layer("quorate-tls", Only(&["quorate-config", "quorate-stdx"])),
     layer("quorate-client", Only(&["quorate-resp", "quorate-tls"])),
+    // It reads the config files of hosts.
+    layer(
+        "quorate-access",
+        Only(&["quorate-client", "quorate-config", "quorate-resp", "quorate-stdx", "quorate-tls", "quorate-topology"]),
+    ),
     layer("quorate-http", Only(&[])),
     layer(
         "quorate-demo",
         Only(&["quorate-client", "quorate-console", "quorate-grammar", "quorate-redlock", "quorate-topology"]),
     ),
-    layer("quorate-lock", Only(&["quorate-grammar", "quorate-redlock", "quorate-stdx"])),
+    layer("quorate-lock", Only(&["quorate-access", "quorate-grammar", "quorate-redlock", "quorate-stdx"])),
     // It parses CLUSTER NODES in the same way as a node parses its own file.
     layer(
         "quorate-operator",
         Only(&[
+            "quorate-access",
             "quorate-client",
             "quorate-cluster",
             "quorate-grammar",
@@ -114,6 +120,7 @@ pub(super) const LAYERS: &[Layer] = &[
     layer(
         "quorate-console",
         Only(&[
+            "quorate-access",
             "quorate-advice",
             "quorate-client",
             "quorate-formats",
@@ -130,6 +137,7 @@ pub(super) const LAYERS: &[Layer] = &[
     layer(
         "quorate-pod",
         Only(&[
+            "quorate-access",
             "quorate-client",
             "quorate-config",
             "quorate-grammar",

@@ -22,6 +22,7 @@ use http_body_util::{BodyExt, Full, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
+use quorate_access::Login;
 use quorate_http::{REQUEST_TIMEOUT, TEXT};
 use quorate_topology::{Action, Address};
 use serde_json::{Value, json};
@@ -32,7 +33,6 @@ use super::assets;
 use super::board::{Board, RequestKind};
 use super::gate::{Gate, Headers, Refusal};
 use super::inspector::Inquiry;
-use crate::options::ConnectOptions;
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 
@@ -51,7 +51,7 @@ const OPEN: [&str; 4] = ["slowlog", "clients", "locks", "gateways"];
 pub(super) struct Service {
     pub(super) board: Rc<Board>,
     pub(super) gate: Gate,
-    pub(super) connect_options: ConnectOptions,
+    pub(super) login: Login,
 }
 
 /// Accepts connections forever.
@@ -120,7 +120,7 @@ async fn post(subject: &str, body: Incoming, parts: &Service) -> Response<Body> 
 
 async fn inspect(subject: &str, fields: &Value, is_trusted: bool, parts: &Service) -> Response<Body> {
     let directory = &Rc::clone(&parts.board.records().directory);
-    let inquiry = Inquiry { connect_options: &parts.connect_options, directory, fields, is_trusted };
+    let inquiry = Inquiry { login: &parts.login, directory, fields, is_trusted };
     value_response(inquiry.answer(subject).await)
 }
 

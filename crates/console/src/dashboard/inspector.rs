@@ -22,14 +22,13 @@ mod values;
 use std::fmt::Display;
 
 use futures_util::future::join_all;
+use quorate_access::{AsyncConnection, Login};
 use quorate_resp::Reply;
 use quorate_topology::{Address, Part};
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
 use super::directory::{Directory, Known};
-use crate::connection::NodeConnection;
-use crate::options::ConnectOptions;
 
 /// The number of requests that may ask nodes at the same time; more wait.
 static TURNS: Semaphore = Semaphore::const_new(8);
@@ -46,7 +45,7 @@ fn words<const N: usize>(words: [&[u8]; N]) -> Words {
 /// A request of the page.
 #[derive(Clone, Copy)]
 pub(super) struct Inquiry<'a> {
-    pub(super) connect_options: &'a ConnectOptions,
+    pub(super) login: &'a Login,
     pub(super) directory: &'a Directory,
     /// The fields of the request.
     pub(super) fields: &'a Value,
@@ -72,7 +71,7 @@ impl<'a> Inquiry<'a> {
     }
 
     async fn connect(&self, address: &Address) -> Result<Session, String> {
-        let connection = NodeConnection::connect(address, self.connect_options).await.map_err(at(address))?;
+        let connection = AsyncConnection::connect(address, self.login).await.map_err(at(address))?;
         Ok(Session { address: address.clone(), connection })
     }
 
@@ -101,7 +100,7 @@ impl<'a> Inquiry<'a> {
     /// Connects to the node that the request names, and selects the database that it names. An empty name stands for a plain port.
     async fn open(&self) -> Result<Session, String> {
         let (address, known) = match self.text("node") {
-            Some("") => (self.directory.plain_port(self.connect_options.tls.is_some())?, None),
+            Some("") => (self.directory.plain_port(self.login.tls.is_some())?, None),
             _ => self.node().map(|(address, known)| (address, Some(known)))?,
         };
         let mut session = self.connect(&address).await?;
@@ -157,7 +156,7 @@ struct Survey {
 /// A connection to a node. Its errors name the node.
 struct Session {
     address: Address,
-    connection: NodeConnection,
+    connection: AsyncConnection,
 }
 
 impl Session {

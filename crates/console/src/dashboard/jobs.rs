@@ -7,16 +7,15 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use quorate_operator::{Credentials, PlannedMove};
+use quorate_access::{AsyncConnection, Login, call_once};
+use quorate_operator::PlannedMove;
 use quorate_topology::{Address, Effect, Fault, NEWCOMER, Plan, PlanStep, Question, SlotMoves, Topology};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::board::{Request, RequestKind};
-use crate::connection::{NodeConnection, call_once};
 use crate::handover;
-use crate::options::ConnectOptions;
 
 /// The number of plans that wait for a confirmation; the oldest are dropped.
 const PLANS: usize = 32;
@@ -93,7 +92,7 @@ impl JobList {
 }
 
 pub(super) struct Jobs {
-    connect_options: ConnectOptions,
+    login: Login,
     /// The plans that wait for a confirmation, oldest first.
     plans: Rc<RefCell<Vec<CompletePlan>>>,
     list: JobList,
@@ -102,9 +101,9 @@ pub(super) struct Jobs {
 }
 
 impl Jobs {
-    pub(super) fn new(connect_options: ConnectOptions) -> Jobs {
+    pub(super) fn new(login: Login) -> Jobs {
         let list = JobList::default();
-        Jobs { connect_options, plans: Rc::default(), changes: list.0.subscribe(), list, has_news: false }
+        Jobs { login, plans: Rc::default(), changes: list.0.subscribe(), list, has_news: false }
     }
 
     /// Makes a plan, or starts to carry one out. The client may be gone when its answer is ready.
@@ -112,9 +111,9 @@ impl Jobs {
         match kind {
             RequestKind::Plan(action) => {
                 let plan = topology.plan(&action).map_err(anyhow::Error::msg);
-                let connect_options = self.connect_options.clone();
+                let login = self.login.clone();
                 let plans = Rc::clone(&self.plans);
-                let completed = async move { complete(plan?, &connect_options).await.map(|plan| store(&plans, plan)) };
+                let completed = async move { complete(plan?, &login).await.map(|plan| store(&plans, plan)) };
                 tokio::task::spawn_local(async { answer.send(completed.await.map_err(|error| format!("{error:#}"))) });
             }
             RequestKind::Perform(number) => _ = answer.send(self.start(number)),
@@ -138,10 +137,10 @@ impl Jobs {
         };
         self.list.0.send_modify(|jobs| push_within(JOBS, jobs, job));
         let list = self.list.clone();
-        let mut connect_options = self.connect_options.clone();
-        connect_options.limit = connect_options.limit.max(STEP_TIMEOUT);
+        let mut login = self.login.clone();
+        login.limit = login.limit.max(STEP_TIMEOUT);
         tokio::task::spawn_local(async move {
-            let outcome = perform(complete, &connect_options, &list).await.map_err(|error| format!("{error:#}"));
+            let outcome = perform(complete, &login, &list).await.map_err(|error| format!("{error:#}"));
             list.change_running(|job| job.outcome = Some(outcome));
         });
         self.has_news = true;
@@ -197,27 +196,23 @@ fn push_within<T>(most: usize, items: &mut Vec<T>, item: T) {
 
 /// Runs blocking work of `quorate-operator` on a thread of its own.
 async fn blocking<T: Send + 'static>(
-    connect_options: &ConnectOptions,
-    work: impl FnOnce(&Credentials) -> Result<T> + Send + 'static,
+    login: &Login,
+    work: impl FnOnce(&Login) -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    let ConnectOptions { user, passwords, tls, .. } = connect_options.clone();
-    let credentials = Credentials { user, password: passwords.into_iter().next(), tls };
-    tokio::task::spawn_blocking(move || work(&credentials))
-        .await
-        .ok()
-        .context("internal error; see the dashboard log")?
+    let login = login.with_limit(login.limit.max(STEP_TIMEOUT));
+    tokio::task::spawn_blocking(move || work(&login)).await.ok().context("internal error; see the dashboard log")?
 }
 
 /// Asks the node that joins whether it can, and the others which slots would move. Completes the plan with the answers.
-async fn complete(mut plan: Plan, connect_options: &ConnectOptions) -> Result<CompletePlan> {
+async fn complete(mut plan: Plan, login: &Login) -> Result<CompletePlan> {
     if let Some(newcomer) = plan.newcomer.clone() {
         let silent = |fault| anyhow!("{newcomer} can't join, because it does not answer: {fault}");
-        let mut connection = NodeConnection::connect(&newcomer, connect_options).await.map_err(silent)?;
+        let mut connection = AsyncConnection::connect(&newcomer, login).await.map_err(silent)?;
         let answers = connection.ask(&NEWCOMER.each_ref().map(Question::words)).await.map_err(silent)?;
         plan.admit(answers).map_err(|why| anyhow!("{newcomer} can't join: {why}"))?;
     }
     let slot_moves = plan.slot_moves.clone();
-    let moves = blocking(connect_options, move |credentials| match slot_moves {
+    let moves = blocking(login, move |credentials| match slot_moves {
         None => Ok(Vec::new()),
         Some(SlotMoves::Rebalance { via }) => PlannedMove::rebalance(resolve(&via)?, credentials),
         Some(SlotMoves::Drain { from }) => PlannedMove::drain(resolve(&from)?, credentials),
@@ -230,23 +225,23 @@ fn resolve(address: &Address) -> Result<SocketAddr> {
     found.next().with_context(|| format!("{address}: the host name has no IP address"))
 }
 
-async fn perform(complete: CompletePlan, connect_options: &ConnectOptions, list: &JobList) -> Result<()> {
+async fn perform(complete: CompletePlan, login: &Login, list: &JobList) -> Result<()> {
     for step in complete.moves {
         let shared = list.clone();
         let slots = step.slots;
         let mut on_progress = move |done, note: &str| shared.report(StepProgress { done, total: slots }, note);
-        blocking(connect_options, move |credentials| step.carry_out(credentials, &mut on_progress)).await?;
+        blocking(login, move |credentials| step.carry_out(credentials, &mut on_progress)).await?;
         list.finish_step();
     }
     for step in &complete.plan.steps {
         if let Some(primary) = &complete.plan.hands_over {
             let tell = |line: &str| list.report(StepProgress::default(), line);
-            handover::replace(primary, connect_options, HANDOVER_LIMIT, &tell, std::future::pending()).await?;
+            handover::replace(primary, login, HANDOVER_LIMIT, &tell, std::future::pending()).await?;
         } else {
-            send(step, connect_options).await?;
+            send(step, login).await?;
         }
         if let Some(effect) = &step.effect {
-            await_effect(effect, connect_options, list).await?;
+            await_effect(effect, login, list).await?;
         }
         list.finish_step();
     }
@@ -255,10 +250,10 @@ async fn perform(complete: CompletePlan, connect_options: &ConnectOptions, list:
 
 /// Sends a command to its node. After a temporary error it tries again: for example, a node that has just joined reports CLUSTERDOWN
 /// at first.
-async fn send(step: &PlanStep, connect_options: &ConnectOptions) -> Result<()> {
+async fn send(step: &PlanStep, login: &Login) -> Result<()> {
     let PlanStep { at, words, unless, .. } = step;
     let failed = |fault: Fault| anyhow!("{at}: {fault}");
-    let mut connection = NodeConnection::connect(at, connect_options).await.map_err(failed)?;
+    let mut connection = AsyncConnection::connect(at, login).await.map_err(failed)?;
     let deadline = Instant::now() + RETRY_PERIOD;
     loop {
         match connection.call(words).await.map_err(failed)?.error() {
@@ -270,13 +265,13 @@ async fn send(step: &PlanStep, connect_options: &ConnectOptions) -> Result<()> {
 }
 
 /// Waits until all nodes see the effect of a step, and reports how many do.
-async fn await_effect(effect: &Effect, connect_options: &ConnectOptions, list: &JobList) -> Result<()> {
+async fn await_effect(effect: &Effect, login: &Login, list: &JobList) -> Result<()> {
     let deadline = Instant::now() + EFFECT_TIMEOUT;
     let mut unaware = effect.seen_by.clone();
     loop {
         let mut last = None;
         for node in std::mem::take(&mut unaware) {
-            let why = match call_once(&node, connect_options, &effect.question().words()).await {
+            let why = match call_once(&node, login, &effect.question().words()).await {
                 Ok(reply) if effect.is_in(&reply) => continue,
                 Ok(_) => "it still reports the old state".to_owned(),
                 Err(fault) => fault.to_string(),
@@ -304,7 +299,7 @@ mod tests {
     use super::*;
 
     fn jobs() -> Jobs {
-        Jobs::new(ConnectOptions { user: None, passwords: Vec::new(), limit: Duration::ZERO, tls: None })
+        Jobs::new(Login::default())
     }
 
     /// Stores a plan without steps, and returns its number.

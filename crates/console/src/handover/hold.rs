@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use quorate_access::ANSWER_TIMEOUT;
 use quorate_topology::Fault;
 use quorate_topology::handover::{FailoverState, ServerState};
 use tokio::time::{Instant, sleep};
 
 use super::peer::{Cause, Peer};
 use super::{Handover, LOOK_PAUSE};
-use crate::options::ANSWER_TIMEOUT;
 
 /// The time in which a Sentinel sends the FAILOVER that it has promised.
 const PROMISE_WAIT: Duration = Duration::from_millis(700);

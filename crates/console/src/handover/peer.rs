@@ -4,22 +4,20 @@
 use std::os::unix::net::UnixStream;
 use std::{fmt, io};
 
+use quorate_access::{ANSWER_TIMEOUT, AsyncConnection, Login};
 use quorate_resp::Reply;
 use quorate_topology::{Address, Fault};
 
-use crate::connection::NodeConnection;
-use crate::options::{ANSWER_TIMEOUT, ConnectOptions};
-
 #[derive(Clone)]
 enum Route<'a> {
-    Network(Address, &'a [ConnectOptions]),
+    Network(Address, &'a [Login]),
     /// The server in this process.
     Own(&'a dyn Fn() -> io::Result<UnixStream>),
 }
 
 pub(super) struct Peer<'a> {
     route: Route<'a>,
-    connection: Option<NodeConnection>,
+    connection: Option<AsyncConnection>,
 }
 
 /// The reason why a request has failed.
@@ -63,7 +61,7 @@ impl Failure {
 }
 
 impl<'a> Peer<'a> {
-    pub(super) fn at(address: Address, logins: &'a [ConnectOptions]) -> Peer<'a> {
+    pub(super) fn at(address: Address, logins: &'a [Login]) -> Peer<'a> {
         Peer { route: Route::Network(address, logins), connection: None }
     }
 
@@ -103,13 +101,13 @@ impl<'a> Peer<'a> {
         let (address, logins) = match self.route.clone() {
             Route::Network(address, logins) => (address, logins),
             Route::Own(connect) => {
-                let connection = connect().and_then(|socket| NodeConnection::within_process(socket, ANSWER_TIMEOUT));
+                let connection = connect().and_then(|socket| AsyncConnection::within_process(socket, ANSWER_TIMEOUT));
                 return self.exchange_over(connection.map_err(|error| Fault::Other(error.to_string()))?, words).await;
             }
         };
         let mut denial = None;
         for login in logins {
-            let attempt = async { self.exchange_over(NodeConnection::connect(&address, login).await?, words).await };
+            let attempt = async { self.exchange_over(AsyncConnection::connect(&address, login).await?, words).await };
             match attempt.await {
                 Err(fault @ Fault::Denied(_)) => denial = denial.or(Some(fault)),
                 done => return done,
@@ -118,7 +116,7 @@ impl<'a> Peer<'a> {
         Err(denial.expect("there is at least one login"))
     }
 
-    async fn exchange_over(&mut self, mut connection: NodeConnection, words: &[&str]) -> Result<Reply, Fault> {
+    async fn exchange_over(&mut self, mut connection: AsyncConnection, words: &[&str]) -> Result<Reply, Fault> {
         match connection.call(words).await? {
             Reply::Error(said) if said.starts_with(b"NOAUTH") || said.starts_with(b"NOPERM") => {
                 Err(Fault::Denied(String::from_utf8_lossy(&said).into_owned()))

@@ -8,13 +8,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use quorate_access::{AsyncConnection, Login};
 use quorate_stdx::file;
 use quorate_topology::{Address, Fault};
 
 use super::folder::{Access, create, read};
 use super::{PASSWORD, Plan, random_word};
-use crate::connection::NodeConnection;
-use crate::options::{ANSWER_TIMEOUT, ConnectOptions};
 
 /// The password that is about to come into force.
 const NEXT: &str = "password.new";
@@ -90,15 +89,15 @@ fn from_stdin() -> Result<String> {
 }
 
 /// Logs in at the first host that answers.
-async fn connect(folder: &Path, plan: &Plan, port: u16) -> Result<NodeConnection> {
+async fn connect(folder: &Path, plan: &Plan, port: u16) -> Result<AsyncConnection> {
     let encryption =
         quorate_tls::Encryption { tls: plan.has_tls, cacert: Some(folder.join("ca.crt")), ..Default::default() };
     let passwords = vec![plan.password.clone()];
     let tls = encryption.outgoing()?;
-    let options = ConnectOptions { user: None, passwords, limit: ANSWER_TIMEOUT, tls };
+    let options = Login { passwords, tls, ..Login::default() };
     let mut faults = Vec::new();
     for host in &plan.seeds {
-        match NodeConnection::connect(&Address { host: host.name().into(), port }, &options).await {
+        match AsyncConnection::connect(&Address { host: host.name().into(), port }, &options).await {
             Ok(connection) => return Ok(connection.with_limit(CHANGE_TIMEOUT)),
             Err(fault @ Fault::Denied(_)) => faults.push(format!(
                 "{}: {fault} (is {PASSWORD} in the folder the present one? See production.md)",
@@ -110,7 +109,7 @@ async fn connect(folder: &Path, plan: &Plan, port: u16) -> Result<NodeConnection
     bail!("no host can be used at port {port}, so nothing has changed. {}", faults.join("; "))
 }
 
-async fn order(connection: &mut NodeConnection, words: &[&str]) -> Result<()> {
+async fn order(connection: &mut AsyncConnection, words: &[&str]) -> Result<()> {
     let reply =
         connection.call(words).await.map_err(|fault| anyhow!("the host has failed: {fault}. Run this again"))?;
     reply.error().map_or(Ok(()), |error| bail!("{error}. Check quorate status, and run this again"))

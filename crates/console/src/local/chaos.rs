@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
+use quorate_access::call_once;
 use quorate_resp::Reply;
 use quorate_topology::Fault;
 use rustix::process::Signal;
@@ -10,7 +11,6 @@ use rustix::process::Signal;
 use super::deployment::{self, BUS};
 use super::folder::{Folder, Process};
 use super::{DeploymentFolder, Down, sites};
-use crate::connection::call_once;
 
 #[derive(clap::Parser)]
 #[command(
@@ -269,7 +269,7 @@ async fn divide(folder: &Folder) -> Result<Vec<(&str, Fault)>> {
         let peers = others(folder, process);
         let words: Vec<&str> = ["DEBUG", "DROP-FROM"].into_iter().chain(peers.iter().map(String::as_str)).collect();
         let address = deployment::here(process.port);
-        let options = deployment::connect_options(folder);
+        let options = deployment::login(folder);
         let ask = async || call_once(&address, &options, &words).await;
         let name = process.name.as_str();
         let mut said = ask().await;

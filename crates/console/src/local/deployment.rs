@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use quorate_access::{Login, call_once};
 use quorate_resp::Reply;
 use quorate_topology::{Address, Explorer, Topology};
 use rustix::process::Signal;
@@ -14,8 +15,6 @@ use tokio::time::{Instant, sleep};
 
 use super::folder::Folder;
 use super::{directives, plan_file, readiness, roster};
-use crate::connection::call_once;
-use crate::options::ConnectOptions;
 use crate::report;
 use crate::watch::Watch;
 
@@ -238,7 +237,7 @@ impl Deployment {
     pub(super) async fn explore(&self, within: Duration, holds: impl Fn(&Explorer) -> bool) -> (bool, Topology) {
         let names = roster::names(&self.folder);
         let seeds: Vec<Address> = names.keys().cloned().collect();
-        let mut watch = Watch::new(&seeds, connect_options(&self.folder));
+        let mut watch = Watch::new(&seeds, login(&self.folder));
         watch.name(names);
         // After the time limit, the state is returned as it is.
         let _ = tokio::time::timeout(within, watch.until("waiting for the deployment", &holds)).await;
@@ -313,16 +312,16 @@ fn free_source(folder: &Folder) -> Result<String> {
     (1..255).map(|host| format!("127.0.1.{host}")).find(is_free).context("the deployment has too many nodes")
 }
 
-pub(super) fn connect_options(folder: &Folder) -> ConnectOptions {
+pub(super) fn login(folder: &Folder) -> Login {
     let passwords = folder.password().map(str::to_owned).into_iter().collect();
-    ConnectOptions { user: None, passwords, limit: Duration::from_secs(10), tls: None }
+    Login { passwords, limit: Duration::from_secs(10), ..Login::default() }
 }
 
 /// Sends a command to a node that has just started, and repeats it until the node is ready.
 pub(super) async fn ask(folder: &Folder, port: u16, words: &[&str]) -> Result<Reply> {
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
-        match call_once(&here(port), &connect_options(folder), words).await {
+        match call_once(&here(port), &login(folder), words).await {
             Ok(Reply::Error(error)) if !error.starts_with(b"LOADING") => {
                 bail!("the node at port {port} refused {}: {}", words.join(" "), String::from_utf8_lossy(&error))
             }

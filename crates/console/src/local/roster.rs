@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use quorate_access::Target;
 use quorate_topology::Address;
 
 use super::FOLDER;
@@ -29,25 +30,27 @@ pub(crate) struct Roster {
 }
 
 impl RosterFolder {
-    /// The nodes to ask first, and the local deployment if there is one. `given` has the addresses on the command line.
-    pub(crate) fn locate(&self, given: &[Address]) -> Result<(Vec<Address>, Option<Roster>)> {
+    /// The nodes to ask first, and the local deployment if there is one. `given` has the targets on the command line.
+    pub(crate) fn locate(&self, given: &[Target]) -> Result<(Target, Option<Roster>)> {
+        let target = Target::join(given).map_err(|error| WrongArguments(error.to_string()))?;
         let path = self.dir.as_deref().unwrap_or(Path::new(FOLDER));
         let folder = match Folder::open(path) {
             Ok(folder) => folder,
-            Err(_) if self.dir.is_none() && !given.is_empty() => return Ok((given.to_vec(), None)),
+            Err(_) if self.dir.is_none() && !given.is_empty() => return Ok((target, None)),
             Err(error) => {
-                let remedy = "give the address of any node as HOST:PORT, or the folder with --dir";
+                let remedy =
+                    "give a folder of quorate init, a URL or HOST:PORT, or the folder of quorate up with --dir";
                 return Err(WrongArguments(format!("{error}; {remedy}")).into());
             }
         };
         let password = folder.password().filter(|_| given.is_empty()).map(str::to_owned);
         let roster = Roster { path: folder.path.clone(), has_seeds: given.is_empty(), password };
         if roster.has_seeds {
-            return Ok((names(&folder).into_keys().collect(), Some(roster)));
+            return Ok((Target::at(names(&folder).into_keys().collect()), Some(roster)));
         }
         // Other servers may have taken the ports of a deployment that was stopped.
         let runs = folder.nodes().any(|node| node.runs());
-        Ok((given.to_vec(), runs.then_some(roster)))
+        Ok((target, runs.then_some(roster)))
     }
 }
 

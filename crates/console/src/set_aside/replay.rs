@@ -3,16 +3,15 @@
 //! The server has gone on since the file was written. So by default, nothing is sent that would replace a whole key of a snapshot or
 //! a whole database.
 
-use std::net::ToSocketAddrs as _;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail};
 use clap::{Args, ValueHint};
+use quorate_access::{Target, discovery};
 use quorate_client::{Client, Reply};
-use quorate_topology::Address;
 
 use super::content::{self, Words, Write};
-use crate::options::{Access, address};
+use crate::options::NodeOptions;
 use crate::text::counted;
 
 /// Errors that say that the server takes no such writes now. The next write would get them, too.
@@ -32,14 +31,14 @@ const REFUSALS: [&str; 13] = [
     "TRYAGAIN",
 ];
 
-#[derive(Debug, Args)]
+#[derive(Args)]
 pub(super) struct Options {
     /// A file that `list` names
     #[arg(value_hint = ValueHint::FilePath)]
     file: PathBuf,
-    /// The primary. In a cluster, use the plain port of any node
-    #[arg(value_name = "HOST:PORT", value_parser = address)]
-    server: Address,
+    /// The deployment, as a folder, a config file, a URL or HOST:PORT. Without a plain port, name the primary
+    #[arg(value_name = "TARGET")]
+    server: Target,
     /// Also replace existing keys and libraries by those of a snapshot, and run a tail's FLUSHALL, FLUSHDB, SWAPDB and FUNCTION FLUSH
     #[arg(long)]
     replace: bool,
@@ -47,7 +46,7 @@ pub(super) struct Options {
     #[arg(long, value_name = "NUM", default_value_t = 0)]
     skip: u64,
     #[command(flatten)]
-    access: Access,
+    access: NodeOptions,
 }
 
 #[derive(Default)]
@@ -95,21 +94,8 @@ pub(super) fn run(options: &Options) -> Result<u8> {
 }
 
 fn connect(options: &Options) -> Result<Client> {
-    let login = options.access.connect_options()?;
-    let Address { host, port } = &options.server;
-    let mut client = Err(std::io::Error::other("the name has no address"));
-    for address in (host.as_str(), *port).to_socket_addrs()? {
-        client = client.or_else(|_| Client::connect_over(address, login.tls.as_ref(), login.limit));
-    }
-    let mut client = client?;
-    let mut refusal = None;
-    for password in &login.passwords {
-        refusal = error_of(&client.call(&["AUTH", login.user.as_deref().unwrap_or("default"), password])?);
-        if refusal.is_none() {
-            break;
-        }
-    }
-    refusal.map_or(Ok(client), |error| bail!("{error}"))
+    let entry = discovery::enter_as_named(&options.server, &options.access.login(&options.server)?)?;
+    Ok(entry.for_applications().connection.client)
 }
 
 /// The commands for a write; none if it is left out.

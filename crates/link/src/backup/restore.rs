@@ -5,6 +5,7 @@ use std::io::IsTerminal as _;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use quorate_access::Variables;
 use quorate_archive::Archive;
 use quorate_journal::restoration::{DONE_BATCH, Start, Step, Wish, next_step};
 use quorate_journal::{Batch, Position};
@@ -32,7 +33,8 @@ pub(super) fn run(options: &Restore) -> Result<()> {
     let Some(servers) = &options.servers else {
         return announce(&archive, &journals, &prepare(&archive, &journals, options, None)?.plan, options);
     };
-    let target = Deployment::watch_anonymously(servers, options.access.access()?);
+    let login = options.access.login(servers, Variables::TARGET)?;
+    let target = Deployment::watch_anonymously(&servers.addresses, &login, options.access.master_name.as_deref());
     target.await_primaries()?;
     let mut player = Player::new(&target);
     let positions = retry(PATIENCE, || player.positions())?;

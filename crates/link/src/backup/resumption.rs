@@ -1,10 +1,10 @@
 //! Reads and writes the registration in which a target keeps the end of its restore.
 
 use anyhow::Result;
+use quorate_access::Connection;
 use quorate_journal::restoration::KIND;
 use quorate_topology::{Info, part};
 
-use crate::connection::Connection;
 use crate::deployment::Deployment;
 use crate::timing::GRACE;
 

@@ -47,11 +47,11 @@ struct RetentionRun {
 }
 
 pub(super) fn run(options: &Run) -> Result<()> {
-    let _lock = lock_folder(&options.dir)?;
-    let is_of_link = options.dir.join(crate::link::STATE_FILE).exists();
-    ensure!(!is_of_link, "{} belongs to a link. Choose another --dir", options.dir.display());
-    let (archive, source) = options.source.open(RUN_SUFFIX, Some(&options.dir.join("servers")))?;
-    let owner = Owner::new(&archive, &source, holder_of(&options.dir)?);
+    let _lock = lock_folder(&options.dir())?;
+    let is_of_link = options.dir().join(crate::link::STATE_FILE).exists();
+    ensure!(!is_of_link, "{} belongs to a link. Choose another --dir", options.dir().display());
+    let (archive, source) = options.source.open(RUN_SUFFIX, Some(&options.dir().join("servers")))?;
+    let owner = Owner::new(&archive, &source, holder_of(&options.dir())?);
     let mut service = Service {
         options,
         archive,
@@ -62,7 +62,7 @@ pub(super) fn run(options: &Run) -> Result<()> {
         last_retention: None,
         retention_failure: Arc::default(),
     };
-    let journals = Spool::list(&options.dir)?;
+    let journals = Spool::list(&options.dir())?;
     // A first start shows mistakes at once. A later one must outlast an outage.
     if journals.is_empty() {
         service.source.await_primaries()?;
@@ -110,13 +110,19 @@ pub(super) fn run(options: &Run) -> Result<()> {
 
 impl Service<'_> {
     fn start_upload(&mut self, journal: u64, identity: Identity) -> Result<()> {
-        self.uploads.push(Upload::start(&self.source, &self.options.dir, journal, self.options.max_journal, identity)?);
+        self.uploads.push(Upload::start(
+            &self.source,
+            &self.options.dir(),
+            journal,
+            self.options.max_journal,
+            identity,
+        )?);
         Ok(())
     }
 
     fn end_upload(&mut self, index: usize) -> Result<()> {
         let journal = self.uploads.remove(index).spool.journal;
-        Spool::remove(&self.options.dir, journal)
+        Spool::remove(&self.options.dir(), journal)
     }
 
     /// A failure that doesn't make the newest instant older.

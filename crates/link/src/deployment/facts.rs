@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use quorate_client::Reply;
+use quorate_access::discovery::{self, Neighbours};
+use quorate_access::{Connection, Login};
 use quorate_journal::occupancy::Rival;
 use quorate_journal::picture::{Duty, Membership, Sighting};
 use quorate_journal::{Mark, Registration, SourceClock};
 use quorate_stdx::{Lineage, Mono, Offset, ReplId, Slots, UnixMs};
 use quorate_topology::{Address, Cluster, Info, Journal, JournalKind, Watched, part};
 
-use crate::connection::{Access, Connection};
 use crate::timing::{SILENCE_LIMIT, now};
 
 pub(crate) struct Facts {
@@ -122,11 +122,6 @@ pub(crate) fn branches_in(info: &Info) -> Vec<Mark> {
     Mark::ends_of(&Lineage::of_info(info.fields()).unwrap_or_default())
 }
 
-pub(crate) fn read_cluster(connection: &mut Connection) -> Result<Cluster> {
-    let nodes = connection.call(&["CLUSTER", "NODES"])?;
-    Ok(Cluster::read(&nodes, &Reply::Null))
-}
-
 /// The slots of which a node has all keys.
 pub(crate) fn own_slots(cluster: &Cluster) -> Slots {
     let mut slots = Slots::none();
@@ -154,18 +149,9 @@ pub(super) struct Observer {
 }
 
 impl Observer {
-    /// A plain port hides the roles, so this goes on to its node's normal port.
-    pub(super) fn connect(access: &Access, address: &Address) -> Result<Observer> {
-        let mut connection = access.connect(address, SILENCE_LIMIT)?;
-        let info = Info::read(&connection.call(&["INFO"])?);
-        let fields = PortFields::of(access);
-        let plain_port = info.get(fields.plain_port);
-        if plain_port.is_some() && plain_port == info.get("tcp_port") {
-            let normal_port = info.get(fields.normal_listener).and_then(|listener| part(listener, "port"));
-            let normal = normal_port.and_then(|port| Address::of(&address.host, port));
-            let Some(normal) = normal else { bail!("{address} is a plain port. Name the server's normal port") };
-            connection = access.connect(&normal, SILENCE_LIMIT)?;
-        }
+    pub(super) fn connect(login: &Login, address: &Address) -> Result<Observer> {
+        let mut connection = discovery::open_node(address, login)?;
+        let info = connection.info("INFO")?;
         let is_quorate_server = info.get("quorate_version").is_some() && info.get("sentinel_masters").is_none();
         if !is_quorate_server {
             return Ok(Observer { connection, has_journal_command: false });
@@ -177,7 +163,8 @@ impl Observer {
     /// Also delivers the lag and the problem of `name`. `clock` is the best guess so far.
     pub(super) fn look(
         &mut self,
-        access: &Access,
+        login: &Login,
+        master_name: Option<&str>,
         name: &str,
         report: Option<Report>,
         mut clock: SourceClock,
@@ -195,28 +182,13 @@ impl Observer {
         {
             connection.ask(&["JOURNAL", "REPORT", name, &lag.as_millis().to_string(), &problem])?;
         }
-        let mut cluster = None;
-        let mut watched = None;
-        let mut known_addresses = Vec::new();
-        if info.get("sentinel_masters").is_some() {
-            let group = watched_by(connection, access)?;
+        let Neighbours { cluster, watched, servers: mut known_addresses } = Neighbours::ask(connection, &info)?;
+        let watched = watched.map(|all| choose(all, master_name, &connection.address)).transpose()?;
+        if let Some(group) = &watched {
             let sentinels = connection.ask(&["SENTINEL", "SENTINELS", &group.name])?;
-            known_addresses.extend(Watched::list(&sentinels).into_iter().map(|sentinel| sentinel.primary));
+            known_addresses = Vec::from_iter(Watched::list(&sentinels).into_iter().map(|sentinel| sentinel.primary));
             known_addresses.push(group.primary.clone());
-            watched = Some(group);
-        } else if info.flag("cluster_enabled") {
-            let nodes = read_cluster(connection)?;
-            let members = nodes.members.iter().filter(|member| !member.has("handshake"));
-            known_addresses.extend(members.filter_map(|member| member.address.clone()));
-            cluster = Some(nodes);
-        } else {
-            let address_of = |replica| Address::of(part(replica, "ip")?, part(replica, "port")?);
-            known_addresses.extend(info.numbered("slave").filter_map(|(_, replica)| address_of(replica)));
-            if let Some(primary) = info.primary() {
-                known_addresses.push(primary);
-            }
         }
-        let plain_port = info.get(PortFields::of(access).plain_port);
         Ok(Facts {
             asked_at,
             branches: branches_in(&info),
@@ -226,7 +198,7 @@ impl Observer {
             has_journal_command: self.has_journal_command,
             is_primary: info.is_primary() && !info.flag("loading"),
             slots: cluster.as_ref().map_or_else(Slots::all, own_slots),
-            plain_address: plain_port.and_then(|port| Address::of(&connection.address.host, port)),
+            plain_address: discovery::plain_address(&connection.address.host, &info, login),
             info,
             registration,
             cluster,
@@ -244,28 +216,11 @@ pub(crate) fn registration_in(info: &Info, name: &str) -> Option<Registration> {
     Some(Registration { kind, term })
 }
 
-/// The names of two fields of INFO.
-struct PortFields {
-    plain_port: &'static str,
-    normal_listener: &'static str,
-}
-
-impl PortFields {
-    fn of(access: &Access) -> PortFields {
-        if access.tls.is_some() {
-            PortFields { plain_port: "plain_tls_port", normal_listener: "listener2" }
-        } else {
-            PortFields { plain_port: "plain_port", normal_listener: "listener0" }
-        }
-    }
-}
-
-fn watched_by(sentinel: &mut Connection, access: &Access) -> Result<Watched> {
-    let mut all = Watched::list(&sentinel.call(&["SENTINEL", "MASTERS"])?);
+fn choose(mut all: Vec<Watched>, master_name: Option<&str>, sentinel: &Address) -> Result<Watched> {
     let names = Vec::from_iter(all.iter().map(|watched| &*watched.name)).join(", ");
-    all.retain(|watched| access.master_name.as_ref().is_none_or(|name| *name == watched.name));
+    all.retain(|watched| master_name.is_none_or(|name| name == watched.name));
     if all.len() != 1 {
-        bail!("the Sentinel {} watches [{names}]. Choose one with --master-name", sentinel.address);
+        bail!("the Sentinel {sentinel} watches [{names}]. Choose one with --master-name");
     }
     Ok(all.remove(0))
 }

@@ -9,12 +9,12 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use aws_lc_rs::hmac;
+use quorate_access::{dial, secret, secret_in};
 use quorate_stdx::codec::Wire;
 use quorate_tls::{Connection, Contexts, Outgoing};
 use quorate_topology::Address;
 
 use super::message::{Message, Order};
-use crate::connection::{dial, secret, secret_in};
 use crate::timing::{DAY, GRACE, PATIENCE, SILENCE_LIMIT};
 
 /// The number is the version of the messages.
@@ -83,7 +83,7 @@ impl Security {
 
     pub(super) fn dial(&self, address: &Address) -> Result<Channel> {
         let tls = self.outgoing.clone().map(|tls| tls.named(&address.host));
-        let connection = Connection::over(dial(address)?, tls.as_ref(), SILENCE_LIMIT)
+        let connection = Connection::over(dial(address, SILENCE_LIMIT)?, tls.as_ref(), SILENCE_LIMIT)
             .with_context(|| format!("TLS with {address} fails. Check its certificate and the CA"))?;
         let mut channel = self
             .greet(connection, End::Dialler)

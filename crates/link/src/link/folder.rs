@@ -8,12 +8,18 @@ use serde_json::Value;
 
 const SETTINGS_FILE: &str = "link.json";
 
-/// Replaces such a folder among the arguments. Its options come first, so that the operator's own replace them.
+/// Replaces such a folder, or that of its site, among the arguments. Its options come first, so that the operator's own replace them.
 pub(super) fn expand(words: &[OsString]) -> Result<Vec<OsString>> {
     let mut words = words.to_vec();
-    let is_folder = |at: &usize| words[at - 1] != "--dir" && Path::new(&words[*at]).join(SETTINGS_FILE).is_file();
-    let Some(at) = (1..words.len()).find(is_folder) else { return Ok(words) };
-    let folder = Path::new(&words[at]).to_owned();
+    // With a folder of its own, `serve` takes that of a site only for its servers.
+    let has_dir = words.iter().any(|word| word == "--dir" || word.as_encoded_bytes().starts_with(b"--dir="));
+    let folder_at = |at: usize| {
+        let named = Path::new(&words[at]);
+        let is_other_value = ["--dir", "--from", "--login"].iter().any(|option| words[at - 1] == *option);
+        let folder = if has_dir || named.join(SETTINGS_FILE).is_file() { named.to_owned() } else { named.join("link") };
+        (!is_other_value && folder.join(SETTINGS_FILE).is_file()).then_some((at, folder))
+    };
+    let Some((at, folder)) = (1..words.len()).find_map(folder_at) else { return Ok(words) };
     let path = folder.join(SETTINGS_FILE);
     let text = quorate_stdx::file::read_text(&path).with_context(|| format!("can't read {}", path.display()))?;
     let settings: Value = serde_json::from_slice(&text).with_context(|| format!("can't parse {}", path.display()))?;

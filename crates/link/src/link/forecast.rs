@@ -1,45 +1,26 @@
 //! The check of readiness for `quorate migrate check`, before a link runs. It changes nothing at either side.
 
-use std::sync::Arc;
-
-use anyhow::{Error, Result};
+use anyhow::Result;
+use quorate_access::{Address, Login};
 use quorate_journal::readiness::{Findings, Purpose, compare};
 use quorate_stdx::SLOTS;
-use quorate_tls::Encryption;
 
 use super::readiness::outline;
-use crate::connection::AccessOptions;
 use crate::deployment::Deployment;
 use crate::player::Player;
 use crate::timing::LastingError;
-use crate::units;
 
-pub struct Side {
-    /// Any of its servers, as HOST:PORT.
-    pub server: String,
-    pub user: Option<String>,
-    pub password: Option<String>,
-    pub encryption: Encryption,
-}
-
-impl Side {
-    fn watch(&self) -> Result<Arc<Deployment>> {
-        let options = AccessOptions { user: self.user.clone(), master_name: None, encryption: self.encryption.clone() };
-        let mut access = options.access()?;
-        access.password.clone_from(&self.password);
-        Ok(Deployment::watch_anonymously(&units::seeds(&self.server).map_err(Error::msg)?, access))
-    }
-}
-
+/// Each side is some of its servers, and their login.
+///
 /// # Errors
 /// A side doesn't answer, or refuses a question.
-pub fn check(old: &Side, new: &Side) -> Result<Findings> {
-    let source = old.watch()?;
-    let target = new.watch()?;
+pub fn check(old: (&[Address], &Login), new: (&[Address], &Login)) -> Result<Findings> {
+    let master_name = None;
+    let [source, target] = [old, new].map(|(seeds, login)| Deployment::watch_anonymously(seeds, login, master_name));
     let old_primaries = source.await_primaries()?;
     let new_primaries = target.await_primaries()?;
-    let present = outline(&source, old.encryption.cacert.as_deref())?;
-    let mut expected = outline(&target, new.encryption.cacert.as_deref())?;
+    let present = outline(&source)?;
+    let mut expected = outline(&target)?;
     let total_bytes: u64 = present.primaries.iter().map(|memory| memory.used_bytes).sum();
     for (memory, primary) in expected.primaries.iter_mut().zip(&new_primaries) {
         let share = total_bytes / u64::from(SLOTS) * primary.slots.len() as u64;

@@ -197,7 +197,7 @@ fn require_peer(link: &Link, caller: &Standing, checked_against: &mut String) ->
         Err(_) => !site.outdates(&caller.site),
     };
     if !is_peer && site.outdates(&caller.site) {
-        fence::close_all(&link.local.access, &caller.servers, site.term)?;
+        fence::close_all(&link.local.login, &caller.servers, site.term)?;
     }
     ensure!(is_peer, "--peer leads to another link");
     Ok(())

@@ -1,6 +1,5 @@
 //! Gathers the facts for the one check of readiness that `status`, `verify`, `switch` and `migrate check` share.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -24,7 +23,7 @@ pub(super) fn keep_checking(link: &Link) {
         link.await_until(DAY, |state| link.foreign.is_some() || state.connected_peer().is_some());
         let other_servers = link.state().connected_peer().map(|peer| peer.servers.clone());
         if let Some(servers) = other_servers {
-            let tried = fence::try_out(&link.local.access, &servers);
+            let tried = fence::try_out(&link.local.login, &servers);
             link.state().problems.fence = tried.err().map(|error| format!("{error:#}"));
         }
         if let Ok(findings) = check(link) {
@@ -80,7 +79,7 @@ pub(super) fn lines(findings: &Findings) -> String {
 }
 
 pub(super) fn own_outline(link: &Link) -> Result<Outline> {
-    let mut own = outline(&link.local, link.options.access.encryption.cacert.as_deref())?;
+    let mut own = outline(&link.local)?;
     let state = link.state();
     if let Some(why) = &state.problems.fence {
         own.notes
@@ -89,9 +88,10 @@ pub(super) fn own_outline(link: &Link) -> Result<Outline> {
     Ok(own)
 }
 
-pub(super) fn outline(servers: &Deployment, cacert: Option<&Path>) -> Result<Outline> {
+pub(super) fn outline(servers: &Deployment) -> Result<Outline> {
+    let cacert = servers.login.encryption.cacert.as_deref();
     let primaries = servers.primaries_of_all_slots()?;
-    let mut outline = Outline { has_tls: servers.access.tls.is_some(), ..Outline::default() };
+    let mut outline = Outline { has_tls: servers.login.tls.is_some(), ..Outline::default() };
     for primary in &primaries {
         let info = quorate_topology::Info::read(&servers.connect(primary, SILENCE_LIMIT)?.call(&["INFO", "memory"])?);
         outline.primaries.push(Memory {

@@ -310,7 +310,7 @@ impl Worker {
         let is_idle = self.fence_thread.as_ref().is_none_or(JoinHandle::is_finished);
         if is_due && is_idle && !other_servers.addresses.is_empty() && link.require_network().is_ok() {
             self.fence_thread = Some(spawn(move || {
-                let closed = fence::close_all(&link.local.access, &other_servers, site.term);
+                let closed = fence::close_all(&link.local.login, &other_servers, site.term);
                 link.state().problems.fence = closed.err().map(|error| format!("{error:#}"));
             }));
         }
@@ -418,7 +418,7 @@ impl Worker {
         let local = &self.link.local;
         let term = self.saved.site.term;
         for primary in local.primaries() {
-            let _ = fence::close(&local.access, &primary.address, &local.name, term);
+            let _ = fence::close(&local.login, &primary.address, &local.name, term);
         }
         self.player.refresh_positions()?;
         self.player.shift_positions(|_| Some(Position::VOID))?;

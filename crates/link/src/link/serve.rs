@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 use anyhow::{Context as _, Result, ensure};
 use crossbeam_channel::Sender;
 use parking_lot::{Condvar, Mutex};
+use quorate_access::{LoginOptions, Variables, secret_in};
 use quorate_config::{ClientAuthentication, Text, Tls};
 use quorate_journal::{Position, Role, Site};
 use quorate_tls::{Contexts, Encryption};
@@ -19,7 +20,7 @@ use super::message::{Message, Progress, Servers};
 use super::roles::{Request, Worker, require_no_rival};
 use super::state::{Link, Problems, Saved, State};
 use super::{Serve, orders, peer, readiness};
-use crate::connection::{AccessOptions, secret_in, with_certificate_warning};
+use crate::connection::with_certificate_warning;
 use crate::deployment::Deployment;
 use crate::player::Player;
 use crate::process::{ProblemLog, lock_folder, log, spawn, stop_flag};
@@ -46,11 +47,7 @@ pub(super) fn run(options: Serve) -> Result<()> {
     );
     let listener = TcpListener::bind((&*listen.host, listen.port))
         .with_context(|| format!("can't listen at {listen}; see --listen"))?;
-    let mut access = options.access.access()?;
-    if let Some(file) = &options.password_file {
-        access.password = Some(secret_in(file)?);
-    }
-    let local = Deployment::watch(&options.servers, access, &saved.link_name, Some(&folder.join("servers")));
+    let local = watch_local(&options, &saved.link_name)?;
     let foreign = watch_foreign(&options, &saved.link_name)?;
     // A first start shows mistakes at once. A later one must outlast an outage.
     if loaded.is_none() {
@@ -192,6 +189,15 @@ fn load_security(options: &Serve) -> Result<Security> {
     Ok(security)
 }
 
+fn watch_local(options: &Serve, name: &str) -> Result<Arc<Deployment>> {
+    let mut login = options.access.login(&options.servers, Variables::TARGET)?;
+    if let Some(file) = &options.password_file {
+        login.passwords = vec![secret_in(file)?];
+    }
+    let file = options.dir.join("servers");
+    Ok(Deployment::watch(&options.servers.addresses, &login, options.access.master_name.as_deref(), name, Some(&file)))
+}
+
 fn watch_foreign(options: &Serve, name: &str) -> Result<Option<Arc<Deployment>>> {
     let from = &options.migration;
     let file = options.dir.join("from-servers");
@@ -201,9 +207,9 @@ fn watch_foreign(options: &Serve, name: &str) -> Result<Option<Arc<Deployment>>>
     let key = from.from_key.clone();
     let encryption = Encryption { tls: from.from_tls, cacert, cert, key, ..Encryption::default() };
     let master_name = from.from_master_name.clone().or(options.access.master_name.clone());
-    let access = AccessOptions { user: from.from_user.clone(), master_name, encryption };
-    let access = access.access_with_passwords(&["QUORATE_FROM_AUTH"], "QUORATE_FROM_SENTINEL_AUTH")?;
-    Ok(Some(Deployment::watch(seeds, access, name, Some(&file))))
+    let theirs = LoginOptions { user: from.from_user.clone(), encryption, ..LoginOptions::default() };
+    let login = theirs.login_with(seeds, Variables::SOURCE, |text| log(text))?;
+    Ok(Some(Deployment::watch(&seeds.addresses, &login, master_name.as_deref(), name, Some(&file))))
 }
 
 fn accept(link: &Arc<Link>, listener: &TcpListener, requests: &Sender<Request>) {

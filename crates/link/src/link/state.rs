@@ -23,7 +23,6 @@ use crate::player::catalog::users;
 use crate::recording::{BREAK_REMEDY, Recording};
 use crate::spool::Spool;
 use crate::timing::GRACE;
-use crate::units::Seeds;
 
 /// The file in `--dir`.
 pub(crate) const STATE_FILE: &str = "link-state";
@@ -239,7 +238,7 @@ impl Link {
             return format!("{address} ({role})");
         }
         match &self.options.migration.from {
-            Some(Seeds(seeds)) => format!("{} (source of a migration)", seeds[0]),
+            Some(from) => format!("{} (source of a migration)", from.addresses[0]),
             None => String::new(),
         }
     }

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result};
+use quorate_access::Connection;
 use quorate_formats::dump;
 use quorate_journal::Catalog;
 
-use crate::connection::{Connection, bytes, items};
+use crate::connection::{bytes, items};
 use crate::deployment::{Deployment, Facts};
 use crate::process::log;
 use crate::recording::read_catalog;
@@ -70,7 +71,7 @@ impl KeptUsers {
     pub(crate) fn names(&self, target: &Deployment) -> BTreeSet<Vec<u8>> {
         let mut kept = BTreeSet::from([b"default".to_vec()]);
         kept.extend(self.keep_user.iter().map(|name| name.as_bytes().to_vec()));
-        if let Some(own) = &target.access.user {
+        if let Some(own) = &target.login.user {
             kept.insert(own.as_bytes().to_vec());
         }
         kept
@@ -112,7 +113,7 @@ impl KeptUsers {
         }
         // The plain port stores a change, and brings it to all nodes, also to later ones.
         if let Some(plain_address) = &server.plain_address {
-            connection = target.access.connect(plain_address, GRACE)?;
+            connection = Connection::open(plain_address, &target.login)?.with_limit(GRACE)?;
         }
         let mut result = Ok(());
         for (name, request) in requests {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use crossbeam_channel::{Receiver, Sender};
+use quorate_access::Closer;
 use quorate_journal::{Break, Candidate, Checkpoint, CopyBackoff, Kind, Position, Recorder, Snapshot, StreamId};
 use quorate_stdx::codec::Wire;
 use quorate_stdx::{Mono, Now, ReplId, Slots, UnixMs};
@@ -14,7 +15,6 @@ use quorate_stdx::{Mono, Now, ReplId, Slots, UnixMs};
 use super::follower::{self, Follower, News};
 use super::poller::Question;
 use super::{BREAK_REMEDY, Options, Shared, WholeBatch};
-use crate::connection::Closer;
 use crate::deployment::{Deployment, Facts};
 use crate::frame::{BatchId, Frame};
 use crate::process::log;

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use crossbeam_channel::{Receiver, Sender};
+use quorate_access::{Closer, refusal};
 use quorate_formats::rdb::{self, Item, ReadOptions, Sanitize};
 use quorate_journal::{
     Answer, Batch, Candidate, Details, Event, Mark, Op, Place, Primary, Record, Registration, Snapshot,
@@ -18,7 +19,7 @@ use quorate_topology::Info;
 
 use super::decoder::{Decoder, write_of};
 use super::poller::{Poller, Question};
-use crate::connection::{self, Closer, bytes, refusal};
+use crate::connection::bytes;
 use crate::deployment::{Deployment, Facts, branches_in};
 use crate::process::spawn;
 use crate::timing::{HEARTBEAT, LastingError, PATIENCE, POLL_INTERVAL, pause};
@@ -104,7 +105,13 @@ impl Follower {
                 let place = Place { history: history(history_id)?, offset: Offset(offset.parse()?), db: 0 };
                 self.read_snapshot(&mut input, place, candidate).with_context(|| format!("can't copy {address}"))?
             }
-            _ => return Err(refusal(address, answer.trim_start_matches('-'), "QUORATE_AUTH")),
+            _ => {
+                return Err(refusal(
+                    &format!("{address} answers"),
+                    answer.trim_start_matches('-'),
+                    self.source.login.variable,
+                ));
+            }
         };
         let source = Arc::clone(&self.source);
         let primary = Arc::clone(&self.primary);
@@ -116,7 +123,7 @@ impl Follower {
         self.follow_stream(input, decoder).with_context(|| format!("the stream of {address} has ended"))
     }
 
-    fn read_details(&self, connection: &mut connection::Connection) -> Result<Details> {
+    fn read_details(&self, connection: &mut quorate_access::Connection) -> Result<Details> {
         if !self.primary.has_journal_command {
             return Ok(Details::default());
         }
@@ -129,7 +136,7 @@ impl Follower {
     }
 
     /// Asks on the connection of the stream, because the address may lead to another server at any moment.
-    fn identify(&self, connection: &mut connection::Connection, slots: Slots) -> Result<Candidate> {
+    fn identify(&self, connection: &mut quorate_access::Connection, slots: Slots) -> Result<Candidate> {
         let info = Info::read(&connection.call(&["INFO"])?);
         let is_same = ["run_id", "master_replid"].iter().all(|field| info.get(field) == self.primary.info.get(field));
         ensure!(is_same && info.is_primary(), "{} has another role or process now", connection.address);
@@ -139,7 +146,7 @@ impl Follower {
         Ok(Candidate { primary, process, neighbours: self.source.neighbours_of(&self.primary), ..Candidate::default() })
     }
 
-    fn ask_for_stream(&self, mut connection: connection::Connection, place: Option<Place>) -> Result<Connection> {
+    fn ask_for_stream(&self, mut connection: quorate_access::Connection, place: Option<Place>) -> Result<Connection> {
         if self.primary.has_journal_command {
             self.source.register_at(&mut connection, &self.registration)?;
         }

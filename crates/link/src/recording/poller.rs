@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use crossbeam_channel::Receiver;
+use quorate_access::Connection;
 use quorate_formats::dump;
 use quorate_journal::{Answer, Catalog, PollReply, Promotion, Service};
 use quorate_stdx::codec::Wire as _;
@@ -9,7 +10,7 @@ use quorate_stdx::{Mono, Offset, ReplId, Slots};
 use quorate_topology::Info;
 
 use super::follower::{News, Tell};
-use crate::connection::{Connection, bytes, items};
+use crate::connection::{bytes, items};
 use crate::deployment::{Deployment, Facts, own_slots, read_cluster};
 use crate::timing::{HEARTBEAT, PATIENCE, now};
 

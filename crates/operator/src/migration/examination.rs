@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
+use quorate_access::discovery::Server;
+use quorate_access::{Connection, text};
 use quorate_client::Reply;
 
-use super::discovery::Server;
 use super::{Finding, Severity, Target};
-use crate::node::{Node, text};
 
 /// The types that Quorate has. TYPE answers `none` for a key that is gone since the scan.
 const TYPES: [&str; 7] = ["string", "list", "set", "zset", "hash", "stream", "none"];
@@ -38,7 +38,7 @@ pub(super) fn examine(server: &mut Server, target: &dyn Target, max_keys: u64) -
 }
 
 /// A topic whose questions have failed counts as unchecked.
-pub(super) fn findings(node: &Node, topics: Vec<(&'static str, Found)>) -> Vec<Finding> {
+pub(super) fn findings(node: &Connection, topics: Vec<(&'static str, Found)>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (topic, found) in topics {
         let found = found.unwrap_or_else(|error| vec![(Severity::Unchecked, format!("{error:#}"))]);
@@ -48,7 +48,7 @@ pub(super) fn findings(node: &Node, topics: Vec<(&'static str, Found)>) -> Vec<F
     findings
 }
 
-fn list(node: &mut Node, words: &[&str]) -> Result<Vec<Reply>> {
+fn list(node: &mut Connection, words: &[&str]) -> Result<Vec<Reply>> {
     match node.call(words)? {
         Reply::Array(items) => Ok(items),
         _ => bail!("unexpected reply to {}: expected an array", words.join(" ")),
@@ -56,7 +56,7 @@ fn list(node: &mut Node, words: &[&str]) -> Result<Vec<Reply>> {
 }
 
 /// As [`list`], but empty if the server is too old for the command.
-fn list_if_known(node: &mut Node, words: &[&str]) -> Result<Vec<Reply>> {
+fn list_if_known(node: &mut Connection, words: &[&str]) -> Result<Vec<Reply>> {
     list(node, words).or_else(|error| match format!("{error:#}").contains("ERR unknown command") {
         true => Ok(Vec::new()),
         false => Err(error),
@@ -64,7 +64,7 @@ fn list_if_known(node: &mut Node, words: &[&str]) -> Result<Vec<Reply>> {
 }
 
 /// The commands that clients have called since the server's start or CONFIG RESETSTAT, and that the target lacks.
-fn commands(node: &mut Node, target: &dyn Target) -> Found {
+fn commands(node: &mut Connection, target: &dyn Target) -> Found {
     let finding = |line: &str| {
         let (name, rest) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
         let calls = rest.split(',').next()?;
@@ -75,7 +75,7 @@ fn commands(node: &mut Node, target: &dyn Target) -> Found {
     Ok(node.say("INFO commandstats")?.lines().filter_map(finding).collect())
 }
 
-fn directives(node: &mut Node, target: &dyn Target) -> Found {
+fn directives(node: &mut Connection, target: &dyn Target) -> Found {
     let all = list(node, &["CONFIG", "GET", "*"])?;
     let sorted: BTreeMap<String, &[u8]> = all.chunks_exact(2).map(|pair| (text(&pair[0]), pair[1].bytes())).collect();
     // Values are never shown, because some are passwords.
@@ -86,7 +86,7 @@ fn directives(node: &mut Node, target: &dyn Target) -> Found {
     Ok(sorted.into_iter().filter_map(finding).collect())
 }
 
-fn users(node: &mut Node, target: &dyn Target) -> Found {
+fn users(node: &mut Connection, target: &dyn Target) -> Found {
     let finding = |line: &Reply| {
         let why = target.check_user(line.bytes()).err()?;
         let name = text(line).split(' ').nth(1).unwrap_or_default().to_owned();
@@ -95,7 +95,7 @@ fn users(node: &mut Node, target: &dyn Target) -> Found {
     Ok(list_if_known(node, &["ACL", "LIST"])?.iter().filter_map(finding).collect())
 }
 
-fn modules(node: &mut Node) -> Found {
+fn modules(node: &mut Connection) -> Found {
     let mut found = Vec::new();
     for module in list_if_known(node, &["MODULE", "LIST"])? {
         let name = module.field("name").map(text).unwrap_or_default();
@@ -112,7 +112,7 @@ fn modules(node: &mut Node) -> Found {
     Ok(found)
 }
 
-fn functions(node: &mut Node, target: &dyn Target) -> Found {
+fn functions(node: &mut Connection, target: &dyn Target) -> Found {
     let finding = |library: &Reply| {
         let why = target.check_library(library.field("library_code")?.bytes()).err()?;
         let name = library.field("library_name").map(text).unwrap_or_default();
@@ -121,7 +121,7 @@ fn functions(node: &mut Node, target: &dyn Target) -> Found {
     Ok(list_if_known(node, &["FUNCTION", "LIST", "WITHCODE"])?.iter().filter_map(finding).collect())
 }
 
-fn keys(node: &mut Node, is_cluster_node: bool, max_keys: u64) -> Found {
+fn keys(node: &mut Connection, is_cluster_node: bool, max_keys: u64) -> Found {
     let mut found = Vec::new();
     for db in node.databases()? {
         if is_cluster_node && db > 0 {
@@ -140,7 +140,7 @@ struct KeysOfType {
 }
 
 /// The keys of the selected database whose types Quorate lacks.
-fn types(node: &mut Node, db: u32, max_keys: u64) -> Found {
+fn types(node: &mut Connection, db: u32, max_keys: u64) -> Found {
     let mut lacking: BTreeMap<String, KeysOfType> = BTreeMap::new();
     let mut cursor = "0".to_owned();
     let mut seen = 0;

@@ -5,13 +5,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use quorate_access::discovery::Server;
+use quorate_access::{Connection, text};
 use quorate_client::Reply;
 use quorate_topology::Info;
 
-use super::discovery::Server;
 use super::examination::{Found, findings};
 use super::{Finding, Severity};
-use crate::node::{Node, text};
 
 /// The time for which the rate of writes is measured.
 const WRITE_RATE_PERIOD: Duration = Duration::from_secs(1);
@@ -52,13 +52,13 @@ pub(super) fn examine(servers: &mut [Server], user: &str) -> Vec<Finding> {
 }
 
 /// The server's error, if it refuses the request.
-fn refusal(node: &mut Node, line: &str) -> Result<Option<String>> {
+fn refusal(node: &mut Connection, line: &str) -> Result<Option<String>> {
     let replies = node.call_all(&[line.split(' ').map(Vec::from).collect()])?;
     Ok(replies.first().and_then(Reply::error))
 }
 
 /// Sends the harmless requests of a link. The discovery has sent INFO and CLUSTER NODES.
-fn requests(node: &mut Node) -> Found {
+fn requests(node: &mut Connection) -> Found {
     let mut found = Vec::new();
     for (line, cargo) in
         [("REPLCONF capa eof", None), ("ACL LIST", Some("users")), ("FUNCTION DUMP", Some("functions"))]
@@ -73,7 +73,7 @@ fn requests(node: &mut Node) -> Found {
 }
 
 /// Without its arguments, PSYNC only shows whether it exists. Servers check the rights later than that.
-fn psync(node: &mut Node, user: &str) -> Found {
+fn psync(node: &mut Connection, user: &str) -> Found {
     let answer = match refusal(node, "PSYNC")?.filter(|error| !error.contains("wrong number of arguments")) {
         Some(error) => Ok(error),
         None => node.call(&["ACL", "DRYRUN", user, "PSYNC", "?", "-1"]).map(|reply| text(&reply)),
@@ -86,7 +86,7 @@ fn psync(node: &mut Node, user: &str) -> Found {
 }
 
 /// Compares the backlog's size with the writes since the INFO `before`.
-fn backlog(node: &mut Node, before: &Info, since: Instant) -> Found {
+fn backlog(node: &mut Connection, before: &Info, since: Instant) -> Found {
     let now = node.info("INFO")?;
     let number = |info: &Info, name| info.parsed::<f64>(name).unwrap_or(0.0);
     // The offset stands still until the first replica comes.
@@ -105,7 +105,7 @@ fn backlog(node: &mut Node, before: &Info, since: Instant) -> Found {
 }
 
 /// A server that refuses CONFIG GET can still be followed, and `quorate link status` says what it could not compare.
-fn settings(node: &mut Node) -> Found {
+fn settings(node: &mut Connection) -> Found {
     let mut found = Vec::new();
     let info = node.info("INFO")?;
     for (name, usual) in SETTINGS {
@@ -122,7 +122,7 @@ fn settings(node: &mut Node) -> Found {
     Ok(found)
 }
 
-fn databases(node: &mut Node) -> Found {
+fn databases(node: &mut Connection) -> Found {
     let note = |db| {
         let count = u64::from(db) + 1;
         format!(
@@ -132,14 +132,14 @@ fn databases(node: &mut Node) -> Found {
     Ok(Vec::from_iter(node.databases()?.into_iter().max().filter(|db| *db > 0).map(|db| (Severity::Note, note(db)))))
 }
 
-fn open_slots(node: &mut Node) -> Found {
+fn open_slots(node: &mut Connection) -> Found {
     let nodes = node.say("CLUSTER NODES")?;
     let open = nodes.split_whitespace().find_map(|word| word.strip_prefix('[')?.split_once('-')?.0.parse::<u16>().ok());
     let blocker = |slot| format!("slot {slot} is being moved; wait for the end, or run quorate cluster fix");
     Ok(Vec::from_iter(open.map(|slot| (Severity::Blocker, blocker(slot)))))
 }
 
-fn several_keys(node: &mut Node) -> Found {
+fn several_keys(node: &mut Connection) -> Found {
     let stats = node.info("INFO commandstats")?;
     let is_used = |name: &&str| stats.get(&format!("cmdstat_{name}")).is_some_and(|it| !it.starts_with("calls=0,"));
     let mut used = Vec::from_iter(INDIVISIBLE.split(' ').filter(is_used).map(str::to_uppercase));

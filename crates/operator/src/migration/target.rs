@@ -2,21 +2,11 @@
 
 use std::path::PathBuf;
 
+use quorate_access::{Login, LoginOptions, Variables};
 use quorate_tls::Encryption;
+use quorate_topology::Address;
 
 use super::{Finding, Severity, Target};
-
-/// The way into a deployment.
-pub struct Login {
-    /// Any of its servers, as HOST:PORT.
-    pub server: String,
-    /// `None` for the default user.
-    pub user: Option<String>,
-    /// `None` if the servers require no login.
-    pub password: Option<String>,
-    /// The options for TLS.
-    pub encryption: Encryption,
-}
 
 /// The result of a link's check of readiness.
 pub struct Readiness {
@@ -28,9 +18,9 @@ pub struct Readiness {
 
 #[derive(clap::Args)]
 pub(super) struct Options {
-    /// Also check this new deployment, whose password is in QUORATE_AUTH. Implies --link.
-    #[arg(long, value_name = "HOST:PORT")]
-    pub(super) target: Option<String>,
+    /// Also check this new deployment, whose password may be in QUORATE_AUTH. Implies --link.
+    #[arg(long, value_name = "TARGET")]
+    pub(super) target: Option<quorate_access::Target>,
     /// As --user, for the target.
     #[arg(long, value_name = "NAME", requires = "target")]
     target_user: Option<String>,
@@ -38,7 +28,7 @@ pub(super) struct Options {
     #[arg(long, requires = "target")]
     target_tls: bool,
     /// As --cacert, for the target.
-    #[arg(long, value_name = "FILE", requires = "target_tls")]
+    #[arg(long, value_name = "FILE", requires = "target")]
     target_cacert: Option<PathBuf>,
     /// As --cert, for the target.
     #[arg(long, value_name = "FILE", requires = "target_key")]
@@ -49,7 +39,7 @@ pub(super) struct Options {
 }
 
 impl Options {
-    pub(super) fn examine(self, old: Login, target: &dyn Target) -> Vec<Finding> {
+    pub(super) fn examine(self, old: (&[Address], &Login), target: &dyn Target) -> Vec<Finding> {
         let Some(server) = self.target else { return Vec::new() };
         let encryption = Encryption {
             tls: self.target_tls,
@@ -58,10 +48,11 @@ impl Options {
             key: self.target_key,
             ..Encryption::default()
         };
-        let password = std::env::var("QUORATE_AUTH").ok().filter(|password| !password.is_empty());
-        let new = Login { server: server.clone(), user: self.target_user, password, encryption };
-        let finding = |severity, text| Finding { severity, server: server.clone(), topic: "target", text };
-        match target.check_deployment(old, new) {
+        let options = LoginOptions { user: self.target_user, encryption, ..LoginOptions::default() };
+        let variables = Variables { passwords: &["QUORATE_AUTH"], ..Variables::TARGET };
+        let login = options.login_with(&server, variables, |_| ()).map_err(|error| format!("{error:#}"));
+        let finding = |severity, text| Finding { severity, server: server.to_string(), topic: "target", text };
+        match login.and_then(|login| target.check_deployment(old, (&server.addresses, &login))) {
             Ok(Readiness { blockers, notes }) => {
                 let blockers = blockers.into_iter().map(|text| finding(Severity::Blocker, text));
                 blockers.chain(notes.into_iter().map(|text| finding(Severity::Note, text))).collect()

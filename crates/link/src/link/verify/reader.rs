@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
+use quorate_access::Connection;
 use quorate_client::Reply;
 use quorate_journal::Catalog;
 use quorate_stdx::{Slots, UnixMs};
 use quorate_topology::Info;
 
 use super::digest::digest;
-use crate::connection::{Connection, bytes, items};
+use crate::connection::{bytes, items};
 use crate::deployment::{Deployment, Facts, own_slots, read_cluster};
 use crate::link::message::Key;
 use crate::player::catalog::KeptUsers;

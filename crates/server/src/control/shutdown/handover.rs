@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use quorate_client::step_down::{Login, StepDown};
+use quorate_client::Login;
+use quorate_client::step_down::StepDown;
 use quorate_cluster::SLOTS;
 use quorate_config::{Config, Secret, ShutdownOptions, Text};
 use quorate_replication::lease::Standing;
@@ -100,7 +101,11 @@ fn begin(server: &Arc<Server>) -> Handover {
 
 fn run(server: &Server, config: &Config, is_called_off: &AtomicBool) {
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    let as_node = Credentials::of(config).map(|own| Login { user: own.user.map(text), password: text(own.password) });
+    let as_node = Credentials::of(config).map(|own| Login {
+        user: own.user.map(text),
+        passwords: vec![text(own.password)],
+        ..Login::default()
+    });
     // The default user may do more than the user of replication.
     let servers = [login(None, &config.security.password), as_node];
     let of_sentinels = login(config.shutdown.sentinel_user.as_ref(), &config.shutdown.sentinel_password);
@@ -123,7 +128,7 @@ fn run(server: &Server, config: &Config, is_called_off: &AtomicBool) {
 
 fn login(user: Option<&Text>, password: &Option<Secret>) -> Option<Login> {
     let password = String::from_utf8_lossy(password.as_ref()?.reveal()).into_owned();
-    Some(Login { user: user.map(ToString::to_string), password })
+    Some(Login { user: user.map(ToString::to_string), passwords: vec![password], ..Login::default() })
 }
 
 /// Opens a connection to this server that may do everything.

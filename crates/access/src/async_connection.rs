@@ -1,21 +1,21 @@
-//! A connection to one node. Requests are sent together, replies come in their order, and every exchange has a time limit.
+//! A connection for tasks. Requests are sent together, replies come in their order, and every exchange has a time limit.
 
-use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use quorate_client::Login;
 use quorate_resp::{Reply, ReplyReader, encode_request};
 use quorate_topology::{Address, Fault, OBSERVER};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::failure::fault;
 use crate::maybe_tls::MaybeTlsStream;
-use crate::options::ConnectOptions;
 
 /// The maximum length of a reply, in bytes; the connection fails if a server sends more.
 const LONGEST: usize = 16 << 20;
 
-pub(crate) struct NodeConnection {
+pub struct AsyncConnection {
     stream: MaybeTlsStream,
     input: ReplyReader,
     limit: Duration,
@@ -23,58 +23,53 @@ pub(crate) struct NodeConnection {
     owes_name: bool,
 }
 
-impl NodeConnection {
-    /// Connects, and sends AUTH if there are passwords. Only WRONGPASS counts as a refusal, so servers without a password work as
-    /// well.
-    pub(crate) async fn connect(address: &Address, options: &ConnectOptions) -> Result<NodeConnection, Fault> {
+impl AsyncConnection {
+    /// Connects and logs in.
+    pub async fn connect(address: &Address, login: &Login) -> Result<AsyncConnection, Fault> {
         let connecting = TcpStream::connect((address.host.as_str(), address.port));
-        let stream = timeout(options.limit, connecting).await.map_err(|_| Fault::Silent)?.map_err(|e| fault(&e))?;
+        let stream = timeout(login.limit, connecting).await.map_err(|_| Fault::Silent)?.map_err(|e| fault(&e))?;
         // Without it, replies come later, and nothing else changes.
         let _ = stream.set_nodelay(true);
-        let handshake = MaybeTlsStream::over(stream, options.tls.as_ref());
-        let stream = timeout(options.limit, handshake).await.map_err(|_| Fault::Silent)?.map_err(|e| fault(&e))?;
+        let tls = login.tls_for(&address.host);
+        let handshake = MaybeTlsStream::over(stream, tls.as_ref());
+        let stream = timeout(login.limit, handshake).await.map_err(|_| Fault::Silent)?.map_err(|e| fault(&e))?;
         let mut connection =
-            NodeConnection { stream, input: ReplyReader::default(), limit: options.limit, owes_name: false };
-        let mut refusal = None;
-        for password in &options.passwords {
-            let words = Vec::from_iter([Some("AUTH"), options.user.as_deref(), Some(password)].into_iter().flatten());
-            refusal = connection
-                .call(&words)
-                .await?
-                .error()
-                .filter(|said| said.starts_with("WRONGPASS") || said.starts_with("LOADING"));
-            if refusal.is_none() {
-                // The login succeeded, or no password is needed. Otherwise the next command fails with a clear error.
-                break;
-            }
+            AsyncConnection { stream, input: ReplyReader::default(), limit: login.limit, owes_name: false };
+        let mut handshake = login.handshake();
+        while let Some(words) = handshake.next_request() {
+            handshake.on_reply(&connection.call(&words).await?);
         }
-        refusal.map_or(Ok(connection), |said| Err(Fault::Denied(said)))
+        match handshake.finish() {
+            Err(said) if said.starts_with("WRONGPASS") || said.starts_with("LOADING") => Err(Fault::Denied(said)),
+            // After another error, the next command tells the state of the server.
+            _ => Ok(connection),
+        }
     }
 
     /// Takes over a connection to the server in this process. `limit` is the longest wait for an answer.
-    pub(crate) fn within_process(socket: UnixStream, limit: Duration) -> std::io::Result<NodeConnection> {
+    pub fn within_process(socket: UnixStream, limit: Duration) -> std::io::Result<AsyncConnection> {
         socket.set_nonblocking(true)?;
         let stream = MaybeTlsStream::Local(tokio::net::UnixStream::from_std(socket)?);
-        Ok(NodeConnection { stream, input: ReplyReader::default(), limit, owes_name: false })
+        Ok(AsyncConnection { stream, input: ReplyReader::default(), limit, owes_name: false })
     }
 
     /// Changes the longest wait for an answer.
-    pub(crate) fn with_limit(self, limit: Duration) -> NodeConnection {
-        NodeConnection { limit, ..self }
+    pub fn with_limit(self, limit: Duration) -> AsyncConnection {
+        AsyncConnection { limit, ..self }
     }
 
     /// Gives the connection the name [`OBSERVER`] with its next request.
-    pub(crate) fn name_as_observer(&mut self) {
+    pub fn name_as_observer(&mut self) {
         self.owes_name = true;
     }
 
     /// Sends a request, and waits for its reply.
-    pub(crate) async fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Reply, Fault> {
+    pub async fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Reply, Fault> {
         Ok(self.ask(&[words]).await?.remove(0))
     }
 
     /// Sends the requests, and waits for all replies.
-    pub(crate) async fn ask<W: AsRef<[u8]>>(&mut self, requests: &[impl AsRef<[W]>]) -> Result<Vec<Reply>, Fault> {
+    pub async fn ask<W: AsRef<[u8]>>(&mut self, requests: &[impl AsRef<[W]>]) -> Result<Vec<Reply>, Fault> {
         let mut output = Vec::new();
         let sends_name = std::mem::take(&mut self.owes_name);
         if sends_name {
@@ -101,7 +96,7 @@ impl NodeConnection {
     }
 
     /// Waits for the next reply or message, without a time limit.
-    pub(crate) async fn receive(&mut self) -> Result<Reply, Fault> {
+    pub async fn receive(&mut self) -> Result<Reply, Fault> {
         loop {
             match self.input.take() {
                 Ok(Some((reply, _))) => return Ok(reply),
@@ -116,7 +111,7 @@ impl NodeConnection {
     }
 
     /// Waits until the connection breaks. Cancel-safe.
-    pub(crate) async fn broken(&mut self) -> Fault {
+    pub async fn broken(&mut self) -> Fault {
         loop {
             if let Err(fault) = self.read().await {
                 return fault;
@@ -148,19 +143,6 @@ impl NodeConnection {
 }
 
 /// Sends a request over a connection of its own.
-pub(crate) async fn call_once(address: &Address, options: &ConnectOptions, words: &[&str]) -> Result<Reply, Fault> {
-    NodeConnection::connect(address, options).await?.call(words).await
-}
-
-fn fault(error: &std::io::Error) -> Fault {
-    match error.kind() {
-        ErrorKind::ConnectionRefused => Fault::Refused,
-        ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::ConnectionAborted => Fault::Closed,
-        ErrorKind::TimedOut => Fault::Silent,
-        ErrorKind::UnexpectedEof => Fault::Closed,
-        ErrorKind::InvalidData => Fault::Foreign(format!("TLS failed: {error}")),
-        // Errors of the resolver have no kind of their own.
-        _ if error.raw_os_error().is_none() => Fault::Unresolved,
-        _ => Fault::Other(error.to_string()),
-    }
+pub async fn call_once(address: &Address, login: &Login, words: &[&str]) -> Result<Reply, Fault> {
+    AsyncConnection::connect(address, login).await?.call(words).await
 }

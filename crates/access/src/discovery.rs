@@ -1,0 +1,312 @@
+//! Finds a living node of a target, its own port from any other, and the nodes that it knows.
+//!
+//! A process is known by its run ID, so no address counts for a node before that node has answered there.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Error, Result, anyhow, bail};
+use quorate_client::{Login, Reply};
+use quorate_topology::{Address, Channels, Cluster, Fault, Info, Question, Watched, part};
+
+use crate::connection::Connection;
+use crate::failure::fault_of;
+use crate::target::{OWN_PORT, PLAIN_PORT, Target};
+
+/// The time after which the next address is tried beside one that is silent.
+const HEAD_START: Duration = Duration::from_millis(250);
+/// The longest wait for the hello of a Sentinel. Each sends one every 2 s.
+const HELLO_WAIT: Duration = Duration::from_millis(2500);
+/// The ports of a profile for the cluster bus and for metrics.
+const MUTE_PORTS: [u16; 2] = [16380, 9121];
+
+/// A node through which a command reaches a deployment.
+pub struct Entry {
+    pub connection: Connection,
+    /// The login for the other nodes. Its first password is the one that works.
+    pub login: Login,
+}
+
+/// Connects to the own port of the first node that answers.
+pub fn enter(target: &Target, login: &Login) -> Result<Entry> {
+    enter_by(target, login, open_node)
+}
+
+/// Like [`enter`], but stays at the port that the target names if that answers.
+pub fn enter_as_named(target: &Target, login: &Login) -> Result<Entry> {
+    enter_by(target, login, open_any_port)
+}
+
+fn enter_by(target: &Target, login: &Login, open: fn(&Address, &Login) -> Result<Connection>) -> Result<Entry> {
+    let connection = match &target.addresses[..] {
+        [only] => open(only, login)?,
+        several => first_to_answer(several, login, open)?,
+    };
+    // Nodes name each other by IP addresses, so this host is the only name to send them for TLS.
+    let mut login = Login { tls: login.tls_for(&connection.address.host), ..login.clone() };
+    login.passwords.sort_by_key(|password| Some(password) != connection.password.as_ref());
+    Ok(Entry { connection, login })
+}
+
+enum Attempt {
+    Member(Connection),
+    /// A cluster node that knows no slots, such as a new host. It can't lead to the others.
+    Blank(Connection),
+    Failed(Error),
+}
+
+impl Attempt {
+    fn of(opened: Result<Connection>) -> Attempt {
+        match opened {
+            Ok(mut connection) => match connection.info("CLUSTER INFO") {
+                Ok(info) if info.says("cluster_slots_assigned", "0") => Attempt::Blank(connection),
+                _ => Attempt::Member(connection),
+            },
+            Err(error) => Attempt::Failed(error),
+        }
+    }
+}
+
+fn first_to_answer(
+    addresses: &[Address],
+    login: &Login,
+    open: fn(&Address, &Login) -> Result<Connection>,
+) -> Result<Connection> {
+    let (sender, attempts) = mpsc::channel();
+    let mut untried = addresses.iter().cloned();
+    let mut blanks = Vec::new();
+    let mut failures = Vec::new();
+    while blanks.len() + failures.len() < addresses.len() {
+        if let Some(address) = untried.next() {
+            let sender = sender.clone();
+            let login = login.clone();
+            std::thread::Builder::new().spawn(move || _ = sender.send(Attempt::of(open(&address, &login))))?;
+        }
+        match attempts.recv_timeout(HEAD_START) {
+            Ok(Attempt::Member(connection)) => return Ok(connection),
+            Ok(Attempt::Blank(connection)) => blanks.push(connection),
+            Ok(Attempt::Failed(error)) => failures.push(format!("{error:#}")),
+            Err(_) => {}
+        }
+    }
+    blanks.into_iter().next().ok_or_else(|| anyhow!("no node can be used: {}", failures.join("; ")))
+}
+
+/// With a profile, the own port also stands in for those that take no commands, and for a plain port that admits nobody yet.
+fn open_any_port(address: &Address, login: &Login) -> Result<Connection> {
+    let error = match Connection::open(address, login) {
+        Ok(connection) => return Ok(connection),
+        Err(error) => error,
+    };
+    let is_mute = MUTE_PORTS.contains(&address.port) && fault_of(&error).is_some_and(|it| it != Fault::Refused);
+    let is_closed = address.port == PLAIN_PORT && error.to_string().contains("LOADING");
+    if (is_mute || is_closed)
+        && let Ok(mut own) = Connection::open(&Address { port: OWN_PORT, ..address.clone() }, login)
+        && own.info("INFO cluster").is_ok_and(|info| info.flag("cluster_profile"))
+    {
+        return Ok(own);
+    }
+    Err(error)
+}
+
+/// Connects to a node's own port. A plain port hides the roles and the other nodes.
+pub fn open_node(address: &Address, login: &Login) -> Result<Connection> {
+    let mut connection = open_any_port(address, login)?;
+    // A plain port answers this section even while no primary does.
+    let reply = connection.ask(&["INFO", "server"])?;
+    if reply.error().is_some_and(|said| said.starts_with("DENIED") || said.contains("max number of clients")) {
+        // The server closes the connection now, so no later request would tell why.
+        connection.require_success(reply.clone())?;
+    }
+    let info = Info::read(&reply);
+    let [plain, encrypted] = ["listener0", "listener2"].map(|name| info.get(name).and_then(|it| part(it, "port")));
+    let is_own_port = [plain, encrypted].contains(&info.get("tcp_port")) || plain.or(encrypted).is_none();
+    if is_own_port || info.get("quorate_version").is_none() {
+        return Ok(connection);
+    }
+    let Some(port) = (if login.tls.is_some() { encrypted } else { plain }) else {
+        bail!("{address} is a plain port, and the node's own port differs in its use of TLS. Name that port");
+    };
+    let mut failure = match open_same(&info, Address::of(&address.host, port), login) {
+        Ok(own) => return Ok(own),
+        Err(error) => error,
+    };
+    // The name may stand for several hosts, or for a load balancer.
+    if let Some(local) = local_address(&mut connection).filter(|local| local.host != address.host) {
+        match open_same(&info, Address::of(&local.host, port), login) {
+            Ok(own) => return Ok(own),
+            Err(error) => failure = error,
+        }
+    }
+    bail!("{address} is a plain port. This command also needs the node's own port {port}: {failure:#}")
+}
+
+/// The address at which the server has accepted the connection, if that means the same here.
+fn local_address(connection: &mut Connection) -> Option<Address> {
+    let client = connection.say("CLIENT INFO").ok()?;
+    let local: SocketAddr = client.split(' ').find_map(|field| field.strip_prefix("laddr="))?.parse().ok()?;
+    let is_behind_local_proxy = local.ip().is_loopback() && !connection.peer.ip().is_loopback();
+    (!is_behind_local_proxy).then(|| local.into())
+}
+
+/// Connects to another address of the process with this INFO.
+fn open_same(info: &Info, address: Option<Address>, login: &Login) -> Result<Connection> {
+    let Some(address) = address else { bail!("the port is closed") };
+    let mut connection = Connection::open(&address, login)?;
+    if connection.info("INFO server")?.get("run_id") != info.get("run_id") {
+        bail!("another server answers at {address}");
+    }
+    Ok(connection)
+}
+
+/// Empty if the name can't be resolved.
+pub fn ips_of(host: &str) -> Vec<IpAddr> {
+    (host, 0).to_socket_addrs().into_iter().flatten().map(|address| address.ip()).collect()
+}
+
+/// The plain port of the node with this INFO, if it has one for this kind of login.
+pub fn plain_address(host: &str, info: &Info, login: &Login) -> Option<Address> {
+    Address::of(host, info.get(if login.tls.is_some() { "plain_tls_port" } else { "plain_port" })?)
+}
+
+impl Entry {
+    /// Goes on to the node's plain port, which serves all keys. Stays if that can't be used.
+    pub fn for_applications(mut self) -> Entry {
+        let info = self.connection.info("INFO server gateway").unwrap_or_default();
+        let address = plain_address(&self.connection.address.host, &info, &self.login);
+        if let Ok(connection) = open_same(&info, address, &self.login) {
+            self.connection = connection;
+        }
+        self
+    }
+}
+
+/// The other nodes as one server or Sentinel sees them.
+#[derive(Default)]
+pub struct Neighbours {
+    pub cluster: Option<Cluster>,
+    /// The primaries of a Sentinel. `None` for a server.
+    pub watched: Option<Vec<Watched>>,
+    /// The servers with data that it names.
+    pub servers: Vec<Address>,
+}
+
+impl Neighbours {
+    /// Asks the node with this INFO.
+    pub fn ask(connection: &mut Connection, info: &Info) -> Result<Neighbours> {
+        let mut found = Neighbours::default();
+        if info.get("sentinel_masters").is_some() {
+            let watched = Watched::list(&connection.call(&["SENTINEL", "MASTERS"])?);
+            found.servers.extend(watched.iter().map(|group| group.primary.clone()));
+            found.watched = Some(watched);
+        } else if info.flag("cluster_enabled") {
+            let cluster = read_cluster(connection)?;
+            let members = cluster.members.iter().filter(|member| !member.has("handshake"));
+            found.servers.extend(members.filter_map(|member| member.address.clone()));
+            found.cluster = Some(cluster);
+        } else {
+            found.servers.extend(info.primary());
+            let address_of = |replica| Address::of(part(replica, "ip")?, part(replica, "port")?);
+            found.servers.extend(info.numbered("slave").filter_map(|(_, replica)| address_of(replica)));
+        }
+        Ok(found)
+    }
+}
+
+pub fn read_cluster(connection: &mut Connection) -> Result<Cluster> {
+    Ok(Cluster::read(&connection.call(&["CLUSTER", "NODES"])?, &Reply::Null))
+}
+
+/// A server with data.
+pub struct Server {
+    pub node: Connection,
+    pub is_primary: bool,
+    pub is_cluster_node: bool,
+}
+
+/// All servers of a deployment at one time.
+#[derive(Default)]
+pub struct Survey {
+    pub servers: Vec<Server>,
+    /// The servers that others name, each with the reason why it can't be used.
+    pub unreachable: Vec<(Address, Error)>,
+    run_ids: BTreeSet<String>,
+}
+
+impl Survey {
+    /// Follows the neighbours of each node. Only a failure of the first one is an error.
+    pub fn take(first: Connection, login: &Login) -> Result<Survey> {
+        let mut survey = Survey::default();
+        let mut tried = BTreeSet::from([first.peer.into()]);
+        let mut queue = VecDeque::from(survey.visit(first)?);
+        while let Some(address) = queue.pop_front() {
+            let is_new = tried.insert(address.clone());
+            if is_new {
+                match Connection::open(&address, login).and_then(|node| survey.visit(node)) {
+                    Ok(others) => queue.extend(others),
+                    Err(error) => survey.unreachable.push((address, error)),
+                }
+            }
+        }
+        Ok(survey)
+    }
+
+    /// Returns the other servers that the node names.
+    fn visit(&mut self, node: Connection) -> Result<Vec<Address>> {
+        let mut node = node.patient()?;
+        let info = node.info("INFO")?;
+        let is_new = self.run_ids.insert(info.get("run_id").map_or_else(|| node.peer.to_string(), str::to_owned));
+        if !is_new {
+            return Ok(Vec::new());
+        }
+        let Neighbours { cluster, watched, mut servers } = Neighbours::ask(&mut node, &info)?;
+        let own = cluster.as_ref().and_then(|cluster| cluster.myself()?.address.as_ref());
+        servers.retain(|address| Some(address) != own);
+        if watched.is_none() {
+            self.servers.push(Server { node, is_primary: info.is_primary(), is_cluster_node: cluster.is_some() });
+        }
+        Ok(servers)
+    }
+}
+
+/// The message by which a Sentinel introduces itself at the servers that it watches.
+#[derive(Debug, Clone)]
+pub struct Hello {
+    pub sentinel: Address,
+    /// The name of the primary.
+    pub name: String,
+    pub primary: Address,
+}
+
+impl Hello {
+    /// Waits for one at a server. Returns `None` at once if no Sentinel listens there.
+    pub fn hear(mut server: Connection) -> Result<Option<Hello>> {
+        let listeners = server.call(&Question::Listeners.words())?;
+        if listeners.items().last().and_then(Reply::integer).unwrap_or(0) == 0 {
+            return Ok(None);
+        }
+        server.call(&Channels::Hellos.words())?;
+        let deadline = Instant::now() + HELLO_WAIT;
+        while let Some(left) = deadline.checked_duration_since(Instant::now()) {
+            let message = server.client.receive_within(left)?;
+            if let Some(hello) = message.and_then(|message| Hello::parse(&message.items().last()?.text())) {
+                return Ok(Some(hello));
+            }
+        }
+        Ok(None)
+    }
+
+    fn parse(payload: &str) -> Option<Hello> {
+        let [host, port, _id, _epoch, name, primary_host, primary_port, ..] = Vec::from_iter(payload.split(','))[..]
+        else {
+            return None;
+        };
+        Some(Hello {
+            sentinel: Address::of(host, port)?,
+            name: name.to_owned(),
+            primary: Address::of(primary_host, primary_port)?,
+        })
+    }
+}

@@ -1,0 +1,26 @@
+//! The way of every tool into a deployment.
+//!
+//! ```text
+//!  a folder, a file, a URL or addresses ──► Target ──┬──► Login ──► Connection
+//!  options and environment variables ──► LoginOptions ┘                 │
+//!                                  a living node, and the others ◄── discovery
+//! ```
+//!
+//! Tools with threads use a [`Connection`], and those with tasks an [`AsyncConnection`]. Both log in by the same handshake.
+
+mod async_connection;
+mod connection;
+pub mod discovery;
+mod failure;
+mod maybe_tls;
+mod options;
+mod queries;
+mod target;
+
+pub use async_connection::{AsyncConnection, call_once};
+pub use connection::{Closer, Connection, dial, text};
+pub use failure::{LastingError, fault_of, refusal};
+pub use options::{LoginOptions, Variables, secret, secret_in};
+pub use quorate_client::{ANSWER_TIMEOUT, Login};
+pub use quorate_topology::Address;
+pub use target::{TARGET_HELP, Target};

@@ -1,0 +1,178 @@
+//! Reads a target from a folder of `quorate init`, or from the config file of a server or a Sentinel.
+
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use quorate_config::shared::{SharedSettings, Subject};
+use quorate_config::{ClientAuthentication, Config, Mode, Source, Text};
+use quorate_stdx::file;
+use quorate_tls::Encryption;
+use quorate_topology::Address;
+
+use super::{OWN_PORT, Target};
+use crate::options::secret_in;
+
+const PLAN: &str = "init.json";
+const CONFIG: &str = "quorate.conf";
+
+pub(super) fn read(path: &Path) -> Result<Target> {
+    let mut target = if is_listed_host(path) {
+        of_listed_host(path)?
+    } else if path.is_file() {
+        of_config(path)?
+    } else if path.join(PLAN).exists() {
+        of_deployment(path)?
+    } else {
+        match path.join(CONFIG).metadata() {
+            Ok(_) => of_config(&path.join(CONFIG))?,
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                bail!("can't read {}: {error}; run the command as its owner", path.display())
+            }
+            Err(_) if path.is_dir() => {
+                bail!("{} has neither {PLAN} nor {CONFIG}; name a folder of quorate init", path.display())
+            }
+            Err(_) => bail!("there is no such folder or file; expected one of quorate init, a URL, or HOST:PORT"),
+        }
+    };
+    target.path = Some(path.to_owned());
+    target.is_listed = true;
+    Ok(target)
+}
+
+/// The current folder, or one in it, if it has this password and TLS. A URL can't name a CA. Trusting such a folder's is safe,
+/// because its author knows the password already.
+pub(super) fn nearby_with_password(password: &str) -> Option<Target> {
+    let entries = std::fs::read_dir(".").ok()?.flatten().map(|entry| PathBuf::from(entry.file_name()));
+    let folders = entries.chain([PathBuf::from(".")]).filter(|folder| folder.join("ca.crt").is_file());
+    let mut targets = folders.filter(|folder| is_ours(folder)).filter_map(|folder| read(&folder).ok());
+    targets.find(|target| target.encryption.tls && target.passwords.iter().any(|known| known == password))
+}
+
+/// Another user's folder could show the password through a symbolic link, without that user knowing it.
+fn is_ours(folder: &Path) -> bool {
+    folder.symlink_metadata().is_ok_and(|found| found.uid() == rustix::process::geteuid().as_raw())
+}
+
+/// Whether a path is `FOLDER/HOST`, even if that folder has moved to its host.
+pub(super) fn is_listed_host(path: &Path) -> bool {
+    let Some(folder) = path.parent().filter(|folder| folder.join(PLAN).exists()) else { return false };
+    hosts_in(folder).is_ok_and(|hosts| hosts.iter().any(|host| path.ends_with(host)))
+}
+
+fn hosts_in(folder: &Path) -> Result<Vec<String>> {
+    let path = folder.join("hosts");
+    let text = file::read_text(&path).with_context(|| format!("can't read {}", path.display()))?;
+    let hosts = Vec::from_iter(String::from_utf8_lossy(&text).split_whitespace().map(str::to_owned));
+    ensure!(!hosts.is_empty(), "{} is empty; list the hosts there", path.display());
+    Ok(hosts)
+}
+
+fn of_deployment(folder: &Path) -> Result<Target> {
+    let mut target = Target::default();
+    for host in hosts_in(folder)? {
+        let port = load(&folder.join(&host).join(CONFIG)).map_or(OWN_PORT, |config| own_port(&config));
+        target.addresses.push(Address { host, port });
+    }
+    target.passwords.push(secret_in(&folder.join("password"))?);
+    let path = folder.join(PLAN);
+    let plan = file::read_text(&path).with_context(|| format!("can't read {}", path.display()))?;
+    let plan: serde_json::Value =
+        serde_json::from_slice(&plan).with_context(|| format!("can't parse {}", path.display()))?;
+    if plan["tls"] == true {
+        target.encryption = Encryption { tls: true, cacert: Some(folder.join("ca.crt")), ..Encryption::default() };
+    }
+    Ok(target)
+}
+
+fn of_listed_host(path: &Path) -> Result<Target> {
+    let mut target = of_deployment(path.parent().unwrap_or(path))?;
+    target.addresses.sort_by_key(|address| !path.ends_with(&address.host));
+    target.is_of_one_host = true;
+    Ok(target)
+}
+
+fn of_config(path: &Path) -> Result<Target> {
+    let folder = path.parent().unwrap_or(path);
+    // The deployment's folder has the newer password and list of hosts.
+    if path.ends_with(CONFIG) && is_listed_host(folder) {
+        return of_listed_host(folder);
+    }
+    let config = load(path)?;
+    let port = own_port(&config);
+    ensure!(port > 0, "{} opens no port", path.display());
+    let mut target = Target::at(vec![Address { host: own_host(&config), port }]);
+    target.is_of_one_host = true;
+    for other in &config.cluster.join {
+        let address = Address { host: other.host.clone(), port: other.port.unwrap_or(port) };
+        if !target.addresses.contains(&address) {
+            target.addresses.push(address);
+        }
+    }
+    let directory = config.general.directory.as_ref().map_or(Path::new(""), Text::as_path);
+    target.passwords.extend(shared_password(directory));
+    if let Some(password) = &config.security.password {
+        target.passwords.push(String::from_utf8_lossy(password.reveal()).into_owned());
+    }
+    if uses_tls(&config) {
+        target.encryption = encryption(&config, directory);
+    }
+    Ok(target)
+}
+
+fn load(path: &Path) -> Result<Config> {
+    let sources = [Source::File(std::path::absolute(path)?)];
+    let loaded = quorate_config::load(Mode::Server, &sources)
+        .or_else(|error| quorate_config::load(Mode::Sentinel, &sources).map_err(|_| error));
+    // The parser's own text shows the line, which may have a password.
+    let loaded = loaded.map_err(|error| match error.place() {
+        Some(place) => {
+            anyhow!("line {} of {} is no valid directive", place.line, place.file.as_deref().unwrap_or(path).display())
+        }
+        None => anyhow!("{error}"),
+    });
+    Ok(loaded?.config)
+}
+
+/// Nodes name each other by the kind of port that they use themselves.
+fn uses_tls(config: &Config) -> bool {
+    config.tls.port > 0 && (config.network.port == 0 || config.tls.cluster || config.tls.replication)
+}
+
+fn own_port(config: &Config) -> u16 {
+    if uses_tls(config) { config.tls.port } else { config.network.port }
+}
+
+fn own_host(config: &Config) -> String {
+    if let Some(name) = config.cluster.announce_hostname.as_ref().or(config.cluster.announce_ip.as_ref()) {
+        return name.to_string();
+    }
+    let mut bound = config.network.bind.iter().filter_map(|name| name.to_string().parse::<IpAddr>().ok());
+    bound.find(|ip| !ip.is_unspecified()).unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string()
+}
+
+/// The password that was last set for all nodes. The config file keeps the first one.
+fn shared_password(directory: &Path) -> Option<String> {
+    let text = file::read_text(&directory.join("shared-settings.conf")).ok()?;
+    let settings = SharedSettings::parse(&text).ok()?;
+    let (setting, _) = settings.get(&Subject::Directive(b"requirepass".to_vec()))?;
+    String::from_utf8(setting.value.clone()).ok().filter(|password| !password.is_empty())
+}
+
+fn encryption(config: &Config, directory: &Path) -> Encryption {
+    let tls = &config.tls;
+    let file = |name: &Option<Text>| name.as_ref().map(|name| directory.join(name.as_path()));
+    let mut encryption = Encryption {
+        tls: true,
+        cacert: file(&tls.authorities),
+        cacertdir: file(&tls.authorities_directory),
+        ..Encryption::default()
+    };
+    if tls.client_authentication == ClientAuthentication::Required {
+        encryption.cert = file(&tls.client_certificate).or(file(&tls.certificate));
+        encryption.key = file(&tls.client_key).or(file(&tls.key));
+    }
+    encryption
+}

@@ -1,0 +1,55 @@
+//! Finds the servers that have the key of a lock, in a deployment that is named like the target of any other tool.
+
+use anyhow::{Context as _, Result};
+use quorate_access::discovery::{self, Entry};
+use quorate_access::{Address, Login, LoginOptions, Target};
+
+pub(crate) struct Shard {
+    /// With the login.
+    pub(crate) urls: Vec<String>,
+    pub(crate) login: Login,
+}
+
+/// `None` if the text lists the servers themselves, which have no profile.
+pub(crate) fn find(text: &str, options: &LoginOptions, resource: &str) -> Result<Option<Shard>> {
+    let Ok(target) = text.parse::<Target>() else { return Ok(None) };
+    let mut entry = match options.login(&target).and_then(|login| discovery::enter(&target, &login)) {
+        Ok(entry) => entry,
+        Err(error) if target.is_listed => return Err(error),
+        // The lock waits for its servers, and reports each.
+        Err(_) => return Ok(None),
+    };
+    let has_profile = entry.connection.info("INFO cluster").is_ok_and(|info| info.flag("cluster_profile"));
+    let servers = match (has_profile, target.is_listed) {
+        (true, _) => servers_of(&mut entry, resource)?,
+        (false, true) => target.addresses.clone(),
+        (false, false) => return Ok(None),
+    };
+    let scheme = if entry.login.tls.is_some() { "rediss" } else { "redis" };
+    let user = encoded(entry.login.user.as_deref().unwrap_or_default());
+    let login =
+        entry.connection.password.as_ref().map(|password| format!("{user}:{}@", encoded(password))).unwrap_or_default();
+    let database = target.database.unwrap_or(0);
+    let urls = servers.iter().map(|server| format!("{scheme}://{login}{server}/{database}")).collect();
+    Ok(Some(Shard { urls, login: entry.login }))
+}
+
+/// By the names in their certificates.
+fn servers_of(entry: &mut Entry, resource: &str) -> Result<Vec<Address>> {
+    let slot: u16 = entry.connection.call(&["CLUSTER", "KEYSLOT", resource])?.text().parse()?;
+    let members = discovery::read_cluster(&mut entry.connection)?.members;
+    let owner =
+        members.iter().find(|member| member.slots.iter().any(|range| (range.first..=range.last).contains(&slot)));
+    let owner = &owner.context("no shard has the key of the lock; see quorate status")?.id;
+    let mut servers = Vec::new();
+    for member in members.iter().filter(|member| member.id == *owner || member.primary.as_ref() == Some(owner)) {
+        if let Some(Address { host, port }) = member.address.clone() {
+            servers.push(Address { host: member.hostname.clone().unwrap_or(host), port });
+        }
+    }
+    Ok(servers)
+}
+
+fn encoded(text: &str) -> String {
+    text.bytes().map(|byte| format!("%{byte:02X}")).collect()
+}
