@@ -18,7 +18,7 @@ use crate::target::{OWN_PORT, PLAIN_PORT, Target};
 /// The time after which the next address is tried beside one that is silent.
 const HEAD_START: Duration = Duration::from_millis(250);
 /// The longest wait for the hello of a Sentinel. Each sends one every 2 s.
-const HELLO_WAIT: Duration = Duration::from_millis(2500);
+const HELLO_WAIT: Duration = Duration::from_millis(4500);
 /// The ports of a profile for the cluster bus and for metrics.
 const MUTE_PORTS: [u16; 2] = [16380, 9121];
 

@@ -124,6 +124,13 @@ impl fmt::Display for Target {
     }
 }
 
+/// Leaves out the passwords.
+impl fmt::Debug for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

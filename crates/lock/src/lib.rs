@@ -245,7 +245,9 @@ mod tests {
         let run: Run = parse("x", &words("--nodes a:1,b:2,c:3 r --ttl 500ms --fence-env T -- sh -c x")).unwrap();
         assert_eq!((run.nodes.nodes.len(), run.resource.as_str(), run.ttl), (3, "r", Duration::from_millis(500)));
         assert_eq!(run.command, words("sh -c x"));
-        let run: Run = parse("x", &words("--shard a:1,b:2 r -- ls")).unwrap();
+        let [a, b] =
+            [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).map(|it| it.local_addr().unwrap());
+        let run: Run = parse("x", &words(&format!("--shard {a},{b} r -- ls"))).unwrap();
         assert!(run.nodes.lock("r").is_ok(), "a shard may have an even number of servers");
         for bad in [
             "--nodes a:1 --shard b:1 r -- ls",

@@ -87,7 +87,7 @@ pub(crate) fn check_databases(cluster: &mut ClusterView, slots: &[u16], from: No
     for db in cluster.node(from)?.node.databases()?.into_iter().filter(|db| *db > 0) {
         let source = &mut cluster.node(from)?.node;
         let keys = source.count_in_database(db, slots)?.into_iter().sum::<i64>();
-        let address = source.address;
+        let address = source.peer;
         if keys > 0 {
             cluster.node(to)?.node.in_database(db, |_| Ok(())).with_context(|| {
                 format!(

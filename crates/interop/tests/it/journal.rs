@@ -8,6 +8,7 @@ mod bucket;
 mod cost;
 mod endings;
 mod migration;
+mod sentinels;
 mod site;
 mod standby;
 mod tools;

@@ -143,7 +143,7 @@ fn three_hosts_survive_a_new_password_the_loss_of_each_and_a_power_failure_that_
     assert_eq!(shop.ask(1, 6379, "config rewrite"), "OK");
 
     assert!(std::fs::read_to_string(shop.path("host1/quorate.conf")).unwrap().contains("dir $CONFIG_DIR\n"));
-    assert!(shop.run(binary(), "status --tls --cacert shop/ca.crt #.1:6379").said().contains("is a plain port"));
+    assert!(shop.run(binary(), "status --tls --cacert shop/ca.crt #.1:6379").said().contains("3 nodes"));
     shop.run(binary(), "cluster backup --tls --cacert shop/ca.crt #.1:6380 backup").must();
     let without_tls = shop.run(binary(), "cluster backup #.1:6380 other").said();
     assert!(without_tls.contains("AUTH") && !without_tls.contains("AUTH new"), "{without_tls}");

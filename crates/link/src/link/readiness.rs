@@ -41,7 +41,7 @@ pub(super) fn keep_checking(link: &Link) {
 pub(super) fn check(link: &Link) -> Result<Findings> {
     let own = own_outline(link)?;
     let Some(peer) = &link.options.peer else {
-        let source = outline(link.source(), link.options.migration.from_cacert.as_deref())?;
+        let source = outline(link.source())?;
         return Ok(compare(&source, &own, Purpose::Migration));
     };
     let other = link.dial(peer)?.order(Order::Outline).context("the other link fails, or needs an upgrade")?;
