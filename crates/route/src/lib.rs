@@ -8,6 +8,7 @@
 
 mod cursor;
 mod destination;
+mod drain;
 pub mod forwarder;
 mod frame;
 mod grant;
@@ -18,10 +19,12 @@ mod merge;
 mod message;
 mod policy;
 mod receipt;
+mod retry;
 mod search;
 
 pub use cursor::{cursor_after, cursor_from, slot_of_cursor};
 pub use destination::{Destination, Needs, destination};
+pub use drain::{DrainPhase, PIPELINE_WAIT, Unanswered};
 pub use forwarder::{Decision, Effect, Forwarder, Sent};
 pub use frame::{Inbox, Malformed, Outbox};
 pub use grant::{Grant, Grantor, Incarnation, Incarnations, WATCH_INTERVAL};
@@ -31,6 +34,7 @@ pub use merge::{Answer, Coverage, Merge};
 pub use message::{AclUser, Address, Batch, End, Message, Profile, Reads, Span, Stop, TimeLeft, Topic, Tracking};
 pub use policy::{Policy, is_about_one_node, policy_of};
 pub use receipt::{Follows, Recorder, SEAL_TEXT, Tag, follows_record, seal_record};
+pub use retry::Retries;
 pub use search::{Finding, Inquiry, LogPosition, Verdict};
 
 /// Number of slots in a cluster.

@@ -28,13 +28,14 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, unbounded};
 use mio::{Events, Poll, Token, Waker};
+use quorate_route::DrainPhase;
 use quorate_stdx::Offset;
 
 use self::link::{Link, Progress};
 use self::state::{BLOCKING_AT_END, Handle, Order, WAIT_CHECK_INTERVAL};
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
-use crate::data::clients::handoff::{Batch, BatchEnd, RelayPhase};
+use crate::data::clients::handoff::{Batch, BatchEnd};
 use crate::data::mail::Mail;
 use crate::os::dial;
 use crate::os::log;
@@ -128,7 +129,7 @@ impl RelayThread {
                     Order::Forget(client) => drop(self.clients.remove(&client)),
                 }
             }
-            if self.server.relay.phase() != RelayPhase::Running {
+            if self.server.relay.phase() != DrainPhase::Running {
                 let watches = |client: &Relayed| client.link.as_ref().is_some_and(|(_, link)| link.watches());
                 self.clients.retain(|_, client| {
                     client.batch.is_some() || watches(client) || client.since.elapsed() < IDLE_AT_END

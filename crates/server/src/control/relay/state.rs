@@ -7,14 +7,13 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Sender;
 use mio::Waker;
 use parking_lot::Mutex;
+use quorate_route::DrainPhase;
 
 use crate::data::clients::client::ClientId;
-use crate::data::clients::handoff::{Batch, RelayPhase};
+use crate::data::clients::handoff::Batch;
 
 /// Interval between two looks at clients that wait for something else than their socket.
 pub(super) const WAIT_CHECK_INTERVAL: Duration = Duration::from_millis(1);
-/// A client that always has requests under way can send further ones for this long.
-const LAST_CALL: Duration = Duration::from_secs(1);
 /// When this server stops, commands can block for this long.
 pub(super) const BLOCKING_AT_END: Duration = Duration::from_secs(2);
 /// Longest wait after that, for the new primary to answer them or to close their links.
@@ -73,11 +72,10 @@ impl Relay {
         }
     }
 
-    pub(super) fn phase(&self) -> RelayPhase {
+    pub(super) fn phase(&self) -> DrainPhase {
         match self.ending_since.get() {
-            None => RelayPhase::Running,
-            Some(since) if since.elapsed() < LAST_CALL => RelayPhase::Ending,
-            Some(_) => RelayPhase::Draining,
+            None => DrainPhase::Running,
+            Some(since) => DrainPhase::after(since.elapsed()),
         }
     }
 }

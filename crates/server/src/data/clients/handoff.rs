@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use quorate_replication::LinkId;
 use quorate_resp::{Protocol, encode_request};
+use quorate_route::DrainPhase;
 use quorate_scripting::ScriptId;
 
 use crate::data::clients::client::{Client, Session, Socket};
@@ -111,19 +112,9 @@ impl Batch {
 /// The outcome of a [`Batch`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BatchEnd {
-    Answered(RelayPhase),
+    Answered(DrainPhase),
     /// The new primary has got none of the requests.
     Refused,
     /// The connection to the new primary has ended, with requests of unknown outcome or with watched keys.
     Broken,
-}
-
-/// How far this server is from its end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RelayPhase {
-    Running,
-    /// A relayed client is closed as soon as it waits for nothing.
-    Ending,
-    /// It is also closed if it has sent further requests.
-    Draining,
 }

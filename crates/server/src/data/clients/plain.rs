@@ -7,7 +7,9 @@ use std::sync::Arc;
 use quorate_acl::User;
 use quorate_commands::{Args, Flags};
 use quorate_keyspace::{Db, Slot};
-use quorate_route::{Address, Answer, Effect, Incarnation, Merge, Recorder, Sent, Span, Stop, TimeLeft, Topic};
+use quorate_route::{
+    Address, Answer, Effect, Incarnation, Merge, Recorder, Retries, Sent, Span, Stop, TimeLeft, Topic,
+};
 use quorate_stdx::{Mono, Offset};
 
 pub enum Plain {
@@ -114,12 +116,9 @@ pub enum Task {
 pub struct Attempt {
     /// `Session::command_count` before that request. With another count, this is the history of an earlier one.
     pub request_number: u64,
-    /// When it first had to wait.
-    pub waiting_since: Option<Mono>,
+    pub retries: Retries,
     /// The statistics count it as delayed.
     pub has_waited: bool,
-    /// How often it was routed again.
-    pub reroute_count: u32,
     /// The node to which its keys have moved ahead of their slot.
     pub ask_address: Option<Address>,
     /// The owner has asked for the sources of its scripts.
@@ -131,7 +130,7 @@ impl Attempt {
     /// Whether the request has neither waited nor been at another node.
     #[inline]
     pub fn is_first(&self) -> bool {
-        self.outcome.is_none() && self.ask_address.is_none() && self.waiting_since.is_none()
+        self.outcome.is_none() && self.ask_address.is_none() && self.retries.waiting_since.is_none()
     }
 }
 

@@ -19,8 +19,6 @@ use crate::data::table::Command;
 
 /// No further request joins a batch of this size, in bytes.
 pub(super) const BATCH_MAX_BYTES: usize = 256 << 10;
-/// A request follows this many hints of owners without a delay. Two nodes with different maps could send it to and fro.
-const HINTS_AT_ONCE: u32 = 3;
 
 /// The scripts that a request names, or the transaction that it runs.
 pub(super) fn scripts_of(session: &Session, command: &Command, args: Args<'_>) -> Vec<ScriptId> {
@@ -213,7 +211,7 @@ impl Gateway<'_> {
             self.count_answered(count);
         } else if end.stop == Some(Stop::Sealed) && !sent.is_blocking {
             // The batch may have been on its way for a long time.
-            self.front.attempt.waiting_since.get_or_insert(sent.sent_at);
+            self.front.attempt.retries.waiting_since.get_or_insert(sent.sent_at);
         }
         match end.stop {
             Some(stop) => self.on_handed_back(sent.guest.link, stop),
@@ -225,8 +223,7 @@ impl Gateway<'_> {
     fn on_handed_back(&mut self, link: usize, stop: Stop) {
         let attempt = &mut self.front.attempt;
         let is_hint = matches!(stop, Stop::Ask(_) | Stop::Follows(_));
-        // After the first few hints, every second one has a delay.
-        if is_hint && attempt.reroute_count >= HINTS_AT_ONCE && attempt.reroute_count % 2 == 1 {
+        if is_hint && !attempt.retries.may_follow_hint() {
             self.reroute_later();
             return;
         }
@@ -240,7 +237,7 @@ impl Gateway<'_> {
             Stop::NoScript => attempt.sends_scripts = true,
             Stop::Refused(error) => attempt.outcome = Some(Outcome::Refused(error)),
         }
-        attempt.reroute_count += 1;
+        attempt.retries.repeat_now();
         self.resume();
     }
 

@@ -1,13 +1,12 @@
 //! Ends the connections of the plain port when the server stops, so that each forwarded request has its reply.
 //!
-//! Libraries repeat a request whose connection ends without a reply. That is right only if the request has not run. So a front closes
-//! only while none of its requests is at another node. It first gets time to finish a pipeline or a transaction. A request that waits
-//! for keys is recalled, because only its owner knows whether it has just popped an element.
+//! `quorate_route::DrainPhase` has the rule. A request that waits for keys is recalled, because only its owner knows whether it has just
+//! popped an element.
 
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
-use quorate_route::Message;
+use quorate_route::{DrainPhase, Message, PIPELINE_WAIT, Unanswered};
 
 use crate::data::clients::client::{Blocked, Closing};
 use crate::data::clients::plain::Task;
@@ -17,9 +16,7 @@ use crate::data::mail::Mail;
 use crate::data::network::worker::Worker;
 use crate::data::state::Data;
 
-/// A client that always has requests under way can send further ones for this long.
-const PIPELINE_WAIT: Duration = Duration::from_secs(1);
-/// Longest wait after that, for the last replies.
+/// Longest wait after `PIPELINE_WAIT`, for the last replies.
 const REPLY_WAIT: Duration = Duration::from_secs(2);
 /// A recall has no effect if it arrives before its request has blocked.
 const RECALL_INTERVAL: Duration = Duration::from_millis(50);
@@ -47,7 +44,12 @@ impl Worker {
         let now = self.thread.now.mono;
         let links = &mut self.thread.net.links;
         if links.is_used {
-            links.drain = Some(Drain { since: now, is_closing: false, next_recall: now, unfinished: Some(unfinished) });
+            links.drain = Some(Drain {
+                since: now,
+                phase: DrainPhase::Finishing,
+                next_recall: now,
+                unfinished: Some(unfinished),
+            });
         }
     }
 
@@ -59,13 +61,15 @@ impl Worker {
         let clients: Vec<_> = self.thread.net.clients.values().cloned().collect();
         let mut fronts = Vec::new();
         for client in &clients {
-            if let Some(progress) = gateway::with(&mut self.thread, client, |gateway| gateway.drain(drain.is_closing)) {
+            if let Some(progress) = gateway::with(&mut self.thread, client, |gateway| gateway.drain(drain.phase)) {
                 fronts.push(progress);
                 self.queue_write(client);
             }
         }
         let is_busy = fronts.contains(&Progress::Busy);
-        drain.is_closing |= !is_busy || now.since(drain.since) >= PIPELINE_WAIT;
+        if drain.phase == DrainPhase::Finishing {
+            drain.phase = if is_busy { DrainPhase::after(now.since(drain.since)) } else { DrainPhase::Closing };
+        }
         // An owner of an earlier release answers a recall by closing the link, so no other request may be on it.
         if !is_busy && now >= drain.next_recall {
             drain.next_recall = now + RECALL_INTERVAL;
@@ -82,7 +86,7 @@ impl Worker {
 
 impl Gateway<'_> {
     /// Closes the client behind its replies, if that is safe now.
-    fn drain(&mut self, is_closing: bool) -> Progress {
+    fn drain(&mut self, phase: DrainPhase) -> Progress {
         if self.front.is_blocked() {
             return Progress::Blocked;
         }
@@ -91,8 +95,15 @@ impl Gateway<'_> {
         // The request has run, but its reply is not written yet.
         let has_outcome = self.front.attempt.outcome.is_some();
         let has_begun = !self.session.input.is_empty() || self.session.transaction.is_some();
+        let unanswered = if !is_here || has_outcome {
+            Unanswered::PassedOn
+        } else if has_begun {
+            Unanswered::Here
+        } else {
+            Unanswered::None
+        };
         if self.session.closing.is_none() {
-            if !is_here || has_outcome || (has_begun && !is_closing) {
+            if !phase.closes(unanswered) {
                 return Progress::Busy;
             }
             self.session.closing = Some(Closing::AfterReplies);

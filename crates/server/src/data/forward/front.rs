@@ -359,7 +359,7 @@ impl Gateway<'_> {
         }
         let is_own = placement == Placement::At(Target::Own);
         // While this node leads the keys, its stalls are those of one server.
-        let may_be_late = !is_own || self.front.attempt.waiting_since.is_some();
+        let may_be_late = !is_own || self.front.attempt.retries.waiting_since.is_some();
         if may_be_late && self.give_up_if_late(command) {
             return Decision::Made(Step::Postponed);
         }

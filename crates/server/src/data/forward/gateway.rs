@@ -19,10 +19,6 @@ use crate::data::push::tracking;
 use crate::data::request::call::Local;
 use crate::data::state::Data;
 
-/// The delay before a request is routed again doubles each time, between these bounds. A new map or link ends it early.
-const BACKOFF_MIN: Duration = Duration::from_millis(1);
-const BACKOFF_MAX: Duration = Duration::from_millis(100);
-
 /// Most invalidated keys that a front remembers while its request is away.
 const INVALIDATED_MAX: usize = 256;
 
@@ -118,18 +114,12 @@ impl Gateway<'_> {
             attempt.has_waited = true;
             self.local.stats.gateway.waits.add(1);
         }
-        let waiting_since = *attempt.waiting_since.get_or_insert(self.now);
-        let deadline = waiting_since + wait_limit;
         let has_waited_behind_another = self.front.gave_up_at.is_some_and(|at| self.session.active_at < at);
-        if self.now >= deadline || has_waited_behind_another {
+        let next_try = if has_waited_behind_another { None } else { attempt.retries.back_off(self.now, wait_limit) };
+        let Some(at) = next_try else {
             self.give_up();
             return;
-        }
-        let doublings = attempt.reroute_count.min(8);
-        let backoff = BACKOFF_MIN * (1 << doublings);
-        let delay = backoff.min(BACKOFF_MAX);
-        let at = deadline.min(self.now + delay);
-        attempt.reroute_count += 1;
+        };
         attempt.ask_address = None;
         self.links.timers.insert(Timer { at, front: self.client.id });
         self.begin_task(Task::Waiting);
@@ -149,6 +139,8 @@ impl Gateway<'_> {
         let is_refused = primary_links.any(|link| self.links.outgoing[link].last_failure.starts_with("the login"));
         let why = if is_refused {
             "a node refuses the link of this one. See the log"
+        } else if self.links.lateness.has_stalled() {
+            "this node has stood still, and the request may be outdated. Try again"
         } else {
             "its keys have no working primary, or are being moved. Try again"
         };

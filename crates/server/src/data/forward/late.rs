@@ -12,7 +12,7 @@ impl Gateway<'_> {
     /// The age of the request at the start of the input.
     #[inline]
     pub(super) fn age(&self) -> Age {
-        let waiting_since = self.front.attempt.waiting_since;
+        let waiting_since = self.front.attempt.retries.waiting_since;
         if waiting_since.is_none() && !self.links.lateness.has_stalled() {
             return Age::Fresh;
         }

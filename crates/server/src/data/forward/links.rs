@@ -11,7 +11,9 @@ use mio::event::Event;
 use mio::{Registry, Token};
 use quorate_config::Config;
 use quorate_resp::parse_reply;
-use quorate_route::{Address, Forwarder, Grantor, Health, Inquiry, Lateness, Liveness, Malformed, Message, Verdict};
+use quorate_route::{
+    Address, DrainPhase, Forwarder, Grantor, Health, Inquiry, Lateness, Liveness, Malformed, Message, Verdict,
+};
 use quorate_stdx::{Mono, Offset};
 
 use crate::data::clients::client::ClientId;
@@ -175,8 +177,7 @@ pub struct Links {
 /// The state of a thread whose server stops.
 pub struct Drain {
     pub since: Mono,
-    /// No further request is forwarded.
-    pub is_closing: bool,
+    pub phase: DrainPhase,
     pub next_recall: Mono,
     /// The main thread waits until this is dropped.
     pub unfinished: Option<crossbeam_channel::Sender<()>>,

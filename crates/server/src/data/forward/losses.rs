@@ -105,7 +105,7 @@ impl Gateway<'_> {
         {
             batch.blocked = Some(Box::new(BlockedRequest { request: request.to_vec(), time_left, since: self.now }));
             // The request has found a working primary, so a later failover has the whole wait limit.
-            self.front.attempt.waiting_since = None;
+            self.front.attempt.retries.waiting_since = None;
         }
     }
 
@@ -137,7 +137,7 @@ impl Gateway<'_> {
             self.local.stats.gateway.recovered.add(1);
         }
         if !batch.is_blocking && !self.session.input.is_empty() {
-            self.front.attempt.waiting_since.get_or_insert(batch.sent_at);
+            self.front.attempt.retries.waiting_since.get_or_insert(batch.sent_at);
         }
         if done_count == batch.request_count {
             self.resume();

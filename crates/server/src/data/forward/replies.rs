@@ -139,7 +139,7 @@ impl Gateway<'_> {
     /// Whether a batch that may run twice has waited long enough for a silent node.
     fn is_batch_overdue(&self, sent: &SentBatch) -> bool {
         let may_give_up = sent.identity.effect == Effect::None && sent.reply_count == 0 && !sent.is_lost;
-        let waiting_since = self.front.attempt.waiting_since.unwrap_or(sent.sent_at);
+        let waiting_since = self.front.attempt.retries.waiting_since.unwrap_or(sent.sent_at);
         may_give_up && !self.links.is_usable(sent.guest.link) && self.now.since(waiting_since) >= self.wait_limit()
     }
 }

@@ -6,9 +6,10 @@
 mod batch;
 
 use quorate_resp::RequestParser;
+use quorate_route::Unanswered;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Closing, ReplyMode, Session};
-use crate::data::clients::handoff::{BatchEnd, RelayPhase};
+use crate::data::clients::handoff::BatchEnd;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::request::dispatch;
@@ -136,12 +137,8 @@ fn end_batch(session: &mut Session, last_replies: &[u8], end: BatchEnd) {
             session.db = db;
         }
     }
-    let is_last = match phase {
-        RelayPhase::Running => false,
-        RelayPhase::Ending => session.input.is_empty(),
-        RelayPhase::Draining => true,
-    };
-    if is_last && session.transaction.is_none() && session.watch.is_none() {
+    let unanswered = if session.input.is_empty() { Unanswered::None } else { Unanswered::Here };
+    if phase.closes(unanswered) && session.transaction.is_none() && session.watch.is_none() {
         // Without the cork, the end only follows in a packet of its own.
         let _ = session.socket.set_corked(true);
         session.closing = Some(Closing::AfterReplies);
