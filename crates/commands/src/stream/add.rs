@@ -395,11 +395,14 @@ mod tests {
         bench.check("XGROUP CREATE s g 0", "OK").run("XREADGROUP GROUP g c COUNT 4 STREAMS s >");
         bench.check("XACK s g 2-0 4-0", "2");
         // Entry 5-0 is still to be delivered.
-        bench.check("XTRIM s MAXLEN ~ 0 LIMIT 1 ACKED", "1").propagates("XDEL s 2-0").notifies("xtrim s");
+        bench.check("XTRIM s MAXLEN ~ 0 LIMIT 1 ACKED", "1").notifies("xtrim s");
+        bench.propagates("XDEL s 2-0; XSETID s 5-0 MAXDELETEDID 0-0");
         bench.check("XADD s ACKED MAXLEN 0 * f v", "1000000-0").notifies("xadd s; xtrim s");
-        bench.propagates("XADD s 1000000-0 f v; XDEL s 4-0").check("XLEN s", "4");
+        bench.propagates("XADD s 1000000-0 f v; XDEL s 4-0; XSETID s 1000000-0 MAXDELETEDID 0-0").check("XLEN s", "4");
+        assert!(bench.run("XINFO GROUPS s").ends_with("entries-read 4 lag 2]]"));
         bench.check("XTRIM s ACKED MAXLEN 0", "0").propagates("");
-        bench.check("XTRIM s DELREF MINID 3", "1").propagates("XACK s g 1-0; XDEL s 1-0");
+        bench.check("XTRIM s DELREF MINID 3", "1");
+        bench.propagates("XACK s g 1-0; XDEL s 1-0; XSETID s 1000000-0 MAXDELETEDID 0-0");
         bench.check("XADD s NOMKSTREAM DELREF 1000000-1 f v", "1000000-1");
         bench.propagates("XADD s NOMKSTREAM 1000000-1 f v");
         bench.check("XTRIM s MAXLEN 3 KEEPREF", "1").propagates("XTRIM s MAXLEN 3");

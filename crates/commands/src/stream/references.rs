@@ -2,7 +2,7 @@
 //! options for the entries that they trim.
 //!
 //! A group refers to an entry if the entry is pending there, or was not delivered to it yet. Replicas get the results as
-//! XACK and XDEL, because older servers do not know these commands and options.
+//! XACK, XDEL and XSETID, because older servers do not know these commands and options.
 
 use std::collections::BTreeMap;
 
@@ -55,6 +55,14 @@ pub(super) struct Removal {
     deleted: Vec<StreamId>,
     /// By the name of the group.
     acknowledged: BTreeMap<Vec<u8>, Vec<StreamId>>,
+    /// Set if XDEL would leave replicas with another `max-deleted-entry-id` than a trim does.
+    kept_ids: Option<KeptIds>,
+}
+
+#[derive(Debug)]
+struct KeptIds {
+    last: StreamId,
+    max_deleted: StreamId,
 }
 
 // The replies for an entry.
@@ -79,8 +87,14 @@ impl Removal {
         let doomed = ids.take_while(|id| *id < from).filter(free).take(excess.min(most) as usize);
         let doomed: Vec<StreamId> = doomed.collect();
         let mut removal = Removal::default();
+        let max_deleted = stream.max_deleted_id();
         for id in doomed {
             removal.remove(stream, id, references);
+        }
+        // A trim doesn't count as a deletion, which would make the lag of groups unknown.
+        if stream.max_deleted_id() != max_deleted {
+            stream.set_max_deleted_id(max_deleted);
+            removal.kept_ids = Some(KeptIds { last: stream.last_id, max_deleted });
         }
         removal
     }
@@ -126,6 +140,9 @@ impl Removal {
         }
         if !self.deleted.is_empty() {
             propagate_with(cx, &[b"XDEL", key], &self.deleted);
+        }
+        if let Some(KeptIds { last, max_deleted }) = &self.kept_ids {
+            cx.propagate(&[b"XSETID", key, &last.text(), b"MAXDELETEDID", &max_deleted.text()]);
         }
     }
 }
