@@ -284,10 +284,20 @@ impl Data {
 
     /// The ID for a client of the plain port. Its high bits tell the nodes apart, and a double can still hold it.
     pub fn next_plain_id(&self) -> ClientId {
-        const TAGS: u64 = 1 << 19;
-        let node_tag = TAGS + self.process_tag() % TAGS;
         let ClientId(number) = self.clients.next_id();
-        ClientId((node_tag << 32) + number)
+        ClientId((self.node_tag() << 32) + number)
+    }
+
+    /// Whether the plain port of another process has given this ID.
+    pub fn is_foreign_plain_id(&self, ClientId(id): ClientId) -> bool {
+        let tag = id >> 32;
+        (Self::NODE_TAGS..2 * Self::NODE_TAGS).contains(&tag) && tag != self.node_tag()
+    }
+
+    const NODE_TAGS: u64 = 1 << 19;
+
+    fn node_tag(&self) -> u64 {
+        Self::NODE_TAGS + self.process_tag() % Self::NODE_TAGS
     }
 
     /// Sends mail to a network thread and wakes it.

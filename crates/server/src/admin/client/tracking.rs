@@ -20,6 +20,11 @@ struct Options {
     prefixes: Vec<Box<[u8]>>,
 }
 
+const NO_CLIENT: CommandError = CommandError::text("ERR The client ID you want redirect to does not exist");
+const CLIENT_ELSEWHERE: CommandError = CommandError::text(
+    "ERR That client ID is from another node. Open both connections to the same host, or use RESP3 without REDIRECT",
+);
+
 impl Options {
     fn parse(cx: &Cx<'_, '_>, args: Args<'_>) -> Result<Options, CommandError> {
         let mut options = Options::default();
@@ -38,7 +43,7 @@ impl Options {
                     let id = ClientId(args.int(at)? as u64);
                     // The client must exist now. It may still disconnect later.
                     if cx.data.clients.get(id).is_none() {
-                        return Err(CommandError::text("ERR The client ID you want redirect to does not exist"));
+                        return Err(if cx.data.is_foreign_plain_id(id) { CLIENT_ELSEWHERE } else { NO_CLIENT });
                     }
                     options.redirect = Some(id);
                 }
