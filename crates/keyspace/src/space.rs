@@ -57,6 +57,8 @@ pub struct Keyspace {
     occupied: Box<[Bitmap]>,
     /// For each slot a lower bound of its expiries, in Unix milliseconds; `i64::MAX` if none is known.
     soonest: Box<[AtomicI64]>,
+    /// See [`Keyspace::last_expiry`].
+    last_expiry: Box<[AtomicI64]>,
     exclusion: Arc<Exclusion>,
     registry: Registry,
     reclaim: Reclaim,
@@ -132,6 +134,7 @@ impl Keyspace {
             databases,
             occupied: (0..databases).map(|_| Bitmap::default()).collect(),
             soonest: (0..SLOTS).map(|_| AtomicI64::new(i64::MAX)).collect(),
+            last_expiry: (0..SLOTS).map(|_| AtomicI64::new(0)).collect(),
             exclusion: Arc::new(Exclusion::default()),
             registry: Registry::new(databases),
             reclaim: Reclaim::default(),
@@ -241,6 +244,15 @@ impl Keyspace {
 
     pub(crate) fn set_occupied(&self, db: Db, slot: Slot, value: bool) {
         self.occupied[db.index()].set(slot, value);
+    }
+
+    /// No key or field that this node has removed from `slot` as expired was alive at this time.
+    pub fn last_expiry(&self, slot: Slot) -> UnixMs {
+        UnixMs(self.last_expiry[slot.index()].load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn note_expired(&self, slot: Slot, at: UnixMs) {
+        self.last_expiry[slot.index()].fetch_max(at.0, Ordering::Relaxed);
     }
 
     pub(crate) fn soonest(&self, slot: Slot) -> &AtomicI64 {

@@ -281,6 +281,9 @@ impl<'a> KeyView<'a> {
         if !self.may_expire(key) {
             return;
         }
+        if let Some(at) = self.peek_raw(db, key).and_then(Record::expiry) {
+            self.space.note_expired(self.slot_of(key), at);
+        }
         self.dispose(db, key, 0, self.scope.lazy.expire);
         self.counters.expired.add(1);
         self.rare().notices.push(Notice::Expired(Expired { db, key: key.into() }));

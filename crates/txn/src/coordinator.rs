@@ -26,7 +26,7 @@ pub enum Ran {
     Complete,
     /// It ends with this reply, and changes nothing.
     Failed(Vec<u8>),
-    /// It has relied on a wrong guess, and needs another attempt.
+    /// It has relied on a wrong guess, and needs another attempt. That one takes locks.
     Again,
 }
 
@@ -210,7 +210,10 @@ impl Coordinator {
         open.credit(now, Duration::MAX);
         match ran {
             Ran::Failed(reply) => self.give_up(host, request, Outcome::Refused(reply)),
-            Ran::Again => self.retry(host, request, false),
+            Ran::Again => {
+                open.only_reads = false;
+                self.retry(host, request, false);
+            }
             Ran::Needs(queries) => {
                 // Locks on other shards would only delay their clients while one shard is silent.
                 let is_heard = |peer: &Peer| self.renewing.get(peer).is_none_or(|at| now.since(*at) < STALLED);

@@ -92,6 +92,7 @@ impl KeyView<'_> {
         if emptied && let Some(entry) = self.take_out(db, key, 0) {
             self.discard(entry, self.scope.lazy.expire);
         }
+        self.space.note_expired(self.slot_of(key), self.scope.now);
         self.counters.expired_fields.add(count as i64);
         self.rare().notices.push(Notice::Fields { db, key: key.into(), fields, emptied });
     }

@@ -15,6 +15,7 @@ mod backup;
 mod blocking;
 mod decisions;
 mod host;
+mod instant;
 mod links;
 mod query;
 mod runner;
@@ -29,13 +30,14 @@ use std::time::Duration;
 use crossbeam_channel::Receiver;
 use mio::{Poll, Token, Waker};
 use quorate_cluster::{Map, TransferId};
-use quorate_stdx::Mono;
 use quorate_stdx::codec::Wire as _;
+use quorate_stdx::{Mono, UnixMs};
 use quorate_txn::{Call, Coordinator, Host as _, Participant, Ran, Request, RequestId, Response};
 
 use self::awaits::Awaits;
 use self::blocking::Blocked;
 use self::host::{Node, Origin, OwnMessage};
+use self::instant::Timing;
 use self::links::{Purpose, Received};
 use self::query::Message;
 use self::runner::Results;
@@ -144,7 +146,9 @@ impl Driver {
             for (purpose, received) in std::mem::take(&mut self.node.links.received) {
                 self.on_received(purpose, received);
             }
-            while let Some((request, mut ran)) = self.node.ran.pop() {
+            while let Some((request, ran)) = self.node.ran.pop() {
+                let Some(work) = self.node.works.get_mut(&request) else { continue };
+                let mut ran = work.timing.on_ran(ran);
                 if ran == Ran::Complete {
                     ran = self.node.complete(&self.coordinator, request);
                 }
@@ -235,7 +239,9 @@ impl Driver {
     }
 
     fn begin(&mut self, request: RequestId) {
-        let job: &Job = &self.node.works[&request].job;
+        let work = self.node.works.get_mut(&request).expect("a request lasts until its outcome");
+        work.timing = Timing::default();
+        let job: &Job = &work.job;
         let only_reads = work::only_reads(job);
         let context = job.asker.encode();
         self.coordinator.begin(&mut self.node, request, only_reads, context);
@@ -246,6 +252,10 @@ impl Driver {
             Message::Request { request } => {
                 let caller = self.node.caller(origin);
                 self.participant.on_request(&mut self.node, caller, request);
+            }
+            Message::Instant { id, instant, sent_at } => {
+                let store = &mut self.node.store;
+                store.instants.add(id, UnixMs(instant), UnixMs(sent_at), store.data.now().unix);
             }
             Message::Await { wait } => self.awaits.add(&mut self.node, wait, origin),
         }

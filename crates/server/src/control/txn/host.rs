@@ -16,14 +16,14 @@ use quorate_txn::{
 
 use super::decisions;
 use super::links::{Links, Purpose, Received};
-use super::query::Message;
+use super::query::{Message, only_locks};
 use super::runner::{Results, Runners};
 use super::sequence::Sequence;
 use super::store::Store;
 use super::work::{Attempt, Product, Work};
 use crate::data::forward::topology::address_of;
 use crate::data::mail::Mail;
-use crate::data::txn::{self, DRIVER, Event, Inbox, Postponed, Turn, slot_of};
+use crate::data::txn::{self, DRIVER, Event, Inbox, JobKind, Postponed, Turn, slot_of};
 use crate::persist::Storage;
 
 /// Without durable writes, a record waits this long for a replica.
@@ -191,6 +191,13 @@ impl Host for Node {
         if let (Call::Step { request, id, .. }, Request::Commit { .. }) = (call, &request) {
             self.note_decider(request, id, to);
         }
+        if let (Call::Step { request, id, .. }, Request::Run { queries, .. }) = (call, &request)
+            && !queries.iter().all(only_locks)
+            && let Some(work) = self.works.get_mut(&request)
+            && let Some(notice) = work.timing.notice_for(to, id, self.server.now().unix)
+        {
+            self.send(to, notice, None);
+        }
         self.send(to, Message::Request { request }, (call != Call::Notice).then_some(Purpose::Call(call)));
     }
 
@@ -263,9 +270,25 @@ impl Host for Node {
         }
     }
 
-    fn run(&mut self, request: RequestId, answers: Option<Vec<Vec<u8>>>) {
+    fn run(&mut self, request: RequestId, mut answers: Option<Vec<Vec<u8>>>) {
         let work = self.works.get_mut(&request).expect("a request lasts until its outcome");
+        match &mut answers {
+            Some(_) if matches!(work.attempt, Attempt::Locking) => answers = None,
+            Some(answers) => work.timing.on_answers(answers),
+            None => {
+                let locks = work.timing.begin();
+                if !locks.is_empty() {
+                    work.attempt = Attempt::Locking;
+                    self.ran.push((request, Ran::Needs(locks)));
+                    return;
+                }
+            }
+        }
         if answers.is_none() {
+            // Time may pass between the requests of a pipeline.
+            if work.job.kind != JobKind::Pipeline {
+                work.timing.start();
+            }
             let map = Arc::clone(self.store.map().expect("only a node of a cluster coordinates"));
             work.product = Product::of(&work.job);
             work.attempt = match work.needs_thread(&map) {

@@ -5,7 +5,7 @@ use quorate_keyspace::{Db, Slot};
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_stdx::codec::Wire;
 use quorate_stdx::wire;
-use quorate_txn::{Piece, Query, Request};
+use quorate_txn::{Piece, Query, Request, TxnId};
 
 /// Most bytes of the copies for one command, and of the writes in one vote.
 pub(super) const BYTES_MAX: usize = 64 << 20;
@@ -24,6 +24,12 @@ pub(super) enum Message {
     /// It is answered when one of the keys may serve a blocked client.
     Await {
         wait: Wait,
+    },
+    /// The time for the next steps of an attempt, and that of its coordinator, in Unix milliseconds. It gets no response.
+    Instant {
+        id: TxnId,
+        instant: i64,
+        sent_at: i64,
     },
 }
 
@@ -162,7 +168,7 @@ pub(super) enum Write {
     Message { channel: Vec<u8>, payload: Vec<u8>, is_sharded: bool },
 }
 
-wire!(enum Message { 1 => Request { request }, 2 => Await { wait } });
+wire!(enum Message { 1 => Request { request }, 2 => Await { wait }, 3 => Instant { id, instant, sent_at } });
 wire!(struct Wait { waiter, kind, keys });
 wire!(struct WaiterId { process, client });
 wire!(struct StreamVersion { ms, seq, groups });
@@ -192,6 +198,11 @@ wire!(enum Write {
     3 => Databases { db, request },
     4 => Message { channel, payload, is_sharded },
 });
+
+/// Whether the action of a query is [`Action::Lock`], by its number on the wire.
+pub(super) fn only_locks(query: &Query) -> bool {
+    query.bytes.first() == Some(&1)
+}
 
 pub(super) fn number_of(slot: Slot) -> quorate_txn::Slot {
     quorate_txn::Slot(slot.index() as u16)

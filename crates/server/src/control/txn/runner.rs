@@ -7,14 +7,14 @@ mod combining;
 mod databases;
 mod exchange;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use crossbeam_channel::{Receiver, Sender};
 use parking_lot::Mutex;
 use quorate_cluster::Map;
 use quorate_commands::{Args, Origin, Readers};
-use quorate_stdx::Rng;
+use quorate_stdx::{Rng, UnixMs};
 use quorate_txn::{Ran, RequestId};
 
 use self::exchange::{Exchange, Over};
@@ -36,6 +36,7 @@ struct Task {
     request: RequestId,
     job: Arc<Job>,
     may_batch: bool,
+    instant: Arc<OnceLock<UnixMs>>,
     map: Arc<Map>,
     answers: Receiver<Vec<Vec<u8>>>,
 }
@@ -79,7 +80,8 @@ impl Runners {
         map: Arc<Map>,
     ) -> Sender<Vec<Vec<u8>>> {
         let (sender, answers) = crossbeam_channel::bounded(1);
-        let task = Task { request, job: Arc::clone(&work.job), may_batch: work.may_batch, map, answers };
+        let instant = work.timing.instant.clone().unwrap_or_default();
+        let task = Task { request, job: Arc::clone(&work.job), may_batch: work.may_batch, instant, map, answers };
         let _ = self.task_sender.send(task);
         let has_thread =
             self.idle.fetch_update(Ordering::AcqRel, Ordering::Acquire, |idle| idle.checked_sub(1)).is_ok();

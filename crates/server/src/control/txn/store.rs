@@ -19,6 +19,7 @@ use self::drafts::Draft;
 
 pub(super) use self::drafts::version_of;
 use super::decisions::Receipt;
+use super::instant::Notices;
 use super::query::{Key, Write};
 use crate::data::clients::sessions::Private;
 use crate::data::published::{Loading, Role};
@@ -54,6 +55,7 @@ pub(super) struct Store {
     /// Keys that may serve blocked clients, once their slots have no intent.
     ready: Vec<(Db, Box<[u8]>)>,
     drafts: BTreeMap<TxnId, Draft>,
+    pub(super) instants: Notices,
     /// For steps with commands of the server.
     client: Option<Private>,
     messages: VecDeque<HeldMessage>,
@@ -79,6 +81,7 @@ impl Store {
             interruptions: 0,
             ready: Vec::new(),
             drafts: BTreeMap::new(),
+            instants: Notices::default(),
             client: None,
             messages: VecDeque::new(),
             has_changed: false,

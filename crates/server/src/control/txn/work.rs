@@ -11,6 +11,7 @@ use quorate_keyspace::Db;
 use quorate_route::Decision;
 use quorate_txn::Ran;
 
+use super::instant::Timing;
 use super::query::{Answer, borrowed};
 use super::sequence::{self, Notes, Sequence, Setting, Source};
 use crate::data::txn::{Job, JobKind};
@@ -26,6 +27,8 @@ pub(super) struct Product {
 
 pub(super) enum Attempt {
     None,
+    /// It takes its locks before it runs (`instant.rs`).
+    Locking,
     Here(Sequence, Arc<Map>),
     /// Takes the answers to the thread. That one gives the attempt up when this is dropped.
     Thread(Sender<Vec<Vec<u8>>>),
@@ -37,6 +40,7 @@ pub(super) struct Work {
     pub(super) job: Arc<Job>,
     pub(super) attempt: Attempt,
     pub(super) product: Product,
+    pub(super) timing: Timing,
     /// Its scripts may send calls in batches (`runner/batch.rs`).
     pub(super) may_batch: bool,
     /// The last commit that it has asked for, if the decider logs receipts.
@@ -74,6 +78,7 @@ impl Work {
             product: Product::of(&job),
             job: Arc::new(job),
             attempt: Attempt::None,
+            timing: Timing::default(),
             may_batch: true,
             decision: None,
             goes_back: false,

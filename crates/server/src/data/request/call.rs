@@ -81,6 +81,9 @@ pub struct Local {
 
 /// Runs the commands of a request on several shards at the owners of their keys (`control/txn/runner.rs`).
 pub trait Remote: Send + Sync {
+    /// The time of the request on all shards. It becomes `now` if no command has needed it yet.
+    fn instant(&self, now: Now) -> Now;
+
     fn run(&self, cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>, origin: Origin);
 
     /// Whether a script must end, because its result will not be used.

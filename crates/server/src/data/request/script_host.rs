@@ -426,7 +426,10 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
 
     fn context<'c>(&'c mut self, command: &'static Command, out: &'c mut Vec<u8>) -> Cx<'c, 'b> {
         let now = match command.runner {
-            Runner::Server => *self.now.get_or_insert_with(|| self.data.now()),
+            Runner::Server => *self.now.get_or_insert_with(|| match &self.local.remote {
+                Some(remote) => remote.instant(self.data.now()),
+                None => self.data.now(),
+            }),
             _ => Now { mono: self.state.request_began_at, unix: self.scope.now },
         };
         let access = match &mut self.keys {

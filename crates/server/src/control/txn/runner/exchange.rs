@@ -7,6 +7,7 @@ use quorate_cluster::Map;
 use quorate_commands::{Args, Flags, Origin, Special, Split};
 use quorate_keyspace::{Db, Slot};
 use quorate_resp::Protocol;
+use quorate_stdx::Now;
 use quorate_txn::{Query, Ran};
 use rand::seq::IteratorRandom;
 
@@ -247,6 +248,10 @@ impl Exchange {
 }
 
 impl Remote for Mutex<Exchange> {
+    fn instant(&self, now: Now) -> Now {
+        Now { unix: *self.lock().task.instant.get_or_init(|| now.unix), ..now }
+    }
+
     fn run(&self, cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>, origin: Origin) {
         if self.lock().run_at_owners(cx, command, args) {
             return;

@@ -20,12 +20,12 @@ use quorate_txn::{Answers, Piece, Query, Terms, TxnId};
 use quorate_values::ValueRef;
 
 use super::{Store, apply, databases, run_for_writes, take_writes};
-use crate::control::txn::backup;
 use crate::control::txn::query::{
     Action, Answer, BYTES_MAX, Dumped, Gate, Key, MALFORMED, REPLY_TOO_LONG, Step, StreamVersion, TOO_LARGE, Version,
     Write, borrowed, error_reply, number_of,
 };
 use crate::control::txn::runner::exec;
+use crate::control::txn::{backup, instant};
 use crate::data::memory::evict::Room;
 use crate::data::push::{monitors, pubsub};
 use crate::data::request::call::{Local, gather_notices, log_notices};
@@ -63,6 +63,8 @@ pub(super) struct Draft {
     guest: Option<Holder>,
     /// The time stands still for all its steps.
     now: UnixMs,
+    /// Its coordinator has chosen that time.
+    shares_time: bool,
     /// `None` if it takes locks.
     watch: Option<ReadWatch>,
     /// Whether the memory was full at the first step that asked.
@@ -183,6 +185,10 @@ impl Store {
         queries: Vec<Query>,
     ) -> Result<Answers, Vec<u8>> {
         let mut draft = self.drafts.remove(&id).or_else(|| self.begin(terms)).ok_or_else(|| error_reply(MALFORMED))?;
+        if let Some(instant) = self.instants.take(id) {
+            draft.now = instant;
+            draft.shares_time = true;
+        }
         let mut scope = self.local.published.scope(draft.now, Rng::new(rand::random()));
         scope.no_touch = draft.asker.no_touch;
         scope.expiry = if terms.takes_locks { scope.expiry } else { Expiry::Defer };
@@ -192,8 +198,12 @@ impl Store {
         let mut bytes = 0;
         let answer = |Query { slots, bytes: step }| {
             let slots = SlotSet::of_slots(slots.into_iter().map(slot_of));
-            let answer =
-                self.step(&mut draft, &scopes, Step::decode(&step).ok_or(MALFORMED)?, (&slots, bytes))?.encode();
+            let step = Step::decode(&step).ok_or(MALFORMED)?;
+            let sees_keys = matches!(step.action, Action::Command { .. } | Action::Copy { .. });
+            let mut answer = self.step(&mut draft, &scopes, step, (&slots, bytes))?.encode();
+            if sees_keys && draft.shares_time {
+                instant::mark_if_late(&mut answer, &self.data.space, &slots, draft.now, self.now.unix);
+            }
             bytes += answer.len() as u64;
             Ok(answer)
         };
@@ -210,6 +220,7 @@ impl Store {
             guest: (asker.caches || asker.noloop).then(|| self.data.txn.guests.holder(asker.front)).flatten(),
             asker,
             now: self.data.now().unix,
+            shares_time: false,
             watch: (!terms.takes_locks).then(Default::default),
             is_full: None,
             writes: Vec::new(),
