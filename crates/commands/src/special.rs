@@ -40,7 +40,8 @@ pub enum Special {
     ScriptLoad,
     ScriptExists,
     ConfigSet,
-    GatewayAdopt,
+    /// GATEWAY ADOPT and GATEWAY SCRIPTS.
+    OfGateway,
 }
 
 impl Special {

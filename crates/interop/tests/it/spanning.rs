@@ -6,6 +6,7 @@ mod cost;
 mod databases;
 mod differential;
 mod faults;
+mod one_server;
 mod waiting;
 
 use quorate_client::Client;

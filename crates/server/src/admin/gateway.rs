@@ -5,6 +5,7 @@ use quorate_commands::Group::Server;
 use quorate_commands::{Args, CommandError, Flags, Outcome, Special};
 
 use crate::admin::declaration::{ANY_STATE, Declaration, command, container};
+use crate::admin::script::share;
 use crate::admin::shared_settings::{adopt, settings};
 use crate::data::clients::client::{Blocked, Kind, NodeLogin};
 use crate::data::forward::login::{Prover, Secrets, VERSION};
@@ -22,7 +23,7 @@ pub(super) static COMMANDS: &[Declaration] = &[container(Server, "gateway", SUBC
 static SUBCOMMANDS: &[Declaration] = &[
     command(Server, "adopt", AtLeast(3), OF_NODES.and(Flags::EXCLUSIVE), adopt)
         .about("7.2.0", "Applies directives and users from another node.")
-        .special(Special::GatewayAdopt),
+        .special(Special::OfGateway),
     command(Server, "echo", Exactly(3), OF_NODES, |cx, args| cx.bulk(args.at(2)))
         .about("7.2.0", "Returns the padding with which another node tests the network."),
     command(Server, "hello", Exactly(3), LOGIN, hello)
@@ -30,6 +31,9 @@ static SUBCOMMANDS: &[Declaration] = &[
     command(Server, "help", Exactly(2), ANYTIME, |cx, _| cx.help(HELP)).about("7.2.0", "Explains the subcommands."),
     command(Server, "open", Exactly(5), LOGIN, open)
         .about("7.2.0", "Logs another node in, which then acts for any user."),
+    command(Server, "scripts", AtLeast(4), OF_NODES, share)
+        .about("7.2.0", "Exchanges the sources of scripts with another node.")
+        .special(Special::OfGateway),
     command(Server, "settings", Exactly(3), OF_NODES, settings)
         .about("7.2.0", "Returns the shared directives and users to another node."),
 ];
@@ -92,6 +96,8 @@ static HELP: &[&str] = &[
     "    After LINK, the connection carries the requests of that node's plain port.",
     "ECHO <padding>",
     "    Return the padding. MONITOR doesn't show this.",
+    "SCRIPTS <count> [<sha1> ...] [<script> ...]",
+    "    Return the known sources for <count> digests, and cache the scripts as EVAL would.",
     "SETTINGS <digest>",
     "    Return the directives and users that were changed on the plain port, unless they have this digest.",
     "ADOPT <setting> [<setting> ...]",

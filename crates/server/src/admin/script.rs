@@ -1,5 +1,6 @@
 //! EVAL, EVALSHA and SCRIPT: run and manage scripts.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_commands::Arity::{AtLeast, Exactly};
@@ -10,6 +11,7 @@ use quorate_scripting::{Call, Flags as Declared, Outcome as End, ScriptId};
 
 use crate::admin::declaration::{Declaration, TO_ALL_NODES, command, container, help};
 use crate::admin::reply::error;
+use crate::admin::shared_settings::require_node;
 use crate::data::request::blocked;
 use crate::data::request::call::functions::ServerRun;
 use crate::data::request::call::{Access, After, Cx, log_total_effects};
@@ -319,6 +321,24 @@ fn show(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let source = ScriptId::parse(args.at(2)).and_then(|id| cx.data.scripts.source(&id));
     let source = source.ok_or(CommandError::text("NOSCRIPT No matching script."))?;
     cx.bulk(&source)
+}
+
+/// GATEWAY SCRIPTS; `data/forward/scripts.rs` has the other end.
+pub(super) fn share(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    require_node(cx)?;
+    let count = usize::try_from(args.int(2)?).map_err(|_| CommandError::Syntax)?;
+    let (digests, sources) = args.from(3).split_at_checked(count).ok_or(CommandError::Syntax)?;
+    let ids = BTreeSet::from_iter(digests.iter().map(|digest| digest.to_ascii_lowercase()));
+    let found = Vec::from_iter(ids.iter().filter_map(|id| cx.data.scripts.source(&ScriptId::parse(id)?)));
+    for source in sources {
+        cx.data.scripts.remember(source);
+    }
+    let mut reply = cx.reply();
+    reply.array(found.len());
+    for source in &found {
+        reply.bulk(source);
+    }
+    Ok(())
 }
 
 fn flush(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {

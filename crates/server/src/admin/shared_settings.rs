@@ -44,10 +44,7 @@ pub(super) fn settings(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 pub(super) fn adopt(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    // The plain port refuses this command, so only a gateway can give it to a guest.
-    if !cx.session.is_peer() && !cx.session.guest().is_some_and(|guest| guest.is_for_any_node) {
-        return Err(NO_NODE);
-    }
+    require_node(cx)?;
     let settings: Option<Vec<Setting>> = args.from(2).iter().map(|line| Setting::parse(line)).collect();
     let server = cx.server();
     let own = cx.client.id;
@@ -55,4 +52,13 @@ pub(super) fn adopt(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     enforce_limits(cx);
     adopted.map_err(|error| CommandError::Bytes(error.into_bytes()))?;
     cx.ok()
+}
+
+/// Refuses clients. The rules of users don't apply to the commands that call this.
+pub(super) fn require_node(cx: &Cx<'_, '_>) -> Outcome {
+    // The plain port refuses this command, so only a gateway can give it to a guest.
+    if !cx.session.is_peer() && !cx.session.guest().is_some_and(|guest| guest.is_for_any_node) {
+        return Err(NO_NODE);
+    }
+    Ok(())
 }

@@ -31,6 +31,7 @@ mod losses;
 pub mod placement;
 mod replies;
 mod scatter;
+mod scripts;
 pub mod spanning;
 pub mod topology;
 mod turn;

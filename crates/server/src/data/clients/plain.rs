@@ -123,6 +123,8 @@ pub struct Attempt {
     pub ask_address: Option<Address>,
     /// The owner has asked for the sources of its scripts.
     pub sends_scripts: bool,
+    /// The other nodes have got its new scripts, and were asked for the unknown ones.
+    pub has_shared_scripts: bool,
     pub outcome: Option<Outcome>,
 }
 
@@ -200,6 +202,8 @@ pub enum GatherKind {
     Nodes,
     /// It waits only for a moment, and only for primaries that are known to work.
     Quick,
+    /// It exchanges scripts with all nodes that answer in a moment. The request itself runs afterwards.
+    Scripts,
     /// WAIT or WAITAOF.
     Wait,
 }

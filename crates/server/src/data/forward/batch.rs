@@ -136,12 +136,7 @@ impl Gateway<'_> {
                 let scripts = scripts_of(self.session, command, args);
                 sources = scripts.iter().filter_map(|id| self.data.scripts.source(id)).collect();
             }
-            match command.spec.special {
-                // The client may use the script's name for keys of another node.
-                Special::Eval if has_valid_key_count(args) => self.data.scripts.remember(args.at(1)),
-                Special::Exec => is_exec = true,
-                _ => {}
-            }
+            is_exec = command.spec.special == Special::Exec;
             if must_go_alone || is_blocking || is_exec {
                 break;
             }
@@ -174,7 +169,7 @@ impl Gateway<'_> {
     fn may_follow(&self, guest: GuestHandle, command: &Command, args: Args<'_>) -> bool {
         let is_simple =
             policy(self.data.is_clustered, command, args) == Policy::Keys && !command.spec.flags.has(Flags::BLOCKING);
-        if !is_simple || !self.is_admitted(command, args) {
+        if !is_simple || !self.is_admitted(command, args) || !self.use_scripts(command, args) {
             return false;
         }
         if !self.data.is_clustered {
@@ -250,10 +245,4 @@ impl Gateway<'_> {
             self.session.db = db;
         }
     }
-}
-
-/// Whether EVAL has a valid number of keys. Otherwise a server would not keep its script.
-fn has_valid_key_count(args: Args<'_>) -> bool {
-    let most_keys = args.len() as i64 - 3;
-    args.int(2).is_ok_and(|count| (0..=most_keys).contains(&count))
 }

@@ -183,6 +183,10 @@ impl Gateway<'_> {
             dispatch::queue(self.local, self.session, command, args);
             return Decision::Made(Step::Done);
         }
+        let awaits_scripts = self.try_share_scripts(command, args);
+        if awaits_scripts {
+            return Decision::Made(Step::Postponed);
+        }
         if self.links.topology.primaries.len() > 1 && placement::saves_all_shards(command, args) {
             return Decision::Spans(command);
         }

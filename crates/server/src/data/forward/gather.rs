@@ -57,7 +57,11 @@ impl Gather {
                 !self.has_error() && !Coverage::is_complete(self.parts.iter().map(|part| part.coverage))
             }
             GatherKind::Write => all_are(PartState::NotDone),
-            GatherKind::Read { covers: false } | GatherKind::Nodes | GatherKind::Quick | GatherKind::Wait => false,
+            GatherKind::Read { covers: false }
+            | GatherKind::Nodes
+            | GatherKind::Quick
+            | GatherKind::Scripts
+            | GatherKind::Wait => false,
         }
     }
 
@@ -72,7 +76,7 @@ impl Gather {
     }
 
     /// Adds a part for each node that has none yet.
-    fn add(&mut self, targets: impl IntoIterator<Item = Target>) {
+    pub(super) fn add(&mut self, targets: impl IntoIterator<Item = Target>) {
         for target in targets {
             if self.parts.iter().all(|part| part.target != target) {
                 self.parts.push(unsent_part(target));
@@ -82,7 +86,7 @@ impl Gather {
 }
 
 impl Gateway<'_> {
-    fn new_gather(&self, kind: GatherKind, merge: Merge, words: &[&[u8]]) -> Gather {
+    pub(super) fn new_gather(&self, kind: GatherKind, merge: Merge, words: &[&[u8]]) -> Gather {
         let mut request = Vec::new();
         if !words.is_empty() {
             encode_request(&mut request, words);
@@ -112,6 +116,16 @@ impl Gateway<'_> {
             gather.merge = if self.data.is_clustered { Merge::Majority } else { merge };
         }
         gather
+    }
+
+    /// The other nodes of the cluster, or this node's replicas.
+    pub(super) fn other_nodes(&self) -> Vec<Target> {
+        let addresses = if self.data.is_clustered {
+            self.links.topology.other_nodes()
+        } else {
+            self.data.drivers().replica_addresses()
+        };
+        addresses.into_iter().map(Target::At).collect()
     }
 
     /// The nodes at which the client has a guest.
@@ -231,12 +245,7 @@ impl Gateway<'_> {
         let mut targets = self.links.topology.primaries.clone();
         let mut gather = match policy {
             Policy::EachNode(merge) => {
-                let other_nodes = if self.data.is_clustered {
-                    self.links.topology.other_nodes()
-                } else {
-                    self.data.drivers().replica_addresses()
-                };
-                targets.extend(other_nodes.into_iter().map(Target::At));
+                targets.extend(self.other_nodes());
                 for target in &targets {
                     self.links.reset_failures(target);
                 }
@@ -267,7 +276,7 @@ impl Gateway<'_> {
     /// Sends the parts whose links are ready, gives up those that take too long, and merges the replies when all have ended.
     pub(super) fn advance_gather(&mut self, mut gather: Box<Gather>) {
         let waited = self.now.since(gather.began_at);
-        let is_late = gather.kind == GatherKind::Quick && waited >= self.short_wait();
+        let is_late = matches!(gather.kind, GatherKind::Quick | GatherKind::Scripts) && waited >= self.short_wait();
         for at in 0..gather.parts.len() {
             let state = match gather.parts[at].state {
                 PartState::Unsent => match self.reach(&gather.parts[at].target) {
@@ -282,6 +291,7 @@ impl Gateway<'_> {
                     Reach::Soon if !is_late && waited < self.wait_limit() => PartState::Unsent,
                     Reach::Soon | Reach::No => PartState::NotDone,
                 },
+                state @ PartState::Sent(_) if self.awaits_primary_for_scripts(&gather, at) => state,
                 PartState::Sent(number) if is_late || self.is_overdue(&gather, number) => {
                     self.dismiss_guest(number);
                     PartState::Unknown
@@ -327,8 +337,8 @@ impl Gateway<'_> {
         let written_here = if link == OWN { self.session.last_write_end.0 } else { 0 };
         let request = if part.gets_fallback { &gather.fallback_request } else { &gather.request };
         let batch = Batch {
-            is_repeatable: matches!(gather.kind, GatherKind::Read { .. }),
-            is_for_any_node: gather.kind == GatherKind::Nodes,
+            is_repeatable: matches!(gather.kind, GatherKind::Read { .. } | GatherKind::Scripts),
+            is_for_any_node: matches!(gather.kind, GatherKind::Nodes | GatherKind::Scripts),
             written: if covers_all { u64::MAX } else { written_here },
             requests: if watch.is_empty() { request } else { &watch },
             ..self.empty_batch()
@@ -396,6 +406,7 @@ impl Gateway<'_> {
             self.dismiss_failed(&gather);
         }
         match gather.kind {
+            GatherKind::Scripts => return self.finish_sharing_scripts(&gather),
             GatherKind::Wait => self.finish_wait(&mut gather),
             // This node has answered under its own name already.
             GatherKind::Nodes => {

@@ -44,8 +44,8 @@ pub fn check(user: &User, command: &Command, args: Args<'_>) -> Result<(), Denie
     }
     let keys = keys_of(command, args);
     let channels = channels_of(command, args);
-    // A gateway sends GATEWAY ADOPT in place of a command that it has checked. No client may send it.
-    let is_free = command.spec.flags.has(Flags::NO_AUTH) || command.spec.special == Special::GatewayAdopt;
+    // A gateway sends these for a command that it has checked. No client may send them.
+    let is_free = command.spec.flags.has(Flags::NO_AUTH) || command.spec.special == Special::OfGateway;
     user.check(&Request {
         command: CommandId(command.index),
         is_free,

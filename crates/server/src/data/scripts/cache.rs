@@ -69,6 +69,11 @@ impl Cache {
         self.entries.lock().all.get(id).cloned()
     }
 
+    /// Whether the next script of EVAL displaces another.
+    pub fn is_full(&self) -> bool {
+        self.entries.lock().evictable.len() >= EVALUATED_MAX
+    }
+
     /// Records a use of a script. It writes to shared memory only if a script was added since the last use.
     pub fn touch(&self, usage: &Usage) {
         let now = self.clock.load(Ordering::Relaxed);
