@@ -5,6 +5,7 @@ mod careless;
 mod certificates;
 pub(crate) mod clones;
 mod copies;
+mod exactly_once;
 mod full_disks;
 mod health;
 mod limits;
