@@ -251,3 +251,6 @@ impl Machine for Forwarder {
         (!self.doubts.is_empty()).then_some((self.next_round, ()))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -180,3 +180,6 @@ impl Drop for Grantor {
         self.seal();
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -75,3 +75,48 @@ impl Lateness {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WAIT_LIMIT: Duration = Duration::from_secs(4);
+
+    fn at(millis: u64) -> Mono {
+        Mono(millis * 1000)
+    }
+
+    fn after_turns(turns: &[u64]) -> Lateness {
+        let mut lateness = Lateness::default();
+        for millis in turns {
+            lateness.on_turn(at(*millis));
+        }
+        lateness
+    }
+
+    #[test]
+    fn without_a_stall_only_the_wait_counts() {
+        let lateness = after_turns(&[8000, 9000, 10_000]);
+        let ages = [None, Some(9501), Some(9500), Some(6000)]
+            .map(|since| lateness.age(at(10_000), at(0), since.map(at), WAIT_LIMIT));
+        assert_eq!(ages, [Age::Fresh, Age::Fresh, Age::Delayed, Age::Overdue]);
+    }
+
+    #[test]
+    fn input_is_as_old_as_the_stall_before_it() {
+        let lateness = after_turns(&[0, 2000]);
+        assert_eq!(lateness.age(at(2010), at(2010), None, WAIT_LIMIT), Age::Delayed);
+        assert_eq!(lateness.age(at(4000), at(2010), Some(at(2010)), WAIT_LIMIT), Age::Overdue);
+        assert_eq!(lateness.age(at(2100), at(2100), None, WAIT_LIMIT), Age::Fresh);
+    }
+
+    #[test]
+    fn later_input_is_doubtful_for_a_while_after_a_long_stall() {
+        let mut lateness = after_turns(&[0, 10_000]);
+        for (millis, age) in [(10_000, Age::Overdue), (14_000, Age::Delayed), (16_000, Age::Fresh)] {
+            lateness.on_sweep(at(millis), WAIT_LIMIT);
+            assert_eq!(lateness.age(at(millis), at(millis), None, WAIT_LIMIT), age);
+        }
+        assert!(!lateness.has_stalled());
+    }
+}

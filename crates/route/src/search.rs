@@ -218,3 +218,6 @@ impl<'l, P: Iterator<Item = &'l [u8]>> Scanner<'l, P> {
         self.piece.first().copied()
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,37 @@
+//! Tests the search for receipts: any log gives the same verdicts in any pieces, and any reply comes back from its receipt.
+
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+use quorate_route::{Follows, Inquiry, LogPosition, Recorder, Tag, Verdict};
+use quorate_stdx::{Lineage, Offset, ReplId};
+
+const TAG: Tag = Tag { incarnation: 0, number: 0 };
+/// A receipt leaves longer replies out.
+const REPLY_MAX_BYTES: usize = 1 << 20;
+
+fn search(log: &[u8], branch_len: usize, piece_len: usize) -> Vec<Verdict> {
+    let from = LogPosition { shard: ReplId::NONE, branch: ReplId::NONE, offset: 0 };
+    let mut lineage = Lineage::default();
+    lineage.begin(from.branch, Offset(0));
+    lineage.advance(Offset(branch_len as u64), Offset(0));
+    let numbers = vec![TAG.number];
+    let inquiry = Inquiry { id: 0, incarnation: TAG.incarnation, numbers, is_about_decisions: false, from };
+    inquiry.search(&lineage, |_| Some(log.chunks(piece_len)))
+}
+
+fuzz_target!(|input: &[u8]| {
+    let mut log = Vec::new();
+    Recorder::new(TAG).write(b"+OK\r\n", Follows::Effects, &mut log);
+    let receipt_len = log.len();
+    log.extend_from_slice(input);
+    for branch_len in [receipt_len, log.len()] {
+        assert_eq!(search(&log, branch_len, 1), search(&log, branch_len, usize::MAX));
+    }
+
+    if input.len() <= REPLY_MAX_BYTES {
+        log.clear();
+        Recorder::new(TAG).write(input, Follows::Nothing, &mut log);
+        assert_eq!(search(&log, log.len(), 7), [Verdict::Ran { replies: input.to_vec() }]);
+    }
+});
