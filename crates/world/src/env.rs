@@ -14,7 +14,8 @@ use crate::elections::Elections;
 use crate::folder::Image;
 use crate::history::History;
 use crate::keys::Ledger;
-use crate::server::{Audit, Entry, Transfer};
+use crate::plain::clients::Clients;
+use crate::server::{Audit, Entry, Forwarded, Transfer};
 
 pub(crate) const HOSTS: usize = 20;
 /// `cluster-join` names the first hosts. They keep their addresses.
@@ -45,6 +46,8 @@ pub(crate) enum Purpose {
     Replication(replication::LinkId),
     Votes,
     Export(TransferId),
+    /// A link of the plain port.
+    Gateway,
     /// A Sentinel's connection. The flag says whether it listens to hellos.
     Watch(ConnId, bool),
 }
@@ -65,6 +68,7 @@ pub(crate) enum Message {
     Vote(Box<syncset::Request>),
     Verdict(Box<syncset::Reply>),
     Transfer(Box<Transfer>),
+    Forwarded(Box<Forwarded>),
     /// From a Sentinel, and back.
     Command(Tag, Vec<Vec<u8>>),
     Answer(Tag, quorate_resp::Reply),
@@ -167,6 +171,8 @@ pub(crate) struct Env {
     /// The time of a write of sentinel.conf; `None` if each is durable at once.
     pub(crate) sentinel_disk: Option<Delay>,
     pub(crate) ledger: Ledger,
+    /// The clients of plain ports.
+    pub(crate) clients: Clients,
     /// With it, half of the requests only read, and each reply is compared with all earlier ones.
     pub(crate) history: Option<History>,
     pub(crate) audit: Option<Audit>,
@@ -194,6 +200,7 @@ impl Env {
             hardware: Default::default(),
             sentinel_disk: None,
             ledger: Ledger::default(),
+            clients: Clients::default(),
             history: None,
             audit: None,
             elections: None,

@@ -9,6 +9,7 @@
 //! | `day/outage.rs` | the same shard after an outage of all processes, with an operator who follows `quorate status` |
 //! | `year.rs` | a cluster that forms, balances and repairs itself |
 //! | `copies.rs` | copies of folders that start at other addresses, in a shard or a cluster |
+//! | `plain.rs`, `plain/` | clients at the plain ports of a store, whose requests must run exactly once |
 //! | `swarm/` | random faults in quick succession, each swarm aimed at one machine |
 //! | `world.rs` | hosts, their faults, and the loop of events |
 //! | `env.rs` | what a process sees of the world: the time, timers and connections |
@@ -28,6 +29,7 @@ mod folder;
 mod history;
 mod keys;
 mod old_disk;
+mod plain;
 mod sentinel;
 mod server;
 mod swarm;
@@ -43,6 +45,7 @@ enum Bug {
     Node(quorate_node::Planted),
     /// Both ends of a replication link guard against the fault, so it takes two bugs.
     Link(quorate_node::Planted, quorate_replication::Planted),
+    Plain(plain::mistake::Mistake),
     /// Sentinels get no lineages, so they neither compare a primary nor recognise a stranger.
     SentinelsSeeNoLineage,
     /// The plan of `quorate status` has REPLICAOF for every server.

@@ -10,6 +10,7 @@ mod data;
 mod exports;
 mod lineage;
 mod observers;
+mod plain_port;
 mod replication;
 mod rewind;
 mod sync_set;
@@ -31,6 +32,7 @@ use commit_point::Reply;
 use data::Data;
 pub(crate) use data::Entry;
 pub(crate) use exports::Transfer;
+pub(crate) use plain_port::Forwarded;
 
 pub(crate) struct Server {
     data: Data,
@@ -39,6 +41,8 @@ pub(crate) struct Server {
     cluster: Option<ClusterNode>,
     /// `None` without `sync-replication`, and while the part runs.
     sync_set: Option<Box<sync_set::Thread>>,
+    /// `None` without one, and during its turn.
+    plain_port: Option<Box<plain_port::PlainPort>>,
     witness: Witness,
     observers: observers::Observers,
     /// The dataset of the start is loaded.
@@ -54,6 +58,7 @@ impl Server {
         let lineage = Lineage::of_file(image.lineage, image.position, !image.keys.is_empty());
         let follow = folder.settings.replica_of.map(primary_at);
         let cluster = ClusterNode::open(env, &folder);
+        let plain_port = folder.settings.has_plain_port.then(Box::default);
         let mut data = Data::new(env, folder, sync_set.as_ref().map(|thread| (thread.id, thread.shard)));
         let start = Start { saved, lineage, follow, ..Start::default() };
         let machine = Replication::new(data.replication_config(env), start, env.dice.next_u64(), env.clock());
@@ -64,6 +69,7 @@ impl Server {
             links: replication::Links::default(),
             cluster,
             sync_set,
+            plain_port,
             witness: Witness::default(),
             observers: observers::Observers::default(),
             has_begun: false,
@@ -223,6 +229,7 @@ impl Server {
             (Purpose::Bus(link), _) => self.on_bus(env, socket, link, message),
             (Purpose::Replication(link), End::Client) => self.on_upstream(env, link, message),
             (Purpose::Replication(_), End::Server) => self.on_replica(env, socket, message),
+            (Purpose::Gateway, _) => self.on_forwarded(env, socket, message),
             (Purpose::Votes, _) => self.on_votes(env, socket, message),
             (Purpose::Export(id), End::Client) => self.on_export(env, socket.conn, id, message),
             (Purpose::Export(id), End::Server) => self.on_import(env, socket.conn, id, message),
@@ -267,6 +274,7 @@ impl Server {
     pub(crate) fn settle(&mut self, env: &mut Env) {
         loop {
             self.run_replication(env);
+            self.run_plain_port(env);
             let has_acted = self.run_cluster(env) | self.release_replies(env) | self.run_sync_set(env);
             if !has_acted && (self.replication.inputs.is_empty() || !self.has_begun) {
                 break;
@@ -282,6 +290,7 @@ impl Server {
             self.data.lease.poll_timeout().map(|(at, _)| at),
             self.cluster().and_then(|machine| machine.poll_timeout()).map(|(at, _)| at),
             self.sync_set.as_ref().and_then(|thread| thread.wakes_at(now)),
+            self.plain_port.as_ref().map(|port| port.wakes_at()),
         ];
         timeouts.into_iter().flatten().min()
     }

@@ -1,5 +1,7 @@
 //! The hosts with their processes and faults, the clients, and the loop of events.
 
+use std::collections::BTreeMap;
+
 use quorate_sim::{End, MS, Outcome, Paths};
 use quorate_stdx::{Now, Rng};
 
@@ -43,6 +45,8 @@ pub(crate) struct World {
     partition: Paths,
     /// For each host, those whose data port it doesn't reach. The bus is not affected.
     pub(crate) blocked_ports: Paths,
+    /// Connections that deliver nothing until the given time.
+    pub(crate) stalled: BTreeMap<u64, u64>,
     /// The longest time between two writes.
     pub(crate) pause: u64,
     /// Hosts that clients don't know.
@@ -63,6 +67,7 @@ impl World {
             hosts: (0..HOSTS).map(host).collect(),
             partition: Paths::default(),
             blocked_ports: Paths::default(),
+            stalled: BTreeMap::new(),
             pause,
             bystanders: Vec::new(),
             quiet_until: 0,
@@ -284,6 +289,16 @@ impl World {
         }
     }
 
+    /// Delays the messages on the present connections that other hosts have opened to `server`, as lost packets do.
+    pub(crate) fn stall(&mut self, server: usize, time: u64, is_hit: impl Fn(Purpose) -> bool) {
+        for (id, conn) in &self.env.net.conns {
+            if conn.server == server && conn.client != server && is_hit(conn.state) {
+                let until = self.stalled.entry(*id).or_default();
+                *until = (*until).max(self.env.now + time);
+            }
+        }
+    }
+
     fn deliver_soon(&mut self, conn: u64, from: End) {
         let at = self.env.now + self.env.net.delay.draw(&mut self.env.dice);
         self.env.queue.put(at, Event::Deliver { conn, from });
@@ -325,6 +340,9 @@ impl World {
                 if !matches!(known.state, Purpose::Bus(_)) && self.blocked_ports.is_blocked(known.client, known.server)
                 {
                     return self.env.queue.put(self.env.now + RETRANSMISSION, event);
+                }
+                if let Some(until) = self.stalled.get(&conn).filter(|until| **until > self.env.now) {
+                    return self.env.queue.put(*until, event);
                 }
                 let socket = Socket { conn, end: from.other(), peer: known.host(from), purpose: known.state };
                 (known.host(socket.end), Some(socket))

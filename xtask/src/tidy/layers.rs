@@ -73,6 +73,7 @@ pub(super) const LAYERS: &[Layer] = &[
             "quorate-node",
             "quorate-replication",
             "quorate-resp",
+            "quorate-route",
             "quorate-sentinel",
             "quorate-stdx",
             "quorate-syncset",

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_cluster::SlotStates;
@@ -38,6 +39,8 @@ pub(crate) enum Entry {
     /// Also stands for a Sentinel's hello.
     Ping,
     GetAck,
+    /// A receipt or a seal of the plain port, in RESP. It counts as a write.
+    Record(Arc<[u8]>),
     SlotStates(Box<SlotStates>),
 }
 
@@ -168,7 +171,7 @@ impl Data {
             Entry::Remove { key: None, .. } => self.keys = Keys::default(),
             _ => {}
         }
-        if matches!(entry, Entry::Set(_) | Entry::Delete(_) | Entry::Remove { .. }) {
+        if matches!(entry, Entry::Set(_) | Entry::Delete(_) | Entry::Remove { .. } | Entry::Record(_)) {
             if let Some(number) = entry.number() {
                 self.writes.set(number, true);
             }

@@ -283,7 +283,14 @@ impl Server {
         let end = self.data.end();
         for (conn, peer) in &mut self.links.peers {
             if let Some(sent) = peer.sent.filter(|sent| *sent < end) {
-                env.send(*conn, End::Server, Message::Stream(log.entries[(sent.0 - log.start.0) as usize..].to_vec()));
+                let mut entries = &log.entries[(sent.0 - log.start.0) as usize..];
+                // A replica may get a receipt without its effects.
+                if self.plain_port.is_some() && entries.len() > 1 && env.one_in(2) {
+                    let len = 1 + env.dice.below(entries.len() as u64 - 1) as usize;
+                    env.send(*conn, End::Server, Message::Stream(entries[..len].to_vec()));
+                    entries = &entries[len..];
+                }
+                env.send(*conn, End::Server, Message::Stream(entries.to_vec()));
                 peer.sent = Some(end);
             }
         }
@@ -538,7 +545,7 @@ impl Server {
                 Entry::SlotStates(states) => {
                     self.tell_cluster(env, quorate_cluster::Input::SlotStates((**states).clone()))
                 }
-                Entry::Set(_) | Entry::Delete(_) | Entry::Remove { .. } | Entry::Ping => {}
+                Entry::Set(_) | Entry::Delete(_) | Entry::Remove { .. } | Entry::Record(_) | Entry::Ping => {}
             }
             self.data.apply(env, entry);
             if self.data.digest != digest {

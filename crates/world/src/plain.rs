@@ -1,0 +1,215 @@
+//! Clients at the plain ports of a store, through faults. Each request must run once, and get its true reply.
+//!
+//! Even seeds have one fault in a healthy cluster, which only the clients of its host may notice. Odd seeds have a storm: several
+//! faults that overlap, often with a small backlog. There a gateway may close a client, but it must never guess.
+
+pub(crate) mod clients;
+mod faults;
+pub(crate) mod mistake;
+mod oracles;
+mod tests;
+
+use std::time::Duration;
+
+use quorate_cluster::{Announce, Config, VotePolicy};
+use quorate_sim::{MS, Outcome, SECOND};
+use quorate_stdx::Rng;
+use quorate_syncset::Policy;
+
+use crate::Bug;
+use crate::env::{PORT, Pace, SEEDS};
+use crate::folder::{Folder, Persistence, Settings};
+use crate::keys::Keys;
+use crate::server::Server;
+use crate::world::World;
+use clients::{Command, TOPICS};
+use oracles::Replay;
+
+const COPIES: usize = 3;
+const CLIENTS: usize = 12;
+/// Time for the cluster to become whole, and for all requests to end.
+const RECOVERY: u64 = 90 * SECOND;
+/// The longest time between two pipelines: around a fault, and otherwise.
+const RUSH: u64 = MS;
+const LULL: u64 = 200 * MS;
+
+struct Store {
+    world: World,
+    hosts: usize,
+    /// Clients use only a few topics, so that they meet.
+    topics: [usize; 2],
+    /// The present connection of each client. The first third are workers, which only pop.
+    connections: Vec<usize>,
+    is_storm: bool,
+}
+
+fn play(seed: u64, shards: usize, bug: Option<Bug>, is_traced: bool) -> Outcome {
+    let mut world = World::new(Rng::new(seed), RECOVERY, bug, is_traced);
+    world.quiet_until = u64::MAX;
+    world.env.pace = Pace::QUICK;
+    let is_storm = seed % 2 == 1;
+    let cluster = Config {
+        node_timeout: Duration::from_secs(2),
+        seeds: SEEDS,
+        founds_with_all: true,
+        shards,
+        replicas: COPIES - 1,
+        quick_failover: true,
+        vote_policy: VotePolicy::Always,
+        announce: Announce { port: PORT, bus_port: PORT, ..Config::default().announce },
+        ..Config::default()
+    };
+    let settings = Settings {
+        persistence: Persistence::Always,
+        is_durable: true,
+        policy: Policy { min_replicas: 0, requires_second_copy: true, accepts_loss: false },
+        backlog: if is_storm { world.pick(&[8, 40, 1000, 1000]) } else { 1000 },
+        cluster: Some(cluster),
+        ..Settings::default()
+    };
+    let hosts = shards * COPIES;
+    for host in 0..hosts {
+        *world.folder(host) = Folder::new(settings.clone());
+        world.start(host);
+    }
+    let topics = [world.draw(TOPICS), world.draw(TOPICS)];
+    let connections = (0..CLIENTS).map(|client| world.env.clients.connect(client % hosts)).collect();
+    let mut store = Store { world, hosts, topics, connections, is_storm };
+    let result = store.play();
+    store.world.end(result)
+}
+
+impl Store {
+    fn play(&mut self) -> Result<(), String> {
+        self.await_ok(Store::check_whole)?;
+        self.world.narrate(|| "the cluster is whole".to_owned());
+        for host in 0..self.hosts {
+            self.world.at_server(host, |server, _| server.open_plain_port());
+        }
+        self.work_some(300 * MS, LULL)?;
+        let first_syncs = self.full_syncs();
+        let victim = self.suffer()?;
+        if self.is_storm {
+            for _ in 0..1 + self.world.draw(3) {
+                self.suffer()?;
+            }
+        }
+        self.repair();
+        self.work(10 * MS, RUSH)?;
+        let ending = self.await_ok(Store::check_rest);
+        if self.full_syncs() > first_syncs {
+            self.world.narrate(|| "a replica has needed a full sync".to_owned());
+        }
+        self.replay()?.check()?;
+        ending?;
+        if self.is_storm { Ok(()) } else { oracles::check_unnoticed(&self.world.env.clients, victim) }
+    }
+
+    // ---- clients ----------------------------------------------------------------------------------------
+
+    /// Lets time pass while clients send requests, at most `gap` apart.
+    fn work(&mut self, time: u64, gap: u64) -> Result<(), String> {
+        let until = self.world.env.now + time;
+        while self.world.env.now < until {
+            let client = self.world.draw(CLIENTS);
+            self.send(client);
+            let pause = 1 + self.world.draw_time(gap);
+            self.world.pass(pause.min(until - self.world.env.now))?;
+        }
+        Ok(())
+    }
+
+    fn work_some(&mut self, longest: u64, gap: u64) -> Result<(), String> {
+        let time = self.world.draw_time(longest);
+        self.work(time, gap)
+    }
+
+    fn is_idle(&self, client: usize) -> bool {
+        self.world.env.clients.connections[self.connections[client]].awaited.is_empty()
+    }
+
+    /// An idle client sends its next pipeline.
+    fn send(&mut self, client: usize) {
+        use Command::{Get, Incr, Pop, Push};
+        let host = client % self.hosts;
+        if !self.is_idle(client) || !self.world.is_up(host) {
+            return;
+        }
+        let world = &mut self.world;
+        if world.env.clients.connections[self.connections[client]].is_closed {
+            self.connections[client] = world.env.clients.connect(host);
+        }
+        let is_worker = client < CLIENTS / 3;
+        let count = if is_worker { 1 } else { world.pick(&[1, 1, 3, 5]) };
+        let mut topic = self.topics[0];
+        for _ in 0..count {
+            if world.one_in(2) {
+                topic = world.pick(&self.topics);
+            }
+            let command = if is_worker { Pop } else { world.pick(&[Get, Get, Get, Incr, Incr, Incr, Push]) };
+            world.env.clients.send(world.env.now, self.connections[client], topic, command);
+        }
+        if !world.is_frozen(host) {
+            world.at_server(host, |_, _| ());
+        }
+    }
+
+    // ---- checks -----------------------------------------------------------------------------------------
+
+    /// The primary of a topic. Of several, the one with the latest term.
+    fn owner(&self, topic: usize) -> Option<usize> {
+        let term = |host: usize| {
+            let (term, _) = self.world.server(host).filter(|server| server.serves_topic(topic))?.rule()?;
+            Some((term, host))
+        };
+        (0..self.hosts).filter_map(term).max().map(|(_, host)| host)
+    }
+
+    fn full_syncs(&self) -> u64 {
+        (0..self.hosts).filter_map(|host| self.world.server(host)).map(Server::full_syncs).sum()
+    }
+
+    fn replay(&self) -> Result<Replay<'_>, String> {
+        let dataset = |topic| Some(self.world.server(self.owner(topic)?)?.keys());
+        let datasets: Option<Vec<&Keys>> = (0..TOPICS).map(dataset).collect();
+        Ok(Replay::new(&self.world.env.clients, &datasets.ok_or("a topic has no primary")?))
+    }
+
+    fn check_whole(&self) -> Result<(), String> {
+        for host in 0..self.hosts {
+            let server = self.world.server(host).expect("all hosts run");
+            // A primary that was away while slots left its shard may join their new shard. No balance moves it back here.
+            let followers = self.replicas_of(host).len();
+            let leads_all = server.rule().is_some_and(|(_, replicas)| followers > 0 && replicas.len() == followers);
+            let has_role = if server.state().leads() {
+                leads_all && server.has_committed_all()
+            } else {
+                server.source().is_some()
+            };
+            let is_member = has_role && server.has_all_writes() && !self.world.is_frozen(host);
+            if !is_member || !server.cluster().is_some_and(|node| node.is_ok() && node.info().voters == self.hosts) {
+                return Err(format!("host {host} has no part in the cluster"));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_rest(&self) -> Result<(), String> {
+        self.check_whole()?;
+        if self.world.stalled.values().any(|until| *until + 20 * MS > self.world.env.now) {
+            return Err("old messages are on their way".to_owned());
+        }
+        self.replay()?.find_stuck().map_or(Ok(()), |call| Err(format!("a request never ends: {call:?}")))
+    }
+
+    fn await_ok(&mut self, check: fn(&Store) -> Result<(), String>) -> Result<(), String> {
+        let deadline = self.world.env.now + RECOVERY;
+        loop {
+            self.world.pass(100 * MS)?;
+            let result = check(self);
+            if result.is_ok() || self.world.env.now > deadline {
+                return result;
+            }
+        }
+    }
+}

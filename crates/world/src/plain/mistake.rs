@@ -1,0 +1,28 @@
+//! Deliberate bugs in the use of `quorate-route`.
+
+use crate::Bug;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mistake {
+    NoSeal,
+    SealSparesWaiters,
+    /// The search is content with the part of the log that the backlog has.
+    NoCoverageRule,
+    /// The search doesn't learn where a branch ends.
+    NoBranchRule,
+    AnswersBeforeCommit,
+    ReceiptFollowsEffects,
+    ReceiptsLackReads,
+    /// A grant moves on although a batch with earlier receipts has not ended.
+    GrantPassesReceipts,
+    /// The search follows the seal at once, while a waiter can still be served.
+    SearchesBeforeEnd,
+    IgnoresStalls,
+    NeverAsks,
+}
+
+impl Mistake {
+    pub(crate) fn is_in(self, bug: Option<Bug>) -> bool {
+        bug == Some(Bug::Plain(self))
+    }
+}

@@ -1,0 +1,126 @@
+//! Replays the surviving log on one plain server, and compares that with all that clients have seen.
+
+use super::clients::{Call, Clients, Command, Fate, Run, Values};
+use crate::keys::Keys;
+
+/// A surviving run of a write.
+#[derive(Clone, Copy)]
+struct Logged {
+    run: Run,
+    /// The reply of the plain server.
+    reply: Option<usize>,
+}
+
+pub(super) struct Replay<'a> {
+    clients: &'a Clients,
+    /// By the ids of requests.
+    logged: Vec<Vec<Logged>>,
+    /// The final values of each topic.
+    values: Vec<Values>,
+}
+
+impl<'a> Replay<'a> {
+    /// `datasets` has that of each topic's owner.
+    pub(super) fn new(clients: &'a Clients, datasets: &[&Keys]) -> Replay<'a> {
+        let mut replay = Replay { clients, logged: vec![Vec::new(); clients.calls.len()], values: Vec::new() };
+        for (topic, keys) in datasets.iter().enumerate() {
+            let mut values = Values::default();
+            for run in clients.log(topic, keys) {
+                let reply = values.run(run.request);
+                replay.logged[run.request.id].push(Logged { run, reply });
+            }
+            replay.values.push(values);
+        }
+        replay
+    }
+
+    /// A request that has no reply, although it isn't blocked on an empty queue.
+    pub(super) fn find_stuck(&self) -> Option<&'a Call> {
+        self.clients.calls.iter().find(|call| {
+            let request = call.request;
+            let may_block = request.command == Command::Pop && self.values[request.topic].queue.is_empty();
+            let is_blocked = may_block && self.logged[request.id].is_empty();
+            call.fate == Fate::Waiting && !is_blocked
+        })
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        for check in [Replay::check_once, Replay::check_reply, Replay::check_order, Replay::check_lateness] {
+            for call in &self.clients.calls {
+                check(self, call).map_err(|why| format!("{why}: {call:?}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn logged(&self, call: &Call) -> Option<&Logged> {
+        self.logged[call.request.id].first()
+    }
+
+    fn check_once(&self, call: &Call) -> Result<(), String> {
+        let count = self.logged[call.request.id].len();
+        let is_right = match call.fate {
+            Fate::Answered(_) if call.request.command != Command::Get => count == 1,
+            Fate::Refused => count == 0,
+            _ => count <= 1,
+        };
+        if is_right { Ok(()) } else { Err(format!("the log has {count} runs")) }
+    }
+
+    fn check_reply(&self, call: &Call) -> Result<(), String> {
+        let Fate::Answered(reply) = call.fate else { return Ok(()) };
+        let fits = match self.logged(call) {
+            Some(logged) => logged.reply == Some(reply),
+            None => reply <= self.values[call.request.topic].counter,
+        };
+        if fits { Ok(()) } else { Err("a reply doesn't fit the log".to_owned()) }
+    }
+
+    /// The place of a request among those of its counter. A read stands between two increments.
+    fn place(&self, call: &Call) -> Option<usize> {
+        match (call.request.command, call.fate) {
+            (Command::Get, Fate::Answered(value)) => Some(2 * value + 1),
+            (Command::Incr, _) => Some(2 * self.logged(call)?.reply?),
+            _ => None,
+        }
+    }
+
+    /// A request follows the earlier ones of its connection, and all that had ended before it was sent.
+    fn check_order(&self, call: &Call) -> Result<(), String> {
+        let place = self.place(call);
+        let logged = self.logged(call);
+        for earlier in &self.clients.calls[..call.request.id] {
+            if earlier.connection != call.connection && earlier.ended_at >= call.sent_at {
+                continue;
+            }
+            let shares_topic = earlier.request.topic == call.request.topic;
+            let counts_less = shares_topic && place.is_some() && place < self.place(earlier);
+            let runs_first =
+                logged.zip(self.logged(earlier)).is_some_and(|(own, other)| own.run.serial < other.run.serial);
+            if counts_less || runs_first {
+                return Err(format!("a reply doesn't fit the log behind {earlier:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_lateness(&self, call: &Call) -> Result<(), String> {
+        match (call.fate, self.logged(call)) {
+            (Fate::GivenUp { wakes_at }, Some(logged)) if logged.run.at >= wakes_at => {
+                Err("a write runs late".to_owned())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// After one fault in a healthy cluster, only the clients of the `victim` may notice more than a pause.
+pub(super) fn check_unnoticed(clients: &Clients, victim: Option<usize>) -> Result<(), String> {
+    for call in &clients.calls {
+        let host = clients.connections[call.connection].host;
+        if Some(host) != victim && matches!(call.fate, Fate::Refused | Fate::Unknown) {
+            return Err(format!("a client of host {host} notices the fault: {call:?}"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,69 @@
+//! The seeds must pass, reach the hard cases, and find each planted mistake.
+
+use quorate_sim::{assert_all_pass, assert_caught_among, assert_reached, assert_replays};
+use quorate_stdx::seeds;
+
+use super::mistake::Mistake;
+use super::play;
+use crate::Bug;
+
+#[test]
+fn each_request_runs_once_on_one_shard() {
+    assert_all_pass(seeds(100), |seed, is_traced| play(seed, 1, None, is_traced));
+}
+
+#[test]
+fn each_request_runs_once_on_three_shards() {
+    assert_all_pass(seeds(10), |seed, is_traced| play(seed, 3, None, is_traced));
+}
+
+fn trace(seed: u64, shards: usize) -> String {
+    let (_, trace) = play(seed, shards, None, true);
+    trace
+}
+
+#[test]
+fn the_same_seed_gives_the_same_trace() {
+    assert_replays(0..4, 100, |seed| trace(seed, 1));
+}
+
+#[test]
+fn the_seeds_reach_the_hard_cases() {
+    let cases = [
+        "after 0 replies: NotRun",
+        "after 1 replies: Ran",
+        "replies: Unknown",
+        "a branch that ends with a record",
+        "Some(Sealed)",
+        "NotLeading",
+        "answers LOADING",
+        "the input of a closed client",
+        "needed a full sync",
+        "the successor fails too",
+    ];
+    assert_reached(0..500, &cases, |seed| trace(seed, 1));
+    assert_reached(0..100, &["the topic has moved", "finding: OtherShard"], |seed| trace(seed, 3));
+}
+
+#[test]
+fn each_planted_mistake_is_caught() {
+    for (mistake, first, property) in [
+        (Mistake::NoSeal, 7, "the log has 2 runs"),
+        (Mistake::SealSparesWaiters, 7, "the log has 2 runs"),
+        (Mistake::NoCoverageRule, 13, "the log has 2 runs"),
+        (Mistake::NoBranchRule, 19, "the log has 0 runs"),
+        (Mistake::AnswersBeforeCommit, 71, "the log has 0 runs"),
+        (Mistake::ReceiptFollowsEffects, 1, "the log has 2 runs"),
+        (Mistake::ReceiptsLackReads, 1, "the log has 2 runs"),
+        (Mistake::GrantPassesReceipts, 3, "the log has 2 runs"),
+        (Mistake::SearchesBeforeEnd, 7, "the log has 2 runs"),
+        (Mistake::IgnoresStalls, 5, "runs late"),
+        (Mistake::NeverAsks, 0, "notices the fault"),
+    ] {
+        // Other checks catch the same mistake in other seeds.
+        assert_caught_among(Bug::Plain(mistake), first..1000, property, |seed, bug| {
+            let (verdict, _) = play(seed, 1, bug, false);
+            verdict.err().filter(|why| why.contains(property)).map_or(Ok(()), Err)
+        });
+    }
+}

@@ -1,0 +1,97 @@
+//! The plain port of a node. It drives the parts of `quorate-route` as `data/forward` does, with one network thread.
+//!
+//! A node's own clients always use a link here. In the server, only their blocking requests do.
+
+mod backlog;
+mod gateway;
+mod owner;
+
+use std::time::Duration;
+
+use quorate_route::{Finding, Grant, Inquiry, Stop, Tag};
+use quorate_sim::End;
+use quorate_stdx::Mono;
+
+use super::Server;
+use crate::env::{Env, Message, Socket};
+use crate::plain::clients::Request;
+use gateway::Gateway;
+use owner::Owner;
+
+const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The messages of a link; see [`quorate_route::Message`]. Each batch has a guest of its own, which its number names.
+#[derive(Debug)]
+pub(crate) enum Forwarded {
+    Ping,
+    Pong,
+    Grant(Grant),
+    Run { number: u64, tag: Option<Tag>, requests: Vec<Request> },
+    Blocked { number: u64 },
+    Output { number: u64, replies: Vec<u8> },
+    End { number: u64, stop: Option<Stop> },
+    Close { number: u64 },
+    Ask(Inquiry),
+    Answer { id: u64, finding: Finding },
+}
+
+fn send(env: &mut Env, conn: u64, from: End, message: Forwarded) {
+    if !matches!(message, Forwarded::Ping | Forwarded::Pong) {
+        env.note(|| format!("sends on {conn}: {message:?}"));
+    }
+    env.send(conn, from, Message::Forwarded(Box::new(message)));
+}
+
+#[derive(Default)]
+pub(super) struct PlainPort {
+    gateway: Gateway,
+    owner: Owner,
+    sweeps_at: Mono,
+}
+
+impl PlainPort {
+    pub(super) fn wakes_at(&self) -> Mono {
+        [self.gateway.wakes_at(), self.owner.wakes_at()].into_iter().flatten().fold(self.sweeps_at, Mono::min)
+    }
+}
+
+impl Server {
+    /// A running server opens its plain port.
+    pub(crate) fn open_plain_port(&mut self) {
+        self.data.folder.settings.has_plain_port = true;
+        self.plain_port = Some(Box::default());
+    }
+
+    /// The gateway sees an error on its link to a host. The bytes that it has sent may still arrive.
+    pub(crate) fn break_link(&mut self, env: &mut Env, host: usize) {
+        if let Some(port) = &mut self.plain_port {
+            port.gateway.fail_link(env, host);
+        }
+    }
+
+    pub(super) fn on_forwarded(&mut self, env: &mut Env, socket: Socket, message: Option<Message>) {
+        let Some(port) = &mut self.plain_port else { return };
+        match (socket.end, message) {
+            (End::Client, Some(Message::Forwarded(message))) => port.gateway.on_message(env, socket.peer, *message),
+            (End::Client, None | Some(Message::Refused)) => port.gateway.fail_link(env, socket.peer),
+            (End::Server, Some(Message::Open)) => port.owner.on_open(env, socket.conn),
+            (End::Server, Some(Message::Forwarded(message))) => port.owner.on_message(env, socket.conn, *message),
+            (End::Server, None) => port.owner.on_closed(socket.conn),
+            _ => {}
+        }
+    }
+
+    /// One turn of the network thread.
+    pub(super) fn run_plain_port(&mut self, env: &mut Env) {
+        let Some(mut port) = self.plain_port.take() else { return };
+        let now = env.mono();
+        port.gateway.turn(env, &self.node().map);
+        if now >= port.sweeps_at {
+            port.sweeps_at = now + SWEEP_INTERVAL;
+            port.gateway.sweep(env);
+            port.owner.sweep(env, self);
+        }
+        port.owner.turn(env, self);
+        self.plain_port = Some(port);
+    }
+}
