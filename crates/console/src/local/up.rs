@@ -17,6 +17,8 @@ const SILENCE: u32 = 5000;
 const FIRST_PORT: u16 = 7000;
 /// The port that clients use unless they are told another one.
 const USUAL_PORT: u16 = 6379;
+/// The first free one replaces the usual port if that is taken.
+const OTHER_PORTS: std::ops::Range<u16> = 6390..6400;
 
 #[derive(clap::Parser)]
 #[command(
@@ -54,7 +56,8 @@ pub(crate) struct Up {
     /// Port of the first server; the others follow, and Sentinels begin 1000 ports higher.
     #[arg(long, default_value_t = FIRST_PORT, value_parser = clap::value_parser!(u16).range(1..=50_000))]
     port: u16,
-    /// Port at which the deployment looks like one standalone server; 0 for none (default: 6379 if that is free and --port is 7000).
+    /// Port at which the deployment looks like one standalone server; 0 for none (default if --port is 7000: 6379, or else a
+    /// free one from 6390 on).
     #[arg(long, value_name = "PORT", conflicts_with = "binary")]
     plain_port: Option<u16>,
     /// Serve the dashboard with actions, at port 7379 unless PORT is given.
@@ -89,6 +92,7 @@ pub(crate) async fn up(mut options: Up) -> Result<u8> {
     let mut interrupted = signals::catch(INTERRUPTIONS)?;
     let earlier = sites::open(&options.folder.dir);
     let resumes = earlier.is_some();
+    let is_usual_port_taken = !resumes && options.plain_port.is_none() && is_taken(USUAL_PORT);
     let mut all = earlier.map_or_else(|| create(&mut options), Ok)?;
     ensure!(
         options.strategy.is_none_or(|strategy| strategy == all[0].plan.strategy),
@@ -116,6 +120,11 @@ pub(crate) async fn up(mut options: Up) -> Result<u8> {
         };
         let [.., (down, _)] = commands(&options.folder.dir);
         bail!("{error:#}. {outcome}; their logs are in {}. Before you try again: {down}", folder.path.display())
+    }
+    if is_usual_port_taken && options.port == FIRST_PORT {
+        println!(
+            "\nPort {USUAL_PORT} is taken by another program, which redis-cli would reach without -p. Connect as shown above."
+        );
     }
     if options.foreground {
         println!("\nCtrl+C stops all nodes");
@@ -171,6 +180,10 @@ fn create(options: &mut Up) -> Result<Vec<Deployment>> {
     Ok(all)
 }
 
+fn is_taken(port: u16) -> bool {
+    std::net::TcpListener::bind(("127.0.0.1", port)).is_err()
+}
+
 /// The plain port that the servers share. A deployment at other ports may run beside another one, and leaves the usual port to that.
 fn plain_port(options: &Up, strategy: Strategy) -> Result<Option<u16>> {
     // A second site takes the next port.
@@ -180,10 +193,11 @@ fn plain_port(options: &Up, strategy: Strategy) -> Result<Option<u16>> {
     };
     let Some(port) = options.plain_port else {
         let fits = strategy != Strategy::Redlock && options.binary.is_none() && options.port == FIRST_PORT;
-        let is_free = || options.dashboard != Some(USUAL_PORT) && listen(USUAL_PORT).is_ok();
-        return Ok(
-            (fits && !super::directives::may_define_users(&options.directives) && is_free()).then_some(USUAL_PORT)
-        );
+        if !fits || super::directives::may_define_users(&options.directives) {
+            return Ok(None);
+        }
+        let is_free = |port: &u16| options.dashboard != Some(*port) && listen(*port).is_ok();
+        return Ok(std::iter::once(USUAL_PORT).chain(OTHER_PORTS).find(is_free));
     };
     if let (1.., Err((port, error))) = (port, listen(port)) {
         bail!("can't listen at port {port}: {error}; choose another with --plain-port");
