@@ -8,6 +8,7 @@ import * as command from "./command.js";
 import * as keys from "./keys.js";
 import * as metrics from "./metrics.js";
 import * as panels from "./panels.js";
+import * as shard from "./shard.js";
 import * as views from "./views.js";
 import { clients, locks, slowlog } from "./lists.js";
 
@@ -67,6 +68,7 @@ function render() {
     opened = view;
     view.begin?.(state);
   }
+  by("shard").hidden = !state.shard || view !== VIEWS.overview;
   view.draw(state);
   panels.drawer(view === VIEWS.overview ? node : null, state, actions.of, () => choose(chosen));
   if (isFresh) by("drawer").querySelector("button")?.focus();
@@ -87,7 +89,8 @@ function totals() {
 
 function overview() {
   const short = shorter(state.nodes);
-  picture(short);
+  if (state.shard) shard.draw(state, short, chosen, choose);
+  else picture(short);
   charts(short);
   panels.timeline(state, short, allEvents, () => {
     allEvents = !allEvents;

@@ -110,6 +110,8 @@ fn said(topology: &Topology, node: &Node, facts: &Facts) -> Value {
             "blocked": load.blocked,
             "memory": load.memory,
             "max_memory": load.max_memory,
+            "disk_total": load.disk_total,
+            "disk_free": load.disk_free,
             "keys": load.keys,
             "hits": facts.totals.work.hits,
             "misses": facts.totals.work.misses,
@@ -125,8 +127,8 @@ fn said(topology: &Topology, node: &Node, facts: &Facts) -> Value {
 fn recent(work: &Work) -> Value {
     let rounded = |figure: Option<f64>| figure.map(|figure| (figure * 1000.0).round() / 1000.0);
     json!({
-        "p50": rounded(work.durations.percentile(0.5)),
-        "p99": rounded(work.durations.percentile(0.99)),
+        "p50": rounded(work.latencies().percentile(0.5)),
+        "p99": rounded(work.latencies().percentile(0.99)),
         "hit_rate": rounded(work.hit_rate()),
         "cores": rounded(work.cores()),
         "reply_delay": work.reply_delay(),

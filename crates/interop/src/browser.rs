@@ -145,6 +145,11 @@ impl Browser {
         self.tell("/goog/cdp/execute", &json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": device }));
     }
 
+    /// Returns to the size of the window.
+    pub fn end_emulation(&self) {
+        self.tell("/goog/cdp/execute", &json!({ "cmd": "Emulation.clearDeviceMetricsOverride", "params": {} }));
+    }
+
     /// Returns the warnings and errors on the console since the last call.
     pub fn console_errors(&self) -> Vec<String> {
         let log = self.tell("/se/log", &json!({ "type": "browser" }));

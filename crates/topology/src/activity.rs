@@ -61,6 +61,17 @@ impl Durations {
         Some(durations)
     }
 
+    /// Reads a value such as `512=90,1024=7`.
+    fn parse(text: &str) -> Durations {
+        let mut durations = Durations::default();
+        for (limit, count) in text.split(',').filter_map(|part| part.split_once('=')) {
+            if let (Ok(limit), Ok(count)) = (limit.parse(), count.parse()) {
+                durations.0[bucket(limit)] = count;
+            }
+        }
+        durations
+    }
+
     /// The number of commands.
     pub fn total(&self) -> u64 {
         self.0.iter().fold(0, |sum, count| sum.saturating_add(*count))
@@ -129,6 +140,7 @@ impl Totals {
             misses: info.number("keyspace_misses"),
             // The cast saturates.
             cpu: ((seconds("used_cpu_sys") + seconds("used_cpu_user")) * 1e6) as u64,
+            commit_waits: Durations::parse(info.get("sync_repl_commands_by_wait_usec").unwrap_or_default()),
             waits: info.number("sync_repl_waits"),
             waited: info.number("sync_repl_wait_usec"),
         };
@@ -151,6 +163,7 @@ impl Totals {
             hits: grown(now.hits, before.hits),
             misses: grown(now.misses, before.misses),
             cpu: grown(now.cpu, before.cpu),
+            commit_waits: now.commit_waits.since(&before.commit_waits),
             waits: grown(now.waits, before.waits),
             waited: grown(now.waited, before.waited),
         }
@@ -170,6 +183,8 @@ pub struct Work {
     pub misses: u64,
     /// CPU time in microseconds.
     pub cpu: u64,
+    /// Commands by the time that their replies have waited for the commit.
+    pub commit_waits: Durations,
     /// Times that replies have waited for the sync set.
     pub waits: u64,
     /// The duration of these waits, in microseconds.
@@ -181,12 +196,35 @@ impl Work {
     pub fn add(&mut self, other: &Work) {
         self.period = self.period.saturating_add(other.period);
         self.durations.add(&other.durations);
+        self.commit_waits.add(&other.commit_waits);
         self.commands = self.commands.saturating_add(other.commands);
         self.hits = self.hits.saturating_add(other.hits);
         self.misses = self.misses.saturating_add(other.misses);
         self.cpu = self.cpu.saturating_add(other.cpu);
         self.waits = self.waits.saturating_add(other.waits);
         self.waited = self.waited.saturating_add(other.waited);
+    }
+
+    /// The times from the start of a command until its reply may leave.
+    ///
+    /// The server doesn't tell which commands have waited. So the shortest durations are paired with the waits, in order, and the
+    /// longer time of each pair counts.
+    pub fn latencies(&self) -> Durations {
+        let mut unpaired = self.durations;
+        let mut latencies = Durations::default();
+        for (wait, mut left) in self.commit_waits.0.into_iter().enumerate() {
+            for (duration, count) in unpaired.0.iter_mut().enumerate() {
+                let pairs = left.min(*count);
+                *count -= pairs;
+                left -= pairs;
+                let longer = &mut latencies.0[wait.max(duration)];
+                *longer = longer.saturating_add(pairs);
+            }
+            // These commands ran in an earlier period.
+            latencies.0[wait] = latencies.0[wait].saturating_add(left);
+        }
+        latencies.add(&unpaired);
+        latencies
     }
 
     /// Commands per second. None without a period.
@@ -304,5 +342,22 @@ mod tests {
             })
             .collect();
         assert_eq!(periods, [None, None, Some(1000), Some(1500), Some(1000), Some(1500), Some(1000)]);
+    }
+
+    #[test]
+    fn latency_includes_the_wait_for_the_commit_and_keeps_slow_commands() {
+        for (durations, waits, latencies) in [
+            ("2=100", "", "2=100"),
+            ("2=100", "1024=10", "2=90,1024=10"),
+            ("2=98,65536=2", "1024=100", "1024=98,65536=2"),
+            ("", "1048576=1", "1048576=1"),
+        ] {
+            let work = Work {
+                durations: Durations::parse(durations),
+                commit_waits: Durations::parse(waits),
+                ..Work::default()
+            };
+            assert_eq!(work.latencies(), Durations::parse(latencies), "{durations} with {waits}");
+        }
     }
 }

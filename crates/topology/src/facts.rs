@@ -94,6 +94,10 @@ pub struct Load {
     pub memory: u64,
     /// `maxmemory` in bytes; 0 is no limit.
     pub max_memory: u64,
+    /// The size of the disk with its append-only file, in bytes; 0 if that is unknown.
+    pub disk_total: u64,
+    /// Free bytes on that disk.
+    pub disk_free: u64,
     /// Keys in all databases.
     pub keys: u64,
     /// Evicted keys since the start.
@@ -153,6 +157,8 @@ pub struct Facts {
     /// The servers that must have a write before its client gets the reply. None without `sync-replication`, and for a
     /// replica.
     pub sync_members: Option<u64>,
+    /// The addresses of these servers. Empty for a primary before 0.3.0.
+    pub sync_set: Vec<Address>,
     /// The members of the sync set that are silent, so that writes wait for them.
     pub sync_lagging: u64,
     /// It runs with `sync-replication`.
@@ -208,6 +214,7 @@ impl Facts {
             is_durable: info.get("sync_repl_wait_reason").is_some(),
             sync_lagging: info.number("sync_repl_lagging_members"),
             sync_members: info.get("sync_repl_members").map(|_| info.number("sync_repl_members")),
+            sync_set: sync_set(&info),
             copy: Copy::read(&info),
             reach: Reach::of(&info),
             journals: Journal::list(&info),
@@ -369,9 +376,16 @@ fn load(info: &Info) -> Load {
         blocked: info.number("blocked_clients"),
         memory: info.number("used_memory"),
         max_memory: info.number("maxmemory"),
+        disk_total: info.number("disk_total_bytes"),
+        disk_free: info.number("disk_free_bytes"),
         keys: info.keys(),
         evicted: info.number("evicted_keys"),
     }
+}
+
+fn sync_set(info: &Info) -> Vec<Address> {
+    let members = info.numbered("sync_repl_member").take(LONGEST_LIST);
+    members.filter_map(|(_, value)| Address::of(part(value, "ip")?, part(value, "port")?)).collect()
 }
 
 fn planned(info: &Info) -> Planned {

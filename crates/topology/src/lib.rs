@@ -58,3 +58,4 @@ pub use question::{Channels, OBSERVER, Question};
 pub use reach::{PeerReach, Reach};
 pub use refusal::Refusal;
 pub use sentinel::{Watched, WatchedPeer};
+pub use survival::Survival;

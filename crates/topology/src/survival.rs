@@ -6,11 +6,49 @@ use crate::address::Address;
 use crate::groups::{Branch, Group, Shard};
 use crate::health::HealthVerdict::{Degraded, Healthy};
 use crate::health::Problem;
-use crate::node::Topology;
+use crate::node::{Node, Topology};
 
 type Nodes<'t> = BTreeSet<&'t Address>;
 
+struct FatalLoss {
+    text: String,
+    /// The nodes would survive with a host and a zone for each.
+    is_of_placement: bool,
+}
+
+/// Whether a cluster would keep its data and its service if one more host failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Survival {
+    Survives,
+    /// It has the reason.
+    Fails(String),
+    /// Enough nodes would remain, but they have problems.
+    Uncertain,
+}
+
 impl Topology {
+    /// `None` unless the deployment is one cluster.
+    pub fn survival(&self) -> Option<Survival> {
+        let groups = self.groups();
+        let [cluster @ Group::Cluster { .. }] = &groups[..] else { return None };
+        let verdict = self.health_of_nodes().verdict;
+        if verdict > Degraded {
+            return Some(Survival::Fails("it is down or unreachable already".to_owned()));
+        }
+        Some(match self.first_fatal_loss(cluster) {
+            Some(loss) => Survival::Fails(loss.text),
+            None if verdict == Healthy => Survival::Survives,
+            None => Survival::Uncertain,
+        })
+    }
+
+    /// Whether the primary of a shard waits for this node. `None` if the primary doesn't tell.
+    pub fn is_in_sync_set(&self, shard: &Shard, node: &Address) -> Option<bool> {
+        let primary = shard.primary.as_ref()?;
+        let members = &self.facts_of(primary)?.sync_set;
+        (!members.is_empty()).then(|| node == primary || members.iter().any(|member| self.known_as(member) == node))
+    }
+
     /// Whether there are several nodes, and all are on one host. Each process then counts as a host.
     pub fn is_on_one_host(&self) -> bool {
         self.live().count() > 1 && self.by_place(|address| Some(format!("host {}", address.host))).len() == 1
@@ -18,19 +56,29 @@ impl Topology {
 
     /// The first danger of a group, all of whose nodes answer.
     pub(crate) fn danger(&self, group: &Group) -> Option<Problem> {
+        let FatalLoss { text, is_of_placement } = self.first_fatal_loss(group)?;
+        let remedy =
+            if is_of_placement { "Spread the nodes over more hosts or zones" } else { "Add a node that votes" };
+        let breaks_promise = self.views().any(|(_, view)| view.has_profile);
+        let verdict = if is_of_placement || breaks_promise { Degraded } else { Healthy };
+        Some(Problem { verdict, node: None, text: format!("{text}. {remedy}") })
+    }
+
+    fn down(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.values().filter(|node| node.fault().is_some())
+    }
+
+    /// Nodes that are down count as lost, too.
+    fn first_fatal_loss(&self, group: &Group) -> Option<FatalLoss> {
         let zone = |address: &Address| Some(format!("zone {}", self.facts_of(address)?.zone.as_ref()?));
         let hosts = self.by_place(|address| Some(format!("host {}", address.host)));
         // No deployment survives the loss of its only zone or host.
         let shared = [hosts, self.by_place(zone)].into_iter().filter(|places| places.len() > 1).flatten();
         let single = self.by_place(|address| Some(address.to_string())).into_iter().map(|place| (place, false));
-        single.chain(shared.map(|place| (place, true))).find_map(|((place, lost), is_of_placement)| {
+        single.chain(shared.map(|place| (place, true))).find_map(|((place, mut lost), is_of_placement)| {
+            lost.extend(self.down().map(|node| &node.address));
             let result = self.result_of(group, &lost)?;
-            // If the nodes would not even survive with a host for each, there are too few of them.
-            let remedy =
-                if is_of_placement { "Spread the nodes over more hosts or zones" } else { "Add a node that votes" };
-            let breaks_promise = self.views().any(|(_, view)| view.has_profile);
-            let verdict = if is_of_placement || breaks_promise { Degraded } else { Healthy };
-            Some(Problem { verdict, node: None, text: format!("the loss of {place} would {result}. {remedy}") })
+            Some(FatalLoss { text: format!("the loss of {place} would {result}"), is_of_placement })
         })
     }
 
@@ -93,6 +141,10 @@ impl Topology {
         let always =
             self.views().filter(|(node, view)| view.always_votes && (view.is_witness || has_work(&node.address)));
         voters.extend(always.map(|(node, _)| node.address.clone()));
+        // A node keeps its vote while it is down, also a primary that has lost its slots meanwhile.
+        if self.views().any(|(_, view)| view.always_votes) {
+            voters.extend(self.down().filter(|node| !was_spare(node)).map(|node| node.address.clone()));
+        }
         let voters = Vec::from_iter(voters);
         if !voters.is_empty() && !keeps(&voters, lost, voters.len() / 2 + 1) {
             return Some(format!("leave no majority of the {} voters, so no shard could fail over", voters.len()));
@@ -102,6 +154,12 @@ impl Topology {
         let primary = without_successor.filter_map(|shard| shard.primary.as_ref()).find(|it| lost.contains(it))?;
         Some(format!("leave no replica that could take over from {primary}"))
     }
+}
+
+/// Whether a node had no work at its last answer.
+fn was_spare(node: &Node) -> bool {
+    let Some(view) = node.facts.as_ref().and_then(|facts| facts.cluster.as_ref()) else { return false };
+    !view.is_witness && view.myself().is_some_and(|own| own.primary.is_none() && own.slots.is_empty())
 }
 
 /// Whether at least `needed` of `nodes` remain.
@@ -197,5 +255,19 @@ mod tests {
         assert_eq!(judged(&["a:1 b:1"], "cluster_vote:always\r\ncluster_profile:1").0, Degraded);
         let (verdict, text) = judged(&["a:1 b:1"], "cluster_vote:always");
         assert!(verdict == Healthy && text.starts_with("the loss of a:1 would leave no majority"), "{text}");
+    }
+
+    #[test]
+    fn a_node_that_is_down_counts_towards_the_next_failure() {
+        let without_last = |shard: &str| {
+            let mut topology = cluster(&[shard], "cluster_vote:always");
+            assert_eq!(topology.survival(), Some(Survival::Survives));
+            let down = crate::State::Down { fault: crate::Fault::Other("gone".into()), since: quorate_stdx::UnixMs(0) };
+            topology.nodes.values_mut().next_back().unwrap().state = down;
+            topology.survival().unwrap()
+        };
+        assert!(matches!(without_last("a:1 b:1 c:1"), Survival::Fails(why) if why.contains("of the 3 voters")));
+        assert!(matches!(without_last("a:1 b:1 c:1 d:1"), Survival::Fails(why) if why.contains("of the 4 voters")));
+        assert_eq!(without_last("a:1 b:1 c:1 d:1 e:1"), Survival::Uncertain);
     }
 }

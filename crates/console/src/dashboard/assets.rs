@@ -5,6 +5,7 @@ pub(super) fn find(path: &str) -> Option<(&'static str, &'static str)> {
     Some(match path {
         "/" => ("text/html; charset=utf-8", include_str!("../../assets/index.html")),
         "/style.css" => ("text/css; charset=utf-8", include_str!("../../assets/style.css")),
+        "/shard.css" => ("text/css; charset=utf-8", include_str!("../../assets/shard.css")),
         "/views.css" => ("text/css; charset=utf-8", include_str!("../../assets/views.css")),
         "/icon.svg" => ("image/svg+xml", include_str!("../../assets/icon.svg")),
         "/actions.js" => ("text/javascript; charset=utf-8", include_str!("../../assets/actions.js")),
@@ -19,6 +20,7 @@ pub(super) fn find(path: &str) -> Option<(&'static str, &'static str)> {
         "/lists.js" => ("text/javascript; charset=utf-8", include_str!("../../assets/lists.js")),
         "/metrics.js" => ("text/javascript; charset=utf-8", include_str!("../../assets/metrics.js")),
         "/panels.js" => ("text/javascript; charset=utf-8", include_str!("../../assets/panels.js")),
+        "/shard.js" => ("text/javascript; charset=utf-8", include_str!("../../assets/shard.js")),
         "/views.js" => ("text/javascript; charset=utf-8", include_str!("../../assets/views.js")),
         _ => return None,
     })

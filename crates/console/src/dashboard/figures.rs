@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 /// The figures of a sample, and their names in JSON.
 const FIGURES: [&str; 7] = ["ops", "p50", "p99", "hit_rate", "cores", "memory", "lag"];
 
-/// Figures in the order of [`FIGURES`]: commands per second, two percentiles of their duration in µs, the share of hits, used CPU
+/// Figures in the order of [`FIGURES`]: commands per second, two percentiles of their latency in µs, the share of hits, used CPU
 /// cores, memory in bytes, replication lag in bytes. NaN if a figure is unknown.
 type Sample = [f32; FIGURES.len()];
 
@@ -61,11 +61,11 @@ struct Series {
 
 impl Series {
     fn open(&self) -> Sample {
-        let Work { durations, .. } = &self.work;
+        let latencies = self.work.latencies();
         let figures = [
             self.work.ops(),
-            durations.percentile(0.5),
-            durations.percentile(0.99),
+            latencies.percentile(0.5),
+            latencies.percentile(0.99),
             self.work.hit_rate(),
             self.work.cores(),
             self.memory.map(|bytes| bytes as f64),
@@ -189,7 +189,7 @@ fn together(nodes: &BTreeMap<Address, Series>) -> Sample {
         sample =
             [sum(all_ops, ops), p50, p99, hit_rate, all_cores.max(cores), sum(all_memory, memory), all_lag.max(lag)];
     }
-    let rates = [work.durations.percentile(0.5), work.durations.percentile(0.99), work.hit_rate()];
+    let rates = [work.latencies().percentile(0.5), work.latencies().percentile(0.99), work.hit_rate()];
     for (figure, rate) in sample[1..4].iter_mut().zip(rates) {
         *figure = rate.map_or(f32::NAN, |rate| rate as f32);
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_stdx::UnixMs;
-use quorate_topology::{Address, Event, EventKind, Explorer, Failover, Tone, Topology};
+use quorate_topology::{Address, Event, EventKind, Explorer, Failover, Group, Survival, Tone, Topology};
 use serde_json::{Value, json};
 
 use crate::json;
@@ -11,6 +11,8 @@ use crate::json;
 /// The number of events and failovers that each state includes; the newest are taken.
 const EVENTS: usize = 120;
 const FAILOVERS: usize = 20;
+/// The cards of more nodes would not fit on a screen.
+const MOST_CARDS: usize = 9;
 
 pub(super) fn state(explorer: &Explorer, now: UnixMs, jobs: Value, may_act: bool, seeds: &[Address]) -> Value {
     let topology = explorer.topology();
@@ -29,7 +31,34 @@ pub(super) fn state(explorer: &Explorer, now: UnixMs, jobs: Value, may_act: bool
     state["events"] = newest.map(|one| event(one, steps.get(&one.number).copied())).collect();
     state["stories"] = failovers.into_iter().map(|one| failover(one, topology)).collect();
     state["jobs"] = jobs;
+    state["shard"] = json!(only_shard(topology));
     state
+}
+
+/// The facts for the first screen of a small cluster with one shard. `None` for any other deployment.
+fn only_shard(topology: &Topology) -> Option<Value> {
+    if topology.nodes.len() > MOST_CARDS {
+        return None;
+    }
+    let groups = topology.groups();
+    let [Group::Cluster { shards }] = &groups[..] else { return None };
+    let [shard] = Vec::from_iter(shards.iter().filter(|shard| !shard.slots.is_empty()))[..] else { return None };
+    let (survives, reason) = match topology.survival()? {
+        Survival::Survives if topology.is_on_one_host() => {
+            (Some(true), "any one process may fail, but all share one machine".to_owned())
+        }
+        Survival::Survives => (Some(true), "any one host may fail".to_owned()),
+        Survival::Fails(reason) => (Some(false), reason),
+        Survival::Uncertain => (None, "enough nodes would remain, but there are problems".to_owned()),
+    };
+    let members = topology.nodes.keys().map(|node| (node.to_string(), topology.is_in_sync_set(shard, node)));
+    Some(json!({
+        "primary": shard.primary.as_ref().map(Address::to_string),
+        "replicas": Vec::from_iter(shard.replicas.iter().map(Address::to_string)),
+        "in_sync_set": BTreeMap::from_iter(members),
+        "survives": survives,
+        "reason": reason,
+    }))
 }
 
 /// An event. `story` is the number of the failover to which it belongs.

@@ -7,10 +7,11 @@ use std::process::{Command, Stdio};
 
 use quorate_interop::dashboard::count_up;
 use quorate_interop::deployment::{Deployment, NAME};
+use quorate_interop::faults::{Lan, are_possible};
 use quorate_interop::local::Local;
 use quorate_interop::{
     Make, Process, Ran, Server, Talk, await_data, await_that, binary, connect, free_port, http, is_redis_installed,
-    quorate, repository,
+    localhost, quorate, repository, try_ask,
 };
 use serde_json::Value;
 
@@ -222,4 +223,37 @@ fn the_commands_that_it_prints_work_as_they_are() {
         ran.require(0, "");
     }
     assert!(!local.place().join("my nodes").exists());
+}
+
+#[test]
+fn up_says_that_port_6379_is_taken_and_names_another() {
+    if !are_possible() {
+        return;
+    }
+    let in_own_network = || {
+        let _other = TcpListener::bind("127.0.0.1:6379").unwrap();
+        let local = Local::empty();
+        let said = local.must("up");
+        assert!(said.contains("Port 6379 is taken") && said.contains("Connect with: redis-cli -p 6390\n"), "{said}");
+        await_that("that port takes a write", || try_ask(localhost(6390), "SET hello world") == "OK");
+    };
+    Lan::create(2).unwrap().within(0, in_own_network).unwrap();
+}
+
+#[test]
+fn the_latency_on_the_dashboard_includes_the_wait_of_each_command_for_its_commit() {
+    let port = free_port();
+    let plain_port = free_port();
+    let _local = Local::up(&format!("--dashboard {port} --plain-port {plain_port}"));
+    let mut connection = redis::Client::open(("127.0.0.1", plain_port)).unwrap().get_connection().unwrap();
+    let mut writes = redis::pipe();
+    for _ in 0..50 {
+        writes.set("key", "value");
+    }
+    // A SET alone takes a few microseconds. One wait for each pipeline would not move the median.
+    let has_waited = |node: &Value| node["recent"]["p50"].as_f64() > Some(64.0);
+    await_that("the median shows the wait", || {
+        writes.exec(&mut connection).is_ok()
+            && state(port)["nodes"].as_array().is_some_and(|nodes| nodes.iter().any(has_waited))
+    });
 }

@@ -1,52 +1,95 @@
-//! Shows the README's failover in a browser. With `UPDATE_DOCS=1`, it writes the README's picture, after two minutes of load that
-//! fill the charts.
+//! Shows the dashboard's first screen for the deployment of the README: healthy, degraded and after a failover, also on a phone. With
+//! `UPDATE_DOCS=1`, it writes the README's picture, after some minutes of load that fill the charts.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 use quorate_interop::browser::Browser;
 use quorate_interop::local::Local;
-use quorate_interop::{free_port, repository};
+use quorate_interop::{Process, free_port, quorate, repository};
 use quorate_stdx::Rng;
-use redis::cluster::ClusterClient;
 
 use crate::dashboard_views::await_points;
 
 /// Reads and writes keys until the sender of `end` is dropped.
-fn work(ports: [u16; 3], end: &Receiver<()>) {
-    let client = ClusterClient::new(ports.map(|port| ("127.0.0.1", port))).unwrap();
-    let mut connection = client.get_connection().unwrap();
+fn work(port: u16, end: &Receiver<()>) {
+    let mut connection = redis::Client::open(("127.0.0.1", port)).unwrap().get_connection().unwrap();
     let mut rng = Rng::new(1);
-    while end.recv_timeout(Duration::from_micros(500)) == Err(RecvTimeoutError::Timeout) {
+    while end.recv_timeout(Duration::from_millis(2)) == Err(RecvTimeoutError::Timeout) {
         let key = format!("user:{}", rng.below(3000));
         let request = if rng.below(10) == 0 { redis::Cmd::set(key, "a value") } else { redis::Cmd::get(key) };
-        // Only a new connection finds the successor of a dead primary.
-        if request.exec(&mut connection).is_err() {
-            connection = client.get_connection().unwrap_or(connection);
-        }
+        // The picture needs only the load.
+        let _ = request.exec(&mut connection);
     }
 }
 
+/// Waits for a host with this part, and returns its name.
+fn name_of(browser: &Browser, part: &str) -> String {
+    browser.await_that(&format!(
+        "return window.found = document.querySelector('.host[data-part={part}] .name')?.textContent"
+    ));
+    browser.run("return window.found").as_str().unwrap().to_owned()
+}
+
+/// Waits until the answers and all three hosts are visible without scrolling, at both widths.
+fn await_screen(browser: &Browser, picture: &str, members: usize) {
+    let (verdict, survives) = if members == 3 { ("healthy", "Yes") } else { ("degraded", "No") };
+    let is_shown = format!(
+        "const text = (selector) => document.querySelector(selector)?.textContent;
+        const boxes = [...document.querySelectorAll('.answer, .host')].map((part) => part.getBoundingClientRect());
+        const page = document.documentElement;
+        return text('#verdict') === '{verdict}' && text('#survival .word') === '{survives}'
+            && text('#leader .word') === text('.host[data-part=primary] .name')
+            && document.querySelectorAll('.host .member').length === {members}
+            && boxes.length === 7 && boxes.every((box) => box.width > 0 && box.bottom <= innerHeight)
+            && page.scrollWidth <= page.clientWidth"
+    );
+    browser.emulate_phone();
+    browser.await_that(&is_shown);
+    browser.save_picture(&format!("shard-{picture}-phone.png"));
+    browser.end_emulation();
+    browser.await_that(&is_shown);
+    browser.save_picture(&format!("shard-{picture}.png"));
+}
+
 #[test]
-fn the_dashboard_shows_the_failover_after_the_readme_s_kill() {
-    let Some(browser) = Browser::start(1440, 1180) else { return };
+fn the_first_screen_shows_one_shard_healthy_degraded_and_after_a_failover() {
+    let Some(browser) = Browser::start(1440, 928) else { return };
     let port = free_port();
-    let updates = std::env::var_os("UPDATE_DOCS").is_some();
-    let local = Local::up(&format!("cluster --dashboard {port}"));
+    let plain_port = free_port();
+    let local = Local::up(&format!("--dashboard {port} --plain-port {plain_port}"));
     browser.open(&format!("http://127.0.0.1:{port}/"));
-    browser.await_that("return document.querySelector('#verdict').textContent === 'healthy'");
-    let (_working, end) = channel();
-    if updates {
-        let ports = [0, 1, 2].map(|offset| local.ports.base + offset);
-        std::thread::spawn(move || work(ports, &end));
-        await_points(port, 100);
-    }
-    local.must("chaos kill server-1");
+    await_screen(&browser, "healthy", 3);
+    browser.await_count(".host progress", 6);
+    browser.await_text("#backup", "None known");
+
+    let replica = name_of(&browser, "replica");
+    local.must(&format!("chaos kill {replica}"));
+    await_screen(&browser, "degraded", 2);
+    assert_eq!(name_of(&browser, "down"), replica);
+    local.must(&format!("chaos heal {replica}"));
+    await_screen(&browser, "healed", 3);
+
+    let primary = name_of(&browser, "primary");
+    local.must(&format!("chaos kill {primary}"));
+    browser.await_text("#leader", &format!("Took over from {primary}"));
+    await_screen(&browser, "failover", 2);
     browser.await_that("return document.querySelector('#timeline .explain')");
-    browser.await_that("return document.querySelector('#verdict').textContent === 'degraded'");
-    if updates {
+    browser.require_no_barriers();
+
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        local.must(&format!("chaos heal {primary}"));
+        await_screen(&browser, "healed", 3);
+        let (_working, end) = channel();
+        std::thread::spawn(move || work(plain_port, &end));
         await_points(port, 120);
-        browser.run("document.documentElement.dataset.theme = 'light'");
+        browser.run("document.documentElement.dataset.theme = 'light'; document.body.style.overflow = 'hidden'");
         browser.save_screenshot(&repository("docs/dashboard.png"));
     }
+    let backup = format!("backup run 127.0.0.1:{plain_port} backup --dir spool");
+    let _backup = Process::start(quorate(&backup).current_dir(local.place()));
+    browser.await_text("#backup .word", " s old");
+    browser.click(".host[data-part=primary]");
+    browser.await_text("#drawer", "Sync set");
+    assert_eq!(browser.console_errors(), [""; 0]);
 }

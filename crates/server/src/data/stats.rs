@@ -1,6 +1,7 @@
 //! The statistics of a thread: commands, their durations, errors. Only that thread writes them; INFO adds up those of
 //! all threads.
 
+pub mod commit_waits;
 pub mod histogram;
 pub mod hot_keys;
 pub mod latency;
@@ -83,6 +84,7 @@ pub struct Statistics {
     pub replica_waits: Tally,
     /// Duration of these waits, microseconds.
     pub replica_wait_micros: Tally,
+    pub commit_waits: commit_waits::CommitWaits,
     /// Number of turns of the thread's loop.
     pub turns: Tally,
     /// Duration of all commands, nanoseconds. Commands within a transaction or script count twice.
@@ -313,7 +315,8 @@ impl Statistics {
             [&self.replica_waits, &self.replica_wait_micros, &self.turns, &self.cpu_nanos, &self.command_nanos];
         let GatewayStats { broken_links, forwarded, spanning, waits, timeouts, unknown, recovered, .. } = &self.gateway;
         let of_gateway = [broken_links, forwarded, spanning, waits, timeouts, unknown, recovered];
-        for tally in of_clients.into_iter().chain(of_sockets).chain(of_loop).chain(of_gateway) {
+        let of_waits = &self.commit_waits.0;
+        for tally in of_clients.into_iter().chain(of_sockets).chain(of_loop).chain(of_gateway).chain(of_waits) {
             tally.add(-tally.get());
         }
         self.errors.lock().clear();

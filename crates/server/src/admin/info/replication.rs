@@ -12,6 +12,7 @@ use crate::control::replication::settings;
 use crate::control::server::Server;
 use crate::control::sync_set::SyncSetThread;
 use crate::data::published::Role;
+use crate::data::stats::commit_waits::CommitWaits;
 
 /// Writes the section with the current state.
 pub(super) fn section(lines: &mut Lines, &Subject { server, ref config, now, .. }: &Subject<'_>) {
@@ -101,6 +102,9 @@ fn sync_set(lines: &mut Lines, server: &Server, set: &SyncSetThread) {
     if server.published().role == Role::Primary {
         lines.field("sync_repl_members", count);
         lines.field("sync_repl_lagging_members", lagging);
+        for (index, (_, addr)) in view.iter().flat_map(|view| &view.sync).enumerate() {
+            lines.named(format_args!("sync_repl_member{index}"), format_args!("ip={},port={}", addr.host, addr.port));
+        }
         lines.field("sync_repl_lease_ms", view.and_then(|view| view.lease).unwrap_or_default().as_millis());
         let obstacle = commit_point.leadership().obstacle().map(str::to_owned);
         let missing_copy = commit_point.leadership().missing_copy(server.mono());
@@ -113,6 +117,8 @@ fn sync_set(lines: &mut Lines, server: &Server, set: &SyncSetThread) {
     lines.field("sync_repl_waiting_clients", server.sum(|stats| stats.gauges.held.get()));
     lines.field("sync_repl_waits", server.sum(|stats| stats.replica_waits.get()));
     lines.field("sync_repl_wait_usec", server.sum(|stats| stats.replica_wait_micros.get()));
+    let waits = CommitWaits::text(|bucket| server.sum(|stats| stats.commit_waits.0[bucket].get()));
+    lines.field("sync_repl_commands_by_wait_usec", waits);
 }
 
 /// Writes the section for `view`.

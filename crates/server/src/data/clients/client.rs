@@ -651,6 +651,7 @@ impl Session {
     pub fn mark_output_cleared(&mut self) {
         let cleared_bytes_out = self.traffic.bytes_out + self.unsent_len() as u64;
         self.durability.mark_cleared(cleared_bytes_out);
+        self.durability.cleared_commands = self.command_count;
     }
 
     /// Removes the output that has come since [`Session::mark_output_cleared`], and returns it.

@@ -12,6 +12,8 @@ pub struct Durability {
     pub has_session_changed: bool,
     /// The output up to this value of `bytes_out` may be sent. It is kept up to date only while replies may be held back.
     pub cleared_bytes_out: u64,
+    /// The number of its commands at that point.
+    pub cleared_commands: u64,
     /// Its MIGRATE waits for a commit until then.
     pub export_deadline: Option<Mono>,
     /// Whether its replies wait for replicas (CLIENT SYNC-REPLICATION); `None` does as the directive says.

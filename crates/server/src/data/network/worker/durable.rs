@@ -223,6 +223,10 @@ impl Worker {
                 stats.replica_waits.add(1);
                 stats.replica_wait_micros.add(now.since(held.since).as_micros() as i64);
             }
+            if let Some(held) = held {
+                let commands = session.command_count.saturating_sub(session.durability.cleared_commands);
+                stats.commit_waits.record(now.since(held.since), commands);
+            }
             session.durability.held = None;
             session.mark_output_cleared();
             if matches!(session.blocked, Some(Blocked::OnDisk)) {
