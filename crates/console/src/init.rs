@@ -1,13 +1,15 @@
 //! `quorate init`: writes a folder for each host of a deployment, with its configuration, certificates and secrets.
 //!
-//! It replaces no file. Each new folder is written under another name first, so a failure leaves nothing behind.
+//! Each new folder is written under another name first, so a failure leaves nothing behind. Only `upkeep.rs` replaces files.
 
 mod certificates;
 mod copies;
+pub(crate) mod departure;
 mod folder;
 mod host;
 pub(crate) mod password;
 mod standby;
+mod upkeep;
 
 use std::path::{Path, PathBuf};
 
@@ -17,10 +19,12 @@ use serde_json::{Value, json};
 use self::certificates::{Authority, Identity};
 use self::folder::{Access, NewFolder, read};
 use self::host::Host;
+use crate::text::shell_path;
 
 /// The copies of a shard in a profile.
 const FEWEST_HOSTS: usize = 3;
 const PLAN: &str = "init.json";
+const CONFIG: &str = "quorate.conf";
 const HOSTS: &str = "hosts";
 const PASSWORD: &str = "password";
 
@@ -28,9 +32,10 @@ const PASSWORD: &str = "password";
 #[command(
     name = "quorate init",
     about = "Write the configuration, certificates and secrets for each host of a deployment",
-    group = clap::ArgGroup::new("task").required(true).args(["hosts", "add", "renew"]),
+    group = clap::ArgGroup::new("task").required(true).args(["hosts", "add", "remove", "renew"]),
     after_help = "Examples:\n  quorate init shop --hosts db1 db2 db3     writes shop/db1, shop/db2 and shop/db3\n  \
                   quorate init shop --add db4 db5 db6       three more hosts make a second shard\n  \
+                  quorate init shop --remove db2            db2 is gone for good\n  \
                   quorate init shop --renew                 new certificates for all hosts\n  \
                   quorate init staging --hosts st1 st2 st3 --from copy-of-db1"
 )]
@@ -43,26 +48,29 @@ pub(crate) struct Options {
     /// Write the folders of further hosts.
     #[arg(long, value_name = "HOST", num_args = 1.., value_parser = Host::parse)]
     add: Vec<Host>,
-    /// Write new certificates for all hosts.
+    /// Take hosts that are gone out of the folder. For a host that still runs, use quorate cluster leave FOLDER/HOST.
+    #[arg(long, value_name = "HOST", num_args = 1.., value_parser = Host::parse)]
+    remove: Vec<Host>,
+    /// Write new certificates for all hosts that are not gone.
     #[arg(long)]
     renew: bool,
     /// A store keeps each write on disk. A cache keeps its keys only in memory, and evicts them.
     #[arg(long, default_value = "store", value_parser = ["store", "cache"], requires = "hosts")]
     profile: String,
     /// A further name in each certificate, such as that of a load balancer.
-    #[arg(long, value_name = "HOST", value_parser = Host::parse, conflicts_with_all = ["add", "renew"])]
+    #[arg(long, value_name = "HOST", value_parser = Host::parse, conflicts_with_all = ["add", "remove", "renew"])]
     alias: Vec<Host>,
     /// Use your own certificates from this folder: ca.crt, and HOST.crt and HOST.key for each host.
-    #[arg(long, value_name = "FOLDER", conflicts_with = "renew")]
+    #[arg(long, value_name = "FOLDER", conflicts_with_all = ["remove", "renew"])]
     certificates: Option<PathBuf>,
     /// Encrypt nothing.
-    #[arg(long, conflicts_with_all = ["add", "renew", "certificates", "alias"])]
+    #[arg(long, conflicts_with_all = ["add", "remove", "renew", "certificates", "alias"])]
     no_tls: bool,
     /// Write a standby of the deployment in this folder, with its profile, CA and password, and a link for each site.
-    #[arg(long, value_name = "FOLDER", conflicts_with_all = ["add", "renew", "no_tls", "profile"])]
+    #[arg(long, value_name = "FOLDER", conflicts_with_all = ["add", "remove", "renew", "no_tls", "profile"])]
     standby_of: Option<PathBuf>,
     /// Begin with the data in these copies of servers' directories, at least one for each shard. They are only read.
-    #[arg(long, value_name = "DIRECTORY", num_args = 1.., conflicts_with_all = ["add", "renew", "standby_of", "profile"])]
+    #[arg(long, value_name = "DIRECTORY", num_args = 1.., conflicts_with_all = ["add", "remove", "renew", "standby_of", "profile"])]
     from: Vec<PathBuf>,
 }
 
@@ -88,6 +96,7 @@ enum Certificates {
 pub(crate) async fn run(options: Options) -> Result<u8> {
     let text = match &options {
         Options { renew: true, .. } => renew(&options.folder)?,
+        Options { remove, .. } if !remove.is_empty() => departure::remove(&options.folder, remove)?,
         Options { hosts, .. } if hosts.is_empty() => add(&options)?,
         _ => create(&options)?,
     };
@@ -175,13 +184,19 @@ fn add(options: &Options) -> Result<String> {
     }
     let mut written = Vec::new();
     for host in &options.add {
+        let name = host.name();
+        ensure!(
+            !folder.join(name).join(CONFIG).exists(),
+            "the folder of a former {name} exists already; first use --remove {name}"
+        );
         let new = plan.write_host(&folder.join(host.name()), host, &certificates, authority.as_deref())?;
         certificates.check(&new, folder, host, &plan.aliases)?;
         written.push(new);
     }
-    for (new, host) in written.into_iter().zip(&options.add) {
+    // The new folders don't exist yet, so they keep the present hosts as their seeds, and never found a cluster among themselves.
+    upkeep::set_hosts(folder, &[&plan.seeds[..], &options.add].concat())?;
+    for new in written {
         new.finish()?;
-        folder::append(&folder.join(HOSTS), &host::lines(std::slice::from_ref(host)))?;
     }
     Ok(plan.next_steps(folder, &options.add))
 }
@@ -190,20 +205,38 @@ fn renew(folder: &Path) -> Result<String> {
     let plan = Plan::read(folder)?;
     ensure!(plan.has_tls, "this deployment has no TLS");
     let authority = Authority::read(folder)?;
-    let path = folder.join(format!("renewed-{}", jiff::Timestamp::now().strftime("%Y-%m-%d-%H%M%S")));
+    let gone = departure::gone(folder, &plan.seeds);
+    let path = folder.join(format!("renewed-{}", time_stamp()));
     let all = NewFolder::begin(&path)?;
-    for host in &plan.seeds {
+    let mut renewed = Vec::new();
+    for host in plan.seeds.iter().filter(|host| !gone.contains(host)) {
         let own = NewFolder::begin(&all.path().join(host.name()))?;
-        write_identity(&own, &authority.issue(host, &plan.aliases)?)?;
+        let identity = authority.issue(host, &plan.aliases)?;
+        write_identity(&own, &identity)?;
         certificates::check(own.path(), "node", folder, host, &plan.aliases)?;
         own.finish()?;
+        renewed.push((host, identity));
     }
     all.finish()?;
-    Ok(format!(
+    for (host, identity) in &renewed {
+        upkeep::set_identity(folder, host, identity)?;
+    }
+    let mut text = format!(
         "Wrote {}. Copy each host's two files into its folder there. \
          The servers use them within seconds, also if the old ones have expired.\n",
         path.display()
-    ))
+    );
+    for name in gone.iter().map(Host::name) {
+        text += &format!(
+            "\nSkipped {name}: it does not answer, and the cluster does not know it. If it is gone for good, run:\n\n"
+        );
+        text += &format!("  quorate init {} --remove {name}\n", shell_path(folder));
+    }
+    Ok(text)
+}
+
+fn time_stamp() -> String {
+    jiff::Timestamp::now().strftime("%Y-%m-%d-%H%M%S").to_string()
 }
 
 fn write_identity(folder: &NewFolder, identity: &Identity) -> Result<()> {
@@ -274,7 +307,7 @@ impl Plan {
         authority: Option<&str>,
     ) -> Result<NewFolder> {
         let folder = NewFolder::begin(path)?;
-        let seeds = Vec::from_iter(self.seeds.iter().map(Host::in_address)).join(" ");
+        let seeds = host::seeds(&self.seeds);
         let mut lines = format!("profile {}\ndir $CONFIG_DIR\ncluster-join {seeds}\n", self.profile);
         lines.extend(host.directive());
         for (name, value) in [("cluster-secret", &self.secret), ("requirepass", &self.password)] {
@@ -285,16 +318,17 @@ impl Plan {
             write_identity(&folder, &identity)?;
             folder.write("ca.crt", authority, Access::All)?;
         }
-        folder.write("quorate.conf", &lines, Access::Owner)?;
+        folder.write(CONFIG, &lines, Access::Owner)?;
         Ok(folder)
     }
 
     fn next_steps(&self, folder: &Path, hosts: &[Host]) -> String {
         let first = &hosts[0];
-        let folder = folder.display();
         let scheme = if self.has_tls { "rediss" } else { "redis" };
         let starts = String::from_iter(
-            hosts.iter().map(|host| format!("  quorate server {folder}/{}/quorate.conf\n", host.name())),
+            hosts
+                .iter()
+                .map(|host| format!("  quorate server {}\n", shell_path(&folder.join(host.name()).join(CONFIG)))),
         );
         format!(
             "Wrote a folder for each host. Copy it to its host, where it will also hold the data, and start the server:\n\n{starts}\n\
@@ -302,6 +336,7 @@ impl Plan {
              quorate status {folder}\n  \
              quorate cli {folder}\n\n\
              In a program: {scheme}://default:PASSWORD@{address}:6379\n",
+            folder = shell_path(folder),
             address = first.in_address(),
         )
     }

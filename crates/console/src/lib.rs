@@ -28,6 +28,7 @@ mod watch;
 
 pub use dashboard::start as serve_dashboard;
 pub use handover::step_down;
+pub use init::departure::record_membership;
 pub use local::{Deployment, Plan, Strategy};
 
 use std::ffi::OsString;

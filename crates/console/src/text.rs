@@ -34,6 +34,14 @@ pub(crate) fn bytes(bytes: u64) -> String {
     }
 }
 
+/// A path as a word for a shell.
+pub(crate) fn shell_path(path: &std::path::Path) -> String {
+    let text = path.display().to_string();
+    // A command would take it for an option.
+    let prefix = if text.starts_with('-') { "./" } else { "" };
+    quorate_advice::shell_word(&format!("{prefix}{text}"))
+}
+
 /// A duration in seconds, written with at most two units.
 pub(crate) fn span(seconds: u64) -> String {
     match seconds {

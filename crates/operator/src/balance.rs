@@ -49,7 +49,7 @@ pub(crate) struct LimitOptions {
 pub(crate) struct LeaveOptions {
     /// Keep the node after all.
     #[arg(long)]
-    cancel: bool,
+    pub(crate) cancel: bool,
     /// Time after which to give up; the node still leaves. A bare number means seconds.
     #[arg(long, value_name = "DURATION", default_value = "600", value_parser = quorate_grammar::duration_or_seconds)]
     timeout: Duration,

@@ -18,6 +18,7 @@ mod change;
 mod cluster_view;
 mod import;
 mod load;
+mod membership;
 pub mod migration;
 mod moving;
 mod node;
@@ -43,6 +44,8 @@ pub use crate::resharder::PlannedMove;
 pub use crate::terminal::ProgressBar;
 
 use crate::cluster_view::ClusterView;
+use crate::membership::HostChange;
+pub use crate::membership::{Membership, RecordMembership};
 use crate::node::{enter, locate};
 
 /// Options that all commands share.
@@ -291,10 +294,16 @@ pub fn command() -> clap::Command {
 }
 
 /// Runs `quorate cluster` with the arguments that follow it.
-pub fn run(words: &[OsString]) -> ExitCode {
+pub fn run(words: &[OsString], record: RecordMembership) -> ExitCode {
     let Line { access, options, command } = quorate_grammar::parse("quorate cluster", words);
+    let change = if options.dry_run { None } else { HostChange::of(&command, &access) };
     match perform(command, &access, &options) {
-        Ok(true) => ExitCode::SUCCESS,
+        Ok(true) => {
+            if let Some(change) = change {
+                change.record(record);
+            }
+            ExitCode::SUCCESS
+        }
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
             eprintln!("quorate cluster: {error:#}");

@@ -97,7 +97,7 @@ fn run(invocation: Invocation) -> ExitCode {
         }
         Invocation::Demo(words) => quorate_demo::run(&words),
         Invocation::Lock(words) => quorate_lock::run(&words),
-        Invocation::Cluster(words) => quorate_operator::run(&words),
+        Invocation::Cluster(words) => quorate_operator::run(&words, quorate_console::record_membership),
         Invocation::Migrate(words) => quorate_operator::migration::run(&words, &ThisServer),
         Invocation::Backup(words) => quorate_link::backup::run(&words),
         Invocation::Link(words) => quorate_link::link::run(&words),

@@ -2,7 +2,7 @@
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::Write as _;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
@@ -75,10 +75,18 @@ pub(super) fn read(path: &Path) -> Result<String> {
     Ok(text)
 }
 
-/// Adds lines to a file that an editor may have left without its last line break.
-pub(super) fn append(path: &Path, lines: &str) -> Result<()> {
-    let gap = if read(path)?.ends_with('\n') { "" } else { "\n" };
-    let file = OpenOptions::new().append(true).open(path);
-    file.and_then(|mut file| write!(file, "{gap}{lines}").and_then(|()| file.sync_all()))
-        .with_context(|| format!("can't write {}", path.display()))
+/// Replaces a file in one step. It keeps its owner and its mode, and a symbolic link stays one. `access` is for a missing file.
+pub(super) fn replace(path: &Path, text: &str, access: Access) -> Result<()> {
+    let Ok(path) = fs::canonicalize(path) else { return create(path, text, access) };
+    let partial = path.with_file_name(format!(".{}", super::random_word()));
+    let swap = || {
+        let old = fs::metadata(&path)?;
+        write_new(&partial, text, access)?;
+        // Only root may give a file away, and for others it is theirs already.
+        let _ = std::os::unix::fs::chown(&partial, Some(old.uid()), Some(old.gid()));
+        fs::set_permissions(&partial, old.permissions())?;
+        fs::rename(&partial, &path)?;
+        file::sync_folder(path.parent().unwrap_or(&path))
+    };
+    swap().inspect_err(|_| _ = fs::remove_file(&partial)).with_context(|| format!("can't write {}", path.display()))
 }

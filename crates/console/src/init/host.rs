@@ -57,6 +57,11 @@ pub(super) fn lines(hosts: &[Host]) -> String {
     hosts.iter().map(|host| format!("{}\n", host.0)).collect()
 }
 
+/// The value of `cluster-join`.
+pub(super) fn seeds(hosts: &[Host]) -> String {
+    Vec::from_iter(hosts.iter().map(Host::in_address)).join(" ")
+}
+
 pub(super) fn require_distinct(hosts: &[Host]) -> Result<()> {
     let mut seen = BTreeSet::new();
     match hosts.iter().find(|host| !seen.insert(&host.0)) {

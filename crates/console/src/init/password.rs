@@ -13,7 +13,8 @@ use quorate_stdx::file;
 use quorate_topology::{Address, Fault};
 
 use super::folder::{Access, create, read};
-use super::{PASSWORD, Plan, random_word};
+use super::{PASSWORD, Plan, random_word, upkeep};
+use crate::text::shell_path;
 
 /// The password that is about to come into force.
 const NEXT: &str = "password.new";
@@ -48,10 +49,11 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
     let next = folder.join(NEXT);
     let mut connection = connect(folder, &plan, options.port).await?;
     if options.end_old {
-        ensure!(!next.exists(), "a change is not complete; run quorate password {} first", folder.display());
+        ensure!(!next.exists(), "a change is not complete; run quorate password {} first", shell_path(folder));
         order(&mut connection, &["CONFIG", "SET", "requirepass", &plan.password]).await?;
         // CONFIG SET does nothing for a value that the directive has already.
         order(&mut connection, &["ACL", "SETUSER", "default", "resetpass", &format!(">{}", plan.password)]).await?;
+        upkeep::set_password(folder, &plan.seeds, &plan.password)?;
         println!("Only the password in {} works now. Open connections stay.", current.display());
         return Ok(0);
     }
@@ -65,6 +67,7 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
         "a change to another password is not complete; finish it without --stdin"
     );
     order(&mut connection, &["ACL", "SETUSER", "default", &format!(">{new}")]).await?;
+    upkeep::set_password(folder, &plan.seeds, &new)?;
     fs::rename(&next, &current)
         .and_then(|()| file::sync_folder(folder))
         .with_context(|| format!("can't write {}", current.display()))?;
@@ -72,10 +75,10 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
         "The new password is in {}. The old ones work, too. When all applications have the new one, run:",
         current.display()
     );
-    println!("\n  quorate password {} --end-old", folder.display());
+    println!("\n  quorate password {} --end-old", shell_path(folder));
     let link = folder.join(super::standby::LINK);
     if link.exists() {
-        println!("\nBefore that, copy the file into {}, and restart that link.", link.display());
+        println!("\nBefore that, copy {} to the link's host, and restart that link.", link.join(PASSWORD).display());
         println!("Give the other site the same password with --stdin.");
     }
     Ok(0)

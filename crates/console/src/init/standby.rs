@@ -8,10 +8,13 @@ use serde_json::json;
 
 use super::certificates::Authority;
 use super::folder::{Access, NewFolder, read};
+use super::host::Host;
 use super::{Certificates, Options, PASSWORD, Plan, host, random_word, write_identity, write_site};
+use crate::text::shell_path;
 
 /// The folder of a site's link, beside those of its hosts. `quorate link` reads its files.
 pub(super) const LINK: &str = "link";
+pub(super) const LINK_SETTINGS: &str = "link.json";
 const SECRET: &str = "secret";
 const LINK_PORT: u16 = 7400;
 
@@ -43,17 +46,25 @@ pub(super) fn create(options: &Options, source_folder: &Path) -> Result<String> 
     let mut text = standby.next_steps(&options.folder, &options.hosts);
     text += "\nCopy the folder of each link to the first host of its site, and start it there:\n\n";
     if has_link {
-        text += &format!("  quorate link serve {} --peer {}\n", source_link.display(), link_address(&standby));
+        text += &format!(
+            "  quorate link serve {} --peer {}\n",
+            shell_path(&source_link),
+            quorate_advice::shell_word(&link_address(&standby.seeds[0]))
+        );
     } else {
         pair.write_link(&source_link, &source, &standby, "source")?.finish()?;
-        text += &format!("  quorate link serve {}\n", source_link.display());
+        text += &format!("  quorate link serve {}\n", shell_path(&source_link));
     }
     folder.finish()?;
-    Ok(text + &format!("  quorate link serve {}\n", options.folder.join(LINK).display()))
+    Ok(text + &format!("  quorate link serve {}\n", shell_path(&options.folder.join(LINK))))
 }
 
-fn link_address(site: &Plan) -> String {
-    format!("{}:{LINK_PORT}", site.seeds[0].in_address())
+pub(super) fn servers(hosts: &[Host]) -> String {
+    Vec::from_iter(hosts.iter().map(|host| format!("{}:6380", host.in_address()))).join(",")
+}
+
+pub(super) fn link_address(host: &Host) -> String {
+    format!("{}:{LINK_PORT}", host.in_address())
 }
 
 impl Pair<'_> {
@@ -61,15 +72,14 @@ impl Pair<'_> {
         let folder = NewFolder::begin(path)?;
         let host = &own.seeds[0];
         let listen = match host.name().parse::<IpAddr>() {
-            Ok(address) if address.is_loopback() || address.is_ipv6() => link_address(own),
+            Ok(address) if address.is_loopback() || address.is_ipv6() => link_address(host),
             _ => format!("0.0.0.0:{LINK_PORT}"),
         };
-        let servers = Vec::from_iter(own.seeds.iter().map(|host| format!("{}:6380", host.in_address())));
         let settings = json!({
-            "servers": servers.join(","), "address": link_address(own), "listen": listen, "peer": link_address(other),
+            "servers": servers(&own.seeds), "address": link_address(host), "listen": listen, "peer": link_address(&other.seeds[0]),
             "first_role": first_role, "tls": own.has_tls,
         });
-        folder.write("link.json", &format!("{settings:#}\n"), Access::All)?;
+        folder.write(LINK_SETTINGS, &format!("{settings:#}\n"), Access::All)?;
         folder.write(SECRET, &self.secret, Access::Owner)?;
         folder.write(PASSWORD, &format!("{}\n", own.password), Access::Owner)?;
         if let Some(identity) = self.certificates.of(host, &own.aliases)? {

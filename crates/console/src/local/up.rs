@@ -11,6 +11,7 @@ use super::deployment::{Deployment, Plan, Strategy, here};
 use super::resize::{MOST_SERVERS, Resize, resize};
 use super::{DeploymentFolder, FOLDER, chaos, sites};
 use crate::signals::{self, INTERRUPTIONS};
+use crate::text::shell_path;
 
 /// Milliseconds of silence after which a node counts as failed.
 const SILENCE: u32 = 5000;
@@ -306,7 +307,7 @@ async fn present_sites(options: &Up, both: &mut [Deployment]) -> Result<()> {
     let (name, more) = invocation(folder);
     let [of_source, of_standby] = [source, 1 - source].map(|index| here(sites::link_port(&both[index].plan)));
     let steps = [
-        (format!("status --dir {}", quoted(&folder.join(sites::NAMES[1]))), "shows site-2 again"),
+        (format!("status --dir {}", shell_path(&folder.join(sites::NAMES[1]))), "shows site-2 again"),
         (format!("link status {of_standby}"), "shows the standby's lag"),
         (format!("chaos partition {old}{more}"), "separates the sites"),
         (format!("link promote {of_standby} --yes"), "lets the standby take writes"),
@@ -316,7 +317,7 @@ async fn present_sites(options: &Up, both: &mut [Deployment]) -> Result<()> {
         (format!("down --delete{more}"), "stops both sites and deletes their data"),
     ];
     let rows = steps.map(|(words, effect)| vec![format!("{name} {words}"), format!("# {effect}")]);
-    println!("\nexport QUORATE_LINK_SECRET=$(cat {})", quoted(&folder.join(sites::SECRET)));
+    println!("\nexport QUORATE_LINK_SECRET=$(cat {})", shell_path(&folder.join(sites::SECRET)));
     println!("{}", crate::text::table(&rows).join("\n"));
     Ok(())
 }
@@ -351,10 +352,10 @@ fn commands(folder: &Path) -> [(String, &'static str); 4] {
 /// The word that starts this program, and the option for the folder if it needs one.
 fn invocation(folder: &Path) -> (String, String) {
     let name = match std::env::current_exe().and_then(|own| own.canonicalize()) {
-        Ok(own) if !is_on_path(&own) => quoted(&own),
+        Ok(own) if !is_on_path(&own) => shell_path(&own),
         _ => "quorate".to_owned(),
     };
-    let more = if folder == Path::new(FOLDER) { String::new() } else { format!(" --dir {}", quoted(folder)) };
+    let more = if folder == Path::new(FOLDER) { String::new() } else { format!(" --dir {}", shell_path(folder)) };
     (name, more)
 }
 
@@ -363,9 +364,4 @@ fn is_on_path(own: &Path) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let first = std::env::split_paths(&path).find_map(|folder| folder.join("quorate").canonicalize().ok());
     first.is_some_and(|first| first == own)
-}
-
-/// A path as a word for a shell.
-fn quoted(path: &Path) -> String {
-    quorate_advice::shell_word(&path.display().to_string())
 }

@@ -6,6 +6,7 @@ mod certificates;
 pub(crate) mod clones;
 mod copies;
 mod exactly_once;
+mod folder;
 mod full_disks;
 mod health;
 mod limits;

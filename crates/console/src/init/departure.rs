@@ -1,0 +1,90 @@
+//! Takes hosts out of the folder of a deployment, and finds those that are gone. It deletes no host's files.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use quorate_access::{Connection, LoginOptions, Target, discovery};
+use quorate_operator::Membership;
+use quorate_topology::{Address, Member};
+
+use super::host::Host;
+use super::{CONFIG, FEWEST_HOSTS, PLAN, Plan, time_stamp, upkeep};
+
+/// `quorate init --remove`
+pub(super) fn remove(folder: &Path, hosts: &[Host]) -> Result<String> {
+    let mut listed = Plan::read(folder)?.seeds;
+    for host in hosts {
+        let name = host.name();
+        let own = folder.join(name);
+        ensure!(listed.contains(host) || own.join(CONFIG).exists(), "{} has no host {name}", folder.display());
+        ensure!(
+            !answers(&own),
+            "the server of {name} still runs. Run quorate cluster leave {}, and then stop it",
+            crate::text::shell_path(&own)
+        );
+    }
+    listed.retain(|host| !hosts.contains(host));
+    ensure!(listed.len() >= FEWEST_HOSTS, "fewer than {FEWEST_HOSTS} hosts would remain; first add one with --add");
+    upkeep::set_hosts(folder, &listed)?;
+    let mut text = format!("The hosts are now {}.\n", Vec::from_iter(listed.iter().map(Host::name)).join(", "));
+    for host in hosts {
+        let own = folder.join(host.name());
+        if own.exists() {
+            let aside = folder.join(format!("removed-{}-{}", time_stamp(), host.name()));
+            std::fs::rename(&own, &aside).with_context(|| format!("can't rename {}", own.display()))?;
+            text += &format!("The folder of {} is now {}. You may delete it.\n", host.name(), aside.display());
+        }
+    }
+    Ok(text)
+}
+
+/// Records a change that `quorate cluster` has made. `path` has named the deployment; it need not be in a folder of `quorate init`.
+///
+/// # Errors
+/// The folder can't be read or written.
+pub fn record_membership(path: &Path, host: &str, membership: Membership) -> Result<()> {
+    // The longest form is FOLDER/HOST/quorate.conf.
+    let Some(folder) = path.ancestors().take(3).find(|folder| folder.join(PLAN).exists()) else { return Ok(()) };
+    // The config file of a host without a name doesn't tell its address.
+    let of_path = path.strip_prefix(folder)?.iter().next().and_then(|name| name.to_str());
+    let name = if membership == Membership::Stays { of_path.unwrap_or(host) } else { host };
+    let Ok(host) = Host::parse(name) else { return Ok(()) };
+    let mut hosts = Plan::read(folder)?.seeds;
+    match (membership, hosts.contains(&host)) {
+        (Membership::HasLeft, true) if hosts.len() > FEWEST_HOSTS => hosts.retain(|other| *other != host),
+        (Membership::Stays, false) if folder.join(host.name()).exists() => hosts.push(host),
+        _ => return Ok(()),
+    }
+    upkeep::set_hosts(folder, &hosts)
+}
+
+/// The hosts that don't answer, and that the running cluster doesn't know. Empty if the cluster can't tell.
+pub(super) fn gone(folder: &Path, hosts: &[Host]) -> Vec<Host> {
+    let Ok(members) = members(folder) else { return Vec::new() };
+    // A node that fits no host may be any of them, for example behind NAT.
+    if !members.iter().all(|member| hosts.iter().any(|host| is_at(member, host))) {
+        return Vec::new();
+    }
+    let unknown = hosts.iter().filter(|host| !members.iter().any(|member| is_at(member, host)));
+    unknown.filter(|host| !answers(&folder.join(host.name()))).cloned().collect()
+}
+
+fn members(folder: &Path) -> Result<Vec<Member>> {
+    let target = Target::read(folder)?;
+    let mut node = discovery::enter(&target, &LoginOptions::default().login(&target)?)?.connection;
+    ensure!(node.info("CLUSTER INFO")?.says("cluster_state", "ok"), "the node's view may be outdated");
+    let mut members = discovery::read_cluster(&mut node)?.members;
+    members.retain(|member| !member.has("handshake"));
+    Ok(members)
+}
+
+fn is_at(member: &Member, host: &Host) -> bool {
+    let is_its_address = |address: &Address| address.host == host.name();
+    member.hostname.as_deref() == Some(host.name()) || member.address.as_ref().is_some_and(is_its_address)
+}
+
+/// Whether the server of FOLDER/HOST admits the folder's login.
+fn answers(host_folder: &Path) -> bool {
+    let open = |target: Target| Connection::open(&target.addresses[0], &LoginOptions::default().login(&target)?);
+    Target::read(host_folder).and_then(open).is_ok()
+}

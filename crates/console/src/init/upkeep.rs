@@ -1,0 +1,98 @@
+//! Keeps the folders of the hosts and of the link current, so that a host that has lost its disk can start from its folder again.
+//!
+//! The config file of a folder in which a server has run belongs to that server, and stays as it is. At its next start, the server
+//! would let an edited password override the one that all hosts share.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+use serde_json::{Value, json};
+
+use super::certificates::Identity;
+use super::folder::{Access, read, replace};
+use super::host::{self, Host};
+use super::standby::{self, LINK, LINK_SETTINGS};
+use super::{CONFIG, HOSTS, PASSWORD};
+
+/// Files that only a server or a link writes.
+const SIGNS_OF_USE: [&str; 4] = ["sync-set.conf", "group-clock.conf", "shared-settings.conf", "data"];
+
+fn is_in_use(folder: &Path) -> bool {
+    SIGNS_OF_USE.iter().any(|name| folder.join(name).exists())
+}
+
+pub(super) fn set_password(folder: &Path, hosts: &[Host], password: &str) -> Result<()> {
+    for host in hosts {
+        set_directive(&folder.join(host.name()), "requirepass", &crate::local::quoted(password), |_| true)?;
+    }
+    let of_link = folder.join(LINK).join(PASSWORD);
+    if of_link.exists() {
+        replace(&of_link, &format!("{password}\n"), Access::Owner)?;
+    }
+    Ok(())
+}
+
+/// The list of hosts is written last, so the same command completes an interrupted change.
+pub(super) fn set_hosts(folder: &Path, hosts: &[Host]) -> Result<()> {
+    // Seeds with ports are the operator's own.
+    let is_ours = |seeds: &str| seeds.split_whitespace().all(|seed| Host::parse(seed).is_ok());
+    for host in hosts {
+        set_directive(&folder.join(host.name()), "cluster-join", &host::seeds(hosts), is_ours)?;
+    }
+    if let Some(mut settings) = link_settings(folder)?
+        && settings["servers"].as_str().is_some_and(|servers| servers.ends_with(":6380"))
+    {
+        settings["servers"] = json!(standby::servers(hosts));
+        replace(&folder.join(LINK).join(LINK_SETTINGS), &format!("{settings:#}\n"), Access::All)?;
+    }
+    replace(&folder.join(HOSTS), &host::lines(hosts), Access::All)
+}
+
+/// Also the link gets the certificate, if it runs on this host.
+pub(super) fn set_identity(folder: &Path, host: &Host, identity: &Identity) -> Result<()> {
+    let mut places = vec![folder.join(host.name())];
+    if link_settings(folder)?.is_some_and(|settings| settings["address"] == standby::link_address(host)) {
+        places.push(folder.join(LINK));
+    }
+    let authority = read(&folder.join("ca.crt"))?;
+    for place in places.iter().filter(|place| place.join("node.crt").exists()) {
+        let trusted = place.join("ca.crt");
+        if !read(&trusted).is_ok_and(|trusted| trusted.contains(authority.trim())) {
+            // A running process changes its CA in steps, together with all others.
+            if is_in_use(place) {
+                eprintln!("{} has another ca.crt, and keeps its certificate. See tls.md", place.display());
+                continue;
+            }
+            replace(&trusted, &authority, Access::All)?;
+        }
+        replace(&place.join("node.key"), &identity.key, Access::Owner)?;
+        replace(&place.join("node.crt"), &identity.certificate, Access::All)?;
+    }
+    Ok(())
+}
+
+fn link_settings(folder: &Path) -> Result<Option<Value>> {
+    let path = folder.join(LINK).join(LINK_SETTINGS);
+    if !path.exists() {
+        return Ok(None);
+    }
+    serde_json::from_str(&read(&path)?).with_context(|| format!("can't parse {}", path.display()))
+}
+
+/// Keeps all other lines. The folder may have moved to its host.
+fn set_directive(host_folder: &Path, name: &str, value: &str, may_replace: fn(&str) -> bool) -> Result<()> {
+    let path = host_folder.join(CONFIG);
+    if !path.exists() || is_in_use(host_folder) {
+        return Ok(());
+    }
+    let mut text = String::new();
+    for line in read(&path)?.lines() {
+        match line.trim().split_once(char::is_whitespace) {
+            Some((word, old)) if word.eq_ignore_ascii_case(name) && may_replace(old) => {
+                text += &format!("{name} {value}\n")
+            }
+            _ => text += &format!("{line}\n"),
+        }
+    }
+    replace(&path, &text, Access::Owner)
+}

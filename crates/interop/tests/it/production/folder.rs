@@ -1,0 +1,78 @@
+//! Tests that the steps of `quorate init` can be pasted, and that its folder stays current.
+
+use std::process::{Command, Stdio};
+
+use quorate_interop::{Process, Ran, await_that, binary};
+
+use super::{Shop, is_healthy};
+
+fn read(shop: &Shop, name: &str) -> String {
+    std::fs::read_to_string(shop.path(name)).unwrap()
+}
+
+fn start_copy(shop: &mut Shop, host: u8) {
+    shop.run("cp", &format!("-a shop/#.{host} host{host}")).must();
+    shop.start(host);
+}
+
+#[test]
+fn the_printed_steps_work_with_a_space_and_a_quote_in_the_path() {
+    let shop = Shop::new(100);
+    std::os::unix::fs::symlink(binary(), shop.path("quorate")).unwrap();
+    let shell = |line: &str| {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &format!("exec ./{}", line.trim())]).current_dir(shop.place.path());
+        shell
+    };
+    let step = |text: &str, start: &str| text.lines().find(|line| line.starts_with(start)).unwrap().to_owned();
+    let init = "quorate init \"Al's shop\" --hosts #.1 #.2 #.3".replace('#', &shop.network);
+    let steps = Ran::of(&mut shell(&init)).must();
+    let starts = steps.lines().filter(|line| line.starts_with("  quorate server "));
+    let _servers = Vec::from_iter(starts.map(|line| Process::start(shell(line).stdout(Stdio::null()))));
+    await_that("the deployment is healthy", || {
+        is_healthy(&Ran::of(&mut shell(&step(&steps, "  quorate status "))), "3 nodes")
+    });
+
+    let config = read(&shop, "Al's shop/#.1/quorate.conf");
+    let steps = Ran::of(&mut shell("quorate password \"Al's shop\"")).must();
+    Ran::of(&mut shell(&step(&steps, "  quorate password "))).must();
+    assert_eq!(read(&shop, "Al's shop/#.1/quorate.conf"), config, "the file of a running server is its own");
+}
+
+#[test]
+fn the_folders_follow_the_password_the_certificates_and_the_hosts() {
+    let mut shop = Shop::new(101);
+    shop.init("--hosts #.1 #.2 #.3");
+    shop.run(binary(), "init west --hosts #.11 #.12 #.13 --standby-of shop").must();
+    for host in 1..=3 {
+        start_copy(&mut shop, host);
+    }
+    shop.await_health("sync set of 3");
+    let old_password = shop.password();
+    shop.run(binary(), "password shop").must();
+    assert_eq!(shop.run("grep", &format!("-rl {old_password} shop")).out, "");
+
+    shop.init("--add #.4 #.5");
+    let lists = |shop: &Shop, host: u8| {
+        let address = format!("{}.{host}", shop.network);
+        ["shop/hosts", "shop/#.1/quorate.conf", "shop/link/link.json"].map(|name| read(shop, name).contains(&address))
+    };
+    assert_eq!(lists(&shop, 5), [true; 3]);
+    start_copy(&mut shop, 4);
+    shop.await_health("sync set of 4");
+
+    let said = shop.init("--renew");
+    let renewed = said.split(' ').nth(1).unwrap().trim_end_matches('.');
+    let certificate = read(&shop, &format!("{renewed}/#.1/node.crt"));
+    assert_eq!(read(&shop, "shop/#.1/node.crt"), certificate);
+    assert_eq!(read(&shop, "shop/link/node.crt"), certificate);
+    assert_eq!([4, 5].map(|host| shop.path(&format!("{renewed}/#.{host}")).exists()), [true, false], "{said}");
+    shop.run(binary(), said.lines().find_map(|line| line.strip_prefix("  quorate ")).unwrap()).must();
+    assert_eq!(lists(&shop, 5), [false; 3]);
+
+    shop.run(binary(), "init shop --remove #.4").require_refusal("still runs");
+    shop.run(binary(), "cluster leave shop/#.4 --timeout 1m").must();
+    assert_eq!(lists(&shop, 4), [false; 3]);
+    shop.run(binary(), "cluster leave shop/#.4 --cancel").must();
+    assert_eq!(lists(&shop, 4), [true; 3]);
+}
