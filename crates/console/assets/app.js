@@ -120,7 +120,7 @@ function picture(short) {
   if (show(parent, shape(state, room, chosen), () => graphs(state, room, chosen, choose), empty) && focused) {
     parent.querySelector(`[data-address="${CSS.escape(focused)}"]`)?.focus();
   }
-  by("topology-note").textContent = `${state.nodes.some((node) => node.name) ? "the deployment of quorate up" : `seen from ${state.seeds.map(short).join(", ")}`}${state.full ? "; there are too many nodes to show all" : ""}`;
+  by("topology-note").textContent = `seen from ${state.seeds.length > 3 ? `${state.seeds.length} nodes` : state.seeds.map(short).join(", ")}${state.full ? "; there are too many nodes to show all" : ""}`;
 }
 
 function openStory(number) {

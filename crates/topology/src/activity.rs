@@ -15,8 +15,8 @@ const BUCKETS: usize = 24;
 const SHORTEST_RATE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Commands that are no work for clients. Nodes and observers send them: to move slots, to replicate, and to watch each other.
-const OVERHEAD: &str = "asking auth client cluster command config function hello info latency migrate ping psync pubsub readonly \
-                        replconf restore restore-asking role select slowlog sync";
+const OVERHEAD: &str = "asking auth client cluster command config function gateway hello info journal latency migrate ping psync \
+                        pubsub readonly replconf restore restore-asking role select slowlog sync syncset";
 
 /// Commands that a replica gets from its primary. They are work for clients of the primary.
 const REPLICATED: &str = "append bitfield bitop blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin copy decr decrby del \

@@ -93,6 +93,22 @@ impl Site {
     }
 }
 
+/// The unit finds the CA and the present password in the host's folder, and shows the hosts by their names.
+fn watch_with_the_dashboard_unit(site: &Site) {
+    let host = &site.hosts[0];
+    host.run("echo WATCH=/var/lib/quorate/shop > /etc/quorate/dashboard.env; systemctl start quorate-dashboard");
+    await_that("the dashboard shows three healthy hosts", || {
+        let state = site.lan.within(0, || quorate_interop::http::json(7379, "/api/state")).unwrap().unwrap_or_default();
+        let is_member =
+            |node: &&serde_json::Value| state["shard"]["in_sync_set"][node["address"].as_str().unwrap()] == true;
+        let members = state["nodes"].as_array().into_iter().flatten().filter(is_member);
+        let mut names = Vec::from_iter(members.filter_map(|node| node["name"].as_str()));
+        names.sort_unstable();
+        state["shard"]["survives"] == true && names == ["db1", "db2", "db3"]
+    });
+    host.run("systemctl stop quorate-dashboard");
+}
+
 /// All hosts lose power while a client counts. The primary then has only the files that `quorate init` has written.
 fn lose_power_and_a_disk(site: &mut Site, installation: &[&str]) {
     let role = |host: &usize| site.operate(&format!("{CLIENT} -h db{} -p 6380 role", host + 1)).out;
@@ -130,6 +146,7 @@ fn each_command_of_the_page_works_and_the_hosts_return_from_a_power_failure_with
     let start = lines.iter().find(|line| line.starts_with("quorate server ")).unwrap();
     for line in lines.iter().copied().filter(|line| line != start) {
         if line.contains(" --add ") {
+            watch_with_the_dashboard_unit(&site);
             lose_power_and_a_disk(&mut site, &installation);
         }
         match line.split(' ').next().unwrap() {
