@@ -24,3 +24,7 @@ pub use options::{LoginOptions, Variables, secret, secret_in};
 pub use quorate_client::{ANSWER_TIMEOUT, Login};
 pub use quorate_topology::Address;
 pub use target::{TARGET_HELP, Target};
+
+/// The way forward if a source refuses a command that a link needs.
+pub const ONE_TIME_COPY: &str =
+    "If you can't allow it, stop the writes and copy the keys once: quorate cluster import NEW --from OLD --copy";

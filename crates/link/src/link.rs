@@ -3,6 +3,7 @@
 //! One thread does the work of the site's role (`roles.rs`). Others talk to the other link (`peer.rs`), and take the operator's
 //! orders (`orders.rs`). They meet in `state.rs`.
 
+mod admission;
 mod channel;
 mod fence;
 mod folder;

@@ -1,12 +1,15 @@
-//! `import`: moves the keys of a server outside the cluster to the nodes that own their slots.
+//! `import`: moves or copies the keys of another server or cluster to the nodes that own their slots.
+
+mod source;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use anyhow::{Context as _, Result, bail};
-use quorate_access::{Connection, LoginOptions, Target, Variables, discovery, text};
+use anyhow::{Context as _, Result, bail, ensure};
+use quorate_access::{Connection, text};
 use quorate_client::Reply;
 
+use self::source::{Source, SourceOptions};
 use crate::Options;
 use crate::cluster_view::ClusterView;
 use crate::moving::migrate_words;
@@ -19,41 +22,35 @@ const NEEDS_CERTIFICATES: &str =
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct ImportOptions {
-    /// Server to take the keys from.
-    #[arg(long, value_name = "TARGET")]
-    from: Target,
-    /// Keep the keys on that server (default: move them).
+    #[command(flatten)]
+    source: SourceOptions,
+    /// Keep the keys at the source (default: move them, which needs a single server that allows MIGRATE).
     #[arg(long)]
     copy: bool,
     /// Overwrite existing keys in the cluster (default: stop at the first one).
     #[arg(long)]
     replace: bool,
-    /// Password for that server (default: the variable QUORATE_FROM_AUTH).
-    #[arg(long, value_name = "PASSWORD")]
-    from_pass: Option<String>,
-    /// User name for that server.
-    #[arg(long, value_name = "NAME")]
-    from_user: Option<String>,
 }
 
 /// Carries out `quorate cluster import`.
 ///
 /// # Errors
-/// The server is a cluster node, the cluster lacks one of its databases, or a key is refused. Keys moved by then stay moved.
+/// The source can't be used, the cluster lacks one of its databases, or a key is refused. Keys moved by then stay moved.
 pub(crate) fn run(cluster: &mut ClusterView, how: &ImportOptions, options: &Options) -> Result<()> {
-    // The options for TLS are those of the cluster. For MIGRATE, the server's own configuration decides.
-    let theirs =
-        LoginOptions { password: how.from_pass.clone(), user: how.from_user.clone(), ..LoginOptions::default() };
-    let login = theirs.login_with(&how.from, Variables::SOURCE, |_| ())?.with_limit(crate::node::CONNECT_TIMEOUT);
-    let mut source = discovery::enter_as_named(&how.from, &login)?.connection.patient()?;
-    let from = source.peer;
-    if source.info("INFO cluster")?.flag("cluster_enabled") {
-        bail!("can't import from {from}: it is a cluster node");
+    let from = &how.source.from;
+    let failure = || format!("can't import from {from}");
+    let mut source = Source::open(&how.source).with_context(failure)?;
+    if let Some(owners) = &source.owners {
+        let own = quorate_access::discovery::read_cluster(&mut cluster.members[0].node)?;
+        ensure!(owners.keys().all(|id| own.member(id).is_none()), "{}: it is the same cluster", failure());
+        ensure!(how.copy, "{}: the keys of a cluster can't be moved; add --copy", failure());
     }
-    let databases = source.databases()?;
-    let keys = source.count_keys()? as usize;
-    if let Some(last) = databases.iter().max() {
-        check_database(cluster, *last).with_context(|| format!("can't import from {from}"))?;
+    let mut keys = 0;
+    for server in &mut source.servers {
+        keys += server.count_keys()? as usize;
+        if let Some(last) = server.databases()?.into_iter().max() {
+            check_database(cluster, last).with_context(failure)?;
+        }
     }
     let verb = if how.copy { "Copying" } else { "Moving" };
     println!(">>> {verb} {keys} keys from {from} to the cluster");
@@ -63,14 +60,17 @@ pub(crate) fn run(cluster: &mut ClusterView, how: &ImportOptions, options: &Opti
     options.confirm("Do you want to proceed?")?;
     let mut bar = ProgressBar::new(format!("{from}"), keys);
     let mut done = 0;
-    for db in databases {
-        let count = |keys: usize| {
-            done += keys;
-            bar.at(done, "");
-        };
-        source.in_database(db, |source| import_database(cluster, source, db, how, count))?;
+    for server in &mut source.servers {
+        for db in server.databases()? {
+            let count = |keys: usize| {
+                done += keys;
+                bar.at(done, "");
+            };
+            server.in_database(db, |server| import_database(cluster, server, db, how, count))?;
+        }
     }
     drop(bar);
+    source.require_settled().context("the copy may lack keys")?;
     println!("[OK] {done} keys {}.", if how.copy { "copied" } else { "moved" });
     Ok(())
 }
@@ -100,16 +100,16 @@ fn import_database(
 ) -> Result<()> {
     let from = source.peer;
     let mut cursor = "0".to_owned();
-    let options = Vec::from_iter(how.copy.then_some("COPY").into_iter().chain(how.replace.then_some("REPLACE")));
+    let options = Vec::from_iter(how.replace.then_some("REPLACE"));
     loop {
         let reply = source.call(&["SCAN", &cursor, "COUNT", &COUNT.to_string()])?;
         let Reply::Array(parts) = reply else { bail!("{from} sends an invalid reply to SCAN") };
         let [next, Reply::Array(found)] = &parts[..] else { bail!("{from} sends an invalid reply to SCAN") };
         let found: Vec<Vec<u8>> = found.iter().map(|key| key.bytes().to_vec()).collect();
         for (target, keys) in by_target(cluster, found)? {
-            // MIGRATE has TLS only if the source has certificates. But only MIGRATE moves a key without losing a write to it.
+            // Hosted services forbid MIGRATE. But only MIGRATE moves a key without losing a write to it.
             let has_tls = cluster.login.tls.is_some();
-            if has_tls && how.copy {
+            if how.copy {
                 let target = cluster.primaries_mut().find(|it| it.address == target).context("a primary has left")?;
                 copy(source, &mut target.node, db, &keys, how)?;
             } else {

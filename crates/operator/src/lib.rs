@@ -260,9 +260,10 @@ enum Command {
         /// Directory for the files.
         place: PathBuf,
     },
-    /// Import the keys of a server that is not a cluster node.
+    /// Import the keys of another server or cluster, once.
     #[command(after_help = "Examples:\n  \
-        quorate cluster import 10.0.0.1:6379 --from 10.0.0.99:6379 --copy")]
+        quorate cluster import 10.0.0.1:6379 --from 10.0.0.99:6379 --copy\n  \
+        quorate cluster import shop --from rediss://reader:PASSWORD@old-1:6379 --copy")]
     Import {
         #[arg(value_name = "TARGET", help = TARGET_HELP)]
         node: Target,

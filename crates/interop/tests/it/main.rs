@@ -54,6 +54,7 @@ mod growth;
 mod handover;
 mod held_writes;
 mod helm;
+mod hosted_sources;
 mod hostile_primary;
 mod http_requests;
 mod idle;

@@ -19,7 +19,7 @@ use super::channel::{Channel, Security};
 use super::message::{Message, Progress, Servers};
 use super::roles::{Request, Worker, require_no_rival};
 use super::state::{Link, Problems, Saved, State};
-use super::{Serve, orders, peer, readiness};
+use super::{Serve, admission, orders, peer, readiness};
 use crate::connection::with_certificate_warning;
 use crate::deployment::Deployment;
 use crate::player::Player;
@@ -152,6 +152,9 @@ fn prepare_servers(local: &Arc<Deployment>, foreign: Option<&Deployment>, role: 
         let sources = foreign.await_primaries().context("can't use --from")?;
         let is_own = sources.iter().any(|source| primaries.iter().any(|primary| primary.run_id == source.run_id));
         ensure!(!is_own, "--from names the target itself");
+        for source in &sources {
+            admission::require(foreign, source)?;
+        }
     }
     if role == Role::Source {
         let is_open = primaries.iter().all(|primary| !primary.info.flag("journal_read_only"));

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use quorate_access::discovery::Server;
-use quorate_access::{Connection, text};
+use quorate_access::{Connection, ONE_TIME_COPY, text};
 use quorate_client::Reply;
 use quorate_topology::Info;
 
@@ -66,7 +66,9 @@ fn requests(node: &mut Connection) -> Found {
         let Some(error) = refusal(node, line)? else { continue };
         found.push(match cargo.filter(|_| error.starts_with("ERR unknown command")) {
             Some(cargo) => (Severity::Note, format!("the server lacks {line}, so a link carries no {cargo}")),
-            None => (Severity::Blocker, format!("a link needs {line}, which the server refuses: {error}")),
+            None => {
+                (Severity::Blocker, format!("a link needs {line}, which the server refuses: {error}. {ONE_TIME_COPY}"))
+            }
         });
     }
     Ok(found)
@@ -80,8 +82,12 @@ fn psync(node: &mut Connection, user: &str) -> Found {
     };
     Ok(match answer {
         Ok(said) if said == "OK" => Vec::new(),
-        Ok(said) => vec![(Severity::Blocker, format!("a link needs PSYNC, which the server refuses: {said}"))],
-        Err(error) => vec![(Severity::Unchecked, format!("check yourself that '{user}' has +psync: {error:#}"))],
+        Ok(said) => {
+            vec![(Severity::Blocker, format!("a link needs PSYNC, which the server refuses: {said}. {ONE_TIME_COPY}"))]
+        }
+        Err(error) => {
+            vec![(Severity::Unchecked, format!("check yourself that '{user}' has +psync: {error:#}. {ONE_TIME_COPY}"))]
+        }
     })
 }
 
