@@ -4,7 +4,7 @@ const fs = require('node:fs');
 const { setTimeout: sleep } = require('node:timers/promises');
 
 const [, , stop, ...ports] = process.argv;
-const { CODE, COUNTER, INSIDE, LOG, ONCE, STRATEGY } = process.env;
+const { CODE, COUNTER, HOST, INSIDE, LOG, ONCE, STRATEGY } = process.env;
 const addresses = ports.map((port) => ({ host: '127.0.0.1', port: Number(port) }));
 const connect = `connect${STRATEGY[0].toUpperCase()}${STRATEGY.slice(1)}`;
 const names = STRATEGY === 'locks' ? 'locked' : 'retry, count';
@@ -34,7 +34,8 @@ async function step(client, number) {
 }
 
 async function main() {
-  const client = await page[connect](STRATEGY === 'primary' ? addresses[0] : addresses);
+  const target = { production: [HOST, 'shop'], primary: [addresses[0]] }[STRATEGY] ?? [addresses];
+  const client = await page[connect](...target);
   await step(client, 1);
   console.log('writing');
   for (let number = 2; number < 20_000 && !fs.existsSync(stop); number++) {

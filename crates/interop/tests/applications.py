@@ -10,7 +10,10 @@ addresses = [("127.0.0.1", int(port)) for port in ports]
 strategy, counter = os.environ["STRATEGY"], os.environ["COUNTER"]
 page = {"ONCE": os.environ["ONCE"]}
 exec(os.environ["CODE"], page)
-client = page[f"connect_{strategy}"](addresses[0] if strategy == "primary" else addresses)
+if strategy == "production":
+    client = page["connect_production"](os.environ["HOST"], "shop")
+else:
+    client = page[f"connect_{strategy}"](addresses[0] if strategy == "primary" else addresses)
 
 
 def note(line):

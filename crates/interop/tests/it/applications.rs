@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | `CODE`, `ONCE` | the library's code, and the script |
 //! | `STRATEGY` | the end of the name of the function that connects |
+//! | `HOST` | the host of the deployment for production |
 //! | `COUNTER` | the key |
 //! | `INSIDE` | a folder that exists while a client holds the lock |
 //! | `LOG` | a file for a line `done` after each step, each error that the code has met, and `FATAL` if it gives up |
@@ -64,24 +65,29 @@ fn note(log: &Path, line: &str) {
 
 /// Runs `faults` while the clients of all libraries work. Each must do some steps before and afterwards.
 fn outlast(local: &Local, strategy: &str, ports: &[u16], faults: impl FnOnce(&Logs)) {
-    let inside = &local.place().join("inside");
-    let log = &local.place().join("rust.log");
+    outlast_at(local.place(), "127.0.0.1", strategy, ports, faults);
+}
+
+/// The same for servers at any host. The clients work in the folder `place`.
+pub(crate) fn outlast_at(place: &Path, host: &str, strategy: &str, ports: &[u16], faults: impl FnOnce(&Logs)) {
+    let inside = &place.join("inside");
+    let log = &place.join("rust.log");
     let mut running = Vec::new();
     let mut logs = Logs(vec![log.clone()]);
     for (index, (module, headings)) in scripts(strategy).into_iter().enumerate() {
         let program =
             if module == "redis" { python(module, "applications.py") } else { node(module, "applications.js") };
         let Some(mut program) = program else { continue };
-        let log = local.place().join(format!("{}.log", module.replace('/', "-")));
+        let log = place.join(format!("{}.log", module.replace('/', "-")));
         program.env("CODE", headings.iter().map(|heading| code(heading)).collect::<String>()).env("ONCE", once());
         program.env("STRATEGY", strategy).env("COUNTER", format!("{TAG}:{index}"));
-        program.env("INSIDE", inside).env("LOG", &log);
+        program.env("INSIDE", inside).env("LOG", &log).env("HOST", host).current_dir(place);
         let script = BackgroundWriter::start(program, ports.iter().copied());
         assert!(script.writes(), "{module}: {:?}", script.outcome());
         running.push(script);
         logs.0.push(log);
     }
-    let in_rust = |_, traffic: &Traffic| RustClient { log, inside, traffic }.run(strategy, ports);
+    let in_rust = |_, traffic: &Traffic| RustClient { place, host, log, inside, traffic }.run(strategy, ports);
     Traffic::during(1, in_rust, |_| {
         logs.await_progress();
         faults(&logs);
@@ -93,7 +99,7 @@ fn outlast(local: &Local, strategy: &str, ports: &[u16], faults: impl FnOnce(&Lo
 }
 
 /// The log of each client.
-struct Logs(Vec<PathBuf>);
+pub(crate) struct Logs(Vec<PathBuf>);
 
 impl Logs {
     /// For each client, the number of lines of its log with this word. Fails at once if a script has given up.
@@ -123,6 +129,8 @@ impl Drop for Logs {
 }
 
 struct RustClient<'t> {
+    place: &'t Path,
+    host: &'t str,
     log: &'t Path,
     inside: &'t Path,
     traffic: &'t Traffic,
@@ -133,6 +141,7 @@ impl RustClient<'_> {
         let urls: Vec<String> = ports.iter().map(|port| format!("redis://127.0.0.1:{port}")).collect();
         let urls: Vec<&str> = urls.iter().map(String::as_str).collect();
         match strategy {
+            "production" => self.count(|| redis_rs::connect_production(self.host, &self.place.join("shop"))),
             "primary" => self.count(|| redis_rs::connect_primary(urls[0])),
             "sentinels" => self.count(|| redis_rs::connect_sentinels(&urls)),
             "cluster" => self.count(|| redis_rs::connect_cluster(&urls)),

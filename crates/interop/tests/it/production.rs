@@ -1,6 +1,7 @@
 //! Tests `quorate init` and the deployment that it writes, with loopback addresses as hosts. `page.rs` follows docs/production.md.
 
 mod addresses;
+mod applications;
 mod careless;
 mod certificates;
 pub(crate) mod clones;

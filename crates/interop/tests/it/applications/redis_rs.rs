@@ -1,10 +1,12 @@
 //! The code for redis-rs in docs/applications.md, word for word.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use redis::cluster::{ClusterClient, ClusterConnection};
 use redis::sentinel::Sentinel;
 use redis::{Client, Connection, ConnectionLike, ErrorKind, RedisError, RedisResult};
+use redis::{IntoConnectionInfo, RedisConnectionInfo, TlsCertificates};
 
 const CONNECT: Duration = Duration::from_secs(1);
 const REPLY: Duration = Duration::from_secs(6);
@@ -16,6 +18,14 @@ fn open(client: &Client) -> RedisResult<Connection> {
     connection.set_read_timeout(Some(REPLY))?;
     connection.set_write_timeout(Some(REPLY))?;
     Ok(connection)
+}
+
+pub(crate) fn connect_production(host: &str, folder: &Path) -> RedisResult<Connection> {
+    let password = std::fs::read_to_string(folder.join("password"))?;
+    let login = RedisConnectionInfo::default().set_password(password.trim());
+    let server = format!("rediss://{host}:6379").into_connection_info()?.set_redis_settings(login);
+    let root_cert = Some(std::fs::read(folder.join("ca.crt"))?);
+    open(&Client::build_with_tls(server, TlsCertificates { client_tls: None, root_cert })?)
 }
 
 pub(crate) fn connect_primary(url: &str) -> RedisResult<Connection> {

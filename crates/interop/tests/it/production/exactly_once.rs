@@ -176,7 +176,7 @@ fn report(tallies: &BTreeMap<String, Tally>) -> String {
         let [errors, closed, duplicates, lost] =
             FINDINGS.map(|kind| findings.iter().filter(|it| it["kind"] == kind).count());
         text += &format!(
-            "{fault:16} {faults:7} {jobs:8} {errors:7} {closed:7} {duplicates:11} {lost:5} {longest_wait:13.1?}\n"
+            "{fault:16} {faults:7} {jobs:8} {errors:7} {closed:7} {duplicates:11} {lost:5} {longest_wait:>13.1?}\n"
         );
     }
     text
