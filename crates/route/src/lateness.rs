@@ -9,7 +9,7 @@ const STALL: Duration = Duration::from_millis(1500);
 /// Input that a thread finds this soon after a stall may be as old as the stall.
 const FIRST_LOOK: Duration = Duration::from_millis(50);
 /// After a shorter wait, the requests of a client that has closed its side still run, as on one server.
-const NOTICEABLE_WAIT: Duration = Duration::from_millis(500);
+pub const NOTICEABLE_WAIT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Age {
@@ -34,6 +34,11 @@ pub struct Lateness {
 }
 
 impl Lateness {
+    /// When the last stall has ended, while it still counts.
+    pub fn woke_at(&self) -> Option<Mono> {
+        self.last_stall.map(|stall| stall.ended_at)
+    }
+
     /// Call it before the thread reads the input of a turn.
     #[inline]
     pub fn on_turn(&mut self, now: Mono) {
@@ -55,7 +60,7 @@ impl Lateness {
         self.last_stall.take_if(|stall| now.since(stall.ended_at) > wait_limit + STALL);
     }
 
-    /// The client's last input was read at `read_at`. Time in which it was blocked on keys doesn't count as a wait.
+    /// The client's unanswered input was found at `read_at`. Time in which it was blocked on keys doesn't count as a wait.
     pub fn age(&self, now: Mono, read_at: Mono, waiting_since: Option<Mono>, wait_limit: Duration) -> Age {
         let mut since = waiting_since.unwrap_or(now);
         if let Some(stall) = self.last_stall

@@ -28,7 +28,7 @@ pub use drain::{DrainPhase, PIPELINE_WAIT, Unanswered};
 pub use forwarder::{Decision, Effect, Forwarder, Sent};
 pub use frame::{Inbox, Malformed, Outbox};
 pub use grant::{Grant, Grantor, Incarnation, Incarnations, WATCH_INTERVAL};
-pub use lateness::{Age, Lateness};
+pub use lateness::{Age, Lateness, NOTICEABLE_WAIT};
 pub use liveness::{Health, Liveness, SilenceLimits, short_wait};
 pub use merge::{Answer, Coverage, Merge};
 pub use message::{AclUser, Address, Batch, End, Message, Profile, Reads, Span, Stop, TimeLeft, Topic, Tracking};

@@ -53,7 +53,8 @@ pub enum Message<'a> {
     End(End),
     /// Either end has closed the guest. The outcome of its batch is unknown.
     Close,
-    /// The gateway stops, and wants a request back that waits for keys. An owner of 6d01ed5 closes the link instead.
+    /// The gateway stops, or the client has left. It ends a request that waits for keys or for other shards.
+    /// An owner of 6d01ed5 closes the link instead.
     Recall,
     /// The gateway's first message, on stream 0. It asks for grants. An owner of 6d01ed5 takes it for a ping, and so never gets or
     /// sends one of the following messages.

@@ -100,14 +100,37 @@ fn a_silent_gateway_takes_no_job_and_its_worker_goes_on_when_it_wakes() {
 #[test]
 fn a_gateway_that_wakes_sends_no_write_that_its_client_has_given_up() {
     let nodes = Nodes::replicated(1, &[]);
-    let mut talk = nodes.connect(1);
+    let [mut talk, mut operator] = [(); 2].map(|()| nodes.connect(1));
     talk.order("SET order new");
+    operator.order("ACL SETUSER guest off");
     nodes.signal(1, "STOP");
     talk.send("GET order; SET order paid");
+    operator.send("ACL SETUSER guest on");
     assert_eq!(talk.hear_within(std::time::Duration::from_secs(2)), None);
-    drop(talk);
+    drop([talk, operator]);
     nodes.connect(0).order("SET order shipped");
     nodes.signal(1, "CONT");
     await_that("the client is gone", || nodes.figure(1, "plain_clients") == 0);
     assert_eq!(nodes.connect(0).ask("GET order"), "shipped");
+    assert!(nodes.node(1).ask("ACL LIST").contains("user guest off"));
+}
+
+#[test]
+fn requests_that_wait_for_a_dead_shard_do_not_run_after_their_client_has_left() {
+    let mut nodes = Nodes::cluster(2, 0, &["--plain-wait-limit", "50000"]);
+    let pipelines =
+        ["MSET a old b old", "MGET a b; SET b old", "DBSIZE; SET b old", "MULTI; SET a old; SET b old; EXEC"];
+    nodes.connect(0).order("MSET a first b first");
+    nodes.signal(1, "STOP");
+    let mut clients = pipelines.map(|pipeline| {
+        let mut talk = nodes.connect(0);
+        talk.send(pipeline);
+        talk
+    });
+    assert_eq!(clients[0].hear_within(std::time::Duration::from_millis(1500)), None);
+    drop(clients);
+    nodes.connect(0).order("SET b new");
+    nodes.restart(1);
+    await_that("the clients are gone", || nodes.figure(0, "plain_clients") == 0);
+    assert_eq!(nodes.connect(0).ask("GET b"), "new");
 }

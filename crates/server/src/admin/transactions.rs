@@ -239,11 +239,10 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
     log_total_effects(data, local);
     let later = blocked::serve(data, local, &mut view);
     drop(view);
-    local.effects.clear();
     if !later.is_empty() {
         blocked::serve_later(data, local, cx.access.reborrow(), cx.scope, later);
-        local.effects.clear();
     }
+    local.effects.clear();
 }
 
 /// Stops watching the keys. Returns whether one of them has changed.

@@ -16,7 +16,7 @@ use quorate_txn::{
 
 use super::decisions;
 use super::links::{Links, Purpose, Received};
-use super::query::{Message, only_locks};
+use super::query::{Message, error_reply, only_locks};
 use super::runner::{Results, Runners};
 use super::sequence::Sequence;
 use super::store::Store;
@@ -28,6 +28,7 @@ use crate::persist::Storage;
 
 /// Without durable writes, a record waits this long for a replica.
 const REPLICA_TIMEOUT: Duration = Duration::from_millis(100);
+const GIVEN_UP: &str = "LOADING The client has closed its connection while the request waited. Nothing was done";
 pub(super) const HERE: Peer = Peer(u32::MAX);
 
 /// The sender of a message.
@@ -283,6 +284,12 @@ impl Host for Node {
                     return;
                 }
             }
+        }
+        let is_retry = answers.is_none() && !matches!(work.attempt, Attempt::None);
+        if is_retry && work.job.is_client_gone() {
+            // The client may have written a newer value through another connection.
+            self.ran.push((request, Ran::Failed(error_reply(GIVEN_UP))));
+            return;
         }
         if answers.is_none() {
             // Time may pass between the requests of a pipeline.

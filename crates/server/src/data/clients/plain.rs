@@ -37,6 +37,7 @@ pub struct Front {
     pub attempt: Attempt,
     /// When a request last got LOADING. The requests that had arrived by then have waited as long.
     pub gave_up_at: Option<Mono>,
+    pub delay: Delay,
     pub guests: Vec<GuestHandle>,
     /// The message that describes the client to its guests.
     pub profile: Vec<u8>,
@@ -76,6 +77,19 @@ impl Front {
             Task::None | Task::Ready(_) | Task::Waiting | Task::Scatter(_) | Task::Bundle { .. } => false,
         }
     }
+}
+
+/// The delays of a front's input. They count for all of its requests, until it has none left.
+#[derive(Default)]
+pub struct Delay {
+    /// The end of a stall during which the input may have come.
+    pub found_at: Option<Mono>,
+    /// One of the requests has waited for a noticeable time.
+    pub has_waited: bool,
+    /// `Session::command_count` at the last sweep.
+    pub request_number: u64,
+    /// The first sweep that has found that request waiting.
+    pub seen_at: Option<Mono>,
 }
 
 /// A guest, as its front knows it.

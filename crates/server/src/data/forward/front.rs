@@ -79,7 +79,7 @@ impl Worker {
         let Thread { data, presence, local, .. } = &mut self.thread;
         let mut session = presence.session(client);
         let is_here = placement::is_settled_here(&local.published, std::iter::once(place.slot))
-            && session.front().is_some_and(|front| front.attempt.is_first())
+            && session.front().is_some_and(|front| front.attempt.is_first() && !front.delay.has_waited)
             && session.transaction.is_none()
             && session.tracking.is_none();
         if !is_here {
@@ -187,6 +187,14 @@ impl Gateway<'_> {
         if awaits_scripts {
             return Decision::Made(Step::Postponed);
         }
+        let has_one_shard = self.links.topology.primaries.len() == 1;
+        if has_one_shard && matches!(policy, Policy::EachShard(_)) && command.spec.flags.has(Flags::WRITE) {
+            // Only a batch gets a receipt.
+            return self.route(command, args, &SlotSet::None);
+        }
+        if matches!(policy, Policy::EachShard(_) | Policy::EachNode(_)) && self.give_up_if_late(command) {
+            return Decision::Made(Step::Postponed);
+        }
         if self.links.topology.primaries.len() > 1 && placement::saves_all_shards(command, args) {
             return Decision::Spans(command);
         }
@@ -197,7 +205,7 @@ impl Gateway<'_> {
             Policy::Info if quorate_route::info::is_own(args.from(1)) => Decision::Run,
             Policy::Info | Policy::EachNode(_) | Policy::Tracking => Decision::RunFirst(policy),
             // One shard has all keys, so a snapshot of any of its nodes is complete.
-            Policy::Snapshot if self.links.topology.primaries.len() == 1 => Decision::Run,
+            Policy::Snapshot if has_one_shard => Decision::Run,
             Policy::Snapshot => self.refuse(command, CommandError::text(SEVERAL_SNAPSHOTS)),
             Policy::Exec => self.decide_exec(command, args),
             Policy::Keys | Policy::Scan | Policy::AllShards => {
@@ -363,7 +371,7 @@ impl Gateway<'_> {
         }
         let is_own = placement == Placement::At(Target::Own);
         // While this node leads the keys, its stalls are those of one server.
-        let may_be_late = !is_own || self.front.attempt.retries.waiting_since.is_some();
+        let may_be_late = !is_own || self.front.delay.has_waited || self.front.attempt.retries.waiting_since.is_some();
         if may_be_late && self.give_up_if_late(command) {
             return Decision::Made(Step::Postponed);
         }

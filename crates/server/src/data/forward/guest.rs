@@ -26,8 +26,8 @@ use crate::data::clients::transaction::Transaction;
 use crate::data::forward::batch::scripts_of;
 use crate::data::forward::links::Links;
 use crate::data::forward::placement::{is_repeatable, is_settled, leads};
-use crate::data::forward::spanning;
 use crate::data::forward::topology::{address_of, followed};
+use crate::data::forward::{late, spanning};
 use crate::data::network::thread::{OnBusyScript, Thread};
 use crate::data::network::worker::Worker;
 use crate::data::published::{Published, Role};
@@ -90,6 +90,7 @@ impl Worker {
 
     /// Hands back the request of a guest that waits for keys, unless another thread is serving it.
     pub(super) fn recall(&mut self, client: &Arc<Client>) {
+        late::give_up_spanning(&mut self.thread.presence.session(client));
         let Some(Blocked::OnKeys { ticket, .. }) = self.thread.presence.session(client).blocked else { return };
         let Some(waiter) = self.thread.data.waiters.get(ticket) else { return };
         if waiter.claim() && self.take_request_back(client, &waiter) {

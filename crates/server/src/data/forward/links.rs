@@ -164,6 +164,10 @@ pub struct Links {
     pub drain: Option<Drain>,
     pub forwarder: Forwarder,
     pub lateness: Lateness,
+    /// The end of the last stall that the fronts know of.
+    pub noted_stall: Option<Mono>,
+    /// Fronts whose input has a delay.
+    pub delayed_fronts: Vec<ClientId>,
     /// The requests on several shards that wait for a verdict of the forwarder.
     pub decisions: HashMap<ClientId, Box<InDoubt>>,
     pub inquiries: Vec<OpenInquiry>,

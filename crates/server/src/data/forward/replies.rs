@@ -132,8 +132,7 @@ impl Gateway<'_> {
             task => self.front.task = task,
         }
         self.keep_listening();
-        let needs_timeout = !matches!(self.front.task, Task::None) && !self.front.is_blocked();
-        self.links.needs_early_sweep |= needs_timeout;
+        self.note_wait();
     }
 
     /// Whether a batch that may run twice has waited long enough for a silent node.

@@ -60,6 +60,7 @@ pub fn on_request(thread: &mut Thread, client: &Arc<Client>, command: &'static C
         return Step::Postponed;
     }
     local.stats.gateway.spanning.add(1);
+    net.links.needs_early_sweep = true;
     session.command_count += 1;
     session.last_command = Some(command);
     if let Some(front) = session.front_mut() {

@@ -92,6 +92,9 @@ impl Worker {
         self.run_forwarder();
         self.run_fronts();
         self.run_guests();
+        if !self.thread.net.links.delayed_fronts.is_empty() {
+            self.end_delays();
+        }
         if !self.thread.net.links.inquiries.is_empty() {
             self.advance_inquiries();
         }

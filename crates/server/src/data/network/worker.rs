@@ -205,7 +205,7 @@ impl Worker {
         self.thread.local.stats.steps.add(1);
         self.thread.refresh();
         if self.thread.net.links.is_used {
-            self.thread.net.links.lateness.on_turn(self.thread.now.mono);
+            self.note_stall();
         }
         let role_changes = self.thread.data.commit_point.role_changes();
         while let Some(mail) = self.thread.net.take_mail(&self.thread.data) {

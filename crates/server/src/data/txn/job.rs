@@ -19,7 +19,7 @@ pub struct Job {
     /// The front or the guest that waits for the reply, and its network thread.
     pub client: ClientId,
     pub worker: usize,
-    /// Dead once that client is gone.
+    /// Dead once that client is gone, or has given the request up.
     pub alive: Weak<()>,
     pub asker: Asker,
     pub db: Db,
@@ -107,8 +107,11 @@ impl Job {
 
     /// Whether it is a blocking command whose client is gone. Other requests run even then, as on one server.
     pub fn is_abandoned(&self) -> bool {
-        let is_client_gone = self.alive.strong_count() == 0;
-        is_client_gone && self.is_blocking()
+        self.is_client_gone() && self.is_blocking()
+    }
+
+    pub fn is_client_gone(&self) -> bool {
+        self.alive.strong_count() == 0
     }
 
     pub fn is_blocking(&self) -> bool {

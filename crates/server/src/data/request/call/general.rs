@@ -1,6 +1,6 @@
 //! Runs any command in its context, with all checks that [`call_plain`](super::call_plain) leaves out.
 
-use quorate_commands::{Args, Exec, Flags, Origin, Outcome, Special};
+use quorate_commands::{Args, Exec, Flags, Origin, Outcome, Spec, Special};
 use quorate_keyspace::{Expired, Place, SlotSet};
 use quorate_resp::FEW_WORDS;
 
@@ -13,6 +13,16 @@ use crate::data::stats::slot_load::{self, Load};
 use crate::data::table::Runner;
 use crate::data::txn::intents;
 use crate::data::waiters;
+
+/// `place` is that of the command's only key, if it is known.
+#[inline(always)]
+fn slots_to_lock(spec: &Spec, args: Args<'_>, place: Option<Place>) -> SlotSet {
+    match place {
+        Some(place) => SlotSet::One(place.slot),
+        None if spec.flags.any(Flags::EXCLUSIVE.and(Flags::WALKS)) => SlotSet::None,
+        None => SlotSet::of_keys(spec.keys_of(args)),
+    }
+}
 
 impl Cx<'_, '_> {
     /// Runs one data command of a client, or blocks the client.
@@ -28,11 +38,7 @@ impl Cx<'_, '_> {
         let db = self.session.db;
         // `place` was computed for the first argument, in the database that was selected at that time.
         let place = place.filter(|place| self.command.has_one_key_first && place.db == db);
-        let slots = match place {
-            Some(place) => SlotSet::One(place.slot),
-            None if spec.flags.any(Flags::EXCLUSIVE.and(Flags::WALKS)) => SlotSet::None,
-            None => SlotSet::of_keys(spec.keys_of(args)),
-        };
+        let slots = slots_to_lock(spec, args, place);
         let protocol = self.session.protocol;
         let job = Job { spec, run, args, db, protocol, origin: self.origin, output_limit: self.output_limit };
         let may_give_up = matches!(self.origin, Origin::Client | Origin::Replication);
