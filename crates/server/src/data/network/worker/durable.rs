@@ -18,7 +18,7 @@ use std::sync::Arc;
 use quorate_cluster::packet::Published;
 use quorate_replication::{Input, primary};
 use quorate_resp::{Protocol, Reply, parse_reply};
-use quorate_stdx::Offset;
+use quorate_stdx::{Mono, Offset};
 
 use crate::data::clients::client::{Blocked, Closing, Excess, PeerSide, Session};
 use crate::data::clients::durability::Held;
@@ -217,15 +217,8 @@ impl Worker {
                 // It was released during a busy script. Its later output has not been judged yet.
                 None => later_output = session.take_uncleared(),
             }
-            if let Some(held) = held
-                && held.commit_offset.is_some()
-            {
-                stats.replica_waits.add(1);
-                stats.replica_wait_micros.add(now.since(held.since).as_micros() as i64);
-            }
             if let Some(held) = held {
-                let commands = session.command_count.saturating_sub(session.durability.cleared_commands);
-                stats.commit_waits.record(now.since(held.since), commands);
+                count_wait(stats, &session, held, now);
             }
             session.durability.held = None;
             session.mark_output_cleared();
@@ -253,6 +246,15 @@ impl Worker {
         }
         self.await_release(last_disk_mark);
     }
+}
+
+fn count_wait(stats: &Statistics, session: &Session, held: Held, now: Mono) {
+    let wait = now.since(held.since);
+    if held.commit_offset.is_some() {
+        stats.replica_waits.add(1);
+        stats.replica_wait_micros.add(wait.as_micros() as i64);
+    }
+    stats.commit_waits.record(wait, session.command_count.saturating_sub(session.durability.cleared_commands));
 }
 
 /// The mark of the log's end, if replies wait for the disk.
