@@ -32,6 +32,10 @@ const PASSWORD: &str = "password";
 #[command(
     name = "quorate init",
     about = "Write the configuration, certificates and secrets for each host of a deployment",
+    override_usage = "quorate init [OPTIONS] <FOLDER> --hosts <HOST>...\n       \
+                      quorate init [OPTIONS] <FOLDER> --add <HOST>...\n       \
+                      quorate init <FOLDER> --remove <HOST>...\n       \
+                      quorate init <FOLDER> --renew",
     group = clap::ArgGroup::new("task").required(true).args(["hosts", "add", "remove", "renew"]),
     after_help = "Examples:\n  quorate init shop --hosts db1 db2 db3     writes shop/db1, shop/db2 and shop/db3\n  \
                   quorate init shop --add db4 db5 db6       three more hosts make a second shard\n  \
