@@ -9,12 +9,14 @@ mod copies;
 mod exactly_once;
 mod folder;
 mod full_disks;
+mod guides;
 mod health;
 mod limits;
 mod old_disks;
 mod page;
 mod restarts;
 mod standby;
+mod targets;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;

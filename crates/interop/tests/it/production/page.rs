@@ -1,5 +1,5 @@
-//! Runs each command of docs/production.md. The three hosts are containers with systemd and the Debian package, each with a network
-//! namespace and a disk of its own.
+//! Runs each command of docs/production.md, and those of maintenance.md for it. The three hosts are containers with systemd and the
+//! Debian package, each with a network namespace and a disk of its own.
 
 use std::process::{Command, Stdio};
 
@@ -9,7 +9,7 @@ use quorate_interop::{Process, Ran, await_that, binary, build_package, is_redis_
 
 /// The hosts db1 to db6 come before it.
 const OPERATOR: usize = 6;
-const CLIENT: &str = "redis-cli --tls --cacert shop/ca.crt";
+const CLIENT: &str = "quorate cli --timeout 10s --login shop";
 
 struct Site {
     /// The servers of further hosts, which run without systemd.
@@ -19,8 +19,6 @@ struct Site {
     disks: Vec<Disk>,
     lan: Lan,
     place: tempfile::TempDir,
-    /// The operator's `export` commands so far.
-    exports: String,
 }
 
 impl Site {
@@ -32,7 +30,7 @@ impl Site {
         build_package(place.path());
         let disks = (0..3).map(|_| Disk::create().unwrap()).collect();
         let lan = Lan::create(OPERATOR + 1).unwrap();
-        let mut site = Site { hosts: Vec::new(), further: Vec::new(), disks, lan, place, exports: String::new() };
+        let mut site = Site { hosts: Vec::new(), further: Vec::new(), disks, lan, place };
         site.boot().map(|()| site)
     }
 
@@ -54,19 +52,20 @@ impl Site {
             .args(["--mount", "sh", "-ec", &script])
             .current_dir(self.place.path())
             .env_remove("QUORATE_AUTH")
+            .env_remove("REDISCLI_AUTH")
             .stdin(Stdio::null());
         shell
     }
 
     /// Runs a line on the operator's machine.
     fn operate(&self, line: &str) -> Ran {
-        self.lan.within(OPERATOR, || Ran::of(&mut self.shell(&format!("{}{line}", self.exports)))).unwrap()
+        self.lan.within(OPERATOR, || Ran::of(&mut self.shell(line))).unwrap()
     }
 
     #[track_caller]
     fn await_health(&self, wanted: &str) {
         await_that(&format!("the deployment is healthy, with {wanted}"), || {
-            super::is_healthy(&self.operate("quorate status --tls --cacert shop/ca.crt db1:6380"), wanted)
+            super::is_healthy(&self.operate("quorate status shop"), wanted)
         });
     }
 
@@ -111,9 +110,9 @@ fn watch_with_the_dashboard_unit(site: &Site) {
 
 /// All hosts lose power while a client counts. The primary then has only the files that `quorate init` has written.
 fn lose_power_and_a_disk(site: &mut Site, installation: &[&str]) {
-    let role = |host: &usize| site.operate(&format!("{CLIENT} -h db{} -p 6380 role", host + 1)).out;
+    let role = |host: &usize| site.operate(&format!("{CLIENT} db{}:6380 role", host + 1)).out;
     let primary = (0..3).find(|host| role(host).starts_with("master")).unwrap();
-    let mut counter = site.shell(&format!("{}exec {CLIENT} -h db2 -r -1 incr counter > counted", site.exports));
+    let mut counter = site.shell(&format!("exec {CLIENT} db2:6379 -r -1 incr counter > counted"));
     site.further.push(site.lan.within(OPERATOR, || Process::start(counter.stderr(Stdio::null()))).unwrap());
     let counted = site.place.path().join("counted");
     let counted = || {
@@ -130,7 +129,7 @@ fn lose_power_and_a_disk(site: &mut Site, installation: &[&str]) {
         site.on_hosts(line);
     }
     site.await_health("3 nodes");
-    let ask = |line: &str| site.operate(&format!("{CLIENT} -h db{} {line}", primary + 1)).said().trim().to_owned();
+    let ask = |line: &str| site.operate(&format!("{CLIENT} db{}:6379 {line}", primary + 1)).said().trim().to_owned();
     assert!(ask("get counter").parse().ok() >= counted(), "{} after {:?}", ask("get counter"), counted());
     assert_eq!(ask("get hello"), "world");
 }
@@ -159,13 +158,12 @@ fn each_command_of_the_page_works_and_the_hosts_return_from_a_power_failure_with
             // The kernel would save the copied files within half a minute.
             "sudo" if line.contains(" cp ") => site.on_hosts(&format!("{line}; sync --file-system /var/lib/quorate")),
             "sudo" => site.on_hosts(line),
-            "export" => site.exports += &format!("{line}\n"),
             _ => {
                 if line.starts_with("quorate status ") {
                     site.await_health(" nodes");
                 }
                 let output = site.operate(line).must();
-                assert!(!line.starts_with("redis-cli") || output == "OK\n", "{line}: {output}");
+                assert!(!line.starts_with("quorate cli ") || output == "OK\n", "{line}: {output}");
             }
         }
         for host in (3..OPERATOR).filter(|_| line.contains(" --add ")) {
@@ -177,5 +175,15 @@ fn each_command_of_the_page_works_and_the_hosts_return_from_a_power_failure_with
         }
     }
     site.await_health("6 nodes");
-    assert_eq!(site.operate(&format!("{CLIENT} -h db6 get hello")).said().trim(), "world");
+    assert_eq!(site.operate(&format!("{CLIENT} db6:6379 get hello")).said().trim(), "world");
+    maintain(&site);
+}
+
+fn maintain(site: &Site) {
+    for line in super::guides::commands("maintenance").iter().filter(|line| line.contains("shop")) {
+        match line.strip_prefix("sudo ") {
+            Some(line) => _ = site.hosts[0].run(line),
+            None => _ = site.operate(&format!("timeout 100 sh -c '{line}'")).must(),
+        }
+    }
 }
