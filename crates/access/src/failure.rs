@@ -36,6 +36,9 @@ pub(crate) fn fault(error: &io::Error) -> Fault {
         ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::ConnectionAborted => Fault::Closed,
         ErrorKind::TimedOut | ErrorKind::WouldBlock => Fault::Silent,
         ErrorKind::UnexpectedEof => Fault::Closed,
+        ErrorKind::InvalidData if error.to_string().contains("UnknownIssuer") => {
+            Fault::Other(format!("TLS failed: {error}. Name the deployment's folder, or its CA with --cacert"))
+        }
         ErrorKind::InvalidData => Fault::Foreign(format!("TLS failed: {error}")),
         // Errors of the resolver have no kind of their own.
         _ if error.raw_os_error().is_none() => Fault::Unresolved,

@@ -38,7 +38,9 @@ pub(crate) fn time(text: &str) -> Result<UnixMs, String> {
 
 pub(crate) fn address(text: &str) -> Result<Address, String> {
     let address = Address::parse(text).filter(|address| !address.host.contains(['/', '@']));
-    address.ok_or_else(|| "expected HOST:PORT, such as 127.0.0.1:6379".to_owned())
+    address.ok_or_else(|| {
+        "expected HOST:PORT, such as west:7400, or a folder with a link of quorate init --standby-of".to_owned()
+    })
 }
 
 /// In the form that [`time`] reads.

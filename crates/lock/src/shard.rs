@@ -1,6 +1,6 @@
 //! Finds the servers that have the key of a lock, in a deployment that is named like the target of any other tool.
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use quorate_access::discovery::{self, Entry};
 use quorate_access::{Address, Login, LoginOptions, Target};
 
@@ -21,7 +21,7 @@ pub(crate) fn find(text: &str, options: &LoginOptions, resource: &str) -> Result
     };
     let has_profile = entry.connection.info("INFO cluster").is_ok_and(|info| info.flag("cluster_profile"));
     let servers = match (has_profile, target.is_listed) {
-        (true, _) => servers_of(&mut entry, resource)?,
+        (true, _) => servers_of(&mut entry, &target, resource)?,
         (false, true) => target.addresses.clone(),
         (false, false) => return Ok(None),
     };
@@ -35,7 +35,12 @@ pub(crate) fn find(text: &str, options: &LoginOptions, resource: &str) -> Result
 }
 
 /// By the names in their certificates.
-fn servers_of(entry: &mut Entry, resource: &str) -> Result<Vec<Address>> {
+fn servers_of(entry: &mut Entry, target: &Target, resource: &str) -> Result<Vec<Address>> {
+    let tag = resource.split_once('{').and_then(|(_, rest)| rest.split_once('}'));
+    ensure!(
+        tag.is_some_and(|(tag, _)| !tag.is_empty()),
+        "the keys of a lock must share a slot; write its name as '{{{resource}}}'"
+    );
     let slot: u16 = entry.connection.call(&["CLUSTER", "KEYSLOT", resource])?.text().parse()?;
     let members = discovery::read_cluster(&mut entry.connection)?.members;
     let owner =
@@ -44,7 +49,9 @@ fn servers_of(entry: &mut Entry, resource: &str) -> Result<Vec<Address>> {
     let mut servers = Vec::new();
     for member in members.iter().filter(|member| member.id == *owner || member.primary.as_ref() == Some(owner)) {
         if let Some(Address { host, port }) = member.address.clone() {
-            servers.push(Address { host: member.hostname.clone().unwrap_or(host), port });
+            let is_it = |named: &&Address| matches!(discovery::ips_of(&named.host)[..], [ip] if ip.to_string() == host);
+            let given = target.addresses.iter().filter(|named| named.port == port).find(is_it).cloned();
+            servers.push(given.unwrap_or(Address { host: member.hostname.clone().unwrap_or(host), port }));
         }
     }
     Ok(servers)

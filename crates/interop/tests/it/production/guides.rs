@@ -1,5 +1,5 @@
-//! Runs the commands of backup.md and standby.md in a shell, without any variable. Only the names of hosts, the bucket and the time
-//! are replaced. `page.rs` does the same for production.md and most of maintenance.md.
+//! Runs the commands of maintenance.md, backup.md and standby.md in a shell, without any variable. The names of hosts, the bucket and
+//! the time are replaced. `page.rs` runs production.md, and with it the restart by systemd.
 
 use std::process::{Command, Stdio};
 
@@ -8,7 +8,7 @@ use quorate_interop::{Make, Process, Ran, Server, await_that, binary, is_redis_i
 use super::{Shop, three_hosts};
 
 /// The indented lines of a page outside of its samples of output, without their comments.
-pub(super) fn commands(page: &str) -> Vec<String> {
+fn commands(page: &str) -> Vec<String> {
     let text = std::fs::read_to_string(repository(&format!("docs/{page}.md"))).unwrap();
     let mut commands = Vec::new();
     // The text of a numbered list is indented by up to four spaces.
@@ -45,6 +45,9 @@ fn must(shop: &Shop, line: &str) -> String {
 pub(super) fn await_output(shop: &Shop, line: &str, text: &str) {
     await_that(&format!("{line} succeeds with {text:?}"), || {
         let ran = Ran::of(&mut shell(shop, line));
+        if !ran.is_ok() {
+            println!("{line}: {}", ran.said());
+        }
         ran.is_ok() && ran.out.contains(text)
     });
 }
@@ -61,6 +64,18 @@ pub(super) fn set_aside(shop: &Shop, folder: &str) -> &'static str {
 fn no_command_needs_a_variable_an_option_for_tls_or_the_own_port() {
     for line in ["production", "maintenance", "backup", "standby"].into_iter().flat_map(commands) {
         assert!(!["export", "--tls", "--cacert", "6380"].iter().any(|word| line.contains(word)), "{line}");
+    }
+}
+
+#[test]
+fn each_command_for_maintenance_works() {
+    let mut shop = three_hosts(95);
+    shop.init("--add #.6");
+    shop.start(6);
+    await_output(&shop, "quorate status shop", "4 nodes");
+    for line in commands("maintenance").iter().filter(|line| line.contains("shop") && !line.starts_with("sudo ")) {
+        let line = line.replace("db1", "#.1").replace("db6", "#.6");
+        await_output(&shop, &format!("timeout 50 sh -c '{line}'"), "");
     }
 }
 
@@ -120,7 +135,8 @@ fn each_command_for_backups_works() {
 #[test]
 fn each_command_for_a_standby_works() {
     let mut shop = Shop::new(93);
-    must(&shop, "quorate init east --hosts #.1 #.2 #.3");
+    // `standby.rs` has sites with TLS.
+    must(&shop, "quorate init east --hosts #.1 #.2 #.3 --no-tls");
     let mut links = Vec::new();
     for line in commands("standby").iter().filter(|line| !line.contains("secret")) {
         match Vec::from_iter(line.split(' '))[1..] {

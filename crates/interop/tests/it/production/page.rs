@@ -1,5 +1,5 @@
-//! Runs each command of docs/production.md, and those of maintenance.md for it. The three hosts are containers with systemd and the
-//! Debian package, each with a network namespace and a disk of its own.
+//! Runs each command of docs/production.md. The three hosts are containers with systemd and the Debian package, each with a network
+//! namespace and a disk of its own.
 
 use std::process::{Command, Stdio};
 
@@ -176,14 +176,4 @@ fn each_command_of_the_page_works_and_the_hosts_return_from_a_power_failure_with
     }
     site.await_health("6 nodes");
     assert_eq!(site.operate(&format!("{CLIENT} db6:6379 get hello")).said().trim(), "world");
-    maintain(&site);
-}
-
-fn maintain(site: &Site) {
-    for line in super::guides::commands("maintenance").iter().filter(|line| line.contains("shop")) {
-        match line.strip_prefix("sudo ") {
-            Some(line) => _ = site.hosts[0].run(line),
-            None => _ = site.operate(&format!("timeout 100 sh -c '{line}'")).must(),
-        }
-    }
 }
