@@ -8,7 +8,7 @@ use clap::{Arg, ArgMatches, Command};
 /// The value name of a whole deployment.
 const TARGET: &str = "TARGET";
 /// The value names that take a URL. A command would repeat any other value in its messages.
-const WITH_URLS: [&str; 4] = [TARGET, "NODE", "NODE,...", "COMMAND"];
+const WITH_URLS: [&str; 4] = [TARGET, "SERVER", "NODE,...", "COMMAND"];
 
 pub fn is_url(word: &str) -> bool {
     let Some((scheme, _)) = word.trim().split_once("://") else { return false };

@@ -95,7 +95,7 @@ enum Command {
         quorate cluster create --dry-run 127.0.0.1:7000 127.0.0.1:7001 127.0.0.1:7002")]
     Create {
         /// The nodes, as HOST:PORT, URLs or config files.
-        #[arg(required = true, value_name = "NODE")]
+        #[arg(required = true, value_name = "SERVER")]
         nodes: Vec<Target>,
         /// Number of replicas for each primary.
         #[arg(long, default_value_t = 0)]
@@ -179,7 +179,7 @@ enum Command {
         quorate cluster add-node 10.0.0.8:6379 10.0.0.1:6379 --replica-of")]
     AddNode {
         /// New node, as HOST:PORT, a URL or its config file.
-        #[arg(value_name = "NODE")]
+        #[arg(value_name = "SERVER")]
         new: Target,
         #[arg(value_name = "TARGET", help = TARGET_HELP)]
         node: Target,
@@ -219,7 +219,7 @@ enum Command {
         quorate cluster leave 10.0.0.7:6379 --cancel")]
     Leave {
         /// Node that leaves: its folder such as shop/db6, its config file, a URL or HOST:PORT.
-        #[arg(value_name = "NODE")]
+        #[arg(value_name = "SERVER")]
         node: Target,
         #[command(flatten)]
         how: balance::LeaveOptions,

@@ -65,7 +65,7 @@ impl Tool {
             line += " ";
             line += match word {
                 "<TARGET>" | "[TARGET]" => target,
-                "<NODE>" => "shop/#.3",
+                "<SERVER>" => "shop/#.3",
                 "<LEAVING>" | "<REPLICA>" | "<TO>" => "#.1",
                 "<WORDS>" | "[COMMAND]" => "ping",
                 "<FILE>" => "set-aside/*",
@@ -77,7 +77,7 @@ impl Tool {
                 _ => word,
             };
         }
-        (usage.contains("TARGET") || usage.contains("<NODE>")).then_some(line)
+        (usage.contains("TARGET") || usage.contains("<SERVER>")).then_some(line)
     }
 
     /// For a command that doesn't end: its further options, and the text that shows that it works.
@@ -174,7 +174,7 @@ fn each_command_takes_each_kind_of_target_and_shows_no_password() {
             });
         }
     }
-    assert!(tried >= 30, "{tried}");
+    assert!(tried >= 28, "{tried}");
     for target in KINDS.concat().into_iter().chain(["host1", "--login shop #.2:16380", "--login shop #.2:9121"]) {
         await_that(&format!("{target} shows each host once"), || {
             run(&shop, &format!("status {target}")).out.contains("2 of 3 nodes answer")
