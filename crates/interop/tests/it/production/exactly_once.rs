@@ -47,6 +47,10 @@ impl Site {
         shop.init(&format!("--hosts {}", Vec::from_iter((1..=hosts).map(|host| format!("#.{host}"))).join(" ")));
         let mut site = Site { shop, lan: Lan::create(usize::from(hosts) + 1).unwrap(), hosts };
         for host in 1..=hosts {
+            // Otherwise the cluster begins with one shard, and takes its time to give scattered slots to the others.
+            let path = site.shop.path(&format!("shop/#.{host}/quorate.conf"));
+            let mut config = std::fs::File::options().append(true).open(path).unwrap();
+            writeln!(config, "cluster-shards {}", hosts / 3).unwrap();
             site.start_server(host);
         }
         site.await_health();
