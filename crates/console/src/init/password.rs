@@ -93,8 +93,8 @@ fn from_stdin() -> Result<String> {
 
 /// Logs in at the first host that answers.
 async fn connect(folder: &Path, plan: &Plan, port: u16) -> Result<AsyncConnection> {
-    let encryption =
-        quorate_tls::Encryption { tls: plan.has_tls, cacert: Some(folder.join("ca.crt")), ..Default::default() };
+    let cacert = plan.has_tls.then(|| folder.join("ca.crt"));
+    let encryption = quorate_tls::Encryption { cacert, ..Default::default() };
     let passwords = vec![plan.password.clone()];
     let tls = encryption.outgoing()?;
     let options = Login { passwords, tls, ..Login::default() };
