@@ -178,9 +178,9 @@ impl Store {
     fn check_whole(&self) -> Result<(), String> {
         for host in 0..self.hosts {
             let server = self.world.server(host).expect("all hosts run");
-            // A primary that was away while slots left its shard may join their new shard. No balance moves it back here.
             let followers = self.replicas_of(host).len();
-            let leads_all = server.rule().is_some_and(|(_, replicas)| followers > 0 && replicas.len() == followers);
+            let leads_all =
+                server.rule().is_some_and(|(_, replicas)| followers == COPIES - 1 && replicas.len() == followers);
             let has_role = if server.state().leads() {
                 leads_all && server.has_committed_all()
             } else {

@@ -137,9 +137,10 @@ impl Cluster {
         let took_only_ours = claim.slots.len() == from_lead;
         let follows = self.config.replica_migration || took_only_ours;
         if has_lost_all && follows && !self.is_done_without_slots(claim.node) {
-            self.announce(Event::Reconfigured { primary: claim.node });
-            let has_other_shard = self.myself().shard() != self.nodes[claim.node].shard();
-            self.follow(claim.node);
+            let primary = if was_granted { claim.node } else { self.next_primary(claim.node) };
+            self.announce(Event::Reconfigured { primary });
+            let has_other_shard = self.myself().shard() != self.nodes[primary].shard();
+            self.follow(primary);
             // The target of a migration has another dataset, even if it has once replaced this node.
             if has_other_shard && was_granted {
                 self.data = crate::nodes_conf::DataOrigin::OtherShard;
@@ -156,6 +157,18 @@ impl Cluster {
             self.reshard.lost = self.reshard.lost.union(&lost.without(&handed_over));
             self.reshard.wants_occupied = true;
         }
+    }
+
+    /// The node to follow after `claimant` has won our last slots. Our shard may have got another primary while this node was away,
+    /// and that one may have moved only these slots.
+    fn next_primary(&self, claimant: NodeId) -> NodeId {
+        let shard = self.myself().shard();
+        if self.nodes[claimant].shard() == shard {
+            return claimant;
+        }
+        let successor =
+            self.nodes.iter().find(|node| node.id != self.me && node.leads_shard() && node.shard() == shard);
+        successor.map_or(claimant, |node| node.id)
     }
 
     /// The slots that a claim wins and the claimant does not have yet.
