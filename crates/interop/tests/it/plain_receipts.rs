@@ -85,6 +85,18 @@ fn a_reply_that_no_receipt_holds_closes_its_client() {
 }
 
 #[test]
+fn long_replies_behind_the_last_write_leave_its_outcome_known() {
+    let mut nodes = shard();
+    let mut talk = nodes.connect(1);
+    talk.order(&format!("SET large {}", "x".repeat(20_000)));
+    nodes.signal(2, "STOP");
+    talk.send("PFADD seen one; GET large; PFCOUNT seen");
+    await_copy(&nodes, "EXISTS seen", "1");
+    fail_over(&mut nodes);
+    assert_eq!([talk.hear(), talk.hear().len().to_string(), talk.hear()], ["1", "20000", "1"]);
+}
+
+#[test]
 fn a_silent_gateway_takes_no_job_and_its_worker_goes_on_when_it_wakes() {
     let nodes = Nodes::replicated(1, &[]);
     let mut worker = nodes.connect(1);

@@ -20,7 +20,7 @@ use quorate_interop::{Process, await_that, binary, is_redis_installed};
 use quorate_stdx::Rng;
 use serde_json::{Value, json};
 
-use super::{Shop, is_healthy};
+use super::Shop;
 
 /// With three shards, each has one of these hash tags.
 const TAGS: [&str; 3] = ["{b}", "{c}", "{a}"];
@@ -68,7 +68,8 @@ impl Site {
     fn await_health(&self) {
         await_that("each shard has a sync set of 3", || {
             let status = self.as_client(|| self.shop.run(binary(), "status --tls --cacert shop/ca.crt #.1:6380"));
-            is_healthy(&status, "") && status.out.matches("sync set of 3").count() == usize::from(self.hosts / 3)
+            // A primary that was cut off warns of the unacknowledged writes that it has set aside.
+            status.is_ok() && status.out.matches("sync set of 3").count() == usize::from(self.hosts / 3)
         });
     }
 

@@ -31,7 +31,8 @@ pub fn log_command(
     let Answered { db, args, raw, reply } = *command;
     let is_verbatim = local.effects.is_verbatim();
     let has_effects = is_verbatim || local.effects.recorded().len() > 0;
-    if !has_effects || !data.replog.is_on() {
+    // Only reads run behind a gap. Their effects, such as the cached count of PFCOUNT, may be repeated.
+    if !has_effects || !recorder.takes_write() || !data.replog.is_on() {
         log_effects(data, view, local, db, args, raw);
         return;
     }
@@ -66,6 +67,7 @@ pub fn log_command(
 #[inline]
 pub fn prepare_total(session: &mut Session, local: &mut Local, reply: &[u8]) {
     if let Some(recorder) = session.recorder()
+        && recorder.takes_write()
         && local.total_effects.recorded().len() > 0
     {
         recorder.write(reply, Follows::Effects, &mut local.receipt);

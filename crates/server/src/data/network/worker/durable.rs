@@ -207,12 +207,7 @@ impl Worker {
                     }
                     continue;
                 }
-                Some(Fate::Unknown)
-                    if held.is_some_and(|held| held.role_changes != data.commit_point.role_changes()) =>
-                {
-                    void_replies_of_former_role(stats, &mut session);
-                }
-                Some(Fate::Unknown) => replace_uncleared_by_errors(stats, &mut session),
+                Some(Fate::Unknown) => void_held_replies(&data, stats, &mut session),
                 Some(Fate::Send) => later_output = take_later_output(&mut session),
                 // It was released during a busy script. Its later output has not been judged yet.
                 None => later_output = session.take_uncleared(),
@@ -286,6 +281,16 @@ fn take_later_output(session: &mut Session) -> Vec<u8> {
     match session.durability.held {
         Some(held) if held.output_len < session.out.len() => session.out.split_off(held.output_len),
         _ => Vec::new(),
+    }
+}
+
+/// Ends held replies whose outcome is unknown.
+#[cold]
+fn void_held_replies(data: &Data, stats: &Statistics, session: &mut Session) {
+    if session.durability.held.is_some_and(|held| held.role_changes != data.commit_point.role_changes()) {
+        void_replies_of_former_role(stats, session);
+    } else {
+        replace_uncleared_by_errors(stats, session);
     }
 }
 
