@@ -189,11 +189,17 @@ pub(crate) fn run(entry: SocketAddr, how: &LimitOptions, login: &Login, options:
     Ok(())
 }
 
-/// Announces that a node leaves, and waits until it may stop.
+/// Announces that a node leaves, and waits until it may stop. `login_words` are the options that an advised command needs.
 ///
 /// # Errors
 /// The node doesn't answer, the balance is off, or others still need the node when the time is over.
-pub(crate) fn leave(entry: SocketAddr, how: &LeaveOptions, login: &Login, options: &Options) -> Result<()> {
+pub(crate) fn leave(
+    entry: SocketAddr,
+    how: &LeaveOptions,
+    login: &Login,
+    login_words: &[String],
+    options: &Options,
+) -> Result<()> {
     let mut node = Connection::open_patient(entry, login)?;
     let request = if how.cancel { "CLUSTER LEAVE CANCEL" } else { "CLUSTER LEAVE" };
     if options.dry_run {
@@ -221,9 +227,9 @@ pub(crate) fn leave(entry: SocketAddr, how: &LeaveOptions, login: &Login, option
         }
         if is_over {
             bail!(
-                "{entry} is still needed after {} s; quorate cluster balance {entry} shows the reason, and the option \
-                 --cancel keeps the node",
-                how.timeout.as_secs()
+                "{entry} is still needed after {} s; {} shows the reason, and the option --cancel keeps the node",
+                how.timeout.as_secs(),
+                balance_command(entry, login_words)
             );
         }
         sleep(DEPARTURE_POLL);
@@ -232,9 +238,21 @@ pub(crate) fn leave(entry: SocketAddr, how: &LeaveOptions, login: &Login, option
     Ok(())
 }
 
+fn balance_command(entry: SocketAddr, login_words: &[String]) -> String {
+    let address = entry.to_string();
+    let words = Vec::from_iter(login_words.iter().chain([&address]).map(|word| quorate_advice::shell_word(word)));
+    format!("quorate cluster balance {}", words.join(" "))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_advised_command_has_the_login() {
+        let command = balance_command(([127, 0, 0, 3], 6380).into(), &["--login".into(), "my shop".into()]);
+        assert_eq!(command, "quorate cluster balance --login 'my shop' 127.0.0.3:6380");
+    }
 
     fn bulk(text: &str) -> Reply {
         Reply::Bulk(text.into())

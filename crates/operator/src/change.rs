@@ -300,12 +300,13 @@ pub(crate) fn add(
 /// `del-node`: moves its slots to the others, gives its replicas another primary, and makes all other nodes forget it.
 ///
 /// # Errors
-/// It is the only node with slots, or a node refuses.
+/// It is the only node with slots, the majority needs its vote, or a node refuses.
 pub(crate) fn remove(mut cluster: ClusterView, name: &str, rebalance: bool, options: &Options) -> Result<()> {
     if let Some(id) = cluster.named_unreachable(name).filter(|_| cluster.named(name).is_err()) {
         return remove_dead(&mut cluster, id, options);
     }
     let id = cluster.named(name)?;
+    ensure_majority_without(&mut cluster, id)?;
     let member = cluster.member(id).context("it was just named")?;
     println!(">>> Removing node {id} from cluster {}", cluster.entry);
     if !member.reported.slots.is_empty() {
@@ -332,6 +333,36 @@ pub(crate) fn remove(mut cluster: ClusterView, name: &str, rebalance: bool, opti
         member.node.say("CLUSTER RESET SOFT")?;
     }
     Ok(())
+}
+
+/// Fails if the voters that answer are a majority only with this node.
+fn ensure_majority_without(cluster: &mut ClusterView, id: NodeId) -> Result<()> {
+    if cluster.unreachable.is_empty() {
+        return Ok(());
+    }
+    let voters = cluster.node(id)?.node.info("CLUSTER INFO")?.parsed("cluster_voters").unwrap_or(0);
+    let mut answering = Vec::new();
+    for member in &mut cluster.members {
+        // A spare node gets its vote only with its work.
+        let always_votes =
+            member.is_witness || (!member.is_primary() && member.node.info("INFO")?.get("cluster_vote").is_some());
+        if always_votes || !member.reported.slots.is_empty() {
+            answering.push(member.id());
+        }
+    }
+    if answering.contains(&id) && removal_ends_majority(answering.len(), voters) {
+        let down = Vec::from_iter(cluster.unreachable.iter().map(|node| node.place.as_str())).join(", ");
+        bail!(
+            "without {}, no majority of the voters would answer, and all writes would stop; first start or remove {down}",
+            cluster.label(id)
+        );
+    }
+    Ok(())
+}
+
+/// Whether a majority answers now, but not after one of the `answering` voters is removed.
+fn removal_ends_majority(answering: usize, voters: usize) -> bool {
+    answering < voters && answering > voters / 2 && answering - 1 <= (voters - 1) / 2
 }
 
 /// `del-node` of a node that is lost for good.
@@ -427,6 +458,17 @@ pub(crate) fn promote(node: &mut Connection, request: &str) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_removal_of_a_decisive_voter_ends_the_majority() {
+        for (answering, voters) in [(2, 3), (3, 5)] {
+            assert!(removal_ends_majority(answering, voters));
+        }
+        // Redis reports no voters.
+        for (answering, voters) in [(3, 3), (3, 4), (4, 5), (1, 3), (1, 1), (2, 0)] {
+            assert!(!removal_ends_majority(answering, voters));
+        }
+    }
 
     #[test]
     fn new_nodes_get_epochs_that_no_other_node_has() {

@@ -47,6 +47,7 @@ pub(crate) struct Unreachable {
     /// Its address, as text for messages.
     pub(crate) place: String,
     pub(crate) why: String,
+    pub(crate) is_primary: bool,
 }
 
 /// The place of a node whose address belongs to another node now.
@@ -101,7 +102,8 @@ impl Member {
     /// # Errors
     /// It can't be reached.
     fn reach(line: &SavedNode, login: &Login) -> Result<Member, Unreachable> {
-        let unreachable = |place: String, why: String| Unreachable { id: line.id, place, why };
+        let is_primary = line.flags.any(NodeFlags::PRIMARY);
+        let unreachable = |place: String, why: String| Unreachable { id: line.id, place, why, is_primary };
         let Some(place) = place(line) else {
             return Err(unreachable(NO_ADDRESS.into(), "no address in CLUSTER NODES".into()));
         };

@@ -297,8 +297,17 @@ pub fn command() -> clap::Command {
 /// Runs `quorate cluster` with the arguments that follow it.
 pub fn run(words: &[OsString], record: RecordMembership) -> ExitCode {
     let Line { access, options, command } = quorate_grammar::parse("quorate cluster", words);
-    let change = if options.dry_run { None } else { HostChange::of(&command, &access) };
-    match perform(command, &access, &options) {
+    if let Command::Call { words: request, .. } = &command
+        && request.iter().any(|word| word == "--dry-run")
+        && !words.iter().any(|word| word == "--")
+    {
+        eprintln!(
+            "quorate cluster: put --dry-run before the command. To send it as an argument, put -- before the command"
+        );
+        return ExitCode::FAILURE;
+    }
+    let mut change = if options.dry_run { None } else { HostChange::of(&command, &access) };
+    match perform(command, &access, &options, change.as_mut()) {
         Ok(true) => {
             if let Some(change) = change {
                 change.record(record);
@@ -314,7 +323,7 @@ pub fn run(words: &[OsString], record: RecordMembership) -> ExitCode {
 }
 
 /// Returns false if the cluster has problems afterwards.
-fn perform(command: Command, access: &LoginOptions, options: &Options) -> Result<bool> {
+fn perform(command: Command, access: &LoginOptions, options: &Options, host: Option<&mut HostChange>) -> Result<bool> {
     let read = |node: &Target| enter(node, access).and_then(|(entry, login)| ClusterView::settled(entry, &login));
     let read_whole = |node: &Target| read(node).and_then(|cluster| whole(&cluster).map(|()| cluster));
     match command {
@@ -349,7 +358,11 @@ fn perform(command: Command, access: &LoginOptions, options: &Options) -> Result
             change::add(locate(&new, &login)?, entry, replica_of, !no_rebalance, &login, options)?;
         }
         Command::DelNode { node, leaving, no_rebalance } => {
-            change::remove(read(&node)?, &leaving, !no_rebalance, options)?;
+            let mut cluster = read(&node)?;
+            if let Some(host) = host {
+                host.add_names(&mut cluster, &leaving)?;
+            }
+            change::remove(cluster, &leaving, !no_rebalance, options)?;
         }
         Command::Balance { node, limits } => {
             let (entry, login) = enter(&node, access)?;
@@ -357,7 +370,7 @@ fn perform(command: Command, access: &LoginOptions, options: &Options) -> Result
         }
         Command::Leave { node, how } => {
             let (entry, login) = enter(&node.require_one_node()?, access)?;
-            balance::leave(entry, &how, &login, options)?;
+            balance::leave(entry, &how, &login, &access.words(&node), options)?;
         }
         Command::Forget { node, gone } => {
             let mut cluster = read(&node)?;
@@ -437,21 +450,34 @@ fn without_passwords(words: &[String]) -> String {
 
 fn call(cluster: &mut ClusterView, words: &[String], (only_primaries, only_replicas): (bool, bool), options: &Options) {
     if !options.json {
-        println!(">>> Calling {}", without_passwords(words));
+        let verb = if options.dry_run { "Would call" } else { "Calling" };
+        println!(">>> {verb} {}", without_passwords(words));
     }
+    let is_wanted = |is_primary: bool| if is_primary { !only_replicas } else { !only_primaries };
     let mut replies = Vec::new();
     for member in &mut cluster.members {
-        let is_wanted = if member.is_primary() { !only_replicas } else { !only_primaries };
-        if is_wanted {
-            let reply = member.node.call(words);
+        if is_wanted(member.is_primary()) {
+            let reply = if options.dry_run {
+                Ok("not sent (--dry-run)".to_owned())
+            } else {
+                member.node.call(words).map(|reply| quorate_access::text(&reply))
+            };
             let is_ok = reply.is_ok();
-            let answer = reply.map_or_else(|error| format!("{error:#}"), |reply| quorate_access::text(&reply));
+            let answer = reply.unwrap_or_else(|error| format!("{error:#}"));
             if options.json {
                 replies
                     .push(serde_json::json!({ "address": member.address.to_string(), "ok": is_ok, "reply": answer }));
             } else {
                 println!("{}: {answer}", member.address);
             }
+        }
+    }
+    for node in cluster.unreachable.iter().filter(|node| is_wanted(node.is_primary)) {
+        let answer = format!("not sent: {}", node.why);
+        if options.json {
+            replies.push(serde_json::json!({ "address": node.place, "ok": false, "reply": answer }));
+        } else {
+            eprintln!("{}: {answer}", node.place);
         }
     }
     if options.json {

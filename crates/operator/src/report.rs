@@ -24,7 +24,7 @@ pub(crate) fn problems(cluster: &ClusterView) -> Vec<String> {
     if !uncovered.is_empty() {
         problems.push(format!("Not all {SLOTS} slots are covered by nodes: {}", ranges(&uncovered)));
     }
-    for Unreachable { id, place, why } in &cluster.unreachable {
+    for Unreachable { id, place, why, .. } in &cluster.unreachable {
         problems.push(format!("Node {id} at {place} can't be reached: {why}"));
     }
     problems

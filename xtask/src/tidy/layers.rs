@@ -104,6 +104,7 @@ pub(super) const LAYERS: &[Layer] = &[
         "quorate-operator",
         Only(&[
             "quorate-access",
+            "quorate-advice",
             "quorate-client",
             "quorate-cluster",
             "quorate-grammar",
