@@ -14,6 +14,7 @@
 //! Each hold has a time limit at the server, so that it also ends if this process dies. `hold.rs` ends it sooner.
 
 mod hold;
+mod majority;
 mod peer;
 mod replicas;
 mod sentinels;
@@ -47,8 +48,9 @@ const LOOK_PAUSE: Duration = Duration::from_millis(10);
     after_help = "The primary holds writes back until a replica has all of them and has taken over, so no write is lost. \
                   Sentinels choose the replica if there are any. Otherwise the lowest replica-priority decides, and then the least \
                   lag. The other replicas then follow the new primary.\n\n\
-                  The command returns when the server is no longer a primary and can be stopped. It returns at once if the server is \
-                  a replica, or has no slots. If it gives up or is interrupted, the primary accepts writes again.\n\n\
+                  The command returns when the server is no longer a primary. It returns at once if the server is \
+                  a replica, or has no slots. If it gives up or is interrupted, the primary accepts writes again. \
+                  The last line says whether the server can be stopped, or a cluster needs its vote.\n\n\
                   Examples:\n  \
                   quorate handover shop/db1                    then stop the server\n  \
                   quorate handover --within 25s 10.0.0.1:6379  gives up after 25 s, with exit status 1"
@@ -106,7 +108,16 @@ pub(crate) async fn replace(
     let anonymous = login.anonymous();
     let logins: Vec<Login> = [login.clone()].into_iter().chain(as_default).chain([anonymous]).collect();
     let routes = Routes { servers: &logins, sentinels: &logins, needs_coordinator: false };
-    Handover::new(Peer::at(server.clone(), &logins), routes, within, tell).finish(interrupted).await
+    let old = Peer::at(server.clone(), &logins);
+    let outcome = Handover::new(old.another(), routes, within, tell).finish(interrupted).await?;
+    if majority::needs(old).await {
+        tell(&format!(
+            "{outcome}, but don't stop it yet: too few voters may remain, which stops all writes. See quorate status"
+        ));
+    } else {
+        tell(&format!("{outcome}: it can be stopped"));
+    }
+    Ok(())
 }
 
 /// Promotes another server in place of this process. Returns when that has happened. `tell` gets a line for each step.
@@ -130,7 +141,7 @@ pub fn step_down(means: &StepDown<'_>, tell: &dyn Fn(&str)) -> Result<()> {
     let done = runtime.block_on(Handover::new(Peer::own(means.connect), routes, means.within, tell).finish(called_off));
     // A name that is still being resolved must not delay the shutdown.
     runtime.shutdown_background();
-    done
+    done.map(|outcome| tell(&format!("{outcome}: it can be stopped")))
 }
 
 /// The ways to the other parties. Each list has at least one login.
@@ -160,8 +171,8 @@ impl<'a> Handover<'a> {
         Handover { old, routes, within, deadline: Instant::now() + within, tell, hold: Hold::None, awaited }
     }
 
-    /// Runs the handover to its end. However it fails, the hold is released if that is safe.
-    async fn finish(mut self, interrupted: impl Future<Output = ()>) -> Result<()> {
+    /// Runs the handover to its end, and describes the outcome. However it fails, the hold is released if that is safe.
+    async fn finish(mut self, interrupted: impl Future<Output = ()>) -> Result<String> {
         let deadline = self.deadline;
         let seconds = self.within.as_secs();
         let ended = tokio::select! {
@@ -170,12 +181,9 @@ impl<'a> Handover<'a> {
             () = interrupted => Err("was interrupted".to_owned()),
         };
         let error = match ended {
-            Ok(Ok(())) => return Ok(()),
+            Ok(Ok(outcome)) => return Ok(outcome),
             Ok(Err(error)) => error,
-            Err(_) if self.hold == Hold::Over => {
-                self.tell_success();
-                return Ok(());
-            }
+            Err(_) if self.hold == Hold::Over => return Ok(self.replaced()),
             Err(how) => anyhow!("the handover {how}, while it waited for {}", self.awaited),
         };
         match self.release().await {
@@ -189,7 +197,7 @@ impl<'a> Handover<'a> {
         Ok(slots > 0)
     }
 
-    async fn run(&mut self) -> Result<()> {
+    async fn run(&mut self) -> Result<String> {
         let mut state = self.look().await?;
         while state.failover != FailoverState::None {
             self.wait_for("the end of another failover", LOOK_PAUSE).await;
@@ -197,8 +205,7 @@ impl<'a> Handover<'a> {
         }
         let is_replica = state.follows.is_some();
         if is_replica || (state.is_cluster_node && !self.has_slots().await?) {
-            (self.tell)(&format!("{} has nothing to hand over: it can be stopped", self.old));
-            return Ok(());
+            return Ok(format!("{} has nothing to hand over", self.old));
         }
         if state.is_cluster_node {
             self.hand_over_in_cluster().await?;
@@ -208,12 +215,11 @@ impl<'a> Handover<'a> {
             }
             self.hand_over_directly().await?;
         }
-        self.tell_success();
-        Ok(())
+        Ok(self.replaced())
     }
 
-    fn tell_success(&self) {
-        (self.tell)(&format!("{} is no longer a primary: it can be stopped", self.old));
+    fn replaced(&self) -> String {
+        format!("{} is no longer a primary", self.old)
     }
 
     /// The current state of the old primary.

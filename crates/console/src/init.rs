@@ -23,7 +23,7 @@ use crate::text::shell_path;
 
 /// The copies of a shard in a profile.
 const FEWEST_HOSTS: usize = 3;
-const PLAN: &str = "init.json";
+pub(crate) const PLAN: &str = "init.json";
 const CONFIG: &str = "quorate.conf";
 const HOSTS: &str = "hosts";
 const PASSWORD: &str = "password";
@@ -285,6 +285,11 @@ impl Plan {
     }
 
     fn read(folder: &Path) -> Result<Plan> {
+        ensure!(
+            folder.join(PLAN).exists() || !(folder.join(CONFIG).exists() || folder.ends_with(CONFIG)),
+            "{} belongs to one host; name the folder of the whole deployment, which has {PLAN}",
+            folder.display()
+        );
         let text = read(&folder.join(PLAN)).context("quorate init has not written this folder; begin with --hosts")?;
         let password = read(&folder.join(PASSWORD))?;
         let hosts = read(&folder.join(HOSTS))?;

@@ -76,6 +76,12 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
 
 fn list(dir: &Path, as_json: bool) -> Result<()> {
     let dir = std::fs::canonicalize(dir).with_context(|| format!("can't open the folder {}", dir.display()))?;
+    if dir.join(crate::init::PLAN).exists() && !dir.join(FOLDER).exists() {
+        bail!(
+            "{} is the folder of a whole deployment. Run this on each host, and name the folder in which its server runs",
+            dir.display()
+        );
+    }
     let folder = if dir.ends_with(FOLDER) { dir } else { dir.join(FOLDER) };
     let files = set_aside::list(&folder).with_context(|| format!("can't read {}", folder.display()))?;
     let kind = |file: &File| if file.kind == Kind::Tail { "tail" } else { "snapshot" };

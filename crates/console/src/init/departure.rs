@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use quorate_access::{Connection, LoginOptions, Target, discovery};
+use quorate_access::{Connection, LastingError, Login, LoginOptions, Target, discovery};
 use quorate_operator::Membership;
 use quorate_topology::{Address, Member};
 
@@ -19,7 +19,7 @@ pub(super) fn remove(folder: &Path, hosts: &[Host]) -> Result<String> {
         ensure!(listed.contains(host) || own.join(CONFIG).exists(), "{} has no host {name}", folder.display());
         ensure!(
             !answers(&own),
-            "the server of {name} still runs. Run quorate cluster leave {}, and then stop it",
+            "the server of {name} still runs. Run quorate cluster leave {} unless it has left, and then stop it",
             crate::text::shell_path(&own)
         );
     }
@@ -83,8 +83,34 @@ fn is_at(member: &Member, host: &Host) -> bool {
     member.hostname.as_deref() == Some(host.name()) || member.address.as_ref().is_some_and(is_its_address)
 }
 
-/// Whether the server of FOLDER/HOST admits the folder's login.
+/// Whether the server of FOLDER/HOST runs.
 fn answers(host_folder: &Path) -> bool {
-    let open = |target: Target| Connection::open(&target.addresses[0], &LoginOptions::default().login(&target)?);
-    Target::read(host_folder).and_then(open).is_ok()
+    let Ok(target) = Target::read(host_folder) else { return false };
+    LoginOptions::default().login(&target).is_ok_and(|login| answers_at(&target.addresses[0], &login))
+}
+
+/// A refused login is an answer, too: a host that has left misses later passwords.
+fn answers_at(address: &Address, login: &Login) -> bool {
+    Connection::open(address, login).err().is_none_or(|error| error.is::<LastingError>())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Write as _};
+
+    use super::*;
+
+    #[test]
+    fn a_server_that_refuses_the_login_still_runs() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().into();
+        std::thread::spawn(move || {
+            let (mut socket, _) = listener.accept().unwrap();
+            while socket.read(&mut [0; 512]).is_ok_and(|count| count > 0) {
+                socket.write_all(b"-WRONGPASS invalid username-password pair\r\n").unwrap();
+            }
+        });
+        let login = Login { passwords: vec!["new".into()], ..Login::default() };
+        assert!(answers_at(&address, &login.with_limit(std::time::Duration::from_secs(60))));
+    }
 }

@@ -76,9 +76,10 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
         current.display()
     );
     println!("\n  quorate password {} --end-old", shell_path(folder));
+    println!("\nBefore that, restart each running backup and link with the new password.");
     let link = folder.join(super::standby::LINK);
     if link.exists() {
-        println!("\nBefore that, copy {} to the link's host, and restart that link.", link.join(PASSWORD).display());
+        println!("For the link to the other site, copy {} to its host first.", link.join(PASSWORD).display());
         println!("Give the other site the same password with --stdin.");
     }
     Ok(0)
