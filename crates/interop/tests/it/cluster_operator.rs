@@ -235,6 +235,10 @@ fn a_dead_replica_is_deleted_before_redis_suspects_it() {
         node.order("CONFIG SET cluster-node-timeout 600000");
     }
     let id = nodes.remove(nodes.iter().rposition(|node| !node.is_primary()).unwrap()).id();
+    let told = run(&nodes, "call --dry-run @0 CONFIG SET maxmemory 123456789");
+    assert!(told.is_ok() && told.errors.contains("not sent: "), "{told}");
+    assert!(nodes.iter().all(|node| node.info("maxmemory") != "123456789"));
+    run(&nodes, "call @0 DEL key --dry-run").require_refusal("before the command");
     await_that("the node can be deleted", || run(&nodes, &format!("del-node @0 {id} --yes")).is_ok());
     assert!(nodes.iter().all(|node| !node.ask("CLUSTER NODES").contains(&id)));
 }

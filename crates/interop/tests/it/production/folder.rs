@@ -35,6 +35,7 @@ fn the_printed_steps_work_with_a_space_and_a_quote_in_the_path() {
 
     let config = read(&shop, "Al's shop/#.1/quorate.conf");
     let steps = Ran::of(&mut shell("quorate password \"Al's shop\"")).must();
+    assert!(steps.contains("restart each running backup and link"), "{steps}");
     Ran::of(&mut shell(&step(&steps, "  quorate password "))).must();
     assert_eq!(read(&shop, "Al's shop/#.1/quorate.conf"), config, "the file of a running server is its own");
 }
@@ -75,4 +76,12 @@ fn the_folders_follow_the_password_the_certificates_and_the_hosts() {
     assert_eq!(lists(&shop, 4), [false; 3]);
     shop.run(binary(), "cluster leave shop/#.4 --cancel").must();
     assert_eq!(lists(&shop, 4), [true; 3]);
+}
+
+#[test]
+fn a_command_that_gets_the_wrong_kind_of_folder_names_the_right_one() {
+    let shop = Shop::new(108);
+    shop.init("--hosts #.1 #.2 #.3");
+    shop.run(binary(), "set-aside list shop").require_refusal("on each host");
+    shop.run(binary(), "password shop/#.1").require_refusal("the whole deployment");
 }
