@@ -12,6 +12,7 @@ use quorate_route::{
 };
 use quorate_stdx::{Mono, Offset};
 
+#[expect(clippy::large_enum_variant, reason = "it is boxed as a whole")]
 pub enum Plain {
     Front(Front),
     Guest(Guest),
@@ -108,6 +109,7 @@ pub struct GuestHandle {
 
 /// The reason why a front is blocked.
 #[derive(Default)]
+#[expect(clippy::large_enum_variant, reason = "a box would cost each forwarded request an allocation")]
 pub enum Task {
     #[default]
     None,
