@@ -226,13 +226,19 @@ mod tests {
 
     #[test]
     fn the_examples_are_understood() {
+        // The parser reads the folder of a target, so the examples need one.
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("quorate.conf"), "port 6380\n").unwrap();
+        let folder = folder.path().to_str().unwrap();
+        let is_folder = |word: &str| matches!(word.split('/').next(), Some("shop" | "new-shop"));
         walk(&command(), "quorate", &mut |_, command| {
             let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
             for line in help.split_once("Examples:\n").map_or("", |(_, examples)| examples).lines() {
                 // The text after the words is a remark, or belongs to the shell.
                 let words = line.trim().split("  ").next().unwrap_or_default();
                 let words = words.split([';', '|', '>']).next().unwrap_or_default();
-                let words: Vec<&str> = words.split_whitespace().collect();
+                let words: Vec<&str> =
+                    words.split_whitespace().map(|word| if is_folder(word) { folder } else { word }).collect();
                 if matches!(words[1], "server" | "sentinel") {
                     let bytes: Vec<Vec<u8>> = words.iter().map(|word| word.as_bytes().to_vec()).collect();
                     assert!(matches!(read(&bytes), Invocation::Server(_) | Invocation::Sentinel(_)), "{line}");
