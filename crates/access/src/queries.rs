@@ -70,7 +70,7 @@ impl Connection {
         slots.iter().zip(replies).map(count).collect()
     }
 
-    /// What a Quorate node says about its own problems in its cluster, in sentences without a subject.
+    /// The problems that a Quorate node reports about itself in its cluster. The sentences have no subject.
     pub fn problems(&mut self) -> Result<Vec<String>> {
         let is_text = |name: &str| name.starts_with("cluster_problem") || name.starts_with("cluster_warning");
         let info = self.info("INFO cluster")?;
