@@ -43,7 +43,8 @@ fn suffer(options: &[&str], name: &str, answer: Vec<u8>, close: bool, keys_left:
     assert_eq!(said, "PONG", "{name}");
     let used = client.figure("used_memory");
     assert!(used < 64 << 20, "{name}: {used} bytes");
-    client.ask("REPLICAOF NO ONE");
+    // The command is refused during each load.
+    await_that(&format!("{name}: the server leaves its primary"), || client.ask("REPLICAOF NO ONE") == "OK");
     await_that(&format!("{name}: the server has loaded"), || !client.ask("DBSIZE").starts_with("LOADING"));
     assert_eq!(client.ask("DBSIZE"), keys_left.to_string(), "{name}");
 }
