@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use quorate_acl::{Denied, Reason, User};
 use quorate_commands::{Args, Flags, Origin};
-use quorate_keyspace::{Db, Exclusive, KeyView, Scope, SlotSet, Ticket};
+use quorate_keyspace::{Db, KeyView, Scope, SlotSet, Ticket};
 use quorate_resp::ReplyWriter;
 
 use crate::data::mail::Mail;
@@ -95,16 +95,18 @@ fn serve_queue(
 /// Serves the clients that wait for keys which a transaction, a script or SWAPDB has made ready. Its effects must be in
 /// the replication log already.
 #[cold]
-pub fn serve_noted(data: &Arc<Data>, local: &mut Local, exclusive: &mut Exclusive<'_>, scope: &Scope) {
+pub fn serve_noted(data: &Arc<Data>, local: &mut Local, mut access: Access<'_, '_>, scope: &Scope) {
     // Time stood still during all of it, however long it took. A blocked client must not get a key that has expired
     // since.
     let scope = Scope { now: data.now().unix, rng: scope.rng.clone(), acting: scope.acting.clone(), ..*scope };
-    let mut view = exclusive.view(&scope);
+    let slots = SlotSet::of_keys(local.ready_keys.iter().map(|(_, key)| &**key));
+    let mut view = access.view(slots, &scope);
     for (db, key) in std::mem::take(&mut local.ready_keys) {
         view.signal(db, &key);
     }
     let later = serve(data, local, &mut view);
-    debug_assert!(later.is_empty(), "a view of everything covers every waiter's slots");
+    drop(view);
+    serve_later(data, local, access, &scope, later);
     local.effects.clear();
 }
 

@@ -207,10 +207,10 @@ impl Cx<'_, '_> {
                 }
                 None => log_effects(self.data, &mut view, self.local, db, args, raw),
             }
-            drop(view);
-            if !self.local.ready_keys.is_empty() {
-                blocked::serve_noted(self.data, self.local, self.access.exclusive(), self.scope);
-            }
+        }
+        // A replica has blocked readers, too.
+        if !self.local.ready_keys.is_empty() && matches!(self.origin, Origin::Client | Origin::Replication) {
+            blocked::serve_noted(self.data, self.local, self.access.reborrow(), self.scope);
         }
         verdict
     }
