@@ -244,6 +244,11 @@ impl ClusterPart {
         self.unsaved_conf.take().map(|conf| (self.last_barrier, conf))
     }
 
+    /// The number of `Persist` outputs so far.
+    pub fn last_barrier(&self) -> u64 {
+        self.last_barrier
+    }
+
     /// The tasks that are due once `persisted_barrier` outputs of the kind `Persist` are on disk.
     pub fn due_tasks(&self, persisted_barrier: u64) -> impl Iterator<Item = &Output> {
         self.tasks.iter().take_while(move |task| task.barrier <= persisted_barrier).map(|task| &task.output)

@@ -141,3 +141,15 @@ fn our_nodes_and_real_ones_exchange_slots_and_roles_and_lose_nothing() {
     }
     await_clean_check(nodes.node(0));
 }
+
+#[test]
+fn saveconfig_answers_when_the_file_is_written() {
+    let node = Server::start(&["--cluster-enabled", "yes"]);
+    let mut client = node.connect();
+    client.order("CLUSTER ADDSLOTS 0");
+    for slot in 1..10 {
+        client.order(&format!("CLUSTER ADDSLOTS {slot}"));
+        client.order("CLUSTER SAVECONFIG");
+        assert!(node.read("nodes.conf").contains(&format!(" 0-{slot}\n")));
+    }
+}

@@ -122,8 +122,7 @@ static SUBCOMMANDS: &[Declaration] = &[
         .about("3.0.0", "Makes this node a replica of a primary, or an empty primary."),
     sub("reset", AtLeast(2), ORDER.and(Flags::NO_SCRIPT), order::reset)
         .about("3.0.0", "Resets this node: forgets all other nodes."),
-    sub("saveconfig", Exactly(2), ORDER, |cx, _| order::give(cx, Order::SaveConfig))
-        .about("3.0.0", "Writes nodes.conf."),
+    sub("saveconfig", Exactly(2), ORDER, order::save_config).about("3.0.0", "Writes nodes.conf."),
     sub("set-config-epoch", Exactly(3), ORDER, order::set_config_epoch)
         .about("3.0.0", "Sets the configuration epoch of a new node."),
     sub("setbalance", AtLeast(3), STEER, balance::set)

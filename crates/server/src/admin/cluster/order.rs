@@ -1,5 +1,7 @@
 //! The subcommands of CLUSTER that change something. They are parsed here and decided by the machine.
 
+use std::time::Duration;
+
 use quorate_cluster::{Address, Answer, NodeId, Order, SlotOrder, Slots};
 use quorate_commands::{Args, CommandError, Outcome};
 use quorate_keyspace::Slot;
@@ -27,6 +29,19 @@ pub(super) fn give_later(cx: &Cx<'_, '_>, order: Order) -> Outcome {
         Answer::Refused(why) => Err(error(why)),
         Answer::Ok | Answer::Word(_) | Answer::Outdated(_) => Ok(()),
     }
+}
+
+/// SAVECONFIG, which answers when nodes.conf is on disk.
+pub(super) fn save_config(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
+    /// All commands wait meanwhile, and after 2 s a primary would report itself as failed.
+    const LIMIT: Duration = Duration::from_millis(1500);
+    give_later(cx, Order::SaveConfig)?;
+    if !node(cx.server())?.await_file(LIMIT) {
+        return Err(error(
+            "The cluster config file is not saved yet: the disk is full or slow. Check it, and try again",
+        ));
+    }
+    cx.ok()
 }
 
 /// REJOIN in a cluster, where a replica knows its primary.

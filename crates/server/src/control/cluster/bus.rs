@@ -453,8 +453,7 @@ fn persist(server: &Server, number: u64, conf: &NodesConf) {
         log::warning(&format!("Fatal: can't update cluster config file: {}", plain(&error)));
         std::process::exit(1);
     }
-    node.persisted.store(number, Ordering::Release);
-    node.wake();
+    node.note_persisted(number);
 }
 
 /// Votes wait meanwhile, as they do for a disk that hangs.

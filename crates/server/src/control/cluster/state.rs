@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use quorate_cluster::packet::Published;
 use quorate_cluster::{Answer, Cluster, Input, LinkId, NodesConf, Order, Output, TransferId};
 use quorate_keyspace::{HoldReason, WriteFence};
@@ -28,6 +28,8 @@ pub struct Node {
     pub(super) has_new_map: AtomicBool,
     /// Number of `Persist` outputs that are on disk.
     pub(super) persisted: AtomicU64,
+    /// Signals a change of `persisted`, with the lock of `inner`.
+    has_persisted: Condvar,
     /// The machine has asked which slots have keys. The answer waits until all data are loaded.
     pub(super) wants_occupied: AtomicBool,
     /// nodes.conf, which is locked while the node runs.
@@ -84,6 +86,23 @@ impl Node {
         }
     }
 
+    pub(super) fn note_persisted(&self, number: u64) {
+        let inner = self.inner.lock();
+        self.persisted.store(number, Ordering::Release);
+        drop(inner);
+        self.has_persisted.notify_all();
+        self.wake();
+    }
+
+    /// Waits until all `Persist` outputs so far are on disk. Returns false after `limit`.
+    pub fn await_file(&self, limit: Duration) -> bool {
+        let mut inner = self.inner.lock();
+        let wanted = inner.part.last_barrier();
+        let is_missing = || self.persisted.load(Ordering::Acquire) < wanted;
+        self.has_persisted.wait_while_for(&mut inner, |_| is_missing(), limit);
+        !is_missing()
+    }
+
     /// Creates the node from the state in nodes.conf, if there is one.
     pub fn new(data: &Data, saved: Saved, conf: Option<NodesConf>, seed: u64) -> Node {
         let machine = Cluster::new(settings::of(&data.config.load()), conf, seed, data.now());
@@ -93,6 +112,7 @@ impl Node {
             waker: OnceLock::new(),
             has_new_map: AtomicBool::new(false),
             persisted: AtomicU64::new(0),
+            has_persisted: Condvar::new(),
             wants_occupied: AtomicBool::new(false),
             saved: Mutex::new(saved),
             authenticator: ArcSwap::from_pointee(authentication::Authenticator::of(&data.config.load())),
