@@ -63,6 +63,11 @@ mod passing {
     }
 
     #[test]
+    fn a_primary_that_is_cut_off_from_only_its_replicas_is_replaced() {
+        assert_all_pass(seeds(2), |seed, is_traced| year::play(seed, &Plan::cut_primary(seed), None, is_traced));
+    }
+
+    #[test]
     fn a_store_with_one_old_disk_loses_nothing_and_needs_no_operator() {
         assert_all_pass(seeds(6), |seed, is_traced| year::play(seed, &Plan::old_disks(seed), None, is_traced));
     }

@@ -62,8 +62,10 @@ pub(crate) enum Incident {
     FlapReplicas,
     /// Any links fail and return.
     FlapAll,
-    /// The data port of a host is blocked in one direction or both. See `hosts.rs` for this and the next.
+    /// The data port of a host is blocked in one direction or both. See `hosts.rs` for this and the next two.
     BlockPort,
+    /// A primary is cut off from its replicas, and from no other node.
+    CutFromReplicas,
     /// All hosts lose power, and one stays away.
     ReturnWithoutOne,
     /// See `old_disks.rs`.
@@ -124,6 +126,11 @@ impl Plan {
         let incidents = (0..3).map(|_| kinds[dice.below(kinds.len() as u64) as usize]).collect();
         let profile = if seed.is_multiple_of(2) { Profile::Store } else { Profile::Cache };
         Plan { nodes: if seed % 8 >= 6 { 6 } else { 3 }, is_durable: true, profile: Some(profile), incidents }
+    }
+
+    /// Two shards, so that a primary without its replicas still reaches a majority.
+    pub(crate) fn cut_primary(seed: u64) -> Plan {
+        Plan { nodes: 6, incidents: vec![CutFromReplicas], ..Plan::hosts(seed) }
     }
 
     /// An outage of one or two shards. Half of them have durable writes, and half of these the profile.
@@ -299,6 +306,7 @@ impl Year {
             }
             LosePower => return self.lose_power(any),
             BlockPort => return self.block_port(any),
+            CutFromReplicas => return self.cut_from_replicas(),
             ReturnWithoutOne => return self.return_without(any),
             Copies => return crate::copies::suffer(&mut self.world, &members),
             Outage => return self.suffer_outage(),

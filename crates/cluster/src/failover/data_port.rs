@@ -9,6 +9,9 @@
 //!
 //! A firewall or an expiry may stop new connections among all hosts while the open ones work. A failover would then end the service. So
 //! a replica complains only if it reaches the other replicas, and the primary's own attempts count only while it lacks its majority.
+//!
+//! With more than three hosts, a cut may include the bus, while the other voters reach both sides. They then mark nobody as failed. The
+//! primary concludes this from suspicions of its replicas that the majority doesn't confirm.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +23,7 @@ use crate::cluster::Cluster;
 use crate::config::Planted;
 use crate::event::Event;
 use crate::interface::PortFault;
-use crate::node::Node;
+use crate::node::{Health, Node};
 use crate::timers::{BUSY_VALIDITY, COMPLAINT_VALIDITY};
 
 /// One attempt may have begun while the node was down.
@@ -54,6 +57,8 @@ pub(crate) struct DataPorts {
     complained_at: BTreeMap<NodeId, Mono>,
     /// When this node was last busy.
     pub(crate) busy_at: Option<Mono>,
+    /// Since when only this primary misses its replicas.
+    separated_since: Option<Mono>,
     /// This primary asks for its replacement.
     pub(crate) is_cut_off: bool,
 }
@@ -119,6 +124,11 @@ impl Cluster {
         {
             self.send(primary, Body::Module(complaint(fault).to_vec()));
         }
+        if self.misses_living_replicas() {
+            self.data_ports.separated_since.get_or_insert(now);
+        } else {
+            self.data_ports.separated_since = None;
+        }
         let is_cut_off = self.is_cut_off_from_replicas();
         if is_cut_off && !self.data_ports.is_cut_off {
             self.announce(Event::DataPortBlocked);
@@ -136,12 +146,25 @@ impl Cluster {
         others.all(|node| self.data_ports.reached.contains(&node.id))
     }
 
+    /// Whether this node reaches a majority of the voters but none of its replicas, which have not been marked as failed.
+    fn misses_living_replicas(&self) -> bool {
+        let is_only_suspected = |node: &Node| node.health == Health::Suspected && !node.is_gone;
+        self.status.lacks_majority
+            && self.has_majority()
+            && self.able_replicas(self.me).any(is_only_suspected)
+            && self.replicas(self.me).all(is_only_suspected)
+    }
+
     fn is_cut_off_from_replicas(&self) -> bool {
         // Any other primary has gone on without its replicas, so a failover would lose writes.
         if !self.config.requires_second_copy || !self.myself().leads_shard() || self.config.has(Planted::TrustsBus) {
             return false;
         }
         let ports = &self.data_ports;
+        // By then, the other voters would have missed dead replicas, too.
+        if ports.separated_since.is_some_and(|since| self.now.mono.since(since) >= self.config.node_timeout) {
+            return true;
+        }
         let misses_vote_of =
             |node: &Node| self.status.lacks_majority && ports.lasting_fault(node.id) == Some(PortFault::NoConnection);
         let is_cut_off = |node: &Node| misses_vote_of(node) || ports.complained_at.contains_key(&node.id);

@@ -31,6 +31,19 @@ impl Year {
         Ok(())
     }
 
+    pub(super) fn cut_from_replicas(&mut self) -> Result<(), String> {
+        let primary = self.world.pick(&self.primaries());
+        for host in self.members.clone() {
+            if self.server(host).source() == Some(primary) {
+                self.world.cut(primary, host);
+            }
+        }
+        let node_timeout = self.settings.cluster.as_ref().expect("each member is a node").node_timeout;
+        self.await_service_without(primary, 3 * node_timeout.as_secs() * SECOND + 2 * STEP)?;
+        self.world.heal();
+        Ok(())
+    }
+
     /// No probe gets through, but the open connections work.
     fn block_new_connections(&mut self, fault: PortFault) -> Result<(), String> {
         let before = self.primaries();
