@@ -197,7 +197,7 @@ impl SyncSetPart {
             self.report(host);
         }
         match &mut order {
-            Input::Loaded { is_intact } => {
+            Input::Loaded { is_intact, .. } => {
                 self.is_loaded = true;
                 if Planted::TrustsSettings.is(self.planted) && host.durable_end().is_some() {
                     *is_intact = true;

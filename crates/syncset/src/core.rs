@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use quorate_stdx::{Mono, Offset, ReplId, Rng};
+use quorate_stdx::{Lineage, Mono, Offset, ReplId, Rng};
 
 use crate::planted::{Bugs, Planted};
 use crate::{
@@ -229,6 +229,23 @@ impl Core {
             Provenance { term, committed: committed_end_in_our_data }
         });
         Data { at, is_complete: self.has_complete_data(), provenance }
+    }
+
+    /// Whether loaded data have writes of no leader that we know, as after a copy of the log has run elsewhere.
+    ///
+    /// A majority stores a leader's membership before its first write. So only a minority can take a true leader for a stranger.
+    pub(crate) fn is_foreign(&self, loaded: &Lineage) -> bool {
+        let Some(Source { term, committed }) = self.voter.saved().source else { return false };
+        let knows_later_leader = self.membership().is_some_and(|membership| membership.term > term);
+        if knows_later_leader || loaded.dataset().is_none() {
+            return false;
+        }
+        if !loaded.contains(committed.history) {
+            return loaded.end() > committed.end;
+        }
+        let Some((written_branch, _)) = loaded.last_write() else { return false };
+        let mut later_branches = loaded.branch_ends().skip_while(|(id, _)| *id != committed.history).skip(1);
+        later_branches.any(|(id, _)| id == written_branch)
     }
 
     pub(crate) fn source_term(&self) -> Option<u64> {

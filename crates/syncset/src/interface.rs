@@ -92,6 +92,8 @@ pub enum Input {
     Loaded {
         /// A record shows that the files had every write that this server had acknowledged (rule 7).
         is_intact: bool,
+        /// The lineage in the files.
+        lineage: Lineage,
     },
     /// This server has become a primary. Until the machine opens a [`Rule`], it may run no write.
     Lead {

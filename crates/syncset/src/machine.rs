@@ -1,6 +1,6 @@
 //! The machine: it hands each input to the role that this server has, and to its voter.
 
-use quorate_stdx::{Machine, Mono, Now, Offset, ReplId};
+use quorate_stdx::{Lineage, Machine, Mono, Now, Offset, ReplId};
 
 use crate::candidate::Candidate;
 use crate::core::{Basis, Core};
@@ -105,7 +105,8 @@ impl SyncSet {
 
     // ---- orders -----------------------------------------------------------------------------------------
 
-    fn on_loaded(&mut self, is_intact: bool) {
+    fn on_loaded(&mut self, has_record: bool, lineage: &Lineage) {
+        let is_intact = has_record && !self.core.is_foreign(lineage);
         self.core.completeness_basis = if is_intact { Basis::Files } else { Basis::Nothing };
         if !is_intact {
             self.core.voter.saved_mut().is_complete = false;
@@ -388,7 +389,7 @@ impl Machine for SyncSet {
         self.last_input_at = now;
         match input {
             Input::Timeout => self.on_timeout(now),
-            Input::Loaded { is_intact } => self.on_loaded(is_intact),
+            Input::Loaded { is_intact, lineage } => self.on_loaded(is_intact, &lineage),
             Input::Leave { leads } => self.on_leave(now, leads),
             Input::Retire { voter, stays_out } => self.on_retire(voter, now + stays_out),
             Input::Lead { takes_over } => self.on_lead(now, takes_over),

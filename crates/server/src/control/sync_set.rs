@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use quorate_advice::Advice;
 use quorate_config::Config;
 use quorate_node::sync_set::{WITNESSES_MAX, has_all_writes};
-use quorate_stdx::{Mono, Offset, ReplId};
+use quorate_stdx::{Lineage, Mono, Offset, ReplId};
 use quorate_syncset::{Addr, Input, Policy, Request, RequestId, Saved, View, VoterView};
 
 use crate::data::clients::client::ClientId;
@@ -172,9 +172,9 @@ impl SyncSetThread {
     }
 
     /// The dataset is loaded, up to this position. Call it before the first role.
-    pub fn on_loaded(&self, storage: &Storage, loaded: Option<(ReplId, Offset)>) {
+    pub fn on_loaded(&self, storage: &Storage, loaded: Option<(ReplId, Offset)>, lineage: Lineage) {
         let is_intact = self.proof.take_over_record(storage, loaded);
-        self.order(Input::Loaded { is_intact });
+        self.order(Input::Loaded { is_intact, lineage });
     }
 
     /// The settings have changed. Call it before the append-only file follows them.

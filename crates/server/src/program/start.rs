@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use anyhow::Context as _;
 use mio::Registry;
 use quorate_config::{Config, Kept, Mode, ParseError, Rename};
-use quorate_stdx::Evidence;
+use quorate_stdx::{Evidence, Lineage};
 
 use crate::control::acceptor::Acceptor;
 use crate::control::reach::{self, readiness};
@@ -267,6 +267,7 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
     let thread = std::thread::Builder::new().name("control".to_owned()).spawn(move || {
         let mut left_out = Vec::new();
         let mut loaded = None;
+        let mut lineage = Lineage::default();
         if let Some(source) = source {
             process::notify("STATUS=Redis is loading...");
             match persist::boot::finish(&server.storage, source) {
@@ -277,6 +278,7 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
                         found.replication = None;
                         found.tail = Default::default();
                     }
+                    lineage = Lineage::of_file(found.lineage.clone(), found.replication, server.keys() > 0);
                     server.control.loaded(&server, &mut found, seed);
                     left_out = std::mem::take(&mut found.left_out);
                     loaded = Some(found);
@@ -294,7 +296,7 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
         server.journal.on_loaded();
         server.space.join().exclusively(|_| server.publish(|_| {}));
         if let Some(set) = &server.sync_set {
-            set.on_loaded(&server, loaded.as_ref().and_then(|found| found.replication));
+            set.on_loaded(&server, loaded.as_ref().and_then(|found| found.replication), lineage);
         }
         replication::begin(&server, &left_out);
         if let Some(node) = server.node() {

@@ -242,7 +242,8 @@ impl Data {
         let stays = is_intact && self.waits_for_disk() && matches!(self.folder.record, Some(Record::Synced(_)));
         self.folder.record.take_if(|_| !stays);
         self.withholds_acks = self.waits_for_disk();
-        self.tell_sync_set(syncset::Input::Loaded { is_intact });
+        let lineage = self.folder.data.read().as_ref().and_then(|image| image.lineage.clone()).unwrap_or_default();
+        self.tell_sync_set(syncset::Input::Loaded { is_intact, lineage });
     }
 
     /// The files no longer follow the dataset.
