@@ -244,7 +244,8 @@ pub(crate) fn run(entry: SocketAddr, login: &Login, options: &Options) -> Result
         for id in &gone {
             println!("The cluster forgets {id}, which doesn't answer.");
         }
-        for id in &stuck {
+        for node in &stuck {
+            let id = node.better_replica.unwrap_or(node.primary);
             println!("{id} lacks the voters of its sync set, and goes on with the data that it has.");
         }
     }
@@ -266,7 +267,7 @@ pub(crate) fn run(entry: SocketAddr, login: &Login, options: &Options) -> Result
         forget(&mut cluster, *id, options)?;
     }
     await_work(&mut cluster)?;
-    durable::force(&mut cluster)?;
+    durable::force_best(&mut cluster)?;
     cluster.unreachable.retain(|node| !gone.contains(&node.id));
     print!("[OK] The cluster works again.");
     match cluster.unreachable.is_empty() {

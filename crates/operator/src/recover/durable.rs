@@ -5,15 +5,22 @@ use std::time::Duration;
 use anyhow::Result;
 use quorate_cluster::NodeId;
 
+use crate::change::promote;
 use crate::cluster_view::{ClusterView, Member};
 use crate::terminal::{await_that, await_within};
 
 /// A primary that has waited for this time does not get its majority by itself.
 const ELECTION_WAIT: Duration = Duration::from_secs(3);
 
-/// The primaries with slots that may not lead their sync set. A primary is left out if one of its replicas has more data, because
-/// that replica takes over when the cluster works.
-fn waiting(cluster: &mut ClusterView) -> Result<Vec<NodeId>> {
+/// A primary with slots that may not lead its sync set.
+#[derive(Clone, Copy)]
+pub(super) struct Waiting {
+    pub(super) primary: NodeId,
+    /// The replica with the most data, if it has more than the primary.
+    pub(super) better_replica: Option<NodeId>,
+}
+
+fn waiting(cluster: &mut ClusterView) -> Result<Vec<Waiting>> {
     struct State {
         id: NodeId,
         primary: Option<NodeId>,
@@ -30,14 +37,17 @@ fn waiting(cluster: &mut ClusterView) -> Result<Vec<NodeId>> {
         let waits = has_reason && !member.reported.slots.is_empty();
         states.push(State { id: member.id(), primary: member.reported.primary, offset, waits });
     }
-    let is_outdone =
-        |node: &State| states.iter().any(|replica| replica.primary == Some(node.id) && replica.offset > node.offset);
-    let waiting = states.iter().filter(|node| node.waits && !is_outdone(node));
-    Ok(waiting.map(|node| node.id).collect())
+    let mut waiting = Vec::new();
+    for node in states.iter().filter(|node| node.waits) {
+        let better = states.iter().filter(|replica| replica.primary == Some(node.id) && replica.offset > node.offset);
+        let better_replica = better.max_by_key(|replica| replica.offset).map(|replica| replica.id);
+        waiting.push(Waiting { primary: node.id, better_replica });
+    }
+    Ok(waiting)
 }
 
 /// The primaries that still wait after the time of an election.
-pub(super) fn stuck(cluster: &mut ClusterView) -> Result<Vec<NodeId>> {
+pub(super) fn stuck(cluster: &mut ClusterView) -> Result<Vec<Waiting>> {
     let mut stuck = Vec::new();
     await_within(ELECTION_WAIT, "the sync sets to elect their primaries", || {
         cluster.refresh()?;
@@ -47,15 +57,30 @@ pub(super) fn stuck(cluster: &mut ClusterView) -> Result<Vec<NodeId>> {
     Ok(stuck)
 }
 
-/// Lets each stuck primary lead with the data that it has.
+/// Lets each stuck primary lead, or the replica that has more data. The cluster must work, so that such a replica has had its chance.
+pub(super) fn force_best(cluster: &mut ClusterView) -> Result<()> {
+    for Waiting { primary, better_replica } in stuck(cluster)? {
+        let Some(replica) = better_replica else { continue };
+        let member = cluster.node(replica)?;
+        println!(">>> {} takes over, because it has more data than its primary", member.address);
+        if !member.node.is_primary()? {
+            promote(&mut member.node, "CLUSTER FAILOVER TAKEOVER")?;
+        }
+        await_that("the former primary to follow", || Ok(!cluster.node(primary)?.node.is_primary()?))?;
+    }
+    force(cluster)
+}
+
+/// Lets each stuck primary lead with the data that it has, unless a replica has more.
 pub(super) fn force(cluster: &mut ClusterView) -> Result<()> {
-    let stuck = stuck(cluster)?;
+    let unsurpassed = stuck(cluster)?.into_iter().filter(|node| node.better_replica.is_none());
+    let stuck: Vec<NodeId> = unsurpassed.map(|node| node.primary).collect();
     for id in &stuck {
         let member = cluster.node(*id)?;
         println!(">>> {} leads without the lost voters of its sync set", member.address);
         member.node.say("SYNCSET FORCE")?;
     }
-    await_that("the primaries to lead", || Ok(waiting(cluster)?.iter().all(|id| !stuck.contains(id))))?;
+    await_that("the primaries to lead", || Ok(waiting(cluster)?.iter().all(|node| !stuck.contains(&node.primary))))?;
     let follows = |member: &&mut Member| member.reported.primary.is_some_and(|primary| stuck.contains(&primary));
     for replica in cluster.members.iter_mut().filter(follows) {
         // Its primary may have founded another shard. A replica without the directive refuses, and needs nothing.

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
-use quorate_interop::{Process, await_that, binary, is_redis_installed};
+use quorate_interop::{Process, Server, await_that, binary, is_redis_installed};
 
 use super::{Shop, three_hosts};
 
@@ -48,6 +48,40 @@ fn a_primary_with_a_cut_log_yields_to_its_replicas() {
     write(&shop, "earlier");
     write(&shop, "acknowledged");
     lose_power(&mut shop);
+    cut_last_write(&shop, primary);
+    start_and_require(&mut shop, "acknowledged");
+}
+
+#[test]
+fn a_recovery_prefers_the_whole_replica_to_a_primary_with_a_cut_log() {
+    let mut shop = Shop::new(118);
+    shop.init("--hosts #.1 #.2 #.3 #.4 #.5");
+    for host in 1..=5 {
+        shop.start(host);
+    }
+    shop.await_health("sync set of 5");
+    let primary = (1..=5).find(|host| shop.ask(*host, 6380, "role").starts_with("master")).unwrap();
+    let replica = if primary == 1 { 2 } else { 1 };
+    write(&shop, "acknowledged");
+    // A slow replica may have left the sync set.
+    await_that("the replica has the write", || {
+        let logs = parts_of(&shop, replica, ".aof");
+        shop.ask(1, 6379, "set acknowledged 1") == "OK"
+            && logs.iter().any(|log| fs::read(log).unwrap_or_default().windows(12).any(|word| word == b"acknowledged"))
+    });
+    lose_power(&mut shop);
+    cut_last_write(&shop, primary);
+    shop.start(primary);
+    shop.start(replica);
+    for host in [primary, replica] {
+        await_that("three hosts are missed", || shop.ask(host, 6380, "cluster nodes").matches("fail").count() >= 3);
+    }
+    shop.run(binary(), &format!("cluster recover host{replica} --yes")).must();
+    write(&shop, "probe");
+    assert_eq!(shop.ask(1, 6379, "exists acknowledged"), "1");
+}
+
+fn cut_last_write(shop: &Shop, primary: u8) {
     for entry in fs::read_dir(shop.path(&format!("host{primary}/appendonlydir"))).unwrap() {
         let path = entry.unwrap().path();
         let bytes = fs::read(&path).unwrap();
@@ -58,7 +92,6 @@ fn a_primary_with_a_cut_log_yields_to_its_replicas() {
             fs::write(&path, &bytes[..length]).unwrap();
         }
     }
-    start_and_require(&mut shop, "acknowledged");
 }
 
 #[test]
@@ -136,4 +169,38 @@ fn a_changed_byte_or_an_emptied_base_harms_only_its_own_host() {
     }
     shop.start(replica);
     assert_eq!(shop.servers.get_mut(&replica).unwrap().await_end(), Some(1));
+}
+
+#[test]
+fn a_longer_log_that_was_written_elsewhere_harms_only_its_own_host() {
+    let mut shop = three_hosts(119);
+    for (round, (is_primary, is_related)) in [(false, true), (true, true), (false, false)].into_iter().enumerate() {
+        await_that("all hosts are in sync", || {
+            shop.run(binary(), "status --tls --cacert shop/ca.crt #.1:6380").out.contains("sync set of 3")
+        });
+        let leads = |host: &u8| shop.ask(*host, 6380, "role").starts_with("master");
+        // A replica with another dataset serves nobody, and our client is at host 1.
+        let host = HOSTS.into_iter().rfind(|host| leads(host) == is_primary).unwrap();
+        write(&shop, "earlier");
+
+        let mut drill = Server::start(&["--appendonly", "yes", "--appendfsync", "always"]);
+        let files = drill.directory().join("appendonlydir");
+        if is_related {
+            drill.kill();
+            let line = format!("-r host{host}/appendonlydir/. {}", files.display());
+            await_that("no file is removed during the copy", || shop.run("cp", &line).is_ok());
+            drill.restart();
+        }
+        // Only a server with a replica counts offsets from its start.
+        let replica = drill.replica("");
+        replica.await_link();
+        drill.order(&format!("SET test {}", "x".repeat(50_000)));
+        drill.kill();
+
+        let key = format!("acknowledged{round}");
+        write(&shop, &key);
+        lose_power(&mut shop);
+        shop.run("cp", &format!("-r {}/. host{host}/appendonlydir", files.display())).must();
+        start_and_require(&mut shop, &key);
+    }
 }
