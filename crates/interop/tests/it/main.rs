@@ -93,6 +93,7 @@ mod plain_faults;
 mod plain_libraries;
 mod plain_port;
 mod plain_receipts;
+mod plain_slow_nodes;
 mod plain_stops;
 mod probes;
 mod production;

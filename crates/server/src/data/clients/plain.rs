@@ -240,6 +240,8 @@ pub enum PartState {
     Unsent,
     /// To the guest with this number.
     Sent(u64),
+    /// Its node has asked to wait, and gets it again.
+    HandedBack,
     Answered,
     NotDone,
     Unknown,

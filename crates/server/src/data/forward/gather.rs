@@ -8,7 +8,7 @@ use quorate_resp::encode_request;
 use quorate_route::{Answer, Batch, Coverage, End, Merge, Message, Needs, Policy, Stop};
 use quorate_stdx::Offset;
 
-use crate::data::clients::client::WatchedKey;
+use crate::data::clients::client::{Kind, WatchedKey};
 use crate::data::clients::plain::{Gather, GatherKind, GuestHandle, Listen, Outcome, Part, PartState, Target, Task};
 use crate::data::forward::gateway::Gateway;
 use crate::data::forward::links::{OWN, Reach};
@@ -278,8 +278,9 @@ impl Gateway<'_> {
         let waited = self.now.since(gather.began_at);
         let is_late = matches!(gather.kind, GatherKind::Quick | GatherKind::Scripts) && waited >= self.short_wait();
         for at in 0..gather.parts.len() {
+            let target = &gather.parts[at].target;
             let state = match gather.parts[at].state {
-                PartState::Unsent => match self.reach(&gather.parts[at].target) {
+                PartState::Unsent => match self.reach(target) {
                     Reach::Usable(link) if self.links.outgoing[link].is_loop && gather.kind == GatherKind::Nodes => {
                         gather.parts[at].target = Target::Own;
                         PartState::NotDone
@@ -288,10 +289,18 @@ impl Gateway<'_> {
                         let guest = self.send_part(&gather, &gather.parts[at], link);
                         PartState::Sent(guest)
                     }
+                    _ if gather.request.is_empty() && self.has_state_at(target) => PartState::Unsent,
+                    Reach::Soon if self.links.topology.has_failed(target) => PartState::NotDone,
                     Reach::Soon if !is_late && waited < self.wait_limit() => PartState::Unsent,
                     Reach::Soon | Reach::No => PartState::NotDone,
                 },
                 state @ PartState::Sent(_) if self.awaits_primary_for_scripts(&gather, at) => state,
+                state @ PartState::Sent(_) if is_late && self.has_state_at(target) => state,
+                PartState::HandedBack
+                    if waited >= self.wait_limit() || !self.links.topology.primaries.contains(target) =>
+                {
+                    PartState::NotDone
+                }
                 PartState::Sent(number) if is_late || self.is_overdue(&gather, number) => {
                     self.dismiss_guest(number);
                     PartState::Unknown
@@ -300,12 +309,32 @@ impl Gateway<'_> {
             };
             gather.parts[at].state = state;
         }
-        let is_under_way = gather.parts.iter().any(|part| matches!(part.state, PartState::Unsent | PartState::Sent(_)));
+        let is_under_way = gather
+            .parts
+            .iter()
+            .any(|part| matches!(part.state, PartState::Unsent | PartState::Sent(_) | PartState::HandedBack));
         if is_under_way {
             self.begin_task(Task::Gather(gather));
         } else {
             self.finish_gather(*gather);
         }
+    }
+
+    /// Whether the client would lose messages or a watch with its guest at a primary. It then waits for as long as the link lives.
+    fn has_state_at(&self, target: &Target) -> bool {
+        let guest = self.front.guests.iter().find(|guest| self.links.outgoing[guest.link].target == *target);
+        let Some(guest) = guest else { return false };
+        let watches = self.session.watch.is_some() && guest.watch_number == self.front.watch_number;
+        let listens = self.session.is_subscriber() || self.session.kind == Kind::Monitor;
+        (watches || listens) && self.links.topology.primaries.contains(target)
+    }
+
+    /// Sends the parts again that were handed back. This waits for a sweep, because the owner may refuse at once.
+    pub(super) fn sweep_gather(&mut self, mut gather: Box<Gather>) {
+        for part in gather.parts.iter_mut().filter(|part| part.state == PartState::HandedBack) {
+            part.state = PartState::Unsent;
+        }
+        self.advance_gather(gather);
     }
 
     /// Whether a part that only reads has waited long enough for a silent node.
@@ -365,12 +394,17 @@ impl Gateway<'_> {
     /// A guest has ended its part.
     pub(super) fn end_part(&mut self, mut gather: Box<Gather>, guest: u64, end: End) {
         if let Some(at) = gather.part_at(guest) {
+            let has_other_parts = gather.parts.len() > 1;
             let End { stop, coverage, replicas, .. } = end;
             let part = &mut gather.parts[at];
             part.state = if stop.is_some() { PartState::NotDone } else { PartState::Answered };
             part.coverage = coverage;
             match stop {
                 Some(Stop::Follows(primary)) => self.links.topology.on_follows(&part.target, primary),
+                // The other shards may have done it, so the whole request can't begin again.
+                Some(Stop::Wait) if gather.kind == GatherKind::Write && has_other_parts => {
+                    part.state = PartState::HandedBack
+                }
                 Some(Stop::Refused(error)) => {
                     part.state = PartState::Answered;
                     part.answer.reply = Some([b"-", &*error, b"\r\n"].concat());

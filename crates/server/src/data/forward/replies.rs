@@ -123,7 +123,7 @@ impl Gateway<'_> {
             self.invalidate_all();
         }
         match std::mem::take(&mut self.front.task) {
-            Task::Gather(gather) => self.advance_gather(gather),
+            Task::Gather(gather) => self.sweep_gather(gather),
             Task::Scatter(scatter) => self.sweep_scattered(scatter),
             Task::Batch(sent) if self.is_batch_overdue(&sent) => {
                 self.dismiss_guest(sent.guest.number);

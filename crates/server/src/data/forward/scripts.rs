@@ -124,7 +124,7 @@ impl Gateway<'_> {
         self.advance_gather(Box::new(gather));
     }
 
-    /// Whether a late part gets more time. Giving it up would end the client's watches and subscriptions at that primary.
+    /// Whether a late part gets more time. Without its guest, the client's next WAIT could confirm nothing.
     pub(super) fn awaits_primary_for_scripts(&self, gather: &Gather, part: usize) -> bool {
         gather.kind == GatherKind::Scripts
             && self.links.topology.primaries.contains(&gather.parts[part].target)

@@ -3,7 +3,7 @@
 //! A request looks for intents under the slot locks with which it would run. If it finds one, it does nothing, and joins the queue
 //! of the lock (`txn/locks.rs`). A replica has the intents too, but its clients and its primary's stream ignore them.
 
-use quorate_commands::{Args, Flags, Spec, Special};
+use quorate_commands::{Args, Flags, Group, Spec, Special};
 use quorate_keyspace::{Db, SlotSet};
 
 use crate::data::clients::client::{Blocked, Client, Kind, Session};
@@ -73,7 +73,7 @@ pub fn postpones_exclusive(
 
 /// The slots that a command uses; `None` if they can be any.
 fn slots_of(spec: &Spec, args: Args<'_>) -> Option<SlotSet> {
-    let writes_databases = spec.flags.has(Flags::WRITE) && spec.keys.is_empty();
+    let writes_databases = spec.flags.has(Flags::WRITE) && spec.keys.is_empty() && spec.group != Group::Scripting;
     let reaches_other_keys = spec.reaches.is_some_and(|reaches| reaches(args));
     if writes_databases || reaches_other_keys {
         return None;
