@@ -35,6 +35,7 @@ impl AsyncConnection {
         let stream = timeout(login.limit, handshake).await.map_err(|_| Fault::Silent)?.map_err(|e| fault(&e))?;
         let mut connection =
             AsyncConnection { stream, input: ReplyReader::default(), limit: login.limit, owes_name: false };
+        let login = login.refreshed();
         let mut handshake = login.handshake();
         while let Some(words) = handshake.next_request() {
             handshake.on_reply(&connection.call(&words).await?);

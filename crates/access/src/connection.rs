@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use quorate_client::{Client, Login, Reply};
 use quorate_topology::Address;
 
-use crate::failure::{refusal, reworded};
+use crate::failure::{refusal, reworded, tls_failure};
 
 /// The longest wait for the answer of a busy node, and for a node that loads its data.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -62,7 +62,7 @@ impl Connection {
         let socket = dial(address, login.limit)?;
         let peer = socket.peer_addr().with_context(|| format!("can't connect to {address}"))?;
         let client = Client::over(socket, login.tls_for(&address.host).as_ref(), login.limit)
-            .with_context(|| format!("TLS with {address} fails. Check --cacert, and the port"))?;
+            .map_err(|error| tls_failure(address, error))?;
         let mut connection = Connection {
             address: address.clone(),
             peer,
@@ -71,6 +71,7 @@ impl Connection {
             variable: login.variable,
             loading_wait: Duration::ZERO,
         };
+        let login = login.refreshed();
         let mut handshake = login.handshake();
         while let Some(words) = handshake.next_request() {
             handshake.on_reply(&connection.ask(&words)?);

@@ -3,7 +3,10 @@
 use std::io::{self, ErrorKind};
 
 use anyhow::anyhow;
-use quorate_topology::Fault;
+use quorate_topology::{Address, Fault};
+
+const NAME_THE_CA: &str = "Name the deployment's folder, or its CA with --cacert. \
+                           A URL gets the CA of a folder here only if it has that folder's present password";
 
 /// An error that only an operator can end.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -36,14 +39,23 @@ pub(crate) fn fault(error: &io::Error) -> Fault {
         ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::ConnectionAborted => Fault::Closed,
         ErrorKind::TimedOut | ErrorKind::WouldBlock => Fault::Silent,
         ErrorKind::UnexpectedEof => Fault::Closed,
-        ErrorKind::InvalidData if error.to_string().contains("UnknownIssuer") => {
-            Fault::Other(format!("TLS failed: {error}. Name the deployment's folder, or its CA with --cacert"))
+        ErrorKind::InvalidData if has_unknown_issuer(error) => {
+            Fault::Other(format!("TLS failed: {error}. {NAME_THE_CA}"))
         }
         ErrorKind::InvalidData => Fault::Foreign(format!("TLS failed: {error}")),
         // Errors of the resolver have no kind of their own.
         _ if error.raw_os_error().is_none() => Fault::Unresolved,
         _ => Fault::Other(error.to_string()),
     }
+}
+
+fn has_unknown_issuer(error: &io::Error) -> bool {
+    error.to_string().contains("UnknownIssuer")
+}
+
+pub(crate) fn tls_failure(address: &Address, error: io::Error) -> anyhow::Error {
+    let remedy = if has_unknown_issuer(&error) { NAME_THE_CA } else { "Check --cacert, and the port" };
+    anyhow::Error::new(error).context(format!("TLS with {address} fails. {remedy}"))
 }
 
 /// Replaces the words of the operating system where they mislead.

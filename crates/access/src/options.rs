@@ -1,6 +1,7 @@
 //! Makes a login from a target, the command line and the environment.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use quorate_client::Login;
@@ -72,7 +73,7 @@ impl LoginOptions {
         let target = of_folder.as_ref().unwrap_or(target);
         let user = self.user.clone().or(target.user.clone()).filter(|user| user != "default");
         let encryption = self.encryption_for(target, variables);
-        Ok(Login {
+        let mut login = Login {
             user,
             passwords: self.passwords_for(target, variables),
             sentinel_password: secret(variables.sentinel_password),
@@ -80,7 +81,13 @@ impl LoginOptions {
             tls: encryption.outgoing_with_log(log)?,
             encryption,
             ..Login::default()
-        })
+        };
+        let uses_files = target.is_listed && self.password.is_none() && login.user.is_none();
+        if let Some(path) = target.path.clone().filter(|_| uses_files) {
+            let read = move || Target::read(&path).map(|target| target.passwords).unwrap_or_default();
+            login.read_passwords = Some(Arc::new(read));
+        }
+        Ok(login)
     }
 
     fn passwords_for(&self, target: &Target, variables: Variables) -> Vec<String> {

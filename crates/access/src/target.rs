@@ -26,6 +26,8 @@ pub struct Target {
     pub addresses: Vec<Address>,
     /// The folder or file from which the login comes.
     pub path: Option<PathBuf>,
+    /// The folder of `quorate init` for the whole deployment, if it is known.
+    pub folder: Option<PathBuf>,
     /// The addresses come from a file, which may still list hosts that the cluster has removed.
     pub is_listed: bool,
     /// The number in a URL.
@@ -55,6 +57,7 @@ impl Target {
         let with_login = parts.iter().find(|part| !part.passwords.is_empty() || part.encryption.tls);
         let mut joined = with_login.cloned().unwrap_or_default();
         joined.addresses.clear();
+        joined.folder = None;
         joined.is_of_one_host = false;
         joined.is_listed = !parts.is_empty() && parts.iter().all(|part| part.is_listed);
         for part in parts {

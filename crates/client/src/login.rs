@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_resp::Reply;
@@ -10,6 +11,8 @@ use quorate_tls::{Encryption, Outgoing};
 /// The longest wait for a connection or an answer, unless a tool sets another.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
+type ReadPasswords = dyn Fn() -> Vec<String> + Send + Sync;
+
 /// All that a connection needs besides an address.
 #[derive(Clone)]
 pub struct Login {
@@ -17,6 +20,8 @@ pub struct Login {
     pub user: Option<String>,
     /// The passwords to try, in this order.
     pub passwords: Vec<String>,
+    /// Reads the files from which `passwords` came, which may change while a tool runs.
+    pub read_passwords: Option<Arc<ReadPasswords>>,
     /// It is tried after the others.
     pub sentinel_password: Option<String>,
     /// The environment variable that errors recommend for the password.
@@ -34,6 +39,7 @@ impl Default for Login {
         Login {
             user: None,
             passwords: Vec::new(),
+            read_passwords: None,
             sentinel_password: None,
             variable: "QUORATE_AUTH",
             tls: None,
@@ -53,7 +59,15 @@ impl fmt::Debug for Login {
 impl Login {
     /// The same encryption, without a user or a password.
     pub fn anonymous(&self) -> Login {
-        Login { user: None, passwords: Vec::new(), sentinel_password: None, ..self.clone() }
+        Login { user: None, passwords: Vec::new(), read_passwords: None, sentinel_password: None, ..self.clone() }
+    }
+
+    /// The login for a new connection. It begins with the passwords that its files have gained.
+    pub fn refreshed(&self) -> Login {
+        let mut passwords = self.read_passwords.as_ref().map(|read| read()).unwrap_or_default();
+        passwords.retain(|password| !self.passwords.contains(password));
+        passwords.extend_from_slice(&self.passwords);
+        Login { passwords, ..self.clone() }
     }
 
     pub fn with_limit(&self, limit: Duration) -> Login {

@@ -71,7 +71,7 @@ fn hosts_in(folder: &Path) -> Result<Vec<String>> {
 }
 
 fn of_deployment(folder: &Path) -> Result<Target> {
-    let mut target = Target::default();
+    let mut target = Target { folder: Some(folder.to_owned()), ..Target::default() };
     for host in hosts_in(folder)? {
         let port = load(&folder.join(&host).join(CONFIG)).map_or(OWN_PORT, |config| own_port(&config));
         target.addresses.push(Address { host, port });
@@ -95,7 +95,9 @@ fn of_listed_host(path: &Path) -> Result<Target> {
 }
 
 fn of_config(path: &Path) -> Result<Target> {
-    let folder = path.parent().unwrap_or(path);
+    // A path such as `.` doesn't show the host's name.
+    let whole_path = std::path::absolute(path)?;
+    let folder = whole_path.parent().unwrap_or(path);
     // The deployment's folder has the newer password and list of hosts.
     if path.ends_with(CONFIG) && is_listed_host(folder) {
         return of_listed_host(folder);
@@ -110,6 +112,10 @@ fn of_config(path: &Path) -> Result<Target> {
         if !target.addresses.contains(&address) {
             target.addresses.push(address);
         }
+    }
+    // The folder of a host that has left gets no new passwords.
+    if let Some(deployment) = folder.parent().filter(|above| path.ends_with(CONFIG) && above.join(PLAN).exists()) {
+        target.passwords.extend(secret_in(&deployment.join("password")).ok());
     }
     let directory = config.general.directory.as_ref().map_or(Path::new(""), Text::as_path);
     target.passwords.extend(shared_password(directory));

@@ -35,6 +35,7 @@ pub(super) fn parse(text: &str) -> Result<Target> {
     {
         target.encryption = folder.encryption;
         target.path = folder.path;
+        target.folder = folder.folder;
     }
     target.passwords.push(password);
     Ok(target)

@@ -43,16 +43,20 @@ pub(super) fn remove(folder: &Path, hosts: &[Host]) -> Result<String> {
 /// # Errors
 /// The folder can't be read or written.
 pub fn record_membership(path: &Path, host: &str, membership: Membership) -> Result<()> {
+    let path = std::path::absolute(path)?;
     // The longest form is FOLDER/HOST/quorate.conf.
     let Some(folder) = path.ancestors().take(3).find(|folder| folder.join(PLAN).exists()) else { return Ok(()) };
     // The config file of a host without a name doesn't tell its address.
     let of_path = path.strip_prefix(folder)?.iter().next().and_then(|name| name.to_str());
     let name = if membership == Membership::Stays { of_path.unwrap_or(host) } else { host };
     let Ok(host) = Host::parse(name) else { return Ok(()) };
-    let mut hosts = Plan::read(folder)?.seeds;
+    let Plan { seeds: mut hosts, password, .. } = Plan::read(folder)?;
     match (membership, hosts.contains(&host)) {
         (Membership::HasLeft, true) if hosts.len() > FEWEST_HOSTS => hosts.retain(|other| *other != host),
-        (Membership::Stays, false) if folder.join(host.name()).exists() => hosts.push(host),
+        (Membership::Stays, false) if folder.join(host.name()).exists() => {
+            upkeep::set_password(folder, std::slice::from_ref(&host), &password)?;
+            hosts.push(host);
+        }
         _ => return Ok(()),
     }
     upkeep::set_hosts(folder, &hosts)

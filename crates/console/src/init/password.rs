@@ -76,7 +76,9 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
         current.display()
     );
     println!("\n  quorate password {} --end-old", shell_path(folder));
-    println!("\nBefore that, restart each running backup and link with the new password.");
+    println!(
+        "\nBefore that, restart each running backup and link that has the password from a URL, an option or a variable."
+    );
     let link = folder.join(super::standby::LINK);
     if link.exists() {
         println!("For the link to the other site, copy {} to its host first.", link.join(PASSWORD).display());

@@ -196,6 +196,10 @@ fn watch_local(options: &Serve, name: &str) -> Result<Arc<Deployment>> {
     let mut login = options.access.login(&options.servers, Variables::TARGET)?;
     if let Some(file) = &options.password_file {
         login.passwords = vec![secret_in(file)?];
+        let file = file.clone();
+        // A pipe can be read only once.
+        let read = move || if file.is_file() { Vec::from_iter(secret_in(&file).ok()) } else { Vec::new() };
+        login.read_passwords = Some(Arc::new(read));
     }
     let file = options.dir.join("servers");
     Ok(Deployment::watch(&options.servers.addresses, &login, options.access.master_name.as_deref(), name, Some(&file)))
