@@ -36,6 +36,8 @@ use self::peer::Peer;
 use crate::options::NodeOptions;
 use crate::signals::{self, INTERRUPTIONS};
 
+/// The exit status if the server is no primary any more, but its cluster needs its vote.
+pub(crate) const VOTE_IS_NEEDED: u8 = 2;
 /// The delay between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The time between two looks at a step that is under way.
@@ -49,8 +51,12 @@ const LOOK_PAUSE: Duration = Duration::from_millis(10);
                   Sentinels choose the replica if there are any. Otherwise the lowest replica-priority decides, and then the least \
                   lag. The other replicas then follow the new primary.\n\n\
                   The command returns when the server is no longer a primary. It returns at once if the server is \
-                  a replica, or has no slots. If it gives up or is interrupted, the primary accepts writes again. \
-                  The last line says whether the server can be stopped, or a cluster needs its vote.\n\n\
+                  a replica, or has no slots. If it gives up or is interrupted, the primary accepts writes again.\n\n\
+                  Exit status:\n  \
+                  0   the server can be stopped\n  \
+                  1   the handover has failed\n  \
+                  2   the server has nothing more to hand over, but its cluster needs its vote\n  \
+                  64  wrong arguments\n\n\
                   Examples:\n  \
                   quorate handover shop/db1                    then stop the server\n  \
                   quorate handover --within 25s 10.0.0.1:6379  gives up after 25 s, with exit status 1"
@@ -73,7 +79,7 @@ pub(crate) async fn hand_over(options: Options) -> Result<u8> {
     let interrupted = signals::catch(INTERRUPTIONS)?.map(drop);
     let tell = |line: &str| println!("{line}");
     let done = replace(&server, &login, options.within, &tell, interrupted).await;
-    done.map(|()| 0).context("don't stop the server yet")
+    done.context("don't stop the server yet")
 }
 
 /// The own port of the server that the user means.
@@ -96,13 +102,14 @@ fn leaving_server(target: &Target, login: &Login) -> Result<Address> {
 }
 
 /// Promotes another server in place of the one at this address. Gives up `within` this time, or when `interrupted` is ready.
+/// Returns the exit status.
 pub(crate) async fn replace(
     server: &Address,
     login: &Login,
     within: Duration,
     tell: &dyn Fn(&str),
     interrupted: impl Future<Output = ()>,
-) -> Result<()> {
+) -> Result<u8> {
     // Sentinels need not know the user of the servers.
     let as_default = login.user.as_ref().map(|_| Login { user: None, ..login.clone() });
     let anonymous = login.anonymous();
@@ -114,10 +121,10 @@ pub(crate) async fn replace(
         tell(&format!(
             "{outcome}, but don't stop it yet: too few voters may remain, which stops all writes. See quorate status"
         ));
-    } else {
-        tell(&format!("{outcome}: it can be stopped"));
+        return Ok(VOTE_IS_NEEDED);
     }
-    Ok(())
+    tell(&format!("{outcome}: it can be stopped"));
+    Ok(0)
 }
 
 /// Promotes another server in place of this process. Returns when that has happened. `tell` gets a line for each step.
@@ -139,9 +146,15 @@ pub fn step_down(means: &StepDown<'_>, tell: &dyn Fn(&str)) -> Result<()> {
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let done = runtime.block_on(Handover::new(Peer::own(means.connect), routes, means.within, tell).finish(called_off));
+    let is_needed = done.is_ok() && runtime.block_on(majority::needs(Peer::own(means.connect)));
     // A name that is still being resolved must not delay the shutdown.
     runtime.shutdown_background();
-    done.map(|outcome| tell(&format!("{outcome}: it can be stopped")))
+    let verdict = if is_needed {
+        ", but too few voters may remain without it, which stops all writes"
+    } else {
+        ": it can be stopped"
+    };
+    done.map(|outcome| tell(&format!("{outcome}{verdict}")))
 }
 
 /// The ways to the other parties. Each list has at least one login.

@@ -206,7 +206,8 @@ impl Hook {
         // All pods accept the newest password.
         let output =
             command.envs(self.pod.login.passwords.last().map(|password| ("QUORATE_AUTH", password))).output()?;
-        if !output.status.success() {
+        // With status 2, the cluster needs this vote. The hook has waited for the other pods as long as it can.
+        if !matches!(output.status.code(), Some(0 | 2)) {
             bail!("{}", String::from_utf8_lossy(&output.stderr).trim());
         }
         Ok(())

@@ -232,6 +232,8 @@ fn run(folder: &Folder, words: &[&str]) -> Result<()> {
     command.args(words).stdin(Stdio::null()).env_remove("QUORATE_AUTH").env_remove("REDISCLI_AUTH");
     command.envs(folder.password().map(|password| ("REDISCLI_AUTH", password)));
     let status = command.status().with_context(|| format!("can't run {line}"))?;
-    ensure!(status.success(), "{line} has failed");
+    // The removal that follows a handover takes the vote away, or refuses.
+    let has_handed_over = words[0] == "handover" && status.code() == Some(crate::handover::VOTE_IS_NEEDED.into());
+    ensure!(status.success() || has_handed_over, "{line} has failed");
     Ok(())
 }

@@ -407,6 +407,8 @@ impl Site {
             site.note(site.tool_line(line));
             match site.run_tool(line)? {
                 (Some(0), _) => Ok(()),
+                // The handover is done, while another voter is down.
+                (Some(2), _) if line.starts_with("handover ") => Ok(()),
                 (code, output) => {
                     let last = output.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or_default();
                     let how = if code.is_some() { "fails" } else { "does not end" };
