@@ -8,7 +8,7 @@ mod step;
 
 use std::fmt;
 
-pub use step::{Step, THIS_SERVER, Tool, shell_word, with_options};
+pub use step::{Step, THIS_SERVER, Tool, shell_word, with_cli, with_options};
 
 /// A way to end a problem. `entry` is the address of a node through which a tool reaches the deployment.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -102,6 +102,33 @@ pub fn with_options(text: &str, options: &[String]) -> String {
     text
 }
 
+/// Turns each [`Step::Send`] to one node into a command, if `options` name a folder. `quorate cli FOLDER` alone leads to a plain port,
+/// which refuses such requests. `subject` is the address of [`THIS_SERVER`].
+pub fn with_cli(text: &str, options: &[String], subject: Option<&str>) -> String {
+    if options.first().is_none_or(|option| option != "--login") {
+        return text.to_owned();
+    }
+    let as_command = |step: &str| {
+        let (words, rest) = step.split_once(" to ")?;
+        if !words.split(' ').next()?.bytes().all(|letter| letter.is_ascii_uppercase()) {
+            return None;
+        }
+        let (node, rest) = match rest.strip_prefix(THIS_SERVER) {
+            Some(rest) => (subject?, rest),
+            None => rest.split_at(rest.split([' ', ',']).next()?.trim_end_matches('.').len()),
+        };
+        let (_, port) = node.rsplit_once(':')?;
+        port.parse::<u16>().ok()?;
+        Some(format!(" run quorate cli {} {} {words}{rest}", shell_words(options), shell_word(node)))
+    };
+    let mut pieces = text.split(" send ");
+    let mut text = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        text += &as_command(piece).unwrap_or_else(|| format!(" send {piece}"));
+    }
+    text
+}
+
 /// Quotes a text, unless a shell takes it as one word already.
 pub fn shell_word(text: &str) -> String {
     let is_plain = !text.is_empty() && text.chars().all(|c| c.is_alphanumeric() || "/._-+:".contains(c));
@@ -116,6 +143,18 @@ fn shell_words(words: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_to_one_node_becomes_a_command() {
+        let printed = |text| with_cli(text, &["--login".into(), "shop".into()], Some("a:1"));
+        assert_eq!(
+            printed("So, send A b to this server, then send C to b:2. Wait"),
+            "So, run quorate cli --login shop a:1 A b, then run quorate cli --login shop b:2 C. Wait"
+        );
+        for other in ["So, send A to the primary", "can't send writes to b:2"] {
+            assert_eq!(printed(other), other);
+        }
+    }
 
     #[test]
     fn arguments_stay_text_and_only_commands_that_connect_get_options() {

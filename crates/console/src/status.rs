@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_access::{Login, TARGET_HELP, Target, call_once};
-use quorate_topology::{Address, Explorer, HealthVerdict};
+use quorate_topology::{Address, Explorer, HealthVerdict, Problem, Topology};
 
 use crate::local::RosterFolder;
 use crate::options::NodeOptions;
@@ -71,7 +71,10 @@ pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
     let access = options.access.login.words(&target);
     for problem in health.problems.iter_mut().chain(&mut health.warnings) {
         problem.text = quorate_advice::with_options(&problem.text, &access);
+        let subject = problem.node.as_ref().map(Address::to_string);
+        problem.text = quorate_advice::with_cli(&problem.text, &access, subject.as_deref());
     }
+    health.warnings.extend(absent_hosts(&target, topology));
     if options.json {
         println!("{:#}", json::topology(topology, &health));
     } else if !options.quiet {
@@ -86,6 +89,20 @@ pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
         HealthVerdict::Down => 2,
         HealthVerdict::Unreachable => UNKNOWN,
     })
+}
+
+/// The hosts of a deployment's folder that neither answer nor are members. The cluster does not miss them, so these are warnings.
+fn absent_hosts(target: &Target, topology: &Topology) -> Vec<Problem> {
+    let Some(folder) = target.folder.as_deref().map(text::shell_path) else { return Vec::new() };
+    let warning = |address: &Address| Problem {
+        verdict: HealthVerdict::Healthy,
+        node: Some(address.clone()),
+        text: format!(
+            "is in the folder, but does not answer and is no member. Start it, or run quorate init {folder} --remove {}",
+            address.host
+        ),
+    };
+    target.addresses.iter().filter(|address| topology.node(address).is_none()).map(warning).collect()
 }
 
 /// Sends a PING to each process, without a login. Also a process that wants a password or loads its dataset is alive.

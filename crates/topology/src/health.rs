@@ -176,12 +176,20 @@ impl Topology {
             self.judge_watched(node, watched, found);
         }
         if let Some(cluster) = &facts.cluster {
-            if !cluster.is_ok {
+            if self.is_outsider(cluster) {
+                found.add(Degraded, address, "is in no cluster. If you have removed it, stop its process");
+            } else if !cluster.is_ok {
                 let verdict = if self.works_without(cluster) { Degraded } else { Down };
                 found.add(verdict, address, "says that the cluster is down");
             }
             judge_view(self, &node.address, cluster, found);
         }
+    }
+
+    /// Whether the node with this view is alone and without slots, beside a working cluster that doesn't know it. It is new or removed.
+    fn is_outsider(&self, view: &Cluster) -> bool {
+        let [own] = &view.members[..] else { return false };
+        own.slots.is_empty() && self.views().any(|(_, other)| other.is_ok && other.member(&own.id).is_none())
     }
 
     /// Whether a working cluster counts the node with this view as failed, and gives it no slots.
@@ -363,7 +371,7 @@ impl Topology {
         judge_members(&views, found);
         judge_differences(&views, found);
         if views.iter().all(|(_, view)| view.moving.is_empty()) {
-            judge_owners(&views, found);
+            judge_owners(&Vec::from_iter(views.into_iter().filter(|(_, view)| !self.is_outsider(view))), found);
         }
     }
 }
