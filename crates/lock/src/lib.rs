@@ -57,6 +57,9 @@ struct Nodes {
     /// grants the lock in place of a majority (default: the variable QUORATE_LOCK_SHARD).
     #[arg(long, value_name = "TARGET", conflicts_with = "nodes")]
     shard: Vec<String>,
+    /// Take the password and the certificates for the addresses in --shard from this folder or config file.
+    #[arg(long, value_name = "FOLDER", conflicts_with = "nodes")]
+    login: Option<PathBuf>,
     /// Trust the certificate authorities in this PEM file for rediss:// addresses (default: those of the system).
     #[arg(long, value_name = "FILE", value_parser = pem)]
     cacert: Option<Pem>,
@@ -182,7 +185,10 @@ impl Nodes {
                 None => shard = listed(SHARD).unwrap_or_default(),
             }
         }
-        let mut options = LoginOptions::default();
+        if self.login.is_some() && shard.is_empty() {
+            return Err("--login is for the addresses of a shard; add --shard".into());
+        }
+        let mut options = LoginOptions { login_folder: self.login.clone(), ..LoginOptions::default() };
         let path = |file: &Option<Pem>| file.as_ref().map(|file| file.path.clone());
         options.encryption.cacert = path(&self.cacert);
         options.encryption.cert = path(&self.cert);

@@ -1,6 +1,6 @@
 //! Finds the servers that have the key of a lock, in a deployment that is named like the target of any other tool.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use quorate_access::discovery::{self, Entry};
 use quorate_access::{Address, Login, LoginOptions, Target};
 
@@ -12,15 +12,20 @@ pub(crate) struct Shard {
 
 /// `None` if the text lists the servers themselves, which have no profile.
 pub(crate) fn find(text: &str, options: &LoginOptions, resource: &str) -> Result<Option<Shard>> {
-    let Ok(target) = text.parse::<Target>() else { return Ok(None) };
+    let target = match text.parse::<Target>() {
+        Ok(target) => target,
+        Err(error) if options.login_folder.is_some() => bail!("invalid --shard: {error}"),
+        Err(_) => return Ok(None),
+    };
+    let uses_files = target.is_listed || options.login_folder.is_some();
     let mut entry = match options.login(&target).and_then(|login| discovery::enter(&target, &login)) {
         Ok(entry) => entry,
-        Err(error) if target.is_listed => return Err(error),
+        Err(error) if uses_files => return Err(error),
         // The lock waits for its servers, and reports each.
         Err(_) => return Ok(None),
     };
     let has_profile = entry.connection.info("INFO cluster").is_ok_and(|info| info.flag("cluster_profile"));
-    let servers = match (has_profile, target.is_listed) {
+    let servers = match (has_profile, uses_files) {
         (true, _) => servers_of(&mut entry, &target, resource)?,
         (false, true) => target.addresses.clone(),
         (false, false) => return Ok(None),

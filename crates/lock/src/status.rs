@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use quorate_redlock::{NodeView, quorum};
+use quorate_redlock::{Fault, NodeView, quorum};
 use quorate_stdx::printable::line;
 use serde_json::{Value, json};
 
@@ -10,7 +10,14 @@ use crate::{NOT_ACQUIRED, Outcome, Status};
 
 /// Prints the table. Succeeds if a majority names the same holder, so that scripts can test whether the lock is held.
 pub(crate) async fn show(status: &Status) -> Outcome {
-    let views = status.nodes.lock(&status.resource)?.inspect(&status.resource).await;
+    let redlock = status.nodes.lock(&status.resource)?;
+    let mut views = redlock.inspect(&status.resource).await;
+    let heard = views.iter().filter(|server| server.view != Err(Fault::Silent)).count();
+    if heard < quorum(views.len()) {
+        // Connecting may take longer than a look waits, and a held lock would seem free. The second look shows any faults.
+        let _ = redlock.check().await;
+        views = redlock.inspect(&status.resource).await;
+    }
     let holder = holder(&views);
     if status.json {
         let servers = Vec::from_iter(views.iter().map(server_as_json));
@@ -69,7 +76,7 @@ fn holder(views: &[NodeView]) -> Option<String> {
 mod tests {
     use std::time::Duration;
 
-    use quorate_redlock::{Fault, ResourceView};
+    use quorate_redlock::ResourceView;
 
     use super::*;
 
