@@ -5,8 +5,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use quorate_client::{Client, Reply};
+use anyhow::{Result, ensure};
+use quorate_access::{Connection, Login};
+use quorate_client::Reply;
 use quorate_console::Deployment;
 use quorate_topology::Info;
 use rustix::process::Signal;
@@ -20,18 +21,17 @@ const BATCH: usize = 1_000;
 /// The timeout for every command of the demonstration. WAIT gets a shorter one.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
-#[derive(Debug)]
 pub(crate) struct Node {
     deployment: Rc<RefCell<Deployment>>,
     pub(crate) port: u16,
     pub(crate) is_alive: bool,
     /// The connection for [`Node::call`], opened when it is needed.
-    client: Option<Client>,
+    connection: Option<Connection>,
 }
 
 impl Node {
     pub(crate) fn new(deployment: Rc<RefCell<Deployment>>, port: u16) -> Node {
-        Node { deployment, port, is_alive: true, client: None }
+        Node { deployment, port, is_alive: true, connection: None }
     }
 
     /// Starts the server after a kill.
@@ -51,21 +51,16 @@ impl Node {
     /// Sends a command, and returns its reply. An error reply is an error here. After a failure the next call opens a new
     /// connection.
     pub(crate) fn call(&mut self, arguments: &[&str]) -> Result<Reply> {
-        let shown = arguments[..arguments.len().min(4)].join(" ");
-        let context = || format!("{shown} on port {}", self.port);
         // A failover closes connections, so that clients ask for the new primary. So a broken connection is replaced once here.
-        let answered = self.client.take().and_then(|mut client| Some((client.call(arguments).ok()?, client)));
-        let (reply, client) = match answered {
-            Some(answered) => answered,
+        let answered = self.connection.take().and_then(|mut open| Some((open.ask(arguments).ok()?, open)));
+        let (reply, connection) = match answered {
+            Some((reply, open)) => (open.require_success(reply)?, open),
             None => {
-                let mut client = Client::connect(self.address(), COMMAND_TIMEOUT).with_context(context)?;
-                (client.call(arguments).with_context(context)?, client)
+                let mut new = Connection::open(&self.address().into(), &Login::default().with_limit(COMMAND_TIMEOUT))?;
+                (new.call(arguments)?, new)
             }
         };
-        if let Some(error) = reply.error() {
-            bail!("{}: {error}", context());
-        }
-        self.client = Some(client);
+        self.connection = Some(connection);
         Ok(reply)
     }
 
@@ -104,7 +99,7 @@ impl Node {
 
     /// Sends SIGKILL, which resembles a power failure: the server flushes nothing and tells no other node.
     pub(crate) fn kill(&mut self) -> Result<()> {
-        self.client = None;
+        self.connection = None;
         self.is_alive = false;
         self.signal(Signal::KILL)
     }

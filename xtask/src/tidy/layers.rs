@@ -96,7 +96,14 @@ pub(super) const LAYERS: &[Layer] = &[
     layer("quorate-http", Only(&[])),
     layer(
         "quorate-demo",
-        Only(&["quorate-client", "quorate-console", "quorate-grammar", "quorate-redlock", "quorate-topology"]),
+        Only(&[
+            "quorate-access",
+            "quorate-client",
+            "quorate-console",
+            "quorate-grammar",
+            "quorate-redlock",
+            "quorate-topology",
+        ]),
     ),
     layer("quorate-lock", Only(&["quorate-access", "quorate-grammar", "quorate-redlock", "quorate-stdx"])),
     // It parses CLUSTER NODES in the same way as a node parses its own file.
