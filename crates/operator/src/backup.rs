@@ -32,7 +32,12 @@ pub(crate) fn run(cluster: &ClusterView, place: &Path, options: &Options) -> Res
         .map(|member| (member, cluster.replicas(member.id()).next().unwrap_or(member)))
         .collect();
     for (primary, source) in &shards {
-        println!(">>> Saving the slots of {} to {}, read from {}", primary.address, file(primary), source.address);
+        options.announce(format!(
+            ">>> Saving the slots of {} to {}, read from {}",
+            primary.label(),
+            file(primary),
+            source.label()
+        ));
     }
     if options.dry_run {
         return Ok(());

@@ -12,7 +12,7 @@ use quorate_cluster::{ChangeKind, NodeFlags, SavedNode};
 use serde::Serialize;
 
 use crate::Options;
-use crate::node::{address, place};
+use crate::node::{address, label, place};
 
 /// Delay between two questions whether a node may stop.
 const DEPARTURE_POLL: Duration = Duration::from_millis(200);
@@ -135,7 +135,7 @@ impl Balance {
         let lacks = self.lacks.iter().map(|lack| format!("Lacks: {lack}"));
         lines.extend(forbidden.chain(change).chain(plan).chain(lacks));
         known.iter().fold(lines.join("\n"), |text, node| match &node.address.ip {
-            Some(ip) => text.replace(&node.id.to_string(), &format!("{ip}:{}", node.address.port)),
+            Some(ip) => text.replace(&node.id.to_string(), &label(format!("{ip}:{}", node.address.port), node)),
             None => text,
         })
     }
@@ -172,7 +172,7 @@ pub(crate) fn run(entry: SocketAddr, how: &LimitOptions, login: &Login, options:
     let mut node = Connection::open_patient(entry, login)?;
     for request in how.requests() {
         match options.dry_run {
-            true => println!(">>> {request}"),
+            true => options.announce(format!(">>> {request}")),
             false => _ = node.say(&request)?,
         }
     }
@@ -183,7 +183,7 @@ pub(crate) fn run(entry: SocketAddr, how: &LimitOptions, login: &Login, options:
         balance = Balance { paused_until, forbidden, ..balance };
     }
     match options.json {
-        true => println!("{}", serde_json::to_string(&balance)?),
+        true => options.print_json(&balance)?,
         false => println!("{}", balance.describe(&known)),
     }
     Ok(())
@@ -203,7 +203,7 @@ pub(crate) fn leave(
     let mut node = Connection::open_patient(entry, login)?;
     let request = if how.cancel { "CLUSTER LEAVE CANCEL" } else { "CLUSTER LEAVE" };
     if options.dry_run {
-        println!(">>> {request}");
+        options.announce(format!(">>> {request}"));
         return Ok(());
     }
     node.say(request)?;

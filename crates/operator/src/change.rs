@@ -76,8 +76,7 @@ fn show(cluster: &ClusterView, moves: &[Move], options: &Options) -> Result<()> 
             atomic: moving::is_atomic(cluster, step),
         };
         let output = BTreeMap::from([("moves", Vec::from_iter(moves.iter().map(listed)))]);
-        println!("{}", serde_json::to_string(&output)?);
-        return Ok(());
+        return options.print_json(output);
     }
     if moves.is_empty() {
         println!("*** No rebalancing needed! All nodes are within the threshold.");
@@ -141,16 +140,25 @@ pub(crate) fn create(addresses: &[SocketAddr], replicas: usize, login: &Login, o
     let mut nodes: Vec<Member> = addresses.iter().map(|address| empty_node(*address, login)).collect::<Result<_>>()?;
     let machines: Vec<String> = addresses.iter().map(|address| address.ip().to_string()).collect();
     let placement::Roles { leading, following } = placement::roles(&machines, primaries);
-    println!(">>> Performing hash slots allocation on {} nodes...", addresses.len());
+    options.announce(format!(">>> Performing hash slots allocation on {} nodes...", addresses.len()));
     let shares = placement::shares(primaries);
     for ((index, (first, last)), number) in leading.iter().zip(&shares).zip(0..) {
-        println!("Master[{number}] -> Slots {first} - {last}");
+        options.announce(format!("Master[{number}] -> Slots {first} - {last}"));
         let member = &nodes[*index];
         let count = last - first + 1;
-        println!("M: {} {}\n   slots:[{first}-{last}] ({count} slots) master", member.id(), member.address);
+        options.announce(format!(
+            "M: {} {}\n   slots:[{first}-{last}] ({count} slots) master",
+            member.id(),
+            member.address
+        ));
     }
     for (node, primary) in &following {
-        println!("S: {} {}\n   replicates {}", nodes[*node].id(), addresses[*node], nodes[*primary].id());
+        options.announce(format!(
+            "S: {} {}\n   replicates {}",
+            nodes[*node].id(),
+            addresses[*node],
+            nodes[*primary].id()
+        ));
     }
     if options.dry_run {
         return Ok(());
@@ -160,7 +168,7 @@ pub(crate) fn create(addresses: &[SocketAddr], replicas: usize, login: &Login, o
     let first = addresses[leading[0]];
     let mut cluster = ClusterView::read(first, login)?;
     settle(&mut cluster)?;
-    crate::report::check(&mut cluster, options.json).map(drop)
+    crate::report::check(&mut cluster, options).map(drop)
 }
 
 /// Connects to a node that is to join a new cluster.
@@ -232,7 +240,7 @@ fn introduce(new: &mut Member, to: &mut Member) -> Result<()> {
 fn fail_if_refused(member: &mut Member, other: &Member) -> Result<()> {
     let start = format!("refuses node {}", other.id());
     match member.node.problems()?.into_iter().find(|text| text.starts_with(&start)) {
-        Some(text) => bail!("{} {text}", member.address),
+        Some(text) => bail!("{} {text}", member.label()),
         None => Ok(()),
     }
 }
@@ -264,9 +272,9 @@ pub(crate) fn add(
             Some(least_replicated(&cluster, None).context("no primary has slots; name one with --replica-of PRIMARY")?)
         }
     };
-    println!(">>> Adding node {new} to cluster {entry}");
+    options.announce(format!(">>> Adding node {new} to cluster {entry}"));
     if let Some(primary) = primary {
-        println!(">>> Node {new} becomes a replica of {primary}");
+        options.announce(format!(">>> Node {new} becomes a replica of {primary}"));
     }
     if options.dry_run {
         return Ok(());
@@ -308,11 +316,11 @@ pub(crate) fn remove(mut cluster: ClusterView, name: &str, rebalance: bool, opti
     let id = cluster.named(name)?;
     ensure_majority_without(&mut cluster, id)?;
     let member = cluster.member(id).context("it was just named")?;
-    println!(">>> Removing node {id} from cluster {}", cluster.entry);
+    options.announce(format!(">>> Removing node {id} from cluster {}", cluster.entry));
     if !member.reported.slots.is_empty() {
-        ensure!(rebalance, "node {} still has slots; move them first, or leave out --no-rebalance", member.address);
+        ensure!(rebalance, "node {} still has slots; move them first, or leave out --no-rebalance", member.label());
         let Some(moves) = drain(&cluster, member)? else {
-            bail!("node {} is the only one with slots; give slots to another primary first", member.address);
+            bail!("node {} is the only one with slots; give slots to another primary first", member.label());
         };
         carry_out(&mut cluster, &moves, options)?;
     }
@@ -351,7 +359,7 @@ fn ensure_majority_without(cluster: &mut ClusterView, id: NodeId) -> Result<()> 
         }
     }
     if answering.contains(&id) && removal_ends_majority(answering.len(), voters) {
-        let down = Vec::from_iter(cluster.unreachable.iter().map(|node| node.place.as_str())).join(", ");
+        let down = Vec::from_iter(cluster.unreachable.iter().map(|node| node.label.as_str())).join(", ");
         bail!(
             "without {}, no majority of the voters would answer, and all writes would stop; first start or remove {down}",
             cluster.label(id)
@@ -374,7 +382,7 @@ fn remove_dead(cluster: &mut ClusterView, id: NodeId, options: &Options) -> Resu
     if cluster.lost().contains_key(&id) {
         bail!("node {id} is down and still has slots; wait until a replica takes over, or run quorate cluster recover");
     }
-    println!(">>> Removing node {id}, which is down");
+    options.announce(format!(">>> Removing node {id}, which is down"));
     forget(cluster, id, options)
 }
 
@@ -384,6 +392,7 @@ fn remove_dead(cluster: &mut ClusterView, id: NodeId, options: &Options) -> Resu
 /// A node refuses.
 pub(crate) fn forget(cluster: &mut ClusterView, id: NodeId, options: &Options) -> Result<()> {
     if options.dry_run {
+        options.announce(format!(">>> CLUSTER FORGET {id}"));
         return Ok(());
     }
     println!(">>> Sending CLUSTER FORGET messages to the cluster...");
@@ -403,7 +412,11 @@ pub(crate) fn forget(cluster: &mut ClusterView, id: NodeId, options: &Options) -
 pub(crate) fn failover(cluster: &mut ClusterView, id: NodeId, options: &Options) -> Result<()> {
     let member = cluster.node(id)?;
     let former = member.reported.primary;
-    println!(">>> {} takes over from {}", member.address, former.map_or("no primary".into(), |id| id.to_string()));
+    options.announce(format!(
+        ">>> {} takes over from {}",
+        member.label(),
+        former.map_or("no primary".into(), |id| id.to_string())
+    ));
     if options.dry_run {
         return Ok(());
     }

@@ -10,7 +10,7 @@ use quorate_access::discovery::{self, ips_of};
 use quorate_access::{Connection, Login, Target};
 use quorate_cluster::{NodeFlags, NodeId, SavedNode, Slots};
 
-use crate::node::{address, place};
+use crate::node::{address, label, place};
 use crate::terminal::await_within;
 
 /// How long to wait until all nodes know of a change; gossip takes a few seconds.
@@ -46,6 +46,8 @@ pub(crate) struct Unreachable {
     pub(crate) id: NodeId,
     /// Its address, as text for messages.
     pub(crate) place: String,
+    /// The same with the name of its host.
+    pub(crate) label: String,
     pub(crate) why: String,
     pub(crate) is_primary: bool,
 }
@@ -65,6 +67,10 @@ pub(crate) struct ClusterView {
 impl Member {
     pub(crate) fn id(&self) -> NodeId {
         self.reported.id
+    }
+
+    pub(crate) fn label(&self) -> String {
+        label(self.address.to_string(), &self.reported)
     }
 
     pub(crate) fn is_primary(&self) -> bool {
@@ -103,7 +109,13 @@ impl Member {
     /// It can't be reached.
     fn reach(line: &SavedNode, login: &Login) -> Result<Member, Unreachable> {
         let is_primary = line.flags.any(NodeFlags::PRIMARY);
-        let unreachable = |place: String, why: String| Unreachable { id: line.id, place, why, is_primary };
+        let unreachable = |place: String, why: String| Unreachable {
+            id: line.id,
+            label: label(place.clone(), line),
+            place,
+            why,
+            is_primary,
+        };
         let Some(place) = place(line) else {
             return Err(unreachable(NO_ADDRESS.into(), "no address in CLUSTER NODES".into()));
         };
@@ -168,7 +180,7 @@ impl ClusterView {
 
     /// The address of a node for people; its name if we don't reach it.
     pub(crate) fn label(&self, id: NodeId) -> String {
-        self.member(id).map_or_else(|| id.to_string(), |member| member.address.to_string())
+        self.member(id).map_or_else(|| id.to_string(), Member::label)
     }
 
     /// As [`ClusterView::member`], for sending requests.

@@ -53,7 +53,7 @@ pub(crate) fn run(cluster: &mut ClusterView, how: &ImportOptions, options: &Opti
         }
     }
     let verb = if how.copy { "Copying" } else { "Moving" };
-    println!(">>> {verb} {keys} keys from {from} to the cluster");
+    options.announce(format!(">>> {verb} {keys} keys from {from} to the cluster"));
     if options.dry_run {
         return Ok(());
     }

@@ -31,6 +31,7 @@ mod terminal;
 mod upgrade;
 mod weighted_balance;
 
+use std::cell::RefCell;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -39,6 +40,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Parser, Subcommand};
 use quorate_access::{LoginOptions, TARGET_HELP, Target};
+use serde::Serialize;
 
 pub use crate::resharder::PlannedMove;
 pub use crate::terminal::ProgressBar;
@@ -60,9 +62,35 @@ struct Options {
     /// Print JSON.
     #[arg(long, global = true)]
     json: bool,
+    /// The lines of a dry run that wait for its JSON.
+    #[arg(skip)]
+    steps: RefCell<Vec<String>>,
+}
+
+#[derive(Serialize)]
+struct WithSteps<T> {
+    #[serde(flatten)]
+    report: T,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    steps: Vec<String>,
 }
 
 impl Options {
+    /// Shows a line of the plan.
+    fn announce(&self, line: String) {
+        if self.dry_run && self.json {
+            self.steps.borrow_mut().push(line.trim_start_matches(['>', '*', ' ']).to_owned());
+        } else {
+            println!("{line}");
+        }
+    }
+
+    /// Prints one object, with the announced steps behind the fields of `report`.
+    fn print_json(&self, report: impl Serialize) -> Result<()> {
+        println!("{}", serde_json::to_string(&WithSteps { report, steps: self.steps.take() })?);
+        Ok(())
+    }
+
     /// Asks whether to go on, unless `--yes` was given.
     fn confirm(&self, question: &str) -> Result<()> {
         ensure!(self.yes || terminal::confirm(question), "not confirmed: nothing was changed");
@@ -270,7 +298,7 @@ enum Command {
         #[command(flatten)]
         how: import::ImportOptions,
     },
-    /// Send a command to every node.
+    /// Send a command to every node; the exit status is 1 if one refuses it or is down.
     #[command(after_help = "Examples:\n  \
         quorate cluster call 10.0.0.1:6379 INFO server\n  \
         quorate cluster call 10.0.0.1:6379 --only-primaries DBSIZE")]
@@ -309,6 +337,10 @@ pub fn run(words: &[OsString], record: RecordMembership) -> ExitCode {
     let mut change = if options.dry_run { None } else { HostChange::of(&command, &access) };
     match perform(command, &access, &options, change.as_mut()) {
         Ok(true) => {
+            let steps = options.steps.take();
+            if !steps.is_empty() {
+                println!("{}", serde_json::json!({ "steps": steps }));
+            }
             if let Some(change) = change {
                 change.record(record);
             }
@@ -328,8 +360,8 @@ fn perform(command: Command, access: &LoginOptions, options: &Options, host: Opt
     let read_whole = |node: &Target| read(node).and_then(|cluster| whole(&cluster).map(|()| cluster));
     match command {
         Command::Create { nodes, replicas } => create(&nodes, replicas, access, options)?,
-        Command::Check { node } => return report::check(&mut read(&node)?, options.json),
-        Command::Info { node } if options.json => _ = report::check(&mut read(&node)?, options.json)?,
+        Command::Check { node } => return report::check(&mut read(&node)?, options),
+        Command::Info { node } if options.json => _ = report::check(&mut read(&node)?, options)?,
         Command::Info { node } => report::summary(&mut read(&node)?)?,
         Command::Fix { node } => return fix(&mut read(&node)?, options),
         Command::Recover { node } => {
@@ -387,7 +419,7 @@ fn perform(command: Command, access: &LoginOptions, options: &Options, host: Opt
         Command::Backup { node, place } => backup::run(&read(&node)?, &place, options)?,
         Command::Import { node, how } => import::run(&mut read_whole(&node)?, &how, options)?,
         Command::Call { node, only_primaries, only_replicas, words } => {
-            call(&mut read(&node)?, &words, (only_primaries, only_replicas), options);
+            call(&mut read(&node)?, &words, (only_primaries, only_replicas), options)?;
         }
     }
     Ok(true)
@@ -427,17 +459,17 @@ fn reshard(cluster: &mut ClusterView, from: &[String], to: &str, count: usize, o
 fn fix(cluster: &mut ClusterView, options: &Options) -> Result<bool> {
     let repairs = repair::plan(cluster)?;
     for repair in &repairs {
-        println!(">>> {repair}");
+        options.announce(format!(">>> {repair}"));
     }
     if options.dry_run || repairs.is_empty() {
-        return report::check(cluster, options.json);
+        return report::check(cluster, options);
     }
     options.confirm("Make these repairs?")?;
     for repair in &repairs {
         repair::perform(cluster, repair)?;
     }
     cluster.refresh()?;
-    report::check(cluster, options.json)
+    report::check(cluster, options)
 }
 
 /// A request for people. One that may have a password is cut off behind its command.
@@ -448,13 +480,19 @@ fn without_passwords(words: &[String]) -> String {
     if may_have_one { format!("{} ...", line.split(' ').next().unwrap_or_default()) } else { line }
 }
 
-fn call(cluster: &mut ClusterView, words: &[String], (only_primaries, only_replicas): (bool, bool), options: &Options) {
+fn call(
+    cluster: &mut ClusterView,
+    words: &[String],
+    (only_primaries, only_replicas): (bool, bool),
+    options: &Options,
+) -> Result<()> {
     if !options.json {
         let verb = if options.dry_run { "Would call" } else { "Calling" };
         println!(">>> {verb} {}", without_passwords(words));
     }
     let is_wanted = |is_primary: bool| if is_primary { !only_replicas } else { !only_primaries };
     let mut replies = Vec::new();
+    let mut failed = Vec::new();
     for member in &mut cluster.members {
         if is_wanted(member.is_primary()) {
             let reply = if options.dry_run {
@@ -463,24 +501,30 @@ fn call(cluster: &mut ClusterView, words: &[String], (only_primaries, only_repli
                 member.node.call(words).map(|reply| quorate_access::text(&reply))
             };
             let is_ok = reply.is_ok();
+            if !is_ok {
+                failed.push(member.label());
+            }
             let answer = reply.unwrap_or_else(|error| format!("{error:#}"));
             if options.json {
                 replies
                     .push(serde_json::json!({ "address": member.address.to_string(), "ok": is_ok, "reply": answer }));
             } else {
-                println!("{}: {answer}", member.address);
+                println!("{}: {answer}", member.label());
             }
         }
     }
     for node in cluster.unreachable.iter().filter(|node| is_wanted(node.is_primary)) {
+        failed.push(node.label.clone());
         let answer = format!("not sent: {}", node.why);
         if options.json {
             replies.push(serde_json::json!({ "address": node.place, "ok": false, "reply": answer }));
         } else {
-            eprintln!("{}: {answer}", node.place);
+            eprintln!("{}: {answer}", node.label);
         }
     }
     if options.json {
         println!("{}", serde_json::json!({ "replies": replies }));
     }
+    ensure!(options.dry_run || failed.is_empty(), "the command has failed at {}", failed.join(", "));
+    Ok(())
 }

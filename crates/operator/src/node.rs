@@ -29,6 +29,11 @@ pub(crate) fn place(line: &SavedNode) -> Option<String> {
     Some(Address { host: line.address.ip.as_deref()?.to_owned(), port: line.address.port }.to_string())
 }
 
+/// The address of a node for people, with the name of its host if it has one. The address stays the first word, as for redis-cli.
+pub(crate) fn label(address: String, line: &SavedNode) -> String {
+    if line.hostname.is_empty() { address } else { format!("{address} ({})", line.hostname) }
+}
+
 /// Resolves `host:port`.
 ///
 /// # Errors

@@ -4,6 +4,7 @@ use anyhow::Result;
 use quorate_cluster::{SLOTS, Slots};
 use serde::Serialize;
 
+use crate::Options;
 use crate::cluster_view::{ClusterView, Member, Unreachable};
 
 /// The problems of the cluster, as texts for people.
@@ -24,8 +25,8 @@ pub(crate) fn problems(cluster: &ClusterView) -> Vec<String> {
     if !uncovered.is_empty() {
         problems.push(format!("Not all {SLOTS} slots are covered by nodes: {}", ranges(&uncovered)));
     }
-    for Unreachable { id, place, why, .. } in &cluster.unreachable {
-        problems.push(format!("Node {id} at {place} can't be reached: {why}"));
+    for Unreachable { id, label, why, .. } in &cluster.unreachable {
+        problems.push(format!("Node {id} at {label} can't be reached: {why}"));
     }
     problems
 }
@@ -39,15 +40,15 @@ pub(crate) fn ranges(slots: &Slots) -> String {
 ///
 /// # Errors
 /// A node goes away meanwhile. Problems that are found are no errors.
-pub(crate) fn check(cluster: &mut ClusterView, json: bool) -> Result<bool> {
+pub(crate) fn check(cluster: &mut ClusterView, options: &Options) -> Result<bool> {
     let problems = problems(cluster);
-    if json {
+    if options.json {
         let nodes = cluster.members.iter_mut().map(NodeReport::of).collect::<Result<_>>()?;
-        println!("{}", serde_json::to_string(&Report { nodes, problems: &problems })?);
+        options.print_json(Report { nodes, problems: &problems })?;
         return Ok(problems.is_empty());
     }
     summary(cluster)?;
-    println!(">>> Performing Cluster Check (using node {})", cluster.members[0].address);
+    println!(">>> Performing Cluster Check (using node {})", cluster.members[0].label());
     for member in &cluster.members {
         println!("{}", describe(cluster, member));
     }
@@ -68,7 +69,7 @@ pub(crate) fn check(cluster: &mut ClusterView, json: bool) -> Result<bool> {
 /// One node, as redis-cli describes it.
 fn describe(cluster: &ClusterView, member: &Member) -> String {
     let letter = if member.is_primary() { 'M' } else { 'S' };
-    let mut text = format!("{letter}: {} {}\n", member.id(), member.address);
+    let mut text = format!("{letter}: {} {}\n", member.id(), member.label());
     let slots = &member.reported.slots;
     let role = if member.is_primary() { "master" } else { "slave" };
     let shown = if slots.is_empty() { String::new() } else { format!("[{}]", ranges(slots)) };
@@ -98,7 +99,7 @@ pub(crate) fn summary(cluster: &mut ClusterView) -> Result<()> {
         let short = &id.to_string()[..8];
         println!(
             "{} ({short}...) -> {keys} keys | {} slots | {replicas} slaves.",
-            member.address,
+            member.label(),
             member.reported.slots.len()
         );
     }

@@ -48,10 +48,10 @@ enum Step {
 pub(crate) fn run(cluster: &mut ClusterView, how: &UpgradeOptions, options: &Options) -> Result<()> {
     let steps = plan(cluster, how)?;
     for step in &steps {
-        println!("    {}", describe(cluster, *step));
+        options.announce(format!("    {}", describe(cluster, *step)));
     }
     if steps.is_empty() {
-        println!("*** Nothing to do: every node has that version.");
+        options.announce("*** Nothing to do: every node has that version.".to_owned());
     }
     if steps.is_empty() || options.dry_run {
         return Ok(());
@@ -66,7 +66,7 @@ pub(crate) fn run(cluster: &mut ClusterView, how: &UpgradeOptions, options: &Opt
         restart(cluster, id, how)?;
     }
     cluster.refresh()?;
-    crate::report::check(cluster, options.json).map(drop)
+    crate::report::check(cluster, options).map(drop)
 }
 
 /// Promotes a replica of this node. A replica that has just started may not see its primary yet, and refuses for a moment.
@@ -108,7 +108,7 @@ fn plan(cluster: &mut ClusterView, how: &UpgradeOptions) -> Result<Vec<Step>> {
         } else if !has_slots || how.allow_outage {
             steps.push(Step::Restart(member.id()));
         } else {
-            bail!("{} has no replica to take over; add one, or accept an outage with --allow-outage", member.address);
+            bail!("{} has no replica to take over; add one, or accept an outage with --allow-outage", member.label());
         }
     }
     Ok(steps)
@@ -156,7 +156,7 @@ fn restart(cluster: &mut ClusterView, id: NodeId, how: &UpgradeOptions) -> Resul
                 bail!("the restart command failed ({status}): {command}");
             }
         }
-        None => println!(">>> Restart {address} now"),
+        None => println!(">>> Restart {} now", member.label()),
     }
     let deadline = Instant::now() + how.patience;
     let mut shown = "";
