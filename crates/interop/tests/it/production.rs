@@ -17,6 +17,7 @@ mod page;
 mod restarts;
 mod standby;
 mod targets;
+mod verdicts;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;

@@ -4,6 +4,7 @@ use std::process::{Command, Stdio};
 
 use quorate_interop::{Process, Ran, await_that, binary};
 
+use super::guides::{await_output, shell};
 use super::{Shop, is_healthy};
 
 fn read(shop: &Shop, name: &str) -> String {
@@ -61,6 +62,7 @@ fn the_folders_follow_the_password_the_certificates_and_the_hosts() {
     assert_eq!(lists(&shop, 5), [true; 3]);
     start_copy(&mut shop, 4);
     shop.await_health("sync set of 4");
+    await_output(&shop, "quorate status shop", &format!("quorate init shop --remove {}.5", shop.network));
 
     let said = shop.init("--renew");
     let renewed = said.split(' ').nth(1).unwrap().trim_end_matches('.');
@@ -72,9 +74,11 @@ fn the_folders_follow_the_password_the_certificates_and_the_hosts() {
     assert_eq!(lists(&shop, 5), [false; 3]);
 
     shop.run(binary(), "init shop --remove #.4").require_refusal("still runs");
-    shop.run(binary(), "cluster leave shop/#.4 --timeout 1m").must();
+    Ran::of(&mut shell(&shop, "cd shop/#.4 && quorate cluster leave . --timeout 1m")).must();
     assert_eq!(lists(&shop, 4), [false; 3]);
-    shop.run(binary(), "cluster leave shop/#.4 --cancel").must();
+    await_output(&shop, "quorate password shop && quorate password shop --end-old", "");
+    await_output(&shop, "quorate cluster leave shop/#.4 --cancel", "stays");
+    assert!(read(&shop, "shop/#.4/quorate.conf").contains(&shop.password()));
     assert_eq!(lists(&shop, 4), [true; 3]);
 }
 

@@ -166,6 +166,10 @@ fn each_command_takes_each_kind_of_target_and_shows_no_password() {
         let expected = run(&shop, &spelled_out);
         println!("{}: {:?}", tool.name, outcome(&expected));
         assert!(!["--help", "NOAUTH", "WRONGPASS"].iter().any(|sign| expected.errors.contains(sign)), "{expected}");
+        if tool.name.starts_with("cluster ") {
+            let ran = run(&shop, &spelled_out.replace("--dry-run", "--dry-run --json"));
+            assert!(!ran.is_ok() || serde_json::from_str::<serde_json::Value>(&ran.out).is_ok(), "{ran}");
+        }
         for line in lines {
             // A busy machine may cause a failover between the two.
             await_that(&format!("{line} ends like {spelled_out}"), || {
@@ -186,5 +190,10 @@ fn each_command_takes_each_kind_of_target_and_shows_no_password() {
     }
     run(&shop, "lock --shard shop job -- true").require_refusal("'{job}'");
     run(&shop, "cluster leave shop").require_refusal("name one");
-    run(&shop, "cluster call shop auth %").must();
+    run(&shop, "cluster call shop auth %").require(1, "OK");
+    await_output(
+        &shop,
+        "quorate lock --login shop --shard #.2:6379 {last} -- quorate lock status --shard shop {last}",
+        "is held",
+    );
 }

@@ -1,0 +1,56 @@
+//! Tests that exit statuses, verdicts and advice stay true while a deployment changes.
+
+use quorate_interop::cluster::lone;
+use quorate_interop::{Process, Ran, await_that, is_redis_installed, tool};
+
+use super::guides::{await_output, shell};
+use super::{Shop, three_hosts};
+
+fn run(shop: &Shop, line: &str) -> Ran {
+    Ran::of(&mut shell(shop, line))
+}
+
+#[test]
+fn with_one_of_three_hosts_down_no_other_may_stop() {
+    if !is_redis_installed() {
+        return;
+    }
+    let mut shop = three_hosts(120);
+    let [_, _, lost] = shop.roles();
+    shop.kill(lost);
+    await_that("a handover says that the vote is needed", || run(&shop, "quorate handover shop").code == Some(2));
+    await_that("the advised command retires the voter", || {
+        let status = run(&shop, "quorate status shop").out;
+        let advice = status.lines().find(|line| line.contains("SYNCSET RETIRE"));
+        advice.is_some_and(|line| run(&shop, line.split_once(", run ").unwrap().1).out == "OK\n")
+    });
+}
+
+#[test]
+fn a_backup_follows_a_new_password_and_a_deleted_node_is_no_outage() {
+    if !is_redis_installed() {
+        return;
+    }
+    let shop = three_hosts(121);
+    let _backup = Process::start(&mut shell(&shop, "exec quorate backup run shop bucket --upload-every 200ms"));
+    await_output(&shop, "quorate backup list bucket", "can restore");
+    await_output(&shop, "quorate password shop && quorate password shop --end-old", "");
+    await_output(&shop, "quorate cluster call shop client kill user default", "");
+    await_output(&shop, "quorate cli shop set a 1 && quorate cli shop flushall && quorate backup list bucket", "flush");
+    run(&shop, "quorate cluster info rediss://:outdated@#.1").require_refusal("present password");
+
+    let [_, _, replica] = shop.roles();
+    run(&shop, &format!("quorate cluster del-node shop #.{replica}")).must();
+    await_that("the deployment is only degraded", || {
+        let status = run(&shop, "quorate status shop");
+        status.code == Some(1) && status.out.contains("is in no cluster")
+    });
+}
+
+#[test]
+fn a_call_names_the_host_at_which_it_fails() {
+    let node = lone(&["--cluster-announce-hostname", "localhost"]);
+    let call = |command: &str| tool(&format!("cluster call {} {command}", node.address()));
+    call("ping").must();
+    call("nothing").require(1, &format!("has failed at {} (localhost)", node.address()));
+}
