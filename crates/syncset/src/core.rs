@@ -237,7 +237,7 @@ impl Core {
     pub(crate) fn is_foreign(&self, loaded: &Lineage) -> bool {
         let Some(Source { term, committed }) = self.voter.saved().source else { return false };
         let knows_later_leader = self.membership().is_some_and(|membership| membership.term > term);
-        if knows_later_leader || loaded.dataset().is_none() {
+        if knows_later_leader || loaded.dataset().is_none() || self.bugs.has(Planted::BelievesForeignLog) {
             return false;
         }
         if !loaded.contains(committed.history) {

@@ -63,6 +63,8 @@ pub enum Planted {
     BlamesSharedDelay,
     /// Rule 13: a restarted member leads by its own record. Its log was cut while all servers were down.
     BelievesOwnDisk,
+    /// Rule 13: the record also holds for a log that has taken writes elsewhere. It outranks the whole ones.
+    BelievesForeignLog,
     /// Rule 13: a candidate compares only with the first majority. The member with the longer log answers a moment later.
     SkipsHearing,
     /// Rule 13: the prefix of a member with an old disk lets a server lead that has missed writes.

@@ -1,19 +1,28 @@
 //! A disk that goes back in time while its host is down. The record of intact files stays, so the server can't notice it alone.
 
+use quorate_stdx::ReplId;
+
 use crate::folder::{Folder, Image};
 use crate::world::World;
 
 impl World {
-    /// Rolls the whole folder back to `earlier`, or cuts the log at that moment or at one of its last entries.
+    /// Rolls the whole folder back to `earlier`, or cuts the log at that moment or at one of its last entries. The earlier log may also
+    /// have taken writes in a restore drill.
     pub(crate) fn age_disk(&mut self, host: usize, earlier: Folder) {
-        let kind = self.draw(3);
-        self.narrate(|| format!("host {host} {}", ["is rolled back", "gets its old log", "has its log cut"][kind]));
+        let kind = self.draw(4);
+        let names = ["is rolled back", "gets its old log", "gets a log that has run elsewhere", "has its log cut"];
+        self.narrate(|| format!("host {host} {}", names[kind]));
         match kind {
             0 => {
                 *self.folder(host) = earlier;
                 self.folder(host).unwritten.clear();
             }
             1 => self.folder(host).data = earlier.data,
+            2 => {
+                let branch = ReplId::parse(format!("{:040x}", self.env.now).as_bytes()).expect("it has 40 digits");
+                let image = earlier.data.read().clone();
+                self.folder(host).save(image.map(|image| continue_elsewhere(image, branch)));
+            }
             _ => {
                 let count = 1 + self.draw(20);
                 let image = self.folder(host).data.read().clone();
@@ -37,5 +46,17 @@ fn cut(mut image: Image, count: usize) -> Image {
             image.writes.set(key, false);
         }
     }
+    image
+}
+
+/// With more writes than the deployment has taken since. They create no keys.
+fn continue_elsewhere(mut image: Image, branch: ReplId) -> Image {
+    let (Some((_, start)), Some(lineage)) = (image.position, &mut image.lineage) else { return image };
+    let end = start.advance(10_000);
+    lineage.begin(branch, start);
+    lineage.advance(end, end);
+    image.position = Some((branch, end));
+    image.digest = !image.digest;
+    image.increment.clear();
     image
 }

@@ -76,7 +76,9 @@ fn a_shard_with_one_old_disk_loses_nothing() {
 
 #[test]
 fn each_belief_in_one_disk_is_caught() {
-    for bug in [Planted::BelievesOwnDisk, Planted::SkipsHearing, Planted::BelievesOtherDisk] {
+    for bug in
+        [Planted::BelievesOwnDisk, Planted::SkipsHearing, Planted::BelievesOtherDisk, Planted::BelievesForeignLog]
+    {
         assert_caught(Bug::SyncSet(bug), 1000, "", |seed, bug| play(seed, bug, false).0);
     }
 }
