@@ -21,7 +21,6 @@ fn refusal(connection: &mut Connection, words: &[&str]) -> Result<Option<String>
 }
 
 pub(super) fn require(source: &Deployment, primary: &Facts) -> Result<()> {
-    let mut connection = source.connect(primary, GRACE)?;
     // A link can do without functions and users if the server doesn't have them.
     let trials: [(&[&str], &[&str]); 4] = [
         (trial_of_psync(primary), &BAD_ARGUMENTS),
@@ -30,6 +29,8 @@ pub(super) fn require(source: &Deployment, primary: &Facts) -> Result<()> {
         (&["ACL", "LIST"], &["ERR unknown command"]),
     ];
     for (words, harmless) in trials {
+        // A server that ignores the wrong arguments of PSYNC begins a sync, and answers nothing else on that connection.
+        let mut connection = source.connect(primary, GRACE)?;
         let Some(error) = refusal(&mut connection, words)? else { continue };
         if !harmless.iter().any(|part| error.contains(part)) {
             let address = &primary.address;
