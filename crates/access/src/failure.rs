@@ -42,6 +42,9 @@ pub(crate) fn fault(error: &io::Error) -> Fault {
         ErrorKind::InvalidData if has_unknown_issuer(error) => {
             Fault::Other(format!("TLS failed: {error}. {NAME_THE_CA}"))
         }
+        ErrorKind::InvalidData if error.to_string().contains("corrupt message") => {
+            Fault::Other("TLS failed, because this port has none. Use redis://, or leave out --tls".to_owned())
+        }
         ErrorKind::InvalidData => Fault::Foreign(format!("TLS failed: {error}")),
         // Errors of the resolver have no kind of their own.
         _ if error.raw_os_error().is_none() => Fault::Unresolved,

@@ -22,7 +22,7 @@ use self::host::Host;
 use crate::text::shell_path;
 
 /// The copies of a shard in a profile.
-const FEWEST_HOSTS: usize = 3;
+pub(crate) const FEWEST_HOSTS: usize = 3;
 pub(crate) const PLAN: &str = "init.json";
 const CONFIG: &str = "quorate.conf";
 const HOSTS: &str = "hosts";

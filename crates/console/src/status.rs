@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate_access::{Login, TARGET_HELP, Target, call_once};
 use quorate_topology::{Address, Explorer, HealthVerdict, Problem, Topology};
 
+use crate::init::FEWEST_HOSTS;
 use crate::local::RosterFolder;
 use crate::options::NodeOptions;
 use crate::report;
@@ -94,11 +95,13 @@ pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
 /// The hosts of a deployment's folder that neither answer nor are members. The cluster does not miss them, so these are warnings.
 fn absent_hosts(target: &Target, topology: &Topology) -> Vec<Problem> {
     let Some(folder) = target.folder.as_deref().map(text::shell_path) else { return Vec::new() };
+    let first_step = if target.addresses.len() > FEWEST_HOSTS { "" } else { "add another host and then " };
     let warning = |address: &Address| Problem {
         verdict: HealthVerdict::Healthy,
         node: Some(address.clone()),
         text: format!(
-            "is in the folder, but does not answer and is no member. Start it, or run quorate init {folder} --remove {}",
+            "is in the folder, but does not answer and is no member. \
+             Start it, or {first_step}run quorate init {folder} --remove {}",
             address.host
         ),
     };

@@ -14,6 +14,7 @@ use serde::Serialize;
 use crate::Options;
 use crate::node::{address, label, place};
 
+const COPIES_OF_PROFILE: usize = 3;
 /// Delay between two questions whether a node may stop.
 const DEPARTURE_POLL: Duration = Duration::from_millis(200);
 
@@ -202,6 +203,13 @@ pub(crate) fn leave(
 ) -> Result<()> {
     let mut node = Connection::open_patient(entry, login)?;
     let request = if how.cancel { "CLUSTER LEAVE CANCEL" } else { "CLUSTER LEAVE" };
+    let has_profile = node.info("INFO cluster")?.flag("cluster_profile");
+    let node_count = node.info("CLUSTER INFO")?.parsed::<usize>("cluster_known_nodes");
+    if !how.cancel && has_profile && node_count.is_some_and(|count| count <= COPIES_OF_PROFILE) {
+        eprintln!(
+            "The profile keeps {COPIES_OF_PROFILE} copies, so {entry} can leave only after you have added a host"
+        );
+    }
     if options.dry_run {
         options.announce(format!(">>> {request}"));
         return Ok(());

@@ -411,6 +411,7 @@ pub(crate) fn forget(cluster: &mut ClusterView, id: NodeId, options: &Options) -
 /// The node is no replica, or doesn't become primary in time.
 pub(crate) fn failover(cluster: &mut ClusterView, id: NodeId, options: &Options) -> Result<()> {
     let member = cluster.node(id)?;
+    ensure!(!member.is_primary(), "{} is a primary already; name a replica", member.label());
     let former = member.reported.primary;
     options.announce(format!(
         ">>> {} takes over from {}",
@@ -420,9 +421,7 @@ pub(crate) fn failover(cluster: &mut ClusterView, id: NodeId, options: &Options)
     if options.dry_run {
         return Ok(());
     }
-    if !member.is_primary() {
-        await_known_as_replica(cluster, id)?;
-    }
+    await_known_as_replica(cluster, id)?;
     promote(&mut cluster.node(id)?.node, "CLUSTER FAILOVER")?;
     if let Some(former) = cluster.members.iter_mut().find(|member| Some(member.id()) == former) {
         let follows = || Ok(!former.node.is_primary().unwrap_or(false));

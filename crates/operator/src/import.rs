@@ -48,7 +48,13 @@ pub(crate) fn run(cluster: &mut ClusterView, how: &ImportOptions, options: &Opti
     let mut keys = 0;
     for server in &mut source.servers {
         keys += server.count_keys()? as usize;
-        if let Some(last) = server.databases()?.into_iter().max() {
+        let databases = server.databases()?;
+        ensure!(
+            from.database.is_none_or(|named| databases.iter().all(|db| *db == named)),
+            "{}: the URL names one database, but the import takes all. If you want that, leave the number out",
+            failure()
+        );
+        if let Some(last) = databases.into_iter().max() {
             check_database(cluster, last).with_context(failure)?;
         }
     }

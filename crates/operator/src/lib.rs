@@ -298,7 +298,7 @@ enum Command {
         #[command(flatten)]
         how: import::ImportOptions,
     },
-    /// Send a command to every node; the exit status is 1 if one refuses it or is down.
+    /// Send a command to every node; the exit status is 1 if one is down, or has an error other than READONLY or MOVED.
     #[command(after_help = "Examples:\n  \
         quorate cluster call 10.0.0.1:6379 INFO server\n  \
         quorate cluster call 10.0.0.1:6379 --only-primaries DBSIZE")]
@@ -322,15 +322,18 @@ pub fn command() -> clap::Command {
     <Line as clap::CommandFactory>::command()
 }
 
+/// The options that `call` must not mistake for arguments of its request.
+const OPTIONS_OF_CALL: [&str; 5] = ["--dry-run", "--only-primaries", "--only-replicas", "--json", "--yes"];
+
 /// Runs `quorate cluster` with the arguments that follow it.
 pub fn run(words: &[OsString], record: RecordMembership) -> ExitCode {
     let Line { access, options, command } = quorate_grammar::parse("quorate cluster", words);
     if let Command::Call { words: request, .. } = &command
-        && request.iter().any(|word| word == "--dry-run")
+        && let Some(option) = request.iter().find(|word| OPTIONS_OF_CALL.contains(&word.as_str()))
         && !words.iter().any(|word| word == "--")
     {
         eprintln!(
-            "quorate cluster: put --dry-run before the command. To send it as an argument, put -- before the command"
+            "quorate cluster: put {option} before the command. To send it as an argument, put -- before the command"
         );
         return ExitCode::FAILURE;
     }
@@ -501,15 +504,17 @@ fn call(
                 member.node.call(words).map(|reply| quorate_access::text(&reply))
             };
             let is_ok = reply.is_ok();
-            if !is_ok {
+            let answer = reply.unwrap_or_else(|error| format!("{error:#}"));
+            // Scripts send writes to all nodes, and count on the right ones to take them.
+            let is_for_another = !only_replicas && answer.split(' ').any(|word| matches!(word, "READONLY" | "MOVED"));
+            if !is_ok && !is_for_another {
                 failed.push(member.label());
             }
-            let answer = reply.unwrap_or_else(|error| format!("{error:#}"));
             if options.json {
                 replies
                     .push(serde_json::json!({ "address": member.address.to_string(), "ok": is_ok, "reply": answer }));
             } else {
-                println!("{}: {answer}", member.label());
+                println!("{}: {answer}", member.address);
             }
         }
     }

@@ -239,6 +239,7 @@ fn a_dead_replica_is_deleted_before_redis_suspects_it() {
     assert!(told.is_ok() && told.errors.contains("not sent: "), "{told}");
     assert!(nodes.iter().all(|node| node.info("maxmemory") != "123456789"));
     run(&nodes, "call @0 DEL key --dry-run").require_refusal("before the command");
+    run(&nodes, "call @0 RPUSH list a --only-primaries").require_refusal("before the command");
     await_that("the node can be deleted", || run(&nodes, &format!("del-node @0 {id} --yes")).is_ok());
     assert!(nodes.iter().all(|node| !node.ask("CLUSTER NODES").contains(&id)));
 }

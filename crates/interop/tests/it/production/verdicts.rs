@@ -1,7 +1,7 @@
 //! Tests that exit statuses, verdicts and advice stay true while a deployment changes.
 
 use quorate_interop::cluster::lone;
-use quorate_interop::{Process, Ran, await_that, is_redis_installed, tool};
+use quorate_interop::{Process, Ran, Server, await_that, is_redis_installed, tool};
 
 use super::guides::{await_output, shell};
 use super::{Shop, three_hosts};
@@ -32,6 +32,8 @@ fn a_backup_follows_a_new_password_and_a_deleted_node_is_no_outage() {
         return;
     }
     let shop = three_hosts(121);
+    await_output(&shop, "quorate cluster call shop flushall", "READONLY");
+    run(&shop, "quorate cluster leave host1 --dry-run").require(0, "added a host");
     let _backup = Process::start(&mut shell(&shop, "exec quorate backup run shop bucket --upload-every 200ms"));
     await_output(&shop, "quorate backup list bucket", "can restore");
     await_output(&shop, "quorate password shop && quorate password shop --end-old", "");
@@ -53,4 +55,17 @@ fn a_call_names_the_host_at_which_it_fails() {
     let call = |command: &str| tool(&format!("cluster call {} {command}", node.address()));
     call("ping").must();
     call("nothing").require(1, &format!("has failed at {} (localhost)", node.address()));
+}
+
+#[test]
+fn a_command_refuses_a_target_that_it_would_misread() {
+    let node = lone(&["--cluster-databases", "16"]);
+    node.order("CLUSTER ADDSLOTSRANGE 0 16383");
+    let address = node.address();
+    let source = Server::start(&[]);
+    source.order("SET other 1; SELECT 2; SET named 1");
+    tool(&format!("cluster import {address} --from redis://{}/2 --yes", source.address()))
+        .require_refusal("one database");
+    assert_eq!(source.ask("GET other"), "1");
+    tool(&format!("cluster failover {address} {address} --dry-run")).require_refusal("primary already");
 }
