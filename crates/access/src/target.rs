@@ -11,6 +11,8 @@ use anyhow::{Context as _, Result, ensure};
 use quorate_tls::Encryption;
 use quorate_topology::Address;
 
+pub use url::percent_decoded;
+
 /// The help text of an argument that is a [`Target`].
 pub const TARGET_HELP: &str = "The deployment: a folder of quorate init, a host's folder or config file, a redis:// or rediss:// URL, \
                                or HOST:PORT of any of its nodes, with commas or spaces.";

@@ -230,6 +230,10 @@ fn renew(folder: &Path) -> Result<String> {
          The servers use them within seconds, also if the old ones have expired.\n",
         path.display()
     );
+    let link = folder.join(standby::LINK);
+    if link.exists() {
+        text += &format!("Also copy node.crt and node.key from {} to the link's folder on its host.\n", link.display());
+    }
     for name in gone.iter().map(Host::name) {
         text += &format!(
             "\nSkipped {name}: it does not answer, and the cluster does not know it. If it is gone for good, run:\n\n"

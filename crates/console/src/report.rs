@@ -44,7 +44,13 @@ pub(crate) fn report(topology: &Topology, health: &Health) -> String {
         .map(|node| vec![plain(&topology.label(&node.address)), state(node)])
         .collect();
     add(&mut text, "unknown", strangers);
-    let row = |journal: &Journal| vec![journal.kind.word().to_owned(), plain(&journal.name), plain(&journal.summary())];
+    let row = |journal: &Journal| {
+        vec![
+            journal.kind.word().to_owned(),
+            plain(&quorate_access::percent_decoded(&journal.name)),
+            plain(&journal.summary()),
+        ]
+    };
     add(&mut text, "backups and links", topology.journals().into_iter().map(row).collect());
     let row = |problem: &Problem| {
         vec![plain(&problem.node.as_ref().map(|node| topology.label(node)).unwrap_or_default()), plain(&problem.text)]

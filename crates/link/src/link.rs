@@ -56,7 +56,7 @@ enum Line {
     /// Run the link of one site
     #[command(after_help = "Examples:\n  quorate link serve east-1:6379 --dir link --peer west:7400")]
     Serve(Box<Serve>),
-    /// Show the role and the lag; exit with 1 if there is a problem
+    /// Show the role and the lag; exit with 1 for a problem, but not for a mere blocker of a switch
     #[command(after_help = "Examples:\n  quorate link status west:7400")]
     Status {
         /// Print JSON.

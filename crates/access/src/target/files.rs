@@ -32,7 +32,10 @@ pub(super) fn read(path: &Path) -> Result<Target> {
                 bail!("can't read {}: {error}; run the command as its owner", path.display())
             }
             Err(_) if path.is_dir() => {
-                bail!("{} has neither {PLAN} nor {CONFIG}; name a folder of quorate init", path.display())
+                bail!(
+                    "{} has neither {PLAN} nor {CONFIG}; name a folder of quorate init, or an address",
+                    path.display()
+                )
             }
             Err(_) => bail!("there is no such folder or file; expected one of quorate init, a URL, or HOST:PORT"),
         }

@@ -24,12 +24,12 @@ pub(super) fn parse(text: &str) -> Result<Target> {
     // A single word is the password, as for redis-cli.
     let (user, password) = login.split_once(':').unwrap_or(("", login));
     if !user.is_empty() && user != "default" {
-        target.user = Some(decoded(user));
+        target.user = Some(percent_decoded(user));
     }
     if password.is_empty() {
         return Ok(target);
     }
-    let password = decoded(password);
+    let password = percent_decoded(password);
     if target.encryption.tls
         && let Some(folder) = files::nearby_with_password(&password)
     {
@@ -50,7 +50,7 @@ fn address(place: &str) -> Option<Address> {
 }
 
 /// A percent sign without two hexadecimal digits stands for itself.
-fn decoded(text: &str) -> String {
+pub fn percent_decoded(text: &str) -> String {
     let mut pieces = text.split('%');
     let mut bytes = Vec::from(pieces.next().unwrap_or_default());
     for piece in pieces {

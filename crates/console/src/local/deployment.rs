@@ -129,6 +129,8 @@ pub struct Deployment {
 impl Deployment {
     /// Creates the folder, and starts nothing yet.
     pub fn create(plan: Plan, path: &Path) -> Result<Deployment> {
+        // The nodes of this very folder may have the ports.
+        Folder::require_new(path)?;
         plan.require_free_ports()?;
         let secret = format!("{:032x}", rand::random::<u128>());
         let folder = Folder::create(path)?;

@@ -82,9 +82,14 @@ pub(super) struct Folder {
 }
 
 impl Folder {
+    pub(super) fn require_new(path: &Path) -> Result<()> {
+        ensure!(!path.exists(), "{} already exists; set another --dir or run quorate down --delete", path.display());
+        Ok(())
+    }
+
     /// Creates the folder of a new deployment.
     pub(super) fn create(path: &Path) -> Result<Folder> {
-        ensure!(!path.exists(), "{} already exists; set another --dir or run quorate down --delete", path.display());
+        Folder::require_new(path)?;
         fs::create_dir_all(path).with_context(|| format!("can't create {}", path.display()))?;
         let path = path.canonicalize().context("can't find the folder")?;
         Ok(Folder { path, processes: Vec::new() })

@@ -3,7 +3,7 @@
 //! Each end sends a greeting with a random number. The secret and both greetings give one key for each direction. Every message has an
 //! HMAC of its count and its bytes, so none can be changed or repeated. Only TLS hides them.
 
-use std::io::{Read as _, Write as _};
+use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 
@@ -83,8 +83,16 @@ impl Security {
 
     pub(super) fn dial(&self, address: &Address) -> Result<Channel> {
         let tls = self.outgoing.clone().map(|tls| tls.named(&address.host));
-        let connection = Connection::over(dial(address, SILENCE_LIMIT)?, tls.as_ref(), SILENCE_LIMIT)
-            .with_context(|| format!("TLS with {address} fails. Check its certificate and the CA"))?;
+        let connection = Connection::over(dial(address, SILENCE_LIMIT)?, tls.as_ref(), SILENCE_LIMIT).map_err(
+            |error| match error.kind() {
+                ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => {
+                    anyhow!(
+                        "TLS with {address} fails, because it has closed the connection. Check that it runs, with TLS"
+                    )
+                }
+                _ => anyhow!(error).context(format!("TLS with {address} fails. Check its certificate and the CA")),
+            },
+        )?;
         let mut channel = self
             .greet(connection, End::Dialler)
             .with_context(|| format!("{address} doesn't answer as a link. Check the port, and TLS"))?;

@@ -32,9 +32,11 @@ pub(super) fn keep_checking(link: &Link) {
                     log(line);
                 }
             }
+            link.state().problems.blocker =
+                findings.blockers.iter().find(|text| logged.blockers.contains(text)).cloned();
             logged = findings;
         }
-        pause(PATIENCE);
+        pause(if logged.blockers.is_empty() { PATIENCE } else { GRACE });
     }
 }
 

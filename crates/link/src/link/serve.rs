@@ -98,7 +98,9 @@ fn keep_reporting(link: &Link, stop: &AtomicBool, worker: &JoinHandle<()>) {
         } else if report.problem.is_none() {
             safe_until = link.source().time();
         }
-        let problem = with_certificate_warning(report.problem.as_deref(), link.security.outgoing.as_ref());
+        let blocker = link.state().problems.blocker.as_ref().map(|text| format!("a switch is blocked: {text}"));
+        let problem =
+            with_certificate_warning(report.problem.as_deref().or(blocker.as_deref()), link.security.outgoing.as_ref());
         link.local.report_health(safe_until, problem.as_deref());
         link.source().report_health(safe_until, problem.as_deref());
         problem_log.note(report.problem);

@@ -122,6 +122,8 @@ pub(super) struct Problems {
     pub(super) spool: Option<String>,
     /// Why the last fence, or its trial, has reached none of the other site's primaries.
     pub(super) fence: Option<String>,
+    /// A blocker that the last two checks of readiness have found.
+    pub(super) blocker: Option<String>,
     /// Why the last switch was given up.
     pub(super) abandoned_switch: Option<String>,
 }
