@@ -149,6 +149,13 @@ impl Topology {
         if !voters.is_empty() && !keeps(&voters, lost, voters.len() / 2 + 1) {
             return Some(format!("leave no majority of the {} voters, so no shard could fail over", voters.len()));
         }
+        let needs_two_copies = self.views().any(|(_, view)| view.has_profile);
+        for shard in serving().filter(|shard| needs_two_copies && shard.replicas.len() >= 2) {
+            let copies = Vec::from_iter(shard.primary.iter().chain(&shard.replicas).cloned());
+            if !keeps(&copies, lost, 2) {
+                return Some(format!("leave one copy of the shard of {}, whose writes need two", copies[0]));
+            }
+        }
         let is_successor = |replica: &Address| !lost.contains(replica) && self.obstacle_of(replica).is_none();
         let without_successor = serving().filter(|shard| !shard.replicas.iter().any(is_successor));
         let primary = without_successor.filter_map(|shard| shard.primary.as_ref()).find(|it| lost.contains(it))?;
@@ -248,6 +255,14 @@ mod tests {
             let (found, text) = judged(&["a:1 b:1 c:1"], &format!("cluster_vote:always cluster_profile:1 {field}"));
             assert!(found == verdict && text.starts_with(beginning), "{field}: {text}");
         }
+    }
+
+    #[test]
+    fn with_a_profile_no_host_may_have_two_of_three_copies() {
+        let info = "cluster_vote:always cluster_profile:1";
+        assert_eq!(judged(&["a:1 b:1 c:1", "b:2 c:2 a:2"], info).0, Healthy);
+        let (verdict, text) = judged(&["c:1 a:1 a:2", "b:1 c:2 d:1"], info);
+        assert!(verdict == Degraded && text.starts_with("the loss of host a would leave one copy"), "{text}");
     }
 
     #[test]

@@ -296,11 +296,15 @@ impl<'s> Table<'s> {
     /// Makes the best node that can be spared a replica of `lead`.
     fn follow(&self, lead: usize) -> Option<Change> {
         let leader = &self.planned[lead];
+        let stays = |peer: &&PlannedNode| peer.of == Some(leader.id) && !peer.leaves && peer.presence != Presence::Lost;
+        let used_zones = Vec::from_iter(self.planned.iter().filter(stays).map(|peer| &peer.zone));
         let may_come =
             |node: &usize| *node != lead && self.planned[*node].of != Some(leader.id) && self.is_spare(*node);
         let node = (0..self.planned.len()).filter(may_come).min_by_key(|node| {
             let entry = &self.planned[*node];
-            (!entry.is_apart_from(leader), entry.of.is_some(), entry.id)
+            // A store stops if one zone takes two of a shard's three copies with it.
+            let shares_zone = !entry.zone.is_empty() && used_zones.contains(&&entry.zone);
+            (!entry.is_apart_from(leader), shares_zone, entry.of.is_some(), entry.id)
         })?;
         self.wishes.may_place.then_some(Change::Follow { node: self.planned[node].id, of: leader.id })
     }
@@ -886,6 +890,14 @@ mod tests {
         let (planned, _) = settle(planned);
         assert_eq!(slots(&planned), [5461, 5461, 5461]);
         assert_eq!(Table::new(&planned, &WISHES).released().collect::<Vec<_>>(), [id(1)]);
+    }
+
+    #[test]
+    fn a_replacement_comes_from_a_zone_that_the_shard_lacks() {
+        let nodes = [(primary(1, 16384), "a"), (replica(2, 1), "b"), (primary(3, 0), "b"), (primary(4, 0), "c")];
+        let planned = nodes.map(|(node, zone)| PlannedNode { zone: zone.into(), ..node });
+        let wishes = Wishes { replicas: Some(2), ..WISHES };
+        assert_eq!(Table::new(&planned, &wishes).next_change(), Some(Change::Follow { node: id(4), of: id(1) }));
     }
 
     #[test]

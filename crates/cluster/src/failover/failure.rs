@@ -198,6 +198,8 @@ impl Cluster {
     fn set_failed(&mut self, id: NodeId) {
         self.node_mut(id).health = Health::Failed { since: self.now.mono };
         self.state.is_stale = true;
+        // Gateways stop waiting for it. For a primary, the failover brings the new map.
+        self.is_map_dirty |= self.config.is_quick() && !self.nodes[id].leads_shard();
         self.has_unsaved_news = true;
     }
 
