@@ -1,6 +1,6 @@
 //! A disk that goes back in time while its host is down. The record of intact files stays, so the server can't notice it alone.
 
-use quorate_stdx::ReplId;
+use quorate_stdx::{Junction, ReplId};
 
 use crate::folder::{Folder, Image};
 use crate::world::World;
@@ -34,12 +34,14 @@ impl World {
 
 /// Without at most `count` entries of the last history.
 fn cut(mut image: Image, count: usize) -> Image {
-    let (Some((history, _)), Some(lineage)) = (image.position, &image.lineage) else { return image };
+    let (Some((history, _)), Some(lineage)) = (image.position, &mut image.lineage) else { return image };
     let earlier_branches = lineage.branch_ends().filter(|(id, _)| *id != history);
     let start = earlier_branches.last().map(|(_, end)| end).unwrap_or_default();
     for _ in 0..count {
         let Some(undo) = image.increment.pop_if(|undo| undo.from >= start) else { break };
         image.position = Some((history, undo.from));
+        // A server derives the end of the lineage from the entries that it reads.
+        lineage.return_to(Junction { branch: history, at: undo.from });
         image.digest = undo.digest;
         if let Some(key) = undo.key {
             image.keys.set(key, false);

@@ -73,6 +73,11 @@ mod passing {
     }
 
     #[test]
+    fn two_former_primaries_that_follow_each_other_recall_the_last_election() {
+        assert_eq!(year::play(6476, &Plan::old_disks(6476), None, false).0, Ok(()));
+    }
+
+    #[test]
     fn a_drained_primary_follows_the_node_that_has_once_replaced_it() {
         assert_eq!(year::play(293, &Plan::year(293), None, false).0, Ok(()));
     }

@@ -472,7 +472,8 @@ impl Cluster {
         let node = self.node_mut(sender);
         // A replica that becomes a primary without slots has not replaced its primary.
         node.replaces = node.primary().filter(|_| role == Role::Primary && !header.slots.is_empty());
-        if !node.tells_shard {
+        // Our own nodes always tell their shard, but not in their first heartbeat after a start.
+        if !node.tells_shard && header.identity.is_none() {
             node.shard = None;
         } else if joined.is_some() {
             // The node announces its new shard itself, but later. It may have to take over before.
