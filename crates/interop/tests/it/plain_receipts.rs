@@ -25,7 +25,9 @@ fn fail_over(nodes: &mut Nodes) {
     nodes.signal(2, "CONT");
     nodes.node(1).order("REPLICAOF NO ONE");
     for node in [0, 2] {
-        nodes.node(node).order(&format!("REPLICAOF 127.0.0.1 {}", nodes.node(1).port()));
+        // A member may have found the new primary by itself, which the reply then says.
+        let reply = nodes.node(node).ask(&format!("REPLICAOF 127.0.0.1 {}", nodes.node(1).port()));
+        assert!(reply.starts_with("OK"), "{reply}");
     }
 }
 
