@@ -145,6 +145,8 @@ pub struct ReplicaStatus {
     pub lacks_writes: bool,
     /// With `sync-replication`: this primary reaches no majority of the voters of its sync set.
     pub lacks_majority: bool,
+    /// With `sync-replication`: the writes of this primary wait, because no replica stores them.
+    pub lacks_copy: bool,
     /// For a replica: its data are a state of its primary's history, so `offset` is comparable with that of other replicas.
     pub has_history: bool,
     /// For a replica: its primary has writes that it failed to apply or to load.

@@ -42,6 +42,8 @@ pub struct Facts {
     pub lacks_writes: bool,
     /// See [`crate::leadership::Leadership::closed`].
     pub closed: Option<syncset::Closed>,
+    /// See [`crate::leadership::Leadership::lacks_copy`].
+    pub lacks_copy: bool,
     pub memory: MemoryUse,
     /// How long no network thread has made progress.
     pub rests_for: Duration,
@@ -168,6 +170,7 @@ impl ClusterPart {
             is_saving: self.own_barrier > self.persisted_barrier,
             lacks_writes,
             lacks_majority: facts.closed == Some(syncset::Closed::NoMajority),
+            lacks_copy: facts.lacks_copy,
             syncs,
             followers,
         };

@@ -149,7 +149,7 @@ impl Cluster {
     /// Whether this node reaches a majority of the voters but none of its replicas, which have not been marked as failed.
     fn misses_living_replicas(&self) -> bool {
         let is_only_suspected = |node: &Node| node.health == Health::Suspected && !node.is_gone;
-        self.status.lacks_majority
+        self.config.requires_second_copy
             && self.has_majority()
             && self.able_replicas(self.me).any(is_only_suspected)
             && self.replicas(self.me).all(is_only_suspected)
@@ -161,8 +161,11 @@ impl Cluster {
             return false;
         }
         let ports = &self.data_ports;
-        // By then, the other voters would have missed dead replicas, too.
-        if ports.separated_since.is_some_and(|since| self.now.mono.since(since) >= self.config.node_timeout) {
+        // Nodes ping at half of the timeout. So by then, the other voters would have missed dead replicas, too.
+        let patience = self.config.node_timeout * 3 / 4;
+        let is_separated = ports.separated_since.is_some_and(|since| self.now.mono.since(since) >= patience);
+        // Witnesses can give the sync set a majority, but no second copy.
+        if is_separated && (self.status.lacks_majority || self.status.lacks_copy) {
             return true;
         }
         let misses_vote_of =

@@ -123,6 +123,7 @@ impl Server {
             has_all_writes,
             lacks_writes: data.commit_point.leadership.lacks_writes(env.mono()),
             closed: data.commit_point.leadership.closed(),
+            lacks_copy: data.commit_point.leadership.lacks_copy(),
             memory: MemoryUse::default(),
             rests_for: Duration::ZERO,
             is_busy: false,

@@ -24,6 +24,7 @@ pub(super) fn tell(server: &Server, inner: &mut Inner) {
     let has_busy_thread = server.progress().has_busy_thread(now.mono);
     let is_paused =
         server.published().pause.is_some_and(|pause| pause.all && crate::os::clock::unix_now() < pause.until);
+    let lacks_copy = server.commit_point.leadership().lacks_copy();
     let facts = Facts {
         state: server.node_state(),
         streamed_at: Some(server.stream.changed_at.load(Ordering::Relaxed)).filter(|at| *at > 0).map(Mono),
@@ -34,6 +35,7 @@ pub(super) fn tell(server: &Server, inner: &mut Inner) {
         has_all_writes: server.sync_set.as_ref().is_some_and(|set| set.is_member()),
         lacks_writes,
         closed: server.commit_point.closed_reason(),
+        lacks_copy,
         memory: memory_use(server),
         rests_for,
         is_busy: has_busy_thread || is_paused,
