@@ -17,6 +17,8 @@ pub(crate) enum Mistake {
     BlindTake,
     /// A copy counts before its shard was seen to serve the slots.
     UnconfirmedCopy,
+    /// A shard's slots after a failover count as those at its promotion.
+    LateConfirmation,
     /// A server with the right replication ID counts, however old its state is.
     AnyOffset,
     /// The identity is lost at a restart, or with a new base.

@@ -81,6 +81,8 @@ struct ShardState {
     answered_at: Mono,
     offset: Offset,
     service: Service,
+    /// The offset is that of a failover, and the service is of a later time. A slot may have left and returned between them.
+    is_backdated: bool,
 }
 
 impl Poll {
@@ -286,6 +288,7 @@ impl Recorder {
         for poll in &mut self.polls {
             if let Some(shard) = poll.answers.get_mut(&id) {
                 // The old primary may have answered with writes that the new history lacks.
+                shard.is_backdated |= fork < shard.offset;
                 shard.offset = shard.offset.min(fork);
             }
         }
@@ -316,7 +319,9 @@ impl Recorder {
                 _ => answer.offset,
             };
             poll.last_answer_at = now.mono;
-            poll.answers.insert(id, ShardState { answered_at: now.mono, offset, service: service.clone() });
+            let is_backdated = offset < answer.offset;
+            poll.answers
+                .insert(id, ShardState { answered_at: now.mono, offset, service: service.clone(), is_backdated });
             first_asked_at = first_asked_at.min(poll.asked_at.mono);
         }
         if let Some(catalog) = answer.catalog
@@ -434,6 +439,9 @@ impl Recorder {
     /// Merges the events of a cut, and ends the batch. It is whole if the poll covers all slots.
     fn write_cut(&mut self, now: Now, cut: Cut, poll: &Poll) {
         for (id, shard) in &poll.answers {
+            if shard.is_backdated && !Mistake::LateConfirmation.is_planted() {
+                continue;
+            }
             let confirmed = shard.service.serves.intersection(&self.streams[id].saved.followed_slots);
             self.unconfirmed_slots = self.unconfirmed_slots.without(&confirmed);
         }

@@ -13,7 +13,7 @@ mod writers;
 use std::collections::VecDeque;
 use std::fmt::Write as _;
 
-use quorate_sim::{Outcome, assert_all_pass, assert_caught, assert_reached, assert_replays};
+use quorate_sim::{Outcome, assert_all_pass, assert_caught, assert_caught_among, assert_reached, assert_replays};
 use quorate_stdx::codec::Wire;
 use quorate_stdx::{Mono, Now, Rng, UnixMs, seeds};
 
@@ -276,9 +276,11 @@ fn every_whole_batch_keeps_the_sum_and_the_end_equals_the_source() {
 fn the_recorder_needs_each_of_its_rules() {
     use Mistake::*;
     let mistakes = [AppliedWithoutCommit, CommitWithoutPrepare, CommitWithoutApplied, AppliedTwice, NoHorizon];
-    for mistake in mistakes.into_iter().chain([OldPoll, AnyStream, BlindTake, UnconfirmedCopy]) {
+    for mistake in mistakes.into_iter().chain([AnyStream, BlindTake, UnconfirmedCopy]) {
         assert_caught(mistake, 3000, "wrong data", |seed, mistake| play(seed, mistake).0);
     }
+    assert_caught_among(OldPoll, 24..3000, "wrong data", |seed, mistake| play(seed, mistake).0);
+    assert_caught_among(LateConfirmation, 1503..20_000, "wrong data", |seed, mistake| play(seed, mistake).0);
     assert_caught(TakeWithoutGive, 300, "a needless copy", |seed, mistake| play(seed, mistake).0);
 }
 
