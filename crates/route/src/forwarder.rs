@@ -39,6 +39,12 @@ pub struct Sent {
     receipts_from: Option<LogPosition>,
 }
 
+impl Sent {
+    /// A batch on a connection of its own, to a server that logs no receipts.
+    pub const WITHOUT_RECEIPTS: Sent =
+        Sent { number: 0, link: 0, effect: Effect::Unlogged, tag: None, receipts_from: None };
+}
+
 /// A transaction over shards whose decider has not answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Decision {

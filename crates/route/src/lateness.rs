@@ -9,7 +9,7 @@ const STALL: Duration = Duration::from_millis(1500);
 /// Input that a thread finds this soon after a stall may be as old as the stall.
 const FIRST_LOOK: Duration = Duration::from_millis(50);
 /// After a shorter wait, the requests of a client that has closed its side still run, as on one server.
-pub const NOTICEABLE_WAIT: Duration = Duration::from_millis(500);
+pub(crate) const NOTICEABLE_WAIT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Age {

@@ -3,12 +3,15 @@
 //! The *gateway* is the node that has a client's connection. It sends the client's requests over a *link* to the *owner* of their
 //! keys, which runs them in a session of its own, the client's *guest*. This crate knows no socket, clock or key.
 //!
+//! `flow.rs` decides what becomes of each client's requests, and `drain.rs` when a server that stops may close the client.
+//!
 //! Each request runs once, also across a failover. The owner grants the right to write (`grant.rs`), and logs receipts (`receipt.rs`).
 //! A gateway that has lost a batch asks for them (`forwarder.rs`), and the next primary finds them in its backlog (`search.rs`).
 
 mod cursor;
 mod destination;
 mod drain;
+mod flow;
 pub mod forwarder;
 mod frame;
 mod grant;
@@ -24,17 +27,17 @@ mod search;
 
 pub use cursor::{cursor_after, cursor_from, slot_of_cursor};
 pub use destination::{Destination, Needs, destination};
-pub use drain::{DrainPhase, PIPELINE_WAIT, Unanswered};
+pub use drain::{DRAIN_LIMIT, Drain, DrainPhase, Unanswered};
+pub use flow::{Admission, Flow, InFlight, Next, Settlement, Timing};
 pub use forwarder::{Decision, Effect, Forwarder, Sent};
 pub use frame::{Inbox, Malformed, Outbox};
 pub use grant::{Grant, Grantor, Incarnation, Incarnations, WATCH_INTERVAL};
-pub use lateness::{Age, Lateness, NOTICEABLE_WAIT};
-pub use liveness::{Health, Liveness, SilenceLimits, short_wait};
+pub use lateness::{Age, Lateness};
+pub use liveness::{Health, Liveness, OwnerState, SilenceLimits, short_wait};
 pub use merge::{Answer, Coverage, Merge};
 pub use message::{AclUser, Address, Batch, End, Message, Profile, Reads, Span, Stop, TimeLeft, Topic, Tracking};
 pub use policy::{Policy, is_about_one_node, policy_of};
 pub use receipt::{Follows, Recorder, SEAL_TEXT, Tag, follows_record, seal_record};
-pub use retry::Retries;
 pub use search::{Finding, Inquiry, LogPosition, Verdict};
 
 /// Number of slots in a cluster.

@@ -25,11 +25,22 @@ pub enum Health {
     Dead,
 }
 
-/// For how long an owner may be silent; see [`Liveness::health`].
+/// For how long an owner may be silent; see [`Liveness::check`].
 #[derive(Debug, Clone, Copy)]
 pub struct SilenceLimits {
     pub short: Duration,
     pub long: Duration,
+}
+
+/// An owner, as the gateway's clients and its map show it.
+#[derive(Debug, Clone, Copy)]
+pub struct OwnerState {
+    /// A request waits for it, and not for keys.
+    pub is_awaited: bool,
+    /// It is no primary any more.
+    pub is_replaced: bool,
+    /// The cluster has found it failed.
+    pub has_failed: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -66,14 +77,21 @@ impl Liveness {
         pings
     }
 
+    /// Judges the link at a sweep, after [`Liveness::on_tick`].
+    pub fn check(&mut self, now: Mono, limits: SilenceLimits, owner: OwnerState) -> Health {
+        let is_stranded = owner.is_awaited && owner.is_replaced;
+        self.set_stranded(now, is_stranded);
+        if is_stranded && owner.has_failed { Health::Dead } else { self.health(now, limits, owner.is_replaced) }
+    }
+
     /// Notes whether a request waits for an owner that has been replaced. Such an owner may answer pings while its disk holds the replies.
-    pub fn set_stranded(&mut self, now: Mono, is_stranded: bool) {
+    fn set_stranded(&mut self, now: Mono, is_stranded: bool) {
         self.stranded_since = is_stranded.then(|| self.stranded_since.unwrap_or(now));
     }
 
     /// An owner is suspect after a `short` silence. A primary may be running a slow command, so it is dead only after a `long` one,
     /// unless it `is_replaced`.
-    pub fn health(&self, now: Mono, limits: SilenceLimits, is_replaced: bool) -> Health {
+    fn health(&self, now: Mono, limits: SilenceLimits, is_replaced: bool) -> Health {
         let SilenceLimits { short, long } = limits;
         match self.awaited_since.map(|since| now.since(since)) {
             _ if self.stranded_since.is_some_and(|since| now.since(since) >= long) => Health::Dead,

@@ -12,28 +12,28 @@ const HINTS_AT_ONCE: u32 = 3;
 
 /// The earlier tries of one request.
 #[derive(Debug, Default, Clone, Copy)]
-pub struct Retries {
+pub(crate) struct Retries {
     /// When it first had to wait.
-    pub waiting_since: Option<Mono>,
+    pub(crate) waiting_since: Option<Mono>,
     count: u32,
 }
 
 impl Retries {
     /// Counts a try in vain, and returns the time of the next one. `None` if the request has waited long enough.
-    pub fn back_off(&mut self, now: Mono, wait_limit: Duration) -> Option<Mono> {
+    pub(crate) fn back_off(&mut self, now: Mono, wait_limit: Duration) -> Option<Mono> {
         let deadline = *self.waiting_since.get_or_insert(now) + wait_limit;
         let backoff = BACKOFF_MIN * (1 << self.count.min(8));
-        self.count += 1;
+        self.count = self.count.saturating_add(1);
         (now < deadline).then(|| deadline.min(now + backoff.min(BACKOFF_MAX)))
     }
 
     /// Counts a try that follows at once.
-    pub fn repeat_now(&mut self) {
+    pub(crate) fn repeat_now(&mut self) {
         self.count += 1;
     }
 
     /// Whether the request may go at once to the node that an owner has named. After the first few hints, every second one waits.
-    pub fn may_follow_hint(&self) -> bool {
+    pub(crate) fn may_follow_hint(&self) -> bool {
         self.count < HINTS_AT_ONCE || self.count.is_multiple_of(2)
     }
 }

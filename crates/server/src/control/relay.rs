@@ -6,6 +6,9 @@
 //!                      └────── replies ───────┘
 //! ```
 //!
+//! It drives the plain port's `Flow` and `Drain`. Its links speak RESP, because the new primary may be Redis. So there are no receipts,
+//! and the outcome of a lost batch is unknown.
+//!
 //! The relay resolves no names. It connects to the address from which this server receives its replication stream. So it
 //! can't reach a server that has only inherited an address of the new primary.
 //!
@@ -24,15 +27,15 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
 use mio::{Events, Poll, Token, Waker};
-use quorate_route::DrainPhase;
-use quorate_stdx::Offset;
+use quorate_route::{Drain, DrainPhase, Flow, Sent, Timing, Unanswered};
+use quorate_stdx::{Mono, Offset};
 
 use self::link::{Link, Progress};
-use self::state::{BLOCKING_AT_END, Handle, Order, WAIT_CHECK_INTERVAL};
+use self::state::{Handle, Order, WAIT_CHECK_INTERVAL};
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
 use crate::data::clients::handoff::{Batch, BatchEnd};
@@ -69,8 +72,14 @@ fn start(server: &Arc<Server>) -> io::Result<Handle> {
     let poll = Poll::new()?;
     let waker = Waker::new(poll.registry(), WAKE)?;
     let (orders, ordered) = unbounded();
-    let relay =
-        RelayThread { server: Arc::clone(server), poll, ordered, clients: BTreeMap::new(), timed: BTreeSet::new() };
+    let relay = RelayThread {
+        server: Arc::clone(server),
+        poll,
+        ordered,
+        clients: BTreeMap::new(),
+        timed: BTreeSet::new(),
+        drain: None,
+    };
     std::thread::Builder::new().name("relay".to_owned()).spawn(move || relay.run())?;
     Ok(Handle { orders, waker })
 }
@@ -80,8 +89,9 @@ struct Relayed {
     /// The connection to the new primary, with the address at its other end.
     link: Option<(SocketAddr, Link)>,
     batch: Option<(Box<Batch>, Stage)>,
+    flow: Flow,
     /// When the last batch began or ended.
-    since: Instant,
+    active_at: Mono,
 }
 
 /// How far a batch has got.
@@ -107,6 +117,7 @@ struct RelayThread {
     clients: BTreeMap<ClientId, Relayed>,
     /// Clients whose batch is in a stage with a time limit.
     timed: BTreeSet<ClientId>,
+    drain: Option<Drain>,
 }
 
 impl RelayThread {
@@ -129,32 +140,41 @@ impl RelayThread {
                     Order::Forget(client) => drop(self.clients.remove(&client)),
                 }
             }
-            if self.server.relay.phase() != DrainPhase::Running {
-                let watches = |client: &Relayed| client.link.as_ref().is_some_and(|(_, link)| link.watches());
-                self.clients.retain(|_, client| {
-                    client.batch.is_some() || watches(client) || client.since.elapsed() < IDLE_AT_END
-                });
-            }
-            if self.server.relay.ending_since.get().is_some_and(|since| since.elapsed() >= BLOCKING_AT_END) {
-                let links = self.clients.values_mut().filter_map(|client| client.link.as_mut());
-                for (_, link) in links {
-                    link.end_writing();
-                }
+            if self.server.relay.is_stopping.load(Ordering::Relaxed) {
+                self.drain_clients();
             }
             self.server.relay.clients.store(self.clients.len(), Ordering::Relaxed);
         }
     }
 
+    /// One round of the drain. Network threads close the clients, together with a reply.
+    fn drain_clients(&mut self) {
+        let now = self.server.mono();
+        let drain = self.drain.get_or_insert_with(|| Drain::new(now));
+        self.clients.retain(|_, client| client.may_go_on(now));
+        if self.clients.is_empty() {
+            return;
+        }
+        // Each of them has a request on its way, to the new primary or to this server.
+        drain.on_client(Unanswered::PassedOn);
+        let recalls = drain.end_round(now);
+        if recalls {
+            for (_, link) in self.clients.values_mut().filter_map(|client| client.link.as_mut()) {
+                link.end_writing();
+            }
+        }
+    }
+
     fn begin(&mut self, batch: Box<Batch>) {
         let id = batch.client.id;
-        let since = Instant::now();
+        let now = self.server.mono();
         let client = self.clients.entry(id).or_insert_with(|| {
             self.server.relay.total.fetch_add(1, Ordering::Relaxed);
-            Relayed { link: None, batch: None, since }
+            Relayed { link: None, batch: None, flow: Flow::default(), active_at: now }
         });
         let stage = if batch.may_write { Stage::Held } else { Stage::Unconnected };
         client.batch = Some((batch, stage));
-        client.since = since;
+        client.active_at = now;
         self.serve(id);
     }
 
@@ -167,12 +187,17 @@ impl RelayThread {
             client.link = None;
         }
         let Some((batch, stage)) = &client.batch else { return };
+        let phase = self.drain.as_ref().map_or(DrainPhase::Running, Drain::phase);
         let end = match outcome {
-            Ok(is_done) => is_done.then(|| BatchEnd::Answered(self.server.relay.phase())),
-            Err(_) if *stage == Stage::Sent || batch.needs_watch => Some(BatchEnd::Broken),
+            Ok(is_done) => is_done.then_some(BatchEnd::Answered(phase)),
             Err(error) => {
-                note_refusal(&self.server, &error);
-                Some(BatchEnd::Refused)
+                let lost = client.flow.on_lost();
+                if lost.is_some() || batch.needs_watch {
+                    Some(BatchEnd::Broken)
+                } else {
+                    note_refusal(&self.server, &error);
+                    Some(BatchEnd::Refused)
+                }
             }
         };
         if end.is_some() || !replies.is_empty() {
@@ -180,7 +205,8 @@ impl RelayThread {
         }
         if end.is_some() {
             client.batch = None;
-            client.since = Instant::now();
+            client.flow = Flow::default();
+            client.active_at = self.server.mono();
         } else if *stage != Stage::Sent {
             self.timed.insert(id);
         }
@@ -188,6 +214,12 @@ impl RelayThread {
 }
 
 impl Relayed {
+    /// Whether a further reply can be expected, behind which the client can be closed.
+    fn may_go_on(&self, now: Mono) -> bool {
+        let watches = self.link.as_ref().is_some_and(|(_, link)| link.watches());
+        self.batch.is_some() || watches || now.since(self.active_at) < IDLE_AT_END
+    }
+
     /// Continues as far as possible, and appends the client's replies. Returns whether the batch is done. After an error
     /// the link is useless.
     fn advance(&mut self, server: &Server, poll: &Poll, replies: &mut Vec<u8>) -> io::Result<bool> {
@@ -200,9 +232,10 @@ impl Relayed {
                 return Ok(false);
             }
             *stage = Stage::Unconnected;
-            self.since = Instant::now();
         }
-        let is_late = self.since.elapsed() > ACCEPT_TIMEOUT;
+        let timing = Timing { now: server.mono(), read_at: self.active_at, wait_limit: ACCEPT_TIMEOUT };
+        let next_try = self.flow.back_off(timing);
+        let is_late = next_try.is_none();
         if *stage == Stage::Unconnected {
             let address = server.control.relay_address();
             // This server may follow another primary by now, and the link may have ended with its last reply.
@@ -231,6 +264,9 @@ impl Relayed {
                     Progress::Waiting if is_late => return Err(ErrorKind::TimedOut.into()),
                     Progress::Waiting => return Ok(false),
                     Progress::Answered { .. } => {
+                        // A recall ends the whole link, so a command that blocks gets as much time as any other.
+                        let is_blocking = false;
+                        self.flow.on_sent(timing.now, Sent::WITHOUT_RECEIPTS, batch.replies.len() as u64, is_blocking);
                         link.send(batch);
                         Stage::Sent
                     }

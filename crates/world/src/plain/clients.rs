@@ -43,6 +43,8 @@ pub(crate) enum Fate {
     Answered(usize),
     /// LOADING
     Refused,
+    /// A gateway that stops has closed the connection. That promises that the request has not run.
+    Drained,
     /// The gateway has closed the connection, or has died.
     Unknown,
     /// The client has closed the connection while its gateway stood still.

@@ -1,6 +1,7 @@
 //! The faults of a store. Each strikes while many requests are on their way.
 
 use quorate_cluster::Order;
+use quorate_route::DRAIN_LIMIT;
 use quorate_sim::{MS, SECOND};
 
 use super::clients::{Fate, TOPICS, slots_of};
@@ -12,6 +13,8 @@ use crate::world::Stop;
 #[derive(Debug, Clone, Copy)]
 enum Fault {
     Kill,
+    /// SIGTERM: the host hands over, drains its clients, and stops.
+    Terminate,
     LosePower,
     Freeze,
     /// A freeze in which the host's clients give their requests up.
@@ -34,7 +37,8 @@ enum Fault {
 
 use Fault::*;
 
-const SINGLE: [Fault; 9] = [Kill, LosePower, LosePower, Freeze, LongPause, Isolate, HandOver, ResetLinks, BreakLinks];
+const SINGLE: [Fault; 10] =
+    [Kill, Terminate, LosePower, LosePower, Freeze, LongPause, Isolate, HandOver, ResetLinks, BreakLinks];
 /// Clients of other hosts may notice these.
 const SEVERE: [Fault; 3] = [Cut, DieAhead, FailTwice];
 
@@ -79,18 +83,15 @@ impl Store {
         match fault {
             Kill => self.stop(host, Stop::Kill),
             LosePower => self.stop(host, Stop::Power),
-            Freeze | LongPause if self.world.is_frozen(host) => {}
+            Freeze | LongPause | Terminate if self.world.is_frozen(host) => {}
+            Terminate => return self.terminate(host),
             Freeze => {
                 let time = self.world.draw_time(1500 * MS);
                 self.world.freeze(host, time);
             }
             LongPause => return self.pause_for_long(host),
             Isolate => self.world.isolate(&[host]),
-            HandOver => {
-                if let Some(replica) = self.replicas_of(host).pop() {
-                    self.order(replica, Order::Failover);
-                }
-            }
+            HandOver => self.hand_over(host),
             ResetLinks => {
                 for other in (0..self.hosts).filter(|other| *other != host) {
                     self.world.reset_links(host, other);
@@ -149,6 +150,31 @@ impl Store {
         for client in (host..CLIENTS).step_by(self.hosts) {
             self.world.env.clients.close(self.connections[client], Fate::Unknown);
         }
+    }
+
+    fn hand_over(&mut self, host: usize) {
+        if let Some(replica) = self.replicas_of(host).pop() {
+            self.order(replica, Order::Failover);
+        }
+    }
+
+    fn terminate(&mut self, host: usize) -> Result<(), String> {
+        self.hand_over(host);
+        self.work_while(host, 5 * SECOND, |server| server.state().leads())?;
+        self.work_some(10 * MS, RUSH)?;
+        self.world.at_server(host, |server, env| server.begin_drain(env));
+        self.work_some(10 * MS, RUSH)?;
+        self.work_while(host, DRAIN_LIMIT.as_micros() as u64, Server::has_plain_clients)?;
+        self.stop(host, Stop::Clean);
+        Ok(())
+    }
+
+    fn work_while(&mut self, host: usize, longest: u64, holds: fn(&Server) -> bool) -> Result<(), String> {
+        let deadline = self.world.env.now + longest;
+        while self.world.env.now < deadline && self.world.server(host).is_some_and(holds) {
+            self.work(20 * MS, LULL)?;
+        }
+        Ok(())
     }
 
     fn pause_for_long(&mut self, host: usize) -> Result<(), String> {

@@ -19,6 +19,8 @@ pub(crate) enum Mistake {
     SearchesBeforeEnd,
     IgnoresStalls,
     NeverAsks,
+    /// A gateway that stops closes a blocked client without asking the owner.
+    DrainsWithoutRecall,
 }
 
 impl Mistake {

@@ -61,7 +61,7 @@ impl<'a> Replay<'a> {
         let count = self.logged[call.request.id].len();
         let is_right = match call.fate {
             Fate::Answered(_) if call.request.command != Command::Get => count == 1,
-            Fate::Refused => count == 0,
+            Fate::Refused | Fate::Drained => count == 0,
             _ => count <= 1,
         };
         if is_right { Ok(()) } else { Err(format!("the log has {count} runs")) }

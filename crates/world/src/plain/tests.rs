@@ -39,6 +39,7 @@ fn the_seeds_reach_the_hard_cases() {
         "answers LOADING",
         "the input of a closed client",
         "needed a full sync",
+        "drains a client: Here",
         "the successor fails too",
     ];
     assert_reached(0..500, &cases, |seed| trace(seed, 1));
@@ -50,14 +51,15 @@ fn each_planted_mistake_is_caught() {
     for (mistake, first, property) in [
         (Mistake::NoSeal, 7, "the log has 2 runs"),
         (Mistake::SealSparesWaiters, 7, "the log has 2 runs"),
-        (Mistake::NoCoverageRule, 13, "the log has 2 runs"),
+        (Mistake::NoCoverageRule, 21, "the log has 2 runs"),
         (Mistake::NoBranchRule, 19, "the log has 0 runs"),
-        (Mistake::AnswersBeforeCommit, 71, "the log has 0 runs"),
-        (Mistake::ReceiptFollowsEffects, 1, "the log has 2 runs"),
-        (Mistake::ReceiptsLackReads, 1, "the log has 2 runs"),
-        (Mistake::GrantPassesReceipts, 3, "the log has 2 runs"),
-        (Mistake::SearchesBeforeEnd, 7, "the log has 2 runs"),
-        (Mistake::IgnoresStalls, 5, "runs late"),
+        (Mistake::AnswersBeforeCommit, 123, "the log has 0 runs"),
+        (Mistake::ReceiptFollowsEffects, 4, "the log has 2 runs"),
+        (Mistake::ReceiptsLackReads, 2, "the log has 2 runs"),
+        (Mistake::GrantPassesReceipts, 15, "the log has 2 runs"),
+        (Mistake::SearchesBeforeEnd, 29, "the log has 2 runs"),
+        (Mistake::IgnoresStalls, 10, "runs late"),
+        (Mistake::DrainsWithoutRecall, 161, "fate: Drained"),
         (Mistake::NeverAsks, 0, "notices the fault"),
     ] {
         // Other checks catch the same mistake in other seeds.

@@ -3,6 +3,7 @@
 //! A node's own clients always use a link here. In the server, only their blocking requests do.
 
 mod backlog;
+mod front;
 mod gateway;
 mod owner;
 
@@ -31,6 +32,7 @@ pub(crate) enum Forwarded {
     Output { number: u64, replies: Vec<u8> },
     End { number: u64, stop: Option<Stop> },
     Close { number: u64 },
+    Recall { number: u64 },
     Ask(Inquiry),
     Answer { id: u64, finding: Finding },
 }
@@ -60,6 +62,16 @@ impl Server {
     pub(crate) fn open_plain_port(&mut self) {
         self.data.folder.settings.has_plain_port = true;
         self.plain_port = Some(Box::default());
+    }
+
+    pub(crate) fn begin_drain(&mut self, env: &Env) {
+        if let Some(port) = &mut self.plain_port {
+            port.gateway.begin_drain(env.mono());
+        }
+    }
+
+    pub(crate) fn has_plain_clients(&self) -> bool {
+        self.plain_port.as_ref().is_some_and(|port| port.gateway.has_clients())
     }
 
     /// The gateway sees an error on its link to a host. The bytes that it has sent may still arrive.

@@ -1,23 +1,18 @@
 //! The relay, as other threads see it.
 
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
 use mio::Waker;
 use parking_lot::Mutex;
-use quorate_route::DrainPhase;
+use quorate_route::DRAIN_LIMIT;
 
 use crate::data::clients::client::ClientId;
 use crate::data::clients::handoff::Batch;
 
 /// Interval between two looks at clients that wait for something else than their socket.
 pub(super) const WAIT_CHECK_INTERVAL: Duration = Duration::from_millis(1);
-/// When this server stops, commands can block for this long.
-pub(super) const BLOCKING_AT_END: Duration = Duration::from_secs(2);
-/// Longest wait after that, for the new primary to answer them or to close their links.
-const LAST_REPLY: Duration = Duration::from_millis(500);
 
 /// Its thread starts with the first client.
 #[derive(Default)]
@@ -29,8 +24,7 @@ pub struct Relay {
     pub total: AtomicU64,
     /// Number of clients that the new primary has not accepted.
     pub refused: AtomicU64,
-    /// Since when this server has been stopping.
-    pub(super) ending_since: OnceLock<Instant>,
+    pub(super) is_stopping: AtomicBool,
 }
 
 pub(super) struct Handle {
@@ -61,21 +55,15 @@ impl Relay {
     }
 
     /// Has the relayed clients of a server that stops closed, each when it waits for no reply. Returns when all are closed
-    /// or idle, or after [`BLOCKING_AT_END`] and [`LAST_REPLY`].
+    /// or idle, or after [`DRAIN_LIMIT`].
     pub fn see_off(&self) {
-        let deadline = *self.ending_since.get_or_init(Instant::now) + BLOCKING_AT_END + LAST_REPLY;
+        self.is_stopping.store(true, Ordering::Relaxed);
+        let deadline = Instant::now() + DRAIN_LIMIT;
         while self.clients.load(Ordering::Relaxed) > 0 && Instant::now() < deadline {
             if let Some(handle) = &*self.thread.lock() {
                 let _ = handle.waker.wake();
             }
             std::thread::park_timeout(WAIT_CHECK_INTERVAL * 5);
-        }
-    }
-
-    pub(super) fn phase(&self) -> DrainPhase {
-        match self.ending_since.get() {
-            None => DrainPhase::Running,
-            Some(since) => DrainPhase::after(since.elapsed()),
         }
     }
 }

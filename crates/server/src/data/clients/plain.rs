@@ -7,9 +7,7 @@ use std::sync::Arc;
 use quorate_acl::User;
 use quorate_commands::{Args, Flags};
 use quorate_keyspace::{Db, Slot};
-use quorate_route::{
-    Address, Answer, Effect, Incarnation, Merge, Recorder, Retries, Sent, Span, Stop, TimeLeft, Topic,
-};
+use quorate_route::{Address, Answer, Effect, Flow, Incarnation, Merge, Recorder, Sent, Span, Stop, TimeLeft, Topic};
 use quorate_stdx::{Mono, Offset};
 
 #[expect(clippy::large_enum_variant, reason = "it is boxed as a whole")]
@@ -36,9 +34,7 @@ pub struct Front {
     /// The requests up to this value of `Session::command_count` don't run as one transaction.
     pub last_unbundled_request: u64,
     pub attempt: Attempt,
-    /// When a request last got LOADING. The requests that had arrived by then have waited as long.
-    pub gave_up_at: Option<Mono>,
-    pub delay: Delay,
+    pub flow: Flow,
     pub guests: Vec<GuestHandle>,
     /// The message that describes the client to its guests.
     pub profile: Vec<u8>,
@@ -63,6 +59,12 @@ pub struct Front {
 }
 
 impl Front {
+    /// Whether the next request has neither waited nor been at another node.
+    #[inline]
+    pub fn is_first_try(&self) -> bool {
+        self.attempt.outcome.is_none() && self.attempt.ask_address.is_none() && !self.flow.has_waited()
+    }
+
     /// Records a request that leaves this thread.
     pub fn note_sent(&mut self, flags: Flags, args: Args<'_>) {
         let words = if flags.has(Flags::BLOCKING) { args.words() } else { &[] };
@@ -73,24 +75,11 @@ impl Front {
     /// Whether it waits for keys or replicas at an owner.
     pub fn is_blocked(&self) -> bool {
         match &self.task {
-            Task::Batch(batch) => batch.is_blocking,
+            Task::Batch(_) => self.flow.is_blocked(),
             Task::Gather(gather) => gather.kind == GatherKind::Wait,
             Task::None | Task::Ready(_) | Task::Waiting | Task::Scatter(_) | Task::Bundle { .. } => false,
         }
     }
-}
-
-/// The delays of a front's input. They count for all of its requests, until it has none left.
-#[derive(Default)]
-pub struct Delay {
-    /// The end of a stall during which the input may have come.
-    pub found_at: Option<Mono>,
-    /// One of the requests has waited for a noticeable time.
-    pub has_waited: bool,
-    /// `Session::command_count` at the last sweep.
-    pub request_number: u64,
-    /// The first sweep that has found that request waiting.
-    pub seen_at: Option<Mono>,
 }
 
 /// A guest, as its front knows it.
@@ -109,7 +98,6 @@ pub struct GuestHandle {
 
 /// The reason why a front is blocked.
 #[derive(Default)]
-#[expect(clippy::large_enum_variant, reason = "a box would cost each forwarded request an allocation")]
 pub enum Task {
     #[default]
     None,
@@ -132,7 +120,6 @@ pub enum Task {
 pub struct Attempt {
     /// `Session::command_count` before that request. With another count, this is the history of an earlier one.
     pub request_number: u64,
-    pub retries: Retries,
     /// The statistics count it as delayed.
     pub has_waited: bool,
     /// The node to which its keys have moved ahead of their slot.
@@ -142,14 +129,6 @@ pub struct Attempt {
     /// The other nodes have got its new scripts, and were asked for the unknown ones.
     pub has_shared_scripts: bool,
     pub outcome: Option<Outcome>,
-}
-
-impl Attempt {
-    /// Whether the request has neither waited nor been at another node.
-    #[inline]
-    pub fn is_first(&self) -> bool {
-        self.outcome.is_none() && self.ask_address.is_none() && self.retries.waiting_since.is_none()
-    }
 }
 
 /// The results of a request at other nodes.
@@ -162,21 +141,13 @@ pub enum Outcome {
     RunHere,
 }
 
-/// Requests that one owner is running.
+/// The session's side of the batch in [`Front::flow`].
 pub struct SentBatch {
     pub guest: GuestHandle,
-    pub sent_at: Mono,
-    /// Their length in the front's input, in bytes.
+    /// Its length in the front's input, in bytes.
     pub input_len: usize,
-    pub request_count: u64,
-    pub identity: Sent,
-    pub is_blocking: bool,
     pub blocked: Option<Box<BlockedRequest>>,
-    /// So many of their replies have reached the client's output.
-    pub reply_count: u64,
     pub is_exec: bool,
-    /// The guest is gone, and the forwarder has no verdict yet.
-    pub is_lost: bool,
 }
 
 /// A request that waits for keys, as its owner has reported it.

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use quorate_commands::{Args, Flags, Special};
 use quorate_keyspace::{Db, Slot};
 use quorate_resp::{Limits, Request, Requests, encode_request};
-use quorate_route::{Age, Batch, Effect, End, Message, Policy, Stop};
+use quorate_route::{Age, Batch, Effect, End, Message, Next, Policy, Stop};
 use quorate_scripting::ScriptId;
 
 use crate::data::clients::client::{Closing, ReplyMode, Session};
@@ -42,6 +42,17 @@ fn encode_queue(transaction: &Transaction) -> Vec<u8> {
     queue
 }
 
+/// The requests at the start of an input that form a batch.
+struct Collected {
+    input_len: usize,
+    request_count: u64,
+    effect: Effect,
+    is_blocking: bool,
+    is_exec: bool,
+    /// The scripts that the owner has asked for.
+    sources: Vec<Arc<[u8]>>,
+}
+
 impl Gateway<'_> {
     /// Sends the batch of a front that is [`Task::Ready`].
     pub(super) fn send_batch(&mut self, link: usize) {
@@ -59,19 +70,19 @@ impl Gateway<'_> {
         }
         let guest = self.ensure_guest_at(link);
         let input = std::mem::take(&mut self.session.input);
-        let (sent, sources) = self.collect_batch(guest, &input);
-        if sent.is_blocking && self.session.has_input_ended {
+        let Collected { input_len, request_count, effect, is_blocking, is_exec, sources } =
+            self.collect_batch(guest, &input);
+        if is_blocking && self.session.has_input_ended {
             // The client is gone, so a popped element would be lost.
             self.session.closing = Some(Closing::AfterReplies);
             self.resume();
             return;
         }
+        let identity = self.name_batch(link, effect);
         let queue = self.session.transaction.as_deref().map(encode_queue);
         let mut watched = Vec::new();
         let mut is_watch_broken = false;
-        if sent.is_exec
-            && let Some(watch) = &self.session.watch
-        {
+        if is_exec && let Some(watch) = &self.session.watch {
             watched = watch.keys.iter().map(|watched| (watched.db.0, &*watched.key)).collect();
             is_watch_broken = self.has_watch_moved(guest, &watched) || watch.changed_flag.load(Ordering::Acquire);
         }
@@ -82,15 +93,16 @@ impl Gateway<'_> {
             is_watch_broken,
             scripts,
             queue: queue.as_deref(),
-            requests: &input[..sent.input_len],
+            requests: &input[..input_len],
             watched,
-            is_repeatable: sent.identity.effect == Effect::None,
-            tag: sent.identity.tag,
+            is_repeatable: effect == Effect::None,
+            tag: identity.tag,
             ..self.empty_batch()
         };
         self.links.outgoing[link].wire.send(guest.number, &Message::Run(batch));
         self.session.input = input;
-        self.begin_task(Task::Batch(sent));
+        self.front.flow.on_sent(self.now, identity, request_count, is_blocking);
+        self.begin_task(Task::Batch(SentBatch { guest, input_len, blocked: None, is_exec }));
     }
 
     /// Whether all watched keys are at the node of `guest` now, although it is not the only guest that has watched them. A guest of
@@ -105,8 +117,8 @@ impl Gateway<'_> {
         owns_all && self.front.guests.iter().any(is_unexpected)
     }
 
-    /// Finds the requests that go to the guest together, and the sources that its owner has asked for.
-    fn collect_batch(&mut self, guest: GuestHandle, input: &[u8]) -> (SentBatch, Vec<Arc<[u8]>>) {
+    /// Finds the requests that go to the guest together.
+    fn collect_batch(&mut self, guest: GuestHandle, input: &[u8]) -> Collected {
         let mut input_len = 0;
         let mut request_count = 0;
         let mut effect = Effect::None;
@@ -141,19 +153,7 @@ impl Gateway<'_> {
                 break;
             }
         }
-        let sent = SentBatch {
-            guest,
-            identity: self.name_batch(guest.link, effect),
-            sent_at: self.now,
-            input_len,
-            request_count,
-            is_blocking,
-            blocked: None,
-            reply_count: 0,
-            is_exec,
-            is_lost: false,
-        };
-        (sent, sources)
+        Collected { input_len, request_count, effect, is_blocking, is_exec, sources }
     }
 
     /// Whether a state applies only to the next request, so that no other one may join its batch.
@@ -162,7 +162,7 @@ impl Gateway<'_> {
             || self.session.tracking.as_ref().is_some_and(|tracking| tracking.has_sent_caching)
             || self.front.attempt.ask_address.is_some()
             || self.front.attempt.sends_scripts
-            || self.age() == Age::Overdue
+            || self.front.flow.age(self.timing(), &self.links.lateness) == Age::Overdue
     }
 
     /// Whether a request may join the batch for a guest.
@@ -185,55 +185,46 @@ impl Gateway<'_> {
 
     /// The owner has answered all requests of the batch that it has run.
     pub(super) fn end_batch(&mut self, sent: SentBatch, end: End) {
+        let Some(&batch) = self.front.flow.batch() else { return };
+        let next = self.front.flow.on_end(end.stop.as_ref());
         let mut done_len = 0;
         if end.again.is_empty() {
             done_len = sent.input_len.saturating_sub(end.rest as usize);
         } else {
             self.session.input.splice(..sent.input_len, end.again);
         }
-        if sent.reply_count > 0
+        if batch.reply_count > 0
             && let Some(guest) = self.front.guests.iter_mut().find(|guest| guest.number == sent.guest.number)
         {
-            guest.has_written |= sent.identity.effect != Effect::None;
+            guest.has_written |= batch.identity.effect != Effect::None;
         }
         if done_len > 0 {
-            let count = if done_len == sent.input_len { sent.request_count } else { 1 };
+            let count = if done_len == sent.input_len { batch.request_count } else { 1 };
             self.local.stats.gateway.forwarded.add(count as i64);
             self.remove_answered(&sent, done_len, Db(end.db));
             if let Some(span) = end.span {
                 self.after_span(span);
             }
-            self.count_answered(count);
-        } else if end.stop == Some(Stop::Sealed) && !sent.is_blocking {
-            // The batch may have been on its way for a long time.
-            self.front.attempt.retries.waiting_since.get_or_insert(sent.sent_at);
+            self.advance_session(count);
         }
-        match end.stop {
-            Some(stop) => self.on_handed_back(sent.guest.link, stop),
-            None => self.resume(),
+        if next == Next::Route
+            && let Some(stop) = end.stop
+        {
+            self.follow_hint(sent.guest.link, stop);
         }
+        self.perform(next);
     }
 
-    /// The owner at the end of a link has not run the next request.
-    fn on_handed_back(&mut self, link: usize, stop: Stop) {
+    /// The owner at the end of a link has not run the next request, and says what it needs.
+    fn follow_hint(&mut self, link: usize, stop: Stop) {
         let attempt = &mut self.front.attempt;
-        let is_hint = matches!(stop, Stop::Ask(_) | Stop::Follows(_));
-        if is_hint && !attempt.retries.may_follow_hint() {
-            self.reroute_later();
-            return;
-        }
         match stop {
-            Stop::Wait | Stop::Spans | Stop::Sealed => {
-                self.reroute_later();
-                return;
-            }
+            Stop::Wait | Stop::Spans | Stop::Sealed => {}
             Stop::Ask(address) => attempt.ask_address = Some(address),
             Stop::Follows(primary) => self.links.topology.on_follows(&self.links.outgoing[link].target, primary),
             Stop::NoScript => attempt.sends_scripts = true,
             Stop::Refused(error) => attempt.outcome = Some(Outcome::Refused(error)),
         }
-        attempt.retries.repeat_now();
-        self.resume();
     }
 
     /// Removes the first `len` bytes of a batch from the input. They have left `db` selected.

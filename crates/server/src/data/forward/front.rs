@@ -79,7 +79,7 @@ impl Worker {
         let Thread { data, presence, local, .. } = &mut self.thread;
         let mut session = presence.session(client);
         let is_here = placement::is_settled_here(&local.published, std::iter::once(place.slot))
-            && session.front().is_some_and(|front| front.attempt.is_first() && !front.delay.has_waited)
+            && session.front().is_some_and(|front| front.is_first_try())
             && session.transaction.is_none()
             && session.tracking.is_none();
         if !is_here {
@@ -371,7 +371,7 @@ impl Gateway<'_> {
         }
         let is_own = placement == Placement::At(Target::Own);
         // While this node leads the keys, its stalls are those of one server.
-        let may_be_late = !is_own || self.front.delay.has_waited || self.front.attempt.retries.waiting_since.is_some();
+        let may_be_late = !is_own || self.front.flow.has_waited();
         if may_be_late && self.give_up_if_late(command) {
             return Decision::Made(Step::Postponed);
         }

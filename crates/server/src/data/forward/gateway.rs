@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_resp::Protocol;
-use quorate_route::{AclUser, Batch, Message, Profile, Reads, Span, Topic};
+use quorate_route::{AclUser, Batch, Message, Next, Profile, Reads, Span, Timing, Topic};
 use quorate_stdx::Mono;
 
-use crate::data::clients::client::{Blocked, Client, Kind, ReplyMode, Session};
+use crate::data::clients::client::{Blocked, Client, Closing, Kind, ReplyMode, Session};
 use crate::data::clients::plain::{Attempt, Front, GuestHandle, Outcome, Plain, Target, Task};
 use crate::data::clients::subscriptions;
 use crate::data::forward::links::{Dialer, Links, OWN, Reach, Timer};
@@ -49,6 +49,7 @@ pub(super) fn with<R>(thread: &mut Thread, client: &Client, work: impl FnOnce(&m
             }
             if front.attempt.request_number != session.command_count {
                 front.attempt = Attempt { request_number: session.command_count, ..Attempt::default() };
+                front.flow.on_answered();
             }
             session.durability.outlast_role(data.commit_point.role_changes());
             let dialer = Dialer { data, registry: net.poll.registry(), worker: net.index, now };
@@ -101,6 +102,23 @@ impl Gateway<'_> {
         self.data.config.load().plain.wait_limit
     }
 
+    pub(super) fn timing(&self) -> Timing {
+        Timing { now: self.now, read_at: self.session.active_at, wait_limit: self.wait_limit() }
+    }
+
+    /// Performs a decision of the client's flow.
+    pub(super) fn perform(&mut self, next: Next) {
+        match next {
+            Next::Route => self.resume(),
+            Next::BackOff => self.reroute_later(),
+            Next::Close => {
+                self.local.stats.gateway.unknown.add(1);
+                self.session.closing = Some(Closing::AfterReplies);
+                self.resume();
+            }
+        }
+    }
+
     /// How long a request waits for a node that it can do without.
     pub(super) fn short_wait(&self) -> Duration {
         quorate_route::short_wait(self.wait_limit())
@@ -108,15 +126,13 @@ impl Gateway<'_> {
 
     /// Routes the next request again after a delay, or refuses it if it has waited long enough. Nothing of it was done.
     pub(super) fn reroute_later(&mut self) {
-        let wait_limit = self.wait_limit();
+        let timing = self.timing();
         let attempt = &mut self.front.attempt;
         if !attempt.has_waited {
             attempt.has_waited = true;
             self.local.stats.gateway.waits.add(1);
         }
-        let has_waited_behind_another = self.front.gave_up_at.is_some_and(|at| self.session.active_at < at);
-        let next_try = if has_waited_behind_another { None } else { attempt.retries.back_off(self.now, wait_limit) };
-        let Some(at) = next_try else {
+        let Some(at) = self.front.flow.back_off(timing) else {
             self.give_up();
             return;
         };
@@ -145,7 +161,7 @@ impl Gateway<'_> {
             "its keys have no working primary, or are being moved. Try again"
         };
 
-        self.front.gave_up_at = Some(self.now);
+        self.front.flow.on_refused(self.now);
         self.local.stats.gateway.timeouts.add(1);
         format!("LOADING The request was not done, because {why}").into_bytes()
     }
@@ -159,6 +175,12 @@ impl Gateway<'_> {
 
     /// Records that `count` requests are answered.
     pub(super) fn count_answered(&mut self, count: u64) {
+        self.front.flow.on_answered();
+        self.advance_session(count);
+    }
+
+    /// The same for the requests of a batch, which the flow has counted itself.
+    pub(super) fn advance_session(&mut self, count: u64) {
         self.session.command_count += count;
         self.front.attempt = Attempt { request_number: self.session.command_count, ..Attempt::default() };
         if self.session.reply_mode == ReplyMode::Skip {

@@ -424,7 +424,7 @@ impl Gateway<'_> {
 
     fn finish_gather(&mut self, mut gather: Gather) {
         if gather.must_begin_again() {
-            self.front.attempt.retries.waiting_since.get_or_insert(gather.began_at);
+            self.front.flow.on_wasted_try(gather.began_at);
             self.reroute_later();
             return;
         }

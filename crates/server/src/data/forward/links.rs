@@ -12,7 +12,7 @@ use mio::{Registry, Token};
 use quorate_config::Config;
 use quorate_resp::parse_reply;
 use quorate_route::{
-    Address, DrainPhase, Forwarder, Grantor, Health, Inquiry, Lateness, Liveness, Malformed, Message, Verdict,
+    Address, Drain, Forwarder, Grantor, Health, Inquiry, Lateness, Liveness, Malformed, Message, Verdict,
 };
 use quorate_stdx::{Mono, Offset};
 
@@ -161,13 +161,13 @@ pub struct Links {
     /// A request may need a timeout, so the thread sweeps often.
     pub needs_early_sweep: bool,
     pub swept_at: Option<Mono>,
-    pub drain: Option<Drain>,
+    pub stopping: Option<Stopping>,
     pub forwarder: Forwarder,
     pub lateness: Lateness,
     /// The end of the last stall that the fronts know of.
     pub noted_stall: Option<Mono>,
     /// Fronts whose input has a delay.
-    pub delayed_fronts: Vec<ClientId>,
+    pub delayed_fronts: BTreeSet<ClientId>,
     /// The requests on several shards that wait for a verdict of the forwarder.
     pub decisions: HashMap<ClientId, Box<InDoubt>>,
     pub inquiries: Vec<OpenInquiry>,
@@ -179,10 +179,8 @@ pub struct Links {
 }
 
 /// The state of a thread whose server stops.
-pub struct Drain {
-    pub since: Mono,
-    pub phase: DrainPhase,
-    pub next_recall: Mono,
+pub struct Stopping {
+    pub drain: Drain,
     /// The main thread waits until this is dropped.
     pub unfinished: Option<crossbeam_channel::Sender<()>>,
 }

@@ -6,10 +6,10 @@ use quorate_commands::{Args, Special, Timeout};
 use quorate_keyspace::Db;
 use quorate_resp::{Framer, Reply, Requests, encode_request, parse_reply};
 use quorate_route::forwarder::{Input, Output};
-use quorate_route::{Effect, Message, Sent, TimeLeft, Verdict};
+use quorate_route::{Effect, Message, Next, Sent, Settlement, TimeLeft, Verdict};
 use quorate_stdx::{Machine, UnixMs};
 
-use crate::data::clients::client::{ClientId, Closing};
+use crate::data::clients::client::ClientId;
 use crate::data::clients::plain::{BlockedRequest, SentBatch, Target, Task};
 use crate::data::forward::gateway::{self, Gateway};
 use crate::data::forward::links::INQUIRY_STREAM;
@@ -44,7 +44,9 @@ impl Worker {
         }
         let Some(client) = self.thread.client(id) else { return };
         gateway::with(&mut self.thread, &client, |gateway| match std::mem::take(&mut gateway.front.task) {
-            Task::Batch(batch) if batch.identity.number == number => gateway.settle_batch(batch, verdict),
+            Task::Batch(batch) if gateway.front.flow.batch().is_some_and(|lost| lost.identity.number == number) => {
+                gateway.settle_batch(batch, verdict)
+            }
             Task::Scatter(scatter) => gateway.settle_share(scatter, number, verdict),
             task => gateway.front.task = task,
         });
@@ -104,52 +106,43 @@ impl Gateway<'_> {
             && batch.guest.number == guest
         {
             batch.blocked = Some(Box::new(BlockedRequest { request: request.to_vec(), time_left, since: self.now }));
-            // The request has found a working primary, so a later failover has the whole wait limit.
-            self.front.attempt.retries.waiting_since = None;
+            self.front.flow.on_blocked();
         }
     }
 
     fn settle_batch(&mut self, batch: SentBatch, verdict: &Verdict) {
-        let Some(replies) = replies_of(verdict) else {
-            self.close_unknown();
+        let may_write = self.front.flow.batch().is_some_and(|lost| lost.identity.effect != Effect::None);
+        let replies = replies_of(verdict);
+        let logged_count = replies.as_ref().map(|replies| replies.len() as u64);
+        let has_later_input = self.session.input.len() > batch.input_len;
+        let Settlement { delivered_count, done_count, next } =
+            self.front.flow.on_verdict(logged_count, has_later_input);
+        let Some(replies) = replies else {
+            self.perform(next);
             return;
         };
-        let done_count = batch.reply_count.max(replies.len() as u64).min(batch.request_count);
-        for reply in replies.iter().skip(batch.reply_count as usize) {
+        for reply in replies.iter().skip(delivered_count as usize) {
             self.write_replies(reply);
         }
         if done_count > 0 {
             let Some(db) = self.database_after(replies.first().copied()) else {
-                self.close_unknown();
+                self.perform(Next::Close);
                 return;
             };
             let mut requests = Requests::new(&self.session.input[..batch.input_len]);
             let done_len = (0..done_count).map(|_| requests.read().map_or(0, |request| request.bytes.len())).sum();
             self.remove_answered(&batch, done_len, db);
-            self.count_answered(done_count);
-            self.front.has_lost_writer |= batch.identity.effect != Effect::None;
+            self.advance_session(done_count);
+            self.front.has_lost_writer |= may_write;
             // No node tracks the keys that these requests have read.
             self.invalidate_all();
         } else if let Some(request) = batch.blocked.as_deref().and_then(|blocked| self.shortened(blocked)) {
             self.session.input.splice(..batch.input_len, request);
         }
-        if batch.identity.effect != Effect::None {
+        if may_write {
             self.local.stats.gateway.recovered.add(1);
         }
-        if !batch.is_blocking && !self.session.input.is_empty() {
-            self.front.attempt.retries.waiting_since.get_or_insert(batch.sent_at);
-        }
-        if done_count == batch.request_count {
-            self.resume();
-        } else {
-            self.reroute_later();
-        }
-    }
-
-    fn close_unknown(&mut self) {
-        self.local.stats.gateway.unknown.add(1);
-        self.session.closing = Some(Closing::AfterReplies);
-        self.resume();
+        self.perform(next);
     }
 
     /// The selected database after a request with this reply. Only EXEC can change it. `None` if the reply is needed and missing.

@@ -1,7 +1,7 @@
 //! Takes the messages of guests to their front: replies, pushes, the end of a batch, and the loss of a guest.
 
 use quorate_resp::{Framer, Reply, ReplyWriter, parse_reply};
-use quorate_route::{Effect, Malformed, Message};
+use quorate_route::{Malformed, Message};
 
 use crate::data::clients::client::{Closing, Kind};
 use crate::data::clients::plain::{PartState, SentBatch, Task};
@@ -47,10 +47,11 @@ impl Gateway<'_> {
     fn on_replies(&mut self, guest: u64, bytes: &[u8]) {
         match &mut self.front.task {
             Task::Batch(sent) if sent.guest.number == guest => {
-                if sent.request_count == 1 {
-                    sent.reply_count = 1;
+                let flow = &mut self.front.flow;
+                if flow.batch().is_some_and(|batch| batch.request_count == 1) {
+                    flow.on_replies(1);
                 } else {
-                    Framer::of_replies().feed(bytes, |_| sent.reply_count += 1);
+                    Framer::of_replies().feed(bytes, |_| flow.on_replies(1));
                 }
                 self.write_replies(bytes);
             }
@@ -108,8 +109,10 @@ impl Gateway<'_> {
         self.dismiss_guest(guest);
         match std::mem::take(&mut self.front.task) {
             Task::Batch(sent) if sent.guest.number == guest => {
-                self.report_loss(sent.identity);
-                self.front.task = Task::Batch(SentBatch { is_lost: true, ..sent });
+                if let Some(lost) = self.front.flow.on_lost() {
+                    self.report_loss(lost);
+                }
+                self.front.task = Task::Batch(sent);
             }
             Task::Gather(gather) => self.lose_part(gather, guest),
             Task::Scatter(scatter) => self.lose_share(scatter, guest),
@@ -125,21 +128,21 @@ impl Gateway<'_> {
         match std::mem::take(&mut self.front.task) {
             Task::Gather(gather) => self.sweep_gather(gather),
             Task::Scatter(scatter) => self.sweep_scattered(scatter),
-            Task::Batch(sent) if self.is_batch_overdue(&sent) => {
-                self.dismiss_guest(sent.guest.number);
-                self.give_up();
-            }
+            Task::Batch(sent) if !self.links.is_usable(sent.guest.link) => self.on_silent_owner(sent),
             task => self.front.task = task,
         }
         self.keep_listening();
         self.note_wait();
     }
 
-    /// Whether a batch that may run twice has waited long enough for a silent node.
-    fn is_batch_overdue(&self, sent: &SentBatch) -> bool {
-        let may_give_up = sent.identity.effect == Effect::None && sent.reply_count == 0 && !sent.is_lost;
-        let waiting_since = self.front.attempt.retries.waiting_since.unwrap_or(sent.sent_at);
-        may_give_up && !self.links.is_usable(sent.guest.link) && self.now.since(waiting_since) >= self.wait_limit()
+    fn on_silent_owner(&mut self, sent: SentBatch) {
+        let is_given_up = self.front.flow.on_silence(self.timing());
+        if is_given_up {
+            self.dismiss_guest(sent.guest.number);
+            self.give_up();
+        } else {
+            self.front.task = Task::Batch(sent);
+        }
     }
 }
 

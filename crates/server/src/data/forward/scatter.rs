@@ -42,7 +42,7 @@ impl Gateway<'_> {
         if requests.iter().all(|request| self.links.topology.owner(request.slot) == first_owner) {
             return false;
         }
-        let began_at = self.front.attempt.retries.waiting_since.unwrap_or(self.now);
+        let began_at = self.front.flow.waiting_since().unwrap_or(self.now);
         let scatter = Scatter {
             requests,
             began_at,

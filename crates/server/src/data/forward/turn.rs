@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use mio::{Registry, Token};
 use quorate_route::forwarder::Input;
-use quorate_route::{End, Health, Malformed, Message, SilenceLimits, Stop, WATCH_INTERVAL, short_wait};
+use quorate_route::{End, Health, Malformed, Message, OwnerState, SilenceLimits, Stop, WATCH_INTERVAL, short_wait};
 use quorate_stdx::Machine;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Peer, PeerSide, Session, Socket};
@@ -54,7 +54,7 @@ impl Worker {
         if links.has_work() {
             return Duration::ZERO;
         }
-        if links.drain.is_some() || !links.inquiries.is_empty() || links.forwarder.poll_timeout().is_some() {
+        if links.stopping.is_some() || !links.inquiries.is_empty() || links.forwarder.poll_timeout().is_some() {
             return POLL_INTERVAL;
         }
         let until_timer = links.timers.first().map_or(Duration::MAX, |timer| timer.at.since(now));
@@ -86,7 +86,7 @@ impl Worker {
             self.sweep_links(is_due);
         }
         self.weigh_links();
-        if self.thread.net.links.drain.is_some() {
+        if self.thread.net.links.stopping.is_some() {
             self.drain_fronts();
         }
         self.run_forwarder();
@@ -328,8 +328,8 @@ impl Worker {
                 gateway.sweep(have_keys_moved);
                 match &gateway.front.task {
                     Task::Waiting => waiting_count += 1,
-                    Task::Batch(sent) if sent.is_lost => waiting_count += 1,
-                    Task::Batch(sent) if !sent.is_blocking => {
+                    Task::Batch(_) if gateway.front.flow.running_batch().is_none() => waiting_count += 1,
+                    Task::Batch(sent) if !gateway.front.flow.is_blocked() => {
                         busy_links.insert(sent.guest.link);
                     }
                     Task::Batch(sent) if sent.guest.link != OWN => {
@@ -392,16 +392,13 @@ impl Worker {
             if link.is_login_overdue(now) {
                 failed.push((index, "the other node doesn't accept it"));
             } else if link.is_open() && link.health != Health::Dead {
-                let is_busy = busy_links.contains(&index);
-                let is_replaced = !primaries.contains(&link.target);
-                let is_stranded = is_busy && is_replaced;
-                link.ping_if_due(now, is_busy);
-                link.liveness.set_stranded(now, is_stranded);
-                link.health = if is_stranded && links.topology.has_failed(&link.target) {
-                    Health::Dead
-                } else {
-                    link.liveness.health(now, limits, is_replaced)
+                let owner = OwnerState {
+                    is_awaited: busy_links.contains(&index),
+                    is_replaced: !primaries.contains(&link.target),
+                    has_failed: links.topology.has_failed(&link.target),
                 };
+                link.ping_if_due(now, owner.is_awaited);
+                link.health = link.liveness.check(now, limits, owner);
                 if link.health == Health::Dead {
                     failed.push((index, "the other node is silent"));
                 }

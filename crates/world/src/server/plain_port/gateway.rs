@@ -1,24 +1,24 @@
 //! The gateway's end of links: sends the batches of its clients, and settles those that it loses. A link's index is its owner's host.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_cluster::{Map, SLOTS};
 use quorate_route::forwarder::{Input, Output};
 use quorate_route::{
-    Age, Effect, Forwarder, Health, Lateness, Liveness, Retries, Sent, SilenceLimits, Stop, Verdict, short_wait,
+    Admission, Age, Drain, Effect, Flow, Forwarder, Health, Lateness, Liveness, Next, OwnerState, Sent, SilenceLimits,
+    Unanswered, short_wait,
 };
 use quorate_sim::End;
 use quorate_stdx::{Machine as _, Mono};
 
+use super::front::{Front, WAIT_LIMIT};
 use super::{Forwarded, send};
 use crate::env::{Env, Purpose, host_at};
 use crate::plain::clients::{Command, Fate, Request, TOPICS, slots_of};
 use crate::plain::mistake::Mistake;
 
-/// `plain-wait-limit`
-const WAIT_LIMIT: Duration = Duration::from_secs(4);
 /// `busy-reply-threshold`, and a margin.
 const LONG_SILENCE: Duration = Duration::from_secs(6);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,6 +33,7 @@ pub(super) struct Gateway {
     /// The host of each topic.
     owners: [Option<usize>; TOPICS],
     primaries: Vec<usize>,
+    drain: Option<Drain>,
 }
 
 struct Link {
@@ -43,85 +44,13 @@ struct Link {
     health: Health,
 }
 
-/// A client with unanswered requests, or with a batch.
-struct Front {
-    connection: usize,
-    input: VecDeque<Request>,
-    read_at: Mono,
-    retries: Retries,
-    routes_at: Mono,
-    batch: Option<Batch>,
-}
-
-struct Batch {
-    sent: Sent,
-    sent_at: Mono,
-    /// The number of replies that the client has got.
-    delivered: usize,
-    is_blocking: bool,
-    /// It waits for a verdict.
-    is_lost: bool,
-}
-
-impl Front {
-    fn batch_on(&self, link: usize) -> Option<&Batch> {
-        self.batch.as_ref().filter(|batch| batch.sent.link == link && !batch.is_lost)
-    }
-
-    fn deliver(&mut self, env: &mut Env, replies: &[u8], skipped: usize) {
-        for line in String::from_utf8_lossy(replies).lines().skip(skipped) {
-            let value = line[1..].parse().expect("each reply is an integer");
-            env.clients.receive(env.now, self.connection, Fate::Answered(value));
-            self.input.pop_front();
-            self.retries = Retries::default();
-            if let Some(batch) = &mut self.batch {
-                batch.delivered += 1;
-            }
-        }
-    }
-
-    fn route_later(&mut self, env: &mut Env) {
-        match self.retries.back_off(env.mono(), WAIT_LIMIT) {
-            Some(at) => self.routes_at = at,
-            None => self.refuse(env),
-        }
-    }
-
-    fn refuse(&mut self, env: &mut Env) {
-        let request = self.input.pop_front();
-        env.note(|| format!("answers LOADING: {request:?}"));
-        env.clients.receive(env.now, self.connection, Fate::Refused);
-    }
-
-    fn lose_batch(&mut self, env: &Env, forwarder: &mut Forwarder) {
-        let Some(batch) = &mut self.batch else { return };
-        batch.is_lost = true;
-        self.retries.waiting_since.get_or_insert(if batch.is_blocking { env.mono() } else { batch.sent_at });
-        let wait_limit = if Mistake::NeverAsks.is_in(env.bug) { Duration::ZERO } else { WAIT_LIMIT };
-        forwarder.handle(env.clock(), Input::Lost { client: self.connection as u64, sent: batch.sent, wait_limit });
-    }
-
-    fn settle(&mut self, env: &mut Env, verdict: Verdict) {
-        let Some(batch) = self.batch.take() else { return };
-        env.note(|| format!("settles batch {} after {} replies: {verdict:?}", batch.sent.number, batch.delivered));
-        match verdict {
-            Verdict::NotRun => {}
-            Verdict::Ran { replies } => self.deliver(env, &replies, batch.delivered),
-            Verdict::Unknown => {
-                env.clients.close(self.connection, Fate::Unknown);
-                self.input.clear();
-            }
-        }
-    }
-}
-
 fn front_of(fronts: &mut [Front], number: u64) -> Option<&mut Front> {
-    fronts.iter_mut().find(|front| front.batch.as_ref().is_some_and(|batch| batch.sent.number == number))
+    fronts.iter_mut().find(|front| front.flow.batch().is_some_and(|batch| batch.identity.number == number))
 }
 
 impl Gateway {
     pub(super) fn wakes_at(&self) -> Option<Mono> {
-        let waits = self.fronts.iter().filter(|front| front.batch.is_none()).map(|front| front.routes_at);
+        let waits = self.fronts.iter().filter(|front| front.flow.batch().is_none()).map(|front| front.routes_at);
         waits.chain(self.forwarder.poll_timeout().map(|(at, ())| at)).min()
     }
 
@@ -136,13 +65,51 @@ impl Gateway {
         for request in env.clients.unread.remove(&env.host).unwrap_or_default() {
             self.read(now, env.clients.calls[request.id].connection, request);
         }
+        if self.lateness.woke_at() == Some(now) {
+            for front in &mut self.fronts {
+                front.flow.on_stall(now);
+            }
+        }
+        self.drain_fronts(env);
         self.run_forwarder(env);
         for at in 0..self.fronts.len() {
-            if self.fronts[at].batch.is_none() && self.fronts[at].routes_at <= now {
+            if self.fronts[at].flow.batch().is_none() && self.fronts[at].routes_at <= now {
                 self.route(env, at);
             }
         }
-        self.fronts.retain(|front| front.batch.is_some() || !front.input.is_empty());
+        self.fronts.retain(|front| !front.input.is_empty());
+    }
+
+    pub(super) fn begin_drain(&mut self, now: Mono) {
+        self.drain = Some(Drain::new(now));
+    }
+
+    pub(super) fn has_clients(&self) -> bool {
+        !self.fronts.is_empty()
+    }
+
+    fn drain_fronts(&mut self, env: &mut Env) {
+        let Some(drain) = &mut self.drain else { return };
+        for front in &mut self.fronts {
+            let mut unanswered = front.flow.unanswered(!front.input.is_empty());
+            if unanswered == Unanswered::Blocked && Mistake::DrainsWithoutRecall.is_in(env.bug) {
+                unanswered = Unanswered::Here;
+            }
+            let closes = drain.on_client(unanswered);
+            if closes {
+                env.note(|| format!("drains a client: {unanswered:?}"));
+                front.close(env, Fate::Drained);
+            }
+        }
+        let recalls = drain.end_round(env.mono());
+        if recalls && !Mistake::DrainsWithoutRecall.is_in(env.bug) {
+            for batch in
+                self.fronts.iter().filter_map(|front| front.flow.running_batch()).filter(|batch| batch.is_blocking)
+            {
+                let Sent { link, number, .. } = batch.identity;
+                send(env, self.links[&link].conn, End::Client, Forwarded::Recall { number });
+            }
+        }
     }
 
     fn follow(&mut self, env: &mut Env, map: &Arc<Map>) {
@@ -165,14 +132,12 @@ impl Gateway {
             front.read_at = now;
             return;
         }
-        let input = VecDeque::from([request]);
         self.fronts.push(Front {
             connection,
-            input,
+            input: [request].into(),
             read_at: now,
-            retries: Retries::default(),
             routes_at: now,
-            batch: None,
+            flow: Flow::default(),
         });
     }
 
@@ -185,26 +150,28 @@ impl Gateway {
         let Some(&first) = self.fronts[at].input.front() else { return };
         let owner = self.owners[first.topic].filter(|host| self.is_usable(*host));
         let front = &mut self.fronts[at];
-        let age = self.lateness.age(now, front.read_at, front.retries.waiting_since, WAIT_LIMIT);
+        let timing = front.timing(env);
         let is_blocking = first.command == Command::Pop;
-        if env.clients.connections[front.connection].is_closed && (age != Age::Fresh || is_blocking) {
-            env.note(|| format!("drops the input of a closed client: {first:?}"));
-            return front.input.clear();
-        }
         let may_overwrite = matches!(first.command, Command::Incr | Command::Push);
-        if age == Age::Overdue && may_overwrite {
+        let has_left = front.has_left(env);
+        let admission = front.flow.admit(timing, &self.lateness, may_overwrite, || has_left);
+        if admission == Admission::RefuseAndClose || (has_left && is_blocking) {
+            env.note(|| format!("drops the input of a closed client: {first:?}"));
+            return front.close(env, Fate::Refused);
+        }
+        if admission == Admission::Refuse {
             return front.refuse(env);
         }
-        let Some(link) = owner else { return front.route_later(env) };
+        let Some(link) = owner else { return front.perform(env, Next::BackOff) };
         let joins =
             |request: &&Request| !is_blocking && request.command != Command::Pop && self.owners[request.topic] == owner;
         let mut requests = vec![first];
-        if age != Age::Overdue {
+        if front.flow.age(timing, &self.lateness) != Age::Overdue {
             requests.extend(front.input.iter().skip(1).take_while(joins));
         }
         let only_reads = requests.iter().all(|request| request.command == Command::Get);
         let sent = self.forwarder.send(link, if only_reads { Effect::None } else { Effect::Logged });
-        front.batch = Some(Batch { sent, sent_at: now, delivered: 0, is_blocking, is_lost: false });
+        front.flow.on_sent(now, sent, requests.len() as u64, is_blocking);
         send(env, self.links[&link].conn, End::Client, Forwarded::Run { number: sent.number, tag: sent.tag, requests });
     }
 
@@ -253,16 +220,13 @@ impl Gateway {
     fn on_guest(&mut self, env: &mut Env, number: u64, message: Forwarded) {
         let Some(front) = front_of(&mut self.fronts, number) else { return };
         match message {
-            Forwarded::Blocked { .. } => front.retries.waiting_since = None,
-            Forwarded::Output { replies, .. } => front.deliver(env, &replies, 0),
+            Forwarded::Blocked { .. } => front.flow.on_blocked(),
+            Forwarded::Output { replies, .. } => front.on_replies(env, &replies),
             Forwarded::End { stop, .. } => {
-                let batch = front.batch.take().expect("its number has named the front");
-                if stop == Some(Stop::Sealed) && !batch.is_blocking {
-                    front.retries.waiting_since.get_or_insert(batch.sent_at);
-                }
-                if stop.is_some() {
-                    front.route_later(env);
-                }
+                let batch = *front.flow.batch().expect("its number has named the front");
+                let next = front.flow.on_end(stop.as_ref());
+                front.remove_answered(batch.reply_count);
+                front.perform(env, next);
             }
             _ => front.lose_batch(env, &mut self.forwarder),
         }
@@ -295,14 +259,8 @@ impl Gateway {
 
     pub(super) fn sweep(&mut self, env: &mut Env) {
         self.lateness.on_sweep(env.mono(), WAIT_LIMIT);
-        for front in &mut self.fronts {
-            let is_gone = env.clients.connections[front.connection].is_closed;
-            if let Some(Batch { sent, .. }) =
-                front.batch.take_if(|batch| is_gone && batch.is_blocking && !batch.is_lost)
-            {
-                send(env, self.links[&sent.link].conn, End::Client, Forwarded::Close { number: sent.number });
-                front.input.clear();
-            }
+        for at in 0..self.fronts.len() {
+            self.sweep_front(env, at);
         }
         for host in Vec::from_iter(self.links.keys().copied()) {
             if self.check_link(env, host) == Health::Dead {
@@ -310,6 +268,24 @@ impl Gateway {
             }
         }
         self.dial_primaries(env);
+    }
+
+    fn sweep_front(&mut self, env: &mut Env, at: usize) {
+        let front = &mut self.fronts[at];
+        front.flow.on_sweep(env.mono(), !front.flow.is_blocked());
+        let Some(batch) = front.flow.running_batch() else { return };
+        let Sent { link, number, .. } = batch.identity;
+        let link = &self.links[&link];
+        if batch.is_blocking && front.has_left(env) {
+            send(env, link.conn, End::Client, Forwarded::Close { number });
+            front.close(env, Fate::Unknown);
+        } else if link.health != Health::Fine {
+            let is_given_up = front.flow.on_silence(front.timing(env));
+            if is_given_up {
+                send(env, link.conn, End::Client, Forwarded::Close { number });
+                front.refuse(env);
+            }
+        }
     }
 
     fn check_link(&mut self, env: &mut Env, host: usize) -> Health {
@@ -324,15 +300,14 @@ impl Gateway {
         if link.liveness.on_tick(now, is_busy) {
             send(env, link.conn, End::Client, Forwarded::Ping);
         }
-        let is_replaced = !self.primaries.contains(&host);
-        let is_stranded = is_busy && is_replaced;
-        link.liveness.set_stranded(now, is_stranded);
         let mut failed = self.map.iter().flat_map(|map| map.failed_nodes());
-        if is_stranded && failed.any(|node| !node.ip.is_empty() && host_at(&node.ip) == host) {
-            return Health::Dead;
-        }
+        let owner = OwnerState {
+            is_awaited: is_busy,
+            is_replaced: !self.primaries.contains(&host),
+            has_failed: failed.any(|node| !node.ip.is_empty() && host_at(&node.ip) == host),
+        };
         let limits = SilenceLimits { short: short_wait(WAIT_LIMIT), long: LONG_SILENCE };
-        link.health = link.liveness.health(now, limits, is_replaced);
+        link.health = link.liveness.check(now, limits, owner);
         link.health
     }
 }

@@ -102,6 +102,12 @@ impl Owner {
             Forwarded::Ping => send(env, conn, End::Server, Forwarded::Pong),
             Forwarded::Run { number, tag, requests } => self.guests.push(Guest::new(link, number, tag, requests)),
             Forwarded::Close { number } => self.guests.retain(|guest| guest.conn != conn || guest.number != number),
+            Forwarded::Recall { number } => {
+                let guest = self.guests.iter_mut().find(|guest| guest.conn == conn && guest.number == number);
+                if let Some(guest) = guest.filter(|guest| guest.phase == Phase::Blocked) {
+                    guest.end(Some(Stop::Wait));
+                }
+            }
             Forwarded::Ask(inquiry) => self.questions.push(Question { conn, inquiry, verdicts: None }),
             other => unreachable!("only an owner sends {other:?}"),
         }
