@@ -447,7 +447,7 @@ impl Locker {
     }
 
     /// As [`Locker::view_unless`], for one slot.
-    #[inline]
+    #[inline(always)]
     pub fn view_of<'a>(&'a mut self, slot: Slot, scope: &'a Scope, gives_up: impl Fn() -> bool) -> Option<KeyView<'a>> {
         let held = Held::Slots(SlotSet::One(slot));
         self.space.lock_unless(slot, &gives_up).then(|| KeyView::new(&self.space, held, &self.counters, scope))

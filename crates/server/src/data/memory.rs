@@ -273,16 +273,23 @@ impl Meter {
         memory.told.fetch_add(untold, Ordering::Release);
     }
 
-    /// Reports the changes if they exceed `STEP`. Returns the bytes in use.
+    /// Reports the changes if they exceed `STEP`. Returns the bytes that remain unreported.
     #[inline]
-    pub fn used(&mut self, memory: &Memory) -> u64 {
+    pub fn tell_if_large(&mut self, memory: &Memory) -> i64 {
         let untold = self.net() - self.told;
         if untold.abs() < STEP {
-            return memory.used().saturating_add_signed(untold);
+            return untold;
         }
         self.told += untold;
         memory.told.fetch_add(untold, Ordering::Release);
-        memory.used()
+        0
+    }
+
+    /// The same, but returns the bytes in use.
+    #[inline]
+    pub fn used(&mut self, memory: &Memory) -> u64 {
+        let untold = self.tell_if_large(memory);
+        memory.used().saturating_add_signed(untold)
     }
 }
 

@@ -100,7 +100,7 @@ pub struct Worker {
     /// Requests found ahead in the input of one client. It is taken out for each client, and a box is cheap to move.
     client_ahead: Option<Box<Ahead>>,
     /// The same for a group of clients.
-    group_ahead: Ahead,
+    group_ahead: Option<Box<Ahead>>,
     swept_at: Mono,
     gauged_at: Mono,
     /// The last sweep found something to check again soon.
@@ -146,7 +146,7 @@ impl Worker {
             deadlines: BTreeSet::new(),
             scratch_buffer: vec![0; LONG_READ_BYTES].into_boxed_slice(),
             client_ahead: None,
-            group_ahead: Ahead::default(),
+            group_ahead: None,
             swept_at: thread.now.mono,
             gauged_at: thread.now.mono,
             needs_early_sweep: false,
@@ -303,7 +303,7 @@ impl Worker {
     #[inline]
     fn report_memory(&mut self) {
         self.weigh_links();
-        self.thread.local.meter.used(&self.thread.data.memory);
+        self.thread.local.meter.tell_if_large(&self.thread.data.memory);
     }
 
     fn deliver_mail(&mut self, mail: Mail) {

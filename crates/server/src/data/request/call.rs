@@ -230,7 +230,7 @@ impl Local {
     }
 
     /// Counts a command that has run, with its duration in nanoseconds.
-    #[inline]
+    #[inline(always)]
     pub fn count_call(&self, command: &Command, nanos: u64, verdict: Verdict) {
         self.stats.called(command, nanos, verdict);
         if self.published.track_latency {

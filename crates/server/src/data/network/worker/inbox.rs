@@ -134,7 +134,7 @@ impl Worker {
     /// Runs the input of all clients in the inbox.
     pub(super) fn run_arrivals(&mut self) {
         let buffer = Arc::clone(&self.thread.net.inbox.buffer);
-        let mut ahead = std::mem::take(&mut self.group_ahead);
+        let mut ahead = self.group_ahead.take().unwrap_or_default();
         if self.thread.net.inbox.arrivals.len() > 1 {
             self.look_ahead_at(&buffer, &mut ahead);
         }
@@ -144,7 +144,7 @@ impl Worker {
             self.thread.yield_and_refresh();
         }
         ahead.clear();
-        self.group_ahead = ahead;
+        self.group_ahead = Some(ahead);
         self.thread.net.inbox.filled_len = 0;
     }
 
