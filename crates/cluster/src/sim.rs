@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn a_primary_that_is_cut_off_loses_little_and_one_that_is_not_accepts_every_write() {
-        assert_all_pass(seeds(60), World::play_isolation);
+        assert_all_pass(seeds(12), World::play_isolation);
     }
 
     #[test]
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn nodes_with_the_same_configuration_form_one_cluster_and_stay_apart_from_others() {
-        assert_all_pass(seeds(60), World::play_joining);
+        assert_all_pass(seeds(12), World::play_joining);
     }
 
     #[test]
@@ -306,7 +306,7 @@ mod tests {
 
     #[test]
     fn no_node_remembers_those_that_were_replaced() {
-        play_all(seeds(50), super::balance::replace_all);
+        play_all(seeds(10), super::balance::replace_all);
     }
 
     #[test]

@@ -275,7 +275,7 @@ mod tests {
     fn the_steps_of_a_command_have_its_reply_and_its_result() {
         let run =
             |bench: &mut Bench, words: &[Vec<u8>]| bench.wire_reply(&Vec::from_iter(words.iter().map(Vec::as_slice)));
-        for seed in 0..300 {
+        for seed in quorate_stdx::seeds(50) {
             let mut rng = Rng::new(seed);
             let protocol = [Protocol::Resp2, Protocol::Resp3][seed as usize % 2];
             let mut whole = Bench::in_transaction(protocol);

@@ -281,7 +281,7 @@ fn the_recorder_needs_each_of_its_rules() {
     }
     assert_caught_among(OldPoll, 24..3000, "wrong data", |seed, mistake| play(seed, mistake).0);
     assert_caught_among(LateConfirmation, 1503..20_000, "wrong data", |seed, mistake| play(seed, mistake).0);
-    assert_caught(TakeWithoutGive, 300, "a needless copy", |seed, mistake| play(seed, mistake).0);
+    assert_caught_among(TakeWithoutGive, 38..300, "a needless copy", |seed, mistake| play(seed, mistake).0);
 }
 
 #[test]

@@ -1,4 +1,5 @@
 //! Checks that each dependency has its version only in the root's `Cargo.toml`, and that a member and its code use it.
+//! Also checks that no example in a doc comment is left out of the tests.
 
 use toml::{Table, Value};
 
@@ -16,6 +17,17 @@ pub(super) fn check(tree: &Tree, sources: &Sources<'_>, found: &mut Findings) {
             continue;
         }
         let directory = path.trim_end_matches("Cargo.toml");
+        if manifest.get("lib").and_then(|library| library.get("doctest")) == Some(&Value::Boolean(false)) {
+            for source in sources.0.iter().filter(|source| source.path.starts_with(directory)) {
+                if let Some(line) = first_example(source.text) {
+                    found.push(
+                        source.path,
+                        line,
+                        format!("this example never runs; remove doctest = false from {path}"),
+                    );
+                }
+            }
+        }
         for (name, dependency) in dependencies(&manifest) {
             let line = line_of(text, name);
             if dependency.get("workspace") != Some(&Value::Boolean(true)) {
@@ -35,6 +47,20 @@ pub(super) fn check(tree: &Tree, sources: &Sources<'_>, found: &mut Findings) {
     for name in named.keys().filter(|name| !used.contains(name)) {
         found.push("Cargo.toml", line_of(text, name), format!("no member uses {name}"));
     }
+}
+
+/// The number of the line that opens the first block of Rust in a doc comment.
+fn first_example(text: &str) -> Option<usize> {
+    let mut is_in_block = false;
+    for (index, line) in text.lines().enumerate() {
+        let line = line.trim_start();
+        let Some(language) = line.strip_prefix("/// ```").or(line.strip_prefix("//! ```")) else { continue };
+        if !is_in_block && language != "text" {
+            return Some(index + 1);
+        }
+        is_in_block = !is_in_block;
+    }
+    None
 }
 
 fn parse(path: &str, text: &str, found: &mut Findings) -> Option<Table> {
@@ -66,6 +92,13 @@ fn line_of(text: &str, name: &str) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_blocks_of_rust_are_examples() {
+        let drawing = "//! ```text\n//! a\n//! ```\n";
+        assert_eq!(first_example(drawing), None);
+        assert_eq!(first_example(&format!("{drawing}    /// ```\n")), Some(4));
+    }
 
     const ROOT: &str = "[workspace.dependencies]\nmemchr = \"2\"\nunheard = \"1\"\nloom = \"1\"\nserde-json = \"1\"\n";
 

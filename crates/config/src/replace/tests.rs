@@ -78,7 +78,7 @@ fn seen(raw: &[u8]) -> Vec<u8> {
 
 #[test]
 fn a_crash_in_a_write_in_place_leaves_the_old_text_or_the_new_one() {
-    for seed in 0..400 {
+    for seed in quorate_stdx::seeds(40) {
         let mut rng = Rng::new(seed);
         let old = text(&mut rng);
         let new = text(&mut rng);

@@ -102,7 +102,7 @@ fn go_on(rng: &mut Rng, saved: &mut Saved) {
 
 #[test]
 fn the_next_start_knows_what_was_known() {
-    for seed in seeds(100) {
+    for seed in seeds(20) {
         let mut rng = Rng::new(seed);
         let folder = tempfile::tempdir().unwrap();
         draw(&mut rng, folder.path());

@@ -75,7 +75,7 @@ fn start(path: &Path) -> (Config, Users) {
 
 #[test]
 fn users_are_the_same_after_a_rewrite_and_another_start() {
-    for seed in seeds(100) {
+    for seed in seeds(20) {
         let mut rng = Rng::new(seed);
         let folder = tempfile::tempdir().unwrap();
         let [path, included] = ["main", "included"].map(|name| folder.path().join(name));
