@@ -28,7 +28,7 @@ use crate::core::Core;
 use crate::leader::Leader;
 use crate::planted::Planted;
 use crate::timers::{CANDIDATE_ROUND, DEPOSED_REST, ELECTION_TIMEOUT, FORCED_WAIT, HOPELESS_AFTER, OUTVOTED_REST};
-use crate::{Addr, BEAT, Closed, Event, Membership, Reply, Request, Timer, Verdict};
+use crate::{Addr, BEAT, Closed, Event, Membership, MembershipNumber, Reply, Request, Timer, Verdict};
 use cross_check::{CrossCheck, Finding};
 
 /// Maximum number of possible voters that are asked in each round.
@@ -59,6 +59,8 @@ pub(crate) struct Candidate {
     election: Option<Election>,
     /// The highest term of all replies.
     heard_term: u64,
+    /// The newest membership for which an election was given up.
+    outdated_by: MembershipNumber,
     /// It sends nothing before the next round.
     is_resting: bool,
     /// The next repetition.
@@ -245,17 +247,28 @@ impl Candidate {
                 }
                 election.add_vote(reply.by, now + *after);
             }
-            Verdict::Refused { .. } => {
-                if let Some(election) = &mut self.election
-                    && election.term <= reply.term
-                {
-                    election.is_refused = true;
-                }
+            Verdict::Refused { membership } => {
+                self.on_refused(reply.term, membership.as_ref().map(Membership::number));
                 return None;
             }
             Verdict::Accepted { .. } => return None,
         }
         self.advance_election(core, now)
+    }
+
+    /// A voter that has this term and this membership has refused its vote.
+    fn on_refused(&mut self, term: u64, stored: Option<MembershipNumber>) {
+        let Some(election) = &mut self.election else { return };
+        if election.term <= term {
+            election.is_refused = true;
+        }
+        // Each membership ends only one election. If it doesn't hold, the other voters can still elect this server.
+        if let Some(stored) = stored
+            && stored > election.base.number().max(self.outdated_by)
+        {
+            self.outdated_by = stored;
+            election.is_refused = true;
+        }
     }
 
     /// Asks the address at which other voters know us. If our folder is a copy, the original answers there.
