@@ -55,6 +55,8 @@ fn play(seed: u64, shards: usize, bug: Option<Bug>, is_traced: bool) -> Outcome 
         shards,
         replicas: COPIES - 1,
         quick_failover: true,
+        // In a store, the balance's coordinator prevents this. The balance is off here, because the faults move the slots.
+        replica_migration: false,
         vote_policy: VotePolicy::Always,
         announce: Announce { port: PORT, bus_port: PORT, ..Config::default().announce },
         ..Config::default()
