@@ -34,7 +34,7 @@ pub(crate) const RESIGNATION_PERIOD: Duration = Duration::from_millis(500);
 pub(crate) const COMPLAINT_VALIDITY: Duration = CALM_TICK.saturating_mul(2);
 /// After a primary was busy, this explains its missing answers for so long. Each replica has tried again by then.
 pub(crate) const BUSY_VALIDITY: Duration = Duration::from_secs(5);
-/// How long a resignation lets a replica with old data stand for election.
+/// How long a resignation keeps a primary failed, and lets a replica with old data stand for election.
 pub(crate) const RESIGNATION_VALIDITY: Duration = RESIGNATION_PERIOD.saturating_mul(4);
 /// A primary accepts no writes for this long after its start. A replica may have replaced it, and it learns so in this time.
 pub(crate) const WRITABLE_DELAY: Duration = Duration::from_secs(2);

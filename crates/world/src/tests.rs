@@ -68,6 +68,19 @@ mod passing {
     }
 
     #[test]
+    fn rare_failovers_are_neither_late_nor_needless() {
+        let passes = |plan: fn(u64) -> Plan, seed: u64, story: &str| {
+            let (verdict, _) = year::play(seed, &plan(seed), None, false);
+            assert_eq!(verdict, Ok(()), "{story}");
+        };
+        passes(Plan::profile, 7_000_244, "a deaf primary extends its log during the election");
+        passes(Plan::profile, 7_000_961, "a candidate stands with an outdated membership");
+        passes(Plan::hosts, 7_000_883, "the cause of a resignation passes");
+        passes(Plan::cut_primary, 7_000_040, "witnesses keep a separated primary open");
+        passes(Plan::cut_primary, 7_000_602, "gossip hides a separation from the primary");
+    }
+
+    #[test]
     fn a_store_with_one_old_disk_loses_nothing_and_needs_no_operator() {
         assert_all_pass(seeds(6), |seed, is_traced| year::play(seed, &Plan::old_disks(seed), None, is_traced));
     }

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_stdx::Mono;
 
 use crate::NodeId;
-use crate::bus::packet::Body;
+use crate::bus::packet::{Body, Heartbeat};
 use crate::cluster::Cluster;
 use crate::config::Planted;
 use crate::event::Event;
@@ -48,6 +48,14 @@ struct Failures {
     count: u32,
 }
 
+/// A time in which only this primary misses its replicas.
+#[derive(Debug, Clone, Copy)]
+struct Separation {
+    since: Mono,
+    /// The end of the last write before it.
+    written: u64,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct DataPorts {
     /// The failures at our primary or at our replicas, while these answered on the bus.
@@ -57,8 +65,7 @@ pub(crate) struct DataPorts {
     complained_at: BTreeMap<NodeId, Mono>,
     /// When this node was last busy.
     pub(crate) busy_at: Option<Mono>,
-    /// Since when only this primary misses its replicas.
-    separated_since: Option<Mono>,
+    separation: Option<Separation>,
     /// This primary asks for its replacement.
     pub(crate) is_cut_off: bool,
 }
@@ -124,10 +131,15 @@ impl Cluster {
         {
             self.send(primary, Body::Module(complaint(fault).to_vec()));
         }
+        if self.config.requires_second_copy && self.status.lacks_majority {
+            // Gossip puts off the regular pings for as long as other nodes reach the replicas.
+            let me = self.me;
+            self.send_heartbeats(Heartbeat::Ping, |node| node.primary() == Some(me) && node.ping_sent.is_none());
+        }
         if self.misses_living_replicas() {
-            self.data_ports.separated_since.get_or_insert(now);
+            self.data_ports.separation.get_or_insert(Separation { since: now, written: self.status.followers.written });
         } else {
-            self.data_ports.separated_since = None;
+            self.data_ports.separation = None;
         }
         let is_cut_off = self.is_cut_off_from_replicas();
         if is_cut_off && !self.data_ports.is_cut_off {
@@ -163,10 +175,14 @@ impl Cluster {
         let ports = &self.data_ports;
         // Nodes ping at half of the timeout. So by then, the other voters would have missed dead replicas, too.
         let patience = self.config.node_timeout * 3 / 4;
-        let is_separated = ports.separated_since.is_some_and(|since| self.now.mono.since(since) >= patience);
-        // Witnesses can give the sync set a majority, but no second copy.
-        if is_separated && (self.status.lacks_majority || self.status.lacks_copy) {
-            return true;
+        if let Some(separation) = ports.separation
+            && self.now.mono.since(separation.since) >= patience
+        {
+            // Witnesses can give the sync set a majority, but no second copy.
+            let lacks_copy = self.status.lacks_copy || self.status.followers.acked < separation.written;
+            if self.status.lacks_majority || lacks_copy {
+                return true;
+            }
         }
         let misses_vote_of =
             |node: &Node| self.status.lacks_majority && ports.lasting_fault(node.id) == Some(PortFault::NoConnection);

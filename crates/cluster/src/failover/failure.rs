@@ -22,6 +22,7 @@ use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::node::{Health, Node};
 use crate::nodes::Count;
+use crate::timers::RESIGNATION_VALIDITY;
 
 /// If more nodes than this are suspected or late, only the periodic heartbeats report them.
 const SPREAD_NODES_MAX: usize = 4;
@@ -207,7 +208,9 @@ impl Cluster {
     pub(crate) fn note_alive(&mut self, id: NodeId) {
         let now = self.now.mono;
         let node = &self.nodes[id];
-        let failure_hold = self.config.failure_hold(self.has_resigned(node));
+        // A primary repeats its resignation while the cause lasts.
+        let still_resigns = node.resigned_at.is_some_and(|at| now.since(at) < RESIGNATION_VALIDITY);
+        let failure_hold = self.config.failure_hold(still_resigns);
         match node.health {
             Health::Fine => return,
             Health::Suspected => self.announce(Event::NoLongerSuspected(id)),

@@ -270,7 +270,12 @@ impl Cluster {
         self.isolation.checked_at = now;
         self.tend_doubts();
         let lacks_acks = self.isolation.silent_since.is_some() && self.status.followers.count > 0;
-        if lacks_acks && now.since(self.isolation.asked_replicas_at) >= self.config.ack_request_period() {
+        // The question is an entry of the log. If only the loser of an election gets it, that one has to load its data again.
+        let may_extend_log = !self.status.lacks_majority;
+        if lacks_acks
+            && may_extend_log
+            && now.since(self.isolation.asked_replicas_at) >= self.config.ack_request_period()
+        {
             self.isolation.asked_replicas_at = now;
             self.push(Output::AskReplicas);
         }
