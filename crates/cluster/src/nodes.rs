@@ -15,6 +15,8 @@ use crate::{Epoch, NodeId, SLOTS, Slots};
 
 /// Stands for the index of an owner if no node has the slot.
 pub(crate) const NOBODY: u16 = u16::MAX;
+/// Of a thousand nodes, most are this near to their predicted index.
+const GUESS_MARGIN: usize = 16;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Count {
@@ -106,13 +108,12 @@ impl Nodes {
         // IDs are random, so a node is near the index that an even distribution predicts.
         let count = self.names.len();
         let guess = id.rank_among(count);
-        let reach = |step: u32| 8_usize << step;
-        let holds = |first: usize, end: usize| {
-            (first == 0 || self.names[first] <= id) && (end == count || self.names[end] > id)
-        };
-        let around = (0..).map(|step| (guess.saturating_sub(reach(step)), (guess + reach(step)).min(count)));
-        let (first, end) = around.into_iter().find(|(first, end)| holds(*first, *end))?;
-        self.names[first..end].binary_search(&id).ok().map(|place| first + place)
+        let first = guess.saturating_sub(GUESS_MARGIN);
+        let end = (guess + GUESS_MARGIN).min(count);
+        match self.names[first..end].iter().position(|name| *name == id) {
+            Some(index) => Some(first + index),
+            None => self.names.binary_search(&id).ok(),
+        }
     }
 
     pub(crate) fn get(&self, id: NodeId) -> Option<&Node> {
