@@ -426,6 +426,14 @@ impl Primary {
         if let Some(chosen) = &self.chosen_copy
             && let Some(present) = self.replicas.get(&replica).and_then(Server::lineage)
         {
+            if self.yields_to_new_keys(&self.replicas[&replica]) {
+                self.timeline.tell(
+                    core.now,
+                    format!("replica {replica} has another dataset, and the primary is no longer empty"),
+                );
+                self.abort(core, "-failover-abort-no-good-slave");
+                return;
+            }
             let had_history = !chosen.is_blank() && chosen.latest().is_some();
             if had_history && !chosen.is_related_to(present) {
                 self.timeline.tell(core.now, format!("replica {replica} has lost its data since it was chosen"));

@@ -153,8 +153,19 @@ impl Primary {
     /// Whether a replica now has all writes of a copy that was found to be better than the primary's.
     pub(crate) fn has_better_copy(&self, replica: &Server) -> bool {
         let Some(own) = replica.lineage() else { return false };
+        if self.yields_to_new_keys(replica) {
+            return false;
+        }
         let mut better = self.replicas.values().filter_map(|known| known.better_copy.as_ref());
         better.any(|copy| copy == own || copy.compare(own) == Relation::Covered)
+    }
+
+    /// Whether a replica has a dataset that was never the primary's, while the emptied primary has got keys since the comparison.
+    pub(crate) fn yields_to_new_keys(&self, replica: &Server) -> bool {
+        let knows_past = self.lineage.as_ref().is_some_and(|past| !past.is_blank());
+        let is_foreign = !replica.states_no_lineage() && replica.lineage().is_some_and(|own| !self.has_our_past(own));
+        let has_new_keys = self.server.info.as_ref().is_some_and(|info| info.has_keys && info.states_lineage);
+        self.server.emptied.is_some() && knows_past && is_foreign && has_new_keys
     }
 
     /// Whether a replica without a lineage of its own has yet to accept or refuse a blank primary.

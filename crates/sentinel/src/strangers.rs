@@ -52,7 +52,7 @@ impl Primary {
         is_in_doubt || (is_empty && self.has_copy())
     }
 
-    fn has_our_past(&self, lineage: &Lineage) -> bool {
+    pub(crate) fn has_our_past(&self, lineage: &Lineage) -> bool {
         self.past_lineages.iter().any(|past| past.is_related_to(lineage))
     }
 

@@ -331,7 +331,9 @@ fn two_sentinels_do_not_split_their_votes_twice() {
 /// In each of these seeds, a leader once promoted a server although a reachable one had more of the primary's writes.
 #[test]
 fn no_better_copy_loses_a_failover() {
-    for seed in [658, 693, 786, 799, 833, 846, 917, 959, 1019, 1184, 1275, 1276, 1756, 2420, 3110, 3504, 3662] {
+    for seed in
+        [658, 693, 786, 799, 833, 846, 917, 959, 1019, 1184, 1275, 1276, 1756, 2420, 3110, 3504, 3662, 7_000_177]
+    {
         assert_eq!(Scenario::RandomFaults.play(seed, None, false).0, Ok(()), "seed {seed}");
     }
 }
