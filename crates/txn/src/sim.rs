@@ -397,6 +397,12 @@ fn transactions_are_atomic_and_strictly_serializable_and_leave_no_lock() {
 }
 
 #[test]
+fn a_voter_that_gets_the_deciders_slot_takes_its_draft_back_with_the_abort() {
+    let (verdict, _) = play(7_002_288, None, false);
+    assert_eq!(verdict, Ok(()));
+}
+
+#[test]
 fn each_planted_mistake_is_caught() {
     // Each search begins at the seed that finds the mistake, because some take thousands of seeds.
     for (mistake, first_seed, property) in [

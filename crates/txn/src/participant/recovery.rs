@@ -184,7 +184,12 @@ impl Participant {
         // Without its locks the attempt can't commit here. A former primary may have logged a commit that no replica got.
         // That log can't return once this record is replicated.
         self.revoke(host, id, Response::Aborted);
-        host.log(Record::Abort { id });
+        if self.prepared.contains_key(&id) {
+            // The decider's slot has moved to a voter. The record also ends that vote and its intents, so the draft must go with it.
+            self.resolve(host, id, false);
+        } else {
+            host.log(Record::Abort { id });
+        }
         self.respond_when_replicated(host, caller, Response::Aborted, Mistake::AbortBeforeReplicated);
         Ok(())
     }
