@@ -135,11 +135,11 @@ impl Cluster {
         self.state.is_stale = true;
         let has_lost_all = self.nodes[lead].slots.is_empty();
         let took_only_ours = claim.slots.len() == from_lead;
-        let follows = self.config.replica_migration || took_only_ours;
+        let primary = if was_granted { claim.node } else { self.next_primary(claim.node) };
+        let has_other_shard = self.myself().shard() != self.nodes[primary].shard();
+        let follows = self.config.replica_migration || took_only_ours || !has_other_shard;
         if has_lost_all && follows && !self.is_done_without_slots(claim.node) {
-            let primary = if was_granted { claim.node } else { self.next_primary(claim.node) };
             self.announce(Event::Reconfigured { primary });
-            let has_other_shard = self.myself().shard() != self.nodes[primary].shard();
             self.follow(primary);
             // The target of a migration has another dataset, even if it has once replaced this node.
             if has_other_shard && was_granted {

@@ -13,6 +13,11 @@ fn each_request_runs_once_on_one_shard() {
 }
 
 #[test]
+fn a_former_primary_rejoins_its_shard_after_some_slots_have_moved() {
+    assert_eq!(play(7_005_049, 3, None, false).0, Ok(()));
+}
+
+#[test]
 fn each_request_runs_once_on_three_shards() {
     assert_all_pass(seeds(10), |seed, is_traced| play(seed, 3, None, is_traced));
 }
