@@ -18,6 +18,8 @@ pub(super) struct Witness {
     votes: BTreeMap<(NodeId, Epoch), NodeId>,
     /// The last epoch in which a candidate has voted for itself. A crash may erase this vote, so it counts only in a win.
     own_votes: BTreeMap<NodeId, Epoch>,
+    /// The majority that each replica needs. Its win may add a voter, so it is counted before.
+    majorities: BTreeMap<NodeId, usize>,
     /// The winner of each epoch, for each cluster.
     winners: BTreeMap<(usize, Epoch), NodeId>,
     /// The cluster that each site has founded.
@@ -36,18 +38,23 @@ impl Witness {
         ensure(before == candidate, || format!("{voter:?} voted for {before:?} and for {candidate:?} in epoch {epoch}"))
     }
 
+    pub(super) fn needs(&mut self, replica: NodeId, majority: usize) {
+        self.majorities.insert(replica, majority);
+    }
+
     pub(super) fn stood(&mut self, candidate: NodeId, epoch: Epoch) {
         self.own_votes.insert(candidate, epoch);
     }
 
     /// In each cluster, an epoch has one winner, with the votes of a majority.
-    pub(super) fn won(&mut self, cluster: usize, epoch: Epoch, winner: NodeId, majority: usize) -> Result<(), String> {
+    pub(super) fn won(&mut self, cluster: usize, epoch: Epoch, winner: NodeId) -> Result<(), String> {
         let before = *self.winners.entry((cluster, epoch)).or_insert(winner);
         ensure(before == winner, || format!("{before:?} and {winner:?} won with the votes of epoch {epoch}"))?;
         if self.own_votes.get(&winner) == Some(&epoch) {
             self.voted(winner, epoch, winner)?;
         }
         let votes = self.votes.iter().filter(|((_, of), candidate)| *of == epoch && **candidate == winner).count();
+        let majority = self.majorities[&winner];
         ensure(votes >= majority, || format!("{winner:?} won epoch {epoch} with {votes} votes of {majority} needed"))
     }
 }

@@ -76,7 +76,8 @@ impl World {
         let Some(party) = self.party(host) else { return };
         for replica in self.in_sync(host) {
             let delay = self.delay() + self.delay();
-            self.after(delay, party, What::Acked { replica, writes: self.ledger.held[replica].len() });
+            let writes = self.ledger.held.get(replica).map_or(0, Vec::len);
+            self.after(delay, party, What::Acked { replica, writes });
         }
     }
 

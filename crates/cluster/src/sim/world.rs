@@ -468,6 +468,9 @@ impl World {
         // An operator may name any owner. A better claim corrects this.
         let tells_owners = tells_owners && !matches!(input, Input::Ordered { order: Order::SetSlot { .. }, .. });
         let before = tells_owners.then(|| owners(machine));
+        if machine.myself().is_replica() {
+            self.witness.needs(machine.me, machine.majority());
+        }
         machine.handle(now, input);
         if let Some(before) = before {
             self.check(check_owners(before, owners(self.node(host))));
@@ -607,7 +610,7 @@ impl World {
             Event::Member(MemberEvent::Founded { cluster, .. }) => self.witness.founded(site, *cluster)?,
             // A candidate's own vote is in no packet.
             Event::VoteGranted { to, epoch } if *to == id => self.witness.stood(id, *epoch),
-            Event::ElectionWon(epoch) => self.witness.won(site, *epoch, id, self.node(host).majority())?,
+            Event::ElectionWon(epoch) => self.witness.won(site, *epoch, id)?,
             _ => {}
         }
         Ok(())
