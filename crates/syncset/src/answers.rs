@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use quorate_stdx::{Offset, ReplId};
 
+use crate::machine::NO_TERM;
 use crate::{Addr, Data, Membership, MembershipNumber, Replica, Report};
 
 #[derive(Debug, Default)]
@@ -174,8 +175,12 @@ impl Answers {
     /// Whether a complete member of `base` has a prefix of the data `own_data`, so that these have every committed write. Only
     /// answers of `min_term` or a later term count.
     pub(crate) fn has_member_with_prefix(&self, base: &Membership, own_data: &Data, min_term: u64) -> bool {
-        let is_prefix =
-            |data: Data| data.is_complete && data.at.history == own_data.at.history && data.at.end <= own_data.at.end;
+        // A candidacy renames the history. No later leader than that of `base` has written, if a majority votes for `base`.
+        let is_of_last_leader = |data: &Data| data.provenance.is_some_and(|provenance| provenance.term == base.term);
+        let is_same_log = |data: &Data| {
+            data.at.history == own_data.at.history || (is_of_last_leader(data) && is_of_last_leader(own_data))
+        };
+        let is_prefix = |data: Data| data.is_complete && is_same_log(&data) && data.at.end <= own_data.at.end;
         base.sync.iter().any(|member| self.data_since_term(member, min_term).is_some_and(is_prefix))
     }
 
@@ -222,10 +227,13 @@ impl Answers {
     }
 
     /// The end of a server's data that may have been acknowledged. Outside of the sync set, a server may have writes of a
-    /// deposed leader, which don't count.
+    /// deposed leader, which don't count. Neither do writes of no known leader at a server that knows the last one.
     fn counted_end(&self, id: ReplId, data: &Data) -> Offset {
         let holding_term = self.holding_membership().map_or(0, |holding| holding.term);
+        let last_term = self.memberships.keys().last().map(|number| number.term);
+        let knows_last_leader = self.by_voter.get(&id).map(|answer| answer.stored_number.term) == last_term;
         match data.provenance {
+            Some(provenance) if provenance.term == NO_TERM && knows_last_leader => provenance.committed,
             Some(provenance) if provenance.term < holding_term && !self.is_member(id) => provenance.committed,
             _ => data.at.end,
         }

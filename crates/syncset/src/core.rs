@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_stdx::{Lineage, Mono, Offset, ReplId, Rng};
 
+use crate::machine::NO_TERM;
 use crate::planted::{Bugs, Planted};
 use crate::{
     Addr, Closed, Config, Data, Event, Membership, Output, PROMISE, Position, Provenance, Replica, Reply, Report,
@@ -212,23 +213,27 @@ impl Core {
 
     pub(crate) fn own_data(&self) -> Data {
         let at = self.report.at.unwrap_or(Position { history: ReplId::NONE, end: Offset(0) });
-        let provenance = self.voter.saved().source.map(|Source { term, committed }| {
-            let is_from_source = at.history == committed.history || self.report.previous == Some(committed.history);
-            let term = if is_from_source {
-                term
-            } else if !self.has_complete_data() {
-                0
-            } else if self.report.lineage.contains(committed.history) {
-                // Each start as a primary renames the history, but only a leader has added writes.
-                term
-            } else {
-                // The log is older than the votes beside it.
-                term.saturating_sub(1)
-            };
-            let committed_end_in_our_data = committed.end.min(at.end);
-            Provenance { term, committed: committed_end_in_our_data }
-        });
+        let provenance = self.voter.saved().source.map(|source| self.provenance(at, source));
         Data { at, is_complete: self.has_complete_data(), provenance }
+    }
+
+    fn provenance(&self, at: Position, source: Source) -> Provenance {
+        let lineage = &self.report.lineage;
+        let history = source.committed.history;
+        if !self.has_complete_data() && self.is_foreign(lineage) {
+            let shared_branch = lineage.branch_ends().find(|(id, _)| *id == history);
+            return Provenance { term: NO_TERM, committed: shared_branch.map_or(Offset(0), |(_, end)| end) };
+        }
+        // Each start as a primary renames the history, but only a leader has added writes.
+        let term = if at.history == history || self.report.previous == Some(history) || lineage.contains(history) {
+            source.term
+        } else if self.has_complete_data() {
+            // The log is older than the votes beside it.
+            source.term.saturating_sub(1)
+        } else {
+            NO_TERM
+        };
+        Provenance { term, committed: source.committed.end.min(at.end) }
     }
 
     /// Whether loaded data have writes of no leader that we know, as after a copy of the log has run elsewhere.

@@ -85,6 +85,7 @@ impl Candidate {
         }
         self.cross_check.checked_at = now;
         if let Some(member) = self.better_member(core, base) {
+            core.set_data_complete(false);
             return self.yield_to(core, now, member);
         }
         let logs = self.answers.logs(base);
@@ -112,11 +113,12 @@ impl Candidate {
             }
             return Finding::Pending;
         }
-        match outsider {
-            // Rule 9 decides from here on.
-            Some(server) if !is_seconded => self.yield_to(core, now, server),
-            _ => Finding::Passed,
+        let Some(server) = outsider.filter(|_| !is_seconded) else { return Finding::Passed };
+        // Rule 9 decides from here on, but it needs all members. Without one, only our complete log can vouch for the longer one.
+        if !misses_member {
+            core.set_data_complete(false);
         }
+        self.yield_to(core, now, server)
     }
 
     fn rests_on_one_disk(&self, core: &Core, base: &Membership) -> bool {
@@ -134,7 +136,6 @@ impl Candidate {
     }
 
     fn yield_to(&mut self, core: &mut Core, now: Mono, server: Addr) -> Finding {
-        core.set_data_complete(false);
         self.cross_check.waits_since = Some(now);
         if self.cross_check.outranked_at.is_none() {
             self.announce_once(core, Event::Outdone { by: server });

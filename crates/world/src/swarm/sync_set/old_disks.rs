@@ -70,6 +70,11 @@ fn suffer(shard: &mut Shard) -> Result<(), String> {
 }
 
 #[test]
+fn a_log_that_has_run_elsewhere_does_not_win_by_its_length() {
+    assert_eq!(play(7_001_631, None, false).0, Ok(()));
+}
+
+#[test]
 fn a_shard_with_one_old_disk_loses_nothing() {
     assert_all_pass(seeds(200), |seed, is_traced| play(seed, None, is_traced));
 }

@@ -55,6 +55,11 @@ fn pass_with_two_copies(shard: &mut Shard, time: u64) -> Result<(), String> {
 }
 
 #[test]
+fn a_longer_log_outside_the_sync_set_leads_although_a_member_is_lost() {
+    assert_eq!(play(7_001_624, None, false).0, Ok(()));
+}
+
+#[test]
 fn each_acknowledged_write_has_a_second_copy() {
     assert_all_pass(seeds(150), |seed, is_traced| play(seed, None, is_traced));
 }
