@@ -238,10 +238,13 @@ impl Primary {
         let link_down_for = if is_age_ignored { Duration::ZERO } else { self.data_age(server) };
         // While the primary writes, the reports of its replicas can't be compared: they are of different moments.
         let is_comparable = self.server.node.down.is_some();
-        let has_synced = match self.has_synced(info) {
+        let has_synced = match (self.wanted_lineage(), server.lineage()) {
             _ if Planted::IgnoresLineage.is(core.planted) => None,
-            Some(false) if is_comparable || !self.has_copy() => Some(self.is_as_good_as_synced(server)),
-            known => known,
+            (Some(wanted), Some(own)) if self.is_copy_of(wanted, own) => Some(true),
+            (Some(wanted), Some(own)) => {
+                Some((is_comparable || !self.has_copy()) && self.is_as_good_as_synced(wanted, own))
+            }
+            _ => None,
         };
         let refuses = following.is_some_and(|following| following.refuses);
         let content = if info.is_loading {
@@ -363,6 +366,14 @@ impl Primary {
             self.abort(core, "-failover-abort-no-good-slave");
             return;
         };
+        if by_operator.is_none() && self.is_best_in_cycle(core, &self.replicas[&best]) {
+            self.timeline
+                .tell(core.now, format!("the primary follows its own replica, and has writes that {best} lacks"));
+            let primary = self.server.node.addr.clone();
+            self.tell_to_lead(core, &primary);
+            self.abort(core, "-failover-abort-no-good-slave");
+            return;
+        }
         self.chosen_copy = match self.replicas.get(&best) {
             Some(server) if by_operator.is_none() => server.lineage().cloned(),
             _ => None,
@@ -370,6 +381,14 @@ impl Primary {
         self.announce_replica(core, Level::Warning, "+selected-slave", &best);
         self.announce_replica(core, Level::Notice, "+failover-state-send-slaveof-noone", &best);
         self.failover = Failover::Promoting { epoch, replica: best, since: core.mono() };
+    }
+
+    /// Whether the primary and a replica follow each other, as after two failovers at once, and `rival` lacks writes of the primary.
+    fn is_best_in_cycle(&self, core: &Core, rival: &Server) -> bool {
+        let answers = self.server.info_at.is_some_and(|at| core.mono().since(at) <= core.periods.answer_validity());
+        let is_in_cycle = self.followers(core).any(|replica| self.server.follows(core, &replica.node.addr));
+        let (Some(own), Some(theirs)) = (self.server.lineage(), rival.lineage()) else { return false };
+        answers && is_in_cycle && matches!(own.compare(theirs), Relation::Ahead | Relation::Diverged)
     }
 
     // ---- the promotion --------------------------------------------------------------------------------------

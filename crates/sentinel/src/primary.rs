@@ -79,6 +79,8 @@ pub(crate) struct Primary {
     pub(crate) lineage: Option<Lineage>,
     /// The lineages that the primaries and their copies have shown to this process, the latest first.
     pub(crate) past_lineages: Vec<Lineage>,
+    /// The lineages that the primaries had while they had keys, the latest first.
+    pub(crate) served_lineages: Vec<Lineage>,
     /// This Sentinel starts no failover before this time.
     pub(crate) hold_until: Option<Mono>,
     /// The candidates that have got its vote, and may lead a failover.
@@ -135,6 +137,7 @@ impl Primary {
             chosen_copy: None,
             lineage: None,
             past_lineages: Vec::new(),
+            served_lineages: Vec::new(),
             hold_until: None,
             backed: BTreeMap::new(),
             confirms_from: if may_have_elected { election_ends } else { core.mono() },
@@ -661,6 +664,9 @@ impl Primary {
         promoted.node.link.restart_clock(now);
         if let Some(lineage) = promoted.lineage() {
             self.remember(lineage);
+            if promoted.info.as_ref().is_some_and(|info| info.has_keys) {
+                self.remember_as_served(lineage);
+            }
             self.lineage = Some(lineage.clone());
         }
         let mut old = std::mem::replace(&mut self.server, promoted);
@@ -745,6 +751,7 @@ impl Primary {
         self.failover = Failover::None;
         self.lineage = None;
         self.past_lineages.clear();
+        self.served_lineages.clear();
         core.save();
         self.announce_self(core, Level::Warning, "+reset-master");
     }

@@ -126,6 +126,10 @@ impl Primary {
             }
             self.server.emptied = Some(core.mono());
             self.repeated_check = if has_restarted { DataCheck::Restarted } else { DataCheck::Unseen };
+        } else if let Some(info) = self.server.info.clone() {
+            // The primary stays, so its data count from now on. Its next INFO may never come.
+            let of_primary = true;
+            self.note_lineage(core, of_primary, &info);
         }
     }
 
@@ -194,14 +198,17 @@ impl Primary {
             !primary.states_lineage && primary.history_start.is_some_and(|start| start > info.log_end);
         let trusts_offset = has_kept_offset && !Planted::ComparesOnlyIds.is(core.planted);
         let has_lost_history = has_restarted && !has_kept_history && !trusts_offset;
-        // No finished failover has promoted it, so only its writes from before the promotion were the primary's.
-        let is_stray = replica.says_it_leads && self.has_synced(info) == Some(false);
-        let has_only_own_surplus = is_stray && info.history_start <= primary.history_start;
+        // No finished failover has promoted it or the server that it follows. So only its earlier writes were the primary's.
+        let is_stray = !self.is_followed_by(core, replica) && self.has_synced(info) == Some(false);
+        let has_only_own_surplus = is_stray && !self.has_more_of_our_branches(theirs, own);
+        // Without a lineage of its own, hellos and the changes to an earlier dataset count as writes.
+        let has_nothing = !info.has_keys && !info.states_lineage && primary.is_blank();
         match theirs.compare(own) {
             Relation::Covered => false,
-            Relation::Ahead if primary.awaits_lease || primary.is_blank() => true,
+            Relation::Ahead if has_nothing => false,
+            Relation::Ahead if primary.awaits_lease => true,
             Relation::Ahead | Relation::Diverged if has_only_own_surplus => false,
-            Relation::Ahead => has_restarted,
+            Relation::Ahead => has_restarted || primary.is_blank(),
             // Without a lineage of its own, each hello since its start counts as a write of the primary.
             Relation::Diverged => has_restarted && !primary.states_lineage,
             Relation::Foreign | Relation::Unknown if has_lost_history && self.has_synced(info) == Some(true) => true,
@@ -210,6 +217,15 @@ impl Primary {
                 primary.is_blank() && keeps_keys && self.is_followed_by(core, replica)
             }
         }
+    }
+
+    /// Whether a copy with `theirs` has gone further on the primary's branches than the primary, which now has `own`.
+    fn has_more_of_our_branches(&self, theirs: &Lineage, own: &Lineage) -> bool {
+        let was_ours = |id| own.contains(id) || self.lineage.as_ref().is_some_and(|known| known.contains(id));
+        let Some((branch, their_end)) = theirs.branch_ends().filter(|(id, _)| was_ours(*id)).last() else {
+            return false;
+        };
+        !own.branch_ends().any(|(id, end)| id == branch && end >= their_end)
     }
 
     /// Whether a write to the primary would prevent a failover that saves the data of a replica, or be lost in it.

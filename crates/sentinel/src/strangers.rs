@@ -19,6 +19,13 @@ fn are_related(ours: Option<&Lineage>, theirs: Option<&Lineage>) -> Option<bool>
     Some(ours?.is_related_to(theirs?))
 }
 
+/// Makes `lineage` the first of the list, in place of an earlier state of its branch.
+fn put_first(list: &mut Vec<Lineage>, lineage: &Lineage) {
+    list.retain(|past| past.latest() != lineage.latest());
+    list.insert(0, lineage.clone());
+    list.truncate(PAST_LINEAGES_MAX);
+}
+
 impl Primary {
     /// Records the primary's lineage, from its own INFO or from that of a replica that is linked to it. A primary that may have
     /// lost its data tells nothing about them.
@@ -32,6 +39,9 @@ impl Primary {
         // Redis names only two histories, so each step of a copy must be recorded to recognize the next one.
         if shows_primary || self.has_our_past(lineage) {
             self.remember(lineage);
+        }
+        if shows_primary && info.has_keys {
+            self.remember_as_served(lineage);
         }
         if shows_primary && !self.may_have_lost_data(info, lineage) {
             self.lineage = Some(lineage.clone());
@@ -58,32 +68,43 @@ impl Primary {
 
     /// Records that these data stem from a primary.
     pub(crate) fn remember(&mut self, lineage: &Lineage) {
-        self.past_lineages.retain(|past| past.latest() != lineage.latest());
-        self.past_lineages.insert(0, lineage.clone());
-        self.past_lineages.truncate(PAST_LINEAGES_MAX);
+        put_first(&mut self.past_lineages, lineage);
+    }
+
+    /// Records that a primary has served keys of this lineage.
+    pub(crate) fn remember_as_served(&mut self, lineage: &Lineage) {
+        put_first(&mut self.served_lineages, lineage);
+    }
+
+    /// The data that a successor should have: the primary's, or else the last served ones of which a copy is reachable.
+    pub(crate) fn wanted_lineage(&self) -> Option<&Lineage> {
+        let is_left = |wanted: &&Lineage| {
+            self.reachable_replicas().filter_map(Server::lineage).any(|theirs| self.is_copy_of(wanted, theirs))
+        };
+        self.lineage.iter().chain(&self.served_lineages).find(is_left).or(self.lineage.as_ref())
     }
 
     /// Whether a replica has left the known history of the primary, but lacks nothing that a synced and reachable one has. It may
     /// have been promoted in vain, or have followed the primary through a restart that this Sentinel has missed.
-    pub(crate) fn is_as_good_as_synced(&self, replica: &Server) -> bool {
-        let Some(own) = replica.lineage() else { return false };
+    pub(crate) fn is_as_good_as_synced(&self, wanted: &Lineage, own: &Lineage) -> bool {
         // A deposed primary may have gone on writing under an id that we know.
         let replicas = self.reachable_replicas().filter(|known| !known.says_it_leads);
-        let infos = replicas.filter_map(|known| known.info.as_ref());
-        let mut synced =
-            infos.filter(|info| self.has_synced(info) == Some(true)).filter_map(|info| info.lineage.as_ref());
+        let mut synced = replicas.filter_map(Server::lineage).filter(|theirs| self.is_copy_of(wanted, theirs));
         self.has_our_past(own) && synced.all(|theirs| theirs.compare(own) == Relation::Covered)
     }
 
     /// Whether a replica with this INFO has synced with the primary. `None` if either lineage is unknown.
     pub(crate) fn has_synced(&self, info: &Info) -> Option<bool> {
-        let ours = self.lineage.as_ref()?;
-        let theirs = info.lineage.as_ref()?;
+        Some(self.is_copy_of(self.lineage.as_ref()?, info.lineage.as_ref()?))
+    }
+
+    /// Whether a server with `theirs` has synced with a primary that had `ours`.
+    pub(crate) fn is_copy_of(&self, ours: &Lineage, theirs: &Lineage) -> bool {
         let is_on_our_branch = theirs.latest().is_some_and(|id| ours.contains(id));
         // A primary that takes writes has gone on since its last INFO, so a copy with a branch of its own may only seem ahead.
         let is_closed = self.server.info.as_ref().is_some_and(Info::takes_no_writes);
         let is_no_fork = theirs.compare(ours) == Relation::Covered || (is_closed && theirs.exceeds(ours));
-        Some(is_on_our_branch || (is_no_fork && ours.is_related_to(theirs)))
+        is_on_our_branch || (is_no_fork && ours.is_related_to(theirs))
     }
 
     /// Whether a reachable replica has keys of the primary. Its priority doesn't matter.
@@ -187,7 +208,7 @@ impl Primary {
     }
 
     /// The replicas that report the primary as theirs.
-    fn followers(&self, core: &Core) -> impl Iterator<Item = &Server> {
+    pub(crate) fn followers(&self, core: &Core) -> impl Iterator<Item = &Server> {
         self.replicas.values().filter(|replica| self.is_followed_by(core, replica))
     }
 }

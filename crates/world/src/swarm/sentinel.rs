@@ -339,6 +339,22 @@ fn no_better_copy_loses_a_failover() {
 }
 
 #[test]
+fn an_unfinished_failover_costs_no_write_of_the_primary() {
+    for (scenario, seed, story) in [
+        (Scenario::LostDisk, 7_001_458, "a replica follows a server that was promoted in vain"),
+        (Scenario::LostDisk, 7_004_253, "the same with stated lineages"),
+        (Scenario::LostDisk, 7_001_477, "two promoted replicas follow each other"),
+        (Scenario::RandomFaults, 7_001_245, "an emptied primary fails while a silent replica delays its comparison"),
+        (Scenario::RandomFaults, 7_001_404, "an overwritten replica seems ahead of a blank primary"),
+        (Scenario::RandomFaults, 7_002_466, "a server that was promoted in vain is ahead of a blank primary"),
+        (Scenario::RandomFaults, 7_003_639, "an emptied primary stays, and fails before its next INFO"),
+        (Scenario::RandomFaults, 7_003_821, "only copies of two earlier datasets are left"),
+    ] {
+        assert_eq!(scenario.play(seed, None, false).0, Ok(()), "{story}");
+    }
+}
+
+#[test]
 fn each_planted_bug_is_caught() {
     for (bug, scenario, first, property) in [
         (Planted::VotesBeforePersist, Scenario::RandomFaults, 257, "it votes for"),
