@@ -228,3 +228,41 @@ fn a_node_serves_while_it_cannot_store_the_news_and_votes_of_other_shards() {
     nodes[0].order(&format!("SET {KEY} again"));
     assert_bus_works(&nodes);
 }
+
+/// The primary asks for the rewind before the restarted server has opened its append-only file.
+#[test]
+fn a_server_that_starts_on_a_slow_disk_rewinds_without_a_full_sync() {
+    let disks: [SlowDisk; 3] = Default::default();
+    let [old, new, third] =
+        &mut servers(&disks, &format!("{ALWAYS}\nsync-replication yes\nsync-require-second-copy yes"))[..]
+    else {
+        unreachable!()
+    };
+    old.await_info("sync_repl_members", "3");
+    old.order("SET kept 1");
+    for replica in [&*new, &*third] {
+        replica.await_info("sync_repl_complete", "1");
+        replica.await_info("aof_rewrite_in_progress", "0");
+    }
+    // The replicas still renew the lease, but apply nothing.
+    new.order("CLIENT PAUSE 60000 WRITE");
+    third.order("CLIENT PAUSE 60000 WRITE");
+    let _waiting = old.begin("SET lost 1");
+    await_that("the file has the write", || old.read("appendonlydir/appendonly.aof.1.incr.aof").contains("lost"));
+    new.kill();
+    third.kill();
+    old.kill();
+    new.restart();
+    third.restart();
+    new.order("REPLICAOF NO ONE");
+    third.follow(new);
+    await_that("the new primary takes writes", || new.try_ask("SET later 1") == "OK");
+
+    old.configure(&format!("replicaof 127.0.0.1 {}", new.port()));
+    disks[0].delay(Duration::from_millis(100));
+    old.restart();
+    disks[0].delay(Duration::ZERO);
+    old.await_link();
+    await_data("it has the new primary's keys", || old.try_ask("EXISTS kept later; EXISTS lost") == "2; 0");
+    assert!(!old.log().contains("Full resync from"), "{}", old.log());
+}

@@ -298,6 +298,8 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
         if let Some(set) = &server.sync_set {
             set.on_loaded(&server, loaded.as_ref().and_then(|found| found.replication), lineage);
         }
+        // The primary may answer before the append-only file is open. A rewind and the setting aside of writes need that file.
+        let syncs = server.control.delay_syncs();
         replication::begin(&server, &left_out);
         if let Some(node) = server.node() {
             Everyone::run(&mut server.space.join(), |everyone| cluster::perform(&server, node, everyone));
@@ -314,6 +316,7 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
         }
         persist::new_dataset::finish();
         persist::boot::open_doors(&server);
+        drop(syncs);
         crate::os::mappings::shed_clean_pages();
         say_ready(&server);
         drop(starting);

@@ -97,6 +97,11 @@ impl Control {
         Control { inner: Mutex::new(inner), nudge, nudged, full_sync: Mutex::new(()), counts: Counts::default() }
     }
 
+    /// No link replaces or rewinds the dataset until the result is dropped.
+    pub fn delay_syncs(&self) -> impl Drop {
+        self.full_sync.lock()
+    }
+
     /// The machine's replication ID and its predecessor.
     pub fn history(&self, now: quorate_stdx::Now) -> History {
         self.inner.lock().part.machine.view(now).history
