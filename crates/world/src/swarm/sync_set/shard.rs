@@ -29,6 +29,8 @@ pub(super) struct Shard {
     pub(super) are_disks_slow: bool,
     /// An earlier data file of each server.
     backups: BTreeMap<ReplId, Option<Image>>,
+    /// Those of lost folders. The network may still deliver their proposals.
+    lost_memberships: Vec<Membership>,
 }
 
 /// The data that a crash takes.
@@ -71,7 +73,15 @@ impl Shard {
         for host in &servers {
             world.folder(*host).settings = Settings { replica_of: (*host > 0).then_some(0), ..settings.clone() };
         }
-        let mut shard = Shard { world, servers, witnesses, disk: 0, are_disks_slow: false, backups: BTreeMap::new() };
+        let mut shard = Shard {
+            world,
+            servers,
+            witnesses,
+            disk: 0,
+            are_disks_slow: false,
+            backups: BTreeMap::new(),
+            lost_memberships: Vec::new(),
+        };
         for host in shard.hosts() {
             shard.renew_folder(host);
         }
@@ -202,9 +212,13 @@ impl Shard {
     /// Whether something is so for the membership that holds and for all newer ones, also those on their way to a disk.
     fn is_in_all_that_count(&self, is_so: impl Fn(&Membership) -> bool) -> bool {
         let Some(first) = self.holding().map(Membership::number) else { return false };
-        let states =
-            self.hosts().into_iter().flat_map(|host| self.files(host).unwritten.iter().chain([self.votes(host)]));
-        states.filter_map(|(_, saved)| self.membership_in(saved)).filter(|it| it.number() >= first).all(is_so)
+        let stored = self.hosts().into_iter().flat_map(|host| self.memberships_of(host));
+        stored.chain(&self.lost_memberships).filter(|membership| membership.number() >= first).all(is_so)
+    }
+
+    fn memberships_of(&self, host: usize) -> impl Iterator<Item = &Membership> {
+        let states = self.files(host).unwritten.iter().chain([self.votes(host)]);
+        states.filter_map(|(_, saved)| self.membership_in(saved))
     }
 
     pub(super) fn keys(&self, host: usize) -> Keys {
@@ -300,6 +314,10 @@ impl Shard {
             return;
         }
         self.narrate(|| format!("host {host} crashes and loses: {loss:?}"));
+        if matches!(loss, Loss::Folder) {
+            let lost = Vec::from_iter(self.memberships_of(host).cloned());
+            self.lost_memberships.extend(lost);
+        }
         self.stop(host, Stop::Kill);
         match loss {
             Loss::Nothing => return,
