@@ -388,7 +388,14 @@ impl Primary {
         let answers = self.server.info_at.is_some_and(|at| core.mono().since(at) <= core.periods.answer_validity());
         let is_in_cycle = self.followers(core).any(|replica| self.server.follows(core, &replica.node.addr));
         let (Some(own), Some(theirs)) = (self.server.lineage(), rival.lineage()) else { return false };
-        answers && is_in_cycle && matches!(own.compare(theirs), Relation::Ahead | Relation::Diverged)
+        let has_keys = self.server.info.as_ref().is_some_and(|info| info.has_keys);
+        let has_more = match own.compare(theirs) {
+            Relation::Covered => false,
+            Relation::Ahead | Relation::Diverged => true,
+            Relation::Foreign => has_keys && !self.has_copy(),
+            Relation::Unknown => has_keys && self.lineage.as_ref().is_some_and(|known| self.is_copy_of(known, own)),
+        };
+        answers && is_in_cycle && has_more
     }
 
     // ---- the promotion --------------------------------------------------------------------------------------

@@ -513,7 +513,7 @@ impl Primary {
             Role::Primary { replicas } if is_primary => replicas.clone(),
             _ => Vec::new(),
         };
-        server.info = Some(info.clone());
+        let earlier = server.info.replace(info.clone());
         if server.following().map(|following| &following.of) != followed.as_ref() {
             server.follows_since = now;
         }
@@ -527,7 +527,7 @@ impl Primary {
         if is_primary {
             self.check_data(core);
         }
-        if !info.is_loading {
+        if !info.is_loading && (is_primary || !self.has_outdated_link(core, earlier.as_ref(), &info)) {
             self.note_lineage(core, is_primary, &info);
         }
         for replica in known {

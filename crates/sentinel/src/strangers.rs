@@ -48,6 +48,18 @@ impl Primary {
         }
     }
 
+    /// Whether a replica still reports its link to an earlier process at the primary's address. `earlier` is its previous INFO.
+    pub(crate) fn has_outdated_link(&self, core: &Core, earlier: Option<&Info>, info: &Info) -> bool {
+        let Role::Replica(following) = &info.role else { return false };
+        let Some(theirs) = &info.lineage else { return false };
+        let seems_linked = following.is_linked && core.names.same_place(&following.of, &self.server.node.addr);
+        // Only a new id can stem from a restart of the primary that this Sentinel has missed.
+        let has_synced_anew = earlier.is_some_and(|earlier| earlier.history != info.history);
+        let has_heard_primary = self.server.says_it_leads && self.server.lineage().is_some();
+        let mut present_ids = self.lineage.iter().chain(self.server.lineage()).filter_map(Lineage::latest);
+        seems_linked && has_heard_primary && !has_synced_anew && !present_ids.any(|id| theirs.contains(id))
+    }
+
     /// Whether the primary, which now shows this INFO and lineage, may lack data that it had before.
     fn may_have_lost_data(&self, info: &Info, lineage: &Lineage) -> bool {
         if self.server.emptied.is_some() {

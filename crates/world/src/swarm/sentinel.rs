@@ -349,6 +349,8 @@ fn an_unfinished_failover_costs_no_write_of_the_primary() {
         (Scenario::RandomFaults, 7_002_466, "a server that was promoted in vain is ahead of a blank primary"),
         (Scenario::RandomFaults, 7_003_639, "an emptied primary stays, and fails before its next INFO"),
         (Scenario::RandomFaults, 7_003_821, "only copies of two earlier datasets are left"),
+        (Scenario::RandomFaults, 8_002_902, "the primary follows a replica with another dataset"),
+        (Scenario::RandomFaults, 8_002_976, "a replica has a dead link to an earlier process at the primary's address"),
     ] {
         assert_eq!(scenario.play(seed, None, false).0, Ok(()), "{story}");
     }
