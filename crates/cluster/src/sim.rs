@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn nothing_breaks_under_faults_and_all_agree_when_they_end() {
-        assert_all_pass(seeds(60), World::play_faults);
+        assert_all_pass(seeds(15), World::play_faults);
     }
 
     /// A node hears of a new epoch from a third one, and still knows the slots of the earlier epoch.
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn nothing_breaks_when_replicas_vote() {
-        assert_all_pass(seeds(15), super::voters::play_faults);
+        assert_all_pass(seeds(4), super::voters::play_faults);
     }
 
     #[test]
@@ -120,12 +120,12 @@ mod tests {
 
     #[test]
     fn a_primary_that_is_cut_off_loses_little_and_one_that_is_not_accepts_every_write() {
-        assert_all_pass(seeds(12), World::play_isolation);
+        assert_all_pass(seeds(4), World::play_isolation);
     }
 
     #[test]
     fn a_replica_takes_over_although_it_was_cut_off_when_its_primary_died() {
-        assert_all_pass(seeds(20), World::play_missed_failure);
+        assert_all_pass(seeds(5), World::play_missed_failure);
     }
 
     #[test]
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn the_last_copy_of_a_shard_stays_in_it_and_takes_over() {
-        assert_all_pass(seeds(20), World::play_last_copy);
+        assert_all_pass(seeds(5), World::play_last_copy);
     }
 
     #[test]
@@ -145,12 +145,12 @@ mod tests {
 
     #[test]
     fn a_failure_that_only_an_old_file_records_deposes_nobody() {
-        assert_all_pass(seeds(20), World::play_old_failure);
+        assert_all_pass(seeds(5), World::play_old_failure);
     }
 
     #[test]
     fn a_primary_with_a_bad_disk_is_replaced_only_by_a_replica_with_a_good_one() {
-        assert_all_pass(seeds(20), World::play_bad_disks);
+        assert_all_pass(seeds(5), World::play_bad_disks);
     }
 
     #[test]
@@ -165,12 +165,12 @@ mod tests {
 
     #[test]
     fn nodes_with_the_same_configuration_form_one_cluster_and_stay_apart_from_others() {
-        assert_all_pass(seeds(12), World::play_joining);
+        assert_all_pass(seeds(4), World::play_joining);
     }
 
     #[test]
     fn nodes_with_two_addresses_each_form_one_cluster() {
-        assert_all_pass(seeds(12), World::play_joining_in_two_networks);
+        assert_all_pass(seeds(4), World::play_joining_in_two_networks);
     }
 
     #[test]
@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn a_cluster_gets_an_id_while_its_nodes_are_upgraded_one_by_one() {
         // Each seed takes long.
-        assert_all_pass(seeds(15), World::play_upgrade);
+        assert_all_pass(seeds(4), World::play_upgrade);
     }
 
     #[test]

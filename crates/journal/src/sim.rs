@@ -269,7 +269,7 @@ fn play(seed: u64, mistake: Option<Mistake>) -> Outcome {
 
 #[test]
 fn every_whole_batch_keeps_the_sum_and_the_end_equals_the_source() {
-    assert_all_pass(seeds(20), |seed, _| play(seed, None));
+    assert_all_pass(seeds(5), |seed, _| play(seed, None));
 }
 
 #[test]

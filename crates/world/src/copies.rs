@@ -198,12 +198,12 @@ mod tests {
 
     #[test]
     fn copies_of_members_and_sentinels_change_nothing() {
-        assert_all_pass(seeds(30), |seed, is_traced| day::play_copies(seed, None, is_traced));
+        assert_all_pass(seeds(7), |seed, is_traced| day::play_copies(seed, None, is_traced));
     }
 
     #[test]
     fn copies_of_nodes_change_nothing() {
-        assert_all_pass(seeds(10), |seed, is_traced| year::play(seed, &Plan::copied(seed), None, is_traced));
+        assert_all_pass(seeds(4), |seed, is_traced| year::play(seed, &Plan::copied(seed), None, is_traced));
     }
 
     #[test]

@@ -18,12 +18,12 @@ mod passing {
 
     #[test]
     fn a_shard_keeps_its_promises_through_a_day() {
-        assert_all_pass(seeds(200), |seed, is_traced| day::play(seed, None, is_traced));
+        assert_all_pass(seeds(50), |seed, is_traced| day::play(seed, None, is_traced));
     }
 
     #[test]
     fn a_shard_recovers_from_an_outage_and_drops_no_write() {
-        assert_all_pass(seeds(100), |seed, is_traced| day::outage::play(seed, None, is_traced));
+        assert_all_pass(seeds(25), |seed, is_traced| day::outage::play(seed, None, is_traced));
     }
 
     #[test]

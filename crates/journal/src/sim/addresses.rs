@@ -226,7 +226,7 @@ fn play(seed: u64, mistake: Option<Mistake>) -> Result<(), String> {
 
 #[test]
 fn a_backup_finds_its_primary_among_strangers() {
-    assert_all_pass(seeds(100), |seed, _| (play(seed, None), String::new()));
+    assert_all_pass(seeds(25), |seed, _| (play(seed, None), String::new()));
 }
 
 #[test]

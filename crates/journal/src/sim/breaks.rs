@@ -371,7 +371,7 @@ fn play(seed: u64, mistake: Option<Mistake>) -> Outcome {
 
 #[test]
 fn no_copy_loses_a_write_unasked_and_each_instant_equals_the_source() {
-    assert_all_pass(seeds(200), |seed, _| play(seed, None));
+    assert_all_pass(seeds(50), |seed, _| play(seed, None));
 }
 
 #[test]

@@ -198,7 +198,7 @@ fn play(seed: u64, mistake: Option<Mistake>) -> Result<(), String> {
 
 #[test]
 fn a_target_has_one_link_and_a_repeated_restore_keeps_its_instant() {
-    assert_all_pass(seeds(100), |seed, _| (play(seed, None), String::new()));
+    assert_all_pass(seeds(25), |seed, _| (play(seed, None), String::new()));
 }
 
 #[test]

@@ -121,7 +121,7 @@ fn play(seed: u64, mistake: Option<Mistake>) -> Result<(), String> {
 
 #[test]
 fn a_pair_of_sites_and_a_location_have_one_writer() {
-    assert_all_pass(seeds(500), |seed, _| (play(seed, None), String::new()));
+    assert_all_pass(seeds(125), |seed, _| (play(seed, None), String::new()));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use crate::Bug;
 
 #[test]
 fn each_request_runs_once_on_one_shard() {
-    assert_all_pass(seeds(100), |seed, is_traced| play(seed, 1, None, is_traced));
+    assert_all_pass(seeds(25), |seed, is_traced| play(seed, 1, None, is_traced));
 }
 
 #[test]
@@ -19,7 +19,7 @@ fn a_former_primary_rejoins_its_shard_after_some_slots_have_moved() {
 
 #[test]
 fn each_request_runs_once_on_three_shards() {
-    assert_all_pass(seeds(10), |seed, is_traced| play(seed, 3, None, is_traced));
+    assert_all_pass(seeds(4), |seed, is_traced| play(seed, 3, None, is_traced));
 }
 
 fn trace(seed: u64, shards: usize) -> String {

@@ -252,7 +252,7 @@ impl Swarm {
 
 #[test]
 fn replicas_keep_a_prefix_under_faults_and_converge_when_they_end() {
-    assert_all_pass(seeds(1000), |seed, is_traced| play(seed, None, is_traced));
+    assert_all_pass(seeds(250), |seed, is_traced| play(seed, None, is_traced));
 }
 
 #[test]

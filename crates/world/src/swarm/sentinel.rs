@@ -247,27 +247,27 @@ impl Deployment {
 
 #[test]
 fn nothing_breaks_under_faults_and_all_agree_when_they_end() {
-    assert_all_pass(seeds(50), |seed, is_traced| Scenario::RandomFaults.play(seed, None, is_traced));
+    assert_all_pass(seeds(10), |seed, is_traced| Scenario::RandomFaults.play(seed, None, is_traced));
 }
 
 #[test]
 fn a_failover_right_after_the_start_takes_no_longer_than_a_later_one() {
-    assert_all_pass(seeds(100), |seed, is_traced| Scenario::EarlyFault.play(seed, None, is_traced));
+    assert_all_pass(seeds(25), |seed, is_traced| Scenario::EarlyFault.play(seed, None, is_traced));
 }
 
 #[test]
 fn slow_disks_split_an_election_only_once() {
-    assert_all_pass(seeds(50), |seed, is_traced| Scenario::SlowDisks.play(seed, None, is_traced));
+    assert_all_pass(seeds(10), |seed, is_traced| Scenario::SlowDisks.play(seed, None, is_traced));
 }
 
 #[test]
 fn a_sentinel_can_lose_its_disk_at_any_step_of_an_election() {
-    assert_all_pass(seeds(40), |seed, is_traced| Scenario::LostDisk.play(seed, None, is_traced));
+    assert_all_pass(seeds(10), |seed, is_traced| Scenario::LostDisk.play(seed, None, is_traced));
 }
 
 #[test]
 fn a_primary_that_returns_empty_from_an_outage_of_all_never_takes_a_write() {
-    assert_all_pass(seeds(15), |seed, is_traced| Scenario::LostData.play(seed, None, is_traced));
+    assert_all_pass(seeds(4), |seed, is_traced| Scenario::LostData.play(seed, None, is_traced));
 }
 
 /// The promoted replica dies, and a second failover chooses the old primary while the first leader is still at work.

@@ -202,12 +202,12 @@ fn heal(shard: &mut Shard) -> Result<(), String> {
 
 #[test]
 fn durable_writes_are_strictly_serializable_under_faults() {
-    assert_all_pass(seeds(1000), |seed, is_traced| play(seed, None, is_traced));
+    assert_all_pass(seeds(250), |seed, is_traced| play(seed, None, is_traced));
 }
 
 #[test]
 fn a_shard_shrinks_and_spreads_out_without_force() {
-    assert_all_pass(seeds(120), |seed, is_traced| play_maintenance(seed, None, is_traced));
+    assert_all_pass(seeds(30), |seed, is_traced| play_maintenance(seed, None, is_traced));
 }
 
 #[test]

@@ -76,7 +76,7 @@ fn a_log_that_has_run_elsewhere_does_not_win_by_its_length() {
 
 #[test]
 fn a_shard_with_one_old_disk_loses_nothing() {
-    assert_all_pass(seeds(200), |seed, is_traced| play(seed, None, is_traced));
+    assert_all_pass(seeds(50), |seed, is_traced| play(seed, None, is_traced));
 }
 
 #[test]

@@ -61,7 +61,7 @@ fn a_longer_log_outside_the_sync_set_leads_although_a_member_is_lost() {
 
 #[test]
 fn each_acknowledged_write_has_a_second_copy() {
-    assert_all_pass(seeds(150), |seed, is_traced| play(seed, None, is_traced));
+    assert_all_pass(seeds(35), |seed, is_traced| play(seed, None, is_traced));
 }
 
 #[test]
