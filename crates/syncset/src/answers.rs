@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 
 use quorate_stdx::{Offset, ReplId};
 
-use crate::machine::NO_TERM;
 use crate::{Addr, Data, Membership, MembershipNumber, Replica, Report};
 
 #[derive(Debug, Default)]
@@ -233,7 +232,7 @@ impl Answers {
         let last_term = self.memberships.keys().last().map(|number| number.term);
         let knows_last_leader = self.by_voter.get(&id).map(|answer| answer.stored_number.term) == last_term;
         match data.provenance {
-            Some(provenance) if provenance.term == NO_TERM && knows_last_leader => provenance.committed,
+            Some(provenance) if data.has_foreign_tail() && knows_last_leader => provenance.committed,
             Some(provenance) if provenance.term < holding_term && !self.is_member(id) => provenance.committed,
             _ => data.at.end,
         }
@@ -247,12 +246,15 @@ impl Answers {
         counts: impl Fn(ReplId) -> bool,
     ) -> Option<&Addr> {
         let servers = self.by_voter.iter().filter(|(id, _)| counts(**id));
-        let ends = servers.filter_map(|(id, answer)| {
-            let end = self.counted_end(*id, &answer.data?);
-            Some((end, &answer.from))
-        });
-        let (highest_end, addr) = ends.max()?;
-        (highest_end > self.counted_end(own_id, own_data)).then_some(addr)
+        // A foreign tail still decides between equal members. All may have one, after a time without `sync-replication`.
+        let rank = |id, data: &Data| {
+            let counted_end = self.counted_end(id, data);
+            let whole_end = if self.is_member(id) { data.at.end } else { counted_end };
+            (counted_end, whole_end)
+        };
+        let ranks = servers.filter_map(|(id, answer)| Some((rank(*id, &answer.data?), &answer.from)));
+        let (highest_rank, addr) = ranks.max()?;
+        (highest_rank > rank(own_id, own_data)).then_some(addr)
     }
 
     /// Whether a server has data of the last leader that are committed beyond `end`.
@@ -364,6 +366,22 @@ pub(crate) mod tests {
         assert_eq!(answers.server_with_more_data(id('a'), &own_data, |_| true), None);
         assert_eq!(answers.server_with_more_data(id('a'), &lost(6).unwrap(), |_| true), Some(&addr('b')));
         assert!(!answers.have_all_lost_data(id('a'), &own_data, 2, &Report::default()), "the answers are too old");
+    }
+
+    #[test]
+    fn a_member_ranks_by_its_length_unless_its_tail_is_foreign() {
+        let outdoes = |theirs: Data, own_end| {
+            let mut answers = unheard_removal();
+            answers.add(id('b'), &addr('b'), 1, Some(&membership((1, 5), 'a', "ab", "abc")), Some(theirs));
+            answers.server_with_more_data(id('a'), &lost(own_end).unwrap(), |_| true).is_some()
+        };
+        let unknown = Some(Provenance { term: 0, committed: Offset(0) });
+        assert!(
+            outdoes(Data { provenance: unknown, ..lost(20).unwrap() }, 10),
+            "a snapshot from before its last election"
+        );
+        assert!(!outdoes(Data::with_foreign_tail(Offset(9), Offset(20)), 10));
+        assert!(outdoes(Data::with_foreign_tail(Offset(10), Offset(20)), 10));
     }
 
     /// `a` has lost its folder. The witness `e` has not stored the membership that names it.

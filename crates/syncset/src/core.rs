@@ -213,17 +213,27 @@ impl Core {
 
     pub(crate) fn own_data(&self) -> Data {
         let at = self.report.at.unwrap_or(Position { history: ReplId::NONE, end: Offset(0) });
+        if let Some(fork) = self.start_of_foreign_tail() {
+            return Data::with_foreign_tail(fork, at.end);
+        }
         let provenance = self.voter.saved().source.map(|source| self.provenance(at, source));
         Data { at, is_complete: self.has_complete_data(), provenance }
+    }
+
+    /// The offset at which our log has left that of its last leader, if it has got writes elsewhere. A log without that leader's
+    /// history may merely be older.
+    fn start_of_foreign_tail(&self) -> Option<Offset> {
+        let lineage = &self.report.lineage;
+        if self.report.at.is_none() || self.has_complete_data() || !self.is_foreign(lineage) {
+            return None;
+        }
+        let history = self.voter.saved().source?.committed.history;
+        lineage.branch_ends().find(|(id, _)| *id == history).map(|(_, end)| end)
     }
 
     fn provenance(&self, at: Position, source: Source) -> Provenance {
         let lineage = &self.report.lineage;
         let history = source.committed.history;
-        if !self.has_complete_data() && self.is_foreign(lineage) {
-            let shared_branch = lineage.branch_ends().find(|(id, _)| *id == history);
-            return Provenance { term: NO_TERM, committed: shared_branch.map_or(Offset(0), |(_, end)| end) };
-        }
         // Each start as a primary renames the history, but only a leader has added writes.
         let term = if at.history == history || self.report.previous == Some(history) || lineage.contains(history) {
             source.term

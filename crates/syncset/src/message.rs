@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_stdx::{Mono, Offset, ReplId};
 
+use crate::machine::NO_TERM;
 use crate::{Membership, MembershipNumber, PROMISE};
 
 /// The end of a server's data.
@@ -35,6 +36,16 @@ impl Data {
     /// A claim has a length, but no history. So it can stop a candidate (rule 13), and no release takes it for a proof.
     pub(crate) fn into_claim(self) -> Data {
         Data { at: Position { history: ReplId::NONE, end: self.at.end }, ..self }
+    }
+
+    /// A log whose writes after `fork` are of no known leader. It names no history, and earlier releases see only its length.
+    pub(crate) fn with_foreign_tail(fork: Offset, end: Offset) -> Data {
+        let provenance = Some(Provenance { term: NO_TERM, committed: fork });
+        Data { at: Position { history: ReplId::NONE, end }, is_complete: false, provenance }
+    }
+
+    pub(crate) fn has_foreign_tail(&self) -> bool {
+        !self.is_complete && self.at.history == ReplId::NONE
     }
 
     pub(crate) fn is_claim(&self) -> bool {
