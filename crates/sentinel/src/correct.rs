@@ -12,7 +12,7 @@ use crate::event::Level;
 use crate::failover::Failover;
 use crate::handover::Stage;
 use crate::machine::Timer;
-use crate::primary::{Primary, Reconfiguration};
+use crate::primary::{Primary, Reconfiguration, Server};
 use crate::timers::CORRECTION_RETRY;
 
 impl Primary {
@@ -74,7 +74,8 @@ impl Primary {
             let promoted = promoted.clone();
             let is_back = self.server.says_it_leads && self.server.node.is_reachable() && self.is_heard_since_switch();
             // If the promoted replica has failed, a later failover may have chosen the old primary again.
-            let has_successor = self.replicas.get(&promoted).is_some_and(|server| server.node.is_reachable());
+            let still_leads = |server: &Server| server.node.is_reachable() && server.says_it_leads;
+            let has_successor = self.replicas.get(&promoted).is_some_and(still_leads);
             if is_back && has_successor && self.may_correct(core, self.server.corrected) {
                 let old = self.server.node.addr.clone();
                 self.convert(core, &old, &promoted, "+convert-to-slave");

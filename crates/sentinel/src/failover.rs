@@ -362,18 +362,17 @@ impl Primary {
         }
         let by_operator = self.target.as_ref().or_else(|| self.forced_successor(core));
         let by_rank = choice::best(&candidates, &limits).map(|candidate| &candidate.addr);
-        let Some(best) = by_operator.or(by_rank).cloned() else {
-            self.abort(core, "-failover-abort-no-good-slave");
-            return;
-        };
-        if by_operator.is_none() && self.is_best_in_cycle(core, &self.replicas[&best]) {
-            self.timeline
-                .tell(core.now, format!("the primary follows its own replica, and has writes that {best} lacks"));
+        if by_operator.is_none() && self.is_best_in_cycle(core, by_rank) {
+            self.timeline.tell(core.now, "the servers follow each other, and the primary is the best".to_owned());
             let primary = self.server.node.addr.clone();
             self.tell_to_lead(core, &primary);
             self.abort(core, "-failover-abort-no-good-slave");
             return;
         }
+        let Some(best) = by_operator.or(by_rank).cloned() else {
+            self.abort(core, "-failover-abort-no-good-slave");
+            return;
+        };
         self.chosen_copy = match self.replicas.get(&best) {
             Some(server) if by_operator.is_none() => server.lineage().cloned(),
             _ => None,
@@ -383,19 +382,33 @@ impl Primary {
         self.failover = Failover::Promoting { epoch, replica: best, since: core.mono() };
     }
 
-    /// Whether the primary and a replica follow each other, as after two failovers at once, and `rival` lacks writes of the primary.
-    fn is_best_in_cycle(&self, core: &Core, rival: &Server) -> bool {
+    /// Whether the primary is a replica in a chain that never ends, as after two failovers at once.
+    fn follows_cycle(&self, core: &Core) -> bool {
+        let mut server = &self.server;
+        for _ in 0..=self.replicas.len() {
+            let mut known = self.reachable_replicas().chain([&self.server]);
+            let Some(followed) = known.find(|known| server.follows(core, &known.node.addr)) else { return false };
+            server = followed;
+        }
+        true
+    }
+
+    /// Whether the servers follow each other, and the primary should lead again.
+    fn is_best_in_cycle(&self, core: &Core, best_replica: Option<&Addr>) -> bool {
         let answers = self.server.info_at.is_some_and(|at| core.mono().since(at) <= core.periods.answer_validity());
-        let is_in_cycle = self.followers(core).any(|replica| self.server.follows(core, &replica.node.addr));
-        let (Some(own), Some(theirs)) = (self.server.lineage(), rival.lineage()) else { return false };
+        let Some(own) = self.server.lineage().filter(|_| answers && self.follows_cycle(core)) else { return false };
         let has_keys = self.server.info.as_ref().is_some_and(|info| info.has_keys);
-        let has_more = match own.compare(theirs) {
+        let lacks_writes = |theirs: &Lineage| match own.compare(theirs) {
             Relation::Covered => false,
             Relation::Ahead | Relation::Diverged => true,
             Relation::Foreign => has_keys && !self.has_copy(),
             Relation::Unknown => has_keys && self.lineage.as_ref().is_some_and(|known| self.is_copy_of(known, own)),
         };
-        answers && is_in_cycle && has_more
+        let is_no_better = |theirs: &Lineage| theirs.compare(own) == Relation::Covered || lacks_writes(theirs);
+        match best_replica {
+            Some(addr) => self.replicas[addr].lineage().is_some_and(lacks_writes),
+            None => self.reachable_replicas().all(|replica| replica.lineage().is_some_and(is_no_better)),
+        }
     }
 
     // ---- the promotion --------------------------------------------------------------------------------------

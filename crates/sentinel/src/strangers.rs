@@ -91,7 +91,7 @@ impl Primary {
     /// The data that a successor should have: the primary's, or else the last served ones of which a copy is reachable.
     pub(crate) fn wanted_lineage(&self) -> Option<&Lineage> {
         let is_left = |wanted: &&Lineage| {
-            self.reachable_replicas().filter_map(Server::lineage).any(|theirs| self.is_copy_of(wanted, theirs))
+            self.reachable_replicas().filter_map(Server::lineage).any(|theirs| wanted.is_related_to(theirs))
         };
         self.lineage.iter().chain(&self.served_lineages).find(is_left).or(self.lineage.as_ref())
     }
@@ -220,7 +220,7 @@ impl Primary {
     }
 
     /// The replicas that report the primary as theirs.
-    pub(crate) fn followers(&self, core: &Core) -> impl Iterator<Item = &Server> {
+    fn followers(&self, core: &Core) -> impl Iterator<Item = &Server> {
         self.replicas.values().filter(|replica| self.is_followed_by(core, replica))
     }
 }

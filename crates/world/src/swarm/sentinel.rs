@@ -33,6 +33,8 @@ enum Scenario {
     LostDataBesideExcluded,
     OldDataBesideStray,
     TwoUnseenRestarts,
+    Cycle,
+    StrayBesideAbandoned,
 }
 
 impl Scenario {
@@ -49,6 +51,8 @@ impl Scenario {
             Scenario::LostDataBesideExcluded => deployment.lose_data_beside_excluded(),
             Scenario::OldDataBesideStray => deployment.lose_writes_beside_stray(),
             Scenario::TwoUnseenRestarts => deployment.restart_twice_unseen(),
+            Scenario::Cycle => deployment.follow_in_cycle(),
+            Scenario::StrayBesideAbandoned => deployment.fail_beside_abandoned_data(),
         };
         deployment.world.end(result)
     }
@@ -322,6 +326,16 @@ fn a_primary_that_restarts_twice_unseen_does_not_give_way_to_an_older_copy() {
     assert_eq!(Scenario::RandomFaults.play(3752, None, false).0, Ok(()));
 }
 
+#[test]
+fn a_primary_that_follows_its_replicas_leads_again_if_it_has_more() {
+    assert_all_pass(0..6, |seed, is_traced| Scenario::Cycle.play(seed, None, is_traced));
+}
+
+#[test]
+fn an_abandoned_dataset_does_not_replace_the_present_one() {
+    assert_all_pass(0..6, |seed, is_traced| Scenario::StrayBesideAbandoned.play(seed, None, is_traced));
+}
+
 /// A newcomer's late epoch ends the first election. The two Sentinels that are left then stand at about the same time.
 #[test]
 fn two_sentinels_do_not_split_their_votes_twice() {
@@ -344,6 +358,7 @@ fn an_unfinished_failover_costs_no_write_of_the_primary() {
         (Scenario::LostDisk, 7_001_458, "a replica follows a server that was promoted in vain"),
         (Scenario::LostDisk, 7_004_253, "the same with stated lineages"),
         (Scenario::LostDisk, 7_001_477, "two promoted replicas follow each other"),
+        (Scenario::LostDisk, 8_003_943, "an outdated leader demotes the primary"),
         (Scenario::RandomFaults, 7_001_245, "an emptied primary fails while a silent replica delays its comparison"),
         (Scenario::RandomFaults, 7_001_404, "an overwritten replica seems ahead of a blank primary"),
         (Scenario::RandomFaults, 7_002_466, "a server that was promoted in vain is ahead of a blank primary"),

@@ -1,9 +1,10 @@
 //! Single faults at the worst moment: right after the start, in the middle of an election, or at all processes at once.
 
-use quorate_replication::{Config, Order};
+use quorate_replication::{Authority, Config, Order};
 use quorate_sim::{Delay, MS, SECOND};
 
 use super::Deployment;
+use crate::env::primary_at;
 use crate::sentinel::NAME;
 use crate::world::Stop;
 
@@ -268,6 +269,53 @@ impl Deployment {
         self.pass(4 * SECOND)?;
         let is_kept = self.watchers().all(|watcher| watcher.primary() == Some(0));
         if is_kept { self.recover() } else { Err("the primary is not kept".to_owned()) }
+    }
+
+    /// The primary has a write that its replicas lack, and then follows one of them. The cycle has two or three servers.
+    pub(super) fn follow_in_cycle(&mut self) -> Result<(), String> {
+        self.found(0)?;
+        self.start_sentinels();
+        self.pass(2 * SECOND)?;
+        self.quiet_until = u64::MAX;
+        for replica in 1..self.servers {
+            self.reset_links(0, replica);
+            self.cut(0, replica);
+        }
+        self.write();
+        self.order_to_follow(0, 1);
+        if self.one_in(2) {
+            self.order_to_follow(1, 2);
+        }
+        self.pass(25 * SECOND)?;
+        let leads = self.primaries().any(|(host, _)| host == 0);
+        if leads { self.recover() } else { Err("the primary does not lead again".to_owned()) }
+    }
+
+    /// The primary begins another dataset, which only one replica gets. That one is promoted by hand before the primary fails.
+    pub(super) fn fail_beside_abandoned_data(&mut self) -> Result<(), String> {
+        self.found(0)?;
+        self.start_sentinels();
+        self.pass(2 * SECOND)?;
+        for host in 0..self.servers {
+            self.stop(host, Stop::Kill);
+        }
+        self.start_server(0, false);
+        self.pass(15 * SECOND)?;
+        self.cut(0, 2);
+        self.start_server(1, false);
+        self.start_server(2, true);
+        self.order_to_follow(1, 0);
+        self.pass(3 * SECOND)?;
+        self.at_server(1, |server, env| server.command(env, Order::Lead));
+        self.stop(0, Stop::Kill);
+        self.await_successor(12 * SECOND)?;
+        let is_right = self.watchers().all(|watcher| watcher.primary() == Some(1));
+        if is_right { Ok(()) } else { Err("the abandoned data lead".to_owned()) }
+    }
+
+    fn order_to_follow(&mut self, host: usize, source: usize) {
+        let order = Order::Follow { to: primary_at(source), by: Authority::Operator };
+        self.at_server(host, |server, env| server.command(env, order));
     }
 
     /// The time at which each host returns, in their order.
