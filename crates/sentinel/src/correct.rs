@@ -153,10 +153,11 @@ impl Primary {
         }
     }
 
-    /// Whether the primary is reachable and reports the role of a primary.
+    /// Whether the primary is reachable, reports the role of a primary, and is not suspected of having lost all data.
     fn looks_sane(&self, core: &Core) -> bool {
         let is_fresh = |at| core.mono().since(at) <= core.periods.info_validity();
-        self.server.node.is_reachable() && self.server.says_it_leads && self.server.info_at.is_some_and(is_fresh)
+        let leads = self.server.says_it_leads && self.server.info_at.is_some_and(is_fresh);
+        self.server.node.is_reachable() && leads && !self.may_lack_all_data()
     }
 
     fn convert(&mut self, core: &mut Core, addr: &Addr, to: &Addr, event: &'static str) {

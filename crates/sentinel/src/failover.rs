@@ -398,11 +398,14 @@ impl Primary {
         let answers = self.server.info_at.is_some_and(|at| core.mono().since(at) <= core.periods.answer_validity());
         let Some(own) = self.server.lineage().filter(|_| answers && self.follows_cycle(core)) else { return false };
         let has_keys = self.server.info.as_ref().is_some_and(|info| info.has_keys);
+        let was_seen_leading = self.lineage.as_ref().is_some_and(|known| self.is_copy_of(known, own));
         let lacks_writes = |theirs: &Lineage| match own.compare(theirs) {
             Relation::Covered => false,
-            Relation::Ahead | Relation::Diverged => true,
+            Relation::Ahead => true,
+            // An operator may have replaced it while no Sentinel ran.
+            Relation::Diverged => was_seen_leading || own.end() >= theirs.end(),
             Relation::Foreign => has_keys && !self.has_copy(),
-            Relation::Unknown => has_keys && self.lineage.as_ref().is_some_and(|known| self.is_copy_of(known, own)),
+            Relation::Unknown => has_keys && was_seen_leading,
         };
         let is_no_better = |theirs: &Lineage| theirs.compare(own) == Relation::Covered || lacks_writes(theirs);
         match best_replica {

@@ -199,7 +199,10 @@ impl Primary {
         let trusts_offset = has_kept_offset && !Planted::ComparesOnlyIds.is(core.planted);
         let has_lost_history = has_restarted && !has_kept_history && !trusts_offset;
         // No finished failover has promoted it or the server that it follows. So only its earlier writes were the primary's.
-        let is_stray = !self.is_followed_by(core, replica) && self.has_synced(info) == Some(false);
+        let leads_branch =
+            |known: &Server| known.says_it_leads && known.lineage().and_then(Lineage::latest) == theirs.latest();
+        let has_other_source = !self.is_followed_by(core, replica) || self.replicas.values().any(leads_branch);
+        let is_stray = has_other_source && self.has_synced(info) == Some(false);
         let has_only_own_surplus = is_stray && !self.has_more_of_our_branches(theirs, own);
         // Without a lineage of its own, hellos and the changes to an earlier dataset count as writes.
         let has_nothing = !info.has_keys && !info.states_lineage && primary.is_blank();
@@ -211,12 +214,19 @@ impl Primary {
             Relation::Ahead => has_restarted || primary.is_blank(),
             // Without a lineage of its own, each hello since its start counts as a write of the primary.
             Relation::Diverged => has_restarted && !primary.states_lineage,
-            Relation::Foreign | Relation::Unknown if has_lost_history && self.has_synced(info) == Some(true) => true,
+            Relation::Foreign | Relation::Unknown if has_lost_history && self.has_earlier_data(info) => true,
             Relation::Foreign | Relation::Unknown => {
                 let keeps_keys = info.has_keys && (refuses || info.states_lineage);
                 primary.is_blank() && keeps_keys && self.is_followed_by(core, replica)
             }
         }
+    }
+
+    /// Whether a replica has the data that the primary had before its restart. It may have begun a branch of its own since.
+    fn has_earlier_data(&self, info: &Info) -> bool {
+        let (Some(known), Some(theirs)) = (&self.lineage, &info.lineage) else { return false };
+        let is_enough = self.is_blank() || known.compare(theirs) == Relation::Covered;
+        self.is_copy_of(known, theirs) || (info.has_keys && known.is_related_to(theirs) && is_enough)
     }
 
     /// Whether a copy with `theirs` has gone further on the primary's branches than the primary, which now has `own`.

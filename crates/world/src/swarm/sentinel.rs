@@ -34,6 +34,7 @@ enum Scenario {
     OldDataBesideStray,
     TwoUnseenRestarts,
     Cycle,
+    LostDataBesideStray,
     StrayBesideAbandoned,
 }
 
@@ -52,6 +53,7 @@ impl Scenario {
             Scenario::OldDataBesideStray => deployment.lose_writes_beside_stray(),
             Scenario::TwoUnseenRestarts => deployment.restart_twice_unseen(),
             Scenario::Cycle => deployment.follow_in_cycle(),
+            Scenario::LostDataBesideStray => deployment.lose_data_beside_stray(),
             Scenario::StrayBesideAbandoned => deployment.fail_beside_abandoned_data(),
         };
         deployment.world.end(result)
@@ -336,6 +338,11 @@ fn an_abandoned_dataset_does_not_replace_the_present_one() {
     assert_all_pass(0..6, |seed, is_traced| Scenario::StrayBesideAbandoned.play(seed, None, is_traced));
 }
 
+#[test]
+fn an_empty_primary_gives_way_to_a_replica_that_was_promoted_by_hand() {
+    assert_all_pass(0..6, |seed, is_traced| Scenario::LostDataBesideStray.play(seed, None, is_traced));
+}
+
 /// A newcomer's late epoch ends the first election. The two Sentinels that are left then stand at about the same time.
 #[test]
 fn two_sentinels_do_not_split_their_votes_twice() {
@@ -364,6 +371,8 @@ fn an_unfinished_failover_costs_no_write_of_the_primary() {
         (Scenario::RandomFaults, 7_002_466, "a server that was promoted in vain is ahead of a blank primary"),
         (Scenario::RandomFaults, 7_003_639, "an emptied primary stays, and fails before its next INFO"),
         (Scenario::RandomFaults, 7_003_821, "only copies of two earlier datasets are left"),
+        (Scenario::RandomFaults, 9_000_252, "a replica returns from a server that was promoted in vain"),
+        (Scenario::RandomFaults, 9_001_747, "the best copy is beyond the primary's last INFO, and has restarted"),
         (Scenario::RandomFaults, 8_002_902, "the primary follows a replica with another dataset"),
         (Scenario::RandomFaults, 8_002_976, "a replica has a dead link to an earlier process at the primary's address"),
     ] {

@@ -313,6 +313,23 @@ impl Deployment {
         if is_right { Ok(()) } else { Err("the abandoned data lead".to_owned()) }
     }
 
+    /// The only replica is promoted by hand and takes writes. Then the primary restarts empty.
+    pub(super) fn lose_data_beside_stray(&mut self) -> Result<(), String> {
+        self.servers = 2;
+        self.found(0)?;
+        self.start_sentinels();
+        self.pass(2 * SECOND)?;
+        self.at_server(1, |server, env| server.command(env, Order::Lead));
+        for host in self.sentinel_hosts() {
+            self.reset_links(host, 1);
+        }
+        self.pass(3 * SECOND)?;
+        self.quiet_until = u64::MAX;
+        self.stop(0, Stop::Kill);
+        self.start_server(0, false);
+        self.await_successor(12 * SECOND)
+    }
+
     fn order_to_follow(&mut self, host: usize, source: usize) {
         let order = Order::Follow { to: primary_at(source), by: Authority::Operator };
         self.at_server(host, |server, env| server.command(env, order));
