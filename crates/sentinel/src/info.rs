@@ -57,6 +57,12 @@ impl Info {
         self.awaits_lease || (self.shard.is_some() && !self.leads_shard)
     }
 
+    /// Whether a server without a lineage of its own had reached this offset when it got its present id. After two changes of the
+    /// id, that is the only sign that it has kept its data.
+    pub(crate) fn has_passed(&self, offset: u64) -> bool {
+        !self.states_lineage && self.history_start.is_some_and(|start| start > offset)
+    }
+
     /// Whether its dataset was never written.
     pub fn is_blank(&self) -> bool {
         self.lineage.as_ref().is_some_and(Lineage::is_blank)

@@ -527,6 +527,7 @@ impl Primary {
         if is_primary {
             self.check_data(core);
         }
+        self.note_renamed_copy(earlier.as_ref(), &info);
         if !info.is_loading && (is_primary || !self.has_outdated_link(core, earlier.as_ref(), &info)) {
             self.note_lineage(core, is_primary, &info);
         }

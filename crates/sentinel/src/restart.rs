@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use quorate_stdx::{Lineage, Mono, Relation};
+use quorate_stdx::{Lineage, Mono, Offset, Relation, ReplId};
 
 use crate::address::Addr;
 use crate::core::Core;
@@ -194,24 +194,25 @@ impl Primary {
         let last_seen = self.lineage.as_ref().and_then(Lineage::latest);
         let has_kept_history = last_seen.is_some_and(|id| own.contains(id));
         // After a second restart it names neither, but a snapshot keeps the offset. Its files have reached the replica's end then.
-        let has_kept_offset =
-            !primary.states_lineage && primary.history_start.is_some_and(|start| start > info.log_end);
+        let their_end = self.last_of_our_branches(theirs, own).map_or(info.log_end, |(_, end)| end.0);
+        let has_kept_offset = primary.has_passed(their_end);
         let trusts_offset = has_kept_offset && !Planted::ComparesOnlyIds.is(core.planted);
         let has_lost_history = has_restarted && !has_kept_history && !trusts_offset;
         // No finished failover has promoted it or the server that it follows. So only its earlier writes were the primary's.
         let leads_branch =
             |known: &Server| known.says_it_leads && known.lineage().and_then(Lineage::latest) == theirs.latest();
         let has_other_source = !self.is_followed_by(core, replica) || self.replicas.values().any(leads_branch);
-        let is_stray = has_other_source && self.has_synced(info) == Some(false);
+        let has_own_branch = self.lineage.as_ref().zip(theirs.latest()).is_some_and(|(known, id)| !known.contains(id));
+        let is_stray = has_other_source && has_own_branch;
         let has_only_own_surplus = is_stray && !self.has_more_of_our_branches(theirs, own);
         // Without a lineage of its own, hellos and the changes to an earlier dataset count as writes.
         let has_nothing = !info.has_keys && !info.states_lineage && primary.is_blank();
         match theirs.compare(own) {
             Relation::Covered => false,
             Relation::Ahead if has_nothing => false,
-            Relation::Ahead if primary.awaits_lease => true,
+            Relation::Ahead if primary.awaits_lease && info.states_lineage => true,
             Relation::Ahead | Relation::Diverged if has_only_own_surplus => false,
-            Relation::Ahead => has_restarted || primary.is_blank(),
+            Relation::Ahead => has_restarted || primary.is_blank() || primary.awaits_lease,
             // Without a lineage of its own, each hello since its start counts as a write of the primary.
             Relation::Diverged => has_restarted && !primary.states_lineage,
             Relation::Foreign | Relation::Unknown if has_lost_history && self.has_earlier_data(info) => true,
@@ -231,11 +232,14 @@ impl Primary {
 
     /// Whether a copy with `theirs` has gone further on the primary's branches than the primary, which now has `own`.
     fn has_more_of_our_branches(&self, theirs: &Lineage, own: &Lineage) -> bool {
-        let was_ours = |id| own.contains(id) || self.lineage.as_ref().is_some_and(|known| known.contains(id));
-        let Some((branch, their_end)) = theirs.branch_ends().filter(|(id, _)| was_ours(*id)).last() else {
-            return false;
-        };
+        let Some((branch, their_end)) = self.last_of_our_branches(theirs, own) else { return false };
         !own.branch_ends().any(|(id, end)| id == branch && end >= their_end)
+    }
+
+    /// The last of the primary's branches that a copy with `theirs` has passed, and its end there.
+    fn last_of_our_branches(&self, theirs: &Lineage, own: &Lineage) -> Option<(ReplId, Offset)> {
+        let was_ours = |id| own.contains(id) || self.lineage.as_ref().is_some_and(|known| known.contains(id));
+        theirs.branch_ends().filter(|(id, _)| was_ours(*id)).last()
     }
 
     /// Whether a write to the primary would prevent a failover that saves the data of a replica, or be lost in it.

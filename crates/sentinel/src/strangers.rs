@@ -48,6 +48,16 @@ impl Primary {
         }
     }
 
+    /// Recognizes a copy whose id has changed twice since its `earlier` INFO: it has gone on from there, but not beyond the primary.
+    pub(crate) fn note_renamed_copy(&mut self, earlier: Option<&Info>, info: &Info) {
+        let Some(before) = earlier.and_then(|earlier| earlier.lineage.as_ref()) else { return };
+        let (Some(known), Some(present)) = (&self.lineage, &info.lineage) else { return };
+        let is_in_range = info.has_passed(before.end().0) && !info.has_passed(known.end().0.saturating_add(1));
+        if info.has_keys && is_in_range && !before.is_related_to(present) && self.has_our_past(before) {
+            self.remember(present);
+        }
+    }
+
     /// Whether a replica still reports its link to an earlier process at the primary's address. `earlier` is its previous INFO.
     pub(crate) fn has_outdated_link(&self, core: &Core, earlier: Option<&Info>, info: &Info) -> bool {
         let Role::Replica(following) = &info.role else { return false };
