@@ -477,9 +477,7 @@ impl Primary {
                 return;
             }
             let had_history = !chosen.is_blank() && chosen.latest().is_some();
-            let info = self.replicas[&replica].info.as_ref();
-            let has_kept_offset = info.is_some_and(|info| info.has_keys && info.has_passed(chosen.end().0));
-            if had_history && !chosen.is_related_to(present) && !has_kept_offset {
+            if had_history && !chosen.is_related_to(present) {
                 self.timeline.tell(core.now, format!("replica {replica} has lost its data since it was chosen"));
                 self.abort(core, "-failover-abort-no-good-slave");
                 return;

@@ -378,7 +378,7 @@ fn an_unfinished_failover_costs_no_write_of_the_primary() {
         ),
         (Scenario::RandomFaults, 10_001_971, "a server that was promoted in vain is ahead only by hellos"),
         (Scenario::RandomFaults, 10_003_286, "the only copy restarts twice unseen"),
-        (Scenario::RandomFaults, 10_004_432, "the chosen replica changes its id before its promotion"),
+        (Scenario::RandomFaults, 12_002_498, "the chosen replica has restarted with foreign data and a great offset"),
         (Scenario::RandomFaults, 9_000_252, "a replica returns from a server that was promoted in vain"),
         (Scenario::RandomFaults, 9_001_747, "the best copy is beyond the primary's last INFO, and has restarted"),
         (Scenario::RandomFaults, 8_002_902, "the primary follows a replica with another dataset"),
