@@ -1,6 +1,6 @@
 //! Chooses the replica to promote. Among the suitable replicas, the one with the lowest priority value wins, then
-//! one whose data no other exceeds or has superseded, then the one with the greatest replication offset, then the one with the
-//! smallest run id.
+//! one whose data no other exceeds or has superseded, then the one with the greatest share of the primary's data, then the one
+//! with the smallest run id.
 //!
 //! A replica that has never synced with the primary has other data or none. It is promoted only if no replica with the
 //! primary's data is reachable, because such replicas would have to discard their data. With `sync-replication`, the
@@ -32,20 +32,35 @@ pub(crate) struct Candidate {
     /// Time since it lost the link to its primary.
     pub(crate) cut_off: Duration,
     pub(crate) priority: u32,
-    /// Whether it has synced with the primary; `None` if unknown.
-    pub(crate) has_synced: Option<bool>,
+    pub(crate) origin: Origin,
+    /// Its data seem foreign, and its process has never had a link to a primary. After a link, they may be ours under unseen ids.
+    pub(crate) is_unproven: bool,
     pub(crate) content: Content,
     /// Another replica that is up has all its writes, and more.
     pub(crate) is_exceeded: bool,
     /// It is a second primary, and its latest writes are not those of the replicas. So its offset says nothing.
     pub(crate) is_dead_end: bool,
     pub(crate) has_bad_disk: bool,
+    /// Its share of the primary's data (`history.rs`). Without one, its own replication offset.
     pub(crate) offset: u64,
+    /// The end of the last write in that share. Only PINGs and hellos follow it.
+    pub(crate) last_write: u64,
     /// Decides between equal offsets, for example of replicas that have restarted.
     pub(crate) log_end: u64,
     /// The offset up to which it knows that writes were acknowledged; 0 if unknown.
     pub(crate) settled: u64,
     pub(crate) run_id: Option<ReplId>,
+}
+
+/// How a replica's data stand to those of the primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Synced,
+    /// It has a part of them, and has gone on as another primary or as the replica of one.
+    Forked,
+    Foreign,
+    /// One of the two has not reported its data.
+    Unknown,
 }
 
 /// The evidence about a replica's keys, for the cases in which offsets say nothing.
@@ -101,11 +116,19 @@ pub(crate) fn refused(candidate: &Candidate, all: &[Candidate], limits: &Limits)
     if lacks_keys(candidate, all) {
         return Some("it is empty, and another replica has keys or is loading");
     }
-    let mut copies = all.iter().filter(|rival| has_primarys_data(rival, all)).peekable();
-    if candidate.has_synced == Some(false) && copies.peek().is_some() {
+    let copies = Vec::from_iter(all.iter().filter(|rival| has_primarys_data(rival, all)));
+    if candidate.origin == Origin::Foreign && !copies.is_empty() {
         return Some("it has never synced with the primary, and another replica has");
     }
-    if copies.any(|copy| copy.acknowledged_end() > candidate.log_end) {
+    let synced = copies.iter().filter(|copy| copy.origin == Origin::Synced);
+    let best_synced = synced.min_by_key(|copy| (disqualified(copy, limits).is_some(), copy.rank()));
+    let is_left_behind = |copy: &Candidate| {
+        copy.origin == Origin::Forked && best_synced.is_some_and(|best| best.last_write > copy.offset)
+    };
+    if is_left_behind(candidate) {
+        return Some("it has left the primary's history, and a synced replica has more of it");
+    }
+    if copies.iter().any(|copy| !is_left_behind(copy) && copy.acknowledged_end() > candidate.log_end) {
         return Some("it lacks acknowledged writes that another replica has");
     }
     None
@@ -116,12 +139,12 @@ fn lacks_keys(candidate: &Candidate, all: &[Candidate]) -> bool {
     // With acknowledged writes behind it, an empty dataset is the right one.
     let is_blank = candidate.content == Content::Blank && candidate.settled == 0;
     let keeps_keys = |rival: &Candidate| matches!(rival.content, Content::Loading | Content::Kept);
-    let counts = |rival: &Candidate| rival.is_up() && (rival.priority > 0 || rival.has_synced == Some(true));
+    let counts = |rival: &Candidate| rival.is_up() && (rival.priority > 0 || rival.has_share());
     is_blank && all.iter().any(|rival| keeps_keys(rival) && counts(rival))
 }
 
 fn has_primarys_data(candidate: &Candidate, all: &[Candidate]) -> bool {
-    candidate.has_synced == Some(true) && candidate.is_up() && !lacks_keys(candidate, all)
+    candidate.has_share() && candidate.is_up() && !lacks_keys(candidate, all)
 }
 
 /// The best replica that is not refused.
@@ -134,6 +157,7 @@ pub(crate) fn best<'a>(candidates: &'a [Candidate], limits: &Limits) -> Option<&
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank<'a> {
     has_bad_disk: bool,
+    is_unproven: bool,
     priority: u32,
     is_exceeded: bool,
     is_dead_end: bool,
@@ -148,6 +172,10 @@ struct Rank<'a> {
 impl Candidate {
     /// Falsifies the criteria that a planted bug ignores.
     pub(crate) fn plant(&mut self, planted: Option<Planted>) {
+        if Planted::IgnoresLineage.is(planted) {
+            self.origin = Origin::Unknown;
+            self.is_unproven = false;
+        }
         if Planted::IgnoresOffsets.is(planted) {
             self.is_exceeded = false;
             self.offset = 0;
@@ -156,6 +184,10 @@ impl Candidate {
         if Planted::IgnoresPriorities.is(planted) {
             self.priority = self.priority.min(1);
         }
+    }
+
+    fn has_share(&self) -> bool {
+        matches!(self.origin, Origin::Synced | Origin::Forked)
     }
 
     fn is_up(&self) -> bool {
@@ -170,6 +202,7 @@ impl Candidate {
     fn rank(&self) -> Rank<'_> {
         Rank {
             has_bad_disk: self.has_bad_disk,
+            is_unproven: self.is_unproven,
             priority: self.priority,
             is_exceeded: self.is_exceeded,
             is_dead_end: self.is_dead_end,
@@ -206,7 +239,9 @@ mod tests {
             info_age: Some(Duration::ZERO),
             cut_off: Duration::ZERO,
             priority,
-            has_synced: Some(true),
+            origin: Origin::Synced,
+            is_unproven: false,
+            last_write: offset,
             offset,
             log_end: offset,
             settled: 0,
@@ -220,8 +255,8 @@ mod tests {
 
     #[test]
     fn an_empty_replica_gives_way_to_one_with_keys_that_could_be_promoted() {
-        let empty = Candidate { content: Content::Blank, has_synced: Some(true), ..candidate(1, 10, 500) };
-        let with_keys = Candidate { content: Content::Kept, has_synced: Some(false), ..candidate(2, 100, 0) };
+        let empty = Candidate { content: Content::Blank, origin: Origin::Synced, ..candidate(1, 10, 500) };
+        let with_keys = Candidate { content: Content::Kept, origin: Origin::Foreign, ..candidate(2, 100, 0) };
         let chosen = |other| best(&[empty.clone(), other], &LIMITS).map(|best| best.addr.port);
         assert_eq!(chosen(with_keys.clone()), Some(2));
         assert_eq!(chosen(Candidate { content: Content::Loading, ..with_keys.clone() }), None);
@@ -250,9 +285,9 @@ mod tests {
 
     #[test]
     fn a_replica_with_other_data_is_chosen_only_where_none_has_the_primarys() {
-        let foreign = Candidate { has_synced: Some(false), ..candidate(1, 10, 1_000_000) };
+        let foreign = Candidate { origin: Origin::Foreign, ..candidate(1, 10, 1_000_000) };
         assert_eq!(chosen(&[foreign.clone(), candidate(2, 100, 5)]), Some(2));
-        assert_eq!(chosen(&[foreign.clone(), Candidate { has_synced: None, ..candidate(2, 100, 5) }]), Some(1));
+        assert_eq!(chosen(&[foreign.clone(), Candidate { origin: Origin::Unknown, ..candidate(2, 100, 5) }]), Some(1));
         // It must not replace a replica with old data, or one that an operator has excluded from promotion.
         assert_eq!(
             chosen(&[foreign.clone(), Candidate { cut_off: Duration::from_secs(301), ..candidate(2, 100, 5) }]),
@@ -265,6 +300,17 @@ mod tests {
         ] {
             assert_eq!(chosen(&[foreign.clone(), gone]), Some(1));
         }
+    }
+
+    #[test]
+    fn a_forked_copy_counts_if_it_has_the_last_write_of_the_best_synced_one() {
+        let forked = |offset| Candidate { origin: Origin::Forked, log_end: 1000, ..candidate(1, 10, offset) };
+        let synced = Candidate { last_write: 50, ..candidate(2, 100, 60) };
+        assert_eq!(chosen(&[forked(49), synced.clone()]), Some(2));
+        assert_eq!(chosen(&[forked(50), synced.clone()]), Some(1));
+        assert_eq!(chosen(&[forked(50), synced, candidate(3, 0, 90)]), Some(1));
+        assert_eq!(chosen(&[forked(50), candidate(3, 0, 90)]), None);
+        assert_eq!(chosen(&[forked(1), Candidate { origin: Origin::Foreign, ..candidate(2, 1, 90) }]), Some(1));
     }
 
     #[test]

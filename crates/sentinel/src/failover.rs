@@ -17,13 +17,12 @@ use std::time::Duration;
 use quorate_stdx::{Lineage, Mono, Relation};
 
 use crate::address::Addr;
-use crate::choice::{self, Candidate, Content, Limits};
-use crate::core::Core;
+use crate::choice::{self, Candidate, Content, Limits, Origin};
+use crate::core::{Core, NodeId};
 use crate::event::Level;
 use crate::handover::Stage;
-use crate::info::{DEFAULT_PRIORITY, Info};
+use crate::info::{Following, Info};
 use crate::machine::{Output, Timer};
-use crate::planted::Planted;
 use crate::primary::{Primary, Reconfiguration, Server};
 use crate::timers::{
     BUSY_INFO_PERIOD, EAGER_INFO_TIME, FRESH_INFO_WAIT, PROMOTION_INFO_PERIOD, RECONFIGURATION_INFO_PERIOD,
@@ -238,20 +237,25 @@ impl Primary {
         let link_down_for = if is_age_ignored { Duration::ZERO } else { self.data_age(server) };
         // While the primary writes, the reports of its replicas can't be compared: they are of different moments.
         let is_comparable = self.server.node.down.is_some();
-        let has_synced = match (self.wanted_lineage(), server.lineage()) {
-            _ if Planted::IgnoresLineage.is(core.planted) => None,
-            (Some(wanted), Some(own)) if self.is_copy_of(wanted, own) => Some(true),
-            (Some(wanted), Some(own)) => {
-                Some((is_comparable || !self.has_copy()) && self.is_as_good_as_synced(wanted, own))
-            }
-            _ => None,
+        let wanted = self.wanted_lineage();
+        let share = wanted.and_then(|wanted| self.share(wanted, server));
+        let origin = match (wanted, server.lineage()) {
+            (None, _) | (_, None) => Origin::Unknown,
+            _ if share.is_none() => Origin::Foreign,
+            (Some(wanted), Some(own)) if self.is_copy_of(wanted, own) => Origin::Synced,
+            _ => Origin::Forked,
         };
+        let last_write = server.lineage().and_then(Lineage::last_write);
+        let written = wanted.zip(last_write).and_then(|(wanted, (id, end))| wanted.length_at(id, end));
+        let offset = share.unwrap_or(info.offset);
+        let was_linked = following.is_some_and(Following::was_linked);
+        let may_be_ours = was_linked && info.has_keys && !info.states_lineage;
         let refuses = following.is_some_and(|following| following.refuses);
         let content = if info.is_loading {
             Content::Loading
         } else if info.is_blank() {
             Content::Blank
-        } else if info.has_keys && (refuses || has_synced != Some(false)) {
+        } else if info.has_keys && (refuses || origin != Origin::Foreign) {
             Content::Kept
         } else {
             Content::Other
@@ -263,13 +267,15 @@ impl Primary {
             unheard: now.since(server.node.link.last_ok),
             info_age,
             cut_off: link_down_for + info_age.unwrap_or_default(),
-            priority: following.map_or(DEFAULT_PRIORITY, |following| following.priority),
-            has_synced,
+            priority: server.priority(),
+            origin,
+            is_unproven: origin == Origin::Foreign && !may_be_ours,
             content,
             is_exceeded: is_comparable && self.is_exceeded(server),
             is_dead_end: is_comparable && self.is_dead_end(core, server),
             has_bad_disk: info.has_bad_disk,
-            offset: self.offset_of(info),
+            offset,
+            last_write: written.map_or(offset, |written| written.min(offset)),
             log_end: info.log_end,
             settled: if is_comparable { info.settled } else { 0 },
             run_id: server.run_id,
@@ -295,18 +301,22 @@ impl Primary {
         age
     }
 
-    /// Whether a reachable replica has all writes of this one, and more.
+    /// Whether a reachable replica with the same priority has all writes of this one, and more.
     fn is_exceeded(&self, replica: &Server) -> bool {
         let Some(own) = replica.lineage() else { return false };
-        let mut lineages = self.reachable_replicas().filter_map(Server::lineage);
+        let rivals = self.reachable_replicas().filter(|rival| rival.priority() == replica.priority());
+        let mut lineages = rivals.filter_map(Server::lineage);
         lineages.any(|theirs| theirs.is_related_to(own) && theirs.exceeds(own))
     }
 
-    /// Whether a server leads beside the primary, and a reachable replica of the primary has gone on differently.
+    /// Whether a server leads beside the primary, and a reachable replica with no smaller share has gone on differently.
     fn is_dead_end(&self, core: &Core, server: &Server) -> bool {
         let Some(server_lineage) = server.lineage() else { return false };
         let followers = self.reachable_replicas().filter(|replica| self.is_followed_by(core, replica));
-        let mut lineages = followers.filter_map(Server::lineage);
+        let wanted = self.wanted_lineage();
+        let share = |copy: &Server| self.share(wanted?, copy);
+        let rivals = followers.filter(|follower| share(follower) >= share(server));
+        let mut lineages = rivals.filter_map(Server::lineage);
         server.says_it_leads && lineages.any(|followed| followed.compare(server_lineage) == Relation::Diverged)
     }
 
@@ -398,7 +408,11 @@ impl Primary {
         let answers = self.server.info_at.is_some_and(|at| core.mono().since(at) <= core.periods.answer_validity());
         let Some(own) = self.server.lineage().filter(|_| answers && self.follows_cycle(core)) else { return false };
         let has_keys = self.server.info.as_ref().is_some_and(|info| info.has_keys);
-        let was_seen_leading = self.lineage.as_ref().is_some_and(|known| self.is_copy_of(known, own));
+        let was_seen_leading = match &self.lineage {
+            Some(known) => self.is_copy_of(known, own),
+            // This process has at least heard of its promotion.
+            None => !self.former.is_empty(),
+        };
         let lacks_writes = |theirs: &Lineage| match own.compare(theirs) {
             Relation::Covered => false,
             Relation::Ahead => true,
@@ -497,6 +511,7 @@ impl Primary {
             self.server.node.send(core, Tag::Quiet, rewrite, &self.watch);
         }
         self.config_epoch = epoch;
+        self.adopt_data_of(core, &promoted);
         self.announce_replica(core, Level::Warning, "+promoted-slave", &promoted);
         if core.failpoints.after_promotion {
             core.push(Output::Die);
@@ -573,6 +588,16 @@ impl Primary {
         }
         for addr in &slow {
             self.announce_replica(core, Level::Notice, "-slave-reconf-sent-timeout", addr);
+        }
+    }
+
+    /// Ends the failover before an INFO that shows a restart of the promoted replica, so that its data are checked as the primary's.
+    pub(crate) fn finish_if_restarted(&mut self, core: &mut Core, node: NodeId, info: &Info) {
+        let Some(promoted) = self.failover.promoted().cloned() else { return };
+        let has_restarted = |server: &Server| server.node.id == node && server.has_restarted(info);
+        if self.replicas.get(&promoted).is_some_and(has_restarted) {
+            let has_timed_out = false;
+            self.finish(core, &promoted, has_timed_out);
         }
     }
 

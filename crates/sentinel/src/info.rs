@@ -21,8 +21,6 @@ pub struct Info {
     pub role: Role,
     /// The replication id of its data. `None` for servers before 4.0.
     pub history: Option<ReplId>,
-    /// The offset at which that id has replaced the previous one; `None` if there was none.
-    pub history_start: Option<u64>,
     /// Bytes of the replication stream that it has written as a primary, or applied as a replica.
     pub offset: u64,
     /// The end of its own replication log in bytes. Before the first sync, a replica reports the end of its earlier
@@ -55,12 +53,6 @@ impl Info {
     /// Whether this primary waits for its lease, or for its election in a sync set.
     pub(crate) fn takes_no_writes(&self) -> bool {
         self.awaits_lease || (self.shard.is_some() && !self.leads_shard)
-    }
-
-    /// Whether a server without a lineage of its own had reached this offset when it got its present id. After two changes of the
-    /// id, that is the only sign that it has kept its data.
-    pub(crate) fn has_passed(&self, offset: u64) -> bool {
-        !self.states_lineage && self.history_start.is_some_and(|start| start > offset)
     }
 
     /// Whether its dataset was never written.
@@ -100,6 +92,13 @@ pub struct Following {
     pub priority: u32,
     /// Whether clients may learn of this replica.
     pub is_announced: bool,
+}
+
+impl Following {
+    /// Whether this process has a replication link, or has had one.
+    pub(crate) fn was_linked(&self) -> bool {
+        self.is_linked || self.down_for.is_some()
+    }
 }
 
 /// The reason why a text is refused.
@@ -186,7 +185,6 @@ impl<'a> Fields<'a> {
             b"replica_announced" => self.unannounced = value == b"0",
             b"slave_repl_offset" => self.replica_offset = number(value)?,
             b"master_replid" => info.history = ReplId::parse(value),
-            b"second_repl_offset" => info.history_start = number(value).ok(),
             b"sync_repl_committed_offset" => info.settled = number(value)?,
             b"master_repl_offset" => info.log_end = number(value)?,
             [b's', b'l', b'a', b'v', b'e', digits @ ..]

@@ -11,8 +11,8 @@
 //!   operators: MONITOR SET FAILOVER ..                    └────────┴──────────┴──► events, SENTINEL EXPLAIN, the disk
 //! ```
 //!
-//! Read in this order: `hello`, `info` and `wire` (the messages), `link` and `primary` (the state), `down`, `vote`,
-//! `newcomer`, `choice`, `failover` and `correct` (the decisions), [`Sentinel`] (the machine), `saved` (the state on
+//! Read in this order: `hello`, `info` and `wire` (the messages), `link`, `primary`, `history` and `reports` (the state),
+//! `down`, `vote`, `newcomer`, `choice`, `failover` and `correct` (the decisions), [`Sentinel`] (the machine), `saved` (the state on
 //! disk). `timers` has all durations. The crate `world` simulates whole deployments.
 //!
 //! # Rules for a driver
@@ -33,6 +33,7 @@ mod failover;
 mod forget;
 pub mod handover;
 pub mod hello;
+mod history;
 pub mod info;
 mod lease;
 mod link;
@@ -42,6 +43,7 @@ mod newcomer;
 mod order;
 mod planted;
 mod primary;
+mod reports;
 mod restart;
 mod rivals;
 mod round_trips;

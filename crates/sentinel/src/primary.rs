@@ -18,6 +18,7 @@ use crate::core::{Core, NodeId, Wake};
 use crate::event::Level;
 use crate::failover::Failover;
 use crate::hello::Hello;
+use crate::history::History;
 use crate::info::{Info, Role};
 use crate::link::{Care, Credentials, Lost, Node};
 use crate::machine::{ConnId, LostReason};
@@ -77,10 +78,7 @@ pub(crate) struct Primary {
     pub(crate) chosen_copy: Option<Lineage>,
     /// The lineage of the primary's data, as of the last INFO that showed it.
     pub(crate) lineage: Option<Lineage>,
-    /// The lineages that the primaries and their copies have shown to this process, the latest first.
-    pub(crate) past_lineages: Vec<Lineage>,
-    /// The lineages that the primaries had while they had keys, the latest first.
-    pub(crate) served_lineages: Vec<Lineage>,
+    pub(crate) history: History,
     /// This Sentinel starts no failover before this time.
     pub(crate) hold_until: Option<Mono>,
     /// The candidates that have got its vote, and may lead a failover.
@@ -136,8 +134,7 @@ impl Primary {
             target: None,
             chosen_copy: None,
             lineage: None,
-            past_lineages: Vec::new(),
-            served_lineages: Vec::new(),
+            history: History::default(),
             hold_until: None,
             backed: BTreeMap::new(),
             confirms_from: if may_have_elected { election_ends } else { core.mono() },
@@ -249,7 +246,10 @@ impl Primary {
         true
     }
 
-    /// Finds the server with this number.
+    pub(crate) fn server_by_id(&self, id: NodeId) -> Option<&Server> {
+        self.servers().find(|server| server.node.id == id)
+    }
+
     pub(crate) fn server_mut(&mut self, id: NodeId) -> Option<&mut Server> {
         self.servers_mut().find(|server| server.node.id == id)
     }
@@ -493,13 +493,18 @@ impl Primary {
 
     // ---- INFO -----------------------------------------------------------------------------------------------
 
-    fn on_info(&mut self, core: &mut Core, node: NodeId, info: Info, text: Vec<u8>) {
+    fn on_info(&mut self, core: &mut Core, node: NodeId, mut info: Info, text: Vec<u8>) {
+        self.finish_if_restarted(core, node, &info);
+        let Some(server) = self.server_by_id(node) else { return };
+        let addr = server.node.addr.clone();
+        let source = self.source_of(core, server, &info);
+        self.complete_lineage(core, node, source, &mut info);
         let now = core.mono();
         let is_primary = self.server.node.id == node;
         let Some(server) = self.server_mut(node) else { return };
         server.info_at = Some(now);
         server.info_text = text;
-        let restarted = server.run_id.is_some() && info.run_id.is_some() && server.run_id != info.run_id;
+        let restarted = server.has_restarted(&info);
         server.run_id = info.run_id.or(server.run_id);
         let followed = server.following().map(|following| following.of.clone());
         let leads = matches!(info.role, Role::Primary { .. });
@@ -513,11 +518,10 @@ impl Primary {
             Role::Primary { replicas } if is_primary => replicas.clone(),
             _ => Vec::new(),
         };
-        let earlier = server.info.replace(info.clone());
+        server.info = Some(info.clone());
         if server.following().map(|following| &following.of) != followed.as_ref() {
             server.follows_since = now;
         }
-        let addr = server.node.addr.clone();
         if let Role::Replica(following) = &info.role {
             core.resolve(&following.of.host);
         }
@@ -527,10 +531,7 @@ impl Primary {
         if is_primary {
             self.check_data(core);
         }
-        self.note_renamed_copy(earlier.as_ref(), &info);
-        if !info.is_loading && (is_primary || !self.has_outdated_link(core, earlier.as_ref(), &info)) {
-            self.note_lineage(core, is_primary, &info);
-        }
+        self.note_data(source, &info);
         for replica in known {
             if self.add_replica(core, replica.clone()) {
                 core.save();
@@ -658,18 +659,12 @@ impl Primary {
         self.announce(core, Level::Warning, "+switch-master", text);
         let now = core.mono();
         let key = self.replicas.keys().find(|known| core.names.same_place(known, to)).cloned();
+        self.adopt_data_of(core, key.as_ref().unwrap_or(to));
         let mut promoted = match key.and_then(|key| self.replicas.remove(&key)) {
             Some(server) => server,
             None => Server::new(core, to.clone(), true),
         };
         promoted.node.link.restart_clock(now);
-        if let Some(lineage) = promoted.lineage() {
-            self.remember(lineage);
-            if promoted.info.as_ref().is_some_and(|info| info.has_keys) {
-                self.remember_as_served(lineage);
-            }
-            self.lineage = Some(lineage.clone());
-        }
         let mut old = std::mem::replace(&mut self.server, promoted);
         old.was_primary = true;
         for server in [&mut old, &mut self.server] {
@@ -751,8 +746,7 @@ impl Primary {
         self.is_unconfirmed = false;
         self.failover = Failover::None;
         self.lineage = None;
-        self.past_lineages.clear();
-        self.served_lineages.clear();
+        self.history = History::default();
         core.save();
         self.announce_self(core, Level::Warning, "+reset-master");
     }

@@ -5,9 +5,10 @@
 //! A primary of ours that has kept its folder takes no write before its lease, so this failover loses nothing. One that takes
 //! writes is replaced only if this Sentinel has seen its restart, or while it is blank. A sync set compares its members itself.
 
+use std::cmp::Ordering;
 use std::time::Duration;
 
-use quorate_stdx::{Lineage, Mono, Offset, Relation, ReplId};
+use quorate_stdx::{Lineage, Mono, Relation};
 
 use crate::address::Addr;
 use crate::core::Core;
@@ -16,6 +17,7 @@ use crate::info::Info;
 use crate::machine::Timer;
 use crate::planted::Planted;
 use crate::primary::{Primary, Server};
+use crate::reports::Source;
 use crate::timers::{BLANK_DATA_CHECK_WAIT, DATA_CHECK_WAIT};
 
 /// The progress of the check of a primary's data.
@@ -128,8 +130,7 @@ impl Primary {
             self.repeated_check = if has_restarted { DataCheck::Restarted } else { DataCheck::Unseen };
         } else if let Some(info) = self.server.info.clone() {
             // The primary stays, so its data count from now on. Its next INFO may never come.
-            let of_primary = true;
-            self.note_lineage(core, of_primary, &info);
+            self.note_data(Source::Primary, &info);
         }
     }
 
@@ -154,20 +155,22 @@ impl Primary {
         self.has_better_copy(replica) && !self.would_replace_copy(replica)
     }
 
-    /// Whether a replica now has all writes of a copy that was found to be better than the primary's.
+    /// Whether a replica is now as good as a copy that was found to be better than the primary's.
     pub(crate) fn has_better_copy(&self, replica: &Server) -> bool {
         let Some(own) = replica.lineage() else { return false };
         if self.yields_to_new_keys(replica) {
             return false;
         }
         let mut better = self.replicas.values().filter_map(|known| known.better_copy.as_ref());
-        better.any(|copy| copy == own || copy.compare(own) == Relation::Covered)
+        let share = |copy: &Lineage| self.history.share(self.lineage.as_ref()?, copy);
+        better.any(|copy| copy == own || copy.compare(own) == Relation::Covered || share(own) > share(copy))
     }
 
     /// Whether a replica has a dataset that was never the primary's, while the emptied primary has got keys since the comparison.
     pub(crate) fn yields_to_new_keys(&self, replica: &Server) -> bool {
         let knows_past = self.lineage.as_ref().is_some_and(|past| !past.is_blank());
-        let is_foreign = !replica.states_no_lineage() && replica.lineage().is_some_and(|own| !self.has_our_past(own));
+        let is_foreign =
+            !replica.states_no_lineage() && replica.lineage().is_some_and(|own| !self.history.was_served(own));
         let has_new_keys = self.server.info.as_ref().is_some_and(|info| info.has_keys && info.states_lineage);
         self.server.emptied.is_some() && knows_past && is_foreign && has_new_keys
     }
@@ -190,32 +193,17 @@ impl Primary {
         if is_excluded || has_its_stream || self.is_stranger(core, replica) || self.would_replace_copy(replica) {
             return false;
         }
-        // Redis names only two histories. So a primary that has kept the last one seems unrelated to a replica in an older one.
-        let last_seen = self.lineage.as_ref().and_then(Lineage::latest);
-        let has_kept_history = last_seen.is_some_and(|id| own.contains(id));
-        // After a second restart it names neither, but a snapshot keeps the offset. Its files have reached the replica's end then.
-        let their_end = self.last_of_our_branches(theirs, own).map_or(info.log_end, |(_, end)| end.0);
-        let has_kept_offset = primary.has_passed(their_end);
-        let trusts_offset = has_kept_offset && !Planted::ComparesOnlyIds.is(core.planted);
-        let has_lost_history = has_restarted && !has_kept_history && !trusts_offset;
-        // No finished failover has promoted it or the server that it follows. So only its earlier writes were the primary's.
-        let leads_branch =
-            |known: &Server| known.says_it_leads && known.lineage().and_then(Lineage::latest) == theirs.latest();
-        let has_other_source = !self.is_followed_by(core, replica) || self.replicas.values().any(leads_branch);
-        let has_own_branch = self.lineage.as_ref().zip(theirs.latest()).is_some_and(|(known, id)| !known.contains(id));
-        let is_stray = has_other_source && has_own_branch;
-        let has_only_own_surplus = is_stray && !self.has_more_of_our_branches(theirs, own);
         // Without a lineage of its own, hellos and the changes to an earlier dataset count as writes.
         let has_nothing = !info.has_keys && !info.states_lineage && primary.is_blank();
         match theirs.compare(own) {
             Relation::Covered => false,
             Relation::Ahead if has_nothing => false,
             Relation::Ahead if primary.awaits_lease && info.states_lineage => true,
-            Relation::Ahead | Relation::Diverged if has_only_own_surplus => false,
+            Relation::Ahead | Relation::Diverged if self.has_only_own_surplus(core, replica) => false,
             Relation::Ahead => has_restarted || primary.is_blank() || primary.awaits_lease,
             // Without a lineage of its own, each hello since its start counts as a write of the primary.
             Relation::Diverged => has_restarted && !primary.states_lineage,
-            Relation::Foreign | Relation::Unknown if has_lost_history && self.has_earlier_data(info) => true,
+            Relation::Foreign | Relation::Unknown if has_restarted && self.has_earlier_data(replica) => true,
             Relation::Foreign | Relation::Unknown => {
                 let keeps_keys = info.has_keys && (refuses || info.states_lineage);
                 primary.is_blank() && keeps_keys && self.is_followed_by(core, replica)
@@ -224,22 +212,24 @@ impl Primary {
     }
 
     /// Whether a replica has the data that the primary had before its restart. It may have begun a branch of its own since.
-    fn has_earlier_data(&self, info: &Info) -> bool {
-        let (Some(known), Some(theirs)) = (&self.lineage, &info.lineage) else { return false };
+    fn has_earlier_data(&self, replica: &Server) -> bool {
+        let (Some(known), Some(theirs)) = (&self.lineage, replica.lineage()) else { return false };
+        if self.share(known, replica).is_none() {
+            return false;
+        }
         let is_enough = self.is_blank() || known.compare(theirs) == Relation::Covered;
-        self.is_copy_of(known, theirs) || (info.has_keys && known.is_related_to(theirs) && is_enough)
+        self.is_copy_of(known, theirs) || (replica.has_keys() && self.history.was_served(known) && is_enough)
     }
 
-    /// Whether a copy with `theirs` has gone further on the primary's branches than the primary, which now has `own`.
-    fn has_more_of_our_branches(&self, theirs: &Lineage, own: &Lineage) -> bool {
-        let Some((branch, their_end)) = self.last_of_our_branches(theirs, own) else { return false };
-        !own.branch_ends().any(|(id, end)| id == branch && end >= their_end)
-    }
-
-    /// The last of the primary's branches that a copy with `theirs` has passed, and its end there.
-    fn last_of_our_branches(&self, theirs: &Lineage, own: &Lineage) -> Option<(ReplId, Offset)> {
-        let was_ours = |id| own.contains(id) || self.lineage.as_ref().is_some_and(|known| known.contains(id));
-        theirs.branch_ends().filter(|(id, _)| was_ours(*id)).last()
+    /// Whether the writes that a replica has beyond the primary's were never those of a primary that the Sentinels have named.
+    fn has_only_own_surplus(&self, core: &Core, replica: &Server) -> bool {
+        let (Some(own), Some(theirs)) = (self.server.lineage(), replica.lineage()) else { return false };
+        match self.history.compare_shares(theirs, own) {
+            Ordering::Greater => false,
+            Ordering::Less => true,
+            // A replica's further branch may stem from a restart of the primary that this Sentinel has missed.
+            Ordering::Equal => !self.is_followed_by(core, replica) || self.history.is_stray(theirs),
+        }
     }
 
     /// Whether a write to the primary would prevent a failover that saves the data of a replica, or be lost in it.

@@ -12,6 +12,7 @@
 //! Two copies have the same writes up to their *fork*. So [`Lineage::compare`] only asks which of them has written after it.
 //! Where a fact is missing, it errs towards "not covered".
 
+mod ancestors;
 mod junction;
 mod text;
 

@@ -4,7 +4,7 @@ use quorate_stdx::{Lineage, Mono, ReplId};
 
 use crate::address::Addr;
 use crate::core::Core;
-use crate::info::{Following, Info, Role};
+use crate::info::{DEFAULT_PRIORITY, Following, Info, Role};
 use crate::link::{Conn, Node};
 
 /// The primary or one of its replicas.
@@ -102,6 +102,20 @@ impl Server {
 
     pub(crate) fn lineage(&self) -> Option<&Lineage> {
         self.info.as_ref()?.lineage.as_ref()
+    }
+
+    /// Whether this new INFO comes from another process than the previous one.
+    pub(crate) fn has_restarted(&self, info: &Info) -> bool {
+        self.run_id.is_some() && info.run_id.is_some() && self.run_id != info.run_id
+    }
+
+    pub(crate) fn has_keys(&self) -> bool {
+        self.info.as_ref().is_some_and(|info| info.has_keys)
+    }
+
+    /// Its `replica-priority`. A server that leads reports none, and has the default.
+    pub(crate) fn priority(&self) -> u32 {
+        self.following().map_or(DEFAULT_PRIORITY, |following| following.priority)
     }
 
     /// Whether its INFO has only replication ids, like that of Redis.

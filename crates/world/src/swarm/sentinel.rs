@@ -25,6 +25,7 @@ use deployment::Deployment;
 #[derive(Clone, Copy)]
 enum Scenario {
     RandomFaults,
+    ServerFaults,
     EarlyFault,
     SlowDisks,
     LostDisk,
@@ -44,6 +45,7 @@ impl Scenario {
             Deployment::new(World::new(Rng::new(seed), 400 * MS, planted.map(Bug::Sentinel), is_traced));
         let result = match self {
             Scenario::RandomFaults => deployment.play_faults(),
+            Scenario::ServerFaults => deployment.play_server_faults(),
             Scenario::EarlyFault => deployment.fail_early(),
             Scenario::SlowDisks => deployment.fail_with_slow_disks(),
             Scenario::LostDisk => deployment.lose_disk(seed),
@@ -98,7 +100,39 @@ const FAULTS: [(u64, Fault); 15] = [
     (6, Fault::ResetLinksAndClock),
 ];
 
+/// The faults that change which server has which data, or what the Sentinels see of that.
+const SERVER_FAULTS: [(u64, Fault); 9] = [
+    (30, Fault::StopPrimary(Stop::Kill)),
+    (10, Fault::StopServer),
+    (30, Fault::StartServers),
+    (30, Fault::RestartPrimary),
+    (15, Fault::ForeignData),
+    (8, Fault::Block),
+    (4, Fault::Partition),
+    (10, Fault::Heal),
+    (5, Fault::Freeze),
+];
+
 impl Deployment {
+    /// Plays many faults of servers in a short time, so that they fall into each other's failovers.
+    fn play_server_faults(&mut self) -> Result<(), String> {
+        self.servers = 2 + self.draw(3);
+        self.sentinels = 3;
+        self.found(0)?;
+        self.draw_settings();
+        self.watch.quorum = 2;
+        self.start_sentinels();
+        self.pass(2 * SECOND)?;
+        let mix = Mix::draw(&mut self.env.dice, &SERVER_FAULTS.map(|(most, _)| most), 10);
+        for _ in 0..30 {
+            let pause = self.pick(&[5 * MS, 50 * MS, SECOND, 2 * SECOND]);
+            self.pass_some(pause)?;
+            let (_, fault) = SERVER_FAULTS[mix.pick(&mut self.env.dice)];
+            self.disturb(fault)?;
+        }
+        self.pass(2 * SECOND)
+    }
+
     fn play_faults(&mut self) -> Result<(), String> {
         self.servers = 2 + self.draw(3);
         self.found(10)?;
@@ -257,6 +291,11 @@ fn nothing_breaks_under_faults_and_all_agree_when_they_end() {
 }
 
 #[test]
+fn the_best_copy_wins_while_servers_restart_and_lose_their_data() {
+    assert_all_pass(seeds(10), |seed, is_traced| Scenario::ServerFaults.play(seed, None, is_traced));
+}
+
+#[test]
 fn a_failover_right_after_the_start_takes_no_longer_than_a_later_one() {
     assert_all_pass(seeds(25), |seed, is_traced| Scenario::EarlyFault.play(seed, None, is_traced));
 }
@@ -383,6 +422,36 @@ fn an_unfinished_failover_costs_no_write_of_the_primary() {
         (Scenario::RandomFaults, 9_001_747, "the best copy is beyond the primary's last INFO, and has restarted"),
         (Scenario::RandomFaults, 8_002_902, "the primary follows a replica with another dataset"),
         (Scenario::RandomFaults, 8_002_976, "a replica has a dead link to an earlier process at the primary's address"),
+    ] {
+        assert_eq!(scenario.play(seed, None, false).0, Ok(()), "{story}");
+    }
+}
+
+#[test]
+fn a_copy_counts_by_its_share_of_the_primarys_past() {
+    for (scenario, seed, story) in [
+        (Scenario::RandomFaults, 12_002_120, "only two former primaries are left"),
+        (Scenario::RandomFaults, 12_004_961, "former primaries stand beside foreign data"),
+        (Scenario::RandomFaults, 12_002_351, "foreign data have led for a while"),
+        (Scenario::RandomFaults, 11_000_774, "an older copy has the greater offset"),
+        (Scenario::RandomFaults, 11_001_289, "a copy has left the primary before its first key"),
+        (Scenario::RandomFaults, 22_002_555, "the better of two former primaries is not demoted yet"),
+        (Scenario::ServerFaults, 19_583, "a deposed primary has gone on under its old id"),
+        (Scenario::ServerFaults, 36_830, "the best copy returns after the comparison"),
+    ] {
+        assert_eq!(scenario.play(seed, None, false).0, Ok(()), "{story}");
+    }
+}
+
+#[test]
+fn a_sentinel_that_has_missed_a_change_still_finds_the_best_copy() {
+    for (scenario, seed, story) in [
+        (Scenario::RandomFaults, 10_004_432, "the chosen replica changes its id twice"),
+        (Scenario::RandomFaults, 12_000_775, "a replica follows the primary through two restarts"),
+        (Scenario::RandomFaults, 21_005_690, "a server restarts before its promotion"),
+        (Scenario::RandomFaults, 23_006_386, "only a replica shows the data of the promoted server"),
+        (Scenario::ServerFaults, 2282, "the promoted replica restarts empty before the failover ends"),
+        (Scenario::ServerFaults, 7906, "a replica restarts, syncs and loses its link"),
     ] {
         assert_eq!(scenario.play(seed, None, false).0, Ok(()), "{story}");
     }
