@@ -83,6 +83,8 @@ pub(crate) struct Limits {
     pub(crate) cut_off: Duration,
     /// The primary still answers, and has a bad disk.
     pub(crate) needs_good_disk: bool,
+    /// The primary is not down, as in a planned failover.
+    pub(crate) is_primary_up: bool,
 }
 
 /// The reason why a replica can't be chosen, independent of the others.
@@ -122,16 +124,21 @@ pub(crate) fn refused(candidate: &Candidate, all: &[Candidate], limits: &Limits)
     }
     let synced = copies.iter().filter(|copy| copy.origin == Origin::Synced);
     let best_synced = synced.min_by_key(|copy| (disqualified(copy, limits).is_some(), copy.rank()));
-    let is_left_behind = |copy: &Candidate| {
-        copy.origin == Origin::Forked && best_synced.is_some_and(|best| best.last_write > copy.offset)
-    };
+    let is_left_behind = |copy: &Candidate| best_synced.is_some_and(|best| yields_to_synced(copy, best, limits));
     if is_left_behind(candidate) {
-        return Some("it has left the primary's history, and a synced replica has more of it");
+        return Some("it has left the primary's history, and a synced replica is as good or better");
     }
     if copies.iter().any(|copy| !is_left_behind(copy) && copy.acknowledged_end() > candidate.log_end) {
         return Some("it lacks acknowledged writes that another replica has");
     }
     None
+}
+
+/// Whether a copy has left the primary's history, and must give way to a synced one.
+fn yields_to_synced(copy: &Candidate, synced: &Candidate, limits: &Limits) -> bool {
+    // While the primary is up, no client needs the writes of a second one.
+    let gains_nothing = limits.is_primary_up && copy.offset <= synced.offset;
+    copy.origin == Origin::Forked && (copy.offset < synced.last_write || gains_nothing)
 }
 
 /// Whether a replica is blank, while another one has the primary's keys, or could be promoted with keys now or soon.
@@ -224,6 +231,7 @@ mod tests {
         info_age: Duration::from_secs(5),
         cut_off: Duration::from_secs(300),
         needs_good_disk: false,
+        is_primary_up: false,
     };
 
     fn candidate(port: u16, priority: u32, offset: u64) -> Candidate {
@@ -311,6 +319,13 @@ mod tests {
         assert_eq!(chosen(&[forked(50), synced, candidate(3, 0, 90)]), Some(1));
         assert_eq!(chosen(&[forked(50), candidate(3, 0, 90)]), None);
         assert_eq!(chosen(&[forked(1), Candidate { origin: Origin::Foreign, ..candidate(2, 1, 90) }]), Some(1));
+    }
+
+    #[test]
+    fn a_planned_failover_prefers_a_synced_replica_to_a_detached_one() {
+        let detached = Candidate { origin: Origin::Forked, log_end: 1000, ..candidate(1, 10, 50) };
+        let all = [detached, candidate(2, 100, 50)];
+        assert_eq!(best(&all, &Limits { is_primary_up: true, ..LIMITS }), Some(&all[1]));
     }
 
     #[test]

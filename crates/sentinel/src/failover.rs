@@ -330,6 +330,7 @@ impl Primary {
             info_age: if self.server.node.down.is_some() { recent } else { core.periods.info * 3 },
             cut_off: self.watch.down_after * 10 + down_for,
             needs_good_disk: has_bad_disk && still_answers,
+            is_primary_up: self.server.node.down.is_none(),
         }
     }
 

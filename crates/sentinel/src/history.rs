@@ -163,6 +163,11 @@ impl History {
         self.served.iter().any(|served| served.is_related_to(lineage))
     }
 
+    /// Whether the copy has a share of any data that a primary has served.
+    pub(crate) fn has_any_share(&self, copy: &Lineage) -> bool {
+        self.served.iter().any(|served| self.share(served, copy).is_some())
+    }
+
     /// Compares the shares that a copy and a restarted primary have of the data before that restart.
     pub(crate) fn compare_shares(&self, copy: &Lineage, primary: &Lineage) -> Ordering {
         let is_earlier = |served: &&Lineage| !primary.latest().is_some_and(|id| served.contains(id));

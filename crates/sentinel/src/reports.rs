@@ -1,6 +1,6 @@
 //! Learns from each INFO which data the primary has served, and how the copies connect (`history.rs`).
 
-use quorate_stdx::{Lineage, Relation};
+use quorate_stdx::{Lineage, Offset, Relation};
 
 use crate::address::Addr;
 use crate::core::{Core, NodeId};
@@ -69,35 +69,50 @@ impl Primary {
         if info.states_lineage {
             return;
         }
-        let has_one_id = reported.branch_ends().count() == 1;
-        if let (Role::Primary { .. }, Some(id)) = (&info.role, info.history)
-            && has_one_id
-        {
-            self.history.record_root(id);
+        let Some((oldest, reached)) = reported.branch_ends().next() else { return };
+        let Some(server) = self.server_by_id(node) else { return };
+        let leads_with_one_id = matches!(info.role, Role::Primary { .. }) && reported.latest() == Some(oldest);
+        let has_kept_leading = server.says_it_leads && server.run_id == info.run_id;
+        match server.lineage().and_then(Lineage::latest) {
+            // Redis drops both ids when it frees or creates its backlog, but keeps its data and its offset.
+            Some(parent) if leads_with_one_id && has_kept_leading => {
+                if parent != oldest {
+                    self.history.presume(oldest, Fork { parent, offset: reached });
+                }
+            }
+            _ if leads_with_one_id => self.history.record_root(oldest),
+            _ => {
+                if is_new && let Some(fork) = self.likely_fork(core, server, source, info) {
+                    self.history.presume(oldest, fork);
+                }
+            }
         }
-        if is_new
-            && let Some((oldest, _)) = reported.branch_ends().next()
-            && let Some(server) = self.server_by_id(node)
-            && let Some(fork) = self.likely_fork(core, server, source, info)
-        {
-            self.history.presume(oldest, fork);
+        let mut lineage = self.history.completed(&reported);
+        // A server that has started after FLUSHALL reports no keys and no changes.
+        if lineage.is_blank() && self.history.has_any_share(&lineage) {
+            lineage.assume_written();
         }
-        info.lineage = Some(self.history.completed(&reported));
+        info.lineage = Some(lineage);
     }
 
     /// The fork of a copy whose id has changed twice unseen. Snapshots and failovers keep the offset, and a lost dataset begins
     /// at 0. So a copy that has passed its earlier offset has probably kept its data.
     fn likely_fork(&self, core: &Core, server: &Server, source: Source, info: &Info) -> Option<Fork> {
-        if !info.has_keys || Planted::ComparesOnlyIds.is(core.planted) {
+        if Planted::ComparesOnlyIds.is(core.planted) {
             return None;
         }
         let (_, reached) = info.lineage.as_ref()?.branch_ends().next()?;
+        if server.node.addr == *self.current() {
+            return self.fork_of_restarted_primary(reached);
+        }
+        if !info.has_keys {
+            return None;
+        }
         let is_from_primary = source != Source::Other || self.has_stayed_with_primary(core, server, info);
         if is_from_primary {
             let before = self.lineage.as_ref().filter(|before| !before.is_blank() && reached >= before.end())?;
             // A primary has all of its own branch. That of its predecessor may have gone on without it.
-            let is_own_branch = self.has_heard_primary() || server.node.addr == *self.current();
-            let offset = if is_own_branch { reached } else { before.end() };
+            let offset = if self.has_heard_primary() { reached } else { before.end() };
             return Some(Fork { parent: before.latest()?, offset });
         }
         // The address may now have a server of another deployment. Its offset is unlikely to be in the range of ours.
@@ -107,6 +122,20 @@ impl Primary {
         // All reports are somewhat old, and the copy may have gone on alone.
         let limit = furthest.0.saturating_add(furthest.0 / 4);
         (reached.0 <= limit).then_some(Fork { parent: before.latest()?, offset: before.end() })
+    }
+
+    /// The place of the snapshot from which the primary has started. It may be older than the last INFO, so it only has to
+    /// reach one of the copies.
+    fn fork_of_restarted_primary(&self, reached: Offset) -> Option<Fork> {
+        let before = self.lineage.as_ref().filter(|before| !before.is_blank())?;
+        let shares = self.reachable_replicas().filter_map(|replica| self.share(before, replica));
+        let least = shares.fold(before.end().0, u64::min);
+        if reached.0 < least {
+            return None;
+        }
+        let passed = before.branch_ends().find(|(_, end)| *end > reached);
+        let parent = passed.map(|(id, _)| id).or(before.latest())?;
+        Some(Fork { parent, offset: reached })
     }
 
     /// Records the data in an INFO. A primary that may have lost its data tells nothing about the right ones.
@@ -171,5 +200,100 @@ impl Primary {
         let is_in_doubt = self.data_check.is_open() && !continues;
         let is_empty = info.is_blank() || (!info.has_keys && !is_related);
         is_in_doubt || (is_empty && self.has_copy())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Reports of Redis that the simulated servers don't send: they never free a backlog, and never delete all keys.
+
+    use quorate_stdx::{Mono, Now, ReplId};
+
+    use super::*;
+    use crate::link::Conn;
+    use crate::saved::SavedPrimary;
+    use crate::settings::Watch;
+    use crate::wire::{Answer, Tag};
+    use crate::{ConnId, choice};
+
+    const KEYS: &str = "db0:keys=1";
+    const UNTOUCHED: &str = "rdb_changes_since_last_save:0\nrdb_saves:0";
+    const PRIMARY: u16 = 1;
+    const STALE: u16 = 2;
+    const OTHER: u16 = 3;
+
+    struct Watcher {
+        core: Core,
+        primary: Primary,
+    }
+
+    fn at(process: u8, id: u8, offset: u64) -> String {
+        format!("run_id:{process:040}\nmaster_replid:{id:040}\nmaster_repl_offset:{offset}")
+    }
+
+    fn after(id: u8, offset: u64) -> String {
+        format!("master_replid2:{id:040}\nsecond_repl_offset:{}", offset + 1)
+    }
+
+    impl Watcher {
+        /// The primary is at offset 900, and both replicas have lost their links at 100.
+        fn new() -> Watcher {
+            let mut core = Core::new(ReplId::NONE, 9, 0, Now::default());
+            let mut saved = SavedPrimary::new(Addr::new("10.0.0.1", PRIMARY), Watch::new(1, &core.periods));
+            saved.replicas.extend([STALE, OTHER].map(|port| Addr::new("10.0.0.1", port)));
+            let mut primary = Primary::new(&mut core, "m".to_owned(), saved);
+            for server in primary.servers_mut() {
+                server.node.link.commands = Conn::Up { id: ConnId(0), since: Mono(0) };
+            }
+            let mut watcher = Watcher { core, primary };
+            watcher.read(PRIMARY, &[&at(1, 1, 900), KEYS]);
+            watcher.read(STALE, &[&at(2, 1, 100), KEYS]);
+            watcher.read(OTHER, &[&at(3, 1, 100), KEYS]);
+            watcher
+        }
+
+        fn read(&mut self, port: u16, lines: &[&str]) {
+            let role = if port == PRIMARY { "role:master" } else { "role:slave\nmaster_host:10.0.0.1\nmaster_port:1" };
+            let text = format!("{role}\n{}", lines.join("\n")).into_bytes();
+            let answer = Answer::Info(Box::new(crate::info::parse(&text).unwrap()), text);
+            let node = self.primary.servers().find(|server| server.node.addr.port == port).unwrap().node.id;
+            self.primary.on_answer(&mut self.core, node, Tag::Info, answer);
+            self.primary.compare_copies(&mut self.core);
+        }
+
+        fn replaces_primary(&self) -> bool {
+            assert!(!self.primary.data_check.is_open());
+            self.primary.server.emptied.is_some()
+        }
+    }
+
+    #[test]
+    fn a_primary_stays_after_two_unseen_restarts_if_its_snapshot_has_passed_the_replicas() {
+        for content in [KEYS, UNTOUCHED] {
+            for (snapshot, is_replaced) in [(99, true), (100, false), (800, false), (950, false)] {
+                let mut watcher = Watcher::new();
+                watcher.read(PRIMARY, &[&at(4, 3, snapshot), &after(2, snapshot), content]);
+                assert_eq!(watcher.replaces_primary(), is_replaced, "{snapshot} with {content}");
+            }
+        }
+    }
+
+    #[test]
+    fn replicas_still_save_an_emptied_primary_after_its_backlog_has_expired() {
+        let mut watcher = Watcher::new();
+        watcher.read(PRIMARY, &[&at(1, 2, 950), KEYS]);
+        assert!(!watcher.replaces_primary());
+        watcher.read(PRIMARY, &[&at(4, 3, 0), UNTOUCHED]);
+        assert!(watcher.replaces_primary());
+    }
+
+    #[test]
+    fn a_replica_that_has_synced_with_a_flushed_primary_beats_a_stale_one() {
+        let mut watcher = Watcher::new();
+        watcher.read(PRIMARY, &[&at(1, 1, 950)]);
+        watcher.read(OTHER, &[&at(4, 1, 950), UNTOUCHED]);
+        let candidates = watcher.primary.candidates(&watcher.core);
+        let best = choice::best(&candidates, &watcher.primary.limits(&watcher.core));
+        assert_eq!(best.unwrap().addr.port, OTHER);
     }
 }

@@ -21,6 +21,11 @@ impl Lineage {
         true
     }
 
+    /// Corrects a lineage that only seems blank. Its last write may be anywhere, so it counts as being at the end.
+    pub fn assume_written(&mut self) {
+        self.mark_write(self.end());
+    }
+
     /// The newest branch that both copies have, and the offset up to which `theirs` has our part of it. Our last branch may have
     /// grown since this lineage was read, so all of it counts.
     pub fn last_shared(&self, theirs: &Lineage) -> Option<(ReplId, Offset)> {
