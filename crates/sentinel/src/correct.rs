@@ -40,6 +40,8 @@ impl Primary {
             {
                 self.on_promoted(core, epoch, addr);
             }
+            // This process has stood still, so the report may be old. A later one decides.
+            Failover::Awaiting { .. } if core.tilt.is_some() => {}
             Failover::Awaiting { epoch, replica, .. } if leads && replica == addr && !is_primary => {
                 self.verify_promotion(core, epoch, addr);
             }

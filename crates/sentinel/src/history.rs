@@ -168,6 +168,12 @@ impl History {
         self.served.iter().any(|served| self.share(served, copy).is_some())
     }
 
+    /// Whether `ours` has a branch that the copy lacks, and whose fork no server has reported.
+    pub(crate) fn has_gap(&self, ours: &Lineage, copy: &Lineage) -> bool {
+        let is_presumed = |id| self.branch(id).is_some_and(|branch| matches!(branch.origin, Origin::Presumed(_)));
+        ours.branch_ends().any(|(id, _)| is_presumed(id) && !copy.contains(id))
+    }
+
     /// Compares the shares that a copy and a restarted primary have of the data before that restart.
     pub(crate) fn compare_shares(&self, copy: &Lineage, primary: &Lineage) -> Ordering {
         let is_earlier = |served: &&Lineage| !primary.latest().is_some_and(|id| served.contains(id));

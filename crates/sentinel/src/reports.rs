@@ -288,6 +288,14 @@ mod tests {
     }
 
     #[test]
+    fn a_primary_with_keys_does_not_give_way_to_replicas_from_before_its_backlog_has_expired() {
+        let mut watcher = Watcher::new();
+        watcher.read(PRIMARY, &[&at(1, 2, 950), KEYS]);
+        watcher.read(PRIMARY, &[&at(4, 3, 0), KEYS]);
+        assert!(!watcher.replaces_primary());
+    }
+
+    #[test]
     fn a_replica_that_has_synced_with_a_flushed_primary_beats_a_stale_one() {
         let mut watcher = Watcher::new();
         watcher.read(PRIMARY, &[&at(1, 1, 950)]);

@@ -217,6 +217,10 @@ impl Primary {
         if self.share(known, replica).is_none() {
             return false;
         }
+        // Without a backlog, Redis saves no id. Its keys are then probably newer than those of a replica that it has lost before.
+        if self.server.has_keys() && self.history.has_gap(known, theirs) {
+            return false;
+        }
         let is_enough = self.is_blank() || known.compare(theirs) == Relation::Covered;
         self.is_copy_of(known, theirs) || (replica.has_keys() && self.history.was_served(known) && is_enough)
     }

@@ -451,6 +451,7 @@ fn a_sentinel_that_has_missed_a_change_still_finds_the_best_copy() {
         (Scenario::RandomFaults, 21_005_690, "a server restarts before its promotion"),
         (Scenario::RandomFaults, 23_006_386, "only a replica shows the data of the promoted server"),
         (Scenario::ServerFaults, 2282, "the promoted replica restarts empty before the failover ends"),
+        (Scenario::ServerFaults, 24_003_429, "the leader stands still, and then reads an old report of the promotion"),
         (Scenario::ServerFaults, 7906, "a replica restarts, syncs and loses its link"),
     ] {
         assert_eq!(scenario.play(seed, None, false).0, Ok(()), "{story}");
