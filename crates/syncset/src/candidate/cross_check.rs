@@ -54,6 +54,12 @@ impl Log<'_> {
         self.is_of_member && self.data.is_complete && !self.is_loading()
     }
 
+    /// Whether rule 9 would prefer it to ours for its length, although it is not known to be from any leader.
+    fn wins_only_by_length(&self, core: &Core) -> bool {
+        let has_no_source = source_term(&self.data).is_none() && !self.data.has_foreign_tail();
+        self.is_of_member && has_no_source && self.data.at.end > core.data_end()
+    }
+
     /// Whether it may have committed writes that ours lacks. The tail of a deposed leader has none, however long it is.
     fn outranks(&self, core: &Core, base: &Membership) -> bool {
         let own = core.own_data();
@@ -93,6 +99,7 @@ impl Candidate {
         let may_know_more = |log: &Log<'_>| (log.is_of_member && !is_seconded) || log.stored_number > base.number();
         let awaits_load = logs.iter().any(|log| log.is_loading() && may_know_more(log));
         let outsider = logs.iter().find(|log| log.outranks(core, base)).map(|log| log.at.clone());
+        let has_doubtful_log = logs.iter().any(|log| log.wins_only_by_length(core));
         let misses_member = self.answers.lacks_log_of_member(base, core.id());
         let misses_server = self.answers.unheard_since(base).any(|(_, addr)| !core.report.witnesses.contains(addr));
         let misses_log = misses_member || misses_server || logs.iter().any(Log::is_loading);
@@ -115,7 +122,8 @@ impl Candidate {
         }
         let Some(server) = outsider.filter(|_| !is_seconded) else { return Finding::Passed };
         // Rule 9 decides from here on, but it needs all members. Without one, only our complete log can vouch for the longer one.
-        if !misses_member {
+        // That log also keeps rule 9 from choosing one that has run elsewhere.
+        if !misses_member && !has_doubtful_log {
             core.set_data_complete(false);
         }
         self.yield_to(core, now, server)

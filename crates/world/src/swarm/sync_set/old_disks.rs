@@ -72,6 +72,7 @@ fn suffer(shard: &mut Shard) -> Result<(), String> {
 #[test]
 fn a_log_that_has_run_elsewhere_does_not_win_by_its_length() {
     assert_eq!(play(7_001_631, None, false).0, Ok(()));
+    assert_eq!(play(25_000_041, None, false).0, Ok(()), "it is from before the last leader");
 }
 
 #[test]
