@@ -33,7 +33,7 @@ pub(crate) struct Candidate {
     pub(crate) cut_off: Duration,
     pub(crate) priority: u32,
     pub(crate) origin: Origin,
-    /// Its data seem foreign, and its process has never had a link to a primary. After a link, they may be ours under unseen ids.
+    /// Its data seem foreign, and it has neither had a link nor been the primary. Otherwise they may be ours under unseen ids.
     pub(crate) is_unproven: bool,
     pub(crate) content: Content,
     /// Another replica that is up has all its writes, and more.
@@ -83,7 +83,7 @@ pub(crate) struct Limits {
     pub(crate) cut_off: Duration,
     /// The primary still answers, and has a bad disk.
     pub(crate) needs_good_disk: bool,
-    /// The primary is not down, as in a planned failover.
+    /// The primary is not down and has a linked replica, as in a planned failover.
     pub(crate) is_primary_up: bool,
 }
 

@@ -249,7 +249,7 @@ impl Primary {
         let written = wanted.zip(last_write).and_then(|(wanted, (id, end))| wanted.length_at(id, end));
         let offset = share.unwrap_or(info.offset);
         let was_linked = following.is_some_and(Following::was_linked);
-        let may_be_ours = was_linked && info.has_keys && !info.states_lineage;
+        let may_be_ours = (was_linked || server.was_primary) && info.has_keys && !info.states_lineage;
         let refuses = following.is_some_and(|following| following.refuses);
         let content = if info.is_loading {
             Content::Loading
@@ -325,12 +325,13 @@ impl Primary {
         let recent = core.periods.answer_validity();
         let has_bad_disk = self.server.info.as_ref().is_some_and(|info| info.has_bad_disk);
         let still_answers = self.server.info_at.is_some_and(|at| core.mono().since(at) <= recent);
+        let is_linked = |replica: &Server| replica.following().is_some_and(|following| following.is_linked);
         Limits {
             unheard: recent,
             info_age: if self.server.node.down.is_some() { recent } else { core.periods.info * 3 },
             cut_off: self.watch.down_after * 10 + down_for,
             needs_good_disk: has_bad_disk && still_answers,
-            is_primary_up: self.server.node.down.is_none(),
+            is_primary_up: self.server.node.down.is_none() && self.reachable_replicas().any(is_linked),
         }
     }
 
@@ -480,25 +481,30 @@ impl Primary {
     /// Handles the first INFO in which the chosen replica reports the role of a primary. A restart, or a full sync from an empty
     /// primary, may have replaced its data since the choice.
     pub(crate) fn verify_promotion(&mut self, core: &mut Core, epoch: u64, replica: Addr) {
-        if let Some(chosen) = &self.chosen_copy
-            && let Some(present) = self.replicas.get(&replica).and_then(Server::lineage)
-        {
-            if self.yields_to_new_keys(&self.replicas[&replica]) {
-                self.timeline.tell(
-                    core.now,
-                    format!("replica {replica} has another dataset, and the primary is no longer empty"),
-                );
+        match self.objection_to(&replica) {
+            Some(objection) => {
+                self.timeline.tell(core.now, format!("replica {replica} {objection}"));
                 self.abort(core, "-failover-abort-no-good-slave");
-                return;
             }
-            let had_history = !chosen.is_blank() && chosen.latest().is_some();
-            if had_history && !chosen.is_related_to(present) {
-                self.timeline.tell(core.now, format!("replica {replica} has lost its data since it was chosen"));
-                self.abort(core, "-failover-abort-no-good-slave");
-                return;
-            }
+            None => self.on_promoted(core, epoch, replica),
         }
-        self.on_promoted(core, epoch, replica);
+    }
+
+    /// The reason why this Sentinel's choice no longer holds. That of an operator always does.
+    fn objection_to(&self, replica: &Addr) -> Option<&'static str> {
+        let chosen = self.chosen_copy.as_ref()?;
+        let server = self.replicas.get(replica)?;
+        let present = server.lineage()?;
+        let had_history = !chosen.is_blank() && chosen.latest().is_some();
+        if self.yields_to_new_keys(server) {
+            Some("has another dataset, and the primary is no longer empty")
+        } else if had_history && !chosen.is_related_to(present) {
+            Some("has lost its data since it was chosen")
+        } else if self.would_replace_copy(server) {
+            Some("has another dataset, and a copy of the primary's is reachable")
+        } else {
+            None
+        }
     }
 
     /// Names the promoted replica as the primary from now on.

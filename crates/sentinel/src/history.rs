@@ -20,6 +20,8 @@ pub(crate) struct History {
     branches: VecDeque<Branch>,
     /// The lineages of the data that the primaries have served, the latest first.
     served: Vec<Lineage>,
+    /// The number of these that the present primary has served.
+    served_since_failover: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -129,9 +131,23 @@ impl History {
     }
 
     pub(crate) fn record_served(&mut self, lineage: &Lineage) {
-        self.served.retain(|earlier| earlier.latest() != lineage.latest());
+        let is_replaced = |earlier: &Lineage| earlier.latest() == lineage.latest();
+        if !self.served.iter().take(self.served_since_failover).any(is_replaced) {
+            self.served_since_failover += 1;
+        }
+        self.served.retain(|earlier| !is_replaced(earlier));
         self.served.insert(0, lineage.clone());
         self.served.truncate(SERVED_MAX);
+    }
+
+    pub(crate) fn record_failover(&mut self) {
+        self.served_since_failover = 0;
+    }
+
+    /// Whether only earlier primaries have served the dataset of this lineage.
+    pub(crate) fn is_abandoned(&self, lineage: &Lineage) -> bool {
+        let latest = self.served.iter().position(|served| served.is_related_to(lineage));
+        latest.is_some_and(|index| index >= self.served_since_failover)
     }
 
     /// The lineage with all the earlier branches that are known.

@@ -148,13 +148,20 @@ impl Primary {
         let was_written = if info.states_lineage { !lineage.is_blank() } else { self.history.was_served(lineage) };
         if !info.has_keys && !was_written {
             self.history.record_empty(lineage);
-        } else if source != Source::Other {
+        } else if source != Source::Other || self.shows_first_keys(lineage) {
             self.history.record_served(lineage);
         }
         let is_best_evidence = source == Source::Primary || (source == Source::UnseenSync && !self.has_heard_primary());
         if is_best_evidence && !self.may_have_lost_data(info, lineage) {
             self.lineage = Some(lineage.clone());
         }
+    }
+
+    /// Whether a copy is on the branch of a primary that was still empty at its last INFO.
+    fn shows_first_keys(&self, copy: &Lineage) -> bool {
+        let is_on_branch = self.server.lineage().is_some_and(|own| own.latest() == copy.latest());
+        let still_leads = self.has_heard_primary() && self.failover.promoted().is_none();
+        is_on_branch && still_leads && !self.history.was_served(copy)
     }
 
     /// Makes the data of a promoted server those of the primary.
@@ -172,6 +179,7 @@ impl Primary {
             }
         }
         let Some(info) = own_info.or_else(|| self.info_of_follower(core, promoted).cloned()) else { return };
+        self.history.record_failover();
         self.note_data(Source::Primary, &info);
         self.lineage = info.lineage;
     }

@@ -166,13 +166,13 @@ impl Primary {
         better.any(|copy| copy == own || copy.compare(own) == Relation::Covered || share(own) > share(copy))
     }
 
-    /// Whether a replica has a dataset that was never the primary's, while the emptied primary has got keys since the comparison.
+    /// Whether a replica has a dataset that was never this primary's, while the emptied primary has got keys since the comparison.
     pub(crate) fn yields_to_new_keys(&self, replica: &Server) -> bool {
         let knows_past = self.lineage.as_ref().is_some_and(|past| !past.is_blank());
-        let is_foreign =
-            !replica.states_no_lineage() && replica.lineage().is_some_and(|own| !self.history.was_served(own));
+        let Some(own) = replica.lineage().filter(|_| !replica.states_no_lineage()) else { return false };
+        let is_foreign = self.history.is_abandoned(own) || (knows_past && !self.history.was_served(own));
         let has_new_keys = self.server.info.as_ref().is_some_and(|info| info.has_keys && info.states_lineage);
-        self.server.emptied.is_some() && knows_past && is_foreign && has_new_keys
+        self.server.emptied.is_some() && is_foreign && has_new_keys
     }
 
     /// Whether a replica without a lineage of its own has yet to accept or refuse a blank primary.

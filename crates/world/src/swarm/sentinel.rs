@@ -437,6 +437,7 @@ fn a_copy_counts_by_its_share_of_the_primarys_past() {
         (Scenario::RandomFaults, 11_001_289, "a copy has left the primary before its first key"),
         (Scenario::RandomFaults, 22_002_555, "the better of two former primaries is not demoted yet"),
         (Scenario::ServerFaults, 19_583, "a deposed primary has gone on under its old id"),
+        (Scenario::ServerFaults, 26_003_537, "an emptied primary gets keys beside an abandoned dataset"),
         (Scenario::ServerFaults, 36_830, "the best copy returns after the comparison"),
     ] {
         assert_eq!(scenario.play(seed, None, false).0, Ok(()), "{story}");
@@ -452,6 +453,10 @@ fn a_sentinel_that_has_missed_a_change_still_finds_the_best_copy() {
         (Scenario::RandomFaults, 23_006_386, "only a replica shows the data of the promoted server"),
         (Scenario::ServerFaults, 2282, "the promoted replica restarts empty before the failover ends"),
         (Scenario::ServerFaults, 24_003_429, "the leader stands still, and then reads an old report of the promotion"),
+        (Scenario::ServerFaults, 25_002_103, "only a replica shows the first keys of an emptied primary"),
+        (Scenario::RandomFaults, 26_001_058, "a former primary with unseen ids stands beside foreign data"),
+        (Scenario::RandomFaults, 26_004_264, "the primary shows its data only after the choice"),
+        (Scenario::RandomFaults, 26_004_704, "the primary returns with other data during the election"),
         (Scenario::ServerFaults, 7906, "a replica restarts, syncs and loses its link"),
     ] {
         assert_eq!(scenario.play(seed, None, false).0, Ok(()), "{story}");
