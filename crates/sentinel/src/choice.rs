@@ -70,7 +70,7 @@ pub(crate) enum Content {
     Blank,
     /// It would refuse to be promoted now.
     Loading,
-    /// It has keys, which may be the primary's, or which it keeps from an empty primary.
+    /// It has keys, which may be the primary's, or which it would keep from an empty primary.
     Kept,
     Other,
 }

@@ -23,6 +23,7 @@ use crate::event::Level;
 use crate::handover::Stage;
 use crate::info::{Following, Info};
 use crate::machine::{Output, Timer};
+use crate::planted::Planted;
 use crate::primary::{Primary, Reconfiguration, Server};
 use crate::timers::{
     BUSY_INFO_PERIOD, EAGER_INFO_TIME, FRESH_INFO_WAIT, PROMOTION_INFO_PERIOD, RECONFIGURATION_INFO_PERIOD,
@@ -255,7 +256,7 @@ impl Primary {
             Content::Loading
         } else if info.is_blank() {
             Content::Blank
-        } else if info.has_keys && (refuses || origin != Origin::Foreign) {
+        } else if info.has_keys && (refuses || info.states_lineage || origin != Origin::Foreign) {
             Content::Kept
         } else {
             Content::Other
@@ -481,7 +482,7 @@ impl Primary {
     /// Handles the first INFO in which the chosen replica reports the role of a primary. A restart, or a full sync from an empty
     /// primary, may have replaced its data since the choice.
     pub(crate) fn verify_promotion(&mut self, core: &mut Core, epoch: u64, replica: Addr) {
-        match self.objection_to(&replica) {
+        match self.objection_to(core, &replica) {
             Some(objection) => {
                 self.timeline.tell(core.now, format!("replica {replica} {objection}"));
                 self.abort(core, "-failover-abort-no-good-slave");
@@ -491,7 +492,7 @@ impl Primary {
     }
 
     /// The reason why this Sentinel's choice no longer holds. That of an operator always does.
-    fn objection_to(&self, replica: &Addr) -> Option<&'static str> {
+    fn objection_to(&self, core: &Core, replica: &Addr) -> Option<&'static str> {
         let chosen = self.chosen_copy.as_ref()?;
         let server = self.replicas.get(replica)?;
         let present = server.lineage()?;
@@ -500,7 +501,7 @@ impl Primary {
             Some("has another dataset, and the primary is no longer empty")
         } else if had_history && !chosen.is_related_to(present) {
             Some("has lost its data since it was chosen")
-        } else if self.would_replace_copy(server) {
+        } else if self.would_replace_copy(server) && !Planted::IgnoresLineage.is(core.planted) {
             Some("has another dataset, and a copy of the primary's is reachable")
         } else {
             None

@@ -217,8 +217,9 @@ impl Primary {
         if self.share(known, replica).is_none() {
             return false;
         }
-        // Without a backlog, Redis saves no id. Its keys are then probably newer than those of a replica that it has lost before.
-        if self.server.has_keys() && self.history.has_gap(known, theirs) {
+        // A presumed fork is no reason to discard keys. For example, Redis saves no id after it has freed its backlog.
+        let is_presumed = self.history.has_gap(known, theirs) || self.history.has_gap(theirs, known);
+        if self.server.has_keys() && is_presumed {
             return false;
         }
         let is_enough = self.is_blank() || known.compare(theirs) == Relation::Covered;

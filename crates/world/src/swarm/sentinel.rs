@@ -457,6 +457,8 @@ fn a_sentinel_that_has_missed_a_change_still_finds_the_best_copy() {
         (Scenario::RandomFaults, 26_001_058, "a former primary with unseen ids stands beside foreign data"),
         (Scenario::RandomFaults, 26_004_264, "the primary shows its data only after the choice"),
         (Scenario::RandomFaults, 26_004_704, "the primary returns with other data during the election"),
+        (Scenario::RandomFaults, 124, "an emptied server has reached its earlier offset again"),
+        (Scenario::LostData, 27_000_229, "the replica with the keys has not refused the empty primary yet"),
         (Scenario::ServerFaults, 7906, "a replica restarts, syncs and loses its link"),
     ] {
         assert_eq!(scenario.play(seed, None, false).0, Ok(()), "{story}");
