@@ -1,4 +1,4 @@
-//! What a Sentinel remembers of the data of one deployment: how its branches connect, and which of them a primary has served.
+//! Remembers how the branches of a deployment connect, and which of them a primary has served.
 //!
 //! Redis names only its last two replication ids. The remembered forks complete such a lineage, so that it compares like one of ours.
 //!

@@ -10,7 +10,7 @@ use crate::planted::Planted;
 use crate::primary::{Primary, Server};
 use crate::timers::BUSY_INFO_PERIOD;
 
-/// What an INFO tells about the data of the primary.
+/// The source of the data that an INFO describes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
     /// It is the primary's own, or that of a replica that is linked to it.
