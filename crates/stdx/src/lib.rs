@@ -1,6 +1,6 @@
 //! Basic types that std lacks and all crates of Quorate share: instants that are passed in, a seeded generator,
-//! addresses, ids, lineages, sets of slots, a binary codec, the trait of a state machine, and a persistent map. Also the one way in
-//! which text files are read, and in which foreign text is printed. Tests take their seeds and ports from here.
+//! addresses, ids, lineages, the order of copies, sets of slots, a binary codec, the trait of a state machine, and a persistent map.
+//! Also the one way in which text files are read, and in which foreign text is printed. Tests take their seeds and ports from here.
 //! A server and its tools find the writes that were set aside through [`set_aside`].
 //!
 //! This crate imports no other crate of Quorate. It reads no clock and no source of randomness: time and seeds are
@@ -13,6 +13,7 @@ pub mod file;
 mod id;
 mod lineage;
 mod machine;
+mod order;
 mod persistent_map;
 mod planting;
 mod port;
@@ -28,6 +29,7 @@ pub use addr::Addr;
 pub use id::ReplId;
 pub use lineage::{Evidence, Junction, Lineage, Relation};
 pub use machine::Machine;
+pub use order::{Holding, Order, Term};
 pub use persistent_map::PersistentMap;
 pub use port::free_port;
 pub use rng::Rng;

@@ -16,7 +16,7 @@ mod ancestors;
 mod junction;
 mod text;
 
-use crate::{Offset, ReplId};
+use crate::{Offset, Order, ReplId};
 pub use junction::{Evidence, Junction};
 
 /// Number of branches that a lineage keeps.
@@ -73,7 +73,7 @@ pub enum Relation {
 
 impl Lineage {
     /// The lineage of a server that reports only its replication ids. `previous` has the end of the previous branch.
-    fn inferred(id: ReplId, previous: Option<(ReplId, Offset)>, end: Offset) -> Lineage {
+    pub(crate) fn inferred(id: ReplId, previous: Option<(ReplId, Offset)>, end: Offset) -> Lineage {
         let previous = previous.map(|(id, limit)| Branch { id, start: Offset(0), end: limit.min(end) });
         let last = Branch { id, start: previous.map_or(Offset(0), |branch| branch.end), end };
         let mut lineage = Lineage { branches: previous.into_iter().chain([last]).collect(), ..Lineage::default() };
@@ -226,7 +226,7 @@ impl Lineage {
 
     // ---- comparison -------------------------------------------------------------------------------------
 
-    /// How this copy stands to `theirs`.
+    /// Whether `theirs` has our writes. To choose between two copies, use [`Lineage::order`], which asks in both directions.
     pub fn compare(&self, theirs: &Lineage) -> Relation {
         if self.is_blank() {
             return Relation::Covered;
@@ -247,7 +247,7 @@ impl Lineage {
 
     /// Whether this copy has all writes of `theirs`, and more.
     pub fn exceeds(&self, theirs: &Lineage) -> bool {
-        theirs.compare(self) == Relation::Covered && self.compare(theirs) != Relation::Covered
+        self.order(theirs) == Order::Ahead
     }
 
     /// Whether both copies have a branch or their dataset id in common.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Relation::{Ahead, Covered, Diverged, Foreign, Unknown};
 use super::*;
-use crate::{Rng, seeds};
+use crate::{Holding, Rng, Term, seeds};
 
 fn id(letter: char) -> ReplId {
     ReplId::parse(&[letter as u8; 40]).unwrap()
@@ -140,6 +140,49 @@ fn covered_means_exactly_that_the_other_copy_has_all_writes() {
                 theirs.lineage
             );
         });
+    }
+}
+
+#[test]
+fn the_order_of_two_copies_is_that_of_their_sets_of_writes() {
+    let position = |copy: &Copy| copy.lineage.branch_ends().last().map(|(id, end)| Holding::at(id, end));
+    for seed in seeds(50) {
+        play(seed, true, |ours, theirs| {
+            let has_theirs = ours.writes().is_superset(&theirs.writes());
+            let expected: &[Order] = match (has_theirs, ours.writes().is_subset(&theirs.writes())) {
+                (true, true) => &[Order::Equal],
+                (true, false) => &[Order::Ahead],
+                (false, true) => &[Order::Behind],
+                (false, false) => &[Order::Diverged, Order::Unknown],
+            };
+            assert!(expected.contains(&ours.lineage.order(&theirs.lineage)), "seed {seed}");
+            let by_position = position(ours).unwrap_or_default().order(&position(theirs).unwrap_or_default());
+            assert!(has_theirs || !by_position.covers(), "seed {seed}");
+        });
+    }
+}
+
+#[test]
+fn terms_decide_only_within_one_shard() {
+    let deposed = of("d,a/0/900,0@900");
+    let elected = of("d,a/0/60,b/60/100,1@100");
+    let longer = of("d,a/0/60,b/60/100,c/100/120,2@120");
+    let stranger = of("e,f/0/9,0@9");
+    let led = |lineage, shard, number| {
+        Holding::of(lineage).written_in(Term { shard: id(shard), number }, Lineage::end(lineage))
+    };
+    for (theirs, order, reverse) in [
+        (led(&deposed, '1', 1), Order::Ahead, Order::Behind),
+        (led(&elected, '1', 2), Order::Equal, Order::Equal),
+        (led(&longer, '1', 2), Order::Behind, Order::Ahead),
+        (led(&deposed, '2', 9), Order::Diverged, Order::Diverged),
+        (Holding::of(&longer), Order::Diverged, Order::Diverged),
+        (Holding::of(&stranger), Order::Foreign, Order::Foreign),
+        (Holding::at(id('f'), Offset(900)), Order::Unknown, Order::Unknown),
+        (Holding::default(), Order::Unknown, Order::Unknown),
+    ] {
+        let ours = led(&elected, '1', 2);
+        assert_eq!((ours.order(&theirs), theirs.order(&ours)), (order, reverse), "{theirs:?}");
     }
 }
 

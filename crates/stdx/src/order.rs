@@ -1,0 +1,116 @@
+//! The one order of copies. Elections and tools ask [`Holding::order`] which of two servers has the better data.
+//!
+//! 1. In one durable shard, the later term wins, and then the offset. The tail of a deposed leader was never acknowledged.
+//! 2. Otherwise the lineages decide. That of a Redis is made from its two replication ids ([`Lineage::of_info`]).
+//! 3. Writes of no elected leader, as in a drill, don't outrank a copy that has a term.
+//!
+//! The order is partial. Where it names no winner, the caller applies Redis' rule, or asks the operator.
+
+use std::borrow::Cow;
+use std::cmp::Ordering;
+
+use crate::{Lineage, Offset, Relation, ReplId};
+
+/// How one copy stands to another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Order {
+    /// Both have the same writes.
+    Equal,
+    /// It has all writes of the other that may have been acknowledged, and more.
+    Ahead,
+    Behind,
+    /// Each may have writes that the other lacks.
+    Diverged,
+    /// The two belong to different datasets.
+    Foreign,
+    /// The facts show no common past, and don't exclude one.
+    Unknown,
+}
+
+impl Order {
+    /// Whether the copy can replace the other one without a loss.
+    pub fn covers(self) -> bool {
+        matches!(self, Order::Equal | Order::Ahead)
+    }
+}
+
+/// The time in which one elected leader wrote the log of a durable shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Term {
+    pub shard: ReplId,
+    pub number: u64,
+}
+
+/// The known facts about the data of one server. The default knows none.
+///
+/// It takes an offset only together with its history, gives none back, and has no `<`. So offsets of different histories can't meet.
+#[derive(Debug, Clone, Default)]
+pub struct Holding<'a> {
+    lineage: Option<Cow<'a, Lineage>>,
+    log: Option<Log>,
+}
+
+/// A prefix of the log of an elected leader.
+#[derive(Debug, Clone, Copy)]
+struct Log {
+    term: Term,
+    end: Offset,
+}
+
+impl<'a> Holding<'a> {
+    /// Takes a lineage, or `None` for a server that has reported none.
+    pub fn of(lineage: impl Into<Option<&'a Lineage>>) -> Holding<'a> {
+        Holding { lineage: lineage.into().map(Cow::Borrowed), log: None }
+    }
+
+    /// A copy of which only the replication id and the offset are known. Each byte counts as a write.
+    pub fn at(history: ReplId, end: Offset) -> Holding<'a> {
+        if history == ReplId::NONE {
+            return Holding::default();
+        }
+        Holding { lineage: Some(Cow::Owned(Lineage::inferred(history, None, end))), log: None }
+    }
+
+    /// Adds that the copy is the log of this term's leader up to `end`. To outrank an earlier term, it must have all that this
+    /// leader had at its election.
+    #[must_use]
+    pub fn written_in(self, term: Term, end: Offset) -> Holding<'a> {
+        Holding { log: Some(Log { term, end }), ..self }
+    }
+
+    /// How this copy stands to `theirs`.
+    pub fn order(&self, theirs: &Holding<'_>) -> Order {
+        if let Some((own, other)) = self.log.zip(theirs.log)
+            && own.term.shard == other.term.shard
+        {
+            return match own.term.number.cmp(&other.term.number).then(own.end.cmp(&other.end)) {
+                Ordering::Less => Order::Behind,
+                Ordering::Equal => Order::Equal,
+                Ordering::Greater => Order::Ahead,
+            };
+        }
+        let (Some(own), Some(other)) = (&self.lineage, &theirs.lineage) else { return Order::Unknown };
+        match (order_of_lineages(own, other), self.log, theirs.log) {
+            (Order::Ahead, None, Some(_)) | (Order::Behind, Some(_), None) => Order::Diverged,
+            (order, ..) => order,
+        }
+    }
+}
+
+fn order_of_lineages(ours: &Lineage, theirs: &Lineage) -> Order {
+    match (ours.compare(theirs), theirs.compare(ours)) {
+        (Relation::Covered, Relation::Covered) => Order::Equal,
+        (Relation::Covered, _) => Order::Behind,
+        (_, Relation::Covered) => Order::Ahead,
+        (Relation::Foreign, _) => Order::Foreign,
+        (Relation::Unknown, _) => Order::Unknown,
+        (Relation::Ahead | Relation::Diverged, _) => Order::Diverged,
+    }
+}
+
+impl Lineage {
+    /// [`Holding::order`] for two copies without terms.
+    pub fn order(&self, theirs: &Lineage) -> Order {
+        Holding::of(self).order(&Holding::of(theirs))
+    }
+}
