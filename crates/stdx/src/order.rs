@@ -1,7 +1,7 @@
 //! The one order of copies. Elections and tools ask [`Holding::order`] which of two servers has the better data.
 //!
-//! 1. In one durable shard, the later term wins, and then the offset. The tail of a deposed leader was never acknowledged.
-//! 2. Otherwise the lineages decide. That of a Redis is made from its two replication ids ([`Lineage::of_info`]).
+//! 1. A copy is ahead if its lineage shows all writes of the other, and more. That of a Redis is made from its two replication ids.
+//! 2. Otherwise, in one durable shard, the later term wins, and then the offset. The tail of a deposed leader was never acknowledged.
 //! 3. Writes of no elected leader, as in a drill, don't outrank a copy that has a term.
 //!
 //! The order is partial. Where it names no winner, the caller applies Redis' rule, or asks the operator.
@@ -80,19 +80,21 @@ impl<'a> Holding<'a> {
 
     /// How this copy stands to `theirs`.
     pub fn order(&self, theirs: &Holding<'_>) -> Order {
-        if let Some((own, other)) = self.log.zip(theirs.log)
-            && own.term.shard == other.term.shard
-        {
-            return match own.term.number.cmp(&other.term.number).then(own.end.cmp(&other.end)) {
-                Ordering::Less => Order::Behind,
-                Ordering::Equal => Order::Equal,
-                Ordering::Greater => Order::Ahead,
-            };
-        }
-        let (Some(own), Some(other)) = (&self.lineage, &theirs.lineage) else { return Order::Unknown };
-        match (order_of_lineages(own, other), self.log, theirs.log) {
+        let by_lineage = match (&self.lineage, &theirs.lineage) {
+            (Some(own), Some(other)) => order_of_lineages(own, other),
+            _ => Order::Unknown,
+        };
+        // Lineages come first, because a log that was cut may keep its term.
+        match (by_lineage, self.log, theirs.log) {
+            (Order::Diverged | Order::Unknown, Some(own), Some(other)) if own.term.shard == other.term.shard => {
+                match own.term.number.cmp(&other.term.number).then(own.end.cmp(&other.end)) {
+                    Ordering::Less => Order::Behind,
+                    Ordering::Equal => Order::Equal,
+                    Ordering::Greater => Order::Ahead,
+                }
+            }
             (Order::Ahead, None, Some(_)) | (Order::Behind, Some(_), None) => Order::Diverged,
-            (order, ..) => order,
+            _ => by_lineage,
         }
     }
 }

@@ -174,7 +174,7 @@ fn terms_decide_only_within_one_shard() {
     for (theirs, order, reverse) in [
         (led(&deposed, '1', 1), Order::Ahead, Order::Behind),
         (led(&elected, '1', 2), Order::Equal, Order::Equal),
-        (led(&longer, '1', 2), Order::Behind, Order::Ahead),
+        (led(&longer, '1', 1), Order::Behind, Order::Ahead),
         (led(&deposed, '2', 9), Order::Diverged, Order::Diverged),
         (Holding::of(&longer), Order::Diverged, Order::Diverged),
         (Holding::of(&stranger), Order::Foreign, Order::Foreign),
