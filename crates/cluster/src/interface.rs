@@ -300,7 +300,10 @@ pub enum Output {
     /// Accept writes again, unless [`crate::Cluster::holds_writes`] is true by now.
     ReleaseWrites,
     /// Deliver a message to the subscribers among this node's clients.
-    Deliver(Published),
+    Deliver {
+        published: Published,
+        sender: Option<NodeId>,
+    },
     Answer {
         /// The client that waits for the answer.
         by: OrderId,

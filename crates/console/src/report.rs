@@ -44,6 +44,7 @@ pub(crate) fn report(topology: &Topology, health: &Health) -> String {
         .map(|node| vec![plain(&topology.label(&node.address)), state(node)])
         .collect();
     add(&mut text, "unknown", strangers);
+    text += &proxies(topology);
     let row = |journal: &Journal| {
         vec![
             journal.kind.word().to_owned(),
@@ -62,6 +63,17 @@ pub(crate) fn report(topology: &Topology, health: &Health) -> String {
         text += "All nodes are on one host, so each process counts as a host.\n";
     }
     text + &conclusion(topology, health) + "\n"
+}
+
+/// Each proxy has a link to each host, and its clients log in at the same primary. So one host knows them all.
+fn proxies(topology: &Topology) -> String {
+    let most = |pick: fn(&Facts) -> u64| topology.nodes.values().filter_map(Node::live).map(pick).max().unwrap_or(0);
+    let clients = counted(most(|facts| facts.load.proxy_clients), "client");
+    match most(|facts| facts.load.proxies) {
+        0 => String::new(),
+        1 => format!("1 proxy, with {clients}\n\n"),
+        count => format!("{count} proxies, with {clients}\n\n"),
+    }
 }
 
 /// The verdict in one line.

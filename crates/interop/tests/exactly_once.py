@@ -1,6 +1,7 @@
 """Runs counters and job queues with redis-py in its default settings. it/production/exactly_once.rs explains the orders."""
 
 import collections
+import itertools
 import json
 import os
 import sys
@@ -20,11 +21,16 @@ def note(kind, text):
 
 
 class Pair:
-    """A producer and a consumer. They keep their connections from one fault to the next."""
+    """A producer, a consumer and a subscriber. They keep their connections from one fault to the next."""
 
-    def __init__(self, host):
+    def __init__(self, host, channel):
         self.host = host
         options = {"ssl": True, "ssl_ca_certs": os.environ["CA"], "password": os.environ["PASSWORD"]}
+        if "PROXY_PORT" in os.environ:
+            options = {"port": int(os.environ["PROXY_PORT"]), "password": os.environ["PASSWORD"]}
+        self.channel = channel
+        self.subscriber = redis.Redis(host, **options).pubsub(ignore_subscribe_messages=True)
+        self.subscriber.subscribe(channel)
         self.producer = redis.Redis(host, **options)
         self.consumer = redis.Redis(host, **options)
         self.script = self.producer.register_script(ADD)
@@ -38,8 +44,10 @@ class Pair:
         self.queues = plan["queues"]
         self.pushed = []
         self.popped = collections.Counter()
+        self.heard = set()
+        self.times = {"job": [], "message": []}
         self.goes_on = True
-        self.threads = [threading.Thread(target=work, daemon=True) for work in (self.produce, self.consume)]
+        self.threads = [threading.Thread(target=work, daemon=True) for work in (self.produce, self.consume, self.listen)]
         for thread in self.threads:
             thread.start()
 
@@ -63,6 +71,7 @@ class Pair:
                 if expected and count != expected:
                     note("duplicate" if count > expected else "lost", f"{self.counter} is {count} instead of {expected}")
                 expected = count + 1
+                self.producer.publish(self.channel, f"{self.counter} {job}")
             except redis.RedisError as error:
                 note("error", f"job {job} at {self.host}: {error!r}")
                 expected = None
@@ -81,6 +90,18 @@ class Pair:
                 return
             if reply:
                 self.popped[int(reply[1])] += 1
+                self.times["job"].append(time.monotonic())
+
+    def listen(self):
+        while self.goes_on:
+            if message := self.subscriber.get_message(timeout=PAUSE):
+                if message["data"] in self.heard:
+                    note("duplicate", f"message {message['data']}")
+                self.heard.add(message["data"])
+                self.times["message"].append(time.monotonic())
+
+    def pauses(self):
+        return [later - earlier for times in self.times.values() for earlier, later in itertools.pairwise(times)]
 
     def end(self):
         self.goes_on = False
@@ -100,8 +121,8 @@ class Pair:
 
 def await_progress(pairs):
     deadline = time.monotonic() + PATIENCE
-    for pair, goal in [(pair, len(pair.pushed) + 4) for pair in pairs]:
-        while len(pair.pushed) < goal:
+    for pair, goal, heard in [(pair, len(pair.pushed) + 4, len(pair.heard) + 4) for pair in pairs]:
+        while len(pair.pushed) < goal or len(pair.heard) < heard:
             assert time.monotonic() < deadline, f"the clients of {pair.host} stand still: {findings}"
             time.sleep(PAUSE)
 
@@ -118,6 +139,8 @@ for line in sys.stdin:
         findings.clear()
         for index, plan in enumerate(order):
             if index not in pairs or pairs[index].host != plan["host"]:
-                pairs[index] = Pair(plan["host"])
+                pairs[index] = Pair(plan["host"], plan["counter"])
             pairs[index].begin(plan)
-    print(json.dumps({"jobs": sum(len(pair.pushed) for pair in pairs.values()), "findings": findings}), flush=True)
+    jobs = sum(len(pair.pushed) for pair in pairs.values())
+    pause = max((pause for pair in pairs.values() for pause in pair.pauses()), default=0)
+    print(json.dumps({"jobs": jobs, "findings": findings, "pause": pause}), flush=True)

@@ -208,7 +208,7 @@ impl ClusterPart {
                     }
                     self.unsaved_conf = Some(conf);
                 }
-                Output::Deliver(_) => self.queue_for_bus(NO_BARRIER, output),
+                Output::Deliver { .. } => self.queue_for_bus(NO_BARRIER, output),
                 Output::Send { ref packet, .. } if !is_promise(&packet.body) => {
                     self.queue_for_bus(self.own_barrier, output)
                 }

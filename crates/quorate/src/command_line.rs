@@ -21,6 +21,8 @@ pub enum Invocation {
     Server(Options),
     /// Run a Sentinel.
     Sentinel(Options),
+    /// Run `quorate proxy` with these arguments.
+    Proxy(Vec<OsString>),
     /// Check an RDB file.
     CheckRdb(PathBuf),
     /// Check an append-only file.
@@ -112,6 +114,7 @@ fn dispatch(what: &str, rest: &[Vec<u8>]) -> Invocation {
                 "Usage: redis-check-aof [--fix|--truncate-to-timestamp $timestamp] <file.manifest|file.aof>".to_owned(),
             ),
         },
+        "proxy" => Invocation::Proxy(os_words(rest)),
         "demo" => Invocation::Demo(os_words(rest)),
         "lock" => Invocation::Lock(os_words(rest)),
         "cluster" => Invocation::Cluster(os_words(rest)),

@@ -5,6 +5,7 @@ mod dashboard;
 pub mod manual;
 pub mod migration;
 mod overview;
+pub mod proxy;
 #[cfg(test)]
 mod reference;
 

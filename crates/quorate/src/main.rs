@@ -66,12 +66,12 @@ fn main() -> ExitCode {
     quorate::assemble_server();
     let arguments: Vec<Vec<u8>> = std::env::args_os().map(std::os::unix::ffi::OsStringExt::into_vec).collect();
     let invocation = command_line::read(&arguments);
-    if !matches!(invocation, Invocation::Server(_)) {
+    if !matches!(invocation, Invocation::Server(_) | Invocation::Proxy(_)) {
         // The processes that it starts would inherit the setting.
         huge_pages::allow(true);
     }
     match invocation {
-        Invocation::Server(_) | Invocation::Sentinel(_) => abort_on_panic(),
+        Invocation::Server(_) | Invocation::Sentinel(_) | Invocation::Proxy(_) => abort_on_panic(),
         _ => ignore_closed_output(),
     }
     match std::panic::catch_unwind(|| run(invocation)) {
@@ -95,6 +95,7 @@ fn run(invocation: Invocation) -> ExitCode {
             let checked = persist::aof::check::Check { task, now: unix_now(), answers, out }.run(&path);
             if matches!(checked, Ok(true)) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
+        Invocation::Proxy(words) => quorate::proxy::run(&words),
         Invocation::Demo(words) => quorate_demo::run(&words),
         Invocation::Lock(words) => quorate_lock::run(&words),
         Invocation::Cluster(words) => quorate_operator::run(&words, quorate_console::record_membership),

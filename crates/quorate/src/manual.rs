@@ -49,6 +49,7 @@ pub fn command() -> Command {
         manual(),
     ];
     let others = [
+        crate::proxy::command(),
         quorate_demo::command(),
         quorate_lock::command(),
         quorate_operator::command(),

@@ -144,7 +144,12 @@ pub struct Inbox {
 
 impl Inbox {
     pub fn heap_bytes(&self) -> usize {
-        self.bytes.capacity() + self.begun.values().map(Vec::capacity).sum::<usize>()
+        self.bytes.capacity() + self.begun.values().map(|begun| size_of_val(begun) + begun.capacity()).sum::<usize>()
+    }
+
+    /// Whether a message has arrived in part.
+    pub fn is_midway(&self) -> bool {
+        !self.bytes.is_empty() || !self.begun.is_empty()
     }
 
     /// Passes each whole message with its stream to `on_message`.

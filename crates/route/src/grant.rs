@@ -116,6 +116,11 @@ impl Grantor {
         self.silent_for = Duration::ZERO;
     }
 
+    /// The owner has run a slow command, and has told the gateway that it lives. Batches have only waited, as at one server.
+    pub fn on_busy(&mut self, busy_for: Duration) {
+        self.heard_at = self.heard_at + busy_for;
+    }
+
     /// Call it at least every [`WATCH_INTERVAL`] while a request of the link is blocked.
     pub fn on_blocked(&mut self, now: Mono) {
         self.silent_for += now.since(self.listened_at).min(WATCH_INTERVAL);

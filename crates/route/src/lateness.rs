@@ -49,6 +49,11 @@ impl Lateness {
         }
     }
 
+    /// The thread has run a slow command since its last turn. That is no stall: one server would run the waiting requests too.
+    pub fn on_busy(&mut self, busy_for: Duration) {
+        self.last_turn = self.last_turn.map(|at| at + busy_for);
+    }
+
     /// Whether a request can be older than its wait.
     #[inline]
     pub fn has_stalled(&self) -> bool {

@@ -7,6 +7,8 @@
 //!
 //! Each request runs once, also across a failover. The owner grants the right to write (`grant.rs`), and logs receipts (`receipt.rs`).
 //! A gateway that has lost a batch asks for them (`forwarder.rs`), and the next primary finds them in its backlog (`search.rs`).
+//!
+//! A *proxy* is a gateway outside of the cluster. `layout.rs` tells it the primaries, and `path.rs` the way to each.
 
 mod cursor;
 mod destination;
@@ -17,9 +19,11 @@ mod frame;
 mod grant;
 pub mod info;
 mod lateness;
+mod layout;
 mod liveness;
 mod merge;
 mod message;
+mod path;
 mod policy;
 mod receipt;
 mod retry;
@@ -33,10 +37,15 @@ pub use forwarder::{Decision, Effect, Forwarder, Sent};
 pub use frame::{Inbox, Malformed, Outbox};
 pub use grant::{Grant, Grantor, Incarnation, Incarnations, WATCH_INTERVAL};
 pub use lateness::{Age, Lateness};
-pub use liveness::{Health, Liveness, OwnerState, SilenceLimits, short_wait};
+pub use layout::{Directory, Layout, LayoutNode, OtherDeployment};
+pub use liveness::{GATEWAY_SILENCE_MAX, Health, Liveness, OwnerState, SilenceLimits, short_wait};
 pub use merge::{Answer, Coverage, Merge};
-pub use message::{AclUser, Address, Batch, End, Message, Profile, Reads, Span, Stop, TimeLeft, Topic, Tracking};
-pub use policy::{Policy, is_about_one_node, policy_of};
+pub use message::{
+    AclUser, Address, Batch, CHECK, ClientLogin, End, Message, PROXY_PASSWORDS_MAX, PROXY_VERSION, Profile, Proxied,
+    Reads, Span, Stop, TimeLeft, Topic, Tracking,
+};
+pub use path::{LinkState, Path, choose_path};
+pub use policy::{Policy, is_about_one_node, policy_at_proxy, policy_of};
 pub use receipt::{Follows, Recorder, SEAL_TEXT, Tag, follows_record, seal_record};
 pub use search::{Finding, Inquiry, LogPosition, Verdict};
 

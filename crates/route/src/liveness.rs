@@ -10,6 +10,8 @@ use quorate_stdx::Mono;
 const PING_BUSY: Duration = Duration::from_millis(200);
 /// Time between two pings otherwise. They also tell the owner that the gateway lives.
 const PING_IDLE: Duration = Duration::from_secs(1);
+/// An owner closes the link of a gateway that is silent for this long. For a gateway of 6d01ed5, only this ends blocked requests.
+pub const GATEWAY_SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// The time after which a node counts as slow, if requests wait for at most `wait_limit`.
 pub fn short_wait(wait_limit: Duration) -> Duration {
@@ -81,7 +83,12 @@ impl Liveness {
     pub fn check(&mut self, now: Mono, limits: SilenceLimits, owner: OwnerState) -> Health {
         let is_stranded = owner.is_awaited && owner.is_replaced;
         self.set_stranded(now, is_stranded);
-        if is_stranded && owner.has_failed { Health::Dead } else { self.health(now, limits, owner.is_replaced) }
+        let has_requests = owner.is_awaited || self.has_blocked;
+        if has_requests && owner.is_replaced && owner.has_failed {
+            Health::Dead
+        } else {
+            self.health(now, limits, owner.is_replaced)
+        }
     }
 
     /// Notes whether a request waits for an owner that has been replaced. Such an owner may answer pings while its disk holds the replies.

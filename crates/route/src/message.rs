@@ -11,8 +11,16 @@ use quorate_stdx::wire;
 
 use crate::frame::Malformed;
 use crate::grant::Grant;
+use crate::layout::Layout;
 use crate::receipt::Tag;
 use crate::search::{Finding, Inquiry};
+
+/// The version of a proxy's link. Hosts must keep serving each released one, because proxies are upgraded later.
+pub const PROXY_VERSION: &[u8] = b"1";
+/// Most passwords in the login of a proxy.
+pub const PROXY_PASSWORDS_MAX: usize = 4;
+/// A proxy puts this word before a request that it will answer itself. The owner replies with an error if the client may not send it.
+pub const CHECK: &[u8] = b"quorate-check";
 
 /// The normal port of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -71,6 +79,15 @@ pub enum Message<'a> {
         id: u64,
         finding: Finding,
     },
+    /// On stream 0 behind `Open`: guests shall bring the messages that are published at their node. The owner agrees with the same
+    /// message. An owner of 7fd2d2c takes it for a ping.
+    CarryMessages,
+    /// To a proxy, on stream 0: before all other messages, and whenever it has changed.
+    Layout(Layout),
+    /// To a proxy, before the `Close` of a guest: the client must be closed too. Unless `error` is empty, the guest's batch has not run.
+    Dismiss {
+        error: &'a [u8],
+    },
 }
 
 /// The timeout of a blocked request.
@@ -95,6 +112,33 @@ pub struct Profile<'a> {
     /// `None` for a connection of the server itself.
     pub user: Option<AclUser<'a>>,
     pub tracking: Option<Tracking<'a>>,
+    /// A proxy sends this in place of `user`.
+    pub proxied: Option<Proxied>,
+}
+
+/// The client of a proxy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Proxied {
+    /// A random number by which the nodes find the client's guests. Its ID won't do, because another proxy could claim that.
+    pub key: u64,
+    /// `None` before AUTH.
+    pub login: Option<ClientLogin>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub struct ClientLogin {
+    pub user: Vec<u8>,
+    pub password: Vec<u8>,
+}
+
+wire!(struct Proxied { key, login });
+wire!(struct ClientLogin { user, password });
+
+/// Leaves out the password.
+impl fmt::Debug for ClientLogin {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("ClientLogin").field("user", &self.user).finish_non_exhaustive()
+    }
 }
 
 /// The user as which a client has logged in.
@@ -263,7 +307,11 @@ impl Writer<'_> {
         self.option(profile.user, |writer, user| writer.text(user.name).text(user.rules));
         self.option(profile.tracking.as_ref(), |writer, tracking| {
             writer.number(tracking.noloop).texts(&tracking.prefixes)
-        })
+        });
+        if let Some(proxied) = &profile.proxied {
+            self.value(proxied);
+        }
+        self
     }
 
     fn batch(&mut self, batch: &Batch<'_>) -> &mut Self {
@@ -364,6 +412,7 @@ impl<'a> Reader<'a> {
             user: self.option(|reader| Ok(AclUser { name: reader.text()?, rules: reader.text()? }))?,
             tracking: self
                 .option(|reader| Ok(Tracking { noloop: reader.flag()?, prefixes: reader.list(Reader::text)? }))?,
+            proxied: self.added(Reader::value)?,
         })
     }
 
@@ -443,6 +492,9 @@ impl<'a> Message<'a> {
             Message::Blocked { request, time_left } => writer.kind(11).text(request).value(time_left),
             Message::Ask(inquiry) => writer.kind(12).value(inquiry),
             Message::Answer { id, finding } => writer.kind(13).number(*id).value(finding),
+            Message::CarryMessages => writer.kind(14),
+            Message::Layout(layout) => writer.kind(15).value(layout),
+            Message::Dismiss { error } => writer.kind(16).text(error),
         };
     }
 
@@ -463,6 +515,9 @@ impl<'a> Message<'a> {
             11 => Message::Blocked { request: reader.text()?, time_left: reader.value()? },
             12 => Message::Ask(reader.value()?),
             13 => Message::Answer { id: reader.number()?, finding: reader.value()? },
+            14 => Message::CarryMessages,
+            15 => Message::Layout(reader.value()?),
+            16 => Message::Dismiss { error: reader.text()? },
             _ => return Err(Malformed),
         })
     }
@@ -478,6 +533,7 @@ mod tests {
         let address = Address { host: "::1".into(), port: 65535 };
         let tracking = Some(Tracking { noloop: true, prefixes: vec![b"", b"a:"] });
         let profile = Profile {
+            proxied: None,
             id: u64::MAX,
             address: b"1.2.3.4:5",
             name: b"n",
@@ -502,6 +558,17 @@ mod tests {
         let from = crate::LogPosition { shard: id, branch: id, offset: 9 };
         let time_left = Some(TimeLeft { millis: 1500, word: 2, is_in_seconds: true });
         let verdicts = vec![crate::Verdict::NotRun, crate::Verdict::Ran { replies: b":1\r\n".to_vec() }];
+        let node = crate::LayoutNode {
+            id: "id".to_owned(),
+            host: "::1".to_owned(),
+            port: 6380,
+            slots: quorate_stdx::Slots::of_range(5, 9),
+            epoch: 7,
+            has_failed: true,
+        };
+        samples.push(Message::Layout(Layout { nodes: vec![node] }));
+        samples.push(Message::CarryMessages);
+        samples.push(Message::Dismiss { error: b"NOPERM" });
         samples.push(Message::Open);
         samples.push(Message::Grant(Grant { incarnation: 3, receipts_from: Some(from) }));
         samples.push(Message::Blocked { request: b"BLPOP jobs 2\r\n", time_left });
@@ -547,7 +614,9 @@ mod tests {
         let watched = vec![(3, &b"key"[..])];
         let span = Some(Span { has_written: true, reads: Reads::Untracked });
         let tag = Some(Tag { incarnation: u64::MAX, number: 300 });
+        let proxied = Some(Proxied { key: 5, login: Some(ClientLogin { user: vec![1], password: vec![2] }) });
         for (new, old) in [
+            (Message::Profile(Profile { proxied, ..Profile::default() }), Message::Profile(Profile::default())),
             (Message::Run(Batch { tag, ..Batch::default() }), Message::Run(Batch::default())),
             (Message::Run(Batch { is_repeatable: true, ..Batch::default() }), Message::Run(Batch::default())),
             (Message::Run(Batch { watched, ..Batch::default() }), Message::Run(Batch::default())),

@@ -45,6 +45,11 @@ impl Policy {
         matches!(self, Policy::Keys | Policy::AllShards | Policy::Exec)
     }
 
+    /// Whether the gateway runs such a request itself, alone or beside other nodes.
+    pub fn runs_at_gateway(self) -> bool {
+        matches!(self, Policy::Here | Policy::Info | Policy::EachNode(_) | Policy::Listen { .. } | Policy::Tracking)
+    }
+
     /// A standalone server has this error too, but queues the command in a transaction.
     pub const NO_CLUSTER: Policy = Policy::Refused("ERR This instance has cluster support disabled");
 }
@@ -62,6 +67,7 @@ pub fn policy_of(full_name: &str, is_about_keys: bool) -> Policy {
     match (name, subcommand) {
         ("cluster" | "clusterscan" | "asking", _) => Policy::NO_CLUSTER,
         ("trimslots" | "restore-asking", _) | ("client", "maint_notifications" | "import-source") => NORMAL_PORT,
+        ("gateway", "proxy") => Policy::Here,
         ("scan", _) => Policy::Scan,
         ("dbsize", _) => Policy::ReadShards(Merge::Sum),
         ("keys", _) => Policy::ReadShards(Merge::Join),
@@ -96,6 +102,21 @@ pub fn policy_of(full_name: &str, is_about_keys: bool) -> Policy {
         ("commandlog" | "hotkeys" | "latency" | "memory" | "slowlog", _) => Policy::Keys,
         _ if is_about_keys => Policy::Keys,
         _ => NORMAL_PORT,
+    }
+}
+
+/// The same at a proxy, which has neither the settings nor the users of the hosts.
+pub fn policy_at_proxy(full_name: &str, is_about_keys: bool) -> Policy {
+    const FOR_HOSTS: Policy =
+        Policy::Refused("ERR This command administers the hosts, so the proxy refuses it. Send it with quorate cli");
+    match full_name.split_once('|').unwrap_or((full_name, "")) {
+        ("acl", "setuser" | "deluser" | "save" | "load")
+        | ("config", "set" | "rewrite" | "resetstat")
+        | ("module", "load" | "loadex" | "unload")
+        | ("script" | "function", "kill")
+        | ("debug" | "gateway" | "sync" | "replconf", _) => FOR_HOSTS,
+        ("acl" | "config" | "module" | "time", _) => Policy::Keys,
+        _ => policy_of(full_name, is_about_keys),
     }
 }
 

@@ -24,6 +24,7 @@ pub mod monitor;
 pub mod observed;
 pub mod persistence;
 pub mod process;
+mod proxy;
 pub mod pubsub;
 pub mod replication;
 pub(crate) mod reply;

@@ -2,4 +2,5 @@
 
 pub mod metrics;
 pub mod options;
+pub mod proxy;
 pub mod start;

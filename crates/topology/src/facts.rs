@@ -88,6 +88,9 @@ pub struct Load {
     pub output: u64,
     /// Connected clients.
     pub clients: u64,
+    /// The proxies that have a link to it, and those of their clients that have used it.
+    pub proxies: u64,
+    pub proxy_clients: u64,
     /// Clients that wait in a blocking command.
     pub blocked: u64,
     /// Used memory in bytes.
@@ -373,6 +376,8 @@ fn load(info: &Info) -> Load {
         input: kilobytes("instantaneous_input_kbps"),
         output: kilobytes("instantaneous_output_kbps"),
         clients: info.number("connected_clients"),
+        proxies: info.number("plain_proxies"),
+        proxy_clients: info.number("plain_proxy_guests"),
         blocked: info.number("blocked_clients"),
         memory: info.number("used_memory"),
         max_memory: info.number("maxmemory"),

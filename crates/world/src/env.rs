@@ -48,6 +48,10 @@ pub(crate) enum Purpose {
     Export(TransferId),
     /// A link of the plain port.
     Gateway,
+    /// The link of a proxy. The server carries it to `far_host`, if there is one.
+    Proxy {
+        far_host: Option<usize>,
+    },
     /// A Sentinel's connection. The flag says whether it listens to hellos.
     Watch(ConnId, bool),
 }

@@ -2,6 +2,7 @@
 //!
 //! Even seeds have one fault in a healthy cluster, which only the clients of its host may notice. Odd seeds have a storm: several
 //! faults that overlap, often with a small backlog. There a gateway may close a client, but it must never guess.
+//! With a proxy, all clients are there, so none may notice a single fault.
 
 pub(crate) mod clients;
 mod faults;
@@ -20,8 +21,8 @@ use crate::Bug;
 use crate::env::{PORT, Pace, SEEDS};
 use crate::folder::{Folder, Persistence, Settings};
 use crate::keys::Keys;
-use crate::server::Server;
-use crate::world::World;
+use crate::server::{Proxy, Server};
+use crate::world::{PROXY_HOST, World};
 use clients::{Command, TOPICS};
 use oracles::Replay;
 
@@ -41,9 +42,20 @@ struct Store {
     /// The present connection of each client. The first third are workers, which only pop.
     connections: Vec<usize>,
     is_storm: bool,
+    way: Way,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Way {
+    Hosts,
+    Proxy,
 }
 
 fn play(seed: u64, shards: usize, bug: Option<Bug>, is_traced: bool) -> Outcome {
+    play_by(Way::Hosts, seed, shards, bug, is_traced)
+}
+
+fn play_by(way: Way, seed: u64, shards: usize, bug: Option<Bug>, is_traced: bool) -> Outcome {
     let mut world = World::new(Rng::new(seed), RECOVERY, bug, is_traced);
     world.quiet_until = u64::MAX;
     world.env.pace = Pace::QUICK;
@@ -75,8 +87,11 @@ fn play(seed: u64, shards: usize, bug: Option<Bug>, is_traced: bool) -> Outcome 
         world.start(host);
     }
     let topics = [world.draw(TOPICS), world.draw(TOPICS)];
-    let connections = (0..CLIENTS).map(|client| world.env.clients.connect(client % hosts)).collect();
-    let mut store = Store { world, hosts, topics, connections, is_storm };
+    let mut store = Store { world, hosts, topics, connections: Vec::new(), is_storm, way };
+    for client in 0..CLIENTS {
+        let host = store.host_of(client);
+        store.connections.push(store.world.env.clients.connect(host));
+    }
     let result = store.play();
     store.world.end(result)
 }
@@ -87,6 +102,12 @@ impl Store {
         self.world.narrate(|| "the cluster is whole".to_owned());
         for host in 0..self.hosts {
             self.world.at_server(host, |server, _| server.open_plain_port());
+        }
+        if self.way == Way::Proxy {
+            self.world.proxy = Some(Proxy::new(self.world.draw(self.hosts)));
+            self.world.at_proxy(|_, _| ());
+            // Until its seed has answered, that host is the only one that it knows.
+            self.world.pass(50 * MS)?;
         }
         self.work_some(300 * MS, LULL)?;
         let first_syncs = self.full_syncs();
@@ -126,6 +147,14 @@ impl Store {
         self.work(time, gap)
     }
 
+    fn host_of(&self, client: usize) -> usize {
+        if self.way == Way::Proxy { PROXY_HOST } else { client % self.hosts }
+    }
+
+    fn clients_at(&self, host: usize) -> Vec<usize> {
+        (0..CLIENTS).filter(|client| self.host_of(*client) == host).collect()
+    }
+
     fn is_idle(&self, client: usize) -> bool {
         self.world.env.clients.connections[self.connections[client]].awaited.is_empty()
     }
@@ -133,8 +162,8 @@ impl Store {
     /// An idle client sends its next pipeline.
     fn send(&mut self, client: usize) {
         use Command::{Get, Incr, Pop, Push};
-        let host = client % self.hosts;
-        if !self.is_idle(client) || !self.world.is_up(host) {
+        let host = self.host_of(client);
+        if !self.is_idle(client) || (host != PROXY_HOST && !self.world.is_up(host)) {
             return;
         }
         let world = &mut self.world;
@@ -151,6 +180,7 @@ impl Store {
             let command = if is_worker { Pop } else { world.pick(&[Get, Get, Get, Incr, Incr, Incr, Push]) };
             world.env.clients.send(world.env.now, self.connections[client], topic, command);
         }
+        world.at_proxy(|_, _| ());
         if !world.is_frozen(host) {
             world.at_server(host, |_, _| ());
         }

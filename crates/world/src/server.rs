@@ -32,7 +32,7 @@ use commit_point::Reply;
 use data::Data;
 pub(crate) use data::Entry;
 pub(crate) use exports::Transfer;
-pub(crate) use plain_port::Forwarded;
+pub(crate) use plain_port::{Forwarded, Proxy};
 
 pub(crate) struct Server {
     data: Data,
@@ -229,7 +229,7 @@ impl Server {
             (Purpose::Bus(link), _) => self.on_bus(env, socket, link, message),
             (Purpose::Replication(link), End::Client) => self.on_upstream(env, link, message),
             (Purpose::Replication(_), End::Server) => self.on_replica(env, socket, message),
-            (Purpose::Gateway, _) => self.on_forwarded(env, socket, message),
+            (Purpose::Gateway | Purpose::Proxy { .. }, _) => self.on_forwarded(env, socket, message),
             (Purpose::Votes, _) => self.on_votes(env, socket, message),
             (Purpose::Export(id), End::Client) => self.on_export(env, socket.conn, id, message),
             (Purpose::Export(id), End::Server) => self.on_import(env, socket.conn, id, message),

@@ -10,8 +10,9 @@ use crate::env::{Env, Event, HOSTS, Message, Purpose, Socket};
 use crate::folder::Folder;
 use crate::keys::Key;
 use crate::sentinel::Watcher;
-use crate::server::Server;
+use crate::server::{Proxy, Server};
 
+pub(crate) const PROXY_HOST: usize = HOSTS - 1;
 /// A message that meets a blocked port tries again after this time.
 const RETRANSMISSION: u64 = 200 * MS;
 
@@ -41,6 +42,8 @@ struct Host {
 pub(crate) struct World {
     pub(crate) env: Env,
     hosts: Vec<Host>,
+    /// It runs on [`PROXY_HOST`], which no fault stops.
+    pub(crate) proxy: Option<Proxy>,
     /// The faults of the network, without those of hosts that have no power.
     partition: Paths,
     /// For each host, those whose data port it doesn't reach. The bus is not affected.
@@ -65,6 +68,7 @@ impl World {
         World {
             env,
             hosts: (0..HOSTS).map(host).collect(),
+            proxy: None,
             partition: Paths::default(),
             blocked_ports: Paths::default(),
             stalled: BTreeMap::new(),
@@ -176,6 +180,16 @@ impl World {
         let result = command(server, env);
         server.settle(env);
         Some(result)
+    }
+
+    /// Does nothing without a proxy.
+    pub(crate) fn at_proxy(&mut self, command: impl FnOnce(&mut Proxy, &mut Env)) {
+        if let Some(mut proxy) = self.proxy.take() {
+            let (_, env) = self.enter(PROXY_HOST);
+            command(&mut proxy, env);
+            proxy.turn(env);
+            self.proxy = Some(proxy);
+        }
     }
 
     pub(crate) fn at_sentinel(&mut self, host: usize, order: quorate_sentinel::Order) {
@@ -350,6 +364,15 @@ impl World {
         };
         if self.hosts[host].frozen_until > self.env.now {
             return self.env.queue.put(self.hosts[host].frozen_until, event);
+        }
+        if host == PROXY_HOST && self.proxy.is_some() {
+            return self.at_proxy(|proxy, env| {
+                if let Some(socket) = socket
+                    && let Some(message) = env.net.deliver(socket.conn, socket.end.other())
+                {
+                    proxy.on_message(env, socket, message);
+                }
+            });
         }
         let (process, env) = self.enter(host);
         match (event, socket, process) {

@@ -158,6 +158,7 @@ pub(super) const LAYERS: &[Layer] = &[
     layer(
         "quorate-interop",
         Only(&[
+            "quorate-route",
             "quorate-advice",
             "quorate-topology",
             "quorate-archive",

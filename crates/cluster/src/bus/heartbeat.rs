@@ -187,7 +187,7 @@ impl Cluster {
             if let Body::Publish(published) = body
                 && (!self.config.has_secret || self.is_trusted(link))
             {
-                self.push(crate::Output::Deliver(published));
+                self.push(crate::Output::Deliver { published, sender: self.speaker(link) });
             }
             return;
         };
@@ -207,7 +207,7 @@ impl Cluster {
             }
             _ if sender.is_none() => {}
             Body::Fail(node) => self.on_fail(header.sender, node),
-            Body::Publish(published) => self.push(crate::Output::Deliver(published)),
+            Body::Publish(published) => self.push(crate::Output::Deliver { published, sender: Some(header.sender) }),
             Body::AuthRequest => self.on_auth_request(link, &header),
             Body::AuthAck => self.on_auth_ack(&header),
             Body::Update { config_epoch, node, slots } => self.on_update(Claim { node, config_epoch, slots: &slots }),

@@ -569,7 +569,7 @@ impl World {
                 self.hand(host, Input::Load(NodeLoad { is_empty, ..NodeLoad::default() }));
             }
             Output::Answer { by: OrderId(1), answer } => self.process(host).answer = Some(answer),
-            Output::Deliver(_) | Output::Answer { .. } | Output::ReleaseWrites => {}
+            Output::Deliver { .. } | Output::Answer { .. } | Output::ReleaseWrites => {}
             transfer => self.perform_transfer(party, transfer),
         }
     }

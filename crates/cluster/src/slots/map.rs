@@ -98,6 +98,10 @@ impl Map {
         self.nodes.get(usize::from(self.owners[usize::from(slot)]))
     }
 
+    pub fn node(&self, id: NodeId) -> Option<&NodeEndpoint> {
+        self.nodes.iter().find(|node| node.id == id)
+    }
+
     pub fn other_nodes(&self) -> impl Iterator<Item = &NodeEndpoint> {
         self.nodes.iter().enumerate().filter(|(index, _)| *index != usize::from(self.me)).map(|(_, node)| node)
     }

@@ -13,7 +13,9 @@ mod guides;
 mod health;
 mod limits;
 mod old_disks;
+mod one_server;
 mod page;
+mod proxy;
 mod restarts;
 mod standby;
 mod targets;
@@ -31,12 +33,13 @@ struct Shop {
     /// The first three numbers of the hosts' addresses. No other test has them.
     network: String,
     servers: BTreeMap<u8, Process>,
+    network_threads: &'static str,
 }
 
 impl Shop {
     fn new(test: u8) -> Shop {
         let network = format!("127.{}.{}", 100 + test, 1 + std::process::id() % 250);
-        Shop { place: tempfile::tempdir().unwrap(), network, servers: BTreeMap::new() }
+        Shop { place: tempfile::tempdir().unwrap(), network, servers: BTreeMap::new(), network_threads: "1" }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -70,7 +73,7 @@ impl Shop {
         }
         let log = std::fs::File::options().append(true).create(true).open(home.join("log")).unwrap();
         let mut command = Command::new(binary());
-        command.arg("server").arg(home.join("quorate.conf")).args(["--network-threads", "1"]);
+        command.arg("server").arg(home.join("quorate.conf")).args(["--network-threads", self.network_threads]);
         self.servers.insert(host, Process::start(command.stdout(log)));
     }
 

@@ -7,6 +7,7 @@ use quorate_commands::Group::Connection;
 use quorate_commands::{Args, CommandError, Flags, Origin, Outcome, Special};
 use quorate_keyspace::Db;
 use quorate_resp::{Protocol, ReplyWriter};
+use quorate_route::ClientLogin;
 
 use crate::admin::declaration::{ANY_STATE, Declaration, TO_ALL_SHARDS, command};
 use crate::admin::reply::{Compound, error};
@@ -118,7 +119,12 @@ fn quit(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 /// Authenticates the client if name and password are right. `word` is the name of its command, for the ACL log.
-fn let_in(cx: &mut Cx<'_, '_>, word: &[u8], user: &[u8], password: &[u8]) -> Outcome {
+pub(super) fn let_in(cx: &mut Cx<'_, '_>, word: &[u8], user: &[u8], password: &[u8]) -> Outcome {
+    // At a proxy, a primary has just accepted them.
+    if let Some(proxied) = cx.session.front_mut().and_then(|front| front.proxied.as_mut()) {
+        proxied.login = Some(ClientLogin { user: user.to_vec(), password: password.to_vec() });
+        return Ok(());
+    }
     if user == NODE_USER && cx.data.is_clustered && Secrets::of(&cx.data.config.load()).accept_password(password) {
         cx.session.become_superuser();
         return Ok(());
@@ -139,12 +145,17 @@ fn let_in(cx: &mut Cx<'_, '_>, word: &[u8], user: &[u8], password: &[u8]) -> Out
         return Err(WRONG_LOGIN);
     };
     cx.session.log_in_as(known, &published);
+    if let Some(proxied) = cx.session.proxied_mut() {
+        proxied.login = Some(ClientLogin { user: user.to_vec(), password: password.to_vec() });
+    }
     Ok(())
 }
 
 fn auth(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     match args.len() {
-        2 if cx.local.published.users.default_user().has_no_password() => return Err(NO_PASSWORD),
+        2 if cx.local.published.users.default_user().has_no_password() && !cx.data.is_proxy() => {
+            return Err(NO_PASSWORD);
+        }
         2 => let_in(cx, args.at(0), DEFAULT, args.at(1))?,
         3 => let_in(cx, args.at(0), args.at(1), args.at(2))?,
         _ => return Err(CommandError::Syntax),
@@ -254,6 +265,9 @@ fn reset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     if session.kind == Kind::Monitor {
         session.kind = Kind::Normal;
         cx.data.monitors.remove(cx.client.id);
+    }
+    if let Some(proxied) = session.front_mut().and_then(|front| front.proxied.as_mut()) {
+        proxied.login = None;
     }
     session.become_default_user(&cx.data.published());
     cx.simple("RESET")

@@ -31,6 +31,8 @@ static SUBCOMMANDS: &[Declaration] = &[
     command(Server, "help", Exactly(2), ANYTIME, |cx, _| cx.help(HELP)).about("7.2.0", "Explains the subcommands."),
     command(Server, "open", Exactly(5), LOGIN, open)
         .about("7.2.0", "Logs another node in, which then acts for any user."),
+    command(Server, "proxy", AtLeast(6), LOGIN, super::proxy::open)
+        .about("7.2.0", "Opens the link of a proxy, whose clients log in themselves."),
     command(Server, "scripts", AtLeast(4), OF_NODES, share)
         .about("7.2.0", "Exchanges the sources of scripts with another node.")
         .special(Special::OfGateway),
@@ -94,6 +96,8 @@ static HELP: &[&str] = &[
     "OPEN (LINK|COMMANDS) <challenge> <proof>",
     "    Log a node in. <proof> shows that it knows cluster-secret; without a secret, it must have sent AUTH.",
     "    After LINK, the connection carries the requests of that node's plain port.",
+    "PROXY <version> <node> <user> <password> [<password> ...]",
+    "    Open the link of a proxy: to this node if <node> is empty, otherwise through it to that address.",
     "ECHO <padding>",
     "    Return the padding. MONITOR doesn't show this.",
     "SCRIPTS <count> [<sha1> ...] [<script> ...]",

@@ -26,6 +26,7 @@ mod export;
 mod file;
 pub mod import;
 mod isolation;
+pub mod layout;
 mod load;
 mod seeds;
 mod settings;

@@ -29,6 +29,10 @@ impl Drivers for Arc<Server> {
         crate::persist::Storage::lineage(self)
     }
 
+    fn layout(&self, own_ip: std::net::IpAddr, is_encrypted: bool) -> quorate_route::Layout {
+        cluster::layout::of(self, own_ip, is_encrypted)
+    }
+
     fn replica_addresses(&self) -> Vec<quorate_route::Address> {
         let replicas = self.control.view(self).replicas.into_iter().filter(|replica| replica.addr.port > 0);
         replicas

@@ -277,7 +277,7 @@ impl Driver {
                 }
             }
             (Purpose::Wait(request, round), Received::Response(bytes)) => {
-                if bool::decode(&bytes) == Some(true) && self.blocked.wake(&self.node, request, round) {
+                if bool::decode(&bytes) == Some(true) && self.blocked.wake(&mut self.node, request, round) {
                     self.begin(request);
                 }
             }

@@ -37,6 +37,9 @@ pub trait Drivers: Any + Send + Sync {
     /// The lineage of the dataset, up to the end of the log.
     fn lineage(&self) -> Lineage;
 
+    /// The cluster, for a proxy whose connection has come to this address.
+    fn layout(&self, own_ip: std::net::IpAddr, is_encrypted: bool) -> quorate_route::Layout;
+
     /// The addresses that our replicas have announced.
     fn replica_addresses(&self) -> Vec<quorate_route::Address>;
 

@@ -12,7 +12,10 @@
 //! until `plain-wait-limit` has passed. Only then is LOADING true: the request was not done. If a guest is lost with a batch that may
 //! write, the gateway asks the shard's primary for the batch's receipts (`losses.rs`, `inquiries.rs`). It closes the client only if
 //! the outcome stays unknown. Writes that may be old never begin (`grants.rs`, `late.rs`).
+//!
+//! A *proxy* is a gateway beside the application (`proxy.rs`). The hosts don't trust it (`proxied.rs`).
 
+mod adoption;
 mod batch;
 mod bundle;
 mod busy;
@@ -26,9 +29,12 @@ mod guest;
 mod inquiries;
 mod late;
 pub mod links;
+mod listening;
 pub mod login;
 mod losses;
 pub mod placement;
+mod proxied;
+mod proxy;
 mod replies;
 mod scatter;
 mod scripts;

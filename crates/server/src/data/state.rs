@@ -19,6 +19,7 @@ use crate::data::clients::handoff::{OBSERVERS, UpstreamHandle};
 use crate::data::clients::registry::Registry;
 use crate::data::drivers::Drivers;
 use crate::data::grants::Grants;
+use crate::data::heartbeat::Heartbeats;
 use crate::data::idle::IdleBackoff;
 use crate::data::journal::{Journal, Promotion};
 use crate::data::knobs::Knobs;
@@ -31,6 +32,7 @@ use crate::data::memory::evict::Evictor;
 use crate::data::memory::own_expiries::OwnExpiries;
 use crate::data::memory::ttl_clock;
 use crate::data::migrations::Migrations;
+use crate::data::proxy::ProxySettings;
 use crate::data::published::{Following, Loading, Published, Role};
 use crate::data::push::maintenance::Maintenance;
 use crate::data::push::monitors::Monitors;
@@ -141,6 +143,9 @@ pub struct Data {
     pub txn: Transactions,
     pub journal: Journal,
     pub grants: Grants,
+    pub heartbeats: Heartbeats,
+    /// Set in a proxy, before its threads start.
+    pub proxy: OnceLock<ProxySettings>,
 }
 
 impl Data {
@@ -168,6 +173,8 @@ impl Data {
             txn: Transactions::default(),
             journal: Journal::default(),
             grants: Grants::default(),
+            heartbeats: Heartbeats::default(),
+            proxy: OnceLock::new(),
             ttl_clock: ttl_clock::Clock::default(),
             lock_quarantine: Quarantine::default(),
             replicas: Replicas::default(),
@@ -203,6 +210,11 @@ impl Data {
     /// Connects the layers above. The server does this once, when it is created.
     pub fn set_drivers(&self, drivers: Box<dyn Drivers>) {
         assert!(self.drivers.set(drivers).is_ok(), "a server is created once");
+    }
+
+    #[inline]
+    pub fn is_proxy(&self) -> bool {
+        self.proxy.get().is_some()
     }
 
     pub fn drivers(&self) -> &dyn Drivers {

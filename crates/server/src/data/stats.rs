@@ -113,6 +113,13 @@ pub struct GatewayStats {
     pub timeouts: Tally,
     pub unknown: Tally,
     pub recovered: Tally,
+    /// At a host: the links of proxies, and their guests.
+    pub proxies: Tally,
+    pub proxy_guests: Tally,
+    /// At a proxy: the primaries that it reaches through another host.
+    pub detours: Tally,
+    /// At a proxy: 1 if the thread reaches a primary for each slot.
+    pub ready_threads: Tally,
 }
 
 /// Figures about the thread's clients at this moment. Each sweep updates them. `blocked` is also updated whenever a

@@ -75,6 +75,9 @@ fn unready(said: &Said) -> Option<String> {
     if said.info.flag("script_busy") {
         return Some("The server runs a long script.".to_owned());
     }
+    if said.info.says("proxy_ready", "0") {
+        return Some("The proxy does not reach all primaries.".to_owned());
+    }
     if said.info.flag("maxclients_reached") {
         return Some("The server has reached maxclients.".to_owned());
     }

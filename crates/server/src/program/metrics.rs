@@ -38,6 +38,16 @@ pub fn of_server(server: &Arc<Server>) -> anyhow::Result<()> {
     start(&server.config.load(), Arc::new(told))
 }
 
+/// The same for a proxy. It shows nothing about data or roles, so that no dashboard takes it for a host.
+pub fn of_proxy(server: Arc<Server>) -> anyhow::Result<()> {
+    let config = server.config.load_full();
+    let told = move || {
+        let lines = admin::info::text(&server, &[b"server", b"clients", b"memory", b"cpu", b"gateway"]);
+        Some(Said { info: Info::of(&lines.to_text()), ..Said::default() })
+    };
+    start(&config, Arc::new(told))
+}
+
 /// Starts the endpoint of a Sentinel if it is configured. `tls` contains the settings of its own TLS port, and
 /// `password` is that of [`OWN_USER`].
 pub fn of_sentinel(config: &Config, tls: Option<&Contexts>, password: [u8; 32]) -> anyhow::Result<()> {

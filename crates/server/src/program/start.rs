@@ -195,6 +195,7 @@ fn serve_in_place(options: &Options, config: Config, mut besides: Besides) -> an
     );
     threads.push(persist::aof::syncer::start(&server.storage).context("can't start the syncing thread")?);
     threads.push(persist::aof::rewriter::start(&server.storage).context("can't start the rewriting thread")?);
+    crate::control::heartbeat::start(&server.data).context("can't start the heartbeat thread")?;
     server.memory.sample(&server.trackers);
     server.memory.at_start.store(server.memory.used(), Ordering::Relaxed);
     crate::program::metrics::of_server(&server)?;
@@ -387,7 +388,11 @@ fn say_ready(server: &Arc<Server>) {
 }
 
 /// Also returns the poll of the thread, if there is only one.
-fn start_workers(data: &Arc<Data>, count: usize, seed: u64) -> anyhow::Result<(Vec<JoinHandle<()>>, Option<Registry>)> {
+pub(super) fn start_workers(
+    data: &Arc<Data>,
+    count: usize,
+    seed: u64,
+) -> anyhow::Result<(Vec<JoinHandle<()>>, Option<Registry>)> {
     let mut polls = Vec::new();
     let mut handles = Vec::new();
     for _ in 0..count {

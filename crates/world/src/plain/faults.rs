@@ -5,10 +5,10 @@ use quorate_route::DRAIN_LIMIT;
 use quorate_sim::{MS, SECOND};
 
 use super::clients::{Fate, TOPICS, slots_of};
-use super::{CLIENTS, COPIES, LULL, RUSH, Store};
+use super::{COPIES, LULL, RUSH, Store, Way};
 use crate::env::Purpose;
 use crate::server::Server;
-use crate::world::Stop;
+use crate::world::{PROXY_HOST, Stop};
 
 #[derive(Debug, Clone, Copy)]
 enum Fault {
@@ -33,6 +33,10 @@ enum Fault {
     DieAhead,
     /// A host loses power, and so does its successor right after the promotion.
     FailTwice,
+    /// Only the proxy loses a host.
+    CutFromProxy,
+    /// Only the proxy still reaches a host.
+    CutFromPeers,
 }
 
 use Fault::*;
@@ -41,6 +45,10 @@ const SINGLE: [Fault; 10] =
     [Kill, Terminate, LosePower, LosePower, Freeze, LongPause, Isolate, HandOver, ResetLinks, BreakLinks];
 /// Clients of other hosts may notice these.
 const SEVERE: [Fault; 3] = [Cut, DieAhead, FailTwice];
+
+fn is_link(purpose: Purpose) -> bool {
+    matches!(purpose, Purpose::Gateway | Purpose::Proxy { .. })
+}
 
 impl Store {
     /// Plays a fault and the time after it. Returns the host that has failed, if any.
@@ -51,6 +59,9 @@ impl Store {
         }
         if self.is_storm {
             faults.extend(SEVERE);
+        }
+        if self.way == Way::Proxy {
+            faults.extend([CutFromProxy, CutFromProxy, CutFromPeers]);
         }
         let fault = self.world.pick(&faults);
         let any = self.world.draw(self.hosts);
@@ -69,7 +80,7 @@ impl Store {
                 self.repair();
                 self.work_some(500 * MS, LULL)?;
             }
-        } else if self.world.is_up(host) && !matches!(fault, Isolate) {
+        } else if self.world.is_up(host) && !matches!(fault, Isolate | CutFromProxy | CutFromPeers) {
             self.work_some(1500 * MS, LULL)?;
         } else {
             // In this world, a primary that restarts before its failover has no backlog. Only storms have that.
@@ -91,10 +102,19 @@ impl Store {
             }
             LongPause => return self.pause_for_long(host),
             Isolate => self.world.isolate(&[host]),
+            CutFromProxy => self.world.cut(host, PROXY_HOST),
+            CutFromPeers => {
+                for other in (0..self.hosts).filter(|other| *other != host) {
+                    self.world.cut(host, other);
+                }
+            }
             HandOver => self.hand_over(host),
             ResetLinks => {
                 for other in (0..self.hosts).filter(|other| *other != host) {
                     self.world.reset_links(host, other);
+                }
+                if self.way == Way::Proxy {
+                    self.world.reset_links(host, PROXY_HOST);
                 }
             }
             BreakLinks => return self.break_links(host),
@@ -147,7 +167,7 @@ impl Store {
     fn stop(&mut self, host: usize, how: Stop) {
         self.world.stop(host, how);
         self.world.env.clients.unread.remove(&host);
-        for client in (host..CLIENTS).step_by(self.hosts) {
+        for client in self.clients_at(host) {
             self.world.env.clients.close(self.connections[client], Fate::Unknown);
         }
     }
@@ -181,7 +201,7 @@ impl Store {
         let time = 1500 * MS + self.world.draw_time(3 * SECOND);
         let wakes_at = self.world.env.now + time;
         self.world.freeze(host, time);
-        let mut impatient = Vec::from_iter((host..CLIENTS).step_by(self.hosts));
+        let mut impatient = self.clients_at(host);
         // A second fault can delay a write that has left the gateway before the pause. Nobody can call that back.
         impatient.retain(|client| !self.is_storm || self.is_idle(*client));
         for client in &impatient {
@@ -199,13 +219,14 @@ impl Store {
     fn break_links(&mut self, owner: usize) -> Result<(), String> {
         let longest = self.world.pick(&[20 * MS, 500 * MS]);
         let time = self.world.draw_time(longest);
-        self.world.stall(owner, time, |purpose| purpose == Purpose::Gateway);
+        self.world.stall(owner, time, is_link);
         self.work_some(5 * MS, RUSH)?;
         self.give_links_up(owner);
         Ok(())
     }
 
     fn give_links_up(&mut self, owner: usize) {
+        self.world.at_proxy(|proxy, env| proxy.break_link(env, owner));
         for host in 0..self.hosts {
             if host != owner && !self.world.is_frozen(host) {
                 self.world.at_server(host, |server, env| server.break_link(env, owner));
@@ -223,7 +244,7 @@ impl Store {
         let order = Order::ExportSlots(vec![(slots_of(topic).collect(), target.id())]);
         self.order(source, order);
         if self.world.one_in(2) {
-            self.world.stall(source, 500 * MS, |purpose| purpose == Purpose::Gateway);
+            self.world.stall(source, 500 * MS, is_link);
         }
         self.work_some(450 * MS, 20 * MS)?;
         if self.owner(topic).is_some_and(|owner| others.contains(&owner)) {

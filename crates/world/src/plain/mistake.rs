@@ -19,6 +19,8 @@ pub(crate) enum Mistake {
     SearchesBeforeEnd,
     IgnoresStalls,
     NeverAsks,
+    /// A proxy waits for a primary that only the other hosts reach.
+    NoDetour,
     /// A gateway that stops closes a blocked client without asking the owner.
     DrainsWithoutRecall,
 }

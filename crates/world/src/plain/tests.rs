@@ -4,7 +4,7 @@ use quorate_sim::{assert_all_pass, assert_caught_among, assert_reached, assert_r
 use quorate_stdx::seeds;
 
 use super::mistake::Mistake;
-use super::play;
+use super::{Way, play, play_by};
 use crate::Bug;
 
 #[test]
@@ -20,6 +20,26 @@ fn a_former_primary_rejoins_its_shard_after_some_slots_have_moved() {
 #[test]
 fn each_request_runs_once_on_three_shards() {
     assert_all_pass(seeds(4), |seed, is_traced| play(seed, 3, None, is_traced));
+}
+
+#[test]
+fn each_request_of_a_proxy_runs_once_on_one_shard() {
+    assert_all_pass(seeds(15), |seed, is_traced| play_by(Way::Proxy, seed, 1, None, is_traced));
+}
+
+#[test]
+fn each_request_of_a_proxy_runs_once_on_three_shards() {
+    assert_all_pass(seeds(2), |seed, is_traced| play_by(Way::Proxy, seed, 3, None, is_traced));
+}
+
+#[test]
+fn a_proxy_without_detours_or_inquiries_is_caught() {
+    for mistake in [Mistake::NoDetour, Mistake::NeverAsks] {
+        assert_caught_among(Bug::Plain(mistake), 0..500, "notices the fault", |seed, bug| {
+            let (verdict, _) = play_by(Way::Proxy, 2 * seed, 1, bug, false);
+            verdict
+        });
+    }
 }
 
 fn trace(seed: u64, shards: usize) -> String {

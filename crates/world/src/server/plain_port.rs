@@ -6,18 +6,22 @@ mod backlog;
 mod front;
 mod gateway;
 mod owner;
+mod proxied;
+mod proxy;
 
 use std::time::Duration;
 
-use quorate_route::{Finding, Grant, Inquiry, Stop, Tag};
+use quorate_route::{Finding, Grant, Inquiry, Layout, Stop, Tag};
 use quorate_sim::End;
 use quorate_stdx::Mono;
 
 use super::Server;
-use crate::env::{Env, Message, Socket};
+use crate::env::{Env, Message, Purpose, Socket};
 use crate::plain::clients::Request;
 use gateway::Gateway;
 use owner::Owner;
+use proxied::Proxies;
+pub(crate) use proxy::Proxy;
 
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -27,6 +31,7 @@ pub(crate) enum Forwarded {
     Ping,
     Pong,
     Grant(Grant),
+    Layout(Layout),
     Run { number: u64, tag: Option<Tag>, requests: Vec<Request> },
     Blocked { number: u64 },
     Output { number: u64, replies: Vec<u8> },
@@ -48,6 +53,7 @@ fn send(env: &mut Env, conn: u64, from: End, message: Forwarded) {
 pub(super) struct PlainPort {
     gateway: Gateway,
     owner: Owner,
+    proxies: Proxies,
     sweeps_at: Mono,
 }
 
@@ -83,6 +89,11 @@ impl Server {
 
     pub(super) fn on_forwarded(&mut self, env: &mut Env, socket: Socket, message: Option<Message>) {
         let Some(port) = &mut self.plain_port else { return };
+        match (socket.purpose, socket.end) {
+            (Purpose::Proxy { far_host: None }, End::Server) => port.proxies.on_link(socket.conn, message.as_ref()),
+            (Purpose::Proxy { .. }, _) => return port.proxies.on_detour(env, socket, message),
+            _ => {}
+        }
         match (socket.end, message) {
             (End::Client, Some(Message::Forwarded(message))) => port.gateway.on_message(env, socket.peer, *message),
             (End::Client, None | Some(Message::Refused)) => port.gateway.fail_link(env, socket.peer),
@@ -97,7 +108,9 @@ impl Server {
     pub(super) fn run_plain_port(&mut self, env: &mut Env) {
         let Some(mut port) = self.plain_port.take() else { return };
         let now = env.mono();
-        port.gateway.turn(env, &self.node().map);
+        let map = std::sync::Arc::clone(&self.node().map);
+        port.gateway.turn(env, &map);
+        port.proxies.tell(env, self.cluster().expect("it has a map"), &map);
         if now >= port.sweeps_at {
             port.sweeps_at = now + SWEEP_INTERVAL;
             port.gateway.sweep(env);

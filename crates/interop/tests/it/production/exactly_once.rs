@@ -1,26 +1,29 @@
-//! Client libraries in their default settings count and queue jobs, while faults hit the other hosts of `quorate init`.
+//! Client libraries in their default settings count and queue jobs, while faults hit the hosts of `quorate init`. Clients of
+//! the hosts get out of each fault's way. Clients of a proxy stay where they are.
 //!
 //! | variable | meaning |
 //! | --- | --- |
 //! | `QUORATE_FAULTS` | the number of faults |
-//! | `QUORATE_FAULT_KINDS` | some of `kill,freeze,cut,restart`, which take turns; or `none` |
+//! | `QUORATE_FAULT_KINDS` | some of `kill,freeze,cut,restart,peers,clients`, which take turns; or `none` |
 //! | `QUORATE_SEED` | chooses the hosts |
 //!
-//! `exactly_once.py` and `exactly_once.js` take a line of JSON at a time, and answer with their jobs and findings so far.
+//! `cut` drops all packets of a host, `peers` those with the other hosts, and `clients` those with the clients' machine.
+//!
+//! The programs `exactly_once*` take a line of JSON at a time, and answer with their jobs, findings and longest pause so far.
 //! A list of plans starts a producer and a consumer for each. `"progress"` waits for further jobs, and `"end"` compares both sides.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{ChildStdout, Command, Stdio};
-use std::time::{Duration, Instant};
 
 use quorate_interop::harness::{Lan, are_possible};
-use quorate_interop::peers::{node, python};
-use quorate_interop::{Process, await_that, binary, is_redis_installed};
+use quorate_interop::peers::{node, node_in, python, python_in};
+use quorate_interop::{Process, Talk, await_that, binary, is_redis_installed};
 use quorate_stdx::Rng;
 use serde_json::{Value, json};
 
 use super::Shop;
+use super::proxy::Proxy;
 
 /// With three shards, each has one of these hash tags.
 const TAGS: [&str; 3] = ["{b}", "{c}", "{a}"];
@@ -33,19 +36,26 @@ enum Keys {
     Apart,
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum Way {
+    Hosts,
+    Proxy,
+}
+
 /// A deployment whose hosts count from 1. The clients are on the last host of the network.
 struct Site {
+    proxy: Option<Proxy>,
     shop: Shop,
     lan: Lan,
     hosts: u8,
 }
 
 impl Site {
-    fn start(hosts: u8) -> Site {
+    fn start(hosts: u8, way: Way) -> Site {
         let mut shop = Shop::new(110);
         shop.network = Lan::ip(0).to_string().rsplit_once('.').unwrap().0.to_owned();
         shop.init(&format!("--hosts {}", Vec::from_iter((1..=hosts).map(|host| format!("#.{host}"))).join(" ")));
-        let mut site = Site { shop, lan: Lan::create(usize::from(hosts) + 1).unwrap(), hosts };
+        let mut site = Site { proxy: None, shop, lan: Lan::create(usize::from(hosts) + 1).unwrap(), hosts };
         for host in 1..=hosts {
             // Otherwise the cluster begins with one shard, and takes its time to give scattered slots to the others.
             let path = site.shop.path(&format!("shop/#.{host}/quorate.conf"));
@@ -54,7 +64,18 @@ impl Site {
             site.start_server(host);
         }
         site.await_health();
+        if way == Way::Proxy {
+            site.proxy = Some(site.as_client(|| site.shop.proxy("")));
+        }
         site
+    }
+
+    /// The IDs of the proxy's other clients.
+    fn connections(&self) -> BTreeSet<String> {
+        let Some(proxy) = &self.proxy else { return BTreeSet::new() };
+        let list = self.as_client(|| proxy.log_in(&self.shop.password()).ask("CLIENT LIST"));
+        let others = list.lines().filter(|line| line.contains(" addr=127.") && !line.contains("cmd=client|list"));
+        others.filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
     }
 
     fn start_server(&mut self, host: u8) {
@@ -95,9 +116,15 @@ impl Site {
                 meanwhile();
                 self.shop.servers[&host].signal("-CONT");
             }
-            "cut" => {
+            "cut" | "peers" | "clients" => {
                 let own = usize::from(host) - 1;
-                let others = (0..=usize::from(self.hosts)).filter(|other| *other != own);
+                let clients = usize::from(self.hosts);
+                let machines = match kind {
+                    "peers" => 0..=clients - 1,
+                    "clients" => clients..=clients,
+                    _ => 0..=clients,
+                };
+                let others = machines.filter(|other| *other != own);
                 let ends = Vec::from_iter(others.flat_map(|other| [(own, other), (other, own)]));
                 self.lan.cut(&ends).unwrap();
                 meanwhile();
@@ -127,21 +154,28 @@ struct Library {
 impl Library {
     fn start(site: &Site, name: &'static str, mut program: Command, rng: &mut Rng) -> Library {
         program.arg(name).env("CA", site.shop.path("shop/ca.crt")).env("PASSWORD", site.shop.password());
+        if let Some(proxy) = &site.proxy {
+            program.env("PROXY_PORT", proxy.port().to_string());
+        }
         let mut process = site.as_client(|| Process::start(program.stdin(Stdio::piped()).stdout(Stdio::piped())));
         let answers = BufReader::new(process.stdout.take().unwrap());
         Library { name, process, answers, gateways: TAGS.map(|_| site.draw_host(rng, |_| true)) }
     }
 
-    fn plans(&self, round: u64, keys: Keys) -> Value {
+    fn plans(&self, round: u64, keys: Keys, way: Way) -> Value {
         let plan = |(index, host): (usize, &u8)| {
             let key = |shift: usize, kind| format!("{}{kind}:{}:{round}:{index}", TAGS[(index + shift) % 3], self.name);
             let queues = match keys {
                 Keys::Together => vec![key(0, "queue")],
                 Keys::Apart => vec![key(1, "queue"), key(2, "empty")],
             };
-            json!({ "host": Lan::ip(usize::from(*host) - 1).to_string(), "counter": key(0, "counter"), "queues": queues })
+            let host =
+                if way == Way::Proxy { "127.0.0.1".to_owned() } else { Lan::ip(usize::from(*host) - 1).to_string() };
+            json!({ "host": host, "counter": key(0, "counter"), "queues": queues })
         };
-        self.gateways.iter().enumerate().map(plan).collect()
+        // On one shard, further pairs at the same proxy would only add load.
+        let count = if way == Way::Proxy && matches!(keys, Keys::Together) { 1 } else { TAGS.len() };
+        self.gateways[..count].iter().enumerate().map(plan).collect()
     }
 }
 
@@ -159,54 +193,66 @@ fn order_all(libraries: &mut [Library], order: impl Fn(&Library) -> Value) -> Ve
     answers
 }
 
-/// Returns the time until each producer has added four more jobs.
-fn await_progress(libraries: &mut [Library]) -> Duration {
-    let began = Instant::now();
+/// Waits until each producer has added four more jobs.
+fn await_progress(libraries: &mut [Library]) {
     order_all(libraries, |_| json!("progress"));
-    began.elapsed()
 }
 
 /// The results for one kind of fault.
 #[derive(Default)]
 struct Tally {
-    faults: u64,
     jobs: u64,
-    longest_wait: Duration,
+    /// For each fault, the longest time between two jobs or messages of any client, in seconds.
+    pauses: Vec<f64>,
     findings: Vec<Value>,
 }
 
 fn report(tallies: &BTreeMap<String, Tally>) -> String {
-    let mut text = "fault             faults     jobs  errors  closed  duplicates  lost  longest wait\n".to_owned();
-    for (fault, Tally { faults, jobs, longest_wait, findings }) in tallies {
+    let mut text = "fault             faults     jobs  errors  closed  duplicates  lost  pauses\n".to_owned();
+    for (fault, Tally { jobs, pauses, findings }) in tallies {
+        let faults = pauses.len();
+        let pauses = summary(pauses.clone());
         let [errors, closed, duplicates, lost] =
             FINDINGS.map(|kind| findings.iter().filter(|it| it["kind"] == kind).count());
-        text += &format!(
-            "{fault:16} {faults:7} {jobs:8} {errors:7} {closed:7} {duplicates:11} {lost:5} {longest_wait:>13.1?}\n"
-        );
+        text += &format!("{fault:16} {faults:7} {jobs:8} {errors:7} {closed:7} {duplicates:11} {lost:5}  {pauses}\n");
     }
-    text
+    text + "all pauses: " + &summary(tallies.values().flat_map(|tally| tally.pauses.clone()).collect())
+}
+
+fn summary(mut pauses: Vec<f64>) -> String {
+    pauses.sort_by(f64::total_cmp);
+    format!("median {:.2} s, longest {:.2} s", pauses[pauses.len() / 2], pauses[pauses.len() - 1])
 }
 
 fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().map(|text| text.parse().unwrap())
 }
 
-fn play(hosts: u8, keys: Keys, default_faults: u64) {
-    let (Some(redis_py), Some(ioredis), Some(node_redis)) = (
-        python("redis", "exactly_once.py"),
-        node("ioredis", "exactly_once.js"),
-        node("@redis/client", "exactly_once.js"),
-    ) else {
-        return;
-    };
+/// `None` if a library is not installed.
+fn programs(way: Way) -> Option<Vec<(&'static str, Command)>> {
+    let mut programs = vec![
+        ("redis-py", python("redis", "exactly_once.py")?),
+        ("ioredis", node("ioredis", "exactly_once.js")?),
+        ("node-redis", node("@redis/client", "exactly_once.js")?),
+    ];
+    if way == Way::Proxy {
+        programs.push(("BullMQ", node_in("node-jobs", "bullmq", "exactly_once_bullmq.js")?));
+        programs.push(("Celery", python_in("py-jobs", "celery", "exactly_once_celery.py")?));
+    }
+    Some(programs)
+}
+
+fn play(hosts: u8, way: Way, keys: Keys, default_faults: u64) {
+    let Some(programs) = programs(way) else { return };
     if !is_redis_installed() || !are_possible() {
         return;
     }
-    let kinds = std::env::var("QUORATE_FAULT_KINDS").unwrap_or_else(|_| "kill,freeze,cut,restart".to_owned());
+    let all_kinds = if way == Way::Proxy { "clients,freeze,peers,kill,cut,restart" } else { "kill,freeze,cut,restart" };
+    let kinds = std::env::var("QUORATE_FAULT_KINDS").unwrap_or_else(|_| all_kinds.to_owned());
     let rng = &mut Rng::new(number("QUORATE_SEED").unwrap_or(1));
-    let mut site = Site::start(hosts);
-    let programs = [("redis-py", redis_py), ("ioredis", ioredis), ("node-redis", node_redis)];
-    let libraries = &mut programs.map(|(name, program)| Library::start(&site, name, program, rng));
+    let mut site = Site::start(hosts, way);
+    let libraries =
+        &mut Vec::from_iter(programs.into_iter().map(|(name, program)| Library::start(&site, name, program, rng)));
     let mut tallies = BTreeMap::<String, Tally>::new();
     for (round, kind) in (0..number("QUORATE_FAULTS").unwrap_or(default_faults)).zip(kinds.split(',').cycle()) {
         let role = if round >= 4 && rng.below(4) == 0 { "replica" } else { "primary" };
@@ -214,38 +260,54 @@ fn play(hosts: u8, keys: Keys, default_faults: u64) {
         for gateway in libraries.iter_mut().flat_map(|library| &mut library.gateways).filter(|host| **host == victim) {
             *gateway = site.draw_host(rng, |host| host != victim);
         }
-        order_all(libraries, |library| library.plans(round, keys));
+        order_all(libraries, |library| library.plans(round, keys, way));
         await_progress(libraries);
 
         println!("fault {round}: {kind} of host {victim}, a {role}");
         let tally = tallies.entry(format!("{kind} {role}")).or_default();
-        tally.faults += 1;
-        site.suffer(kind, victim, || tally.longest_wait = tally.longest_wait.max(await_progress(libraries)));
+        let connections = site.connections();
+        site.suffer(kind, victim, || await_progress(libraries));
         site.await_health();
         await_progress(libraries);
+        for id in connections.difference(&site.connections()) {
+            tally.findings.push(json!({ "kind": "closed", "text": id }));
+        }
+        let mut longest_pause = 0.0;
         for (answer, library) in order_all(libraries, |_| json!("end")).iter().zip(&*libraries) {
+            longest_pause = answer["pause"].as_f64().unwrap().max(longest_pause);
             tally.jobs += answer["jobs"].as_u64().unwrap();
             for finding in answer["findings"].as_array().unwrap() {
                 println!("  finding of {}: {finding}", library.name);
                 tally.findings.push(finding.clone());
             }
         }
+        tally.pauses.push(longest_pause);
     }
     println!("{}", report(&tallies));
-    assert!(tallies.values().all(|tally| tally.findings.is_empty()), "clients of surviving hosts have noticed a fault");
+    assert!(tallies.values().all(|tally| tally.findings.is_empty()), "clients have noticed a fault");
 }
 
 #[test]
 fn libraries_notice_no_fault_on_one_shard() {
-    play(3, Keys::Together, 4);
+    play(3, Way::Hosts, Keys::Together, 4);
 }
 
 #[test]
 fn libraries_notice_no_fault_on_three_shards() {
-    play(9, Keys::Together, 1);
+    play(9, Way::Hosts, Keys::Together, 1);
 }
 
 #[test]
 fn libraries_notice_no_fault_with_requests_that_span_shards() {
-    play(9, Keys::Apart, 1);
+    play(9, Way::Hosts, Keys::Apart, 1);
+}
+
+#[test]
+fn libraries_behind_a_proxy_notice_no_fault_on_one_shard() {
+    play(3, Way::Proxy, Keys::Together, 3);
+}
+
+#[test]
+fn libraries_behind_a_proxy_notice_no_fault_on_three_shards() {
+    play(9, Way::Proxy, Keys::Apart, 1);
 }

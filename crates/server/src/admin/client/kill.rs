@@ -17,12 +17,19 @@ fn each(cx: &mut Cx<'_, '_>, filter: &Filter<'_>, mut work: impl FnMut(&Arc<Clie
     let is_plain = cx.session.plain.is_some();
     // A Sentinel closes clients so that they look for the new primary. Those of the plain port need not.
     let sees_fronts = is_plain || !cx.session.is_observer;
+    let leads = cx.local.published.leads();
+    let own_link = cx.session.guest().map(|guest| (cx.client.worker, guest.link));
     let clients = cx.data.clients.all();
     let mut everyone = cx.everyone();
     for client in clients {
         let mut session = everyone.session(&client);
         // The plain port knows only its own clients. A guest is a part of one of them.
-        let is_known = if session.front().is_some() { sees_fronts } else { !is_plain && session.guest().is_none() };
+        let is_known = match session.guest() {
+            // A primary stands in for the proxies, except for the one that asks.
+            Some(guest) => guest.proxied.is_some() && leads && own_link != Some((client.worker, guest.link)),
+            None if session.front().is_some() => sees_fronts,
+            None => !is_plain,
+        };
         if is_known && filter.applies(&client, &session, now) {
             work(&client, &mut session);
         }
@@ -67,6 +74,9 @@ fn end(cx: &mut Cx<'_, '_>, filter: &Filter<'_>, spares_me: bool) -> usize {
     let mut killed = 0;
     each(cx, filter, |client, session| {
         if client.id != own {
+            if let Some(proxied) = session.proxied_mut() {
+                proxied.dismissal = Some("");
+            }
             client.condemn();
             // The client's thread may be busy, but the other end must notice at once.
             session.socket.shut();

@@ -50,8 +50,9 @@ pub(super) fn unblock(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 fn blocked_guest(cx: &mut Cx<'_, '_>, front: ClientId) -> Option<ClientId> {
     let clients = cx.data.clients.all();
     let mut everyone = cx.everyone();
-    let waits =
-        |session: &Session| session.blocked.is_some() && session.guest().is_some_and(|guest| guest.front_id == front.0);
+    let waits = |session: &Session| {
+        session.blocked.is_some() && session.guest().is_some_and(|guest| guest.client_id == front.0)
+    };
     clients.iter().find(|client| waits(&everyone.session(client))).map(|client| client.id)
 }
 

@@ -8,7 +8,7 @@ use crate::data::stats::GatewayStats;
 
 pub(super) fn gateway(lines: &mut Lines, subject: &Subject<'_>) {
     let config = &subject.config;
-    if !config.plain.is_on() {
+    if !config.plain.is_on() && !subject.server.is_proxy() {
         return;
     }
     let sum = |pick: fn(&GatewayStats) -> &Tally| subject.sum(|stats| pick(&stats.gateway).get());
@@ -33,4 +33,11 @@ pub(super) fn gateway(lines: &mut Lines, subject: &Subject<'_>) {
     lines.field("plain_timed_out_requests", sum(|stats| &stats.timeouts));
     lines.field("plain_recovered_outcomes", sum(|stats| &stats.recovered));
     lines.field("plain_unknown_outcomes", sum(|stats| &stats.unknown));
+    if subject.server.is_proxy() {
+        lines.flag("proxy_ready", sum(|stats| &stats.ready_threads) > 0);
+        lines.field("proxy_detours", sum(|stats| &stats.detours));
+    } else {
+        lines.field("plain_proxies", sum(|stats| &stats.proxies));
+        lines.field("plain_proxy_guests", sum(|stats| &stats.proxy_guests));
+    }
 }

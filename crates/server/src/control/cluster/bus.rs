@@ -216,9 +216,7 @@ impl Bus {
             Output::Connect { link, ip, port } => self.resolve(link, ip, port),
             Output::Disconnect { link } => self.forget(link),
             Output::Send { link, packet } => self.send(link, &packet),
-            Output::Deliver(published) => {
-                self.server.pubsub.publish_as(&self.server, published.sharded, &published.channel, &published.message);
-            }
+            Output::Deliver { published, sender } => self.server.pubsub.deliver(&self.server, &published, sender),
             Output::StartExport { id, slots, ip, port } => {
                 self.start_export(export::Job { id, me: self.me(), slots, ip, port })
             }

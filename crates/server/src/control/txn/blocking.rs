@@ -2,15 +2,18 @@
 //!
 //! A blocking command runs without blocking. If it gets nothing, the owners of its keys are asked to tell when one of these may serve
 //! it (`awaits.rs`). Then it runs again. It holds no lock in between.
+//!
+//! A batch has one receipt, and a seal waits for its end. So the request of a guest waits only for a moment, and then goes back to its
+//! gateway for the next attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_commands::{Args, Group, Split, split};
+use quorate_commands::{Args, Group, Split, Timeout, split};
 use quorate_resp::ReplyWriter;
-use quorate_route::Reads;
+use quorate_route::{Reads, WATCH_INTERVAL};
 use quorate_stdx::UnixMs;
 use quorate_txn::{Host as _, Outcome, RequestId};
 
@@ -29,8 +32,9 @@ const RERUN_INTERVAL: Duration = Duration::from_millis(100);
 const TIMED_OUT: &str = "LOADING A shard was unavailable or its keys were locked for 4 seconds. Nothing was done";
 
 struct Waiting {
-    /// The end of the client's timeout.
-    until: Option<UnixMs>,
+    timeout: Timeout,
+    /// Its last attempt has replaced a `$` in its words.
+    has_new_ids: bool,
     kind: &'static str,
     /// The passing of time may serve it.
     polls: bool,
@@ -86,13 +90,13 @@ impl Blocked {
             Outcome::Unknown => return answer(node, request, None),
         }
         let Some(mut waiting) = wait_of(work, node.store.now.unix) else { return answer(node, request, Some(Ok(()))) };
-        waiting.until = earlier.map_or(waiting.until, |earlier| earlier.until);
+        waiting.timeout = earlier.map_or(waiting.timeout, |earlier| earlier.timeout);
         self.waiting.insert(request, waiting);
         self.renew(node, request);
     }
 
     /// An owner has answered a wait. Returns whether the request must run again.
-    pub(super) fn wake(&mut self, node: &Node, request: RequestId, round: u64) -> bool {
+    pub(super) fn wake(&mut self, node: &mut Node, request: RequestId, round: u64) -> bool {
         let Some(waiting) = self.waiting.get_mut(&request).filter(|waiting| waiting.round == round) else {
             return false;
         };
@@ -100,7 +104,23 @@ impl Blocked {
         else {
             return false;
         };
-        self.timers.remove(&Timer { due, request })
+        let was_waiting = self.timers.remove(&Timer { due, request });
+        if node.works[&request].job.write_right.is_some() {
+            self.hand_back(node, request);
+            return false;
+        }
+        was_waiting
+    }
+
+    /// Returns the request of a guest to its gateway, with the time that it has left.
+    fn hand_back(&mut self, node: &mut Node, request: RequestId) {
+        let waiting = self.waiting.remove(&request).expect("only a waiting request goes back");
+        let Work { job, .. } = node.works.remove(&request).expect("a request is answered once");
+        let mut words = job.calls[0].words.clone();
+        waiting.timeout.shorten(&mut words, node.store.now.unix);
+        let mut request = Vec::new();
+        quorate_resp::encode_request(&mut request, &words);
+        node.server.mail(job.worker, Mail::Spanned { client: job.client, spanned: Spanned::StillBlocked { request } });
     }
 
     /// Returns the requests that must run again.
@@ -110,9 +130,11 @@ impl Blocked {
             && due <= node.store.now.unix
         {
             self.timers.pop_first();
-            let is_in_time = |waiting: &&mut Waiting| waiting.until.is_none_or(|until| node.store.now.unix < until);
-            match self.waiting.get_mut(&request).filter(|waiting| waiting.polls).filter(is_in_time) {
-                Some(waiting) if !node.works[&request].job.is_abandoned() => {
+            let is_in_time =
+                |waiting: &&mut Waiting| waiting.timeout.until.is_none_or(|until| node.store.now.unix < until);
+            match self.waiting.get_mut(&request).filter(is_in_time) {
+                Some(_) if node.works[&request].job.write_right.is_some() => self.hand_back(node, request),
+                Some(waiting) if waiting.polls && !node.works[&request].job.is_abandoned() => {
                     waiting.due = None;
                     again.push(request);
                 }
@@ -128,14 +150,21 @@ impl Blocked {
         let round = node.next_serial();
         let waiting = self.waiting.get_mut(&request).expect("a request with a timer waits");
         let work = node.works.get_mut(&request).expect("a waiting request doesn't run");
-        if waiting.until.is_some_and(|until| until <= now) || work.job.is_abandoned() {
+        if waiting.timeout.until.is_some_and(|until| until <= now) || work.job.is_abandoned() {
             work.product.reply.clear();
             ReplyWriter::new(&mut work.product.reply, work.job.protocol).null_array();
             self.waiting.remove(&request);
             return answer(node, request, Some(Ok(())));
         }
-        let renewal = UnixMs(now.0 + if waiting.polls { RERUN_INTERVAL } else { RENEWAL }.as_millis() as i64);
-        let due = waiting.until.map_or(renewal, |until| until.min(renewal));
+        let interval = match work.job.write_right {
+            // After a failover, a second `$` would skip entries.
+            Some(_) if waiting.has_new_ids => Duration::ZERO,
+            _ if waiting.polls => RERUN_INTERVAL,
+            Some(_) => WATCH_INTERVAL,
+            None => RENEWAL,
+        };
+        let renewal = UnixMs(now.0 + interval.as_millis() as i64);
+        let due = waiting.timeout.until.map_or(renewal, |until| until.min(renewal));
         waiting.round = round;
         waiting.due = Some(due);
         self.timers.insert(Timer { due, request });
@@ -195,12 +224,14 @@ fn wait_of(work: &mut Work, now: UnixMs) -> Option<Waiting> {
     let keys = Vec::from_iter(
         block.keys.iter().map(|key| (Key::new(work.job.db, key), versions.get(&**key).copied().flatten())),
     );
+    let mut has_new_ids = false;
     if spec.split == Split::Streams {
         let words = &mut Arc::make_mut(&mut work.job).calls[0].words;
         let ids = words.len() - keys.len();
         for (id, (_, version)) in words[ids..].iter_mut().zip(&keys).filter(|(id, _)| matches!(&id[..], b"$" | b"+")) {
             let StreamVersion { ms, seq, .. } = version.unwrap_or_default();
             *id = format!("{ms}-{seq}").into_bytes();
+            has_new_ids = true;
         }
     }
     let kind = match spec.group {
@@ -208,5 +239,5 @@ fn wait_of(work: &mut Work, now: UnixMs) -> Option<Waiting> {
         Group::SortedSet => "zset",
         _ => "stream",
     };
-    Some(Waiting { until: block.timeout.until, kind, polls: block.polls, keys, round: 0, due: None })
+    Some(Waiting { timeout: block.timeout, has_new_ids, kind, polls: block.polls, keys, round: 0, due: None })
 }

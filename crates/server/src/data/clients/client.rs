@@ -19,7 +19,7 @@ use quorate_stdx::{Mono, Offset};
 use crate::data::clients::durability::Durability;
 pub use crate::data::clients::id::ClientId;
 use crate::data::clients::permit::ConnectionPermit;
-use crate::data::clients::plain::{Front, Guest, Plain, WriteRight};
+use crate::data::clients::plain::{Detour, Front, Guest, Plain, ProxiedGuest, WriteRight};
 use crate::data::clients::relay_state::RelayState;
 use crate::data::clients::sessions::{Owner, SessionCell};
 use crate::data::clients::subscriptions::{self, Subscriptions};
@@ -400,6 +400,10 @@ pub enum NodeLogin {
     /// With the reply to GATEWAY HELLO, until GATEWAY OPEN.
     Challenged(Box<[u8; 16]>),
     Open,
+    /// It is no node, but becomes the link of a proxy.
+    Proxy,
+    /// The same, to another node.
+    Detour(Box<Detour>),
 }
 
 impl Session {
@@ -497,6 +501,16 @@ impl Session {
 
     pub fn guest_mut(&mut self) -> Option<&mut Guest> {
         if let Some(Plain::Guest(guest)) = self.plain.as_deref_mut() { Some(guest) } else { None }
+    }
+
+    /// Set for the guest of a proxy.
+    #[inline]
+    pub fn proxied(&self) -> Option<&ProxiedGuest> {
+        self.guest()?.proxied.as_ref()
+    }
+
+    pub fn proxied_mut(&mut self) -> Option<&mut ProxiedGuest> {
+        self.guest_mut()?.proxied.as_mut()
     }
 
     /// The words of the blocking request with which a client of the plain port waits elsewhere; none if it doesn't.

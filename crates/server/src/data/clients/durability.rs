@@ -37,6 +37,8 @@ pub struct Held {
     /// `CommitPoint::role_changes` when the replies were made.
     pub role_changes: u64,
     pub since: Mono,
+    /// The same by a clock that stands still during slow commands.
+    pub listened_since: Mono,
 }
 
 impl Durability {

@@ -1,13 +1,17 @@
 //! The parts of a session that only fronts and guests have.
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
 use quorate_acl::User;
 use quorate_commands::{Args, Flags};
 use quorate_keyspace::{Db, Slot};
-use quorate_route::{Address, Answer, Effect, Flow, Incarnation, Merge, Recorder, Sent, Span, Stop, TimeLeft, Topic};
+use quorate_route::{
+    Address, Answer, ClientLogin, Effect, Flow, Incarnation, Merge, Proxied, Recorder, Sent, Span, Stop, TimeLeft,
+    Topic,
+};
 use quorate_stdx::{Mono, Offset};
 
 #[expect(clippy::large_enum_variant, reason = "it is boxed as a whole")]
@@ -21,6 +25,25 @@ pub enum Plain {
 pub enum Target {
     Own,
     At(Address),
+    /// A proxy reaches this node through another one.
+    Detour(Address),
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Target::Own => formatter.write_str("this node"),
+            Target::At(address) => address.fmt(formatter),
+            Target::Detour(address) => write!(formatter, "{address} through another host"),
+        }
+    }
+}
+
+/// The far end of a proxy's link that this node carries.
+pub struct Detour {
+    pub node: Address,
+    /// In RESP.
+    pub login_request: Vec<u8>,
 }
 
 /// A client on the plain port.
@@ -56,6 +79,8 @@ pub struct Front {
     pub changed_settings: Box<[Vec<u8>]>,
     /// Its socket may hold input that was not read.
     pub has_unread_input: bool,
+    /// Set at a proxy.
+    pub proxied: Option<Proxied>,
 }
 
 impl Front {
@@ -128,6 +153,10 @@ pub struct Attempt {
     pub sends_scripts: bool,
     /// The other nodes have got its new scripts, and were asked for the unknown ones.
     pub has_shared_scripts: bool,
+    /// At a proxy: a primary has found that the client may send it.
+    pub is_checked: bool,
+    /// The tries of that check.
+    pub check_count: usize,
     pub outcome: Option<Outcome>,
 }
 
@@ -193,6 +222,8 @@ pub enum GatherKind {
     Scripts,
     /// WAIT or WAITAOF.
     Wait,
+    /// A proxy asks one primary whether the client may send the request, which runs afterwards.
+    Check,
 }
 
 /// The share of one node in a [`Gather`].
@@ -265,8 +296,12 @@ pub struct Guest {
     /// Number of its link, and its stream there.
     pub link: u64,
     pub stream: u64,
-    /// The ID of its front.
+    /// The number by which each node finds the guest of its front.
     pub front_id: u64,
+    /// The reply to CLIENT ID at its front.
+    pub client_id: u64,
+    /// Set if its front is at a proxy.
+    pub proxied: Option<ProxiedGuest>,
     /// It has a batch whose end was not reported yet.
     pub is_running_batch: bool,
     /// The current request was not done, and goes back to the gateway with the rest of the batch.
@@ -300,6 +335,13 @@ pub struct Guest {
     pub is_recoverable: bool,
     /// The gateway knows that the request waits for keys.
     pub has_reported_block: bool,
+}
+
+#[derive(Default)]
+pub struct ProxiedGuest {
+    pub login: Option<ClientLogin>,
+    /// Set if its client must end with it; see `Message::Dismiss`.
+    pub dismissal: Option<&'static str>,
 }
 
 /// The right of a batch to write. Each thread that may run one of its requests has a clone, so that a seal can wait for them.

@@ -13,7 +13,7 @@ use crate::data::clients::client::{Closing, ReplyMode, Session};
 use crate::data::clients::plain::{GuestHandle, Outcome, SentBatch, Task};
 use crate::data::clients::transaction::Transaction;
 use crate::data::forward::gateway::Gateway;
-use crate::data::forward::placement::{self, Placement, effect_of, policy};
+use crate::data::forward::placement::{self, Placement, effect_of};
 use crate::data::request::dispatch::resolve;
 use crate::data::table::Command;
 
@@ -167,12 +167,11 @@ impl Gateway<'_> {
 
     /// Whether a request may join the batch for a guest.
     fn may_follow(&self, guest: GuestHandle, command: &Command, args: Args<'_>) -> bool {
-        let is_simple =
-            policy(self.data.is_clustered, command, args) == Policy::Keys && !command.spec.flags.has(Flags::BLOCKING);
+        let is_simple = self.policy(command, args) == Policy::Keys && !command.spec.flags.has(Flags::BLOCKING);
         if !is_simple || !self.is_admitted(command, args) || !self.use_scripts(command, args) {
             return false;
         }
-        if !self.data.is_clustered {
+        if !self.data.is_clustered && self.links.topology.primaries.len() <= 1 {
             return true;
         }
         let needs = placement::needs(self.session, command, args);

@@ -20,7 +20,10 @@ const CHANGES_MIN: usize = 5;
 impl Gateway<'_> {
     /// Begins with the requests at the start of the input. Returns false, with nothing done, unless that is worth it.
     pub(super) fn try_bundle(&mut self) -> bool {
-        if !self.may_reorder() || self.session.command_count < self.front.last_unbundled_request {
+        if !self.may_reorder()
+            || self.links.is_of_proxy
+            || self.session.command_count < self.front.last_unbundled_request
+        {
             return false;
         }
         let mut input = Requests::new(&self.session.input);
@@ -66,7 +69,7 @@ impl Gateway<'_> {
                 self.front.has_written_anywhere |= has_written;
                 self.count_answered(count);
             }
-            Spanned::NotDone { .. } | Spanned::HandedBack { .. } => {
+            Spanned::NotDone { .. } | Spanned::HandedBack { .. } | Spanned::StillBlocked { .. } => {
                 self.front.last_unbundled_request = self.session.command_count + count
             }
             Spanned::Unknown | Spanned::InDoubt(_) => {

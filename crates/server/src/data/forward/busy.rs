@@ -6,8 +6,7 @@ use quorate_resp::Requests;
 use quorate_route::{Batch, End, Message, Stop};
 use quorate_stdx::Mono;
 
-use crate::data::forward::links::{Links, OWN};
-use crate::data::forward::wire::Wire;
+use crate::data::forward::links::{Incoming, Links, OWN};
 use crate::data::scripts::{Kill, Kind};
 use crate::data::state::Data;
 
@@ -32,7 +31,7 @@ impl Links {
             if let Ok(Message::Run(batch)) = Message::decode(&arrived.message)
                 && let Some(link) = self.incoming.get_mut(&arrived.link)
             {
-                answer_busy(data, &mut link.wire, arrived.stream, &batch);
+                answer_busy(data, link, arrived.stream, &batch);
             } else {
                 self.arrived_messages.push_back(arrived);
             }
@@ -44,9 +43,12 @@ impl Links {
 }
 
 /// Refuses a batch, unless it kills the busy script.
-fn answer_busy(data: &Data, wire: &mut Wire, stream: u64, batch: &Batch<'_>) {
+fn answer_busy(data: &Data, link: &mut Incoming, stream: u64, batch: &Batch<'_>) {
     let mut end = End { db: batch.db, ..End::default() };
-    match kill_script(data, batch.requests) {
+    // Nobody has checked the rights of a proxy's client.
+    let requests = if link.proxy.is_some() { &[] } else { batch.requests };
+    let wire = &mut link.wire;
+    match kill_script(data, requests) {
         Ok(()) => wire.send(stream, &Message::Output { has_pushes: false, bytes: b"+OK\r\n" }),
         Err(error) => {
             end.stop = Some(Stop::Refused(error));

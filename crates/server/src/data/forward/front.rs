@@ -169,7 +169,7 @@ impl Gateway<'_> {
         if command.changes_session {
             self.front.is_profile_current = false;
         }
-        let policy = policy(self.data.is_clustered, command, args);
+        let policy = self.policy(command, args);
         if let Some(error) = self.refusal(command, policy, args) {
             return self.refuse(command, error);
         }
@@ -183,6 +183,9 @@ impl Gateway<'_> {
             dispatch::queue(self.local, self.session, command, args);
             return Decision::Made(Step::Done);
         }
+        if self.links.is_of_proxy && self.try_check(command, policy, args) {
+            return Decision::Made(Step::Postponed);
+        }
         let awaits_scripts = self.try_share_scripts(command, args);
         if awaits_scripts {
             return Decision::Made(Step::Postponed);
@@ -195,7 +198,10 @@ impl Gateway<'_> {
         if matches!(policy, Policy::EachShard(_) | Policy::EachNode(_)) && self.give_up_if_late(command) {
             return Decision::Made(Step::Postponed);
         }
-        if self.links.topology.primaries.len() > 1 && placement::saves_all_shards(command, args) {
+        if self.links.topology.primaries.len() > 1
+            && placement::saves_all_shards(command, args)
+            && !self.links.is_of_proxy
+        {
             return Decision::Spans(command);
         }
         match policy {
@@ -328,17 +334,19 @@ impl Gateway<'_> {
             transaction.queue.clear();
             return Decision::Run;
         }
-        let mut uses_data = self.session.watch.is_some();
+        // A primary must check the rights of a proxy's client.
+        let mut uses_data = self.session.watch.is_some() || self.links.is_of_proxy;
         let mut changes_session = false;
-        for queued in &transaction.queue {
+        for queued in self.session.queued_commands() {
             let command = queued.command;
             let words = queued.words();
-            match policy(self.data.is_clustered, command, Args::new(&words)) {
+            match self.policy(command, Args::new(&words)) {
                 Policy::Here | Policy::Info | Policy::Listen { .. } | Policy::Tracking => {
                     let is_harmless = matches!(command.spec.special, Special::Select | Special::ReadMode);
                     changes_session |= command.changes_session && !is_harmless;
                 }
                 // Only SCRIPT LOAD is queued. Other nodes get the source when they need it.
+                Policy::EachNode(_) if self.links.is_of_proxy => {}
                 Policy::EachNode(_) => {
                     let source = words[2];
                     let _ = self.data.scripts.cache.add(ScriptId::of(source), source, Retention::Pinned);

@@ -155,6 +155,8 @@ impl Gateway<'_> {
         let is_refused = primary_links.any(|link| self.links.outgoing[link].last_failure.starts_with("the login"));
         let why = if is_refused {
             "a node refuses the link of this one. See the log"
+        } else if self.links.is_of_proxy && self.links.topology.primaries.is_empty() {
+            "the proxy has reached no deployment yet. See its log"
         } else if self.links.lateness.has_stalled() {
             "this node has stood still, and the request may be outdated. Try again"
         } else {
@@ -234,7 +236,7 @@ impl Gateway<'_> {
         }
         front.is_profile_current = true;
         front.profile_user = session.user.clone();
-        let rules = session.user.as_deref().map(|user| {
+        let rules = session.user.as_deref().filter(|_| front.proxied.is_none()).map(|user| {
             let mut user = user.clone();
             user.set_password(None);
             user.rules()
@@ -245,8 +247,14 @@ impl Gateway<'_> {
         });
         let address = session.peer.remote();
         let user = rules.as_deref().map(|rules| AclUser { name: session.user_name(), rules });
-        let profile =
-            Profile { id: self.client.id.0, address: address.as_bytes(), name: &session.name, user, tracking };
+        let profile = Profile {
+            id: self.client.id.0,
+            address: address.as_bytes(),
+            name: &session.name,
+            user,
+            tracking,
+            proxied: front.proxied.clone(),
+        };
         let mut bytes = Vec::new();
         Message::Profile(profile).encode(&mut bytes);
         if bytes != front.profile {
@@ -316,23 +324,5 @@ impl Gateway<'_> {
     pub(super) fn invalidate_all(&mut self) {
         self.front.invalidated_keys = None;
         tracking::tell_keys(self.data, self.session, None);
-    }
-
-    /// Gives a client that listens a guest at each primary that works.
-    pub(super) fn keep_listening(&mut self) {
-        let tracks = self.session.tracking.is_some();
-        let listens = tracks || self.session.is_subscriber() || self.session.kind == Kind::Monitor;
-        // A new guest would miss the subscription that is about to begin.
-        let is_changing = matches!(self.front.task, Task::Gather(_)) || self.front.attempt.outcome.is_some();
-        if !listens || is_changing {
-            return;
-        }
-        for at in 0..self.links.topology.primaries.len() {
-            let Some(link) = self.links.find(&self.links.topology.primaries[at]) else { continue };
-            let needs_guest = link != OWN || tracks;
-            if needs_guest && self.links.is_usable(link) {
-                self.ensure_guest_at(link);
-            }
-        }
     }
 }

@@ -19,10 +19,7 @@ const UNSAVED: &[u8] =
     b"-MISCONF The change is in force, but this host's disk is full, so a restart may undo it. Free space, and repeat it\r\n";
 
 fn unsent_part(target: Target) -> Part {
-    let node = match &target {
-        Target::Own => "this node".to_owned(),
-        Target::At(address) => address.to_string(),
-    };
+    let node = target.to_string();
     Part { target, state: PartState::Unsent, answer: Answer { node, reply: None }, coverage: 0, gets_fallback: false }
 }
 
@@ -52,12 +49,13 @@ impl Gather {
     fn must_begin_again(&self) -> bool {
         let all_are = |state| self.parts.iter().all(|part| part.state == state);
         match self.kind {
-            GatherKind::Read { .. } if !all_are(PartState::Answered) => true,
+            GatherKind::Read { .. } | GatherKind::Check if !all_are(PartState::Answered) => true,
             GatherKind::Read { covers: true } => {
                 !self.has_error() && !Coverage::is_complete(self.parts.iter().map(|part| part.coverage))
             }
             GatherKind::Write => all_are(PartState::NotDone),
             GatherKind::Read { covers: false }
+            | GatherKind::Check
             | GatherKind::Nodes
             | GatherKind::Quick
             | GatherKind::Scripts
@@ -120,6 +118,9 @@ impl Gateway<'_> {
 
     /// The other nodes of the cluster, or this node's replicas.
     pub(super) fn other_nodes(&self) -> Vec<Target> {
+        if self.links.is_of_proxy {
+            return self.links.topology.replicas.clone();
+        }
         let addresses = if self.data.is_clustered {
             self.links.topology.other_nodes()
         } else {
@@ -171,11 +172,12 @@ impl Gateway<'_> {
         Some(gather)
     }
 
-    /// A change of subscriptions goes to the other primaries, and to the other nodes at which the client has a guest.
-    fn gather_listen(&self, listen: Listen) -> Gather {
+    /// A change of subscriptions waits for the other primaries.
+    fn gather_listen(&mut self, listen: Listen) -> Gather {
+        self.tell_replicas(&listen);
         let mut gather = self.new_gather(GatherKind::Quick, Merge::First, &[]);
         gather.listen = Some(listen);
-        let targets = self.links.topology.primaries.iter().cloned().chain(self.nodes_with_guests());
+        let targets = self.links.topology.primaries.iter().cloned();
         gather.add(targets.filter(|target| *target != Target::Own));
         gather
     }
@@ -246,7 +248,9 @@ impl Gateway<'_> {
         let mut gather = match policy {
             Policy::EachNode(merge) => {
                 targets.extend(self.other_nodes());
-                for target in &targets {
+                // A proxy tries all of its links all the time.
+                let untried = if self.links.is_of_proxy { &[] } else { &targets[..] };
+                for target in untried {
                     self.links.reset_failures(target);
                 }
                 self.gather_at_nodes(merge, words)
@@ -339,7 +343,7 @@ impl Gateway<'_> {
 
     /// Whether a part that only reads has waited long enough for a silent node.
     fn is_overdue(&self, gather: &Gather, number: u64) -> bool {
-        let only_reads = matches!(gather.kind, GatherKind::Read { .. });
+        let only_reads = matches!(gather.kind, GatherKind::Read { .. } | GatherKind::Check);
         let guest = self.front.guests.iter().find(|guest| guest.number == number);
         let is_silent = guest.is_some_and(|guest| !self.links.is_usable(guest.link));
         only_reads && is_silent && self.now.since(gather.began_at) >= self.wait_limit()
@@ -366,16 +370,15 @@ impl Gateway<'_> {
         let written_here = if link == OWN { self.session.last_write_end.0 } else { 0 };
         let request = if part.gets_fallback { &gather.fallback_request } else { &gather.request };
         let batch = Batch {
-            is_repeatable: matches!(gather.kind, GatherKind::Read { .. } | GatherKind::Scripts),
+            is_repeatable: matches!(gather.kind, GatherKind::Read { .. } | GatherKind::Scripts | GatherKind::Check),
             is_for_any_node: matches!(gather.kind, GatherKind::Nodes | GatherKind::Scripts),
             written: if covers_all { u64::MAX } else { written_here },
             requests: if watch.is_empty() { request } else { &watch },
             ..self.empty_batch()
         };
         let wire = &mut self.links.outgoing[link].wire;
-        if let Some(Listen { topic, is_on, names }) = &gather.listen {
-            let names = names.iter().map(|name| &**name).collect();
-            wire.send(number, &Message::Listen { topic: *topic, is_on: *is_on, names });
+        if let Some(listen) = &gather.listen {
+            wire.send(number, &listen.message());
         }
         wire.send(number, &Message::Run(batch));
         number
@@ -441,6 +444,7 @@ impl Gateway<'_> {
         }
         match gather.kind {
             GatherKind::Scripts => return self.finish_sharing_scripts(&gather),
+            GatherKind::Check => return self.finish_check(&gather),
             GatherKind::Wait => self.finish_wait(&mut gather),
             // This node has answered under its own name already.
             GatherKind::Nodes => {

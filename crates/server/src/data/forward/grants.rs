@@ -7,7 +7,8 @@ use quorate_stdx::Offset;
 
 use crate::data::clients::client::{Blocked, Client};
 use crate::data::forward::guest::hand_back;
-use crate::data::forward::links::{OWN, PING_STREAM};
+use crate::data::forward::links::{Incoming, OWN, PING_STREAM, ProxyLink};
+use crate::data::forward::proxied::incarnation_of;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 
@@ -16,6 +17,14 @@ struct Unfinished {
     /// All their receipts are behind this offset.
     receipts_from: Offset,
     has_blocked: bool,
+}
+
+/// Draws the id of a link's next incarnation.
+fn new_incarnation(proxy: Option<&mut ProxyLink>) -> u64 {
+    let Some(proxy) = proxy else { return rand::random() };
+    proxy.secret = rand::random();
+    proxy.incarnation = incarnation_of(proxy.secret);
+    proxy.incarnation
 }
 
 impl Worker {
@@ -37,10 +46,10 @@ impl Worker {
         links.has_blocked_guests = false;
         for number in Vec::from_iter(links.incoming.keys().copied()) {
             let Thread { data, net, .. } = &mut self.thread;
-            let Some(grantor) = net.links.incoming.get_mut(&number).and_then(|link| link.grantor.as_mut()) else {
+            let Some(Incoming { grantor: Some(grantor), proxy, .. }) = net.links.incoming.get_mut(&number) else {
                 continue;
             };
-            grantor.renew(position, || data.grants.incarnations.lock().open(rand::random()));
+            grantor.renew(position, || data.grants.incarnations.lock().open(new_incarnation(proxy.as_mut())));
             let unfinished = self.sweep_writers(number, log_end);
 
             let links = &mut *self.thread.net.links;
@@ -49,7 +58,10 @@ impl Worker {
             if link.wire.outbox.keeps_order() {
                 grantor.advance(unfinished.receipts_from.0);
             }
-            if let Some(grant) = grantor.take_news() {
+            if let Some(mut grant) = grantor.take_news() {
+                if let Some(proxy) = &link.proxy {
+                    grant.incarnation = proxy.secret;
+                }
                 link.wire.send(PING_STREAM, &Message::Grant(grant));
                 // While the log grows, the position must stay within the backlog.
                 links.needs_early_sweep = true;

@@ -18,14 +18,16 @@ use quorate_route::{AclUser, Batch, End, Malformed, Message, Profile, Recorder, 
 use quorate_stdx::Offset;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Peer, Session, Socket};
+use crate::data::clients::permit::ConnectionPermit;
 use crate::data::clients::plain::{Guest, Plain, WriteRight};
 use crate::data::clients::prefixes::Prefixes;
 use crate::data::clients::subscriptions;
 use crate::data::clients::tracking::{Mode, Tracking};
 use crate::data::clients::transaction::Transaction;
 use crate::data::forward::batch::scripts_of;
-use crate::data::forward::links::Links;
+use crate::data::forward::links::{Incoming, Links};
 use crate::data::forward::placement::{is_repeatable, is_settled, leads};
+use crate::data::forward::proxied::rights;
 use crate::data::forward::topology::{address_of, followed};
 use crate::data::forward::{late, spanning};
 use crate::data::network::thread::{OnBusyScript, Thread};
@@ -46,6 +48,8 @@ use crate::data::users;
 const KEPT_BYTES: usize = 4 << 10;
 /// Replies up to this length may enter a full link, in bytes.
 const SHORT_REPLY_BYTES: usize = 64 << 10;
+/// No ID of a gateway's client has this bit.
+const PROXIED_FRONT: u64 = 1 << 63;
 
 /// Lets the steps of requests on several shards find what a guest watches and tracks now.
 fn announce(data: &Data, client: &Client, session: &Session) {
@@ -62,13 +66,31 @@ impl Worker {
     /// No gateway sends such a message.
     pub(super) fn on_gateway(&mut self, link: u64, stream: u64, message: &[u8]) -> Result<(), Malformed> {
         let Some(incoming) = self.thread.net.links.incoming.get(&link) else { return Ok(()) };
-        let guest = incoming.guests.get(&stream).and_then(|id| self.thread.client(*id));
+        let mut guest = incoming.guests.get(&stream).and_then(|id| self.thread.client(*id));
+        let is_proxy = incoming.proxy.is_some();
+        if is_proxy && let Some(ended) = guest.take_if(|guest| guest.is_condemned.load(Ordering::Acquire)) {
+            self.close(&ended);
+            return Ok(());
+        }
         match (Message::decode(message)?, guest) {
+            (Message::Profile(profile), _) if is_proxy != profile.proxied.is_some() => return Err(Malformed),
             (Message::Profile(profile), Some(guest)) => self.describe_guest(&guest, &profile)?,
             (Message::Profile(profile), None) => {
                 if let Some(guest) = self.make_guest(link, stream, &profile) {
                     self.describe_guest(&guest, &profile)?;
                 }
+            }
+            (Message::Listen { topic, is_on, names }, Some(guest))
+                if is_proxy
+                    && (is_on || topic == Topic::Commands)
+                    && !rights::may_listen(&self.thread.presence.session(&guest), topic, &names) =>
+            {
+                self.dismiss_proxied(&guest, rights::STATE_FORBIDDEN)
+            }
+            (Message::Run(batch), Some(guest))
+                if is_proxy && !rights::may_have_state(&self.thread.presence.session(&guest), &batch) =>
+            {
+                self.dismiss_proxied(&guest, rights::STATE_FORBIDDEN)
             }
             (Message::Listen { topic, is_on, names }, Some(guest)) => {
                 listen(&mut self.thread, &guest, topic, is_on, &names)
@@ -78,6 +100,7 @@ impl Worker {
                 self.thread.net.links.touched_guests.push(guest.id);
                 self.resume_requests(&guest);
             }
+            (Message::Ask(inquiry), None) if is_proxy => self.on_inquiry_of_proxy(link, inquiry)?,
             (Message::Ask(inquiry), None) => self.on_inquiry(link, inquiry),
             (Message::Recall, Some(guest)) => self.recall(&guest),
             (Message::Close, Some(guest)) => self.close(&guest),
@@ -99,7 +122,7 @@ impl Worker {
         }
     }
 
-    /// Makes a guest; `None` if the process lacks a descriptor.
+    /// Makes a guest; `None` if the process lacks a descriptor, or `maxclients` has no room for that of a proxy.
     fn make_guest(&mut self, link: u64, stream: u64, profile: &Profile<'_>) -> Option<Arc<Client>> {
         let Thread { data, local, net, now, .. } = &mut self.thread;
         let incoming = net.links.incoming.get_mut(&link)?;
@@ -110,7 +133,7 @@ impl Worker {
         let named = std::str::from_utf8(profile.address).ok().and_then(|address| address.parse::<SocketAddr>().ok());
         let mut remote = named.unwrap_or_else(|| ([0, 0, 0, 0], 0).into());
         if let Some(ends) = incoming.ends
-            && remote.ip().to_canonical().is_loopback()
+            && (remote.ip().to_canonical().is_loopback() || incoming.proxy.is_some())
         {
             // A client on the gateway's machine is no local client of this one.
             remote.set_ip(ends.gateway.ip());
@@ -118,18 +141,35 @@ impl Worker {
         let peer = Peer::Inet { remote, local: incoming.ends.map_or(remote, |ends| ends.own) };
         let mut session = Session::new(socket, peer, now.mono);
         session.write_blocked = true;
-        session.plain = Some(Box::new(Plain::Guest(Guest { link, stream, front_id: profile.id, ..Guest::default() })));
+        let mut guest = Guest { link, stream, front_id: profile.id, client_id: profile.id, ..Guest::default() };
+        if let Some(proxied) = &profile.proxied {
+            guest.front_id = proxied.key | PROXIED_FRONT;
+            guest.proxied = Some(Default::default());
+            session.permit =
+                ConnectionPermit::take(&data.clients.permits_taken, data.config.load().clients.max as usize);
+        }
+        let lacks_room = guest.proxied.is_some() && session.permit.is_none();
+        session.plain = Some(Box::new(Plain::Guest(guest)));
         let client = net.register(data, session)?;
         net.links.incoming.get_mut(&link)?.guests.insert(stream, client.id);
         local.stats.gateway.guests.add(1);
+        if lacks_room {
+            data.clients.rejected.fetch_add(1, Ordering::Relaxed);
+            self.dismiss_proxied(&client, "ERR max number of clients reached");
+            return None;
+        }
         Some(client)
     }
 
     fn describe_guest(&mut self, client: &Arc<Client>, profile: &Profile<'_>) -> Result<(), Malformed> {
         let Thread { data, presence, .. } = &mut self.thread;
         let mut session = presence.session(client);
-        session.become_superuser();
-        if let Some(described) = profile.user {
+        if session.proxied().is_some() {
+            if let Err(error) = rights::log_in(data, client, &mut session, profile) {
+                self.dismiss_proxied(client, error);
+                return Ok(());
+            }
+        } else if let Some(described) = profile.user {
             let Some(user) = user_of(data, described) else {
                 crate::os::log::warning(
                     "Closing a client of the plain port: this node doesn't understand its user's ACL rules",
@@ -138,7 +178,10 @@ impl Worker {
                 return Ok(());
             };
             session.unrestricted = user.is_unrestricted();
+            session.authenticated = true;
             session.user = Some(Arc::new(user));
+        } else {
+            session.become_superuser();
         }
         session.name = profile.name.to_vec();
         let Some(wanted) = &profile.tracking else {
@@ -190,6 +233,11 @@ impl Worker {
         raw: Option<&[u8]>,
         place: Option<Place>,
     ) -> Step {
+        if self.thread.presence.session(client).proxied().is_some()
+            && let Some(step) = self.screen_request(client, words)
+        {
+            return step;
+        }
         let mut session = self.thread.presence.session(client);
         let start = session.out.len();
         let Some(recorder) = session.recorder() else { return self.run_for_guest(client, words, raw, place) };
@@ -526,7 +574,9 @@ fn begin_batch(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Resul
         }
     }
     for source in batch.scripts.iter().flatten() {
-        data.scripts.remember(source);
+        if session.proxied().is_none() || rights::may_add_scripts(&session) {
+            data.scripts.remember(source);
+        }
     }
     if let Some(queue) = batch.queue {
         session.transaction = Some(Box::new(decode_transaction(queue)));
@@ -546,8 +596,14 @@ fn begin_batch(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Resul
 fn admit(links: &Links, guest: &mut Guest, batch: &Batch<'_>) -> bool {
     guest.is_recoverable = batch.is_repeatable;
     guest.has_reported_block = false;
-    let Some(tag) = batch.tag else { return true };
-    let Some(grantor) = links.incoming.get(&guest.link).and_then(|link| link.grantor.as_ref()) else { return false };
+    let Some(mut tag) = batch.tag else { return true };
+    let Some(Incoming { grantor: Some(grantor), proxy, .. }) = links.incoming.get(&guest.link) else { return false };
+    if let Some(proxy) = proxy {
+        if tag.incarnation != proxy.secret {
+            return false;
+        }
+        tag.incarnation = proxy.incarnation;
+    }
     let Some(incarnation) = grantor.admit(tag) else { return false };
     guest.is_recoverable = grantor.has_receipts() && batch.waits != Some(false);
     guest.write_right = Some(WriteRight { incarnation, recorder: guest.is_recoverable.then(|| Recorder::new(tag)) });

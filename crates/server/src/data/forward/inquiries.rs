@@ -59,7 +59,7 @@ impl Worker {
         }
     }
 
-    fn answer_inquiry(&mut self, link: u64, inquiry: &Inquiry, finding: Finding) {
+    pub(super) fn answer_inquiry(&mut self, link: u64, inquiry: &Inquiry, finding: Finding) {
         if let Some(link) = self.thread.net.links.incoming.get_mut(&link) {
             link.wire.send(INQUIRY_STREAM, &Message::Answer { id: inquiry.id, finding });
         }

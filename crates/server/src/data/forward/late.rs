@@ -18,6 +18,7 @@ impl Worker {
     #[inline]
     pub(crate) fn note_stall(&mut self) {
         let links = &mut *self.thread.net.links;
+        links.note_busy_time();
         links.lateness.on_turn(self.thread.now.mono);
         let Some(woke_at) = links.lateness.woke_at() else { return };
         if links.noted_stall == Some(woke_at) {

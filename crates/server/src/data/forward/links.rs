@@ -3,25 +3,30 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use foldhash::HashMap;
 use mio::event::Event;
 use mio::{Registry, Token};
+use parking_lot::Mutex;
 use quorate_config::Config;
 use quorate_resp::parse_reply;
 use quorate_route::{
-    Address, Drain, Forwarder, Grantor, Health, Inquiry, Lateness, Liveness, Malformed, Message, Verdict,
+    Address, Directory, Drain, Forwarder, Grantor, Health, Inquiry, Lateness, Layout, Liveness, Malformed, Message,
+    Verdict,
 };
 use quorate_stdx::{Mono, Offset};
 
-use crate::data::clients::client::ClientId;
+use crate::data::clients::client::{ClientId, Socket};
 use crate::data::clients::durability::Held;
+use crate::data::clients::permit::ConnectionPermit;
 use crate::data::clients::plain::Target;
 use crate::data::forward::login::{Login, Next, Purpose};
 use crate::data::forward::topology::{Topology, check_process};
 use crate::data::forward::wire::Wire;
+use crate::data::heartbeat::Heartbeat;
+pub use crate::data::heartbeat::PING_STREAM;
 use crate::data::mail::Mail;
 use crate::data::state::Data;
 use crate::data::txn::InDoubt;
@@ -30,8 +35,6 @@ use crate::os::{dial, log};
 
 /// The number of a thread's link to itself, at both ends.
 pub const OWN: usize = 0;
-/// The stream of pings and their answers. No guest has this number.
-pub const PING_STREAM: u64 = 0;
 /// The stream of inquiries and their answers, which may be large.
 pub const INQUIRY_STREAM: u64 = u64::MAX;
 /// The tokens of links begin here, far above the IDs of clients.
@@ -61,7 +64,7 @@ pub struct Outgoing {
     pub wire: Wire,
     pub state: State,
     /// When the state last changed.
-    state_since: Mono,
+    pub state_since: Mono,
     /// Tries that have failed since it was last open.
     pub failure_count: u32,
     /// The reason of the last failure.
@@ -72,6 +75,12 @@ pub struct Outgoing {
     pub is_loop: bool,
     /// The owner has answered `Message::Open`, so it is known whether writes get a tag.
     pub is_greeted: bool,
+    /// The owner has agreed to `Message::CarryMessages`.
+    pub carries_messages: bool,
+    /// The reason to close it, which one of its messages has shown.
+    pub refusal: Option<&'static str>,
+    /// The log of a proxy names each failure, because no other process knows of it.
+    is_of_proxy: bool,
     /// The front of each guest.
     pub fronts: HashMap<u64, ClientId>,
 }
@@ -91,6 +100,22 @@ pub struct Incoming {
     pub stalled_guests: Vec<ClientId>,
     /// `None` for a gateway of an earlier release.
     pub grantor: Option<Grantor>,
+    /// The gateway has sent `Message::CarryMessages`.
+    pub carries_messages: bool,
+    /// `None` for the link of a node.
+    pub proxy: Option<ProxyLink>,
+}
+
+#[derive(Default)]
+pub struct ProxyLink {
+    /// Its place among `maxclients`.
+    pub permit: Option<ConnectionPermit>,
+    pub is_encrypted: bool,
+    /// The last one that the proxy was sent.
+    pub layout: Layout,
+    /// The id of its present incarnation, which is the hash of `secret`.
+    pub incarnation: u64,
+    pub secret: u64,
 }
 
 /// An inquiry that this thread has to answer.
@@ -143,7 +168,13 @@ pub enum Reach {
 pub struct Links {
     /// The thread has to look at the rest in each turn.
     pub is_used: bool,
+    pub is_of_proxy: bool,
+    /// Subscribers get their messages through their guests; see `listening.rs`.
+    pub wants_messages: bool,
     pub topology: Topology,
+    /// Only a proxy has layouts.
+    pub directory: Directory,
+    pub heartbeat: Arc<Heartbeat>,
     pub outgoing: Vec<Outgoing>,
     index_of_target: HashMap<Target, usize>,
     pub incoming: HashMap<u64, Incoming>,
@@ -198,6 +229,9 @@ impl Outgoing {
             liveness: Liveness::new(now),
             health: Health::Fine,
             is_loop: false,
+            carries_messages: false,
+            refusal: None,
+            is_of_proxy: false,
             fronts: HashMap::default(),
         }
     }
@@ -209,6 +243,11 @@ impl Outgoing {
     /// Whether batches may be sent.
     pub fn is_ready(&self) -> bool {
         self.is_open() && self.is_greeted
+    }
+
+    /// Whether it is ready, and its owner is not silent.
+    pub fn answers(&self) -> bool {
+        self.is_ready() && self.health == Health::Fine
     }
 
     pub fn is_login_overdue(&self, now: Mono) -> bool {
@@ -243,14 +282,13 @@ impl Outgoing {
 
     /// Closes the link. The caller tells the fronts of its guests.
     pub fn fail(&mut self, why: String, now: Mono) {
-        if let Target::At(address) = &self.target
-            && why != self.last_failure
-        {
+        if why != self.last_failure {
             // Only a refusal needs an operator. Others report a dead node.
-            let write = if why.starts_with("the login") { log::warning } else { log::verbose };
-            write(&format!("The link for the plain port to {address} is down: {why}"));
+            let write = if why.starts_with("the login") || self.is_of_proxy { log::warning } else { log::verbose };
+            write(&format!("The link for the plain port to {} is down: {why}", self.target));
         }
         self.wire = Wire::default();
+        self.carries_messages = false;
         self.state = State::Down;
         self.state_since = now;
         self.health = Health::Fine;
@@ -258,15 +296,27 @@ impl Outgoing {
         self.last_failure = why;
     }
 
+    /// The owner has answered `Message::Open`.
+    pub fn on_greeted(&mut self) {
+        if self.is_of_proxy && self.failure_count > 0 {
+            log::notice(&format!("The link to {} is up", self.target));
+        }
+        self.is_greeted = true;
+        self.failure_count = 0;
+        self.last_failure = String::new();
+    }
+
     /// Reads the socket, and goes on with the login if it is under way.
     pub fn read(&mut self, data: &Data, now: Mono) -> Result<(), String> {
-        if let Some(link) = &mut self.wire.link {
-            link.try_open().map_err(|error| error.to_string())?;
+        if let Some(link) = &self.wire.link
+            && !self.is_open()
+        {
+            link.lock().try_open().map_err(|error| error.to_string())?;
         }
         // Replies that came before an error still count.
         let result = self.wire.read().map_err(|error| error.to_string());
         while let State::Opening(login) = &mut self.state
-            && let Some(link) = &mut self.wire.link
+            && let Some(link) = &self.wire.link
         {
             let bytes = &mut self.wire.inbox.bytes;
             let (reply, len) = match parse_reply(bytes) {
@@ -277,7 +327,7 @@ impl Outgoing {
             bytes.drain(..len);
             let next = login.on_reply(&reply).map_err(|why| format!("the login has failed: {why}"))?;
             match next {
-                Next::Send(request) => link.output.extend_from_slice(&request),
+                Next::Send(request) => link.lock().output.extend_from_slice(&request),
                 Next::Wait => {}
                 Next::Done => {
                     if let Target::At(address) = &self.target {
@@ -288,8 +338,6 @@ impl Outgoing {
                     self.is_greeted = false;
                     self.wire.send(PING_STREAM, &Message::Open);
                     self.state_since = now;
-                    self.failure_count = 0;
-                    self.last_failure = String::new();
                     self.liveness = Liveness::new(now);
                     self.health = Health::Fine;
                 }
@@ -309,6 +357,29 @@ impl Incoming {
 }
 
 impl Links {
+    /// Runs when the thread starts.
+    pub fn configure(&mut self, data: &Data, worker: usize, now: Mono) {
+        self.heartbeat = data.heartbeats.of(worker);
+        let config = data.config.load();
+        self.is_of_proxy = data.is_proxy();
+        self.wants_messages = self.is_of_proxy || (data.is_clustered && config.has_profile());
+        // A proxy opens its links at once.
+        self.has_link_changed = self.is_of_proxy;
+        if config.plain.is_on() || self.is_of_proxy {
+            self.begin(now);
+        }
+    }
+
+    /// Takes the time of slow commands out of the thread's stalls, and out of the silence of gateways.
+    #[inline]
+    pub fn note_busy_time(&mut self) {
+        let Some(busy_for) = self.heartbeat.take_busy_time() else { return };
+        self.lateness.on_busy(busy_for);
+        for grantor in self.incoming.values_mut().filter_map(|link| link.grantor.as_mut()) {
+            grantor.on_busy(busy_for);
+        }
+    }
+
     /// Prepares the thread for fronts and guests.
     pub fn begin(&mut self, now: Mono) {
         if !self.is_used {
@@ -343,8 +414,8 @@ impl Links {
         if let Some(wire) = wire
             && let Some(link) = &wire.link
         {
-            let is_connecting = !link.is_open;
-            wire.is_readable |= event.is_readable() || event.is_error() || is_connecting;
+            let is_connecting = || !link.lock().is_open;
+            wire.is_readable |= event.is_readable() || event.is_error() || is_connecting();
             wire.has_ended |= event.is_read_closed();
         }
     }
@@ -355,7 +426,7 @@ impl Links {
 
     pub fn is_usable(&self, index: usize) -> bool {
         let link = &self.outgoing[index];
-        link.is_ready() && link.health == Health::Fine && !link.wire.is_full()
+        link.answers() && !link.wire.is_full()
     }
 
     /// Finds the link to a node, and begins to open it if it is down.
@@ -367,18 +438,32 @@ impl Links {
         if self.is_usable(index) {
             return Reach::Usable(index);
         }
-        let link = &mut self.outgoing[index];
-        if let Target::At(address) = target
-            && matches!(link.state, State::Down)
+        let link = &self.outgoing[index];
+        if matches!(link.state, State::Down)
             && dialer.now.since(link.state_since) >= link.retry_delay()
+            && let Some(address) = self.first_hop(link).cloned()
         {
-            dialer.dial(index, link, address);
+            dialer.dial(index, &mut self.outgoing[index], &address);
             self.needs_early_sweep = true;
         }
+        let link = &self.outgoing[index];
         match link.state {
             State::Resolving | State::Opening(_) if link.failure_count == 0 => Reach::Soon,
             State::Open if !link.is_greeted && link.health == Health::Fine => Reach::Soon,
             _ => Reach::No,
+        }
+    }
+
+    /// The address to which a link connects. The hosts that answer take turns in carrying a detour.
+    fn first_hop<'l>(&'l self, link: &'l Outgoing) -> Option<&'l Address> {
+        match &link.target {
+            Target::Own => None,
+            Target::At(address) => Some(address),
+            Target::Detour(_) => {
+                let may_carry = |other: &&Outgoing| matches!(other.target, Target::At(_)) && other.answers();
+                let carriers = Vec::from_iter(self.outgoing.iter().filter(may_carry));
+                self.first_hop(carriers[(link.failure_count as usize).checked_rem(carriers.len())?])
+            }
         }
     }
 
@@ -392,7 +477,7 @@ impl Links {
     fn add(&mut self, target: &Target, now: Mono) -> usize {
         let is_forgotten =
             |link: &Outgoing| matches!(link.state, State::Down) && now.since(link.state_since) > REUSED_AFTER;
-        let link = Outgoing::new(target.clone(), now);
+        let link = Outgoing { is_of_proxy: self.is_of_proxy, ..Outgoing::new(target.clone(), now) };
         let index = self.outgoing.iter().position(is_forgotten).unwrap_or(self.outgoing.len());
         match self.outgoing.get_mut(index) {
             Some(place) => {
@@ -407,6 +492,7 @@ impl Links {
 
     /// Reads the links from gateways, answers their pings, and queues their other messages in `arrived_messages`.
     pub fn read_incoming(&mut self, clock: impl Fn() -> Mono, answer: impl Fn() -> Message<'static>) {
+        self.note_busy_time();
         for (number, link) in &mut self.incoming {
             let len_before = link.wire.inbox.bytes.len();
             if link.wire.read().is_err() {
@@ -430,6 +516,10 @@ impl Links {
                         if answer() == Message::Pong {
                             outbox.send(PING_STREAM, |out| Message::Pong.encode(out));
                         }
+                    }
+                    PING_STREAM if Message::decode(message) == Ok(Message::CarryMessages) => {
+                        link.carries_messages = true;
+                        outbox.send(PING_STREAM, |out| Message::CarryMessages.encode(out));
                     }
                     PING_STREAM => outbox.send(PING_STREAM, |out| answer().encode(out)),
                     _ => self.arrived_messages.push_back(Arrived { link: *number, stream, message: message.to_vec() }),
@@ -464,7 +554,7 @@ impl Links {
 /// The means to open a link.
 #[derive(Clone, Copy)]
 pub struct Dialer<'a> {
-    pub data: &'a std::sync::Arc<Data>,
+    pub data: &'a Arc<Data>,
     pub registry: &'a Registry,
     /// Index of the network thread.
     pub worker: usize,
@@ -497,9 +587,13 @@ impl Dialer<'_> {
         let config = self.data.config.load();
         match self.open(index, address, &config) {
             Ok(mut connection) => {
-                let login = Login::new(&config, Purpose::Link);
+                let login = match (self.data.proxy.get(), &link.target) {
+                    (None, _) => Login::new(&config, Purpose::Link),
+                    (Some(proxy), Target::Detour(node)) => Login::of_proxy(&proxy.login, Some(node)),
+                    (Some(proxy), _) => Login::of_proxy(&proxy.login, None),
+                };
                 connection.output.extend_from_slice(login.first_requests());
-                link.wire.link = Some(connection);
+                link.wire.link = Some(Arc::new(Mutex::new(connection)));
                 link.state = State::Opening(Box::new(login));
                 link.state_since = self.now;
             }
@@ -511,7 +605,10 @@ impl Dialer<'_> {
     fn open(self, index: usize, address: io::Result<SocketAddr>, config: &Config) -> io::Result<Link> {
         let stream = dial::begin_to_connect(address?, config.network.source_address.as_ref())?;
         let is_encrypted = if self.data.is_clustered { config.tls.cluster } else { config.tls.replication };
-        let socket = self.data.outgoing(stream, is_encrypted)?;
+        let socket = match self.data.proxy.get().and_then(|proxy| proxy.login.tls.as_ref()) {
+            Some(tls) => Socket::Tls(stream, Arc::new(tls.connect().map_err(io::Error::other)?)),
+            None => self.data.outgoing(stream, is_encrypted)?,
+        };
         let is_open = false;
         Link::new(socket, is_open, self.registry, Token(FIRST_OUTGOING_TOKEN + index))
     }

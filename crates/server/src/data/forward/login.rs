@@ -8,6 +8,7 @@ use aws_lc_rs::hmac::{HMAC_SHA256, Key, sign};
 use quorate_acl::Users;
 use quorate_config::{Config, Profile, Secret};
 use quorate_resp::{Reply, encode_request};
+use quorate_route::{Address, PROXY_PASSWORDS_MAX, PROXY_VERSION};
 
 /// The version of the messages on a link.
 pub const VERSION: &[u8] = b"1";
@@ -63,6 +64,8 @@ pub enum Purpose {
     Link,
     /// Requests and replies in RESP.
     Commands,
+    /// The frames of a proxy's link.
+    Proxy,
 }
 
 /// The end that gives a proof. Each end has its own, so that none can be sent back.
@@ -166,6 +169,29 @@ impl Login {
         Login { purpose, secrets, first_requests, awaits_auth, own_challenge, peer_challenge: None, run_id: Vec::new() }
     }
 
+    /// The login of a proxy. `far_node` is set for a detour.
+    pub fn of_proxy(login: &quorate_client::Login, far_node: Option<&Address>) -> Login {
+        let login = login.refreshed();
+        let node = far_node.map(Address::to_string).unwrap_or_default();
+        let user = login.user.as_ref().map_or(quorate_acl::DEFAULT, String::as_bytes);
+        let mut words: Vec<&[u8]> = vec![b"GATEWAY", b"PROXY", PROXY_VERSION, node.as_bytes(), user];
+        words.extend(login.passwords.iter().take(PROXY_PASSWORDS_MAX).map(String::as_bytes));
+        if login.passwords.is_empty() {
+            words.push(b"");
+        }
+        let mut first_requests = Vec::new();
+        encode_request(&mut first_requests, &words);
+        Login {
+            purpose: Purpose::Proxy,
+            secrets: Secrets(Vec::new()),
+            first_requests,
+            awaits_auth: false,
+            own_challenge: [0; 16],
+            peer_challenge: None,
+            run_id: Vec::new(),
+        }
+    }
+
     /// The bytes to send when the connection is established.
     pub fn first_requests(&self) -> &[u8] {
         &self.first_requests
@@ -175,6 +201,11 @@ impl Login {
     /// The login has failed for this reason.
     pub fn on_reply(&mut self, reply: &Reply) -> Result<Next, String> {
         match (reply, &self.peer_challenge) {
+            // The text would repeat the password.
+            (Reply::Error(text), _) if self.purpose == Purpose::Proxy && text.starts_with(b"ERR unknown") => {
+                Err("that server knows no proxies. Upgrade the hosts to this proxy's version of Quorate".to_owned())
+            }
+            (Reply::Simple(_), _) if self.purpose == Purpose::Proxy => Ok(Next::Done),
             (Reply::Error(text), _) => Err(String::from_utf8_lossy(text).into_owned()),
             _ if self.awaits_auth => {
                 self.awaits_auth = false;

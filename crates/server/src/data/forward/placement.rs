@@ -7,7 +7,7 @@ use quorate_commands::split::Shards;
 use quorate_commands::{Args, CommandError, Flags, Special, Split};
 use quorate_keyspace::{Slot, SlotSet};
 use quorate_replication::Acceptance;
-use quorate_route::{Destination, Effect, Needs, Policy, destination, policy_of, slot_of_cursor};
+use quorate_route::{Destination, Effect, Needs, Policy, destination, policy_at_proxy, policy_of, slot_of_cursor};
 use quorate_values::parse_u64_leniently;
 
 use crate::data::clients::client::Session;
@@ -71,7 +71,7 @@ pub(super) fn basis(published: &Published) -> Basis<'_> {
 #[inline]
 pub(super) fn policy(is_clustered: bool, command: &Command, args: Args<'_>) -> Policy {
     static POLICIES: OnceLock<Vec<Policy>> = OnceLock::new();
-    let policies = POLICIES.get_or_init(all_policies);
+    let policies = POLICIES.get_or_init(|| all_policies(policy_of));
     match policies[command.index] {
         Policy::ReadShards(_) | Policy::EachShard(_) | Policy::AllShards if !is_clustered => Policy::Keys,
         Policy::EachShard(_) if debugged_key(command, args).is_some() => Policy::Keys,
@@ -86,8 +86,15 @@ pub(super) fn cluster_policy(command: &Command, args: Args<'_>) -> Policy {
     policy(is_clustered, command, args)
 }
 
+/// The policy for a request at a proxy.
+#[inline]
+pub(super) fn proxy_policy(command: &Command) -> Policy {
+    static POLICIES: OnceLock<Vec<Policy>> = OnceLock::new();
+    POLICIES.get_or_init(|| all_policies(policy_at_proxy))[command.index]
+}
+
 /// The policy of each command and subcommand, by its index.
-fn all_policies() -> Vec<Policy> {
+fn all_policies(policy_of: fn(&str, bool) -> Policy) -> Vec<Policy> {
     let mut policies = vec![Policy::Here; table().count()];
     let mut add = |command: &Command| {
         let is_data = matches!(command.runner, Runner::Data(_));
@@ -182,7 +189,14 @@ pub(super) fn effect_of(session: &Session, command: &Command) -> Effect {
 }
 
 impl Gateway<'_> {
-    pub(super) fn place(&self, needs: Needs, slots: &SlotSet) -> Placement {
+    #[inline]
+    pub(super) fn policy(&self, command: &Command, args: Args<'_>) -> Policy {
+        if self.links.is_of_proxy { proxy_policy(command) } else { policy(self.data.is_clustered, command, args) }
+    }
+
+    pub(super) fn place(&self, mut needs: Needs, slots: &SlotSet) -> Placement {
+        // A proxy never coordinates. So each of its requests goes where a script would.
+        needs.script |= self.links.is_of_proxy;
         let topology = &self.links.topology;
         let primaries = &self.links.topology.primaries;
         let owners = slots.as_slice().iter().map(|slot| topology.number_of_owner(*slot));

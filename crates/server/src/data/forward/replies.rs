@@ -24,10 +24,24 @@ impl Gateway<'_> {
                 task => self.front.task = task,
             },
             Message::Blocked { request, time_left } => self.on_blocked(guest, request, time_left),
+            Message::Dismiss { error } => self.on_dismissed(guest, error),
             Message::Close => self.on_lost(guest),
             _ => return Err(Malformed),
         }
         Ok(())
+    }
+
+    fn on_dismissed(&mut self, guest: u64, error: &[u8]) {
+        // A request at another guest may still run, so it must get no error.
+        let has_only_request = match &self.front.task {
+            Task::Batch(sent) => sent.guest.number == guest,
+            Task::Gather(gather) => gather.parts.iter().all(|part| part.state == PartState::Sent(guest)),
+            _ => false,
+        };
+        if has_only_request && !error.is_empty() {
+            self.session.reply().error(error);
+        }
+        self.session.closing = Some(Closing::AfterReplies);
     }
 
     /// Separates the pushes in a guest's output from its replies.

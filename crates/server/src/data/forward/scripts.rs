@@ -94,6 +94,8 @@ impl Gateway<'_> {
             match scripts.cache.get(&id) {
                 Some(_) if command.spec.special == Special::ScriptExists => {}
                 Some(cached) => scripts.cache.touch(&cached.usage),
+                // A proxy may not read the scripts of others. It gives an owner those that it has seen.
+                None if self.links.is_of_proxy => {}
                 None => unknown.digests.push(digest.to_vec()),
             }
         }
@@ -101,7 +103,7 @@ impl Gateway<'_> {
         match scripts.cache.get(&ScriptId::of(source)) {
             Some(cached) => scripts.cache.touch(&cached.usage),
             // Some clients never send a script twice. They must not pay a round trip for each.
-            None if scripts.cache.is_full() => scripts.remember(source),
+            None if scripts.cache.is_full() || self.links.is_of_proxy => scripts.remember(source),
             None if unknown.sources.iter().any(|known| known == source) => {}
             None => unknown.sources.push(source.to_vec()),
         }

@@ -53,8 +53,8 @@ pub(super) fn must_coordinate(published: &Published, session: &Session, command:
 pub fn on_request(thread: &mut Thread, client: &Arc<Client>, command: &'static Command, args: Args<'_>) -> Step {
     let Thread { data, presence, local, net, .. } = thread;
     let mut session = presence.session(client);
-    if session.write_right().is_some() && command.spec.flags.has(Flags::BLOCKING) {
-        // No seal would end its wait. The gateway coordinates it as soon as it has our slot map.
+    if session.write_right().is_some() && command.spec.flags.has(Flags::BLOCKING) && session.proxied().is_none() {
+        // The gateway coordinates it as soon as it has our slot map.
         guest::hand_back(&mut session, Stop::Wait);
         net.links.touched_guests.push(client.id);
         return Step::Postponed;
@@ -230,6 +230,13 @@ impl Worker {
             Spanned::NotDone { reply } => dispatch::append_committed_reply(&mut session, &reply),
             Spanned::HandedBack { request } => {
                 guest::hand_back(&mut session, Stop::Wait);
+                self.put_request_first(&client, request);
+            }
+            Spanned::StillBlocked { request } => {
+                session.blocked = Some(Blocked::OnLink);
+                if let Some(guest) = session.guest_mut() {
+                    guest.is_cut_short = true;
+                }
                 self.put_request_first(&client, request);
             }
             Spanned::Unknown | Spanned::InDoubt(_) => {

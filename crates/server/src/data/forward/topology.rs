@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use quorate_cluster::{Map, NodeEndpoint, SLOTS};
+use quorate_cluster::{Map, NodeEndpoint, NodeId, SLOTS};
 use quorate_config::Config;
 use quorate_keyspace::Slot;
-use quorate_route::Address;
+use quorate_route::{Address, Layout};
 
 use crate::data::clients::plain::Target;
 use crate::data::published::Role;
@@ -39,12 +39,21 @@ pub struct Topology {
     standing: Standing,
     /// The primaries that have slots. Outside of a cluster there is one.
     pub primaries: Vec<Target>,
+    /// The other nodes of a cluster, but for this one.
+    pub replicas: Vec<Target>,
+    /// The nodes that the cluster has found failed.
+    failed: Vec<Target>,
+    /// At a proxy: the layout from which it was made, and the primaries behind a detour.
+    layout: Layout,
+    detoured: Vec<Address>,
     /// For each slot, an index in `primaries`. Empty outside of a cluster.
     owners: Vec<u16>,
     /// Outside of a cluster: this node or the one that it follows, and then the primary of each, as far as known.
     chain: Vec<Target>,
     /// Some keys have a new primary since the thread last cleared this flag.
     pub have_keys_moved: bool,
+    /// The same for any change of the slot map.
+    pub has_new_map: bool,
 }
 
 /// The address at which other nodes reach a node of a cluster; `None` if it is unknown.
@@ -132,6 +141,48 @@ impl Topology {
             }
             owners.push(index);
         }
+        let others = map.other_nodes().filter_map(address_of).map(Target::At);
+        self.replicas = others.filter(|node| !primaries.contains(node)).collect();
+        self.failed = map.failed_nodes().filter_map(address_of).map(Target::At).collect();
+        self.has_new_map = true;
+        self.set_owners(primaries, owners);
+    }
+
+    /// The same at a proxy.
+    pub fn follow_layout(&mut self, layout: &Layout, detoured: &[Address]) {
+        if *layout == self.layout && detoured == self.detoured {
+            return;
+        }
+        self.layout.clone_from(layout);
+        self.detoured = detoured.to_vec();
+        self.replicas.clear();
+        self.failed.clear();
+        let mut primaries = Vec::new();
+        let mut owners = vec![NOBODY; SLOTS.into()];
+        // The order of the primaries must not depend on the host that has reported them.
+        let mut nodes = Vec::from_iter(&layout.nodes);
+        nodes.sort_by_key(|node| node.slots.iter().next());
+        for node in nodes {
+            let address = node.address();
+            let target = if detoured.contains(&address) { Target::Detour(address) } else { Target::At(address) };
+            if node.has_failed {
+                self.failed.push(target.clone());
+            }
+            if node.slots.is_empty() {
+                self.replicas.push(target);
+                continue;
+            }
+            let index = find_or_add(&mut primaries, target);
+            for slot in node.slots.iter() {
+                owners[usize::from(slot)] = index;
+            }
+        }
+        // A forgotten node may have had the address of a primary.
+        self.replicas.retain(|node| !primaries.contains(node));
+        self.set_owners(primaries, owners);
+    }
+
+    fn set_owners(&mut self, primaries: Vec<Target>, owners: Vec<u16>) {
         self.have_keys_moved |= primaries != self.primaries || owners != self.owners;
         self.primaries = primaries;
         self.owners = owners;
@@ -200,8 +251,11 @@ impl Topology {
 
     /// Whether the cluster has found a node failed.
     pub fn has_failed(&self, node: &Target) -> bool {
-        let Some(map) = &self.map else { return false };
-        map.failed_nodes().filter_map(address_of).any(|failed| *node == Target::At(failed))
+        self.failed.contains(node)
+    }
+
+    pub fn address_of_node(&self, id: NodeId) -> Option<Address> {
+        address_of(self.map.as_ref()?.node(id)?)
     }
 
     /// All nodes of the cluster but this one.

@@ -9,42 +9,29 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mio::{Registry, Token};
 use quorate_route::forwarder::Input;
-use quorate_route::{End, Health, Malformed, Message, OwnerState, SilenceLimits, Stop, WATCH_INTERVAL, short_wait};
+use quorate_route::{
+    End, GATEWAY_SILENCE_MAX, Health, Malformed, Message, OwnerState, SilenceLimits, Stop, WATCH_INTERVAL, short_wait,
+};
 use quorate_stdx::Machine;
 
-use crate::data::clients::client::{Blocked, Client, ClientId, Peer, PeerSide, Session, Socket};
-use crate::data::clients::plain::{Plain, Task};
-use crate::data::forward::links::{
-    Arrived, Dialer, Ends, INQUIRY_STREAM, Incoming, Links, OWN, PING_STREAM, State, Timer,
-};
+use crate::data::clients::client::{Blocked, Client, ClientId, PeerSide};
+use crate::data::clients::plain::{GatherKind, Plain, Task};
+use crate::data::forward::links::{Arrived, Dialer, INQUIRY_STREAM, Links, OWN, PING_STREAM, State, Timer};
 use crate::data::forward::placement::basis;
 use crate::data::forward::{gateway, guest};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::os::clock::unix_now;
-use crate::os::link::Link;
 use crate::os::log;
 
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest turn during a drain or an inquiry. They are short, and clients wait for them.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// An owner closes the link of a gateway that is silent for this long. For a gateway of 6d01ed5, only this ends blocked requests.
-const GATEWAY_SILENCE_MAX: Duration = Duration::from_secs(15);
 /// A longer time between two sweeps means that this thread has stood still, which says nothing about a gateway.
 const STALL_AFTER: Duration = Duration::from_secs(2);
 /// A script that has become busy answers pings within this time.
 const BUSY_MARGIN: Duration = Duration::from_secs(1);
-
-/// Moves the socket of a session into a link with this token.
-fn take_socket(session: &mut Session, registry: &Registry, token: Token) -> io::Result<Link> {
-    let absent = Socket::absent()?;
-    session.socket.source().deregister(registry)?;
-    let socket = std::mem::replace(&mut session.socket, absent);
-    let is_open = true;
-    Link::new(socket, is_open, registry, token)
-}
 
 impl Worker {
     /// Longest wait for events that the links allow.
@@ -58,7 +45,7 @@ impl Worker {
             return POLL_INTERVAL;
         }
         let until_timer = links.timers.first().map_or(Duration::MAX, |timer| timer.at.since(now));
-        if links.needs_early_sweep {
+        if links.needs_early_sweep || links.is_of_proxy {
             return until_timer.min(SWEEP_INTERVAL);
         }
         let has_blocked = links.has_blocked_guests || links.outgoing.iter().any(|link| link.liveness.has_blocked);
@@ -83,7 +70,11 @@ impl Worker {
         }
         let links = &mut *self.thread.net.links;
         if is_due || links.has_link_changed || links.topology.have_keys_moved {
+            self.follow_hosts();
             self.sweep_links(is_due);
+        }
+        if self.thread.net.links.topology.has_new_map {
+            self.tell_proxies();
         }
         self.weigh_links();
         if self.thread.net.links.stopping.is_some() {
@@ -206,15 +197,26 @@ impl Worker {
 
     fn read_outgoing(&mut self, index: usize) {
         let Thread { data, net, now, .. } = &mut self.thread;
-        let link = &mut net.links.outgoing[index];
+        let links = &mut *net.links;
+        let link = &mut links.outgoing[index];
         if !link.wire.is_readable && link.wire.inbox.bytes.is_empty() {
             return;
         }
-        let was_usable = link.is_open() && link.health == Health::Fine;
+        let was_open = link.is_open();
+        let was_usable = was_open && link.health == Health::Fine;
         let len_before = link.wire.inbox.bytes.len();
         let mut failure = link.read(data, now.mono).err();
         if link.health == Health::Dead {
             failure.get_or_insert_with(|| "a write has failed".to_owned());
+        }
+        if link.is_open()
+            && !was_open
+            && let Some(socket) = &link.wire.link
+        {
+            links.heartbeat.register(socket, &Message::Ping);
+            if links.wants_messages {
+                link.wire.send(PING_STREAM, &Message::CarryMessages);
+            }
         }
         if link.is_open() {
             let is_heard = link.wire.inbox.bytes.len() > len_before || index == OWN;
@@ -224,12 +226,14 @@ impl Worker {
             }
             let has_become_usable = !was_usable && link.health == Health::Fine;
             let mut inbox = std::mem::take(&mut link.wire.inbox);
-            net.links.has_link_changed |= has_become_usable;
+            links.has_link_changed |= has_become_usable;
             let drained = inbox.drain(|stream, message| self.on_owner(index, stream, message));
             if drained.is_err() {
                 failure = Some("the other node has sent an invalid message".to_owned());
             }
-            self.thread.net.links.outgoing[index].wire.inbox = inbox;
+            let link = &mut self.thread.net.links.outgoing[index];
+            link.wire.inbox = inbox;
+            failure = link.refusal.take().map(str::to_owned).or(failure);
         }
         if let Some(why) = failure {
             self.fail_outgoing(index, why);
@@ -253,10 +257,20 @@ impl Worker {
     /// Handles a message of an owner that is for no front.
     fn on_link_message(&mut self, link: usize, message: Message<'_>) {
         let now = self.thread.now;
-        let Links { topology, outgoing, forwarder, has_link_changed, .. } = &mut *self.thread.net.links;
-        *has_link_changed |= !outgoing[link].is_greeted;
-        outgoing[link].is_greeted = true;
+        let Links { topology, outgoing, forwarder, has_link_changed, is_of_proxy, .. } = &mut *self.thread.net.links;
+        let greets = match message {
+            Message::Grant(_) => true,
+            Message::CarryMessages => false,
+            // Only a gateway meets owners that grant nothing.
+            _ => !*is_of_proxy,
+        };
+        if greets && !outgoing[link].is_greeted && outgoing[link].refusal.is_none() {
+            outgoing[link].on_greeted();
+            *has_link_changed = true;
+        }
         match message {
+            Message::CarryMessages => outgoing[link].carries_messages = true,
+            Message::Layout(layout) => self.on_layout(link, layout),
             Message::End(End { stop: None, .. }) => topology.on_leads(&outgoing[link].target),
             Message::End(End { stop: Some(Stop::Follows(primary)), .. }) => {
                 topology.on_follows(&outgoing[link].target, primary)
@@ -268,7 +282,7 @@ impl Worker {
         self.share_position(link);
     }
 
-    fn fail_outgoing(&mut self, index: usize, why: String) {
+    pub(super) fn fail_outgoing(&mut self, index: usize, why: String) {
         let links = &mut *self.thread.net.links;
         let link = &mut links.outgoing[index];
         if link.is_open() {
@@ -277,6 +291,7 @@ impl Worker {
         // Only requests that wait for the first try care about a further failure.
         links.has_link_changed |= link.failure_count == 0;
         link.fail(why, self.thread.now.mono);
+        links.directory.on_link_down(index);
         let fronts = std::mem::take(&mut link.fronts);
         if links.topology.primaries.contains(&link.target) {
             links.topology.forget_chain();
@@ -335,6 +350,9 @@ impl Worker {
                     Task::Batch(sent) if sent.guest.link != OWN => {
                         gateway.links.outgoing[sent.guest.link].liveness.has_blocked = true
                     }
+                    Task::Gather(gather) if matches!(gather.kind, GatherKind::Check | GatherKind::Read { .. }) => {
+                        busy_links.extend(gather.parts.iter().filter_map(|part| gateway.links.find(&part.target)))
+                    }
                     Task::Scatter(scatter) => busy_links.extend(scatter.shares.iter().map(|share| share.identity.link)),
                     _ => {}
                 }
@@ -346,6 +364,7 @@ impl Worker {
             }
         }
         self.thread.local.stats.gateway.waiting.set(waiting_count);
+        self.sweep_proxies();
         self.check_links(&busy_links, listened_for);
         self.sweep_grants();
     }
@@ -378,7 +397,8 @@ impl Worker {
         let now = now.mono;
         let config = data.config.load();
         links.lateness.on_sweep(now, config.plain.wait_limit);
-        let primaries = if config.plain.is_on() { links.topology.primaries.clone() } else { Vec::new() };
+        let primaries =
+            if config.plain.is_on() || links.is_of_proxy { links.topology.primaries.clone() } else { Vec::new() };
         let dialer = Dialer { data, registry: net.poll.registry(), worker: net.index, now };
         for target in &primaries {
             let _ = links.reach(target, dialer);
@@ -397,7 +417,8 @@ impl Worker {
                     is_replaced: !primaries.contains(&link.target),
                     has_failed: links.topology.has_failed(&link.target),
                 };
-                link.ping_if_due(now, owner.is_awaited);
+                // Only its pings tell a proxy that it needs a detour, and which host can carry one.
+                link.ping_if_due(now, owner.is_awaited || links.is_of_proxy);
                 link.health = link.liveness.check(now, limits, owner);
                 if link.health == Health::Dead {
                     failed.push((index, "the other node is silent"));
@@ -427,27 +448,6 @@ impl Worker {
         }
     }
 
-    /// Makes a link of a connection on which a gateway has logged in.
-    pub(crate) fn adopt_link(&mut self, id: ClientId) {
-        let Some(client) = self.thread.client(id) else { return };
-        let Thread { presence, net, now, .. } = &mut self.thread;
-        let mut session = presence.session(&client);
-        net.links.begin(now.mono);
-        let number = net.links.next_number();
-        let taken = take_socket(&mut session, net.poll.registry(), Links::token_of_incoming(number));
-        if let Ok(mut link) = taken
-            && let Peer::Inet { remote, local } = session.peer
-        {
-            let mut incoming = Incoming { ends: Some(Ends { own: local, gateway: remote }), ..Incoming::default() };
-            link.output.extend_from_slice(&session.out[session.sent_len..]);
-            incoming.wire.link = Some(link);
-            incoming.wire.is_readable = true;
-            incoming.wire.inbox.bytes = std::mem::take(&mut session.input);
-            net.links.incoming.insert(number, incoming);
-        }
-        self.close(&client);
-    }
-
     /// Tells the other ends that a front or a guest is closed.
     #[cold]
     pub(crate) fn forget_plain(&mut self, client: &Client, plain: &Plain, has_overflowed: bool) {
@@ -468,6 +468,10 @@ impl Worker {
                 }
                 if let Some(link) = links.incoming.get_mut(&guest.link) {
                     link.guests.remove(&guest.stream);
+                    if let Some(error) = guest.proxied.as_ref().and_then(|proxied| proxied.dismissal) {
+                        let error = if guest.is_running_batch { b"" } else { error.as_bytes() };
+                        link.wire.send(guest.stream, &Message::Dismiss { error });
+                    }
                     if has_overflowed {
                         link.wire.send(guest.stream, &Message::OVERFLOW);
                     }

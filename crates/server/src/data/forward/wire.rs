@@ -1,7 +1,9 @@
 //! One end of a link: its socket and the frames on their way.
 
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_route::{Inbox, Message, Outbox};
 
 use crate::os::link::Link;
@@ -15,8 +17,10 @@ const FULL_BYTES: usize = 16 << 20;
 
 #[derive(Default)]
 pub struct Wire {
-    /// `None` for a thread's link to itself, and while a link is down.
-    pub link: Option<Link>,
+    /// `None` for a thread's link to itself, and while a link is down. `heartbeat.rs` adds whole frames to its output.
+    pub link: Option<Arc<Mutex<Link>>>,
+    /// The capacity of that output at the last flush, in bytes.
+    output_bytes: usize,
     pub outbox: Outbox,
     pub inbox: Inbox,
     /// The socket may hold input.
@@ -31,8 +35,14 @@ impl Wire {
     }
 
     pub fn heap_bytes(&self) -> usize {
-        let unsent = self.link.as_ref().map_or(0, |link| link.output.capacity());
-        self.inbox.heap_bytes() + self.outbox.heap_bytes() + unsent
+        self.inbox.heap_bytes() + self.outbox.heap_bytes() + self.output_bytes
+    }
+
+    /// Whether it has more memory than a link needs whose messages have at most this many bytes.
+    pub fn exceeds(&self, largest_message: usize) -> bool {
+        // A buffer that grows may have twice the memory that it uses.
+        let limit = largest_message.saturating_add(FULL_BYTES).saturating_mul(2);
+        self.inbox.heap_bytes() > limit || self.outbox.len() > limit
     }
 
     pub fn is_full(&self) -> bool {
@@ -46,14 +56,17 @@ impl Wire {
 
     /// Whether the socket has not taken all bytes that it was offered.
     fn waits_for_socket(&self) -> bool {
-        self.link.as_ref().is_some_and(|link| link.unsent() > 0)
+        self.link.as_ref().is_some_and(|link| link.lock().unsent() > 0)
     }
 
     /// Reads into the inbox. After an error, the inbox has everything that came before it.
     pub fn read(&mut self) -> io::Result<()> {
+        if !self.is_readable {
+            return Ok(());
+        }
         let bytes = &mut self.inbox.bytes;
         let mut count = 0;
-        let Some(link) = self.link.as_ref().filter(|link| link.is_open) else {
+        let Some(link) = self.link.as_ref().map(|link| link.lock()).filter(|link| link.is_open) else {
             self.is_readable = false;
             return Ok(());
         };
@@ -76,12 +89,14 @@ impl Wire {
 
     /// Writes as much as the socket takes.
     pub fn flush(&mut self) -> io::Result<()> {
-        let Some(link) = &mut self.link else { return Ok(()) };
+        let Some(link) = &self.link else { return Ok(()) };
+        let mut link = link.lock();
         link.flush()?;
         let mut count = 0;
         while link.unsent() == 0 && !self.outbox.is_empty() && count < TURN_BYTES {
             self.outbox.take(&mut link.output);
             count += link.output.len();
+            self.output_bytes = link.output.capacity();
             link.flush()?;
         }
         Ok(())

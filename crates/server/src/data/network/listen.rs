@@ -307,7 +307,7 @@ impl Listeners {
             // If the connection is already closed, the first read shows it.
             let _ = keep_alive(&SockRef::from(stream), config.network.keepalive);
         }
-        let is_plain = matches!(listener, Listener::Gateway { .. });
+        let is_plain = matches!(listener, Listener::Gateway { .. }) || data.is_proxy();
         let mail = Mail::Adopt { socket, peer, permit, refusal: is_denied.then_some(DENIED), is_plain };
         let workers = data.workers.get().expect("all threads are known");
         if by == AcceptedBy::NetworkThread {

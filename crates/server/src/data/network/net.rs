@@ -20,6 +20,7 @@ use mio::{Interest, Poll, Token};
 use quorate_commands::{Args, Flags, Group, Origin, Special};
 use quorate_keyspace::Scope;
 use quorate_resp::Parsed;
+use quorate_route::Proxied;
 use quorate_stdx::Now;
 use smallvec::SmallVec;
 
@@ -34,7 +35,7 @@ use crate::data::clients::upstream::Upstream;
 use crate::data::mail::Mail;
 
 use crate::data::clients::durability::Held;
-use crate::data::clients::plain::Plain;
+use crate::data::clients::plain::{Front, Plain};
 use crate::data::forward::links::Links;
 use crate::data::network::inbox::Inbox;
 use crate::data::network::listen;
@@ -111,7 +112,8 @@ impl Net {
             _ => session.become_default_user(&data.published()),
         }
         session.durability.role_changes = data.commit_point.role_changes();
-        let id = if session.front().is_some() { data.next_plain_id() } else { data.clients.next_id() };
+        let is_listed_everywhere = session.front().is_some() || session.proxied().is_some();
+        let id = if is_listed_everywhere { data.next_plain_id() } else { data.clients.next_id() };
         if session.guest().is_none()
             && let Err(error) = self.listen_to(id, &mut session)
         {
@@ -132,7 +134,8 @@ impl Net {
     /// Makes the session of a connection to the plain port a front.
     pub fn make_front(&mut self, session: &mut Session, local: &Local) {
         self.links.begin(session.connected_at);
-        session.plain = Some(Box::new(Plain::Front(Default::default())));
+        let proxied = self.links.is_of_proxy.then(|| Proxied { key: rand::random(), login: None });
+        session.plain = Some(Box::new(Plain::Front(Front { proxied, ..Front::default() })));
         local.stats.gateway.clients.add(1);
     }
 

@@ -132,9 +132,7 @@ impl Worker {
     pub fn new(data: Arc<Data>, index: usize, poll: Poll, seed: u64) -> Worker {
         let ring = if data.config.load().network.io_uring { open_ring(index) } else { None };
         let mut thread = Thread::new(data, index, poll, seed);
-        if thread.data.config.load().plain.is_on() {
-            thread.net.links.begin(thread.now.mono);
-        }
+        thread.net.links.configure(&thread.data, index, thread.now.mono);
         Worker {
             ring,
             read_batch: Vec::with_capacity(GROUP_REQUESTS),

@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
+use quorate_cluster::{NodeId, packet};
 use quorate_commands::{Class, Events};
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_values::{Case, glob_matches};
@@ -18,7 +19,6 @@ use crate::data::clients::client::{ClientId, Session};
 use crate::data::clients::sessions::Everyone;
 use crate::data::clients::subscriptions::Kind;
 use crate::data::mail::Mail;
-use crate::data::published::{Published, Role};
 use crate::data::state::Data;
 
 type Name = Box<[u8]>;
@@ -39,9 +39,11 @@ pub struct Listener {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Source {
-    /// PUBLISH, which reaches all nodes.
+pub enum Source {
+    /// PUBLISH at this node, or in the stream of its primary.
     Publish,
+    /// PUBLISH at another node of the cluster.
+    Bus { sender: Option<NodeId> },
     /// SPUBLISH.
     Shard,
     /// A keyspace event.
@@ -55,18 +57,12 @@ pub struct Message {
     channel: Name,
     /// Shared by the messages for all patterns that match.
     payload: Arc<[u8]>,
-    source: Source,
+    pub source: Source,
     /// The message in RESP2 and in RESP3, encoded for the first subscriber that needs it.
     written: [OnceLock<Box<[u8]>>; 2],
 }
 
 impl Message {
-    /// Whether a front or a guest takes this message, so that its client gets it exactly once. The front takes what reaches all nodes.
-    /// Everything else counts only on a primary.
-    pub fn is_for_plain(&self, session: &Session, published: &Published) -> bool {
-        if self.source == Source::Publish { session.front().is_some() } else { published.role == Role::Primary }
-    }
-
     /// Appends the message in the form of this protocol.
     pub fn write(&self, out: &mut Vec<u8>, protocol: Protocol) {
         let written = match protocol {
@@ -140,6 +136,15 @@ impl PubSub {
     /// Publishes to the subscribers of the channel and of matching patterns. Returns the number of receivers.
     pub fn publish(&self, data: &Data, channel: &[u8], payload: &[u8]) -> usize {
         self.publish_from(Source::Publish, data, channel, payload)
+    }
+
+    /// Passes a message from the cluster bus to the subscribers.
+    pub fn deliver(&self, data: &Data, published: &packet::Published, sender: Option<NodeId>) {
+        if published.sharded {
+            self.publish_to_shard(data, &published.channel, &published.message);
+        } else {
+            self.publish_from(Source::Bus { sender }, data, &published.channel, &published.message);
+        }
     }
 
     fn publish_from(&self, source: Source, data: &Data, channel: &[u8], payload: &[u8]) -> usize {

@@ -17,6 +17,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use parking_lot::{Mutex, MutexGuard};
@@ -63,6 +64,8 @@ pub struct CommitPoint {
     is_idle: AtomicBool,
     /// A postponed request waits for the next commit.
     has_postponed: AtomicBool,
+    /// The total time in which a network thread has been busy, so that acknowledgements may have lain unread.
+    busy_micros: AtomicU64,
     /// Network threads that keep replies.
     waiting_workers: Mutex<Vec<usize>>,
 }
@@ -204,7 +207,17 @@ impl CommitPoint {
             output_len,
             role_changes: self.role_changes.load(Ordering::Acquire),
             since: now,
+            listened_since: self.listening_time(now),
         }
+    }
+
+    pub fn on_busy(&self, busy_for: Duration) {
+        self.busy_micros.fetch_add(busy_for.as_micros() as u64, Ordering::Relaxed);
+    }
+
+    /// A clock that stands still during slow commands. Replicas are not to blame for that time.
+    fn listening_time(&self, now: Mono) -> Mono {
+        Mono(now.0.saturating_sub(self.busy_micros.load(Ordering::Relaxed)))
     }
 
     /// Decides about replies that were held back.
@@ -217,7 +230,7 @@ impl CommitPoint {
                 return Fate::Unknown;
             }
             if !self.may_show_log(data, end) {
-                let is_late = data.mono().since(held.since) >= UNKNOWN_AFTER;
+                let is_late = self.listening_time(data.mono()).since(held.listened_since) >= UNKNOWN_AFTER;
                 return if is_late { Fate::Unknown } else { Fate::Wait };
             }
         }

@@ -71,7 +71,7 @@ pub fn close_outdated_logins(data: &Data, everyone: &mut Everyone<'_, '_>, earli
 /// Gives a session the present rules of its user. Returns false if the client must be closed.
 fn update_user(data: &Data, published: &Published, client: &Client, session: &mut Session) -> bool {
     // The gateway decides about the user of a guest.
-    if session.guest().is_some() {
+    if session.guest().is_some() && session.proxied().is_none() {
         return true;
     }
     let Some(before) = &session.user else { return true };
@@ -79,6 +79,11 @@ fn update_user(data: &Data, published: &Published, client: &Client, session: &mu
     let has_changed = !Arc::ptr_eq(user, before);
     if has_changed {
         if has_forbidden_subscription(session, user) || awaits_forbidden_request(session, user) {
+            return false;
+        }
+        // Otherwise the client of a proxy would lose its login only at the next failover.
+        let login = session.proxied().and_then(|proxied| proxied.login.as_ref());
+        if login.is_some_and(|login| !user.lets_in(&login.password)) {
             return false;
         }
         session.user = Some(Arc::clone(user));

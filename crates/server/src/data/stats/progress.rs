@@ -19,7 +19,7 @@ pub const SCRIPT_MAX: Duration = Duration::from_secs(60);
 /// Time without a step after which a thread gets no new connections, if another thread makes progress.
 const PASSED_OVER_AFTER: Duration = Duration::from_millis(500);
 /// A process computes if it uses one in so many parts of the time. It may have to share its processor.
-const COMPUTING_SHARE: u32 = 16;
+pub const COMPUTING_SHARE: u32 = 16;
 /// How often to check while a thread is at work.
 const CHECK_AT_WORK: Duration = Duration::from_millis(100);
 /// How often to check while all threads idle.

@@ -89,6 +89,8 @@ pub enum Spanned {
     InDoubt(Box<InDoubt>),
     /// Nothing was changed, and the guest returns this request to its gateway.
     HandedBack { request: Vec<u8> },
+    /// The same for a blocking command that has got nothing yet. Its gateway sends it again at once.
+    StillBlocked { request: Vec<u8> },
 }
 
 pub struct InDoubt {

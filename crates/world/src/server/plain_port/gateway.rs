@@ -7,8 +7,8 @@ use std::time::Duration;
 use quorate_cluster::{Map, SLOTS};
 use quorate_route::forwarder::{Input, Output};
 use quorate_route::{
-    Admission, Age, Drain, Effect, Flow, Forwarder, Health, Lateness, Liveness, Next, OwnerState, Sent, SilenceLimits,
-    Unanswered, short_wait,
+    Admission, Age, Drain, Effect, Flow, Forwarder, Health, Lateness, LinkState, Liveness, Next, OwnerState, Sent,
+    SilenceLimits, Unanswered, short_wait,
 };
 use quorate_sim::End;
 use quorate_stdx::{Machine as _, Mono};
@@ -30,9 +30,11 @@ pub(super) struct Gateway {
     links: BTreeMap<usize, Link>,
     fronts: Vec<Front>,
     map: Option<Arc<Map>>,
-    /// The host of each topic.
-    owners: [Option<usize>; TOPICS],
-    primaries: Vec<usize>,
+    /// The link of each topic.
+    pub(super) owners: [Option<usize>; TOPICS],
+    pub(super) primaries: Vec<usize>,
+    pub(super) failed: Vec<usize>,
+    is_of_proxy: bool,
     drain: Option<Drain>,
 }
 
@@ -54,14 +56,26 @@ impl Gateway {
         waits.chain(self.forwarder.poll_timeout().map(|(at, ())| at)).min()
     }
 
+    pub(super) fn of_proxy() -> Gateway {
+        Gateway { is_of_proxy: true, ..Gateway::default() }
+    }
+
     pub(super) fn turn(&mut self, env: &mut Env, map: &Arc<Map>) {
-        let now = env.mono();
-        if !Mistake::IgnoresStalls.is_in(env.bug) {
-            self.lateness.on_turn(now);
-        }
+        self.note_turn(env);
         if !self.map.as_ref().is_some_and(|known| Arc::ptr_eq(known, map)) {
             self.follow(env, map);
         }
+        self.serve_clients(env);
+    }
+
+    pub(super) fn note_turn(&mut self, env: &Env) {
+        if !Mistake::IgnoresStalls.is_in(env.bug) {
+            self.lateness.on_turn(env.mono());
+        }
+    }
+
+    pub(super) fn serve_clients(&mut self, env: &mut Env) {
+        let now = env.mono();
         for request in env.clients.unread.remove(&env.host).unwrap_or_default() {
             self.read(now, env.clients.calls[request.id].connection, request);
         }
@@ -122,6 +136,7 @@ impl Gateway {
         self.owners = std::array::from_fn(|topic| owner(slots_of(topic).start));
         self.primaries = [0, SLOTS / 2, SLOTS - 1].into_iter().filter_map(owner).collect();
         self.primaries.dedup();
+        self.failed = map.failed_nodes().filter(|node| !node.ip.is_empty()).map(|node| host_at(&node.ip)).collect();
         self.map = Some(Arc::clone(map));
         self.sweep(env);
     }
@@ -245,15 +260,39 @@ impl Gateway {
         }
     }
 
+    /// A proxy chooses its links itself.
     fn dial_primaries(&mut self, env: &mut Env) {
+        if !self.is_of_proxy {
+            for host in self.primaries.clone() {
+                self.dial(env, host, host, Purpose::Gateway);
+            }
+        }
+    }
+
+    /// Does nothing if the link exists.
+    pub(super) fn dial(&mut self, env: &mut Env, link: usize, host: usize, purpose: Purpose) {
         let now = env.mono();
-        for &host in &self.primaries {
-            self.links.entry(host).or_insert_with(|| Link {
-                conn: env.dial(host, Purpose::Gateway),
-                dialed_at: Some(now),
-                liveness: Liveness::new(now),
-                health: Health::Fine,
-            });
+        self.links.entry(link).or_insert_with(|| Link {
+            conn: env.dial(host, purpose),
+            dialed_at: Some(now),
+            liveness: Liveness::new(now),
+            health: Health::Fine,
+        });
+    }
+
+    pub(super) fn has_link(&self, link: usize) -> bool {
+        self.links.contains_key(&link)
+    }
+
+    pub(super) fn link_of(&self, conn: u64) -> Option<usize> {
+        self.links.iter().find(|(_, link)| link.conn == conn).map(|(index, _)| *index)
+    }
+
+    pub(super) fn state_of(&self, link: usize, now: Mono, patience: Duration) -> LinkState {
+        match self.links.get(&link).and_then(|link| link.dialed_at) {
+            Some(dialed_at) if now.since(dialed_at) < patience => LinkState::Untried,
+            _ if self.is_usable(link) => LinkState::Answers,
+            _ => LinkState::Fails,
         }
     }
 
@@ -297,14 +336,13 @@ impl Gateway {
         let batches = || self.fronts.iter().filter_map(|front| front.batch_on(host));
         let is_busy = batches().any(|batch| !batch.is_blocking);
         link.liveness.has_blocked = batches().any(|batch| batch.is_blocking);
-        if link.liveness.on_tick(now, is_busy) {
+        if link.liveness.on_tick(now, is_busy || self.is_of_proxy) {
             send(env, link.conn, End::Client, Forwarded::Ping);
         }
-        let mut failed = self.map.iter().flat_map(|map| map.failed_nodes());
         let owner = OwnerState {
             is_awaited: is_busy,
             is_replaced: !self.primaries.contains(&host),
-            has_failed: failed.any(|node| !node.ip.is_empty() && host_at(&node.ip) == host),
+            has_failed: self.failed.contains(&host),
         };
         let limits = SilenceLimits { short: short_wait(WAIT_LIMIT), long: LONG_SILENCE };
         link.health = link.liveness.check(now, limits, owner);

@@ -27,14 +27,16 @@ impl Worker {
                 self.thread.data.mail(OBSERVERS, Mail::Message { clients, message });
                 continue;
             }
-            if session.plain.is_some() && !message.is_for_plain(&session, &self.thread.local.published) {
+            if let Some(plain) = &session.plain
+                && !self.thread.net.links.takes_message(plain, message.source, &self.thread.local.published)
+            {
                 continue;
             }
             let protocol = if session.guest().is_some() { Protocol::Resp3 } else { session.protocol };
             if protocol == Protocol::Resp2 && !session.is_subscriber() {
                 continue;
             }
-            if session.front().is_some() {
+            if session.plain.is_some() {
                 session.durability.outlast_role(self.thread.data.commit_point.role_changes());
             }
             // The message may tell of a change.

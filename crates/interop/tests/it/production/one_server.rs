@@ -1,0 +1,62 @@
+//! Each host and a proxy behave as one server does, for the order of messages and for slow commands.
+
+use std::time::{Duration, Instant};
+
+use quorate_interop::{Talk, items};
+
+use super::Shop;
+
+#[test]
+fn a_subscriber_gets_exactly_the_messages_that_were_acknowledged_during_its_subscription() {
+    let shop = Shop::unencrypted(144);
+    let proxy = shop.proxy("");
+    let client = |way: u8| if way == 0 { proxy.log_in(&shop.password()) } else { shop.client_at(way, 6379) };
+    for way in 0..4 {
+        let mut subscriber = client(way);
+        let mut publishers = [0, 1, 2, 3].map(client);
+        for round in 0..100 {
+            let publisher = &mut publishers[round % 4];
+            assert_eq!(publisher.ask("MULTI; INCR n; PUBLISH news early; EXEC").rsplit(' ').next(), Some("0]"));
+            assert_eq!(subscriber.ask("SUBSCRIBE news"), "[subscribe news 1]");
+            publisher.ask(&format!("MULTI; INCR n; PUBLISH news {round}; EXEC"));
+            assert_eq!(subscriber.ask("UNSUBSCRIBE news"), format!("[message news {round}]"), "way {way}");
+            assert_eq!(subscriber.hear(), "[unsubscribe news 0]");
+        }
+    }
+}
+
+#[test]
+fn a_slow_read_gets_its_reply_and_other_clients_only_wait() {
+    let shop = Shop::unencrypted(145);
+    let [primary, replica, other] = shop.unencrypted_roles();
+    let proxy = shop.proxy("");
+    let mut report = shop.client_at(replica, 6379);
+    report.fill(100, (0..5000).map(|member| format!("ZADD sales {member} {member}")));
+    // Two at the primary's host, so that each of its threads has one.
+    let mut writers = [
+        proxy.log_in(&shop.password()),
+        shop.client_at(primary, 6379),
+        shop.client_at(primary, 6379),
+        shop.client_at(other, 6379),
+    ];
+    let mut set_count = 10.0;
+    for round in 1..=20 {
+        let began = Instant::now();
+        report.send(&format!("ZUNION {}{}", set_count as usize, " sales".repeat(set_count as usize)));
+        // The writes must come while the read runs.
+        let early_reply = report.receive_within(Duration::from_millis(200)).unwrap();
+        for (index, writer) in writers.iter_mut().enumerate() {
+            writer.send(&format!("INCR n{index}"));
+        }
+        assert_eq!(items(&early_reply.unwrap_or_else(|| report.receive().unwrap())).len(), 5000);
+        let seconds = began.elapsed().as_secs_f64();
+        for writer in &mut writers {
+            assert_eq!(writer.hear(), round.to_string(), "beside a read of {seconds} s");
+        }
+        if seconds > 6.5 {
+            return;
+        }
+        set_count *= (8.0 / seconds).min(10.0);
+    }
+    panic!("no read was slow");
+}

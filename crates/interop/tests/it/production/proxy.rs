@@ -1,0 +1,208 @@
+//! Tests `quorate proxy` before the hosts of `quorate init`. `exactly_once.rs` runs libraries through it under faults.
+
+mod rights;
+
+use std::io::{Read as _, Write as _};
+use std::net::SocketAddr;
+use std::os::unix::net::UnixStream;
+
+use quorate_client::Client;
+use quorate_interop::{
+    Process, Server, TIMEOUT, Talk, Wire, await_that, binary, free_port, http, localhost, memory_of, quorate, size,
+    tool,
+};
+
+use super::{Shop, is_healthy};
+
+fn connect(address: SocketAddr) -> Client {
+    Client::connect(address, TIMEOUT).unwrap()
+}
+
+pub(super) struct Proxy {
+    process: Process,
+    address: SocketAddr,
+    log: tempfile::NamedTempFile,
+}
+
+impl Proxy {
+    /// `line` has the target and further options.
+    pub(super) fn start(line: &str) -> Proxy {
+        let address = localhost(free_port());
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let process =
+            Process::start(quorate(&format!("proxy {line} --listen {address}")).stdout(log.reopen().unwrap()));
+        let proxy = Proxy { process, address, log };
+        proxy.await_log("ready to accept connections");
+        proxy
+    }
+
+    pub(super) fn port(&self) -> u16 {
+        self.address.port()
+    }
+
+    fn log(&self) -> String {
+        std::fs::read_to_string(self.log.path()).unwrap()
+    }
+
+    #[track_caller]
+    fn await_log(&self, text: &str) {
+        await_that(&format!("the proxy logs {text}"), || self.log().contains(text));
+    }
+
+    pub(super) fn log_in(&self, login: &str) -> Client {
+        let mut client = connect(self.address);
+        client.order(&format!("AUTH {login}"));
+        client
+    }
+}
+
+impl Drop for Proxy {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            println!("{}", self.log());
+        }
+    }
+}
+
+impl Shop {
+    pub(super) fn unencrypted(test: u8) -> Shop {
+        let mut shop = Shop::new(test);
+        shop.network_threads = "2";
+        shop.init("--no-tls --hosts #.1 #.2 #.3");
+        shop.start_all();
+        shop
+    }
+
+    fn start_all(&mut self) {
+        for host in 1..=3 {
+            self.start(host);
+        }
+        self.unencrypted_roles();
+    }
+
+    /// Waits for three healthy hosts. Returns the primary, and then the replicas.
+    pub(super) fn unencrypted_roles(&self) -> [u8; 3] {
+        await_that("the store is healthy", || is_healthy(&self.run(binary(), "status shop"), "sync set of 3"));
+        let mut hosts = [1, 2, 3];
+        hosts.sort_by_cached_key(|host| self.client_at(*host, 6380).info("role") != "master");
+        hosts
+    }
+
+    fn socket_address(&self, host: u8, port: u16) -> SocketAddr {
+        format!("{}.{host}:{port}", self.network).parse().unwrap()
+    }
+
+    pub(super) fn client_at(&self, host: u8, port: u16) -> Client {
+        let mut client = connect(self.socket_address(host, port));
+        client.order(&format!("AUTH {}", self.password()));
+        client
+    }
+
+    pub(super) fn proxy(&self, options: &str) -> Proxy {
+        Proxy::start(format!("{} {options}", self.path("shop").display()).trim_end())
+    }
+}
+
+#[test]
+fn a_connection_keeps_its_state_through_a_handover_and_a_crash() {
+    let mut shop = Shop::unencrypted(140);
+    let [_, replica, _] = shop.unencrypted_roles();
+    let proxy = Proxy::start(&format!("redis://:{}@{}", shop.password(), shop.socket_address(replica, 6379)));
+    let [mut client, mut subscriber, mut worker] = [(); 3].map(|()| proxy.log_in(&shop.password()));
+    client.converse(&[
+        ("SELECT 16", "ERR DB index is out of range"),
+        ("SELECT 3", "OK"),
+        ("CLIENT SETNAME web", "OK"),
+        ("CONFIG GET appendonly", "[appendonly yes]"),
+        ("CONFIG SET hz 20", "ERR This command administers the hosts*"),
+        ("WATCH n; MULTI; INCR n; EXEC; DBSIZE", "OK; OK; QUEUED; [1]; 1"),
+    ]);
+    assert_eq!([client.info("role"), client.info("aof_enabled")], ["master", "1"]);
+    assert!(shop.client_at(replica, 6379).ask("CLIENT LIST").contains(" name=web "));
+    await_that("status shows the proxy", || shop.run(binary(), "status shop").out.contains("1 proxy, with 3 clients"));
+    let digest = client.ask_words(&["SCRIPT", "LOAD", "return redis.call('INCR', KEYS[1])"]);
+    assert_eq!(subscriber.ask("SUBSCRIBE news"), "[subscribe news 1]");
+    worker.send("SELECT 3; BLPOP jobs 0");
+    assert_eq!(worker.hear(), "OK");
+
+    shop.run(binary(), "handover shop").must();
+    assert_eq!(client.ask("PUBLISH news first"), "1");
+    assert_eq!(subscriber.hear(), "[message news first]");
+    let [primary, ..] = shop.unencrypted_roles();
+    shop.kill(primary);
+    assert_eq!(client.ask(&format!("EVALSHA {digest} 1 n; PUBLISH news second; RPUSH jobs mail")), "2; 1; 1");
+    assert_eq!([subscriber.hear(), worker.hear()], ["[message news second]", "[jobs mail]"]);
+    assert_eq!(client.ask("RESET; GET n"), "RESET; NOAUTH Authentication required.");
+}
+
+#[test]
+fn it_starts_before_its_store_refuses_another_one_and_stops_cleanly() {
+    let mut shop = Shop::new(141);
+    shop.init("--no-tls --hosts #.1 #.2 #.3");
+    let metrics = free_port();
+    let mut proxy = shop.proxy(&format!("--wait-limit 500ms --metrics 127.0.0.1:{metrics}"));
+    let readiness = || http::get(metrics, "/ready").unwrap().0;
+    assert!(connect(proxy.address).ask("PING").starts_with("LOADING"));
+    assert_eq!(readiness(), 503);
+    shop.start_all();
+    await_that("the proxy is ready", || readiness() == 200);
+    assert!(http::get(metrics, "/metrics").unwrap().1.contains("\nquorate_proxy_ready 1"));
+    let mut client = proxy.log_in(&shop.password());
+    client.order("SET a 1");
+
+    let path = shop.path("a socket");
+    let _other = Process::start(quorate("proxy").arg(shop.path("shop")).arg("--listen").arg(&path));
+    await_that("the socket accepts", || UnixStream::connect(&path).is_ok());
+    let mut local = UnixStream::connect(&path).unwrap();
+    write!(local, "AUTH {}\r\nGET a\r\nQUIT\r\n", shop.password()).unwrap();
+    let mut replies = String::new();
+    local.read_to_string(&mut replies).unwrap();
+    assert_eq!(replies, "+OK\r\n$1\r\n1\r\n+OK\r\n");
+
+    shop.servers.clear();
+    for host in 1..=3 {
+        let folder = shop.path(&format!("host{host}"));
+        let config = std::fs::read(folder.join("quorate.conf")).unwrap();
+        std::fs::remove_dir_all(&folder).unwrap();
+        std::fs::create_dir(&folder).unwrap();
+        std::fs::write(folder.join("quorate.conf"), config).unwrap();
+    }
+    shop.start_all();
+    proxy.await_log("another deployment");
+    assert!(client.ask("SET a 2").starts_with("LOADING"));
+    assert_eq!(shop.client_at(1, 6379).ask("DBSIZE"), "0");
+    proxy.process.signal("-TERM");
+    assert_eq!((proxy.process.await_end(), client.hear().as_str()), (Some(0), "closed"));
+}
+
+#[test]
+fn a_wrong_setup_is_named() {
+    tool("proxy 127.0.0.1:1 --listen 0.0.0.0:7000").require_refusal("--allow-remote-clients");
+    tool("proxy 127.0.0.1:1 --listen 7000").require(64, "expected HOST:PORT");
+    let alone = Server::start(&[]);
+    Proxy::start(&alone.address().to_string()).await_log("needs a cluster");
+    let older = Server::start(&["--rename-command", "gateway", "other"]);
+    let proxy = Proxy::start(&format!("{} -a secret", older.address()));
+    proxy.await_log("Upgrade the hosts");
+    assert!(!proxy.log().contains("secret"));
+}
+
+#[test]
+fn waiting_clients_take_bounded_memory_while_the_store_is_down() {
+    let count = size(300, 10_000);
+    let proxy = Proxy::start(&format!("{} --wait-limit 1s --max-clients 20000", localhost(free_port())));
+    let idle = memory_of(proxy.process.id(), "VmRSS");
+    let requests = format!("SET key {}\r\n", "x".repeat(1000)).repeat(500);
+    let mut clients = Vec::from_iter((0..count).map(|_| Wire::to(proxy.address)));
+    for Wire(stream) in &mut clients {
+        stream.set_nonblocking(true).unwrap();
+        assert!(stream.write(requests.as_bytes()).unwrap() > 0);
+        stream.set_nonblocking(false).unwrap();
+    }
+    for client in &mut clients {
+        client.expect("-LOADING");
+    }
+    let peak = memory_of(proxy.process.id(), "VmHWM");
+    println!("{idle} bytes when idle, and {peak} with {count} clients");
+    assert!(peak - idle < (16 << 20) + count as u64 * (200 << 10), "{idle} {peak}");
+}

@@ -1,0 +1,62 @@
+//! GATEWAY PROXY: the login of a proxy. `data/forward/proxied.rs` serves its link.
+
+use quorate_commands::{Args, CommandError, Outcome};
+use quorate_resp::encode_request;
+use quorate_route::{LayoutNode, PROXY_VERSION};
+
+use crate::admin::connection::let_in;
+use crate::data::clients::client::{Blocked, Kind, NodeLogin, Peer};
+use crate::data::clients::plain::Detour;
+use crate::data::mail::Mail;
+use crate::data::request::call::Cx;
+
+/// The place of the argument that names the node at the far end of a detour. It is empty for a link to this node.
+const NODE: usize = 3;
+
+/// GATEWAY PROXY version node user password [password ...]
+pub(super) fn open(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    if args.at(2) != PROXY_VERSION {
+        return Err(CommandError::text(
+            "ERR This host doesn't know that version of the proxy. Upgrade the hosts first",
+        ));
+    }
+    let (Peer::Inet { local, .. }, Kind::Normal) = (cx.session.peer.clone(), cx.session.kind) else {
+        return Err(CommandError::Syntax);
+    };
+    if !cx.data.is_clustered {
+        return Err(CommandError::text("ERR A proxy needs a cluster of Quorate, such as the one of quorate init"));
+    }
+    log_in(cx, args)?;
+    if cx.session.permit.is_none() {
+        return Err(CommandError::text("ERR max number of clients reached"));
+    }
+    if args.at(NODE).is_empty() {
+        cx.session.node_login = NodeLogin::Proxy;
+        cx.ok()?;
+    } else {
+        let layout = cx.data.drivers().layout(local.ip(), cx.session.socket.is_encrypted());
+        let mut nodes = layout.nodes.iter().map(LayoutNode::address);
+        let Some(node) = nodes.find(|node| node.to_string().as_bytes() == args.at(NODE)) else {
+            return Err(CommandError::text("ERR A detour leads only to a node of this cluster"));
+        };
+        let mut words = args.words().to_vec();
+        words[NODE] = b"";
+        let mut login_request = Vec::new();
+        encode_request(&mut login_request, &words);
+        cx.session.node_login = NodeLogin::Detour(Box::new(Detour { node, login_request }));
+    }
+    // The next bytes are frames, and no requests.
+    cx.session.blocked = Some(Blocked::OnLink);
+    cx.data.mail(cx.client.worker, Mail::Link(cx.client.id));
+    Ok(())
+}
+
+/// During a change of the password, the proxy doesn't know which of its passwords is valid here.
+fn log_in(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    let name = args.at(4);
+    let passwords = args.from(5);
+    let user = cx.local.published.users.get(name);
+    let mut tried = passwords.iter().take(quorate_route::PROXY_PASSWORDS_MAX);
+    let valid = tried.find(|password| user.is_some_and(|user| user.lets_in(password)));
+    let_in(cx, args.at(0), name, valid.unwrap_or(&passwords[0]))
+}

@@ -1,0 +1,78 @@
+//! A host's side of the link of a proxy.
+//!
+//! A gateway is a node, and is trusted. A proxy is not: its link can do nothing that the logins of its clients can't do on
+//! connections of their own (`rights.rs`). `detour.rs` carries such a link to another node.
+//!
+//! Receipts contain replies, and all readers of the log see the ids of their incarnations. So a proxy is granted a secret, and the id
+//! is the hash of that. Only the holder of the secret can seal the incarnation, or ask about it.
+
+pub(super) mod detour;
+pub(super) mod rights;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use quorate_route::{Finding, Inquiry, Malformed, Message};
+
+use crate::data::forward::links::{Incoming, PING_STREAM};
+use crate::data::network::thread::Thread;
+use crate::data::network::worker::Worker;
+
+/// Each inquiry reads the backlog. A proxy with more open ones has to ask again.
+const INQUIRIES_MAX: usize = 64;
+
+pub(super) fn incarnation_of(secret: u64) -> u64 {
+    let hash = digest(&SHA256, &secret.to_le_bytes());
+    u64::from_le_bytes(*hash.as_ref().first_chunk().expect("the hash has 32 bytes"))
+}
+
+impl Worker {
+    /// # Errors
+    /// Only a node coordinates, so only a node has decisions to ask about.
+    pub(super) fn on_inquiry_of_proxy(&mut self, link: u64, mut inquiry: Inquiry) -> Result<(), Malformed> {
+        if inquiry.is_about_decisions {
+            return Err(Malformed);
+        }
+        let open_count = self.thread.net.links.inquiries.iter().filter(|open| open.link == link).count();
+        if open_count >= INQUIRIES_MAX {
+            self.answer_inquiry(link, &inquiry, Finding::NotLeading);
+            return Ok(());
+        }
+        inquiry.incarnation = incarnation_of(inquiry.incarnation);
+        self.on_inquiry(link, inquiry);
+        Ok(())
+    }
+
+    /// Sends the layout to each proxy that doesn't have it yet.
+    #[cold]
+    pub(super) fn tell_proxies(&mut self) {
+        let Thread { data, net, .. } = &mut self.thread;
+        net.links.topology.has_new_map = false;
+        for Incoming { proxy, wire, ends, .. } in net.links.incoming.values_mut() {
+            let (Some(proxy), Some(ends)) = (proxy, ends) else { continue };
+            let layout = data.drivers().layout(ends.own.ip(), proxy.is_encrypted);
+            if layout != proxy.layout {
+                proxy.layout = layout.clone();
+                wire.send(PING_STREAM, &Message::Layout(layout));
+            }
+        }
+    }
+
+    /// Counts the links of proxies, and closes those that take too much memory. Runs at each sweep.
+    pub(super) fn sweep_proxies(&mut self) {
+        let Thread { local, net, .. } = &mut self.thread;
+        let published = &local.published;
+        let largest_message = published.client_memory.map_or(published.query_limit, |limit| limit as usize);
+        let mut proxy_count = 0;
+        let mut guest_count = 0;
+        for link in net.links.incoming.values_mut().filter(|link| link.proxy.is_some()) {
+            proxy_count += 1;
+            guest_count += link.guests.len();
+            link.is_broken |= link.wire.exceeds(largest_message);
+            // The proxy's ping may be behind a large request.
+            if link.silent_for.is_zero() && link.wire.inbox.is_midway() {
+                link.wire.send(PING_STREAM, &Message::Pong);
+            }
+        }
+        local.stats.gateway.proxies.set(proxy_count);
+        local.stats.gateway.proxy_guests.set(guest_count as i64);
+    }
+}
