@@ -31,6 +31,7 @@ mod sha;
 mod shebang;
 #[cfg(test)]
 mod trial;
+mod varargs;
 
 pub use engine::{Call, Engine, LoadError, Options, Outcome};
 pub use host::{Host, LogLevel, Replicate, Stop};

@@ -378,13 +378,14 @@ static DISABLED_BUILTINS: &[Name] = &[
 
 /// Compiles `source`. Pushes the function and returns true, or pushes the error message and returns false.
 pub(crate) fn load(frame: &mut Frame<'_>, chunk_name: &CStr, source: &[u8], lines: Lines) -> bool {
+    let source = crate::varargs::declare_arg(source);
     let mut options = ffi::lua_CompileOptions::default();
     options.debugLevel = c_int::from(lines == Lines::Kept);
     options.disabledBuiltins = DISABLED_BUILTINS.as_ptr().cast();
     // SAFETY: the lists end in null. The result is the compiler's own bytecode, or its error message in the same
     // encoding. The frame's `load` requires no more.
     unsafe {
-        let bytecode = ffi::luau_compile(source, options);
+        let bytecode = ffi::luau_compile(&source, options);
         frame.load(chunk_name, &bytecode)
     }
 }

@@ -78,15 +78,6 @@ pub(crate) const DIFFERENCES: &[(&str, &str)] = &[
     ("local x = 5; return x // 2", ":2"),
     ("local t = {1} for k,v in t do end", ""),
     ("local x = 1 x += 1", ""),
-    // A function with ... has no local `arg`.
-    (
-        "local function f(...) return arg.n end return f(1,2)",
-        "-ERR user_script:1: Script attempted to access nonexistent global variable 'arg'",
-    ),
-    (
-        "local function f(...) return #arg end return f(1,2)",
-        "-ERR user_script:1: Script attempted to access nonexistent global variable 'arg'",
-    ),
     // Luau can yield out of pcall.
     ("local co=coroutine.create(function() pcall(coroutine.yield,1) return 2 end) return {coroutine.resume(co)}", "*2"),
     // Luau has no tail calls: recursion ends after 20000 levels.
