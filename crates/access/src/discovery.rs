@@ -42,7 +42,7 @@ pub fn enter_as_named(target: &Target, login: &Login) -> Result<Entry> {
 fn enter_by(target: &Target, login: &Login, open: fn(&Address, &Login) -> Result<Connection>) -> Result<Entry> {
     let connection = match &target.addresses[..] {
         [only] => open(only, login)?,
-        several => first_to_answer(several, login, open)?,
+        _ => first_to_answer(target, login, open)?,
     };
     // Nodes name each other by IP addresses, so this host is the only name to send them for TLS.
     let mut login = Login { tls: login.tls_for(&connection.address.host), ..login.clone() };
@@ -52,6 +52,8 @@ fn enter_by(target: &Target, login: &Login, open: fn(&Address, &Login) -> Result
 
 enum Attempt {
     Member(Connection),
+    /// A member that can't serve applications. Its view of the others may be old.
+    Hindered(Connection),
     /// A cluster node that knows no slots, such as a new host. It can't lead to the others.
     Blank(Connection),
     Failed(Error),
@@ -59,26 +61,38 @@ enum Attempt {
 
 impl Attempt {
     fn of(opened: Result<Connection>) -> Attempt {
-        match opened {
-            Ok(mut connection) => match connection.info("CLUSTER INFO") {
-                Ok(info) if info.says("cluster_slots_assigned", "0") => Attempt::Blank(connection),
-                _ => Attempt::Member(connection),
-            },
-            Err(error) => Attempt::Failed(error),
+        let mut connection = match opened {
+            Ok(connection) => connection,
+            Err(error) => return Attempt::Failed(error),
+        };
+        let Ok(cluster) = connection.info("CLUSTER INFO") else { return Attempt::Member(connection) };
+        if cluster.says("cluster_slots_assigned", "0") {
+            Attempt::Blank(connection)
+        } else if is_hindered(&mut connection) {
+            Attempt::Hindered(connection)
+        } else {
+            Attempt::Member(connection)
         }
     }
 }
 
+/// Whether the node says that its plain port can't serve.
+fn is_hindered(connection: &mut Connection) -> bool {
+    connection.info("INFO gateway").is_ok_and(|info| info.get("plain_obstacle").is_some())
+}
+
 fn first_to_answer(
-    addresses: &[Address],
+    target: &Target,
     login: &Login,
     open: fn(&Address, &Login) -> Result<Connection>,
 ) -> Result<Connection> {
+    let addresses = &target.addresses;
     let (sender, attempts) = mpsc::channel();
     let mut untried = addresses.iter().cloned();
+    let mut hindered = Vec::new();
     let mut blanks = Vec::new();
     let mut failures = Vec::new();
-    while blanks.len() + failures.len() < addresses.len() {
+    while hindered.len() + blanks.len() + failures.len() < addresses.len() {
         if let Some(address) = untried.next() {
             let sender = sender.clone();
             let login = login.clone();
@@ -86,15 +100,17 @@ fn first_to_answer(
         }
         match attempts.recv_timeout(HEAD_START) {
             Ok(Attempt::Member(connection)) => return Ok(connection),
+            Ok(Attempt::Hindered(connection)) if target.one_node().is_some() => return Ok(connection),
+            Ok(Attempt::Hindered(connection)) => hindered.push(connection),
             Ok(Attempt::Blank(connection)) => blanks.push(connection),
             Ok(Attempt::Failed(error)) => failures.push(format!("{error:#}")),
             Err(_) => {}
         }
     }
-    blanks.into_iter().next().ok_or_else(|| anyhow!("no node can be used: {}", failures.join("; ")))
+    hindered.into_iter().chain(blanks).next().ok_or_else(|| anyhow!("no node can be used: {}", failures.join("; ")))
 }
 
-/// With a profile, the own port also stands in for those that take no commands, and for a plain port that admits nobody yet.
+/// With a profile, the own port also stands in for those that take no commands, and for a plain port that admits nobody now.
 fn open_any_port(address: &Address, login: &Login) -> Result<Connection> {
     let error = match Connection::open(address, login) {
         Ok(connection) => return Ok(connection),
@@ -102,9 +118,11 @@ fn open_any_port(address: &Address, login: &Login) -> Result<Connection> {
     };
     let is_mute = MUTE_PORTS.contains(&address.port) && fault_of(&error).is_some_and(|it| it != Fault::Refused);
     let is_closed = address.port == PLAIN_PORT && error.to_string().contains("LOADING");
-    if (is_mute || is_closed)
+    let is_refused = address.port == PLAIN_PORT && fault_of(&error) == Some(Fault::Refused);
+    if (is_mute || is_closed || is_refused)
         && let Ok(mut own) = Connection::open(&Address { port: OWN_PORT, ..address.clone() }, login)
         && own.info("INFO cluster").is_ok_and(|info| info.flag("cluster_profile"))
+        && (!is_refused || is_hindered(&mut own))
     {
         return Ok(own);
     }
@@ -121,6 +139,10 @@ pub fn open_node(address: &Address, login: &Login) -> Result<Connection> {
         connection.require_success(reply.clone())?;
     }
     let info = Info::read(&reply);
+    // The Sentinel port of a store is no Sentinel, and names only plain ports.
+    if let Some(port) = info.get("quorate_node_port") {
+        return open_same(&info, Address::of(&address.host, port), login);
+    }
     let [plain, encrypted] = ["listener0", "listener2"].map(|name| info.get(name).and_then(|it| part(it, "port")));
     let is_own_port = [plain, encrypted].contains(&info.get("tcp_port")) || plain.or(encrypted).is_none();
     if is_own_port || info.get("quorate_version").is_none() {

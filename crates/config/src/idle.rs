@@ -59,6 +59,10 @@ impl Config {
             ("plain-pipeline-order", plain.order != usual.order),
         ];
         check("plain-port", plain.is_on(), &of_port);
+        let has_name = plain.sentinel_name.is_some();
+        let is_store = has_profile && cluster.enabled && plain.is_on();
+        check("a profile and its plain port", is_store, &[("plain-sentinel-name", has_name)]);
+        check("plain-sentinel-name", has_name, &[("plain-sentinel-port", plain.sentinel_port > 0)]);
         found
     }
 }

@@ -55,6 +55,8 @@ const ENCRYPTED: Defaults = &[
     ("tls-auth-clients", "no"),
     ("tls-replication", "yes"),
     ("tls-cluster", "yes"),
+    // Cluster clients compare the certificate with the address that they were sent to.
+    ("cluster-preferred-endpoint-type", "hostname"),
 ];
 
 /// The part of the machine's memory for keys, in percent. The rest is for buffers, snapshots and the page cache.

@@ -22,6 +22,7 @@ pub mod presence;
 pub mod reach;
 pub mod readiness;
 pub mod replication;
+pub mod service;
 mod state;
 pub mod sync_set;
 mod timers;

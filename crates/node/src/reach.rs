@@ -40,7 +40,18 @@ impl FailureKind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
     pub kind: FailureKind,
+    /// Whether the TCP connection came about.
+    pub has_connected: bool,
     pub text: String,
+}
+
+/// The ports of a node for applications. 0 means that it has none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Offer {
+    pub plain_port: u16,
+    pub sentinel_port: u16,
+    /// See [`crate::service`].
+    pub serves: bool,
 }
 
 /// The attempts at one address.
@@ -54,6 +65,8 @@ pub struct Contact {
     failing_since: Option<Mono>,
     /// The last failure, once it counts.
     failure: Option<Failure>,
+    /// The last one that the node has told. Only nodes with a Sentinel port ask for it.
+    pub offer: Option<Offer>,
 }
 
 impl Contact {
@@ -139,7 +152,7 @@ mod tests {
             contact.on_begun(now);
             now = now + Duration::from_secs(seconds);
             assert!(!contact.is_due(now, 1), "{story}");
-            let failure = Failure { kind: FailureKind::Silent, text: String::new() };
+            let failure = Failure { kind: FailureKind::Silent, has_connected: false, text: String::new() };
             contact.on_ended(now, if works { Ok(()) } else { Err(failure) });
             assert_eq!(contact.state(), state, "{story}");
             now = now + PROBE_PERIOD;

@@ -49,6 +49,13 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A port that has worked is down when attempts have failed for this time. A failover ends sooner.
 pub(crate) const PROBE_PATIENCE: Duration = Duration::from_secs(3);
 
+// ---- a plain port that can't serve ----------------------------------------------------------------------
+
+/// It keeps its clients for at least this time. A failover, or the load of a small dataset, ends sooner.
+pub(crate) const SHORTEST_NOTICE: Duration = Duration::from_secs(1);
+/// How often it looks whether it can serve again. After an outage, all clients wait for that.
+pub const RETURN_TICK: Duration = Duration::from_millis(10);
+
 // ---- the end of the start -------------------------------------------------------------------------------
 
 /// The wait for a node whose port refuses connections, or for the first news of a cluster.

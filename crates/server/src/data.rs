@@ -20,6 +20,7 @@ pub mod replication;
 pub mod request;
 pub mod routing;
 pub mod scripts;
+pub mod service;
 pub mod state;
 pub mod stats;
 pub mod table;

@@ -5,13 +5,14 @@
 //! processes run scripts. Their results are sent to the loop.
 //!
 //! Read in this order: `shell` (the loop), `links` (connections that we open), `clients` (connections that others
-//! open), `commands` (their requests).
+//! open), `commands` (their requests). `port` is no Sentinel: it answers such clients in a cluster node.
 
 mod clients;
 mod commands;
 mod events;
 mod file;
 mod links;
+pub(crate) mod port;
 mod presence;
 mod scripts;
 mod shell;

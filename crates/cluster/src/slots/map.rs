@@ -102,6 +102,10 @@ impl Map {
         self.nodes.iter().find(|node| node.id == id)
     }
 
+    pub fn own_node(&self) -> &NodeEndpoint {
+        &self.nodes[usize::from(self.me)]
+    }
+
     pub fn other_nodes(&self) -> impl Iterator<Item = &NodeEndpoint> {
         self.nodes.iter().enumerate().filter(|(index, _)| *index != usize::from(self.me)).map(|(_, node)| node)
     }

@@ -4,7 +4,11 @@ use std::time::Duration;
 
 use crate::choice::Choice;
 use crate::declaration::directives;
-use crate::spec::Flags;
+use crate::spec::{Flags, Refusal};
+use crate::text::Text;
+
+/// From 6379 to 26379.
+const SENTINEL_PORT_OFFSET: u16 = 20_000;
 
 directives! {
     pub struct Plain in Config.plain;
@@ -30,6 +34,20 @@ directives! {
     /// The order in which a pipeline takes effect in a cluster. With `key`, its shards work at the same time.
     pub order: PipelineOrder = PipelineOrder::Connection,
         choice("plain-pipeline-order").ours();
+
+    /// Answer [the clients of Sentinels](other-clients.md#sentinel-clients), which ask for a primary of this name. Empty is off.
+    pub sentinel_name: Option<Text> = None,
+        checked_text("plain-sentinel-name", check_sentinel_name).takes("name").ours();
+
+    /// The TCP port for those clients. 0 is the plain port plus 20000.
+    pub sentinel_port: u16 = 0,
+        port("plain-sentinel-port").is(Flags::IMMUTABLE).ours();
+}
+
+/// Events separate their words by spaces, and INFO by commas.
+fn check_sentinel_name(name: &[u8]) -> Result<(), Refusal> {
+    let is_word = name.iter().all(|byte| byte.is_ascii_graphic() && *byte != b',');
+    if is_word { Ok(()) } else { Err("The name may have only ASCII characters, and no spaces or commas".into()) }
 }
 
 /// The order in which the requests of one pipeline take effect in a cluster.
@@ -49,5 +67,18 @@ impl Choice for PipelineOrder {
 impl Plain {
     pub fn is_on(&self) -> bool {
         self.port > 0 || self.tls_port > 0
+    }
+
+    /// The port to which Sentinel clients are sent.
+    pub fn preferred_port(&self) -> u16 {
+        if self.tls_port > 0 { self.tls_port } else { self.port }
+    }
+
+    /// `None` if the default would be above 65535.
+    pub fn port_of_sentinel(&self) -> Option<u16> {
+        match self.sentinel_port {
+            0 => self.preferred_port().checked_add(SENTINEL_PORT_OFFSET),
+            port => Some(port),
+        }
     }
 }

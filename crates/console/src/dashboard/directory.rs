@@ -18,8 +18,22 @@ pub(super) struct Known {
 #[derive(Debug, Default)]
 pub(super) struct Directory {
     pub(super) nodes: BTreeMap<Address, Known>,
+    /// The address in `nodes` for each host name and port that a redirection may have.
+    pub(super) by_name: BTreeMap<Address, Address>,
     /// Servers that grant locks: together if they are independent, otherwise each primary outside of a cluster for itself.
     pub(super) lock_servers: Vec<Vec<Address>>,
+}
+
+fn addresses_by_name(topology: &Topology) -> BTreeMap<Address, Address> {
+    let mut by_name = BTreeMap::new();
+    for (node, facts) in topology.live() {
+        if let Some(myself) = facts.cluster.as_ref().and_then(|cluster| cluster.myself())
+            && let Some(name) = &myself.hostname
+        {
+            by_name.insert(Address { host: name.clone(), port: node.address.port }, node.address.clone());
+        }
+    }
+    by_name
 }
 
 impl Directory {
@@ -37,6 +51,7 @@ impl Directory {
         };
         Directory {
             nodes: topology.live().map(|(node, facts)| (node.address.clone(), known(facts))).collect(),
+            by_name: addresses_by_name(topology),
             lock_servers: groups.iter().filter_map(servers).collect(),
         }
     }

@@ -1,4 +1,4 @@
-//! Tests that the directive `timeout` closes only clients that are owed nothing.
+//! Tests that the directive `timeout` closes only clients that are owed nothing, and that idle clients keep no buffers.
 
 use std::io::Read;
 
@@ -48,4 +48,16 @@ fn a_client_that_reads_a_long_reply_slowly_is_not_idle() {
         reader.0.read_exact(&mut vec![0; LEN / 16]).expect("the server keeps the client");
         assert_eq!(other.ask("BLPOP none 0.25"), "nil");
     }
+}
+
+#[test]
+fn the_empty_buffers_of_a_pool_get_no_client_closed_and_are_given_back() {
+    let server = Server::start(&["--maxmemory-clients", "2mb"]);
+    let echo = format!("ECHO {}", "x".repeat(30_000));
+    let mut pool = Vec::from_iter((0..100).map(|_| server.connect()));
+    for client in &mut pool {
+        assert_eq!(client.ask(&echo).len(), 30_000);
+    }
+    assert_eq!(server.figure("evicted_clients"), 0);
+    await_that("the buffers are free", || server.figure("mem_clients_normal") < 300_000);
 }

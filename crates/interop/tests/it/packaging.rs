@@ -139,7 +139,9 @@ fn verify_units(root: &Path) {
     }
     // The package lacks this file, because operators have to write it.
     std::fs::write(root.join("etc/quorate/dashboard.env"), "WATCH=127.0.0.1:6379\n").unwrap();
-    for name in ["quorate@", "quorate-sentinel@", "quorate-backup@", "quorate-link@", "quorate-proxy@", "quorate-dashboard"] {
+    for name in
+        ["quorate@", "quorate-sentinel@", "quorate-backup@", "quorate-link@", "quorate-proxy@", "quorate-dashboard"]
+    {
         let template = format!("{name}.service");
         let unit = &template.replace('@', "@main");
         let mut verify = Command::new("systemd-analyze");

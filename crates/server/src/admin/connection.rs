@@ -78,6 +78,11 @@ fn ping(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     {
         return Err(error);
     }
+    if cx.session.front().is_some()
+        && let Some(complaint) = cx.data.service.complaint()
+    {
+        return Err(CommandError::Text(complaint.into()));
+    }
     let in_subscription = cx.session.is_subscriber() && cx.session.protocol == Protocol::Resp2;
     pong(&mut cx.reply(), in_subscription, args.get(1));
     Ok(())

@@ -31,6 +31,8 @@ static SUBCOMMANDS: &[Declaration] = &[
     command(Server, "help", Exactly(2), ANYTIME, |cx, _| cx.help(HELP)).about("7.2.0", "Explains the subcommands."),
     command(Server, "open", Exactly(5), LOGIN, open)
         .about("7.2.0", "Logs another node in, which then acts for any user."),
+    command(Server, "ports", Exactly(2), OF_NODES, ports)
+        .about("7.2.0", "Returns the ports for applications to another node."),
     command(Server, "proxy", AtLeast(6), LOGIN, super::proxy::open)
         .about("7.2.0", "Opens the link of a proxy, whose clients log in themselves."),
     command(Server, "scripts", AtLeast(4), OF_NODES, share)
@@ -90,6 +92,16 @@ fn open(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
+fn ports(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
+    let offer = crate::control::reach::own_offer(cx.server());
+    let mut reply = cx.reply();
+    reply.array(3);
+    reply.int(offer.plain_port.into());
+    reply.int(offer.sentinel_port.into());
+    reply.int(offer.serves.into());
+    Ok(())
+}
+
 static HELP: &[&str] = &[
     "HELLO <version>",
     "    Return a challenge for OPEN.",
@@ -100,6 +112,8 @@ static HELP: &[&str] = &[
     "    Open the link of a proxy: to this node if <node> is empty, otherwise through it to that address.",
     "ECHO <padding>",
     "    Return the padding. MONITOR doesn't show this.",
+    "PORTS",
+    "    Return the plain port, the Sentinel port, and whether this node can serve.",
     "SCRIPTS <count> [<sha1> ...] [<script> ...]",
     "    Return the known sources for <count> digests, and cache the scripts as EVAL would.",
     "SETTINGS <digest>",

@@ -119,7 +119,11 @@ fn info(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         if cx.session.plain.is_some()
             && let Peer::Inet { local, .. } = &cx.session.peer
         {
-            let text = quorate_route::info::as_standalone(&lines.to_text(), local.port());
+            let mut text = quorate_route::info::as_standalone(&lines.to_text(), local.port());
+            if cx.session.front().is_some() && cx.data.service.verdict().obstacle().is_some() {
+                // Libraries take this field for the server's readiness.
+                text = text.replace("\nloading:0", "\nloading:1");
+            }
             cx.reply().verbatim(b"txt", text.as_bytes());
         } else {
             cx.reply().verbatim(b"txt", lines.as_bytes());

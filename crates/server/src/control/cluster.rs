@@ -124,6 +124,7 @@ fn perform_task(server: &Arc<Server>, node: &Node, everyone: &mut Everyone<'_, '
             everyone.exclusive().drop_drafts();
             server.publish(|next| next.cluster = Some(routing));
             crate::data::request::route::after_change(&server.data);
+            server.service.tell_sentinel_port();
             if std::mem::take(&mut node.inner.lock().is_map_awaited) || held_some {
                 server.mail_all(|| Mail::Resume);
             }

@@ -3,6 +3,7 @@
 
 pub mod login;
 pub mod readiness;
+mod service;
 
 use std::collections::HashSet;
 use std::io::{self, ErrorKind};
@@ -12,7 +13,8 @@ use std::sync::atomic::Ordering;
 
 use quorate_cluster::{Input, NodeId, Obstacle, PeerView, PortFault, PortState};
 use quorate_config::Profile;
-use quorate_node::reach::{Contact, Failure, FailureKind, PROBE_TICK, PROBE_TIMEOUT, check_voters};
+use quorate_node::reach::{Contact, Failure, FailureKind, Offer, PROBE_TICK, PROBE_TIMEOUT, check_voters};
+use quorate_node::service::{RETURN_TICK, Verdict};
 use quorate_resp::Reply;
 use quorate_route::Address;
 use quorate_syncset::Addr;
@@ -33,6 +35,7 @@ pub struct Peer {
     pub data: PortState,
     /// The reason why the data port is down.
     pub failure: Option<Failure>,
+    pub offer: Option<Offer>,
 }
 
 /// Other servers open no more connections than Redis does.
@@ -50,10 +53,15 @@ pub fn start(server: &Arc<Server>) -> io::Result<()> {
         return Ok(());
     }
     let server = Arc::clone(server);
+    let mut service = service::Driver::default();
+    // The first client must get the truth, too.
+    service.step(&server, &peers(&server));
     let run = move || {
         while !server.stopping.load(Ordering::Acquire) {
-            begin_due_attempts(&server);
-            std::thread::sleep(PROBE_TICK);
+            let peers = peers(&server);
+            begin_due_attempts(&server, &peers);
+            service.step(&server, &peers);
+            std::thread::sleep(if server.service.verdict() == Verdict::Serves { PROBE_TICK } else { RETURN_TICK });
         }
     };
     std::thread::Builder::new().name("reach".to_owned()).spawn(run).map(drop)
@@ -65,13 +73,22 @@ pub fn peers(server: &Server) -> Vec<Peer> {
         let contacts = server.contacts.lock();
         let contact = contacts.get(&address);
         let data = contact.map_or(PortState::Untried, Contact::state);
-        Peer { data, failure: contact.and_then(Contact::failure).cloned(), address, view }
+        let offer = contact.and_then(|contact| contact.offer);
+        Peer { data, offer, failure: contact.and_then(Contact::failure).cloned(), address, view }
     };
     let Some(node) = server.node() else {
         return Vec::from_iter(followed(&server.config.load()).map(|address| peer(address, None)));
     };
     let views = node.look(|cluster| cluster.peer_views());
     views.into_iter().filter_map(|view| Some(peer(address_of(&view.endpoint)?, Some(view)))).collect()
+}
+
+pub fn own_offer(server: &Server) -> Offer {
+    Offer {
+        plain_port: server.config.load().plain.preferred_port(),
+        sentinel_port: server.service.sentinel_port.load(Ordering::Relaxed),
+        serves: server.service.verdict() == Verdict::Serves,
+    }
 }
 
 /// Whether this node would take over if its primary failed now. `None` unless it is a replica of a shard in a cluster.
@@ -94,15 +111,14 @@ pub fn unreached_primary(server: &Server) -> Option<Peer> {
     })
 }
 
-fn begin_due_attempts(server: &Arc<Server>) {
-    let peers = peers(server);
+fn begin_due_attempts(server: &Arc<Server>, peers: &[Peer]) {
     let addresses: HashSet<&Address> = peers.iter().map(|peer| &peer.address).collect();
     let is_of_other_shard = |peer: &Peer| peer.view.as_ref().is_some_and(|view| !view.is_of_our_shard);
     let other_count = peers.iter().filter(|peer| is_of_other_shard(peer)).count();
     let now = server.mono();
     let mut contacts = server.contacts.lock();
     contacts.retain(|address, _| addresses.contains(address));
-    for peer in &peers {
+    for peer in peers {
         let contact = contacts.entry(peer.address.clone()).or_default();
         let turns = if is_of_other_shard(peer) { other_count } else { 1 };
         if !contact.is_due(now, turns) {
@@ -133,19 +149,19 @@ fn try_port(server: &Arc<Server>, address: &Address, shard_peer: Option<NodeId>)
     };
     match dial::connect(&server.config.load_full(), &address.host, address.port, PROBE_TIMEOUT) {
         Ok(stream) => {
-            let result = try_logins(server, stream);
+            let result = try_logins(server, address, stream);
             report(result.as_ref().err().and_then(|failure| failure.kind.fault_after_connection()));
             result
         }
         Err(error) => {
             report(Some(PortFault::NoConnection));
-            Err(failure_of(&error))
+            Err(Failure { has_connected: false, ..failure_of(&error) })
         }
     }
 }
 
 /// Logs in as a gateway does, exchanges large packets, and logs in as a replica does if that is another login.
-fn try_logins(server: &Server, stream: TcpStream) -> Result<(), Failure> {
+fn try_logins(server: &Server, address: &Address, stream: TcpStream) -> Result<(), Failure> {
     let mut client = match login::log_in(server, stream, PROBE_TIMEOUT) {
         Ok(Some(client)) => client,
         Ok(None) => return Ok(()),
@@ -156,14 +172,34 @@ fn try_logins(server: &Server, stream: TcpStream) -> Result<(), Failure> {
     // An earlier release answers with an error, which is no failure.
     client.call(&[b"GATEWAY", &b"ECHO"[..], PADDING]).map_err(|error| failure_of(&error))?;
     let config = server.config.load_full();
+    if config.plain.sentinel_name.is_some() {
+        let reply = client.call(&["GATEWAY", "PORTS"]).map_err(|error| failure_of(&error))?;
+        if let Some(offer) = offer_in(&reply)
+            && let Some(contact) = server.contacts.lock().get_mut(address)
+        {
+            contact.offer = Some(offer);
+        }
+    }
     let has_two_logins = config.replication.password.is_some() && !Secrets::of(&config).is_empty();
     let Some(credentials) = Credentials::of(&config).filter(|_| has_two_logins) else { return Ok(()) };
     match client.call(&credentials.request()).map_err(|error| failure_of(&error))? {
-        Reply::Error(error) if error.starts_with(b"WRONGPASS") => {
-            Err(Failure { kind: FailureKind::WrongMasterauth, text: "it refuses masterauth".to_owned() })
-        }
+        Reply::Error(error) if error.starts_with(b"WRONGPASS") => Err(Failure {
+            kind: FailureKind::WrongMasterauth,
+            has_connected: true,
+            text: "it refuses masterauth".to_owned(),
+        }),
         _ => Ok(()),
     }
+}
+
+/// Reads the reply of GATEWAY PORTS.
+fn offer_in(reply: &Reply) -> Option<Offer> {
+    let [plain_port, sentinel_port, serves, ..] = reply.items() else { return None };
+    Some(Offer {
+        plain_port: plain_port.integer()?.try_into().ok()?,
+        sentinel_port: sentinel_port.integer()?.try_into().ok()?,
+        serves: serves.integer()? == 1,
+    })
 }
 
 fn failure_of(error: &io::Error) -> Failure {
@@ -179,5 +215,5 @@ fn failure_of(error: &io::Error) -> Failure {
     };
     // The text may quote the other node, and becomes a part of one field of INFO.
     let text = text.replace(|c: char| c.is_control() || c == '=' || c == ',', " ");
-    Failure { kind, text }
+    Failure { kind, has_connected: true, text }
 }

@@ -19,6 +19,7 @@ pub struct Routing {
     pub reads_when_down: bool,
     pub pubsub_when_down: bool,
     endpoint: EndpointKind,
+    has_profile: bool,
     /// `cluster-balance`. Imports then end before they fill the memory, because no operator may be watching.
     pub is_balanced: bool,
     /// Nodes use TLS among themselves. The first port in each address is then the one for TLS.
@@ -51,6 +52,7 @@ impl Routing {
             is_balanced: config.cluster.balance,
             pubsub_when_down: config.cluster.pubsub_when_down,
             endpoint: config.cluster.endpoint,
+            has_profile: config.has_profile(),
             encrypted: config.tls.cluster,
             former: None,
         }
@@ -82,7 +84,7 @@ impl Routing {
 
     /// The host that redirections name (`cluster-preferred-endpoint-type`).
     pub fn endpoint<'p>(&self, node: &'p NodeEndpoint) -> &'p str {
-        match self.endpoint {
+        match self.endpoint_kind(&node.hostname) {
             EndpointKind::Ip => &node.ip,
             EndpointKind::Hostname if node.hostname.is_empty() => "?",
             EndpointKind::Hostname => &node.hostname,
@@ -107,8 +109,12 @@ impl Routing {
         if self.encrypted { (second_port, port) } else { (port, second_port) }
     }
 
-    pub fn endpoint_kind(&self) -> EndpointKind {
-        self.endpoint
+    /// The kind for a node with this host name. With a profile, hosts with and without names may be mixed.
+    pub fn endpoint_kind(&self, hostname: &str) -> EndpointKind {
+        match self.endpoint {
+            EndpointKind::Hostname if self.has_profile && hostname.is_empty() => EndpointKind::Ip,
+            kind => kind,
+        }
     }
 }
 

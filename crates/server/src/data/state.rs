@@ -44,6 +44,7 @@ use crate::data::replication::replicas::Replicas;
 use crate::data::replication::stream_position::StreamPosition;
 use crate::data::scripts::Scripts;
 use crate::data::scripts::functions::Libraries;
+use crate::data::service::ServiceState;
 use crate::data::stats::Statistics;
 use crate::data::stats::latency::Latency;
 use crate::data::stats::progress::{Pace, Progress};
@@ -86,6 +87,7 @@ pub struct Data {
     /// The clock by which keys expire.
     pub ttl_clock: ttl_clock::Clock,
     pub lock_quarantine: Quarantine,
+    pub service: ServiceState,
     pub replicas: Replicas,
     /// [`Data::configure`] changes it.
     pub config: ArcSwap<Config>,
@@ -177,6 +179,7 @@ impl Data {
             proxy: OnceLock::new(),
             ttl_clock: ttl_clock::Clock::default(),
             lock_quarantine: Quarantine::default(),
+            service: ServiceState::default(),
             replicas: Replicas::default(),
             config: ArcSwap::from_pointee(config),
             tls: ArcSwapOption::empty(),

@@ -41,7 +41,10 @@ fn answer<B>(request: &Request<B>, told: &Told) -> Response<Full<Bytes>> {
         None => Ok((StatusCode::OK, TEXT, success.to_owned())),
     };
     let (format, kind) = wanted(request.headers());
-    let answer = match (request.method(), request.uri().path()) {
+    // Load balancers also check with these. hyper leaves out the body for HEAD.
+    let is_like_get = [Method::HEAD, Method::OPTIONS].contains(request.method());
+    let method = if is_like_get { &Method::GET } else { request.method() };
+    let answer = match (method, request.uri().path()) {
         (&Method::GET, "/metrics") => state().map(|said| (StatusCode::OK, kind, page(&said, format))),
         (&Method::GET, "/live") => probe(|_| None, "The process is alive.\n"),
         (&Method::GET, "/ready") => probe(unready, "The process is ready for clients.\n"),
@@ -85,7 +88,8 @@ fn unready(said: &Said) -> Option<String> {
     if is_plain_port_encrypted && said.info.says("tls_server_cert_expires_in_seconds", "0") {
         return Some("The server's certificate has expired.".to_owned());
     }
-    own_obstacle(said).or_else(|| Reach::of(&said.info).unreached_primary.map(cut_off))
+    let of_plain_port = || said.info.get("plain_obstacle").map(|word| format!("The plain port can't serve: {word}."));
+    own_obstacle(said).or_else(|| Reach::of(&said.info).unreached_primary.map(cut_off)).or_else(of_plain_port)
 }
 
 /// The reason why the server can't serve its own keys.
@@ -130,7 +134,10 @@ mod tests {
             let cluster = cluster.as_ref().map(|text| Info::of(text));
             info.as_ref().map(|text| Said { info: Info::of(text), cluster, watched: Vec::new() })
         };
-        answer(&Request::get(path).body(()).unwrap(), &told).status().as_u16()
+        let [get, head, options] = [Request::get(path), Request::head(path), Request::options(path)]
+            .map(|request| answer(&request.body(()).unwrap(), &told).status().as_u16());
+        assert_eq!([head, options], [get; 2]);
+        get
     }
 
     #[test]
@@ -148,6 +155,7 @@ mod tests {
             ("role:master\r\nsync_repl_wait_reason:no_majority\r\n", 503, 503),
             ("role:master\r\nsync_repl_wait_reason:needs_replica\r\n", 200, 503),
             ("role:master\r\nplain_unreached_primary:h:1\r\n", 503, 200),
+            ("role:master\r\nplain_obstacle:cut_off\r\n", 503, 200),
             ("role:master\r\nmaxclients_reached:1\r\n", 503, 200),
             ("role:master\r\nplain_tls_port:1\r\ntls_server_cert_expires_in_seconds:0\r\n", 503, 200),
             ("role:master\r\nscript_busy:1\r\n", 503, 200),

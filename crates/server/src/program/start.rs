@@ -212,6 +212,7 @@ fn serve_in_place(options: &Options, config: Config, mut besides: Besides) -> an
     server.shared.start(&server);
     presence::server::watch(&server)?;
     reach::start(&server).context("can't start the thread that tries the other nodes")?;
+    crate::sentinel::port::start(&server).context("can't start the thread of the Sentinel port")?;
     only_poll.map_or(Ok(()), |poll| acceptor.share_with(poll))?;
     acceptor.run();
     process::notify("STOPPING=1");

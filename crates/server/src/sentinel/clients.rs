@@ -64,6 +64,11 @@ impl Client {
         ReplyWriter::new(&mut self.out, self.protocol)
     }
 
+    /// Bytes that have arrived, and have not run.
+    pub(super) fn input_len(&self) -> usize {
+        self.input.len()
+    }
+
     pub(super) fn subscriptions(&self) -> usize {
         self.channels.len() + self.patterns.len()
     }
@@ -231,6 +236,13 @@ impl Clients {
             self.shaking_hands().filter(|client| client.since.elapsed() >= timeout).map(|client| client.id).collect();
         for id in slow {
             self.close(id);
+        }
+    }
+
+    /// Closes the client whose last request is the oldest. Subscribers go last, because they have no reason to speak.
+    pub(super) fn drop_the_most_silent(&mut self) {
+        if let Some(client) = self.open.values().min_by_key(|client| (client.subscriptions() > 0, client.last)) {
+            self.close(client.id);
         }
     }
 

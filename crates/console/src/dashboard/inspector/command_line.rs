@@ -111,7 +111,8 @@ pub(super) async fn answer(inquiry: Inquiry<'_>) -> Result<Value, String> {
     let begun = Instant::now();
     let mut session = inquiry.open().await?;
     let mut reply = session.connection.call(&words).await.map_err(failed(&session.address))?;
-    if let Some(owner) = moved_to(&reply).filter(|owner| inquiry.directory.find(owner).is_ok()) {
+    let owner = moved_to(&reply).map(|named| inquiry.directory.by_name.get(&named).cloned().unwrap_or(named));
+    if let Some(owner) = owner.filter(|owner| inquiry.directory.find(owner).is_ok()) {
         session = inquiry.connect(&owner).await?;
         reply = session.connection.call(&words).await.map_err(failed(&owner))?;
     }

@@ -72,7 +72,7 @@ fn reach_fields(server: &Server, field: &mut impl FnMut(&str, String)) {
     if !reach::is_on(server) {
         return;
     }
-    for (number, Peer { address, view, data, failure }) in reach::peers(server).into_iter().enumerate() {
+    for (number, Peer { address, view, data, failure, .. }) in reach::peers(server).into_iter().enumerate() {
         let Some(view) = view else { continue };
         let ports = format!("bus={},data={}", view.bus.word(), data.word());
         let error = failure.map_or(String::new(), |failure| format!(",error={}", failure.text));

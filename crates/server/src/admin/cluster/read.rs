@@ -180,7 +180,7 @@ fn ip_for(view: &View, reach: Reach) -> Cow<'_, str> {
 
 /// The name under which clients reach a node; `None` if they must use that of their present connection.
 fn endpoint<'v>(routing: &Routing, view: &'v View, ip: &'v str) -> Option<&'v str> {
-    match routing.endpoint_kind() {
+    match routing.endpoint_kind(&view.hostname) {
         EndpointKind::Ip => Some(ip),
         EndpointKind::Hostname if view.hostname.is_empty() => Some("?"),
         EndpointKind::Hostname => Some(&view.hostname),
@@ -198,14 +198,18 @@ pub(super) fn slots(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         ranges.extend(primary.slots.ranges().into_iter().map(|(first, last)| (first, last, primary)));
     }
     ranges.sort_by_key(|(first, ..)| *first);
+    let has_profile = cx.data.config.load().has_profile();
     let mut reply = cx.reply();
     reply.array(ranges.len());
     for (first, last, primary) in ranges {
         let follows = |view: &&View| {
             let is_failed = matches!(view.health, Health::Failed { .. });
-            view.primary == Some(primary.id) && !is_failed && !view.is_loading()
+            view.primary == Some(primary.id) && !is_failed
         };
-        let replicas: Vec<&View> = views.iter().filter(follows).collect();
+        let mut replicas: Vec<&View> = views.iter().filter(follows).collect();
+        // Libraries forget all nodes that are not listed. With one shard, they could then ask nobody for the primary's successor.
+        let keeps_all = has_profile && replicas.iter().all(|view| view.is_loading());
+        replicas.retain(|view| keeps_all || !view.is_loading());
         reply.array(3 + replicas.len());
         reply.count(usize::from(first));
         reply.count(usize::from(last));
@@ -217,7 +221,7 @@ pub(super) fn slots(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 fn write_place(reply: &mut ReplyWriter<'_>, routing: &Routing, view: &View, reach: Reach) {
-    let kind = routing.endpoint_kind();
+    let kind = routing.endpoint_kind(&view.hostname);
     let ip: &str = &ip_for(view, reach);
     reply.array(4);
     reply.bulk_or_null(endpoint(routing, view, ip).map(str::as_bytes));

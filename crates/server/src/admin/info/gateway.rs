@@ -15,6 +15,12 @@ pub(super) fn gateway(lines: &mut Lines, subject: &Subject<'_>) {
     lines.section("Gateway");
     lines.field("plain_port", config.plain.port);
     lines.field("plain_tls_port", config.plain.tls_port);
+    if config.plain.sentinel_name.is_some() {
+        lines.field("plain_sentinel_port", reach::own_offer(subject.server).sentinel_port);
+    }
+    if let Some(obstacle) = subject.server.service.verdict().obstacle() {
+        lines.field("plain_obstacle", obstacle.word());
+    }
     if reach::is_on(subject.server) {
         let unreached = reach::unreached_primary(subject.server);
         lines.flag("plain_reaches_primaries", unreached.is_none());

@@ -35,6 +35,19 @@ impl AcceptorHandle {
         }
     }
 
+    /// Refuses connections at the plain port.
+    pub fn withdraw_gateway(&self) {
+        if let Some(listeners) = self.listeners.get() {
+            listeners.lock().withdraw_gateway();
+        }
+    }
+
+    /// # Errors
+    /// Another process has taken the plain port. The log says so.
+    pub fn restore_gateway(&self, config: &Config) -> Result<(), ListenError> {
+        self.listeners.get().map_or(Ok(()), |listeners| listeners.lock().restore_gateway(config))
+    }
+
     pub fn close_listeners(&self) {
         if let Some(listeners) = self.listeners.get() {
             listeners.lock().close();

@@ -726,6 +726,16 @@ impl Session {
         self.lent = Lent::default();
     }
 
+    /// Frees the buffers that only wait for the next request.
+    pub fn release_empty_buffers(&mut self) {
+        if self.input.is_empty() {
+            self.input = Vec::new();
+        }
+        if self.out.is_empty() {
+            self.out = Vec::new();
+        }
+    }
+
     /// Specification of the last command, for CLIENT LIST.
     pub fn last_spec(&self) -> Option<&'static Spec> {
         self.last_command.map(|command| command.spec)

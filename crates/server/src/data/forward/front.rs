@@ -209,6 +209,7 @@ impl Gateway<'_> {
             Policy::Watch if self.session.transaction.is_some() => Decision::Run,
             Policy::Here | Policy::Refused(_) => Decision::Run,
             Policy::Info if quorate_route::info::is_own(args.from(1)) => Decision::Run,
+            Policy::Info if self.data.service.verdict().obstacle().is_some() => Decision::Run,
             Policy::Info | Policy::EachNode(_) | Policy::Tracking => Decision::RunFirst(policy),
             // One shard has all keys, so a snapshot of any of its nodes is complete.
             Policy::Snapshot if has_one_shard => Decision::Run,

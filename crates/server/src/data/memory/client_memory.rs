@@ -72,13 +72,14 @@ struct Victim<'a> {
     bytes: usize,
 }
 
-/// Closes clients until the others fit the limit. Returns whether that was possible.
+/// Frees empty buffers, and closes clients until the others fit the limit. Returns whether that was possible.
 pub fn make_room(data: &Data, published: &Published, everyone: &mut Everyone<'_, '_>, now: Now) -> bool {
     let Some(limit) = published.client_memory else { return true };
     let clients = data.clients.all();
     let mut victims = Vec::new();
     for client in &clients {
         let mut session = everyone.session(client);
+        session.release_empty_buffers();
         weigh(data, client, &mut session);
         let bytes = session.weighed_bytes;
         let is_spared = published.isolates_clients && (bytes <= SMALL_BYTES || session.is_superuser());

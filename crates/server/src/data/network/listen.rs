@@ -98,15 +98,21 @@ pub enum ListenerSet {
     Plain,
     /// The listeners of `tls-port`.
     Tls,
+    /// The listeners of the plain port.
+    Gateway,
     All,
 }
 
 impl ListenerSet {
+    fn includes(self, part: ListenerSet) -> bool {
+        self == part || self == ListenerSet::All
+    }
+
     fn covers(self, listener: &Listener) -> bool {
         match listener {
-            Listener::Tcp(_) => self != ListenerSet::Tls,
-            Listener::Tls(_) => self != ListenerSet::Plain,
-            Listener::Gateway { .. } => self == ListenerSet::All,
+            Listener::Tcp(_) => self.includes(ListenerSet::Plain),
+            Listener::Tls(_) => self.includes(ListenerSet::Tls),
+            Listener::Gateway { .. } => self.includes(ListenerSet::Gateway),
             Listener::Unix { .. } => false,
         }
     }
@@ -120,6 +126,8 @@ pub struct Listeners {
     next_token: usize,
     next_worker: usize,
     has_unaccepted: bool,
+    /// The plain port stays closed, because this node can't serve.
+    is_withdrawn: bool,
 }
 
 impl Listeners {
@@ -131,6 +139,7 @@ impl Listeners {
             next_token: FIRST_LISTENER.0,
             next_worker: 0,
             has_unaccepted: false,
+            is_withdrawn: false,
         }
     }
 
@@ -173,15 +182,15 @@ impl Listeners {
     /// An address that isn't optional can't be bound. The error contains the port, and the reason is in the log.
     pub fn open(&mut self, config: &Config, which: ListenerSet) -> Result<(), ListenError> {
         let mut opened = Vec::new();
-        if which != ListenerSet::Tls {
+        if which.includes(ListenerSet::Plain) {
             let bound = bind_all(config.network.port, config)?;
             opened.extend(bound.into_iter().map(Listener::Tcp));
         }
-        if which != ListenerSet::Plain {
+        if which.includes(ListenerSet::Tls) {
             let bound = bind_all(config.tls.port, config)?;
             opened.extend(bound.into_iter().map(Listener::Tls));
         }
-        if which == ListenerSet::All {
+        if which.includes(ListenerSet::Gateway) && !self.is_withdrawn {
             let bound = bind_all(config.plain.port, config)?;
             opened.extend(bound.into_iter().map(|listener| Listener::Gateway { listener, is_encrypted: false }));
             let bound = bind_all(config.plain.tls_port, config)?;
@@ -210,6 +219,24 @@ impl Listeners {
     /// Closes the listeners in `which`. Their connections stay open.
     pub fn close_some(&mut self, which: ListenerSet) {
         self.open.retain(|open| !which.covers(&open.listener));
+    }
+
+    pub fn withdraw_gateway(&mut self) {
+        self.is_withdrawn = true;
+        self.close_some(ListenerSet::Gateway);
+    }
+
+    /// # Errors
+    /// Another process has taken the port.
+    pub fn restore_gateway(&mut self, config: &Config) -> Result<(), ListenError> {
+        // A shutdown has closed all listeners for good.
+        if self.is_empty() {
+            return Ok(());
+        }
+        self.is_withdrawn = false;
+        let opened = self.open(config, ListenerSet::Gateway);
+        self.is_withdrawn = opened.is_err();
+        opened
     }
 
     /// Closes all listeners, and removes the file of the Unix socket unless another server has replaced it.
@@ -415,7 +442,7 @@ fn keep_alive(socket: &RawSocket, interval: Option<Duration>) -> io::Result<()> 
 }
 
 /// Binds a port at all addresses of `bind`; at none if the port is 0.
-fn bind_all(port: u16, config: &Config) -> Result<Vec<TcpListener>, ListenError> {
+pub fn bind_all(port: u16, config: &Config) -> Result<Vec<TcpListener>, ListenError> {
     let mut listeners = Vec::new();
     if port == 0 {
         return Ok(listeners);

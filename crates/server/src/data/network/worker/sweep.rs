@@ -17,6 +17,9 @@ use crate::data::request::dispatch;
 use crate::data::state::Data;
 use crate::os::log;
 
+/// A client that is idle for this time gives its empty buffers back.
+const RELEASE_AFTER: Duration = Duration::from_secs(2);
+
 impl Worker {
     /// Closes clients that are idle for too long, condemned, or read too slowly. Does nothing until [`SWEEP_INTERVAL`] has
     /// passed since the last sweep.
@@ -40,8 +43,10 @@ impl Worker {
         if self.thread.local.published.client_memory.is_some() {
             self.evict_clients();
         }
+        let withdraws = self.thread.data.service.verdict().withdraws();
         for client in clients {
             let mut session = self.thread.presence.session(&client);
+            release_if_idle(&mut session, now);
             note_service(&mut session, last_sweep_at, now);
             let idle_secs = idle_time(&session, now).as_secs();
             let may_time_out = session.kind == Kind::Normal
@@ -50,7 +55,8 @@ impl Worker {
                 && !session.socket.is_shaking_hands()
                 && session.guest().is_none();
             let has_timed_out = timeout_secs > 0 && may_time_out && idle_secs > timeout_secs;
-            if client.is_condemned.load(Ordering::Acquire) || has_timed_out {
+            let is_let_go = withdraws && session.front().is_some();
+            if client.is_condemned.load(Ordering::Acquire) || has_timed_out || is_let_go {
                 self.close(&client);
                 continue;
             }
@@ -163,6 +169,14 @@ impl Worker {
             Blocked::OnAnswer => data.drivers().abandon_wait(client.id),
             Blocked::OnPause | Blocked::OnDisk | Blocked::OnLink => {}
         }
+    }
+}
+
+/// A blocked client counts as idle here, and a subscriber that gets messages doesn't.
+fn release_if_idle(session: &mut Session, now: Mono) {
+    let has_read = session.traffic.bytes_out != session.traffic.swept_bytes_out;
+    if !has_read && now.since(session.active_at) >= RELEASE_AFTER {
+        session.release_empty_buffers();
     }
 }
 
