@@ -23,7 +23,7 @@ pub use failure::{LastingError, fault_of, refusal};
 pub use options::{LoginOptions, Variables, secret, secret_in};
 pub use quorate_client::{ANSWER_TIMEOUT, Login};
 pub use quorate_topology::Address;
-pub use target::{TARGET_HELP, Target, percent_decoded};
+pub use target::{ADDRESSES, TARGET_HELP, Target, percent_decoded, port_of_host};
 
 /// The way forward if a source refuses a command that a link needs.
 pub const ONE_TIME_COPY: &str =

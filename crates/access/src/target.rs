@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use quorate_tls::Encryption;
 use quorate_topology::Address;
 
+pub use files::{ADDRESSES, port_of_host};
 pub use url::percent_decoded;
 
 /// The help text of an argument that is a [`Target`].

@@ -1,11 +1,13 @@
 //! `quorate init`: writes a folder for each host of a deployment, with its configuration, certificates and secrets.
 //!
-//! Each new folder is written under another name first, so a failure leaves nothing behind. Only `upkeep.rs` replaces files.
+//! Each new folder is written under another name first, so a failure leaves nothing behind. `upkeep.rs` keeps them current.
 
+mod application;
 mod certificates;
 mod copies;
 pub(crate) mod departure;
 mod folder;
+mod haproxy;
 mod host;
 pub(crate) mod password;
 mod standby;
@@ -64,6 +66,9 @@ pub(crate) struct Options {
     /// A further name in each certificate, such as that of a load balancer.
     #[arg(long, value_name = "HOST", value_parser = Host::parse, conflicts_with_all = ["add", "remove", "renew"])]
     alias: Vec<Host>,
+    /// The name of the primary for which Sentinel clients ask at port 26379 (default: mymaster).
+    #[arg(long, value_name = "NAME", value_parser = parse_sentinel_name, conflicts_with_all = ["add", "remove", "renew", "standby_of"])]
+    sentinel_name: Option<String>,
     /// Use your own certificates from this folder: ca.crt, and HOST.crt and HOST.key for each host.
     #[arg(long, value_name = "FOLDER", conflicts_with_all = ["remove", "renew"])]
     certificates: Option<PathBuf>,
@@ -88,6 +93,8 @@ struct Plan {
     /// The hosts at which a new node looks for the cluster.
     seeds: Vec<Host>,
     has_tls: bool,
+    /// `None` in the folder of an earlier release.
+    sentinel_name: Option<String>,
 }
 
 /// The source of the hosts' certificates.
@@ -108,6 +115,12 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
     Ok(0)
 }
 
+fn parse_sentinel_name(name: &str) -> Result<String> {
+    let is_word = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',');
+    ensure!(is_word, "expected ASCII characters without spaces and commas");
+    Ok(name.to_owned())
+}
+
 /// 40 random hexadecimal digits.
 pub(crate) fn random_word() -> String {
     rand::random::<[u8; 20]>().map(|byte| format!("{byte:02x}")).concat()
@@ -126,6 +139,7 @@ fn create(options: &Options) -> Result<String> {
         aliases: options.alias.clone(),
         seeds: options.hosts.clone(),
         has_tls: !options.no_tls,
+        sentinel_name: Some(options.sentinel_name.as_deref().unwrap_or("mymaster").to_owned()),
     };
     let certificates = match &options.certificates {
         _ if options.no_tls => Certificates::None,
@@ -165,6 +179,7 @@ fn write_site(options: &Options, plan: &Plan, certificates: &Certificates) -> Re
         certificates.check(&new, trusted, host, &plan.aliases)?;
         new.finish()?;
     }
+    upkeep::update_for_clients(folder.path(), plan)?;
     Ok(folder)
 }
 
@@ -225,6 +240,7 @@ fn renew(folder: &Path) -> Result<String> {
     for (host, identity) in &renewed {
         upkeep::set_identity(folder, host, identity)?;
     }
+    upkeep::update_for_clients(folder, &plan)?;
     let mut text = format!(
         "Wrote {}. Copy each host's two files into its folder there. \
          The servers use them within seconds, also if the old ones have expired.\n",
@@ -285,7 +301,10 @@ impl Certificates {
 impl Plan {
     fn to_json(&self) -> Value {
         let aliases = Vec::from_iter(self.aliases.iter().map(Host::name));
-        json!({ "profile": self.profile, "secret": self.secret, "aliases": aliases, "tls": self.has_tls })
+        json!({
+            "profile": self.profile, "secret": self.secret, "aliases": aliases, "tls": self.has_tls,
+            "sentinel_name": self.sentinel_name,
+        })
     }
 
     fn read(folder: &Path) -> Result<Plan> {
@@ -306,6 +325,7 @@ impl Plan {
                 aliases: aliases.collect::<Option<_>>()?,
                 seeds: hosts.split_whitespace().map(|host| Host::parse(host).ok()).collect::<Option<_>>()?,
                 has_tls: stored["tls"].as_bool()?,
+                sentinel_name: stored["sentinel_name"].as_str().map(str::to_owned),
             })
         };
         let plan = serde_json::from_str(&text).ok().and_then(parse).filter(|plan| !plan.seeds.is_empty());
@@ -323,6 +343,9 @@ impl Plan {
         let seeds = host::seeds(&self.seeds);
         let mut lines = format!("profile {}\ndir $CONFIG_DIR\ncluster-join {seeds}\n", self.profile);
         lines.extend(host.directive());
+        if let Some(name) = &self.sentinel_name {
+            lines += &format!("plain-sentinel-name {}\n", crate::local::quoted(name));
+        }
         for (name, value) in [("cluster-secret", &self.secret), ("requirepass", &self.password)] {
             lines += &format!("{name} {}\n", crate::local::quoted(value));
         }

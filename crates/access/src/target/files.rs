@@ -17,6 +17,8 @@ use crate::options::secret_in;
 
 const PLAN: &str = "init.json";
 const CONFIG: &str = "quorate.conf";
+/// The file that marks the folder for an application's host. It has a URL for the own port of each host.
+pub const ADDRESSES: &str = "addresses";
 
 pub(super) fn read(path: &Path) -> Result<Target> {
     let mut target = if is_listed_host(path) {
@@ -25,6 +27,8 @@ pub(super) fn read(path: &Path) -> Result<Target> {
         of_config(path)?
     } else if path.join(PLAN).exists() {
         of_deployment(path)?
+    } else if path.join(ADDRESSES).exists() && !path.join(CONFIG).exists() {
+        of_application(path)?
     } else {
         match path.join(CONFIG).metadata() {
             Ok(_) => of_config(&path.join(CONFIG))?,
@@ -66,17 +70,25 @@ pub(super) fn is_listed_host(path: &Path) -> bool {
 }
 
 fn hosts_in(folder: &Path) -> Result<Vec<String>> {
-    let path = folder.join("hosts");
-    let text = file::read_text(&path).with_context(|| format!("can't read {}", path.display()))?;
+    read_list(&folder.join("hosts"))
+}
+
+fn read_list(path: &Path) -> Result<Vec<String>> {
+    let text = file::read_text(path).with_context(|| format!("can't read {}", path.display()))?;
     let hosts = Vec::from_iter(String::from_utf8_lossy(&text).split_whitespace().map(str::to_owned));
     ensure!(!hosts.is_empty(), "{} is empty; list the hosts there", path.display());
     Ok(hosts)
 }
 
+/// The own port of the node with this folder, or that of a profile if the folder has moved to its host.
+pub fn port_of_host(folder: &Path) -> u16 {
+    load(&folder.join(CONFIG)).map_or(OWN_PORT, |config| own_port(&config))
+}
+
 fn of_deployment(folder: &Path) -> Result<Target> {
     let mut target = Target { folder: Some(folder.to_owned()), ..Target::default() };
     for host in hosts_in(folder)? {
-        let port = load(&folder.join(&host).join(CONFIG)).map_or(OWN_PORT, |config| own_port(&config));
+        let port = port_of_host(&folder.join(&host));
         target.addresses.push(Address { host, port });
     }
     target.passwords.push(secret_in(&folder.join("password"))?);
@@ -87,6 +99,22 @@ fn of_deployment(folder: &Path) -> Result<Target> {
     if plan["tls"] == true {
         target.encryption = Encryption { tls: true, cacert: Some(folder.join("ca.crt")), ..Encryption::default() };
     }
+    Ok(target)
+}
+
+fn of_application(folder: &Path) -> Result<Target> {
+    let path = folder.join(ADDRESSES);
+    let mut target = Target::default();
+    for url in read_list(&path)? {
+        let wrong = || anyhow!("can't parse {}; write rediss://HOST:PORT in each line", path.display());
+        let Some((scheme @ ("redis" | "rediss"), address)) = url.split_once("://") else { return Err(wrong()) };
+        target.addresses.push(Address::parse(address).filter(|it| !it.host.contains('@')).ok_or_else(wrong)?);
+        target.encryption.tls |= scheme == "rediss";
+    }
+    if target.encryption.tls {
+        target.encryption.cacert = Some(folder.join("ca.crt"));
+    }
+    target.passwords.push(secret_in(&folder.join("password"))?);
     Ok(target)
 }
 

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use anyhow::{Result, bail};
 
 /// The files beside the hosts' folders.
-const RESERVED: [&str; 5] = ["ca.crt", "ca.key", super::HOSTS, super::PASSWORD, super::PLAN];
+const RESERVED: [&str; 6] = [super::haproxy::HAPROXY, "ca.crt", "ca.key", super::HOSTS, super::PASSWORD, super::PLAN];
 const LONGEST_NAME: usize = 253;
 
 /// It is safe as the name of a folder, and as a word of a configuration file.
@@ -37,6 +37,10 @@ impl Host {
 
     pub(super) fn name(&self) -> &str {
         &self.0
+    }
+
+    pub(super) fn is_loopback(&self) -> bool {
+        self.0.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
     }
 
     /// The form before a port.

@@ -54,6 +54,7 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
         // CONFIG SET does nothing for a value that the directive has already.
         order(&mut connection, &["ACL", "SETUSER", "default", "resetpass", &format!(">{}", plan.password)]).await?;
         upkeep::set_password(folder, &plan.seeds, &plan.password)?;
+        upkeep::update_for_clients(folder, &plan)?;
         println!("Only the password in {} works now. Open connections stay.", current.display());
         return Ok(0);
     }
@@ -68,6 +69,7 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
     );
     order(&mut connection, &["ACL", "SETUSER", "default", &format!(">{new}")]).await?;
     upkeep::set_password(folder, &plan.seeds, &new)?;
+    upkeep::update_for_clients(folder, &Plan { password: new, ..plan })?;
     fs::rename(&next, &current)
         .and_then(|()| file::sync_folder(folder))
         .with_context(|| format!("can't write {}", current.display()))?;

@@ -12,7 +12,7 @@ use super::certificates::Identity;
 use super::folder::{Access, read, replace};
 use super::host::{self, Host};
 use super::standby::{self, LINK, LINK_SETTINGS};
-use super::{CONFIG, HOSTS, PASSWORD};
+use super::{CONFIG, HOSTS, PASSWORD, Plan, application, haproxy};
 
 /// Files that only a server or a link writes.
 const SIGNS_OF_USE: [&str; 4] = ["sync-set.conf", "group-clock.conf", "shared-settings.conf", "data"];
@@ -45,7 +45,14 @@ pub(super) fn set_hosts(folder: &Path, hosts: &[Host]) -> Result<()> {
         settings["servers"] = json!(standby::servers(hosts));
         replace(&folder.join(LINK).join(LINK_SETTINGS), &format!("{settings:#}\n"), Access::All)?;
     }
+    update_for_clients(folder, &Plan { seeds: hosts.to_vec(), ..Plan::read(folder)? })?;
     replace(&folder.join(HOSTS), &host::lines(hosts), Access::All)
+}
+
+/// Writes the files for applications and for a load balancer.
+pub(super) fn update_for_clients(folder: &Path, plan: &Plan) -> Result<()> {
+    application::update(folder, plan)?;
+    haproxy::update(folder, plan)
 }
 
 /// Also the link gets the certificate, if it runs on this host.

@@ -14,12 +14,14 @@ mod health;
 mod limits;
 mod old_disks;
 mod one_server;
+mod other_clients;
 mod page;
 mod proxy;
 mod restarts;
 mod standby;
 mod targets;
 mod verdicts;
+mod withdrawal;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
@@ -63,6 +65,13 @@ impl Shop {
         let init = self.run(binary(), &format!("init shop {line}"));
         init.require(0, "");
         init.said()
+    }
+
+    /// Adds lines to the config file in a host's folder.
+    fn configure(&self, folder: &str, lines: &str) {
+        let path = self.path(folder).join("quorate.conf");
+        let text = std::fs::read_to_string(&path).unwrap() + &lines.replace('#', &self.network) + "\n";
+        std::fs::write(path, text).unwrap();
     }
 
     /// Moves a host's folder to another place, and starts its server.
@@ -228,18 +237,20 @@ fn a_backup_is_restored_further_hosts_become_a_shard_and_certificates_are_renewe
 fn init_keeps_secrets_private_overwrites_nothing_and_leaves_nothing_after_a_failure() {
     let shop = Shop::new(2);
     shop.init("--hosts db1 db2 db3");
-    for name in ["password", "ca.key", "init.json", "db1/quorate.conf", "db2/node.key"] {
+    for name in ["password", "application/password", "ca.key", "init.json", "db1/quorate.conf", "db2/node.key"] {
         assert_eq!(shop.path("shop").join(name).metadata().unwrap().permissions().mode() & 0o077, 0, "{name}");
     }
+    assert_eq!(shop.run("ls", "-A shop/application").out, "addresses\nca.crt\npassword\n");
     let read = || std::fs::read_to_string(shop.path("shop/db1/quorate.conf")).unwrap();
     let before = read();
-    assert!(before.lines().count() <= 8, "{before}");
+    assert!(before.lines().count() <= 9, "{before}");
     for (line, error) in [
         ("shop --hosts a b c", "exists already"),
         ("shop --add db4 DB1", "has the host db1 already"),
         ("other --hosts a b", "at least 3 hosts"),
         ("other --hosts a b ../c", "expected a host name"),
         ("other --hosts db1 db2 db3 --certificates shop", "can't read shop/db1.crt"),
+        ("other --hosts a b c --sentinel-name a\nb", "without spaces"),
         ("other --renew", "begin with --hosts"),
     ] {
         shop.run(binary(), &format!("init {line}")).require_refusal(error);

@@ -57,9 +57,10 @@ fn the_folders_follow_the_password_the_certificates_and_the_hosts() {
     shop.init("--add #.4 #.5");
     let lists = |shop: &Shop, host: u8| {
         let address = format!("{}.{host}", shop.network);
-        ["shop/hosts", "shop/#.1/quorate.conf", "shop/link/link.json"].map(|name| read(shop, name).contains(&address))
+        ["shop/hosts", "shop/#.1/quorate.conf", "shop/link/link.json", "shop/application/addresses", "shop/haproxy.cfg"]
+            .map(|name| read(shop, name).contains(&address))
     };
-    assert_eq!(lists(&shop, 5), [true; 3]);
+    assert_eq!(lists(&shop, 5), [true; 5]);
     start_copy(&mut shop, 4);
     shop.await_health("sync set of 4");
     await_output(&shop, "quorate status shop", &format!("quorate init shop --remove {}.5", shop.network));
@@ -71,15 +72,15 @@ fn the_folders_follow_the_password_the_certificates_and_the_hosts() {
     assert_eq!(read(&shop, "shop/link/node.crt"), certificate);
     assert_eq!([4, 5].map(|host| shop.path(&format!("{renewed}/#.{host}")).exists()), [true, false], "{said}");
     shop.run(binary(), said.lines().find_map(|line| line.strip_prefix("  quorate ")).unwrap()).must();
-    assert_eq!(lists(&shop, 5), [false; 3]);
+    assert_eq!(lists(&shop, 5), [false; 5]);
 
     shop.run(binary(), "init shop --remove #.4").require_refusal("still runs");
     Ran::of(&mut shell(&shop, "cd shop/#.4 && quorate cluster leave . --timeout 1m")).must();
-    assert_eq!(lists(&shop, 4), [false; 3]);
+    assert_eq!(lists(&shop, 4), [false; 5]);
     await_output(&shop, "quorate password shop && quorate password shop --end-old", "");
     await_output(&shop, "quorate cluster leave shop/#.4 --cancel", "stays");
     assert!(read(&shop, "shop/#.4/quorate.conf").contains(&shop.password()));
-    assert_eq!(lists(&shop, 4), [true; 3]);
+    assert_eq!(lists(&shop, 4), [true; 5]);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use super::{Shop, three_hosts};
 const SPELLED_OUT: &str = "--cacert shop/ca.crt #.2:6380";
 /// Each kind has several spellings. The commands take turns with them.
 const KINDS: [&[&str]; 4] = [
-    &["shop"],
+    &["shop", "shop/application"],
     &["shop/#.2", "host2", "host2/quorate.conf"],
     &["rediss://default:%@#.2:6379"],
     &["--cacert shop/ca.crt #.1:6379,#.2:6379", "--cacert shop/ca.crt #.1:6380 #.2:6379"],

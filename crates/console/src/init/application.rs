@@ -1,0 +1,40 @@
+//! The folder for an application's host. It has the addresses, the CA and the password, and nothing with which a process could pass
+//! for a node.
+
+use std::path::Path;
+
+use anyhow::Result;
+use quorate_access::{ADDRESSES, port_of_host};
+
+use super::folder::{Access, NewFolder, read, replace};
+use super::{CONFIG, PASSWORD, Plan};
+
+const APPLICATION: &str = "application";
+
+pub(super) fn update(folder: &Path, plan: &Plan) -> Result<()> {
+    let path = folder.join(APPLICATION);
+    if path.join(CONFIG).exists() || plan.seeds.iter().any(|host| host.name() == APPLICATION) {
+        eprintln!("warning: a host has the name {APPLICATION}, so there is no folder for applications");
+        return Ok(());
+    }
+    if path.exists() {
+        return write(folder, &path, plan);
+    }
+    let new = NewFolder::begin(&path)?;
+    write(folder, new.path(), plan)?;
+    new.finish()
+}
+
+fn write(folder: &Path, path: &Path, plan: &Plan) -> Result<()> {
+    if plan.has_tls {
+        replace(&path.join("ca.crt"), &read(&folder.join("ca.crt"))?, Access::All)?;
+    }
+    replace(&path.join(PASSWORD), &format!("{}\n", plan.password), Access::Owner)?;
+    // With the scheme, a lost ca.crt is an error, and never sends the password without TLS.
+    let scheme = if plan.has_tls { "rediss" } else { "redis" };
+    let mut lines = String::new();
+    for host in &plan.seeds {
+        lines += &format!("{scheme}://{}:{}\n", host.in_address(), port_of_host(&folder.join(host.name())));
+    }
+    replace(&path.join(ADDRESSES), &lines, Access::All)
+}

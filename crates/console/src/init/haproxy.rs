@@ -1,0 +1,81 @@
+//! The configuration of a load balancer. Later changes only add and remove the lines of hosts, so the operator's edits stay.
+
+use std::path::Path;
+
+use anyhow::Result;
+
+use super::Plan;
+use super::folder::{Access, read, replace};
+use super::host::Host;
+
+pub(super) const HAPROXY: &str = "haproxy.cfg";
+
+/// Begins the names of the servers that `quorate init` adds and removes.
+const PREFIX: &str = "quorate-";
+
+pub(super) fn update(folder: &Path, plan: &Plan) -> Result<()> {
+    let path = folder.join(HAPROXY);
+    let old = if path.exists() { read(&path)? } else { head(plan) };
+    replace(&path, &with_hosts(&old, &plan.seeds), Access::All)
+}
+
+fn head(plan: &Plan) -> String {
+    let address = if plan.seeds.iter().all(Host::is_loopback) { "127.0.0.1" } else { "" };
+    let tls = if plan.has_tls { " check-ssl verify none" } else { "" };
+    format!(
+        "\
+# Start it with: haproxy -f haproxy.cfg
+# quorate init adds and removes the servers {PREFIX}*, and keeps all other lines.
+
+listen quorate
+    bind {address}:7000
+    # TLS passes through, so clients must use a name of quorate init --alias.
+    mode tcp
+    balance leastconn
+    timeout connect 1s
+    retries 3
+    option redispatch 1
+    # Subscribers and blocked clients are silent for long. Keepalives find those that are gone.
+    timeout client 24d
+    timeout server 24d
+    option tcpka
+    # The Sentinel port says whether its host can serve. The hosts need plain-sentinel-name. The check sends no secret.
+    option tcp-check
+    tcp-check send PING\\r\\n
+    tcp-check expect string +PONG
+    timeout check 1s
+    default-server check port 26379 inter 500ms fastinter 100ms fall 2 rise 2{tls}
+    # Without this, many libraries wait for minutes at a silent host.
+    default-server on-marked-down shutdown-sessions
+    default-server init-addr libc,none
+"
+    )
+}
+
+fn host_of(line: &str) -> Option<&str> {
+    line.trim_start().strip_prefix("server")?.split_whitespace().next()?.strip_prefix(PREFIX)
+}
+
+fn with_hosts(old: &str, hosts: &[Host]) -> String {
+    let mut lines = Vec::from_iter(old.lines().map(str::to_owned));
+    for host in hosts {
+        if !lines.iter().any(|line| host_of(line) == Some(host.name())) {
+            let place = lines.iter().rposition(|line| host_of(line).is_some()).map_or(lines.len(), |last| last + 1);
+            lines.insert(place, format!("    server {PREFIX}{} {}:6379", host.name(), host.in_address()));
+        }
+    }
+    lines.retain(|line| host_of(line).is_none_or(|name| hosts.iter().any(|host| host.name() == name)));
+    lines.join("\n") + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_of_hosts_keeps_the_edits_of_the_operator() {
+        let old = "listen a\n server quorate-a a:1\n server quorate-b b:1\nlisten web\n server w w:80\n";
+        let new = "listen a\n server quorate-a a:1\n    server quorate-::1 [::1]:6379\nlisten web\n server w w:80\n";
+        assert_eq!(with_hosts(old, &["a", "::1"].map(|name| Host::parse(name).unwrap())), new);
+    }
+}

@@ -1,0 +1,130 @@
+//! The Sentinel clients and cluster clients of libraries, at hosts with names and TLS.
+
+use std::process::Command;
+
+use quorate_interop::faults::are_possible;
+use quorate_interop::peers::{self, BackgroundWriter};
+use quorate_interop::{TIMEOUT, await_that, binary, is_redis_installed};
+use redis::cluster::ClusterClient;
+use redis::sentinel::{SentinelClient, SentinelClientBuilder, SentinelServerType};
+use redis::{Client, Commands as _, ConnectionAddr, TlsCertificates, TlsMode};
+
+use super::Shop;
+
+const HOSTS: [u8; 3] = [1, 2, 3];
+/// Names the file that stands for /etc/hosts.
+const HOSTS_FILE: &str = "QUORATE_TEST_HOSTS_FILE";
+
+/// Each host has other ports, which the others must learn.
+fn plain_port(host: u8) -> u16 {
+    6390 + u16::from(host)
+}
+
+fn sentinel_port(host: u8) -> u16 {
+    plain_port(host) + 20_000
+}
+
+/// Runs the present test again, in a process whose names it may choose.
+fn repeat_with_own_names() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let script = format!("mount --bind \"${HOSTS_FILE}\" /etc/hosts; exec \"$0\" --exact \"$1\"");
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-ec", &script]).arg(std::env::current_exe().unwrap());
+    let output = command.arg(std::thread::current().name().unwrap()).env(HOSTS_FILE, file.path()).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(said.contains("ok. 1 passed"), "{said}{}", String::from_utf8_lossy(&output.stderr));
+}
+
+fn start(shop: &mut Shop) {
+    shop.init("--hosts db1 db2 db3 --sentinel-name orders");
+    for host in HOSTS {
+        std::fs::rename(shop.path(&format!("shop/db{host}")), shop.path(&format!("host{host}"))).unwrap();
+        let lines = format!("bind #.{host}\nplain-tls-port {}", plain_port(host));
+        shop.configure(&format!("host{host}"), &lines);
+        shop.start(host);
+    }
+}
+
+fn authority(shop: &Shop) -> TlsCertificates {
+    TlsCertificates { client_tls: None, root_cert: Some(std::fs::read(shop.path("shop/application/ca.crt")).unwrap()) }
+}
+
+fn sentinel_client(shop: &Shop) -> SentinelClient {
+    let address = |host| ConnectionAddr::TcpTls {
+        host: format!("db{host}"),
+        port: sentinel_port(host),
+        insecure: false,
+        tls_params: None,
+    };
+    SentinelClientBuilder::new(HOSTS.map(address), "orders", SentinelServerType::Master)
+        .unwrap()
+        .set_client_to_sentinel_tls_mode(TlsMode::Secure)
+        .set_client_to_sentinel_certificates(authority(shop))
+        .set_client_to_redis_tls_mode(TlsMode::Secure)
+        .set_client_to_redis_certificates(authority(shop))
+        .set_client_to_redis_password(shop.password())
+        .build()
+        .unwrap()
+}
+
+/// Waits until each client has written again. `host` lives.
+#[track_caller]
+fn await_writes(shop: &Shop, host: u8) {
+    let mut sentinel = sentinel_client(shop);
+    await_that("the Sentinel client of redis-rs writes", || {
+        sentinel.get_connection().and_then(|mut it| it.mset::<_, _, ()>(&[("a", 1), ("b", 2)])).is_ok()
+    });
+    let nodes = ClusterClient::builder(HOSTS.map(|host| format!("rediss://db{host}:6380")));
+    let cluster = nodes.password(shop.password()).certs(authority(shop)).build().unwrap();
+    await_that("the cluster client of redis-rs writes", || {
+        cluster.get_connection().and_then(|mut it| it.set::<_, _, ()>("a", 1)).is_ok()
+    });
+    for library in ["redis-py", "ioredis", "node-redis"] {
+        for kind in ["sentinel", "cluster"] {
+            let mut first = None;
+            await_that(&format!("the {kind} client of {library} writes"), || {
+                let count = shop.ask(host, plain_port(host), &format!("get {library}-{kind}")).parse::<u64>().ok();
+                first = first.or(count);
+                count > first
+            });
+        }
+    }
+}
+
+#[test]
+fn sentinel_clients_and_cluster_clients_outlast_a_failover() {
+    if !are_possible() || !is_redis_installed() {
+        return;
+    }
+    let Some(python) = peers::python("redis", "other_clients.py") else { return };
+    let Some(node) = peers::node("ioredis", "other_clients.js") else { return };
+    let Some(hosts_file) = std::env::var_os(HOSTS_FILE) else { return repeat_with_own_names() };
+    let mut shop = Shop::new(132);
+    std::fs::write(hosts_file, "#.1 db1\n#.2 db2\n#.3 db3\n".replace('#', &shop.network)).unwrap();
+    start(&mut shop);
+    shop.await_health("sync set of 3");
+    let writers = [python, node].map(|mut program| {
+        program.current_dir(shop.path("shop/application"));
+        BackgroundWriter::start(program, HOSTS.into_iter().map(sentinel_port))
+    });
+    await_writes(&shop, 1);
+    assert!(shop.run(binary(), &format!("status --login shop db1:{}", sentinel_port(1))).out.contains("1 shard"));
+
+    let [primary, replica, _] = shop.roles();
+    for refused in ["get a", "sentinel failover orders", "sentinel master other", "publish +switch-master x"] {
+        assert!(shop.ask(replica, sentinel_port(replica), refused).starts_with("ERR"), "{refused}");
+    }
+    let url = format!("rediss://db{replica}:{}", sentinel_port(replica));
+    let mut connection = Client::build_with_tls(url, authority(&shop)).unwrap().get_connection().unwrap();
+    let mut events = connection.as_pubsub();
+    events.set_read_timeout(Some(TIMEOUT)).unwrap();
+    events.subscribe("+switch-master").unwrap();
+    shop.kill(primary);
+    let event: String = events.get_message().unwrap().get_payload().unwrap();
+    let switch_to = |host| format!("orders db{primary} {} db{host} {}", plain_port(primary), plain_port(host));
+    assert!(HOSTS.map(switch_to).contains(&event), "{event}");
+    await_writes(&shop, replica);
+    for writer in writers {
+        writer.end();
+    }
+}
