@@ -55,7 +55,8 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
         order(&mut connection, &["ACL", "SETUSER", "default", "resetpass", &format!(">{}", plan.password)]).await?;
         upkeep::set_password(folder, &plan.seeds, &plan.password)?;
         upkeep::update_for_clients(folder, &plan)?;
-        println!("Only the password in {} works now. Open connections stay.", current.display());
+        println!("Only the password in {} works now.", current.display());
+        println!("Open connections stay. A proxy closes its clients that have an old password.");
         return Ok(0);
     }
     let wanted = options.stdin.then(from_stdin).transpose()?;

@@ -99,7 +99,7 @@ impl Shop {
     }
 
     pub(super) fn proxy(&self, options: &str) -> Proxy {
-        Proxy::start(format!("{} {options}", self.path("shop").display()).trim_end())
+        Proxy::start(format!("{} {options}", self.path("shop/application").display()).trim_end())
     }
 }
 

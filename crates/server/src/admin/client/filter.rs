@@ -129,7 +129,7 @@ impl<'a> Property<'a> {
     fn parse(data: &Data, name: &[u8], value: &'a [u8], is_negated: bool) -> Result<Property<'a>, CommandError> {
         Ok(match name {
             b"TYPE" => Property::Type(Type::parse(value)?),
-            b"USER" if data.published().users.get(value).is_none() => {
+            b"USER" if !data.is_proxy() && data.published().users.get(value).is_none() => {
                 return Err(CommandError::Bytes([b"ERR No such user '", value, b"'"].concat()));
             }
             b"USER" => Property::User(value),

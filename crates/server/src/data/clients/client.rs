@@ -566,6 +566,10 @@ impl Session {
     }
 
     pub fn user_name(&self) -> &[u8] {
+        // A proxy has no users.
+        if let Some(login) = self.front().and_then(|front| front.proxied.as_ref()?.login.as_ref()) {
+            return &login.user;
+        }
         self.user.as_ref().map_or(b"(superuser)", |user| user.name())
     }
 

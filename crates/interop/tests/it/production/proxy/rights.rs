@@ -34,6 +34,7 @@ fn each_client_has_the_rights_of_its_own_login() {
     assert!(through.ask("MULTI; SET open:a 2; GET secret; EXEC").contains("EXECABORT"));
     assert_eq!(through.ask("GET open:a"), "1");
 
+    assert_eq!(proxy.log_in(&shop.password()).ask("CLIENT LIST USER reader").matches(" user=reader ").count(), 2);
     assert_eq!(admin.ask("CLIENT KILL USER reader"), "2");
     assert_eq!(through.hear(), "closed");
     let [mut idle, mut subscriber] = [(); 2].map(|()| proxy.log_in("reader word"));
