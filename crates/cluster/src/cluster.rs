@@ -26,7 +26,7 @@ use crate::membership::identity::Membership;
 use crate::membership::joining::Joining;
 use crate::membership::rejoining::Rejoining;
 use crate::membership::retirement::Retirement;
-use crate::node::{Node, Role};
+use crate::node::{Node, Role, Stream};
 use crate::nodes::{Count, Nodes};
 use crate::nodes_conf::NodesConf;
 use crate::slots::export::SlotExport;
@@ -99,6 +99,7 @@ pub struct Cluster {
     /// Forgotten nodes, and until when they may not come back.
     pub(crate) banned: BTreeMap<NodeId, Mono>,
     pub(crate) status: ReplicaStatus,
+    pub(crate) stream: Stream,
     pub(crate) health_check: HealthCheck,
     pub(crate) data_ports: DataPorts,
     pub(crate) isolation: Isolation,
@@ -173,6 +174,7 @@ impl Cluster {
             manual: Manual::None,
             banned: BTreeMap::new(),
             status: ReplicaStatus::default(),
+            stream: Stream::default(),
             data_ports: DataPorts::default(),
             health_check: HealthCheck::default(),
             isolation: Isolation::default(),
@@ -209,6 +211,7 @@ impl Cluster {
         self.adopt_saved_claims(saved.claimed);
         self.adopt_announcement();
         self.reshard.wants_occupied = self.myself().is_primary();
+        self.reshard.has_just_loaded = self.myself().is_primary();
         match is_new {
             true => self.announce(Event::NewIdentity(self.me)),
             false => self.note_restart(),
@@ -568,7 +571,11 @@ impl Machine for Cluster {
         self.now = now;
         let is_routine = matches!(
             input,
-            Input::Received { .. } | Input::Replication(_) | Input::Publish(_) | Input::PortProbed { fault: None, .. }
+            Input::Received { .. }
+                | Input::Replication(_)
+                | Input::Lineage(_)
+                | Input::Publish(_)
+                | Input::PortProbed { fault: None, .. }
         );
         let is_timeout = matches!(input, Input::Timeout);
         match input {
@@ -583,6 +590,7 @@ impl Machine for Cluster {
             Input::Closed { link, why } => self.on_closed(link, why),
             Input::Received { link, packet } => self.on_received(link, packet),
             Input::Replication(status) => self.on_replication(status),
+            Input::Lineage(lineage) => self.restart.lineage = Some(lineage),
             Input::SlotStates(states) => self.on_slot_states(states),
             Input::Occupied(slots) => self.on_occupied(&slots),
             Input::WritesPaused { offset } => self.on_writes_paused(offset),
@@ -693,8 +701,10 @@ impl Cluster {
             self.data = DataOrigin::Primary;
             self.is_conf_dirty = true;
         }
-        if !self.has_history() && !self.has_all_writes() {
-            // An offset in another history does not tell how much of this one we have.
+        // An offset in another history does not tell how much of this one we have. A replica that has started without keys never
+        // stands for election, so no node may give way to it.
+        let offers_nothing = !self.has_history() || (self.is_replica() && !status.has_data);
+        if offers_nothing && !self.has_all_writes() {
             self.status.offset = 0;
         }
         let offset = self.status.offset;
@@ -707,7 +717,7 @@ impl Cluster {
         self.note_disk();
         self.note_followers();
         self.note_own_keys();
-        self.note_end_of_stream();
+        self.note_stream();
         self.tend_manual();
     }
 }

@@ -120,6 +120,8 @@ pub enum Event {
         .0.to_words(" ")
     )]
     SlotsAdopted(Slots),
+    #[error("This node takes {count} slots that have no owner, because it has loaded keys in them")]
+    LoadedSlotsTaken { count: usize },
     #[error("Failover occurred in migration target. Slots that were moving to node {old} now move to node {new}")]
     TargetReplaced { old: NodeId, new: NodeId },
     #[error("Migration {id} of {count} slots to node {to} begins")]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_stdx::Mono;
+use quorate_stdx::{Lineage, Mono};
 
 use crate::bus::packet::{Packet, Published};
 use crate::config::Config;
@@ -47,6 +47,8 @@ pub enum Input {
     },
     /// The state of this node's own data.
     Replication(ReplicaStatus),
+    /// The lineage of the files that this node has loaded, or that of a replica without a link.
+    Lineage(Lineage),
     /// Slot states from the primary's replication stream.
     SlotStates(SlotStates),
     /// The answer to [`Output::FindOccupied`]: the slots in which we hold keys.
@@ -141,6 +143,8 @@ pub struct ReplicaStatus {
     pub is_durable: bool,
     /// With `sync-replication`: this node has all acknowledged writes, as far as it knows, or more of them than its primary.
     pub is_member: bool,
+    /// With `sync-replication`: the voters have shown that they would not let this replica lead.
+    pub is_refused: bool,
     /// With `sync-replication`: this primary refuses requests, because another node has acknowledged writes that it lacks.
     pub lacks_writes: bool,
     /// With `sync-replication`: this primary reaches no majority of the voters of its sync set.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use quorate_stdx::{Mono, Now};
+use quorate_stdx::{Lineage, Mono, Now};
 
 use crate::bus::packet::{Extension, Gossip, Identity};
 use crate::membership::absent_voters::AbsentVoters;
@@ -102,6 +102,19 @@ pub enum Health {
     },
 }
 
+/// The replication stream from our primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Stream {
+    /// The primary has run without it.
+    #[default]
+    Missed,
+    Flows,
+    /// It may have ended together with the primary.
+    Ended {
+        at: Mono,
+    },
+}
+
 /// How this node has heard of another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Contact {
@@ -130,6 +143,8 @@ pub(crate) struct Node {
     pub(crate) slots: Slots,
     pub(crate) config_epoch: Epoch,
     pub(crate) offset: u64,
+    /// `None` unless the node announces it; see `restart`.
+    pub(crate) lineage: Option<Box<Lineage>>,
     pub(crate) health: Health,
     /// When this node found that it can't reach the other one; `None` if it can.
     pub(crate) missed_at: Option<Mono>,
@@ -399,6 +414,11 @@ impl Node {
     /// How long the node has owed an answer without sending anything else.
     pub(crate) fn silence(&self, now: Mono) -> Duration {
         self.ping_sent.map_or(Duration::ZERO, |ping| now.since(ping.mono).min(now.since(self.heard)))
+    }
+
+    /// Whether the node has answered a ping since this one started.
+    pub(crate) fn has_answered(&self) -> bool {
+        self.round_trips.iter().any(|time| !time.is_zero())
     }
 
     /// The distance of the node. After a standstill of either process, one answer seems to take long.

@@ -15,7 +15,7 @@ use quorate_cluster::{
     ReplicaStatus,
 };
 use quorate_replication as replication;
-use quorate_stdx::{Machine as _, Mono, Now, Offset, ReplId};
+use quorate_stdx::{Lineage, Machine as _, Mono, Now, Offset, ReplId};
 use quorate_syncset as syncset;
 
 use crate::{Planted, State};
@@ -38,6 +38,8 @@ pub struct Facts {
     pub is_durable: bool,
     /// See [`crate::sync_set::has_all_writes`].
     pub has_all_writes: bool,
+    /// See [`syncset::View::is_refused`].
+    pub is_refused: bool,
     /// See [`crate::leadership::Leadership::lacks_writes`].
     pub lacks_writes: bool,
     /// See [`crate::leadership::Leadership::closed`].
@@ -141,13 +143,16 @@ impl ClusterPart {
         (answer, leaves_shard.then_some(syncset::Input::Leave { leads: true }))
     }
 
-    /// Tells the machine the state of our data.
-    pub fn report(&mut self, now: Now, facts: &Facts) {
+    /// Tells the machine the state of our data. It seldom needs their `lineage`.
+    pub fn report(&mut self, now: Now, facts: &Facts, lineage: impl FnOnce() -> Lineage) {
         let Facts { state, memory, lacks_writes, rests_for, disk, syncs, followers, .. } = *facts;
         let link = state.link();
         let linked_at = if link.up { Some(now.mono) } else { facts.streamed_at };
         if linked_at.is_some() || facts.has_keys {
             self.has_data = true;
+        }
+        if !state.leads() && !link.up && !state.is_loading {
+            self.handle(now, Input::Lineage(lineage()));
         }
         let status = ReplicaStatus {
             // A replica's offset is about data that the snapshot being loaded replaces.
@@ -160,6 +165,7 @@ impl ClusterPart {
             has_saved_keys: facts.saves && facts.has_keys,
             is_durable: facts.is_durable,
             is_member: facts.has_all_writes,
+            is_refused: facts.is_refused,
             // While an order to follow another primary is pending, the published state is about the previous one.
             has_history: link.has_history && self.pending_turns == 0,
             is_stuck: link.is_stuck,
@@ -237,6 +243,7 @@ impl ClusterPart {
 
     /// The next output for the bus that is due once the `Persist` with the number `persisted_barrier` is on disk.
     pub fn next_for_bus(&mut self, persisted_barrier: u64) -> Option<Output> {
+        assert!(persisted_barrier <= self.last_barrier, "the disk has only files that the machine has put out");
         self.persisted_barrier = persisted_barrier;
         let first = self.bus_queue.first_entry()?;
         if first.key().barrier <= persisted_barrier { Some(first.remove()) } else { None }
@@ -263,6 +270,7 @@ impl ClusterPart {
     }
 
     pub fn end_turn(&mut self) {
+        assert!(self.pending_turns > 0, "only a turn that was taken from the tasks ends");
         self.pending_turns -= 1;
     }
 

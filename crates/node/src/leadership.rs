@@ -114,6 +114,7 @@ impl Leadership {
         }
         match rule {
             Rule::Open { replicas, .. } => {
+                assert!(self.own_id.is_none_or(|id| !replicas.contains(&id)), "a leader is not its own second copy");
                 self.counted_replicas = Some(replicas.clone());
                 self.closure = None;
                 self.is_promoted = false;

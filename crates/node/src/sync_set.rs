@@ -242,6 +242,7 @@ impl SyncSetPart {
     }
 
     fn report(&mut self, host: &mut impl Host) {
+        assert!(self.blocked_outputs.is_empty(), "a report confirms all earlier rules, so none may wait for the disk");
         self.owes_report = false;
         let Data { history, offset, has_log, committed, mut replicas, is_used } = host.data();
         let now = host.now().mono;

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_stdx::{Offset, ReplId};
+use quorate_stdx::{Holding, Offset, ReplId, Term};
 
 use crate::{Addr, Data, Membership, MembershipNumber, Replica, Report};
 
@@ -176,10 +176,16 @@ impl Answers {
     pub(crate) fn has_member_with_prefix(&self, base: &Membership, own_data: &Data, min_term: u64) -> bool {
         // A candidacy renames the history. No later leader than that of `base` has written, if a majority votes for `base`.
         let is_of_last_leader = |data: &Data| data.provenance.is_some_and(|provenance| provenance.term == base.term);
-        let is_same_log = |data: &Data| {
-            data.at.history == own_data.at.history || (is_of_last_leader(data) && is_of_last_leader(own_data))
+        let is_prefix = |data: Data| {
+            let mut ours = Holding::at(own_data.at.history, own_data.at.end);
+            let mut theirs = Holding::at(data.at.history, data.at.end);
+            if is_of_last_leader(own_data) && is_of_last_leader(&data) {
+                let term = Term { shard: base.shard, number: base.term };
+                ours = ours.written_in(term, own_data.at.end);
+                theirs = theirs.written_in(term, data.at.end);
+            }
+            data.is_complete && ours.order(&theirs).covers()
         };
-        let is_prefix = |data: Data| data.is_complete && is_same_log(&data) && data.at.end <= own_data.at.end;
         base.sync.iter().any(|member| self.data_since_term(member, min_term).is_some_and(is_prefix))
     }
 
@@ -219,6 +225,11 @@ impl Answers {
     pub(crate) fn has_intact_member(&self, own_id: ReplId) -> bool {
         let mut members = self.by_voter.iter().filter(|(id, _)| **id != own_id && self.is_member(**id));
         members.any(|(_, answer)| answer.data.is_none_or(|data| data.is_complete))
+    }
+
+    /// Whether nobody has answered for a member, or at its address.
+    pub(crate) fn has_silent_member(&self) -> bool {
+        self.holding_membership().is_some_and(|holding| self.unheard_since(holding).any(|(id, _)| self.is_member(*id)))
     }
 
     pub(crate) fn is_member(&self, id: ReplId) -> bool {

@@ -16,7 +16,7 @@
 //! nothing can be committed.
 
 mod cross_check;
-mod fitness;
+pub(crate) mod fitness;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,7 +34,7 @@ use cross_check::{CrossCheck, Finding};
 /// Maximum number of possible voters that are asked in each round.
 const STRANGERS_MAX: usize = 8;
 /// As the lowest term of a comparison, it lets all answers count.
-const ANY_TERM: u64 = 0;
+pub(crate) const ANY_TERM: u64 = 0;
 
 #[derive(Debug, Default)]
 pub(crate) struct Candidate {
@@ -46,7 +46,7 @@ pub(crate) struct Candidate {
     outdone_at: Option<Mono>,
     /// When a member that may have all its data has answered last.
     intact_member_at: Option<Mono>,
-    /// The term in which it has led before it was outvoted. No leader of an earlier one can lead any more.
+    /// The term in which it has led before it was outvoted or restarted. No leader of an earlier one can lead any more.
     led_term: u64,
     /// The last obstacle that the log file names.
     announced_obstacle: Option<Event>,
@@ -118,6 +118,12 @@ fn ask_to_compare(core: &mut Core, voters: BTreeMap<ReplId, Addr>) {
 impl Candidate {
     pub(crate) fn new(core: &mut Core, now: Mono, takes_over: bool) -> Candidate {
         let mut candidate = Candidate { takes_over, ..Candidate::idle(now) };
+        // With a voter missing, an earlier membership may seem to hold. Its leader can't lead any more.
+        if let Some(last) = core.membership()
+            && last.leader == core.id()
+        {
+            candidate.led_term = last.term;
+        }
         candidate.begin_round(core, now);
         candidate
     }

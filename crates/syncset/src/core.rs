@@ -258,9 +258,28 @@ impl Core {
         if !loaded.contains(committed.history) {
             return loaded.end() > committed.end;
         }
-        let Some((written_branch, _)) = loaded.last_write() else { return false };
-        let mut later_branches = loaded.branch_ends().skip_while(|(id, _)| *id != committed.history).skip(1);
-        later_branches.any(|(id, _)| id == written_branch)
+        has_written_after(loaded, committed.history)
+    }
+
+    /// A leader has the whole log of its term. So the writes that it has added without `sync-replication` continue that log, and are
+    /// no foreign tail. Rule 9 still decides whether it may lead.
+    pub(crate) fn adopt_plain_writes(&mut self, loaded: &Lineage) {
+        let Some(Source { term, committed }) = self.voter.saved().source else { return };
+        let has_led_term = self.is_last_known_leader() && self.term() == term && self.voter.saved().is_complete;
+        if has_led_term
+            && has_written_after(loaded, committed.history)
+            && let Some((history, _)) = loaded.last_write()
+        {
+            self.voter.saved_mut().source = Some(Source { term, committed: Position { history, ..committed } });
+        }
+    }
+
+    /// See [`View::log_term`](crate::View::log_term).
+    pub(crate) fn log_term(&self) -> Option<u64> {
+        let Source { term, committed } = self.voter.saved().source?;
+        let lineage = &self.report.lineage;
+        let has_reached_branch = lineage.branch_ends().any(|(id, _)| id == committed.history);
+        (has_reached_branch && !has_written_after(lineage, committed.history)).then_some(term)
     }
 
     pub(crate) fn source_term(&self) -> Option<u64> {
@@ -399,6 +418,7 @@ impl Core {
     }
 
     pub(crate) fn extend_lease(&mut self, until: Mono) {
+        assert!(self.closed_reason().is_none(), "only a leader with an open rule has a lease (rule 6)");
         if until > self.lease_until {
             self.lease_until = until;
             self.push_output(Output::Lease { until });
@@ -494,4 +514,11 @@ impl Core {
     pub(crate) fn may_lead(&self) -> bool {
         self.has_complete_data() || self.bugs.has(Planted::LeadsIncomplete)
     }
+}
+
+/// Whether the last write is in a later branch than `history`.
+fn has_written_after(lineage: &Lineage, history: ReplId) -> bool {
+    let Some((written_branch, _)) = lineage.last_write() else { return false };
+    let mut later_branches = lineage.branch_ends().skip_while(|(id, _)| *id != history).skip(1);
+    later_branches.any(|(id, _)| id == written_branch)
 }

@@ -87,6 +87,10 @@ pub struct RequestId(pub u64);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
+    /// This server has gone on from intact files without `sync-replication`, and has loaded these data. It precedes `Loaded`.
+    RanPlain {
+        lineage: Lineage,
+    },
     Timeout,
     /// The dataset is loaded. This comes once, before the first role.
     Loaded {
@@ -336,6 +340,10 @@ pub struct View {
     pub has_heard_leader: bool,
     /// This replica has no link, because its primary has lost data that it has. So it should take over (rule 9).
     pub has_more_than_primary: bool,
+    /// The primary of this replica has lost data, and the voters would not let the replica lead either.
+    pub is_refused: bool,
+    /// The term of the last leader whose own branch the log has reached. `None` if that is unknown, or if the log has later writes.
+    pub log_term: Option<u64>,
 }
 
 impl View {

@@ -190,6 +190,9 @@ impl Leader {
     }
 
     fn propose(&mut self, core: &mut Core, now: Mono, next: Membership) {
+        assert!(next.shard == self.membership.shard, "a leader stays in its shard");
+        assert!(next.term == self.membership.term, "a leader proposes only in its own term (rule 5)");
+        assert!(next.leader == core.id(), "a term has one leader");
         let current = std::mem::replace(&mut self.membership, next);
         match &mut self.previous_membership {
             // A proposal is withdrawn. It may hold all the same, so its members count until the next one does.

@@ -8,6 +8,7 @@ use crate::follower::{Follower, Founder, Part};
 use crate::leader::Leader;
 use crate::membership::is_valid;
 use crate::planted::Planted;
+use crate::survey::Prospect;
 use crate::{
     Addr, Closed, Config, Data, Input, Membership, Output, Position, Reply, Report, Request, RequestId, Saved, Timer,
     Verdict, View, VoterView,
@@ -61,9 +62,9 @@ impl SyncSet {
             Some(leader) => Some(&leader.membership),
             None => self.core.membership(),
         };
-        let has_more_than_primary = match &self.role {
-            Role::Follower(follower) => follower.survey.has_more_than_primary(&self.core),
-            _ => false,
+        let prospect = match &self.role {
+            Role::Follower(follower) => follower.survey.prospect(&self.core),
+            _ => Prospect::Open,
         };
         let mut view = View {
             shard: self.core.shard(),
@@ -78,7 +79,9 @@ impl SyncSet {
             has_second_copy: leader.is_some_and(|leader| leader.has_copy_with_room(&self.core)),
             is_complete: self.core.has_complete_data(),
             has_heard_leader: self.core.has_heard_leader,
-            has_more_than_primary,
+            has_more_than_primary: prospect == Prospect::OutranksPrimary,
+            is_refused: prospect == Prospect::Refused,
+            log_term: self.core.log_term(),
         };
         let Some(membership) = membership else { return view };
         view.version = membership.version;
@@ -389,6 +392,7 @@ impl Machine for SyncSet {
         self.last_input_at = now;
         match input {
             Input::Timeout => self.on_timeout(now),
+            Input::RanPlain { lineage } => self.core.adopt_plain_writes(&lineage),
             Input::Loaded { is_intact, lineage } => self.on_loaded(is_intact, &lineage),
             Input::Leave { leads } => self.on_leave(now, leads),
             Input::Retire { voter, stays_out } => self.on_retire(voter, now + stays_out),

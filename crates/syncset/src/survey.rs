@@ -8,6 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_stdx::{Mono, Offset, ReplId};
 
+use crate::answers::Answers;
+use crate::candidate::ANY_TERM;
+use crate::candidate::fitness::is_complete_member;
 use crate::core::Core;
 use crate::timers::{ANSWER_VALIDITY, SURVEY_PERIOD};
 use crate::{Addr, Data, Membership, Reply, Request, Verdict};
@@ -26,6 +29,15 @@ struct Answer {
     round_started_at: Mono,
     membership: Option<Membership>,
     data: Option<Data>,
+}
+
+/// How this replica would fare as a candidate, in the place of a primary that has lost data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Prospect {
+    /// The answers show neither of the following.
+    Open,
+    OutranksPrimary,
+    Refused,
 }
 
 impl Survey {
@@ -52,14 +64,22 @@ impl Survey {
         let mut recipients: BTreeSet<Addr> = other_voters.map(|(_, addr)| addr.clone()).collect();
         recipients.insert(primary);
         for to in recipients {
-            core.send(to, Request::Ask { shard });
+            core.send(to, Request::Compare { shard });
         }
     }
 
     pub(crate) fn add(&mut self, from: &Addr, reply: &Reply) {
         let Some(round_started_at) = self.asked_at else { return };
         let Verdict::Known { membership, data } = &reply.verdict else { return };
-        let answer = Answer { by: reply.by, round_started_at, membership: membership.clone(), data: *data };
+        let mut data = data.filter(|data| !data.is_claim());
+        // The follower also sends `Ask` to its last leader, whose answer has no provenance.
+        if let Some(data) = &mut data
+            && let Some(earlier) = self.answers.get(from).and_then(|answer| answer.data)
+            && earlier.at.history == data.at.history
+        {
+            data.provenance = data.provenance.or(earlier.provenance);
+        }
+        let answer = Answer { by: reply.by, round_started_at, membership: membership.clone(), data };
         self.answers.insert(from.clone(), answer);
     }
 
@@ -72,10 +92,31 @@ impl Survey {
         self.answer_of_primary(core).map(|answer| answer.by)
     }
 
-    /// Whether the server that we follow has lost data, and has less than we have.
-    pub(crate) fn has_more_than_primary(&self, core: &Core) -> bool {
-        let data = self.answer_of_primary(core).and_then(|answer| answer.data);
-        data.is_some_and(|data| !data.is_complete && data.at.end < core.data_end())
+    /// Judges the answers as a candidate does (rules 4 and 9), so that a cluster promotes no replica in vain.
+    pub(crate) fn prospect(&self, core: &Core) -> Prospect {
+        let Some(primary) = self.answer_of_primary(core) else { return Prospect::Open };
+        let Some(primary_data) = primary.data.filter(|data| !data.is_complete) else { return Prospect::Open };
+        let own_data = core.own_data();
+        let mut answers = Answers::default();
+        for (from, answer) in &self.answers {
+            answers.add(answer.by, from, ANY_TERM, answer.membership.as_ref(), answer.data);
+        }
+        answers.add(core.id(), &core.config.addr, ANY_TERM, core.membership(), Some(own_data));
+
+        let has_proof = |base: &Membership| {
+            is_complete_member(core, base) || answers.has_member_with_prefix(base, &own_data, ANY_TERM)
+        };
+        let lacks_proof =
+            answers.newest_standing_membership().is_some() && answers.standing_membership(has_proof).is_none();
+        let is_outdone = answers.server_with_more_data(core.id(), &own_data, |_| true).is_some();
+        let awaits_member = answers.has_silent_member() && !core.config.policy.accepts_loss;
+        if lacks_proof && (is_outdone || awaits_member) {
+            Prospect::Refused
+        } else if answers.server_with_more_data(primary.by, &primary_data, |id| id == core.id()).is_some() {
+            Prospect::OutranksPrimary
+        } else {
+            Prospect::Open
+        }
     }
 
     /// Our own membership, and the newer ones in the answers.

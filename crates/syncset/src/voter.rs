@@ -98,6 +98,8 @@ impl Voter {
     /// If the second result is true, [`saved`](Voter::saved) must be durable before the reply leaves.
     pub fn handle(&mut self, now: Mono, request: &Request, data: Option<Data>) -> (Reply, bool) {
         let shard = request.shard();
+        let earlier_term = self.term(shard);
+        let earlier_number = self.stored_number(shard);
         let Decision { verdict, must_store } = match request {
             Request::Ask { .. } => {
                 let without_provenance = data.map(|data| Data { provenance: None, ..data });
@@ -111,6 +113,13 @@ impl Voter {
                 Decision::without_change(self.known_verdict(shard, data))
             }
         };
+        let is_unchanged = self.term(shard) == earlier_term && self.stored_number(shard) == earlier_number;
+        assert!(must_store || is_unchanged, "a vote is durable before its reply leaves");
+        assert!(self.stored_number(shard) >= earlier_number, "a voter never returns to an earlier membership");
+        assert!(
+            self.term(shard) >= earlier_term || self.bugs.has(Planted::AcceptsOldTerms),
+            "terms only grow (rule 5)"
+        );
         let term = match request {
             Request::Propose { membership, .. } if self.bugs.has(Planted::AcceptsOldTerms) => membership.term,
             _ => self.term(shard),

@@ -244,7 +244,10 @@ impl Server {
             Timer::Wake => self.on_wake(env),
             Timer::Started => {
                 self.has_begun = true;
-                self.data.load();
+                let lineage = self.data.load();
+                if self.cluster.is_some() {
+                    self.tell_cluster(env, quorate_cluster::Input::Lineage(lineage));
+                }
                 self.audit_start(env);
             }
             Timer::Persisted => self.on_persisted(),

@@ -93,8 +93,8 @@ impl Cluster {
         }
     }
 
-    /// The names and the client address of this node, as far as `to` understands them. Each heartbeat repeats them, because nodes take
-    /// a missing one for a removed one.
+    /// The names, the client address and the lineage of this node, as far as `to` understands them. Each heartbeat repeats them, because
+    /// nodes take a missing one for a removed one.
     fn names(&self, to: &Node) -> Vec<Extension> {
         let mut names = Vec::new();
         if to.knows_extensions() {
@@ -108,6 +108,7 @@ impl Cluster {
         if to.knows_client_addresses() {
             names.extend(me.client.extensions());
         }
+        names.extend(self.lineage_for(to));
         names
     }
 
@@ -380,12 +381,14 @@ impl Cluster {
         let mut hostname = None;
         let mut human_name = None;
         let mut shard = None;
+        let mut lineage = None;
         let mut client = ClientAddress::default();
         for extension in extensions {
             match extension {
                 Extension::Hostname(name) => hostname = Some(name),
                 Extension::HumanName(name) => human_name = Some(name),
                 Extension::Shard(id) => shard = Some(*id),
+                Extension::Lineage(told) => lineage = Some(told),
                 Extension::ClientIpv4(ip) => client.ipv4 = Some(*ip),
                 Extension::ClientIpv6(ip) => client.ipv6 = Some(*ip),
                 Extension::ClientPort(port) => client.port = *port,
@@ -404,6 +407,7 @@ impl Cluster {
         // A missing name was removed. But the sender omits all extensions until it knows that we understand them.
         if hostname.is_some() || !extensions.is_empty() {
             is_renamed = change(&mut node.hostname, hostname.cloned().unwrap_or_default());
+            node.lineage = lineage.cloned();
         }
         if shard.is_some() {
             node.tells_shard = true;
@@ -449,11 +453,16 @@ impl Cluster {
         let now = self.now;
         let node = self.node_mut(sender);
         node.pong_received = Some(now);
-        node.ping_sent = None;
+        let ping = node.ping_sent.take();
         node.is_late = false;
         node.is_doubted = false;
-        node.is_gone = false;
         self.note_alive(sender);
+        self.node_mut(sender).is_gone = false;
+        if let Some(ping) = ping
+            && self.myself().primary() == Some(sender)
+        {
+            self.note_living_primary(ping.mono);
+        }
     }
 
     pub(crate) fn note_role(&mut self, sender: NodeId, header: &Header) {
@@ -515,6 +524,8 @@ impl Cluster {
             }
             if !is_down {
                 self.note_reached(place, entry);
+            } else if self.nodes[sender].primary() == Some(entry.node) {
+                self.note_successor(sender, entry.node);
             }
             if is_down || entry.ping_sent != 0 {
                 self.watch_silence(entry.node);

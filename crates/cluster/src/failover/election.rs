@@ -182,6 +182,9 @@ impl Cluster {
         if self.config.no_failover {
             return Err(Obstacle::Forbidden);
         }
+        if self.status.is_refused {
+            return Err(Obstacle::LacksWrites);
+        }
         let has_enough = self.are_our_data_fresh() || self.has_best_copy_left(primary) || self.accepts_loss_of(primary);
         if has_enough { Ok(()) } else { Err(Obstacle::StaleData) }
     }

@@ -8,11 +8,8 @@
 //!     └─────────────────────────────────────────┴───────── answers, and has no slots to lose ◄───────┘
 //! ```
 //!
-//! **A crash differs from silence.** When a process dies, its machine closes its links at once and refuses new ones. A node that
-//! sees this suspects the process at once. When a majority of the primaries has seen it, the node has failed, without a wait for
-//! the node timeout. Silence still takes the full timeout. A primary reports a suspected node to other primaries at once, in an
-//! ordinary heartbeat. DIFFERS: from Redis, which waits for the timeout in either case. A Redis node counts the report, and decides
-//! by its own clock.
+//! A crash may be suspected before the node timeout; see `crash`. A primary reports a suspected node to other primaries at once, in an
+//! ordinary heartbeat. A Redis node counts the report, and decides by its own clock.
 
 use std::collections::BTreeSet;
 
@@ -30,52 +27,9 @@ const SPREAD_NODES_MAX: usize = 4;
 const COLLECTOR_COUNT: usize = 8;
 
 impl Cluster {
-    /// The node's port refuses connections. This only counts if the node has answered before: otherwise it may not have started
-    /// yet.
-    pub(crate) fn on_connection_refused(&mut self, id: NodeId) {
-        let now = self.now.mono;
-        let node = self.node_mut(id);
-        if node.is_probe() {
-            // The search for seeds goes on without it.
-            self.remove_node(id);
-            return;
-        }
-        if node.is_in_handshake() || node.pong_received.is_none() || node.is_gone {
-            return;
-        }
-        node.is_gone = true;
-        node.missed_at.get_or_insert(now);
-        if !node.is_fine() {
-            return; // Other nodes were faster.
-        }
-        // The report must carry our final offset. A replica that loses the election with more data has to load its data again.
-        let applies_its_stream = self.myself().primary() == Some(id) && self.status.is_linked;
-        if self.config.requires_second_copy && self.config.is_quick() && applies_its_stream {
-            self.watch_silence(id);
-        } else {
-            self.suspect_ended_process(id);
-        }
-    }
-
-    /// Suspects our primary if its process has ended, and we have applied the rest of its stream.
-    pub(crate) fn note_end_of_stream(&mut self) {
-        let Some(primary) = self.own_primary() else { return };
-        if self.config.requires_second_copy && primary.is_gone && primary.is_fine() && !self.status.is_linked {
-            self.suspect_ended_process(primary.id);
-        }
-    }
-
-    fn suspect_ended_process(&mut self, id: NodeId) {
-        self.node_mut(id).health = Health::Suspected;
-        self.announce(Event::ProcessGone(id));
-        self.state.is_stale = true;
-        self.spread_suspicion();
-        self.fail_if_agreed(id);
-    }
-
     /// If this node has a vote, reports the suspected nodes at once to the primaries that collect such reports. If a large part of
     /// the cluster is cut off, the periodic heartbeats do this.
-    fn spread_suspicion(&mut self) {
+    pub(crate) fn spread_suspicion(&mut self) {
         if !self.myself().is_voter() || self.nodes.count(Count::Suspected) > SPREAD_NODES_MAX {
             return;
         }
@@ -163,7 +117,7 @@ impl Cluster {
     }
 
     /// Marks a suspected node as failed if a majority agrees.
-    fn fail_if_agreed(&mut self, id: NodeId) {
+    pub(crate) fn fail_if_agreed(&mut self, id: NodeId) {
         if self.nodes[id].health != Health::Suspected {
             return;
         }
@@ -212,13 +166,17 @@ impl Cluster {
         let still_resigns = node.resigned_at.is_some_and(|at| now.since(at) < RESIGNATION_VALIDITY);
         let failure_hold = self.config.failure_hold(still_resigns);
         match node.health {
-            Health::Fine => return,
+            Health::Fine => {
+                self.node_mut(id).missed_at = None;
+                return;
+            }
             Health::Suspected => self.announce(Event::NoLongerSuspected(id)),
             // It still has its slots: no replica has replaced it.
             Health::Failed { since } if node.leads_shard() => {
                 // A failure from nodes.conf may be of any age, and earns no wait.
                 let is_from_nodes_conf = since == self.state.started;
-                if now.since(since) <= failure_hold && !is_from_nodes_conf {
+                let stays = self.has_restarted_in_time(node) && !still_resigns && !self.config.is_quick();
+                if now.since(since) <= failure_hold && !is_from_nodes_conf && !stays {
                     return;
                 }
                 self.announce(Event::ClearedReturned(id));
@@ -235,25 +193,5 @@ impl Cluster {
             self.is_map_dirty |= self.config.is_quick();
         }
         self.withdraw_suspicion(id);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::fixture::{id, primary, replica, started};
-    use crate::{Config, Slots};
-
-    #[test]
-    fn a_replica_reports_a_crash_only_with_the_whole_stream() {
-        let config = Config { is_durable: true, quick_failover: true, requires_second_copy: true, ..Config::default() };
-        let mut cluster = started(config, vec![replica(1, 2), primary(2, 2, Slots::all()), replica(3, 2)]);
-        cluster.node_mut(id(2)).pong_received = Some(cluster.now);
-        cluster.status.is_linked = true;
-        cluster.on_connection_refused(id(2));
-        cluster.note_end_of_stream();
-        assert!(cluster.nodes[id(2)].is_fine());
-        cluster.status.is_linked = false;
-        cluster.note_end_of_stream();
-        assert!(!cluster.nodes[id(2)].is_fine());
     }
 }

@@ -86,10 +86,9 @@ impl Cluster {
     /// never suspected while its own packets arrive.
     fn bus_state(&self, node: &Node) -> PortState {
         let is_overdue = node.ping_sent.is_some_and(|ping| self.now.mono.since(ping.mono) > self.config.node_timeout);
-        let has_answered = node.round_trips.iter().any(|time| !time.is_zero());
         if is_overdue || node.is_gone {
             PortState::Down
-        } else if has_answered {
+        } else if node.has_answered() {
             PortState::Up
         } else {
             PortState::Untried

@@ -207,11 +207,16 @@ impl Cluster {
         }
     }
 
-    /// Whether this replica must give its failed primary the whole node timeout. It may lack writes, and then it could not lead.
+    /// Whether this replica must give its failed primary the whole node timeout, because it may lack writes.
     pub(crate) fn must_await_node_timeout(&self, primary: &Node) -> bool {
         let has_timed_out = primary.silence(self.now.mono) >= self.config.node_timeout;
-        let is_lost = primary.is_gone || self.has_resigned(primary) || has_timed_out;
-        self.config.is_quick() && !self.has_all_writes() && !is_lost
+        if has_timed_out || self.has_resigned(primary) {
+            return false;
+        }
+        if primary.is_gone {
+            return !self.config.is_durable && !self.is_complete(primary);
+        }
+        self.config.is_quick() && !self.has_all_writes()
     }
 
     /// Whether this replica goes on announcing its present offset. A primary that answers nobody may still send its stream. If the offsets

@@ -7,10 +7,13 @@
 //! | the replica | a primary with data waits | an empty primary waits |
 //! | --- | --- | --- |
 //! | loads its data | until it has loaded them | until it has loaded them |
-//! | is absent, and saves keys to disk | for twice the election timeout | until it returns or is forgotten |
+//! | is silent, and saves keys to disk | for twice the election timeout | until it returns or is forgotten |
+//! | refuses connections, and saves keys to disk | for 2 s | until it returns or is forgotten |
 //! | is absent otherwise | for 2 s | for 2 s |
-//! | has more, and saves keys to disk | until it leads | until it leads |
+//! | has more, and saves keys to disk | for twice the election timeout | until it leads |
 //! | has more otherwise | for twice the election timeout | for twice the election timeout |
+//!
+//! Both sides announce their lineages, and ask [`has_lost_writes`]. So a primary yields exactly to a replica that stands.
 //!
 //! These times pass only while the primary reaches a majority, because no replica can be elected before.
 //!
@@ -23,10 +26,10 @@
 //! DIFFERS: from Redis, where the primary leads with whatever it has, and its replicas copy that. With `sync-replication`, the sync
 //! set judges the copies of nodes that have data.
 
-use quorate_stdx::Mono;
+use quorate_stdx::{Lineage, Mono, Order};
 
 use crate::NodeId;
-use crate::bus::packet::Header;
+use crate::bus::packet::{Extension, Header};
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::node::{Health, Node};
@@ -45,6 +48,8 @@ pub(crate) struct Restart {
     compares_until: Option<Mono>,
     /// The comparison has found a replica with more data.
     has_yielded: bool,
+    /// For a primary, that of its files: keys that have expired since are no writes of its own.
+    pub(crate) lineage: Option<Lineage>,
 }
 
 /// The result of the comparison so far.
@@ -64,9 +69,27 @@ impl Restart {
     }
 }
 
-/// Whether a replica has said how much data it has.
-fn has_told_offset(replica: &Node) -> bool {
-    replica.is_heard() && replica.is_fine() && !replica.is_preparing()
+/// The facts that a node announces about its data.
+#[derive(Clone, Copy)]
+struct Offer<'a> {
+    /// 0 for a replica that would not stand, or whose data are of another history than its primary's.
+    offset: u64,
+    lineage: Option<&'a Lineage>,
+}
+
+impl Offer<'_> {
+    fn of(node: &Node) -> Offer<'_> {
+        Offer { offset: node.offset, lineage: node.lineage.as_deref() }
+    }
+}
+
+/// Whether a replica has all writes of its restarted primary, and more.
+fn has_lost_writes(primary: Offer<'_>, replica: Offer<'_>) -> bool {
+    match (primary.lineage, replica.lineage) {
+        (Some(of_primary), Some(of_replica)) if replica.offset > 0 => of_replica.order(of_primary) == Order::Ahead,
+        // Redis and earlier releases announce only offsets.
+        _ => replica.offset > primary.offset,
+    }
 }
 
 impl Cluster {
@@ -99,6 +122,20 @@ impl Cluster {
         }
     }
 
+    fn own_offer(&self) -> Offer<'_> {
+        let is_compared = if self.is_replica() { !self.status.is_linked } else { !self.restart.has_ended_comparison() };
+        let has_lineage = is_compared && self.status.has_data && !self.status.is_loading && !self.config.is_durable;
+        Offer { offset: self.status.offset, lineage: if has_lineage { self.restart.lineage.as_ref() } else { None } }
+    }
+
+    /// Our lineage, if `to` may have to compare it with its own.
+    pub(crate) fn lineage_for(&self, to: &Node) -> Option<Extension> {
+        let lineage = self.own_offer().lineage?;
+        let is_counterpart = to.primary() == Some(self.me) || self.myself().primary() == Some(to.id);
+        let may_understand = to.knows_extensions() && (to.identity.is_some() || !to.is_heard());
+        (is_counterpart && may_understand).then(|| Extension::Lineage(Box::new(lineage.clone())))
+    }
+
     // ---- the primary ------------------------------------------------------------------------------------
 
     pub(crate) fn standing_after_restart(&self) -> Standing {
@@ -122,10 +159,18 @@ impl Cluster {
         Standing::Leads
     }
 
-    /// An empty primary also compares itself with replicas that never stand for election.
+    /// A replica that never stands for election counts only if it may have the last copy.
     fn compared_replicas(&self) -> impl Iterator<Item = &Node> {
-        let is_empty = !self.status.has_data;
-        self.replicas(self.me).filter(move |replica| is_empty || !replica.told.any(crate::NodeFlags::NO_FAILOVER))
+        let counts =
+            |replica: &&Node| self.may_be_last_copy(replica) || !replica.told.any(crate::NodeFlags::NO_FAILOVER);
+        self.replicas(self.me).filter(counts)
+    }
+
+    /// Whether a replica has said how much data it has. Its first ping has no extensions, but its first answer does.
+    fn has_told_data(&self, replica: &Node, waits_until: Mono) -> bool {
+        let lacks_lineage = self.own_offer().lineage.is_some() && replica.lineage.is_none();
+        let awaits_lineage = lacks_lineage && !replica.has_answered() && self.now.mono < waits_until;
+        replica.is_heard() && replica.is_fine() && !replica.is_preparing() && !awaits_lineage
     }
 
     /// Whether a replica has keys on disk while this primary has none.
@@ -135,21 +180,25 @@ impl Cluster {
 
     /// `waits_until` is the end of the limited waits.
     fn must_yield_to(&self, replica: &Node, waits_until: Mono) -> bool {
-        let is_ahead = replica.offset > self.status.offset || (replica.offset == 0 && self.may_be_last_copy(replica));
-        let is_worth_waiting = self.now.mono < waits_until || replica.has_saved_keys;
-        has_told_offset(replica) && is_ahead && is_worth_waiting
+        let is_ahead = has_lost_writes(self.own_offer(), Offer::of(replica))
+            || (replica.offset == 0 && self.may_be_last_copy(replica));
+        let is_worth_waiting = self.now.mono < waits_until || self.may_be_last_copy(replica);
+        self.has_told_data(replica, waits_until) && is_ahead && is_worth_waiting
     }
 
     /// `waits_until` is the end of the limited waits.
     fn must_await(&self, replica: &Node, waits_until: Mono) -> bool {
-        if has_told_offset(replica) {
+        if self.has_told_data(replica, waits_until) {
             return false;
         }
         let now = self.now.mono;
         let started_at = self.state.started;
+        let has_just_started = now.since(started_at) < WRITABLE_DELAY;
         let had_failed_before_start = replica.health == Health::Failed { since: started_at };
-        let may_return_in_time = replica.has_saved_keys && !had_failed_before_start && now < waits_until;
-        let may_answer = replica.is_fine() && (replica.is_heard() || now.since(started_at) < WRITABLE_DELAY);
+        // A silent replica may run, and only not know our address yet. One that refuses connections may stay down for any time.
+        let may_run = has_just_started || !replica.is_gone;
+        let may_return_in_time = replica.has_saved_keys && !had_failed_before_start && may_run && now < waits_until;
+        let may_answer = replica.is_fine() && (replica.is_heard() || has_just_started);
         self.may_be_last_copy(replica) || may_return_in_time || may_answer
     }
 
@@ -198,7 +247,9 @@ impl Cluster {
         }
         let is_replica_loading = self.replicas(self.me).any(|node| node.is_fine() && node.is_preparing());
         let is_shard_loading = self.status.is_loading || is_replica_loading;
-        if begins_to_yield || is_shard_loading || !self.has_majority() {
+        // Other primaries that yield count as failed, but they still vote.
+        let voters = self.nodes.iter().filter(|node| node.is_voter() && (node.is_fine() || self.has_resigned(node)));
+        if begins_to_yield || is_shard_loading || voters.count() < self.majority() {
             self.restart.compares_until = Some(self.new_comparison_deadline());
         }
         self.end_comparison();
@@ -247,7 +298,7 @@ impl Cluster {
         let now = self.now.mono;
         let uptime = now.since(self.state.started);
         let has_primary_less_data =
-            !primary.is_preparing() && (primary.offset == 0 || primary.offset < self.status.offset);
+            !primary.is_preparing() && (primary.offset == 0 || has_lost_writes(Offer::of(primary), self.own_offer()));
         let has_resigned =
             has_primary_less_data && primary.resigned_at.is_some_and(|at| now.since(at) < RESIGNATION_VALIDITY);
         let stays_away = !primary.is_heard() && uptime >= self.config.restart_wait();
@@ -280,5 +331,41 @@ impl Cluster {
         };
         let starting_voters = self.nodes.iter().filter(|node| node.is_voter() && is_starting(node)).count();
         starting_voters >= self.majority()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::{Offset, ReplId};
+
+    use super::*;
+    use crate::fixture::{id, primary, replica, started};
+    use crate::{Config, Slots};
+
+    /// Each branch has the digit of its id, and the end of its last write.
+    fn lineage(branches: &[(u8, u64)]) -> Lineage {
+        let mut lineage = Lineage::default();
+        for (digit, end) in branches {
+            lineage.begin(ReplId::parse(&[*digit; 40]).unwrap(), lineage.end());
+            lineage.advance(Offset(*end), Offset(*end));
+        }
+        lineage
+    }
+
+    #[test]
+    fn a_primary_with_data_yields_only_to_a_replica_that_is_ahead_and_only_for_a_while() {
+        let mut cluster = started(Config::default(), vec![primary(1, 1, Slots::all()), replica(2, 1)]);
+        cluster.status = crate::ReplicaStatus { has_data: true, offset: 60, ..Default::default() };
+        let node = cluster.node_mut(id(2));
+        node.counts_all_voters = Some(true);
+        node.has_saved_keys = true;
+        node.offset = 900;
+        node.lineage = Some(Box::new(lineage(&[(b'a', 900)])));
+        cluster.restart.lineage = Some(lineage(&[(b'a', 50), (b'b', 60)]));
+        assert_eq!(cluster.standing_after_restart(), Standing::Leads);
+        cluster.restart.lineage = Some(lineage(&[(b'a', 60)]));
+        assert_eq!(cluster.standing_after_restart(), Standing::Yields(id(2)));
+        cluster.now.mono = cluster.new_comparison_deadline();
+        assert_eq!(cluster.standing_after_restart(), Standing::Leads);
     }
 }

@@ -43,6 +43,8 @@ pub(crate) struct Reshard {
     pub(crate) inherits: bool,
     /// The server must report the slots in which it holds keys.
     pub(crate) wants_occupied: bool,
+    /// The next such report is about the files with which this primary has started.
+    pub(crate) has_just_loaded: bool,
 }
 
 impl Reshard {
@@ -131,8 +133,12 @@ impl Cluster {
     pub(crate) fn on_occupied(&mut self, occupied: &Slots) {
         self.reshard.inherits = false;
         let lost = std::mem::take(&mut self.reshard.lost);
+        let has_just_loaded = std::mem::take(&mut self.reshard.has_just_loaded);
         if !self.myself().is_primary() {
             return;
+        }
+        if has_just_loaded {
+            self.take_unowned(occupied);
         }
         // All keys of an empty slot have moved. An older snapshot would bring them back.
         let empty = lost.without(occupied).without(&self.myself().slots);
@@ -160,6 +166,18 @@ impl Cluster {
             self.importing.insert(slot, owner);
         }
         self.note_own_change();
+    }
+
+    /// Takes the slots of loaded keys that have no owner, as Redis does. A node with `cluster-join` has yet to learn the owners.
+    fn take_unowned(&mut self, occupied: &Slots) {
+        let importing: Slots = self.importing.keys().copied().collect();
+        let unowned = occupied.without(&self.nodes.owned(occupied)).without(&self.dirty).without(&importing);
+        if unowned.is_empty() || self.config.seeds > 0 || self.is_witness() {
+            return;
+        }
+        self.announce(Event::LoadedSlotsTaken { count: unowned.len() });
+        self.assign_slots(&unowned, Some(self.me));
+        self.persist_and_tell();
     }
 
     /// Slots of other nodes have a new owner: this node now imports from that one.

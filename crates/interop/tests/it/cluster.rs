@@ -80,8 +80,8 @@ fn has_all_keys(nodes: &Nodes) -> bool {
 
 #[test]
 fn our_nodes_and_real_ones_are_one_cluster_and_replace_each_other() {
-    let Some(mut nodes) = filled(&MIXED, &[]) else { return };
-    // Our replica must take over long before the node timeout of 15 s.
+    let Some(mut nodes) = filled(&[Ours, Redis, Ours, Ours, Ours, Ours], &[]) else { return };
+    // Our replica must take over long before the node timeout of 15 s. One of Redis can't show that it is complete.
     nodes.kill(1);
     let killed = Instant::now();
     let all_answer = |request: &str, reply: &str| {

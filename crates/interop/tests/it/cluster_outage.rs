@@ -67,3 +67,14 @@ fn a_replica_whose_primary_is_replaced_during_a_full_sync_loads_one_snapshot_at_
     assert!(!replica.log().contains("already exists"), "{}", replica.log());
     assert_eq!(replica.call(&["DBSIZE"]), Some(Reply::Int(500)));
 }
+
+#[test]
+fn a_node_without_its_nodes_conf_takes_the_slots_of_its_keys() {
+    let mut nodes = Nodes::form(1, 0, &[]);
+    nodes.node(0).order("SET b 1; SAVE");
+    let file = nodes.node(0).directory().join("nodes.conf");
+    nodes.nodes[0].as_mut().unwrap().kill();
+    std::fs::remove_file(file).unwrap();
+    nodes.restart(0);
+    await_that("it owns one slot", || nodes.node(0).cluster_info("cluster_slots_assigned") == "1");
+}

@@ -95,7 +95,7 @@ impl SyncSetThread {
     /// Another process uses the folder, or it can't be written. The text is for the operator.
     pub fn open(config: &Config, seed: u64) -> Result<Option<SyncSetThread>, String> {
         if !config.replication.sync {
-            proof::discard()?;
+            proof::suspend(config)?;
             return Ok(None);
         }
         let (file, saved) = VotesFile::open(Path::new(FILE), !seed)?;
@@ -173,6 +173,9 @@ impl SyncSetThread {
 
     /// The dataset is loaded, up to this position. Call it before the first role.
     pub fn on_loaded(&self, storage: &Storage, loaded: Option<(ReplId, Offset)>, lineage: Lineage) {
+        if self.proof.has_run_plain(&storage.config.load(), &lineage) {
+            self.order(Input::RanPlain { lineage: lineage.clone() });
+        }
         let is_intact = self.proof.take_over_record(storage, loaded);
         self.order(Input::Loaded { is_intact, lineage });
     }

@@ -297,6 +297,7 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
         persist::leftovers::clean_snapshots(&server);
         server.journal.on_loaded();
         server.space.join().exclusively(|_| server.publish(|_| {}));
+        cluster::status::tell_loaded(&server, &lineage);
         if let Some(set) = &server.sync_set {
             set.on_loaded(&server, loaded.as_ref().and_then(|found| found.replication), lineage);
         }

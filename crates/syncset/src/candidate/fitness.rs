@@ -8,7 +8,7 @@ use crate::planted::Planted;
 use crate::timers::{ANSWER_VALIDITY, HEARING, LONG_HEARING, LOSS_ACCEPTED_AFTER, OUTDONE_FOR};
 use crate::{Addr, Event, Membership};
 
-pub(super) fn is_complete_member(core: &Core, base: &Membership) -> bool {
+pub(crate) fn is_complete_member(core: &Core, base: &Membership) -> bool {
     let is_member = base.sync.contains(&core.id()) || core.bugs.has(Planted::LeadsUnlisted);
     is_member && core.may_lead()
 }

@@ -110,6 +110,7 @@ impl Server {
 
     pub(super) fn report_to_cluster(&mut self, env: &Env) {
         let has_all_writes = self.has_all_writes();
+        let is_refused = self.sync_set().is_some_and(|(_, view)| view.is_refused);
         let Some(node) = &mut self.cluster else { return };
         let data = &self.data;
         let reports = self.links.online().filter_map(|peer| Some((peer.acked, peer.heard?)));
@@ -121,6 +122,7 @@ impl Server {
             saves: data.folder.settings.persistence != Persistence::None,
             is_durable: data.commit_point.leadership.identity().is_some(),
             has_all_writes,
+            is_refused,
             lacks_writes: data.commit_point.leadership.lacks_writes(env.mono()),
             closed: data.commit_point.leadership.closed(),
             lacks_copy: data.commit_point.leadership.lacks_copy(),
@@ -131,7 +133,7 @@ impl Server {
             syncs: self.links.syncs,
             followers: followers(reports, data.written, data.is_idle(env.mono())),
         };
-        node.part.report(env.clock(), &facts);
+        node.part.report(env.clock(), &facts, || data.lineage());
         node.is_isolated |= node.part.machine().holds_writes();
     }
 

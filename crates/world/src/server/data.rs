@@ -233,7 +233,7 @@ impl Data {
     }
 
     /// Loads the dataset at the start, and takes the record of the last process.
-    pub(super) fn load(&mut self) {
+    pub(super) fn load(&mut self) -> Lineage {
         Image { keys: self.keys, writes: self.writes, digest: self.digest, increment: self.increment, .. } =
             self.folder.data.read().clone().unwrap_or_default();
         self.loaded_keys = self.keys.len();
@@ -243,7 +243,8 @@ impl Data {
         self.folder.record.take_if(|_| !stays);
         self.withholds_acks = self.waits_for_disk();
         let lineage = self.folder.data.read().as_ref().and_then(|image| image.lineage.clone()).unwrap_or_default();
-        self.tell_sync_set(syncset::Input::Loaded { is_intact, lineage });
+        self.tell_sync_set(syncset::Input::Loaded { is_intact, lineage: lineage.clone() });
+        lineage.holding(!self.keys.is_empty())
     }
 
     /// The files no longer follow the dataset.

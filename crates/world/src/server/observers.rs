@@ -229,6 +229,7 @@ impl Server {
             .is_some_and(|(own, view)| view.is_complete && view.sync.iter().any(|member| member.0 == own));
         let mut lines = vec![
             format!("sync_repl_wait_reason:{reason}\r\nsync_repl_complete:{}", u8::from(is_complete)),
+            format!("sync_repl_log_term:{}", self.sync_set().and_then(|(_, view)| view.log_term).unwrap_or(0)),
             format!("sync_repl_committed_offset:{}", commit_point.committed.unwrap_or(end)),
         ];
         lines.extend(

@@ -5,7 +5,7 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use quorate_stdx::UnixMs;
+use quorate_stdx::{Lineage, UnixMs};
 
 use super::Malformed;
 use super::bytes::{Reader, Writer, until_zero};
@@ -26,6 +26,7 @@ const CLIENT_TLS_PORT: u16 = 7;
 const ZONE: u16 = 0x5101;
 const ACCEPTOR_STATE: u16 = 0x5102;
 const ABSENT_VOTERS: u16 = 0x5103;
+const LINEAGE: u16 = 0x5104;
 const CLOCKS: u16 = 0x5110;
 
 /// Size of the length, the type and two unused bytes.
@@ -63,6 +64,8 @@ pub enum Extension {
     AcceptorState(AcceptorState),
     /// The voters that the sender can't reach.
     AbsentVoters(AbsentVoters),
+    /// The past of the sender's data, while a primary that has restarted may have to be compared with a replica.
+    Lineage(Box<Lineage>),
     /// The wall clock of the sender, and the time by which it expires keys if it has that from its cluster.
     Clocks {
         wall: UnixMs,
@@ -107,6 +110,7 @@ impl Extension {
             ZONE => text::node_name(until_zero(value)?).map(|zone| Extension::Zone(zone.to_owned())),
             ACCEPTOR_STATE => AcceptorState::parse(until_zero(value)?).map(Extension::AcceptorState),
             ABSENT_VOTERS => AbsentVoters::parse(until_zero(value)?).map(Extension::AbsentVoters),
+            LINEAGE => Lineage::parse(until_zero(value)?).map(Box::new).map(Extension::Lineage),
             CLOCKS => {
                 let mut times = value.as_chunks::<8>().0.iter().map(|bytes| UnixMs(i64::from_be_bytes(*bytes)));
                 Some(Extension::Clocks { wall: times.next()?, time: times.next() })
@@ -123,6 +127,7 @@ impl Extension {
             Extension::ClientIpv6(ip) => (CLIENT_IPV6, terminated(&ip.to_string())),
             Extension::ClientPort(port) => (CLIENT_PORT, port.to_be_bytes().to_vec()),
             Extension::ClientTlsPort(port) => (CLIENT_TLS_PORT, port.to_be_bytes().to_vec()),
+            Extension::Lineage(lineage) => (LINEAGE, terminated(&lineage.to_string())),
             Extension::Zone(zone) => (ZONE, terminated(zone)),
             Extension::AbsentVoters(absent) => (ABSENT_VOTERS, terminated(&absent.to_word())),
             Extension::AcceptorState(acceptor_state) => (ACCEPTOR_STATE, terminated(&acceptor_state.to_word())),

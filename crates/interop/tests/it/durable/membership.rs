@@ -209,6 +209,26 @@ fn a_server_that_has_followed_without_the_directive_claims_no_shard_later() {
 }
 
 #[test]
+fn a_primary_keeps_the_writes_that_it_took_alone_without_the_directive() {
+    let mut servers = shard::<3>(ALWAYS);
+    set(&servers[0], "order", "open");
+    for server in &mut servers {
+        server.kill();
+    }
+    servers[0].configure("sync-replication no");
+    servers[0].spawn();
+    set(&servers[0], "order", "paid");
+    servers[0].shut_down();
+    servers[0].configure("sync-replication yes");
+    for server in &mut servers {
+        server.spawn();
+    }
+    for server in &servers {
+        await_value(server, "order", "paid");
+    }
+}
+
+#[test]
 fn the_transaction_of_a_sentinel_promotes_a_server_that_has_no_replica_yet() {
     let plain = Server::configured(Make::Ours, "");
     let replica = durable(&plain.replicaof());

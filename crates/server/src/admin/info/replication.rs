@@ -99,6 +99,7 @@ fn sync_set(lines: &mut Lines, server: &Server, set: &SyncSetThread) {
         lines.field("sync_repl_shard", shard.as_str());
     }
     lines.flag("sync_repl_complete", set.is_complete());
+    lines.field("sync_repl_log_term", view.as_ref().and_then(|view| view.log_term).unwrap_or(0));
     if server.published().role == Role::Primary {
         lines.field("sync_repl_members", count);
         lines.field("sync_repl_lagging_members", lagging);

@@ -2,14 +2,15 @@
 
 use std::sync::atomic::Ordering;
 
-use quorate_cluster::{DiskHealth, MemoryUse};
+use quorate_cluster::{DiskHealth, Input, MemoryUse};
 use quorate_node::cluster::Facts;
-use quorate_stdx::Mono;
+use quorate_stdx::{Lineage, Mono};
 
 use super::isolation;
 use super::state::{Inner, Node};
 use crate::control::server::Server;
 use crate::data::replication::disk_watch::DiskState;
+use crate::persist::Storage;
 
 /// Tells the machine the state of our data.
 pub(super) fn tell(server: &Server, inner: &mut Inner) {
@@ -33,6 +34,7 @@ pub(super) fn tell(server: &Server, inner: &mut Inner) {
         saves: config.append_only.enabled || !config.snapshots.save.is_empty(),
         is_durable: server.sync_set.is_some(),
         has_all_writes: server.sync_set.as_ref().is_some_and(|set| set.is_member()),
+        is_refused: server.sync_set.as_ref().and_then(|set| set.view()).is_some_and(|view| view.is_refused),
         lacks_writes,
         closed: server.commit_point.closed_reason(),
         lacks_copy,
@@ -43,7 +45,14 @@ pub(super) fn tell(server: &Server, inner: &mut Inner) {
         syncs: counts.full.load(Ordering::Relaxed) + counts.partial.load(Ordering::Relaxed),
         followers: isolation::followers(server),
     };
-    inner.change(|part| part.report(now, &facts));
+    inner.change(|part| part.report(now, &facts, || Storage::lineage(server)));
+}
+
+/// Tells the machine the lineage of the loaded files, if this server is a node of a cluster.
+pub fn tell_loaded(server: &Server, lineage: &Lineage) {
+    if let Some(node) = server.node() {
+        node.submit(server, Input::Lineage(lineage.clone()));
+    }
 }
 
 /// Lets the machine decide again whether writes wait.

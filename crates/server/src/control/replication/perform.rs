@@ -146,6 +146,10 @@ impl Inner {
                 following.accepted = accepted;
             }
         });
+        // After a crash of our primary, the failover waits for the end of its stream.
+        if let Some(node) = server.node() {
+            node.wake();
+        }
     }
 
     fn perform_primary(

@@ -7,6 +7,7 @@
 //! | --- | --- | --- |
 //! | `synced` | once the append-only file has everything, and acknowledgements wait for it | a weaker setting; a full resync |
 //! | `stopped` | at a clean end, with the last offset | the first acknowledgement of the next process |
+//! | `plain`, before one of these | at a start without `sync-replication` | the first acknowledgement with the directive |
 //!
 //! A record names its member and its folders, and the loaded dataset must reach its offset. So it says nothing about a copy,
 //! about files that were moved away, or about a snapshot that was never saved. A log that was cut behind that offset, or a volume
@@ -24,7 +25,7 @@ use std::time::UNIX_EPOCH;
 use parking_lot::Mutex;
 use quorate_config::{Config, replace};
 use quorate_stdx::file::sync_folder;
-use quorate_stdx::{Offset, ReplId};
+use quorate_stdx::{Lineage, Offset, ReplId};
 
 use crate::os::log;
 use crate::os::process::plain;
@@ -34,6 +35,8 @@ use crate::persist::aof::waits_for_disk;
 
 /// File in `dir`.
 const FILE: &str = "sync-set.proof";
+/// Begins a record that held until the server ran without `sync-replication`. It proves nothing about later writes.
+const PLAIN: &str = "plain ";
 
 pub(super) struct Proof {
     path: PathBuf,
@@ -77,9 +80,24 @@ fn reaches_record(end: Offset, record: &str, prefix: &str) -> bool {
     offset.trim_end().parse().is_ok_and(|offset| end >= Offset(offset))
 }
 
-/// Removes the record of a server that starts without `sync-replication`, because nothing keeps it true.
-pub(super) fn discard() -> Result<(), String> {
-    remove(Path::new(FILE))
+/// Ends the record of a server that starts without `sync-replication`, because nothing keeps it true. If it is about these folders,
+/// it stays as the sign that later writes are this server's own, and not those of a copy.
+pub(super) fn suspend(config: &Config) -> Result<(), String> {
+    let path = Path::new(FILE);
+    let text = read_record(path);
+    let record = text.strip_prefix(PLAIN).unwrap_or(&text);
+    let words = Vec::from_iter(record.split_whitespace());
+    let [_, folder, kind, subject, _] = words[..] else { return remove(path) };
+    let loads_same_log = config.append_only.enabled && subject == identity(Folder::of(config).path());
+    let is_ours = folder == identity(Path::new(".")) && (kind == "stopped" || loads_same_log);
+    if !is_ours {
+        return remove(path);
+    }
+    replace::write(path, format!("{PLAIN}{record}").as_bytes()).or_else(|_| remove(path))
+}
+
+fn read_record(path: &Path) -> String {
+    String::from_utf8_lossy(&replace::read(path).unwrap_or_default()).into_owned()
 }
 
 fn remove(path: &Path) -> Result<(), String> {
@@ -116,13 +134,22 @@ impl Proof {
         format!("{} stopped {history} ", self.owner_prefix)
     }
 
+    /// Whether this server has gone on from intact files without `sync-replication`, and has loaded the result.
+    pub(super) fn has_run_plain(&self, config: &Config, loaded: &Lineage) -> bool {
+        let text = read_record(&self.path);
+        let Some(record) = text.strip_prefix(PLAIN) else { return false };
+        let synced_prefix = self.synced_prefix(config);
+        loaded.branch_ends().any(|(history, end)| {
+            reaches_record(end, record, &synced_prefix) || reaches_record(end, record, &self.stopped_prefix(history))
+        })
+    }
+
     /// Whether the record of the last process holds for the dataset that was loaded up to `loaded`. Call this before the
     /// first acknowledgement.
     pub(super) fn take_over_record(&self, storage: &Storage, loaded: Option<(ReplId, Offset)>) -> bool {
         let config = storage.config.load();
         let mut state = self.state.lock();
-        let bytes = replace::read(&self.path).unwrap_or_default();
-        let record = String::from_utf8_lossy(&bytes);
+        let record = read_record(&self.path);
         let mut is_synced = false;
         let mut is_stopped = false;
         if let Some((history, end)) = loaded {
