@@ -7,7 +7,7 @@
 //! 2. It has got the slot by a migration, from a server whose past included that write.
 //! 3. Another primary of its cluster has that write, and has given the slot away. Redis and migrations key by key leave no other trace.
 
-use quorate_stdx::{Lineage, Offset, ReplId, Slots, wire};
+use quorate_stdx::{Holding, Lineage, Offset, Order, ReplId, Slots, wire};
 
 use crate::mistake::Mistake;
 
@@ -29,8 +29,13 @@ impl Mark {
         lineage.branch_ends().map(|(history, offset)| Mark { history, offset }).collect()
     }
 
-    fn includes(self, write: Mark) -> bool {
-        self.history == write.history && (self.offset >= write.offset || Mistake::AnyOffset.is_planted())
+    fn order(self, other: Mark) -> Order {
+        Holding::at(self.history, self.offset).order(&Holding::at(other.history, other.offset))
+    }
+
+    pub(crate) fn includes(self, write: Mark) -> bool {
+        let order = self.order(write);
+        order.covers() || (order == Order::Behind && Mistake::AnyOffset.is_planted())
     }
 }
 

@@ -357,9 +357,15 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
         }
         // A primary that waits for the confirmation of Sentinels may be a former one.
         claimants.retain(|seen| !seen.is_held);
-        let best = claimants.into_iter().max_by_key(|seen| {
+        let is_continued = |seen: &Sighting<A, D>| {
+            let end = Mark { history: seen.history, offset: seen.offset };
+            let rivals = claimants.iter().filter(|rival| rival.run_id != seen.run_id);
+            rivals.flat_map(|rival| &rival.branches).any(|branch| branch.includes(end))
+        };
+        // Where the order names no winner, the offset decides, as in Redis.
+        let best = claimants.iter().cloned().max_by_key(|seen| {
             let is_chosen = self.chosen_run_id.as_ref() == Some(&seen.run_id);
-            (seen.has_replicas, is_chosen, seen.offset)
+            (seen.has_replicas, is_chosen, !is_continued(seen), seen.offset)
         })?;
         // No server names a primary without replicas. A stranger may outrank it for a moment, and it must still be known then.
         if let Some(node) = self.nodes.get_mut(&best.address)

@@ -261,7 +261,15 @@ impl ClusterView {
     }
 
     /// Fails if a member still reaches a node that we don't.
-    pub(crate) fn ensure_down(&self, id: NodeId) -> Result<()> {
+    pub(crate) fn ensure_down(&mut self, id: NodeId) -> Result<()> {
+        // A crashed primary without a complete replica is suspected only after the node timeout.
+        let will_suspect = |member: &Member| member.unlinked.contains(&id) && !member.suspected.contains(&id);
+        if self.members.iter().any(will_suspect) {
+            crate::terminal::await_that(&format!("cluster-node-timeout to pass for {id}"), || {
+                self.refresh()?;
+                Ok(!self.members.iter().any(will_suspect))
+            })?;
+        }
         match self.members.iter().find(|member| member.known.contains(&id) && !member.suspected.contains(&id)) {
             Some(member) => bail!(
                 "{} still reaches {id}, but this command doesn't; if that node has just failed, wait for \

@@ -5,6 +5,7 @@
 //! majority.
 
 mod durable;
+mod trial;
 
 use std::net::SocketAddr;
 
@@ -12,8 +13,9 @@ use anyhow::{Context as _, Result, bail};
 use quorate_access::Login;
 use quorate_client::Reply;
 use quorate_cluster::{NodeId, Slots};
-use quorate_stdx::Lineage;
+use quorate_stdx::Order;
 use quorate_topology::Info;
+use quorate_topology::recovery::Copy;
 use serde::Serialize;
 
 use crate::Options;
@@ -49,12 +51,12 @@ struct Survivor {
     /// start.
     age: Option<u64>,
     #[serde(skip)]
-    lineage: Option<Lineage>,
+    copy: Copy,
     #[serde(skip)]
     progress: Progress,
 }
 
-/// Ranks the replicas of which no lineage shows that they lack writes. The greatest one should take over.
+/// Ranks the replicas among which the order of copies names no winner, as Redis does. The greatest one should take over.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Progress {
     /// It has received data from this primary since its own start, so its offset is certain to belong to them.
@@ -94,6 +96,42 @@ impl Inventory {
     /// Whether the remaining primaries can still elect replicas.
     fn has_majority(&self) -> bool {
         self.nodes.iter().filter(|node| node.slots > 0).count() > self.lost.len()
+    }
+
+    /// Names each node of the shard of `primary` that has writes which `chosen` lacks.
+    ///
+    /// # Errors
+    /// These may be durable writes. Then `--yes` is no answer, and the operator must choose.
+    fn check_choice(&self, primary: &str, chosen: &str) -> Result<()> {
+        let Some(chosen) = self.nodes.iter().find(|node| node.id == chosen) else { return Ok(()) };
+        for other in self.nodes.iter().filter(|node| node.id == primary || node.primary.as_deref() == Some(primary)) {
+            if other.id == chosen.id || !matches!(chosen.copy.order(&other.copy), Order::Diverged | Order::Foreign) {
+                continue;
+            }
+            let pair = format!("{} ({} keys) and {} ({} keys)", chosen.address, chosen.keys, other.address, other.keys);
+            if other.copy.is_durable() {
+                bail!(
+                    "the copies of {pair} have diverged, so nothing was changed. Choose one. Send it CLUSTER FAILOVER \
+                     TAKEOVER if it is a replica, and then SYNCSET FORCE. Then run this command again"
+                );
+            }
+            eprintln!(
+                "The copies of {pair} have diverged. To prefer the second, send it CLUSTER FAILOVER TAKEOVER first."
+            );
+        }
+        Ok(())
+    }
+
+    fn check_choices(&self, stuck: &[durable::Waiting]) -> Result<()> {
+        for primary in &self.lost {
+            if let Some(replacement) = &primary.replacement {
+                self.check_choice(&primary.id, replacement)?;
+            }
+        }
+        for node in stuck {
+            self.check_choice(&node.primary.to_string(), &node.better_replica.unwrap_or(node.primary).to_string())?;
+        }
+        Ok(())
     }
 
     /// The inventory for people.
@@ -171,10 +209,7 @@ fn read_with_slots(entry: SocketAddr, login: &Login) -> Result<ClusterView> {
 /// The replica that has the most data of this primary.
 fn best_replica<'s>(nodes: &'s [Survivor], primary: &str) -> Option<&'s Survivor> {
     let replicas = || nodes.iter().filter(|node| node.primary.as_deref() == Some(primary));
-    let lacks_writes = |node: &Survivor| {
-        let mut others = replicas().filter_map(|other| other.lineage.as_ref());
-        node.lineage.as_ref().is_some_and(|own| others.any(|other| other.exceeds(own)))
-    };
+    let lacks_writes = |node: &Survivor| replicas().any(|other| node.copy.order(&other.copy) == Order::Behind);
     replicas().max_by_key(|node| (!lacks_writes(node), node.progress))
 }
 
@@ -192,7 +227,7 @@ impl Survivor {
             slots: member.reported.slots.len(),
             keys,
             age: number("master_link_down_since_seconds").or_else(|| number("master_last_io_seconds_ago")),
-            lineage: Lineage::of_info_text(&text),
+            copy: Copy::read(&info),
             progress: Progress {
                 is_certain: number("slave_repl_offset").is_some_and(|offset| offset > 0),
                 offset: number("master_repl_offset").unwrap_or(0),
@@ -249,6 +284,7 @@ pub(crate) fn run(entry: SocketAddr, login: &Login, options: &Options) -> Result
             println!("{id} lacks the voters of its sync set, and goes on with the data that it has.");
         }
     }
+    inventory.check_choices(&stuck)?;
     if (inventory.lost.is_empty() && state.is_ok && stuck.is_empty()) || options.dry_run {
         return Ok(());
     }
@@ -266,8 +302,13 @@ pub(crate) fn run(entry: SocketAddr, login: &Login, options: &Options) -> Result
         })?;
         forget(&mut cluster, *id, options)?;
     }
+    // A stuck primary reports itself as failed, so the cluster may not work before it leads.
+    if !stuck.is_empty() {
+        durable::force_best(&mut cluster)?;
+    }
     await_work(&mut cluster)?;
     durable::force_best(&mut cluster)?;
+    trial::await_writes(&mut cluster)?;
     cluster.unreachable.retain(|node| !gone.contains(&node.id));
     print!("[OK] The cluster works again.");
     match cluster.unreachable.is_empty() {
@@ -329,7 +370,7 @@ mod tests {
             slots,
             keys: 9,
             age: primary.map(|_| 12),
-            lineage: None,
+            copy: Copy::default(),
             progress: Progress { is_certain, offset },
         }
     }
@@ -358,14 +399,32 @@ mod tests {
     #[test]
     fn a_restarted_replica_takes_over_if_its_lineage_has_more_writes() {
         let written = |node: Survivor| {
-            let mut lineage = Lineage::default();
+            let mut lineage = quorate_stdx::Lineage::default();
             let end = quorate_stdx::Offset(node.progress.offset);
             lineage.begin(quorate_stdx::ReplId::parse(&[b'a'; 40]).unwrap(), quorate_stdx::Offset(0));
             lineage.advance(end, end);
-            Survivor { lineage: Some(lineage), ..node }
+            Survivor { copy: Copy::read(&Info::of(&format!("lineage:{lineage}"))), ..node }
         };
         let nodes = [survivor("restarted", Some("a"), 0, (false, 700)), survivor("behind", Some("a"), 0, (true, 400))];
         assert_eq!(best_replica(&nodes.map(written), "a").unwrap().id, "restarted");
+    }
+
+    #[test]
+    fn the_later_term_beats_a_longer_log_and_without_terms_the_operator_chooses() {
+        let [shard, first, second] = ["5", "a", "b"].map(|digit| digit.repeat(40));
+        let inventory = |field: &str| {
+            let node = |id, term, end, branches: String| {
+                let info = format!("sync_repl_shard:{shard}\n{field}:{term}\nlineage:{shard},{branches}@{end}");
+                Survivor { copy: Copy::read(&Info::of(&info)), ..survivor(id, Some("p"), 0, (false, end)) }
+            };
+            let deposed = node("deposed", 1, 900, format!("{first}/0/900,0"));
+            let elected = node("elected", 2, 70, format!("{first}/0/60,{second}/60/70,1"));
+            Inventory { nodes: vec![deposed, elected], lost: Vec::new() }
+        };
+        let with_terms = inventory("sync_repl_log_term");
+        assert_eq!(best_replica(&with_terms.nodes, "p").unwrap().id, "elected");
+        assert!(with_terms.check_choice("p", "elected").is_ok());
+        assert!(inventory("other_field").check_choice("p", "deposed").is_err());
     }
 
     #[test]

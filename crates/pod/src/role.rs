@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use quorate_stdx::Lineage;
+use quorate_stdx::{Lineage, Order};
 
 use crate::pod::MAJORITY;
 
@@ -98,7 +98,7 @@ pub(crate) fn of_first(stored: Option<&Role>, others: impl FnOnce() -> Vec<Other
     };
     // Of copies that have diverged, any may lead: the others set their own writes aside.
     let best = copies().max_by_key(|&(ip, is_primary, lineage)| {
-        (!copies().any(|(.., other)| other.exceeds(lineage)), is_primary, lineage.end(), ip)
+        (!copies().any(|(.., other)| other.order(lineage) == Order::Ahead), is_primary, lineage.end(), ip)
     });
     best.map_or(Start::As(Role::Primary), |(ip, ..)| Start::Restore(ip))
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use quorate_stdx::{Lineage, Relation};
+use quorate_stdx::{Holding, Lineage, Offset, Order, ReplId, Term};
 
 use crate::address::Address;
 use crate::info::Info;
@@ -35,6 +35,8 @@ pub struct Copy {
     /// With `sync-replication`: its shard, and whether it knows that it has all acknowledged writes.
     shard: Option<String>,
     is_complete: bool,
+    /// The term of the leader that wrote its log, or 0. Earlier releases don't tell it.
+    log_term: Option<u64>,
     /// Number of the files that it has set aside.
     pub tails: u64,
     pub snapshots: u64,
@@ -63,6 +65,7 @@ impl Copy {
             refusal: Refusal::of_sync_set(info).or(Refusal::of(info)),
             shard: info.get("sync_repl_shard").map(str::to_owned),
             is_complete: info.flag("sync_repl_complete"),
+            log_term: info.parsed("sync_repl_log_term"),
             tails: info.number("set_aside_tails"),
             snapshots: info.number("set_aside_snapshots"),
             folder: info.get("set_aside_dir").unwrap_or("DIR").to_owned(),
@@ -89,9 +92,31 @@ impl Copy {
         matches!(self.refusal, Some(Refusal::Incomplete | Refusal::NeedsReplica | Refusal::CutOff))
     }
 
-    fn compare(&self, other: &Copy) -> Relation {
-        let lineages = self.lineage.as_ref().zip(other.lineage.as_ref());
-        lineages.map_or(Relation::Unknown, |(ours, theirs)| ours.compare(theirs))
+    /// Whether it has data of a sync set.
+    pub fn is_durable(&self) -> bool {
+        self.shard.is_some()
+    }
+
+    /// How this copy stands to another one. Terms count if both servers are of one shard, and tell them.
+    pub fn order(&self, other: &Copy) -> Order {
+        if self.shard == other.shard && self.log_term.is_some() && other.log_term.is_some() {
+            return self.holding_with_term().order(&other.holding_with_term());
+        }
+        Holding::of(&self.lineage).order(&Holding::of(&other.lineage))
+    }
+
+    fn holding_with_term(&self) -> Holding<'_> {
+        let holding = Holding::of(&self.lineage);
+        let shard = self.shard.as_ref().and_then(|shard| ReplId::parse(shard.as_bytes()));
+        match (shard, self.log_term) {
+            (Some(shard), Some(number @ 1..)) => holding.written_in(Term { shard, number }, Offset(self.end)),
+            _ => holding,
+        }
+    }
+
+    /// Whether `other` has all its writes, also those that were never acknowledged.
+    fn is_covered_by(&self, other: &Copy) -> bool {
+        Holding::of(&other.lineage).order(&Holding::of(&self.lineage)).covers()
     }
 
     fn is_related_to(&self, other: &Copy) -> bool {
@@ -110,9 +135,9 @@ impl Copy {
         match (leads_shard(self), leads_shard(other)) {
             (true, false) if self.is_related_to(other) => true,
             (false, true) if self.is_related_to(other) => false,
-            // A sync set compares its members by their offsets.
-            _ if self.shard.is_some() && self.shard == other.shard => false,
-            _ => other.compare(self) == Relation::Covered && self.compare(other) != Relation::Covered,
+            // A sync set admits a complete member, although another server of its time has an unacknowledged tail.
+            _ if self.shard == other.shard && other.is_complete && self.log_term <= other.log_term => false,
+            _ => self.order(other) == Order::Ahead,
         }
     }
 }
@@ -335,9 +360,9 @@ fn plan(group: &[&Server], all_answer: bool) -> Option<Plan> {
         if follows_it && !copy.keeps_data && !changes_shard {
             continue;
         }
-        let is_covered = copy.compare(&leader.copy) == Relation::Covered && !copy.is_open() && !copy.is_linked;
+        let is_covered = copy.is_covered_by(&leader.copy) && !copy.is_open() && !copy.is_linked;
         let to = format!("{} {}", leader.address.host, leader.address.port);
-        let may_lose = !copy.sets_aside && (copy.is_open() || copy.compare(&leader.copy) != Relation::Covered);
+        let may_lose = !copy.sets_aside && (copy.is_open() || !copy.is_covered_by(&leader.copy));
         if may_lose {
             steps.push(Step::BackUp(address.clone()));
         }

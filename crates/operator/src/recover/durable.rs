@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use quorate_cluster::NodeId;
+use quorate_stdx::Order;
+use quorate_topology::recovery::Copy;
 
 use crate::change::promote;
 use crate::cluster_view::{ClusterView, Member};
@@ -24,23 +26,42 @@ fn waiting(cluster: &mut ClusterView) -> Result<Vec<Waiting>> {
     struct State {
         id: NodeId,
         primary: Option<NodeId>,
+        copy: Copy,
         offset: Option<u64>,
         waits: bool,
     }
 
     let mut states = Vec::new();
     for member in &mut cluster.members {
-        let info = member.node.info("INFO replication")?;
+        let info = member.node.info("INFO")?;
         let offset = info.parsed::<u64>("master_repl_offset");
-        let has_reason =
-            matches!(info.get("sync_repl_wait_reason"), Some("no_majority" | "incomplete" | "needs_replica"));
+        let has_reason = matches!(
+            info.get("sync_repl_wait_reason"),
+            Some("no_majority" | "incomplete" | "needs_replica" | "deposed")
+        );
         let waits = has_reason && !member.reported.slots.is_empty();
-        states.push(State { id: member.id(), primary: member.reported.primary, offset, waits });
+        states.push(State {
+            id: member.id(),
+            primary: member.reported.primary,
+            copy: Copy::read(&info),
+            offset,
+            waits,
+        });
     }
     let mut waiting = Vec::new();
     for node in states.iter().filter(|node| node.waits) {
-        let better = states.iter().filter(|replica| replica.primary == Some(node.id) && replica.offset > node.offset);
-        let better_replica = better.max_by_key(|replica| replica.offset).map(|replica| replica.id);
+        let outranks = |one: &State, other: &State| match one.copy.order(&other.copy) {
+            // Without evidence, the offset decides, as in Redis.
+            Order::Unknown => one.offset > other.offset,
+            order => order == Order::Ahead,
+        };
+        let mut best = node;
+        for replica in states.iter().filter(|replica| replica.primary == Some(node.id)) {
+            if outranks(replica, best) {
+                best = replica;
+            }
+        }
+        let better_replica = (best.id != node.id).then_some(best.id);
         waiting.push(Waiting { primary: node.id, better_replica });
     }
     Ok(waiting)
@@ -57,7 +78,7 @@ pub(super) fn stuck(cluster: &mut ClusterView) -> Result<Vec<Waiting>> {
     Ok(stuck)
 }
 
-/// Lets each stuck primary lead, or the replica that has more data. The cluster must work, so that such a replica has had its chance.
+/// Lets each stuck primary lead, or the replica that has more data.
 pub(super) fn force_best(cluster: &mut ClusterView) -> Result<()> {
     for Waiting { primary, better_replica } in stuck(cluster)? {
         let Some(replica) = better_replica else { continue };
