@@ -74,7 +74,7 @@ impl Deployment {
     /// # Panics
     /// If a step takes more than 60 s.
     pub fn await_discovery(&self) {
-        let others = (self.sentinels.len() - 1).to_string();
+        let others = self.sentinels.len().saturating_sub(1).to_string();
         let replicas = (self.servers.len() - 1).to_string();
         for sentinel in &self.sentinels {
             await_that("the Sentinels know each other", || {

@@ -47,10 +47,19 @@ pub struct Config {
     pub append_only: bool,
     /// `replica-refuse-empty-primary`: whether a replica may refuse a dataset that nobody has ordered.
     pub refuse_empty_primary: bool,
+    /// Set if a refusal ends when the primary has taken writes. The old values of a cache are wrong results from then on.
+    pub cache: Option<Cache>,
     /// Whether writes that our primary lacks are saved before its dataset replaces ours. A cache saves none.
     pub sets_aside: bool,
     /// A deliberate bug, with which the simulation tests its checks.
     pub planted: Option<Planted>,
+}
+
+/// The settings of a replica without files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Cache {
+    /// `set-aside`: whether it tries to save the data that it has kept from its primary.
+    pub sets_aside: bool,
 }
 
 /// Bugs that the checks must detect.
@@ -119,6 +128,7 @@ impl Default for Config {
             announced: true,
             append_only: false,
             refuse_empty_primary: true,
+            cache: None,
             sets_aside: false,
             planted: None,
         }

@@ -22,8 +22,9 @@
 //!
 //! **Restart.** A primary may be replaced while it is not running. So it records on disk that a majority has confirmed
 //! it. If this record exists at the start, writes wait until a majority confirms the primary, or until it is told to
-//! follow another one. If no Sentinel reports within the configured time, the primary deletes the record and accepts
-//! writes again. Sentinels that stop leave the record, because they also stop first when all machines are shut down.
+//! follow another one. After the configured time, the primary deletes the record and accepts writes again. Only a Sentinel
+//! that still compares the copies, or names another primary, prolongs the wait.
+//! Sentinels that stop leave the record, because they also stop first when all machines are shut down.
 //!
 //! **Sentinels without terms** (Redis' Sentinels) only publish a hello every two seconds, so their silence proves
 //! nothing. But a primary that has heard hellos and then stood still for [`FREEZE`] or longer holds writes back. It
@@ -143,6 +144,8 @@ pub struct Lease {
     sentinels: BTreeMap<ReplId, Sentinel>,
     /// The primary that the last hello named, except during a wait after a freeze.
     named: Option<String>,
+    /// The name of this primary, from the first hello of a Sentinel that confirms it.
+    own_name: Option<String>,
     /// The last hello, in any role.
     hello: Option<Hello>,
     /// When a hello last named another primary than the hello before it.
@@ -290,8 +293,10 @@ impl Lease {
         if self.is_confirmed(self.now) {
             self.hearing = None;
             self.remember(true);
-        } else if let Some(hearing) = &mut self.hearing {
-            // A Sentinel is reachable, so wait for the others.
+        } else if let Some(hearing) = &mut self.hearing
+            && stamp == Mono(0)
+        {
+            // The Sentinel has yet to decide, and may find a replica with more data.
             hearing.end = hearing.end.max(self.now + HEARING);
         }
     }
@@ -308,6 +313,13 @@ impl Lease {
             self.announced_at = Some(self.now);
         }
         self.hello = Some(Hello { at: self.now, names: names.clone() });
+        if self.sentinels.get(&by).is_some_and(|sentinel| sentinel.until > self.now) {
+            self.own_name.get_or_insert_with(|| names.clone());
+        } else if let Some(hearing) = &mut self.hearing
+            && self.own_name.as_ref().is_some_and(|own| *own != names)
+        {
+            hearing.end = hearing.end.max(self.now + HEARING);
+        }
         // The confirmations of this Sentinel say more than its hellos.
         if !self.leads || self.sentinels.contains_key(&by) {
             return;
@@ -350,6 +362,7 @@ impl Machine for Lease {
                 self.demoted_at = (!leads).then_some(self.now);
                 self.sentinels.clear();
                 self.named = None;
+                self.own_name = None;
                 self.hearing = None;
                 self.remember(false);
             }
@@ -574,11 +587,15 @@ mod tests {
         again.millis = 2010;
         assert!(again.confirm(0, 3, 0) && again.confirm(0, 3, 2005), "one of three may be wrong");
         assert!(!again.confirm(1, 3, 2006) && again.is_remembered);
-        // Only one Sentinel is reachable, so writes wait for the others without a limit.
-        let mut cut_off = primary.restarted(2000);
-        for millis in (2010..40_000).step_by(50) {
-            cut_off.millis = millis;
-            assert!(cut_off.confirm(0, 3, millis - 5) && cut_off.at(millis, Input::Timeout));
+        // A minority prolongs the wait only if it names another primary.
+        for (other_names, end) in [("us:1", 12_000), ("other:1", u64::MAX)] {
+            let mut cut_off = primary.restarted(2000);
+            for millis in (2010..40_000).step_by(50) {
+                cut_off.millis = millis;
+                cut_off.confirm(0, 5, millis - 5);
+                cut_off.put(Input::Hello { by: id(0), names: "us:1".to_owned() });
+                assert_eq!(cut_off.hello(millis, other_names), millis < end, "{other_names} at {millis}");
+            }
         }
         // No Sentinel is reachable.
         let mut alone = primary.restarted(2000);

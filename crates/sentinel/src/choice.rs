@@ -1,27 +1,19 @@
-//! Chooses the replica to promote. Among the suitable replicas, the one with the lowest priority value wins, then
-//! one whose data no other exceeds or has superseded, then the one with the greatest share of the primary's data, then the one
-//! with the smallest run id.
+//! Chooses the replica to promote. Proofs exclude candidates, and Redis' rule chooses among the rest: priority, offset, run id.
 //!
-//! A replica that has never synced with the primary has other data or none. It is promoted only if no replica with the
-//! primary's data is reachable, because such replicas would have to discard their data. With `sync-replication`, the
-//! same holds for a replica that lacks acknowledged writes, whatever its priority is. It would refuse to lead.
-//!
-//! A replica that has started empty and got no write since gives way to one that has keys or is loading its files.
-//!
-//! A replica with a bad disk comes last. It never replaces a primary that has only the same fault, or failovers would not end.
+//! Copies are compared only by [`Holding::order`]. `candidates.rs` collects the facts.
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use quorate_stdx::ReplId;
+use quorate_stdx::{Holding, Order, ReplId};
 
 use crate::address::Addr;
 use crate::planted::Planted;
 
 /// The state of a replica at the time of the choice.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Candidate {
-    pub(crate) addr: Addr,
+#[derive(Debug, Clone)]
+pub(crate) struct Candidate<'a> {
+    pub(crate) addr: &'a Addr,
     pub(crate) is_down: bool,
     /// Whether commands can be sent to it.
     pub(crate) is_connected: bool,
@@ -32,38 +24,35 @@ pub(crate) struct Candidate {
     /// Time since it lost the link to its primary.
     pub(crate) cut_off: Duration,
     pub(crate) priority: u32,
-    pub(crate) origin: Origin,
-    /// Its data seem foreign, and it has neither had a link nor been the primary. Otherwise they may be ours under unseen ids.
-    pub(crate) is_unproven: bool,
+    pub(crate) leads: bool,
+    pub(crate) holding: Holding<'a>,
+    pub(crate) proof: Proof,
     pub(crate) content: Content,
-    /// Another replica that is up has all its writes, and more.
-    pub(crate) is_exceeded: bool,
-    /// It is a second primary, and its latest writes are not those of the replicas. So its offset says nothing.
-    pub(crate) is_dead_end: bool,
     pub(crate) has_bad_disk: bool,
-    /// Its share of the primary's data (`history.rs`). Without one, its own replication offset.
+    /// The offset for Redis' rule.
     pub(crate) offset: u64,
-    /// The end of the last write in that share. Only PINGs and hellos follow it.
-    pub(crate) last_write: u64,
-    /// Decides between equal offsets, for example of replicas that have restarted.
     pub(crate) log_end: u64,
-    /// The offset up to which it knows that writes were acknowledged; 0 if unknown.
-    pub(crate) settled: u64,
+    /// `None` without `sync-replication`.
+    pub(crate) durable: Option<Durable>,
     pub(crate) run_id: Option<ReplId>,
 }
 
-/// How a replica's data stand to those of the primary.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Origin {
-    Synced,
-    /// It has a part of them, and has gone on as another primary or as the replica of one.
-    Forked,
+/// The most that is proven about a server's copy of the primary's data, in ascending order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Proof {
+    /// It has another dataset.
     Foreign,
-    /// One of the two has not reported its data.
-    Unknown,
+    None,
+    /// It has the primary's dataset, perhaps with writes of its own.
+    Related,
+    /// All its writes are the primary's.
+    Prefix,
+    /// It still had its link at the primary's last answer, as far as it knows.
+    Linked,
+    /// It has all that the primary was last seen to have, and has read its link to the end after the primary's last answer.
+    Complete,
 }
 
-/// The evidence about a replica's keys, for the cases in which offsets say nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Content {
     /// It has started without keys, and has got no write since.
@@ -75,20 +64,31 @@ pub(crate) enum Content {
     Other,
 }
 
+/// The report of a server about its sync set.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Durable {
+    /// As far as it knows, it is a member and has lost nothing.
+    pub(crate) is_member: bool,
+    /// The offset up to which it has writes that it knows to be acknowledged.
+    pub(crate) settled: u64,
+}
+
 /// The maximum ages and other conditions with which a replica can be chosen.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
     pub(crate) unheard: Duration,
     pub(crate) info_age: Duration,
     pub(crate) cut_off: Duration,
-    /// The primary still answers, and has a bad disk.
+    /// The primary still answers, and has a bad disk. A successor with the same fault would fail over again.
     pub(crate) needs_good_disk: bool,
-    /// The primary is not down and has a linked replica, as in a planned failover.
+    /// Redis would still wait for the primary.
+    pub(crate) needs_complete: bool,
+    /// While the primary writes, the reports of its replicas are of different moments.
     pub(crate) is_primary_up: bool,
 }
 
 /// The reason why a replica can't be chosen, independent of the others.
-fn disqualified(candidate: &Candidate, limits: &Limits) -> Option<&'static str> {
+fn disqualified(candidate: &Candidate<'_>, limits: &Limits) -> Option<&'static str> {
     if candidate.is_down {
         Some("it is down")
     } else if !candidate.is_connected {
@@ -110,81 +110,117 @@ fn disqualified(candidate: &Candidate, limits: &Limits) -> Option<&'static str> 
     }
 }
 
-/// The reason why a replica can't be chosen among `all`; `None` if it can.
-pub(crate) fn refused(candidate: &Candidate, all: &[Candidate], limits: &Limits) -> Option<&'static str> {
-    if let Some(reason) = disqualified(candidate, limits) {
-        return Some(reason);
-    }
-    if lacks_keys(candidate, all) {
-        return Some("it is empty, and another replica has keys or is loading");
-    }
-    let copies = Vec::from_iter(all.iter().filter(|rival| has_primarys_data(rival, all)));
-    if candidate.origin == Origin::Foreign && !copies.is_empty() {
-        return Some("it has never synced with the primary, and another replica has");
-    }
-    let synced = copies.iter().filter(|copy| copy.origin == Origin::Synced);
-    let best_synced = synced.min_by_key(|copy| (disqualified(copy, limits).is_some(), copy.rank()));
-    let is_left_behind = |copy: &Candidate| best_synced.is_some_and(|best| yields_to_synced(copy, best, limits));
-    if is_left_behind(candidate) {
-        return Some("it has left the primary's history, and a synced replica is as good or better");
-    }
-    if copies.iter().any(|copy| !is_left_behind(copy) && copy.acknowledged_end() > candidate.log_end) {
-        return Some("it lacks acknowledged writes that another replica has");
-    }
-    None
-}
-
-/// Whether a copy has left the primary's history, and must give way to a synced one.
-fn yields_to_synced(copy: &Candidate, synced: &Candidate, limits: &Limits) -> bool {
-    // While the primary is up, no client needs the writes of a second one.
-    let gains_nothing = limits.is_primary_up && copy.offset <= synced.offset;
-    copy.origin == Origin::Forked && (copy.offset < synced.last_write || gains_nothing)
-}
-
-/// Whether a replica is blank, while another one has the primary's keys, or could be promoted with keys now or soon.
-fn lacks_keys(candidate: &Candidate, all: &[Candidate]) -> bool {
+/// The reason why a promotion would destroy the data of another replica. It holds even if that one can't be promoted.
+fn destroys(candidate: &Candidate<'_>, rival: &Candidate<'_>, limits: &Limits) -> Option<&'static str> {
     // With acknowledged writes behind it, an empty dataset is the right one.
-    let is_blank = candidate.content == Content::Blank && candidate.settled == 0;
-    let keeps_keys = |rival: &Candidate| matches!(rival.content, Content::Loading | Content::Kept);
-    let counts = |rival: &Candidate| rival.is_up() && (rival.priority > 0 || rival.has_share());
-    is_blank && all.iter().any(|rival| keeps_keys(rival) && counts(rival))
+    let is_blank = candidate.content == Content::Blank && candidate.settled() == 0;
+    let keeps_keys = matches!(rival.content, Content::Loading | Content::Kept);
+    let has_dataset = rival.proof >= Proof::Related;
+    if is_blank && keeps_keys && (rival.priority > 0 || has_dataset) {
+        Some("it is empty, and another replica has keys or is loading")
+    } else if candidate.proof == Proof::Foreign && has_dataset && rival.content != Content::Blank {
+        Some("it has another dataset, and another replica has the primary's")
+    } else if !limits.is_primary_up && rival.extends(candidate) && rival.settled() > candidate.log_end {
+        Some("it lacks acknowledged writes that another replica has")
+    } else {
+        None
+    }
 }
 
-fn has_primarys_data(candidate: &Candidate, all: &[Candidate]) -> bool {
-    candidate.has_share() && candidate.is_up() && !lacks_keys(candidate, all)
+/// Whether a candidate may have left the primary's history, while its rival has stayed with the primary.
+fn is_astray(candidate: &Candidate<'_>, rival: &Candidate<'_>) -> bool {
+    // An unfinished failover has promoted the best replica.
+    let had_more = candidate.order(rival) == Order::Ahead && candidate.offset > rival.offset;
+    candidate.proof < Proof::Prefix && rival.proof >= Proof::Linked && !had_more
+}
+
+/// Whether a sync set would rather admit the rival. It admits a member, or else a server that no other one exceeds.
+fn is_outsider(candidate: &Candidate<'_>, rival: &Candidate<'_>) -> bool {
+    match (candidate.durable, rival.durable) {
+        (None, Some(theirs)) => theirs.is_member && rival.proof >= Proof::Linked,
+        (Some(own), Some(_)) => {
+            let has_more = rival.order(candidate) == Order::Ahead || rival.log_end > candidate.log_end;
+            !own.is_member && rival.extends(candidate) && has_more
+        }
+        (_, None) => false,
+    }
+}
+
+fn is_behind(candidate: &Candidate<'_>, rival: &Candidate<'_>) -> bool {
+    let is_as_welcome = (rival.has_bad_disk, rival.priority) <= (candidate.has_bad_disk, candidate.priority);
+    is_as_welcome && !rival.is_detached() && candidate.order(rival) == Order::Behind
+}
+
+/// For each candidate, the reason why it can't be chosen; `None` if it can.
+pub(crate) fn refusals(all: &[Candidate<'_>], limits: &Limits) -> Vec<Option<&'static str>> {
+    let mut refusals = Vec::new();
+    for candidate in all {
+        let mut reachable = all.iter().filter(|rival| rival.is_connected && !rival.is_down);
+        let harm = reachable.find_map(|rival| destroys(candidate, rival, limits));
+        refusals.push(disqualified(candidate, limits).or(harm));
+    }
+    exclude(all, &mut refusals, is_astray, "it has left the primary's history, and another replica has not");
+    if !limits.is_primary_up {
+        exclude(all, &mut refusals, is_outsider, "the sync set would admit another replica");
+        exclude(all, &mut refusals, is_behind, "another replica has all its writes, and more");
+    }
+    for (candidate, refusal) in all.iter().zip(&mut refusals) {
+        if limits.needs_complete && candidate.proof != Proof::Complete {
+            refusal.get_or_insert("it may lack writes, so it must wait for down-after-milliseconds");
+        }
+    }
+    refusals
+}
+
+/// Refuses each candidate that gives way to one that is still in the running. So this never refuses the last one.
+fn exclude(
+    all: &[Candidate<'_>],
+    refusals: &mut [Option<&'static str>],
+    gives_way: fn(&Candidate<'_>, &Candidate<'_>) -> bool,
+    reason: &'static str,
+) {
+    let had_candidate = refusals.contains(&None);
+    for (index, candidate) in all.iter().enumerate() {
+        let mut rivals = (0..all.len()).filter(|other| *other != index && refusals[*other].is_none());
+        if rivals.any(|other| gives_way(candidate, &all[other])) {
+            refusals[index].get_or_insert(reason);
+        }
+    }
+    assert_eq!(refusals.contains(&None), had_candidate, "a preference prevents no failover");
 }
 
 /// The best replica that is not refused.
-pub(crate) fn best<'a>(candidates: &'a [Candidate], limits: &Limits) -> Option<&'a Candidate> {
-    let suitable = candidates.iter().filter(|candidate| refused(candidate, candidates, limits).is_none());
-    suitable.min_by_key(|candidate| candidate.rank())
+pub(crate) fn best<'a>(all: &[Candidate<'a>], limits: &Limits) -> Option<&'a Addr> {
+    let suitable = all.iter().zip(refusals(all, limits)).filter(|(_, refusal)| refusal.is_none());
+    let (best, _) = suitable.min_by_key(|(candidate, _)| candidate.rank())?;
+    assert!(best.priority > 0, "priority 0 prevents a promotion");
+    assert!(!limits.needs_complete || best.proof == Proof::Complete, "only a proof lets us act before Redis would");
+    Some(best.addr)
 }
 
 /// The criteria of the choice, the most important one first. The least rank wins, and false is less than true.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Rank<'a> {
+struct Rank {
     has_bad_disk: bool,
-    is_unproven: bool,
     priority: u32,
-    is_exceeded: bool,
-    is_dead_end: bool,
     offset: Reverse<u64>,
+    leads: bool,
+    /// Our replicas report the offset 0 until they have synced.
     log_end: Reverse<u64>,
     /// Only very old servers have no run id.
     lacks_run_id: bool,
     run_id: Option<ReplId>,
-    addr: &'a Addr,
 }
 
-impl Candidate {
+impl Candidate<'_> {
     /// Falsifies the criteria that a planted bug ignores.
     pub(crate) fn plant(&mut self, planted: Option<Planted>) {
         if Planted::IgnoresLineage.is(planted) {
-            self.origin = Origin::Unknown;
-            self.is_unproven = false;
+            self.proof = Proof::None;
+            self.offset = self.log_end;
         }
         if Planted::IgnoresOffsets.is(planted) {
-            self.is_exceeded = false;
+            self.holding = Holding::default();
             self.offset = 0;
             self.log_end = 0;
         }
@@ -193,37 +229,43 @@ impl Candidate {
         }
     }
 
-    fn has_share(&self) -> bool {
-        matches!(self.origin, Origin::Synced | Origin::Forked)
+    fn order(&self, other: &Candidate<'_>) -> Order {
+        self.holding.order(&other.holding)
     }
 
-    fn is_up(&self) -> bool {
-        self.is_connected && !self.is_down
+    /// Whether it may have taken writes as a second primary. These make it no better.
+    fn is_detached(&self) -> bool {
+        self.leads && self.proof < Proof::Prefix
     }
 
-    /// The end of the writes that it has, and knows to be acknowledged.
-    fn acknowledged_end(&self) -> u64 {
-        self.settled.min(self.log_end)
+    /// Whether it could replace the other one without a loss.
+    fn extends(&self, other: &Candidate<'_>) -> bool {
+        !self.is_detached() && self.order(other).covers()
     }
 
-    fn rank(&self) -> Rank<'_> {
+    fn settled(&self) -> u64 {
+        self.durable.map_or(0, |durable| durable.settled)
+    }
+
+    fn rank(&self) -> Rank {
         Rank {
             has_bad_disk: self.has_bad_disk,
-            is_unproven: self.is_unproven,
             priority: self.priority,
-            is_exceeded: self.is_exceeded,
-            is_dead_end: self.is_dead_end,
             offset: Reverse(self.offset),
+            leads: self.leads,
             log_end: Reverse(self.log_end),
             lacks_run_id: self.run_id.is_none(),
             run_id: self.run_id,
-            addr: &self.addr,
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
+    use quorate_stdx::Offset;
+
     use super::*;
 
     const LIMITS: Limits = Limits {
@@ -231,41 +273,54 @@ mod tests {
         info_age: Duration::from_secs(5),
         cut_off: Duration::from_secs(300),
         needs_good_disk: false,
+        needs_complete: false,
         is_primary_up: false,
     };
+    static ADDRS: LazyLock<[Addr; 3]> = LazyLock::new(|| [0, 1, 2].map(|port| Addr::new("h", port)));
 
-    fn candidate(port: u16, priority: u32, offset: u64) -> Candidate {
+    fn id(number: usize) -> ReplId {
+        ReplId::parse(format!("{number:040}").as_bytes()).unwrap()
+    }
+
+    fn candidate(port: usize, priority: u32, offset: u64) -> Candidate<'static> {
         Candidate {
-            addr: Addr::new("h", port),
+            addr: &ADDRS[port],
             is_down: false,
             is_connected: true,
             unheard: Duration::ZERO,
-            content: Content::Other,
-            is_exceeded: false,
-            is_dead_end: false,
-            has_bad_disk: false,
             info_age: Some(Duration::ZERO),
             cut_off: Duration::ZERO,
             priority,
-            origin: Origin::Synced,
-            is_unproven: false,
-            last_write: offset,
+            leads: false,
+            holding: Holding::at(id(7), Offset(offset)),
+            proof: Proof::Prefix,
+            content: Content::Other,
+            has_bad_disk: false,
             offset,
             log_end: offset,
-            settled: 0,
-            run_id: ReplId::parse(format!("{port:040}").as_bytes()),
+            durable: None,
+            run_id: Some(id(port)),
         }
     }
 
-    fn chosen(candidates: &[Candidate]) -> Option<u16> {
-        best(candidates, &LIMITS).map(|candidate| candidate.addr.port)
+    fn chosen(candidates: &[Candidate<'_>]) -> Option<u16> {
+        best(candidates, &LIMITS).map(|addr| addr.port)
+    }
+
+    #[test]
+    fn before_the_timeout_only_a_complete_replica_is_chosen() {
+        let early = Limits { needs_complete: true, ..LIMITS };
+        let linked = Candidate { proof: Proof::Linked, ..candidate(1, 10, 5) };
+        let complete = Candidate { proof: Proof::Complete, ..candidate(2, 100, 9) };
+        assert_eq!(best(&[linked.clone(), candidate(2, 100, 5)], &early), None);
+        assert_eq!(best(&[linked, complete], &early), Some(&ADDRS[2]));
     }
 
     #[test]
     fn an_empty_replica_gives_way_to_one_with_keys_that_could_be_promoted() {
-        let empty = Candidate { content: Content::Blank, origin: Origin::Synced, ..candidate(1, 10, 500) };
-        let with_keys = Candidate { content: Content::Kept, origin: Origin::Foreign, ..candidate(2, 100, 0) };
-        let chosen = |other| best(&[empty.clone(), other], &LIMITS).map(|best| best.addr.port);
+        let empty = Candidate { content: Content::Blank, ..candidate(1, 10, 500) };
+        let with_keys = Candidate { content: Content::Kept, proof: Proof::Foreign, ..candidate(2, 100, 0) };
+        let chosen = |other| chosen(&[empty.clone(), other]);
         assert_eq!(chosen(with_keys.clone()), Some(2));
         assert_eq!(chosen(Candidate { content: Content::Loading, ..with_keys.clone() }), None);
         assert_eq!(chosen(Candidate { content: Content::Other, ..with_keys.clone() }), Some(1));
@@ -284,7 +339,8 @@ mod tests {
     #[test]
     fn priority_comes_before_offset_and_offset_before_id() {
         assert_eq!(chosen(&[candidate(1, 100, 9), candidate(2, 10, 5)]), Some(2));
-        assert_eq!(chosen(&[candidate(1, 10, 5), candidate(2, 10, 9)]), Some(2));
+        let unknown = Candidate { holding: Holding::default(), proof: Proof::None, ..candidate(2, 10, 9) };
+        assert_eq!(chosen(&[candidate(1, 10, 5), unknown]), Some(2));
         assert_eq!(chosen(&[candidate(2, 10, 5), candidate(1, 10, 5)]), Some(1));
         let old = Candidate { run_id: None, ..candidate(1, 10, 5) };
         assert_eq!(chosen(&[old, candidate(2, 10, 5)]), Some(2));
@@ -293,52 +349,41 @@ mod tests {
 
     #[test]
     fn a_replica_with_other_data_is_chosen_only_where_none_has_the_primarys() {
-        let foreign = Candidate { origin: Origin::Foreign, ..candidate(1, 10, 1_000_000) };
-        assert_eq!(chosen(&[foreign.clone(), candidate(2, 100, 5)]), Some(2));
-        assert_eq!(chosen(&[foreign.clone(), Candidate { origin: Origin::Unknown, ..candidate(2, 100, 5) }]), Some(1));
-        // It must not replace a replica with old data, or one that an operator has excluded from promotion.
-        assert_eq!(
-            chosen(&[foreign.clone(), Candidate { cut_off: Duration::from_secs(301), ..candidate(2, 100, 5) }]),
-            None
-        );
-        assert_eq!(chosen(&[foreign.clone(), candidate(2, 0, 5)]), None);
-        for gone in [
-            Candidate { is_down: true, ..candidate(2, 100, 5) },
-            Candidate { is_connected: false, ..candidate(2, 100, 5) },
-        ] {
-            assert_eq!(chosen(&[foreign.clone(), gone]), Some(1));
-        }
+        let foreign = Candidate { proof: Proof::Foreign, ..candidate(1, 10, 1_000_000) };
+        let chosen = |other| chosen(&[foreign.clone(), other]);
+        assert_eq!(chosen(candidate(2, 100, 5)), Some(2));
+        assert_eq!(chosen(Candidate { proof: Proof::None, ..candidate(2, 100, 5) }), Some(1));
+        assert_eq!(chosen(Candidate { cut_off: Duration::from_secs(301), ..candidate(2, 100, 5) }), None);
+        assert_eq!(chosen(candidate(2, 0, 5)), None);
+        assert_eq!(chosen(Candidate { is_down: true, ..candidate(2, 100, 5) }), Some(1));
     }
 
     #[test]
-    fn a_forked_copy_counts_if_it_has_the_last_write_of_the_best_synced_one() {
-        let forked = |offset| Candidate { origin: Origin::Forked, log_end: 1000, ..candidate(1, 10, offset) };
-        let synced = Candidate { last_write: 50, ..candidate(2, 100, 60) };
-        assert_eq!(chosen(&[forked(49), synced.clone()]), Some(2));
-        assert_eq!(chosen(&[forked(50), synced.clone()]), Some(1));
-        assert_eq!(chosen(&[forked(50), synced, candidate(3, 0, 90)]), Some(1));
-        assert_eq!(chosen(&[forked(50), candidate(3, 0, 90)]), None);
-        assert_eq!(chosen(&[forked(1), Candidate { origin: Origin::Foreign, ..candidate(2, 1, 90) }]), Some(1));
+    fn the_own_writes_of_a_detached_replica_do_not_count() {
+        let detached =
+            |priority| Candidate { leads: true, proof: Proof::Related, offset: 50, ..candidate(1, priority, 1000) };
+        let linked = |offset| Candidate { proof: Proof::Linked, ..candidate(2, 100, offset) };
+        assert_eq!(chosen(&[detached(10), linked(50)]), Some(2));
+        assert_eq!(chosen(&[detached(100), candidate(2, 100, 50)]), Some(2));
+        assert_eq!(chosen(&[detached(100), linked(49)]), Some(1));
     }
 
     #[test]
-    fn a_planned_failover_prefers_a_synced_replica_to_a_detached_one() {
-        let detached = Candidate { origin: Origin::Forked, log_end: 1000, ..candidate(1, 10, 50) };
-        let all = [detached, candidate(2, 100, 50)];
-        assert_eq!(best(&all, &Limits { is_primary_up: true, ..LIMITS }), Some(&all[1]));
+    fn a_priority_counts_only_among_replicas_that_the_sync_set_admits() {
+        let durable = |is_member, settled, rest| Candidate { durable: Some(Durable { is_member, settled }), ..rest };
+        let member = Candidate { proof: Proof::Complete, ..durable(true, 7, candidate(1, 100, 9)) };
+        let chosen = |other| chosen(&[member.clone(), other]);
+        assert_eq!(chosen(durable(true, 6, candidate(2, 10, 6))), Some(1));
+        assert_eq!(chosen(durable(true, 6, candidate(2, 10, 7))), Some(2));
+        assert_eq!(chosen(durable(false, 6, candidate(2, 10, 8))), Some(1));
+        assert_eq!(chosen(durable(false, 6, candidate(2, 10, 9))), Some(2));
+        assert_eq!(chosen(candidate(2, 10, 9)), Some(1));
     }
 
     #[test]
-    fn a_priority_counts_only_among_replicas_with_all_acknowledged_writes() {
-        let member = Candidate { settled: 7, ..candidate(1, 100, 9) };
-        assert_eq!(chosen(&[member.clone(), candidate(2, 10, 6)]), Some(1));
-        assert_eq!(chosen(&[member, candidate(2, 10, 7)]), Some(2));
-    }
-
-    #[test]
-    fn of_replicas_that_have_restarted_the_one_with_the_longer_log_is_chosen() {
-        let restarted = |port, log_end| Candidate { log_end, ..candidate(port, 100, 0) };
-        assert_eq!(chosen(&[restarted(1, 5), restarted(2, 9)]), Some(2));
+    fn the_order_of_copies_comes_before_the_reported_offsets() {
+        let restarted = Candidate { offset: 0, ..candidate(2, 100, 9) };
+        assert_eq!(chosen(&[candidate(1, 100, 5), restarted]), Some(2));
     }
 
     #[test]

@@ -99,7 +99,9 @@ impl Primary {
     /// Whether the old primary has sent an INFO since the promotion.
     fn is_heard_since_switch(&self) -> bool {
         let Failover::Reconfiguring { since, .. } = self.failover else { return false };
-        self.server.info_at.is_some_and(|at| at > since)
+        // An INFO that was written during a handover may arrive after it.
+        let is_handing_over = self.server.info.as_ref().is_some_and(|info| info.is_failing_over);
+        self.server.info_at.is_some_and(|at| at > since) && !is_handing_over
     }
 
     /// The event for the correction that a replica needs now; `None` if it needs none.

@@ -13,25 +13,32 @@ use quorate_stdx::{Mono, ReplId};
 use crate::core::Core;
 use crate::event::Level;
 use crate::machine::Timer;
+use crate::planted::Planted;
 use crate::primary::{Primary, Server};
 use crate::settings::{Periods, Watch};
 use crate::timers::{EAGER_ASK_PERIOD, EAGER_ASK_TIME, EMPTIED_DOWN_TIME};
 use crate::vote::Vote;
 use crate::wire::{self, Tag};
 
-/// The time at which the primary must be considered down.
-fn primary_down_at(server: &Server, watch: &Watch, periods: &Periods) -> Option<Mono> {
-    let by_link = server.node.down_at(watch);
+/// The time at which Redis would consider the primary down.
+fn timeout_at(server: &Server, watch: &Watch, periods: &Periods) -> Option<Mono> {
+    let by_silence = server.node.link.silent_since().map(|since| since + watch.down_after);
     let by_role =
         if server.says_it_leads { None } else { Some(server.role_since + watch.down_after + periods.info_validity()) };
     let by_reboot = match server.rebooted {
         Some(at) if !watch.reboot_down_after.is_zero() => Some(at + watch.reboot_down_after),
         _ => None,
     };
-    [by_link, by_role, by_reboot, server.emptied].into_iter().flatten().min()
+    [by_silence, by_role, by_reboot].into_iter().flatten().min()
 }
 
 impl Primary {
+    /// Whether Redis would replace the primary by now. Before that, a failover needs a proof that it loses nothing.
+    pub(crate) fn has_timed_out(&self, core: &mut Core) -> bool {
+        let Some(at) = timeout_at(&self.server, &self.watch, &core.periods) else { return false };
+        core.is_due_or_wake(at, Timer::Down) || Planted::NeedsNoProof.is(core.planted)
+    }
+
     /// Updates the subjective state of all servers and Sentinels.
     pub(crate) fn judge(&mut self, core: &mut Core) {
         if self.failover.is_none()
@@ -40,7 +47,12 @@ impl Primary {
         {
             self.server.emptied = None;
         }
-        let down_at = primary_down_at(&self.server, &self.watch, &core.periods);
+        if self.server.node.down.is_none() && !self.failover.may_depose() {
+            self.alive_at = self.server.node.link.alive_at;
+        }
+        let by_timeout = timeout_at(&self.server, &self.watch, &core.periods);
+        let down_at =
+            [by_timeout, self.server.node.down_at(&self.watch), self.server.emptied].into_iter().flatten().min();
         if let Some(event) = self.server.node.judge(core, down_at) {
             if self.server.node.down.is_some() {
                 self.suspect(core);

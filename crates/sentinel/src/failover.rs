@@ -14,19 +14,19 @@
 
 use std::time::Duration;
 
-use quorate_stdx::{Lineage, Mono, Relation};
+use quorate_stdx::Mono;
 
 use crate::address::Addr;
-use crate::choice::{self, Candidate, Content, Limits, Origin};
+use crate::choice::{self, Candidate, Content, Limits, Proof};
 use crate::core::{Core, NodeId};
 use crate::event::Level;
 use crate::handover::Stage;
-use crate::info::{Following, Info};
+use crate::info::Info;
 use crate::machine::{Output, Timer};
 use crate::planted::Planted;
 use crate::primary::{Primary, Reconfiguration, Server};
 use crate::timers::{
-    BUSY_INFO_PERIOD, EAGER_INFO_TIME, FRESH_INFO_WAIT, PROMOTION_INFO_PERIOD, RECONFIGURATION_INFO_PERIOD,
+    BUSY_INFO_PERIOD, DRAIN_WAIT, EAGER_INFO_TIME, FRESH_INFO_WAIT, PROMOTION_INFO_PERIOD, RECONFIGURATION_INFO_PERIOD,
 };
 use crate::wire::{self, Tag};
 
@@ -213,127 +213,19 @@ impl Primary {
 
     // ---- the choice -----------------------------------------------------------------------------------------
 
-    pub(crate) fn candidates(&self, core: &Core) -> Vec<Candidate> {
-        let mut candidates = Vec::new();
-        for (addr, server) in &self.replicas {
-            // A second address of the primary is a successor only if the first one no longer leads to it.
-            let is_primary = self.server.node.is_reachable() && self.is_same_server(addr, &self.server.node.addr);
-            if !is_primary && !self.is_stranger(core, server) {
-                let mut candidate = self.candidate(core, server);
-                candidate.plant(core.planted);
-                candidates.push(candidate);
-            }
-        }
-        candidates
+    /// Whether a replica may replace the primary before its timeout.
+    pub(crate) fn has_early_successor(&self, core: &Core) -> bool {
+        let limits = Limits { needs_complete: true, ..self.limits(core) };
+        self.server.emptied.is_some()
+            || self.forced_successor(core).is_some()
+            || choice::best(&self.candidates(core), &limits).is_some()
     }
 
-    fn candidate(&self, core: &Core, server: &Server) -> Candidate {
-        let now = core.mono();
-        let no_info = Info::default();
-        let info = server.info.as_ref().unwrap_or(&no_info);
-        let info_age = server.info_at.map(|at| now.since(at));
-        let following = server.following();
-        // Old data are better than those of a primary that has less.
-        let is_age_ignored = self.server.emptied.is_some() && self.has_better_copy(server);
-        let link_down_for = if is_age_ignored { Duration::ZERO } else { self.data_age(server) };
-        // While the primary writes, the reports of its replicas can't be compared: they are of different moments.
-        let is_comparable = self.server.node.down.is_some();
-        let wanted = self.wanted_lineage();
-        let share = wanted.and_then(|wanted| self.share(wanted, server));
-        let origin = match (wanted, server.lineage()) {
-            (None, _) | (_, None) => Origin::Unknown,
-            _ if share.is_none() => Origin::Foreign,
-            (Some(wanted), Some(own)) if self.is_copy_of(wanted, own) => Origin::Synced,
-            _ => Origin::Forked,
-        };
-        let last_write = server.lineage().and_then(Lineage::last_write);
-        let written = wanted.zip(last_write).and_then(|(wanted, (id, end))| wanted.length_at(id, end));
-        let offset = share.unwrap_or(info.offset);
-        let was_linked = following.is_some_and(Following::was_linked);
-        let may_be_ours = (was_linked || server.was_primary) && info.has_keys && !info.states_lineage;
-        let refuses = following.is_some_and(|following| following.refuses);
-        let content = if info.is_loading {
-            Content::Loading
-        } else if info.is_blank() {
-            Content::Blank
-        } else if info.has_keys && (refuses || info.states_lineage || origin != Origin::Foreign) {
-            Content::Kept
-        } else {
-            Content::Other
-        };
-        Candidate {
-            addr: server.node.addr.clone(),
-            is_down: server.node.down.is_some(),
-            is_connected: server.node.link.commands.up().is_some(),
-            unheard: now.since(server.node.link.last_ok),
-            info_age,
-            cut_off: link_down_for + info_age.unwrap_or_default(),
-            priority: server.priority(),
-            origin,
-            is_unproven: origin == Origin::Foreign && !may_be_ours,
-            content,
-            is_exceeded: is_comparable && self.is_exceeded(server),
-            is_dead_end: is_comparable && self.is_dead_end(core, server),
-            has_bad_disk: info.has_bad_disk,
-            offset,
-            last_write: written.map_or(offset, |written| written.min(offset)),
-            log_end: info.log_end,
-            settled: if is_comparable { info.settled } else { 0 },
-            run_id: server.run_id,
-        }
-    }
-
-    /// The time since a replica has lost its link. Its data are not older than those of another one whose writes it has. That
-    /// one reports no time if it has restarted, and must not win for this reason.
-    fn data_age(&self, replica: &Server) -> Duration {
-        let mut age = replica.following().and_then(|following| following.down_for).unwrap_or_default();
-        let Some(own) = replica.lineage() else { return age };
-        for rival in self.reachable_replicas() {
-            let down_for = match rival.following() {
-                Some(following) if following.is_linked || following.priority == 0 => continue,
-                Some(following) => following.down_for.unwrap_or_default(),
-                None => Duration::ZERO,
-            };
-            let is_covered = |theirs: &Lineage| theirs.is_related_to(own) && theirs.compare(own) == Relation::Covered;
-            if rival.lineage().is_some_and(is_covered) {
-                age = age.min(down_for);
-            }
-        }
-        age
-    }
-
-    /// Whether a reachable replica with the same priority has all writes of this one, and more.
-    fn is_exceeded(&self, replica: &Server) -> bool {
-        let Some(own) = replica.lineage() else { return false };
-        let rivals = self.reachable_replicas().filter(|rival| rival.priority() == replica.priority());
-        let mut lineages = rivals.filter_map(Server::lineage);
-        lineages.any(|theirs| theirs.is_related_to(own) && theirs.exceeds(own))
-    }
-
-    /// Whether a server leads beside the primary, and a reachable replica with no smaller share has gone on differently.
-    fn is_dead_end(&self, core: &Core, server: &Server) -> bool {
-        let Some(server_lineage) = server.lineage() else { return false };
-        let followers = self.reachable_replicas().filter(|replica| self.is_followed_by(core, replica));
-        let wanted = self.wanted_lineage();
-        let share = |copy: &Server| self.share(wanted?, copy);
-        let rivals = followers.filter(|follower| share(follower) >= share(server));
-        let mut lineages = rivals.filter_map(Server::lineage);
-        server.says_it_leads && lineages.any(|followed| followed.compare(server_lineage) == Relation::Diverged)
-    }
-
-    pub(crate) fn limits(&self, core: &Core) -> Limits {
-        let down_for = self.server.node.down.map_or(Duration::ZERO, |since| core.mono().since(since));
-        let recent = core.periods.answer_validity();
-        let has_bad_disk = self.server.info.as_ref().is_some_and(|info| info.has_bad_disk);
-        let still_answers = self.server.info_at.is_some_and(|at| core.mono().since(at) <= recent);
-        let is_linked = |replica: &Server| replica.following().is_some_and(|following| following.is_linked);
-        Limits {
-            unheard: recent,
-            info_age: if self.server.node.down.is_some() { recent } else { core.periods.info * 3 },
-            cut_off: self.watch.down_after * 10 + down_for,
-            needs_good_disk: has_bad_disk && still_answers,
-            is_primary_up: self.server.node.down.is_none() && self.reachable_replicas().any(is_linked),
-        }
+    /// Whether a replica has yet to read the end of its link to a dead primary.
+    pub(crate) fn has_draining_replica(&self, core: &Core) -> bool {
+        let is_draining = |replica: &Server| self.proof(core, replica) >= Proof::Prefix && replica.is_linked();
+        let is_dead = self.server.node.link.refused.is_some();
+        is_dead && self.failover.chosen().is_none() && self.reachable_replicas().any(is_draining)
     }
 
     /// Whether a replica could be promoted. One that was loading at its last INFO may be done by now.
@@ -355,80 +247,55 @@ impl Primary {
         !core.is_due_or_wake(since + FRESH_INFO_WAIT + round_trip, Timer::Failover)
     }
 
+    /// Whether the best replica still reports its link, and no complete one is as good.
+    fn is_favourite_draining(&self, core: &Core, candidates: &[Candidate<'_>]) -> bool {
+        let best = |needs_complete| {
+            let limits = Limits { needs_complete, ..self.limits(core) };
+            self.replicas.get(choice::best(candidates, &limits)?)
+        };
+        let Some(favourite) = best(false) else { return false };
+        favourite.is_linked() && best(true).is_none_or(|complete| favourite.priority < complete.priority)
+    }
+
     fn select(&mut self, core: &mut Core, epoch: u64, since: Mono) {
         // An INFO from before the failure does not show which replica has the most data now.
         let failed_at = self.server.node.down.unwrap_or(since);
         if self.awaits_info(core, since, failed_at) {
             return;
         }
+        let needs_complete = self.is_early && self.server.emptied.is_none() && !self.has_timed_out(core);
         let mut candidates = self.candidates(core);
-        let limits = self.limits(core);
         if self.server.emptied.is_some() {
             // A successor that has no more than the primary would gain nothing.
-            candidates.retain(|candidate| self.keeps_lost_writes(&self.replicas[&candidate.addr]));
+            candidates.retain(|candidate| self.keeps_lost_writes(core, &self.replicas[candidate.addr]));
         }
-        for candidate in &candidates {
-            let verdict = choice::refused(candidate, &candidates, &limits).unwrap_or("it can be promoted");
+        if needs_complete
+            && self.is_favourite_draining(core, &candidates)
+            && !core.is_due_or_wake(since + DRAIN_WAIT, Timer::Failover)
+        {
+            return;
+        }
+        let limits = Limits { needs_complete, ..self.limits(core) };
+        let mut lines = Vec::new();
+        for (candidate, refusal) in candidates.iter().zip(choice::refusals(&candidates, &limits)) {
+            let verdict = refusal.unwrap_or("it can be promoted");
             let Candidate { addr, priority, offset, .. } = candidate;
-            let line = format!("replica {addr} (priority {priority}, offset {offset}): {verdict}");
-            self.timeline.tell(core.now, line);
+            lines.push(format!("replica {addr} (priority {priority}, offset {offset}): {verdict}"));
         }
         let by_operator = self.target.as_ref().or_else(|| self.forced_successor(core));
-        let by_rank = choice::best(&candidates, &limits).map(|candidate| &candidate.addr);
-        if by_operator.is_none() && self.is_best_in_cycle(core, by_rank) {
-            self.timeline.tell(core.now, "the servers follow each other, and the primary is the best".to_owned());
-            let primary = self.server.node.addr.clone();
-            self.tell_to_lead(core, &primary);
-            self.abort(core, "-failover-abort-no-good-slave");
-            return;
+        let is_own_choice = by_operator.is_none();
+        let best = by_operator.or(choice::best(&candidates, &limits)).cloned();
+        for line in lines {
+            self.timeline.tell(core.now, line);
         }
-        let Some(best) = by_operator.or(by_rank).cloned() else {
+        let Some(best) = best else {
             self.abort(core, "-failover-abort-no-good-slave");
             return;
         };
-        self.chosen_copy = match self.replicas.get(&best) {
-            Some(server) if by_operator.is_none() => server.lineage().cloned(),
-            _ => None,
-        };
+        self.chosen_copy = if is_own_choice { self.replicas[&best].lineage().cloned() } else { None };
         self.announce_replica(core, Level::Warning, "+selected-slave", &best);
         self.announce_replica(core, Level::Notice, "+failover-state-send-slaveof-noone", &best);
         self.failover = Failover::Promoting { epoch, replica: best, since: core.mono() };
-    }
-
-    /// Whether the primary is a replica in a chain that never ends, as after two failovers at once.
-    fn follows_cycle(&self, core: &Core) -> bool {
-        let mut server = &self.server;
-        for _ in 0..=self.replicas.len() {
-            let mut known = self.reachable_replicas().chain([&self.server]);
-            let Some(followed) = known.find(|known| server.follows(core, &known.node.addr)) else { return false };
-            server = followed;
-        }
-        true
-    }
-
-    /// Whether the servers follow each other, and the primary should lead again.
-    fn is_best_in_cycle(&self, core: &Core, best_replica: Option<&Addr>) -> bool {
-        let answers = self.server.info_at.is_some_and(|at| core.mono().since(at) <= core.periods.answer_validity());
-        let Some(own) = self.server.lineage().filter(|_| answers && self.follows_cycle(core)) else { return false };
-        let has_keys = self.server.info.as_ref().is_some_and(|info| info.has_keys);
-        let was_seen_leading = match &self.lineage {
-            Some(known) => self.is_copy_of(known, own),
-            // This process has at least heard of its promotion.
-            None => !self.former.is_empty(),
-        };
-        let lacks_writes = |theirs: &Lineage| match own.compare(theirs) {
-            Relation::Covered => false,
-            Relation::Ahead => true,
-            // An operator may have replaced it while no Sentinel ran.
-            Relation::Diverged => was_seen_leading || own.end() >= theirs.end(),
-            Relation::Foreign => has_keys && !self.has_copy(),
-            Relation::Unknown => has_keys && was_seen_leading,
-        };
-        let is_no_better = |theirs: &Lineage| theirs.compare(own) == Relation::Covered || lacks_writes(theirs);
-        match best_replica {
-            Some(addr) => self.replicas[addr].lineage().is_some_and(lacks_writes),
-            None => self.reachable_replicas().all(|replica| replica.lineage().is_some_and(is_no_better)),
-        }
     }
 
     // ---- the promotion --------------------------------------------------------------------------------------
@@ -446,7 +313,7 @@ impl Primary {
     }
 
     /// Whether two known addresses lead to one process.
-    fn is_same_server(&self, left: &Addr, right: &Addr) -> bool {
+    pub(crate) fn is_same_server(&self, left: &Addr, right: &Addr) -> bool {
         let run_id = |addr: &Addr| self.servers().find(|server| server.node.addr == *addr)?.run_id;
         left == right || (run_id(left).is_some() && run_id(left) == run_id(right))
     }
@@ -497,9 +364,7 @@ impl Primary {
         let server = self.replicas.get(replica)?;
         let present = server.lineage()?;
         let had_history = !chosen.is_blank() && chosen.latest().is_some();
-        if self.yields_to_new_keys(server) {
-            Some("has another dataset, and the primary is no longer empty")
-        } else if had_history && !chosen.is_related_to(present) {
+        if had_history && !chosen.is_related_to(present) {
             Some("has lost its data since it was chosen")
         } else if self.would_replace_copy(server) && !Planted::IgnoresLineage.is(core.planted) {
             Some("has another dataset, and a copy of the primary's is reachable")
@@ -519,7 +384,7 @@ impl Primary {
             self.server.node.send(core, Tag::Quiet, rewrite, &self.watch);
         }
         self.config_epoch = epoch;
-        self.adopt_data_of(core, &promoted);
+        self.lineage = self.replicas.get(&promoted).and_then(Server::lineage).cloned();
         self.announce_replica(core, Level::Warning, "+promoted-slave", &promoted);
         if core.failpoints.after_promotion {
             core.push(Output::Die);

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! An operator orders it with `SENTINEL FAILOVER NAME COORDINATED`. A primary that is about to stop may have no login here,
-//! so it can also publish a [`Request`] on the channel of hellos. That right is enough to announce any primary anyway.
+//! so it can also publish a [`Request`] on the channel of hellos. A handover loses no write.
 //!
 //! **The primary decides.** Once FAILOVER is sent, only the primary knows whether it has stepped down. So this Sentinel
 //! never just forgets a handover: it sends FAILOVER ABORT, and takes the outcome from the primary's next INFO.
@@ -122,14 +122,14 @@ impl Primary {
             return;
         }
         let mut candidates = self.candidates(core);
-        candidates.retain(|candidate| self.announced(core, &candidate.addr).is_some());
+        candidates.retain(|candidate| self.announced(core, candidate.addr).is_some());
         let Some(best) = choice::best(&candidates, &self.limits(core)) else {
             self.announce_self(core, Level::Warning, "-failover-abort-no-good-slave");
             self.failover = Failover::None;
             core.acted();
             return;
         };
-        let replica = best.addr.clone();
+        let replica = best.clone();
         let to = self.announced(core, &replica).expect("only announced replicas are candidates");
         self.announce_replica(core, Level::Warning, "+selected-slave", &replica);
         self.server.node.send(core, Tag::Handover, wire::hand_over(&to, timeout), &self.watch);

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_stdx::{Lineage, ReplId};
+use quorate_stdx::{Holding, Lineage, Offset, ReplId, Term};
 
 use crate::address::Addr;
+use crate::timers::INFO_TIME_STEP;
 
 /// Maximum length of the text in bytes.
 const LENGTH_MAX: usize = 4 << 20;
@@ -47,12 +48,19 @@ pub struct Info {
     pub shard: Option<ReplId>,
     /// Whether it is the elected leader of that shard.
     pub leads_shard: bool,
+    /// Whether it is in the sync set and has lost no data, as far as it knows.
+    pub is_member: bool,
+    /// The term of the leader that has written its log, or 0. `None` for releases without terms.
+    pub log_term: Option<u64>,
 }
 
 impl Info {
-    /// Whether this primary waits for its lease, or for its election in a sync set.
-    pub(crate) fn takes_no_writes(&self) -> bool {
-        self.awaits_lease || (self.shard.is_some() && !self.leads_shard)
+    pub(crate) fn holding(&self) -> Holding<'_> {
+        let holding = Holding::of(self.lineage.as_ref());
+        match (self.shard, self.log_term) {
+            (Some(shard), Some(number @ 1..)) => holding.written_in(Term { shard, number }, Offset(self.log_end)),
+            _ => holding,
+        }
     }
 
     /// Whether its dataset was never written.
@@ -88,17 +96,12 @@ pub struct Following {
     pub refuses: bool,
     /// How long the link has been down; `None` if this is unknown, or if the link was never up.
     pub down_for: Option<Duration>,
+    /// The same without the error of rounding.
+    pub down_for_at_least: Option<Duration>,
     /// `slave_priority`; 0 prevents a promotion.
     pub priority: u32,
     /// Whether clients may learn of this replica.
     pub is_announced: bool,
-}
-
-impl Following {
-    /// Whether this process has a replication link, or has had one.
-    pub(crate) fn was_linked(&self) -> bool {
-        self.is_linked || self.down_for.is_some()
-    }
 }
 
 /// The reason why a text is refused.
@@ -148,6 +151,7 @@ struct Fields<'a> {
     is_linked: bool,
     refuses: bool,
     down_for: Option<Duration>,
+    exactly_down_for: Option<Duration>,
     priority: Option<u32>,
     unannounced: bool,
     replica_offset: u64,
@@ -181,6 +185,9 @@ impl<'a> Fields<'a> {
                 let seconds: i64 = number(value)?;
                 self.down_for = u64::try_from(seconds).ok().map(Duration::from_secs);
             }
+            b"master_link_down_since_ms" => self.exactly_down_for = Some(Duration::from_millis(number(value)?)),
+            b"sync_repl_log_term" => info.log_term = Some(number(value)?),
+            b"sync_repl_complete" => info.is_member = value == b"1",
             b"slave_priority" => self.priority = Some(number(value)?),
             b"replica_announced" => self.unannounced = value == b"0",
             b"slave_repl_offset" => self.replica_offset = number(value)?,
@@ -204,6 +211,7 @@ impl<'a> Fields<'a> {
     }
 
     fn finish(self, lineage: Option<Lineage>) -> Result<Info, InfoError> {
+        let rounded_down = self.down_for.map(|time| time.saturating_sub(INFO_TIME_STEP));
         let role = match self.role {
             b"master" => Role::Primary { replicas: self.replicas },
             b"slave" => Role::Replica(Following {
@@ -211,6 +219,7 @@ impl<'a> Fields<'a> {
                 is_linked: self.is_linked,
                 refuses: self.refuses && !self.is_linked,
                 down_for: self.down_for.filter(|_| !self.is_linked),
+                down_for_at_least: self.exactly_down_for.or(rounded_down),
                 priority: self.priority.unwrap_or(DEFAULT_PRIORITY),
                 is_announced: !self.unannounced,
             }),
@@ -279,6 +288,7 @@ mod tests {
             of: Addr::new("h", 6379),
             is_linked: false,
             down_for: Some(Duration::from_secs(7)),
+            down_for_at_least: Some(Duration::from_secs(6)),
             priority: 0,
             is_announced: false,
         };

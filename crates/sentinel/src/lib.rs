@@ -11,8 +11,8 @@
 //!   operators: MONITOR SET FAILOVER ..                    └────────┴──────────┴──► events, SENTINEL EXPLAIN, the disk
 //! ```
 //!
-//! Read in this order: `hello`, `info` and `wire` (the messages), `link`, `primary`, `history` and `reports` (the state),
-//! `down`, `vote`, `newcomer`, `choice`, `failover` and `correct` (the decisions), [`Sentinel`] (the machine), `saved` (the state on
+//! Read in this order: `hello`, `info` and `wire` (the messages), `link` and `primary` (the state), `down`, `vote`,
+//! `newcomer`, `candidates`, `choice`, `failover` and `correct` (the decisions), [`Sentinel`] (the machine), `saved` (the state on
 //! disk). `timers` has all durations. The crate `world` simulates whole deployments.
 //!
 //! # Rules for a driver
@@ -23,6 +23,7 @@
 //!    connection once, and then nothing more about it.
 
 mod address;
+mod candidates;
 mod choice;
 mod core;
 mod correct;
@@ -33,7 +34,6 @@ mod failover;
 mod forget;
 pub mod handover;
 pub mod hello;
-mod history;
 pub mod info;
 mod lease;
 mod link;
@@ -43,10 +43,10 @@ mod newcomer;
 mod order;
 mod planted;
 mod primary;
-mod reports;
 mod restart;
 mod rivals;
 mod round_trips;
+mod rumours;
 pub mod saved;
 mod scripts;
 pub mod settings;

@@ -104,6 +104,8 @@ pub(crate) struct Link {
     pub(crate) last_ok: Mono,
     /// The time of the last answer of any kind to a PING.
     pub(crate) last_reply: Mono,
+    /// The peer has answered a request that was sent at this time or later.
+    pub(crate) alive_at: Mono,
     last_event: Mono,
     published: Option<Mono>,
     info_asked: Option<Mono>,
@@ -137,6 +139,7 @@ impl Link {
             last_ping: Mono(0),
             last_ok: now,
             last_reply: now,
+            alive_at: now,
             last_event: now,
             published: None,
             info_asked: None,
@@ -199,7 +202,8 @@ impl Link {
     pub(crate) fn on_pong(&mut self, now: Mono, is_good: bool) {
         self.last_reply = now;
         if is_good {
-            if self.waiting_since.is_some() {
+            if let Some(sent) = self.waiting_since {
+                self.alive_at = self.alive_at.max(sent);
                 self.round_trips.note(now.since(self.last_ping));
             }
             self.last_ok = now;
@@ -212,6 +216,7 @@ impl Link {
     /// at once.
     pub(crate) fn on_stamp(&mut self, now: Mono, stamp: i64) {
         if let Some(sent) = self.lease.confirmed {
+            self.alive_at = self.alive_at.max(sent);
             self.round_trips.note(now.since(sent));
         }
         if self.lease.stamp <= 0 && stamp > 0 {

@@ -615,10 +615,19 @@ fn settle_one(core: &mut Core, primary: &mut Primary) {
         pass(core, primary);
         if !core.acted {
             primary.wake = core.wake.take();
+            check(core, primary);
             return;
         }
     }
     panic!("the rules for {} still change its state after 1000 passes", primary.name);
+}
+
+/// Checks the rules that hold between two inputs, whatever the peers have sent.
+fn check(core: &Core, primary: &Primary) {
+    assert!(!primary.replicas.contains_key(&primary.server.node.addr), "the primary is not its own replica");
+    assert!(!primary.peers.contains_key(&core.my_id), "a Sentinel counts its own vote once");
+    assert!(primary.o_down.is_none() || primary.server.node.down.is_some(), "the quorum includes this Sentinel");
+    assert!(primary.newcomer_until.is_none() || primary.failover.election().is_none(), "a newcomer does not stand");
 }
 
 fn pass(core: &mut Core, primary: &mut Primary) {
@@ -651,6 +660,7 @@ impl Machine for Sentinel {
 
     fn handle(&mut self, now: Now, input: Input) {
         let due = self.poll_timeout();
+        let epoch = self.core.epoch;
         self.core.now = now;
         let trigger = self.core.periods.tilt_trigger;
         let scope = if due.is_some_and(|(at, _)| now.mono.since(at) > trigger) {
@@ -661,6 +671,7 @@ impl Machine for Sentinel {
             self.on_input(input)
         };
         self.settle(&scope);
+        assert!(self.core.epoch >= epoch, "the epoch never decreases");
     }
 
     fn poll_output(&mut self) -> Option<Output> {

@@ -16,8 +16,8 @@ pub enum Planted {
     IgnoresOffsets,
     /// All priorities but 0 count as equal in the choice.
     IgnoresPriorities,
-    /// A restarted primary that names no known replication id counts as having lost its data, whatever its offset is.
-    ComparesOnlyIds,
+    /// Any replica replaces a dead primary before the timeout.
+    NeedsNoProof,
     /// A new Sentinel votes at once, without the reports of the others.
     VotesUnheard,
     /// A Sentinel does not wait for the replicas of an empty primary.

@@ -18,8 +18,7 @@ use crate::core::{Core, NodeId, Wake};
 use crate::event::Level;
 use crate::failover::Failover;
 use crate::hello::Hello;
-use crate::history::History;
-use crate::info::{Info, Role};
+use crate::info::{DEFAULT_PRIORITY, Info, Role};
 use crate::link::{Care, Credentials, Lost, Node};
 use crate::machine::{ConnId, LostReason};
 use crate::newcomer::Report;
@@ -27,7 +26,7 @@ use crate::restart::DataCheck;
 use crate::saved::{SavedPeer, SavedPrimary};
 use crate::settings::{Periods, Secret, Watch};
 use crate::timeline::Timeline;
-use crate::timers::{BUSY_INFO_PERIOD, DATA_CHECK_PERIOD};
+use crate::timers::{BUSY_INFO_PERIOD, DATA_CHECK_PERIOD, EAGER_INFO_TIME, PROMOTION_INFO_PERIOD};
 use crate::vote::Vote;
 use crate::wire::{Answer, Tag};
 
@@ -78,7 +77,10 @@ pub(crate) struct Primary {
     pub(crate) chosen_copy: Option<Lineage>,
     /// The lineage of the primary's data, as of the last INFO that showed it.
     pub(crate) lineage: Option<Lineage>,
-    pub(crate) history: History,
+    /// The last time before the present failure at which the primary was alive.
+    pub(crate) alive_at: Mono,
+    /// Whether the present failover has begun while Redis would still have waited.
+    pub(crate) is_early: bool,
     /// This Sentinel starts no failover before this time.
     pub(crate) hold_until: Option<Mono>,
     /// The candidates that have got its vote, and may lead a failover.
@@ -134,7 +136,8 @@ impl Primary {
             target: None,
             chosen_copy: None,
             lineage: None,
-            history: History::default(),
+            alive_at: core.mono(),
+            is_early: false,
             hold_until: None,
             backed: BTreeMap::new(),
             confirms_from: if may_have_elected { election_ends } else { core.mono() },
@@ -358,6 +361,10 @@ impl Primary {
     /// The time between INFO requests. It is shorter while something is happening.
     fn info_period(&self, core: &Core) -> std::time::Duration {
         let is_cut = |server: &Server| server.following().is_some_and(|following| !following.is_linked);
+        let has_just_died = self.server.node.link.refused.is_some_and(|at| core.mono().since(at) < EAGER_INFO_TIME);
+        if has_just_died && self.has_draining_replica(core) {
+            return PROMOTION_INFO_PERIOD.min(core.periods.info);
+        }
         if let Some(period) = self.failover.info_period(core.mono()) {
             return period.min(core.periods.info);
         }
@@ -426,9 +433,11 @@ impl Primary {
     pub(crate) fn on_answer(&mut self, core: &mut Core, node: NodeId, tag: Tag, answer: Answer) {
         let now = core.mono();
         let watch = self.watch.clone();
+        let is_unfounded =
+            matches!(&answer, Answer::Configuration { primary, epoch } if self.is_unfounded(core, primary, *epoch));
         if let Some((id, peer)) = self.peer_mut(node) {
             peer.node.link.on_reply(tag);
-            let is_configuration = matches!(answer, Answer::Configuration { .. });
+            let is_configuration = matches!(answer, Answer::Configuration { .. }) && !is_unfounded;
             match answer {
                 Answer::Alive { .. } => peer.node.link.on_pong(now, true),
                 Answer::Busy | Answer::Error(_) if tag == Tag::Ping => peer.node.link.on_pong(now, false),
@@ -437,6 +446,7 @@ impl Primary {
                     peer.node.link.close(core, now + core.periods.ping);
                 }
                 Answer::Opinion { is_down, vote } => self.on_opinion(core, id, is_down, vote),
+                Answer::Configuration { .. } if is_unfounded => self.check_rumour(),
                 Answer::Configuration { primary, epoch } => {
                     peer.heard = Some(now);
                     self.on_configuration(core, id, primary, epoch);
@@ -497,8 +507,7 @@ impl Primary {
         self.finish_if_restarted(core, node, &info);
         let Some(server) = self.server_by_id(node) else { return };
         let addr = server.node.addr.clone();
-        let source = self.source_of(core, server, &info);
-        self.complete_lineage(core, node, source, &mut info);
+        self.correct_blank(&mut info);
         let now = core.mono();
         let is_primary = self.server.node.id == node;
         let Some(server) = self.server_mut(node) else { return };
@@ -522,7 +531,12 @@ impl Primary {
         if server.following().map(|following| &following.of) != followed.as_ref() {
             server.follows_since = now;
         }
+        if restarted {
+            server.replica_offset = 0;
+        }
         if let Role::Replica(following) = &info.role {
+            server.priority = following.priority;
+            server.replica_offset = info.offset;
             core.resolve(&following.of.host);
         }
         if restarted {
@@ -531,7 +545,9 @@ impl Primary {
         if is_primary {
             self.check_data(core);
         }
-        self.note_data(source, &info);
+        if addr == *self.current() {
+            self.note_data();
+        }
         for replica in known {
             if self.add_replica(core, replica.clone()) {
                 core.save();
@@ -551,106 +567,7 @@ impl Primary {
         self.announce(core, Level::Verbose, name, format!("{title} new reported role is {role}"));
     }
 
-    // ---- other Sentinels ------------------------------------------------------------------------------------
-
-    /// Handles a hello about this primary, from a channel or directly.
-    pub(crate) fn on_hello(&mut self, core: &mut Core, hello: &Hello, is_direct: bool) {
-        let is_rival = self.is_rival(core, hello);
-        if !is_rival {
-            self.meet(core, hello);
-        }
-        // The sender will ask about the primary by this name.
-        core.resolve(&hello.primary.host);
-        if let Some(peer) = self.peers.get_mut(&hello.id) {
-            if !is_rival {
-                peer.heard = Some(core.mono());
-            }
-            if is_direct {
-                peer.report.on_hello(hello.epoch);
-            }
-        }
-        self.see_epoch(core, hello.epoch);
-        self.on_configuration(core, hello.id, hello.primary.clone(), hello.config_epoch);
-    }
-
-    /// Adopts an epoch of another Sentinel if it is newer.
-    pub(crate) fn see_epoch(&mut self, core: &mut Core, epoch: u64) {
-        if epoch > core.epoch {
-            core.epoch = epoch;
-            core.save();
-            self.announce(core, Level::Warning, "+new-epoch", epoch.to_string());
-        }
-    }
-
-    /// Adds the sender of a hello, or updates its address.
-    fn meet(&mut self, core: &mut Core, hello: &Hello) {
-        let addr = hello.from.clone();
-        if let Some(peer) = self.peers.get(&hello.id) {
-            if core.names.same_place(&peer.node.addr, &addr) {
-                return;
-            }
-            let old = self.peers.remove(&hello.id);
-            if let Some(mut peer) = old {
-                peer.node.link.close(core, core.mono());
-            }
-            let Addr { host, port } = core.shown(&addr);
-            let text = format!("{} ip {host} port {port} for {}", self.title(core), hello.id);
-            self.announce(core, Level::Notice, "+sentinel-address-switch", text);
-        } else if let Some((old, _)) = self.peers.iter().find(|(_, peer)| core.names.same_place(&peer.node.addr, &addr))
-        {
-            // Another Sentinel, which does not have the old id, has taken over this address.
-            let old = *old;
-            self.announce_peer(core, "+sentinel-invalid-addr", old);
-            if let Some(mut peer) = self.peers.remove(&old) {
-                peer.node.link.close(core, core.mono());
-            }
-        }
-        let peer = Peer::new(core, addr);
-        self.peers.insert(hello.id, peer);
-        core.save();
-        self.announce_peer(core, "+sentinel", hello.id);
-    }
-
-    pub(crate) fn announce_peer(&mut self, core: &mut Core, name: &'static str, id: ReplId) {
-        let Some(addr) = self.peers.get(&id).map(|peer| peer.node.addr.clone()) else { return };
-        let text = self.title_of(core, "sentinel", id.as_str(), &addr);
-        self.announce(core, Level::Notice, name, text);
-    }
-
-    /// Whether the elected primary follows `other`, which leads. Sentinels that have returned with old files may use an epoch a
-    /// second time. Then only the servers show which failover was the later one.
-    fn has_given_way_to(&self, core: &Core, other: &Addr) -> bool {
-        let follows = self.server.follows(core, other);
-        let leads = |(addr, server): (&Addr, &Server)| server.says_it_leads && core.names.same_place(addr, other);
-        self.config_epoch > 0 && self.failover.is_none() && follows && self.replicas.iter().any(leads)
-    }
-
-    /// Handles the configuration of another Sentinel. The configuration with the higher epoch wins.
-    fn on_configuration(&mut self, core: &mut Core, from: ReplId, primary: Addr, epoch: u64) {
-        self.is_unconfirmed = false;
-        let wins_tie = epoch == self.config_epoch && self.has_given_way_to(core, &primary);
-        if epoch <= self.config_epoch && !wins_tie {
-            return;
-        }
-        self.config_epoch = epoch;
-        // A configuration epoch comes from an election, so the current epoch can't be lower.
-        self.see_epoch(core, epoch);
-        core.save();
-        if core.names.same_place(&primary, &self.server.node.addr) {
-            if self.failover.is_running() {
-                // A later failover has chosen the primary that this failover is about to replace.
-                self.timeline.tell(core.now, format!("the failover is aborted: epoch {epoch} chose this primary"));
-                self.failover = Failover::None;
-                core.acted();
-            }
-            return;
-        }
-        let sender = self.peers.get(&from).map_or_else(|| primary.clone(), |peer| peer.node.addr.clone());
-        let text = self.title_of(core, "sentinel", from.as_str(), &sender);
-        self.announce(core, Level::Warning, "+config-update-from", text);
-        self.call_reconfig_script(core, "observer", "start", &primary);
-        self.switch(core, &primary);
-    }
+    // ---- a new primary --------------------------------------------------------------------------------------
 
     /// Makes another server the primary. The links and the known state move with the servers. Evidence against the old
     /// primary does not apply to the new one.
@@ -659,14 +576,22 @@ impl Primary {
         self.announce(core, Level::Warning, "+switch-master", text);
         let now = core.mono();
         let key = self.replicas.keys().find(|known| core.names.same_place(known, to)).cloned();
-        self.adopt_data_of(core, key.as_ref().unwrap_or(to));
+        if self.failover.promoted() != Some(to) {
+            self.lineage = None;
+        }
         let mut promoted = match key.and_then(|key| self.replicas.remove(&key)) {
             Some(server) => server,
             None => Server::new(core, to.clone(), true),
         };
+        if promoted.node.down.is_some() {
+            // A restart since its last INFO may have come before the promotion, and then says nothing against its data.
+            promoted.run_id = None;
+        }
         promoted.node.link.restart_clock(now);
         let mut old = std::mem::replace(&mut self.server, promoted);
         old.was_primary = true;
+        old.priority = old.following().map_or(DEFAULT_PRIORITY, |following| following.priority);
+        old.replica_offset = 0;
         for server in [&mut old, &mut self.server] {
             server.rebooted = None;
             server.emptied = None;
@@ -746,7 +671,6 @@ impl Primary {
         self.is_unconfirmed = false;
         self.failover = Failover::None;
         self.lineage = None;
-        self.history = History::default();
         core.save();
         self.announce_self(core, Level::Warning, "+reset-master");
     }
@@ -763,7 +687,7 @@ impl Primary {
 }
 
 impl Peer {
-    fn new(core: &mut Core, addr: Addr) -> Peer {
+    pub(crate) fn new(core: &mut Core, addr: Addr) -> Peer {
         Peer {
             node: Node::new(core, addr),
             heard: None,

@@ -3,12 +3,13 @@
 //! A replica that was just told to follow the primary still has its earlier data, perhaps with a higher offset. The address of a
 //! lost replica may go to a primary of another deployment. And after SYNCSET FORCE, a former replica leads a shard of its own.
 
-use quorate_stdx::{Lineage, Relation};
+use quorate_stdx::Lineage;
 
 use crate::address::Addr;
+use crate::choice::Proof;
 use crate::core::Core;
 use crate::event::Level;
-use crate::info::{Info, Role};
+use crate::info::Role;
 use crate::primary::{Primary, Server};
 
 /// Whether two copies have a common past; `None` if either lineage is unknown.
@@ -17,44 +18,14 @@ fn are_related(ours: Option<&Lineage>, theirs: Option<&Lineage>) -> Option<bool>
 }
 
 impl Primary {
-    /// The data that a successor should have: the primary's, or else the last served ones of which a replica has a share.
-    pub(crate) fn wanted_lineage(&self) -> Option<&Lineage> {
-        let present = self.lineage.as_ref().filter(|present| self.history.was_served(present));
-        let is_left =
-            |wanted: &&Lineage| self.reachable_replicas().any(|replica| self.share(wanted, replica).is_some());
-        present.into_iter().chain(self.history.served()).find(is_left).or(self.lineage.as_ref())
-    }
-
-    /// The length of the past that a server shares with `ours`; `None` if it has other data, or has not reported any.
-    pub(crate) fn share(&self, ours: &Lineage, server: &Server) -> Option<u64> {
-        self.history.share(ours, server.lineage()?)
-    }
-
-    /// Whether a replica with this INFO has synced with the primary. `None` if either lineage is unknown.
-    pub(crate) fn has_synced(&self, info: &Info) -> Option<bool> {
-        Some(self.is_copy_of(self.lineage.as_ref()?, info.lineage.as_ref()?))
-    }
-
-    /// Whether a server with `theirs` has synced with a primary that had `ours`.
-    pub(crate) fn is_copy_of(&self, ours: &Lineage, theirs: &Lineage) -> bool {
-        let is_on_our_branch = theirs.latest().is_some_and(|id| ours.contains(id));
-        // A primary that takes writes has gone on since its last INFO, so a copy with a branch of its own may only seem ahead.
-        let is_closed = self.server.info.as_ref().is_some_and(Info::takes_no_writes);
-        let is_no_fork = theirs.compare(ours) == Relation::Covered || (is_closed && theirs.exceeds(ours));
-        is_on_our_branch || (is_no_fork && ours.is_related_to(theirs))
-    }
-
     /// Whether a reachable replica has keys of the primary. Its priority doesn't matter.
     pub(crate) fn has_copy(&self) -> bool {
-        let mut infos = self.reachable_replicas().filter_map(|replica| replica.info.as_ref());
-        infos.any(|info| info.has_keys && self.has_synced(info) == Some(true))
+        self.reachable_replicas().any(|replica| replica.has_keys() && self.proof_by_lineage(replica) >= Proof::Related)
     }
 
     /// Whether the promotion of this replica would replace a copy of the primary's data by foreign data.
     pub(crate) fn would_replace_copy(&self, replica: &Server) -> bool {
-        let Some(wanted) = self.wanted_lineage() else { return false };
-        let is_foreign = replica.lineage().is_some() && self.share(wanted, replica).is_none();
-        is_foreign && self.reachable_replicas().any(|rival| rival.has_keys() && self.share(wanted, rival).is_some())
+        self.proof_by_lineage(replica) == Proof::Foreign && self.has_copy()
     }
 
     /// Whether the server leads replicas that this Sentinel doesn't know.

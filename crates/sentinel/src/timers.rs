@@ -17,6 +17,8 @@ pub(crate) const EAGER_CONNECT_PERIOD: Duration = Duration::from_millis(100);
 pub(crate) const RESOLVE_RETRY: Duration = Duration::from_secs(1);
 /// Time between INFO requests while something is happening, as in Redis.
 pub(crate) const BUSY_INFO_PERIOD: Duration = Duration::from_secs(1);
+/// Redis subtracts two readings of a clock that counts whole seconds. So a time in its INFO may be too long by this.
+pub(crate) const INFO_TIME_STEP: Duration = Duration::from_secs(1);
 
 // ---- failures -------------------------------------------------------------------------------------------
 
@@ -57,7 +59,9 @@ pub(crate) const URGENT_REPORT_WAIT: Duration = Duration::from_secs(1);
 
 /// Maximum wait for fresh INFO of all reachable replicas before one is chosen, in addition to their round trip.
 pub(crate) const FRESH_INFO_WAIT: Duration = Duration::from_millis(200);
-/// Time between INFO requests during a promotion.
+/// Maximum wait for the preferred replica to read the end of its link to a dead primary.
+pub(crate) const DRAIN_WAIT: Duration = Duration::from_secs(1);
+/// Time between INFO requests during a promotion, and while a replica reads the last writes of a dead primary.
 pub(crate) const PROMOTION_INFO_PERIOD: Duration = Duration::from_millis(20);
 /// Time between INFO requests while replicas switch to their new primary, which takes longer.
 pub(crate) const RECONFIGURATION_INFO_PERIOD: Duration = Duration::from_millis(100);

@@ -99,6 +99,7 @@ impl Primary {
     }
 
     fn vote_for(&mut self, core: &mut Core, candidate: ReplId, epoch: u64) {
+        assert_eq!(epoch, core.epoch, "a Sentinel votes only in its current epoch");
         self.voted_for = Some(candidate);
         self.last_vote_epoch = epoch;
         core.save();
@@ -145,6 +146,10 @@ impl Primary {
             }
             self.hold_until = None;
         }
+        if !self.has_timed_out(core) && !self.has_early_successor(core) {
+            self.stands_at = None;
+            return;
+        }
         let stands_at = self.stands_at.unwrap_or_else(|| core.mono() + self.stagger(core));
         if core.is_due_or_wake(stands_at, Timer::Candidacy) {
             self.stands_at = None;
@@ -185,6 +190,7 @@ impl Primary {
     pub(crate) fn begin(&mut self, core: &mut Core, mandate: Mandate) {
         self.timeline.begin(core.now);
         self.target = None;
+        self.is_early = mandate == Mandate::Votes && !self.has_timed_out(core);
         if mandate == Mandate::Order || !self.may_share_epoch(core) {
             self.see_epoch(core, core.epoch + 1);
         }
@@ -204,6 +210,10 @@ impl Primary {
         self.majority().max(self.watch.quorum as usize)
     }
 
+    pub(crate) fn reachable_voters(&self) -> usize {
+        1 + self.peers.values().filter(|peer| peer.node.is_reachable()).count()
+    }
+
     /// The candidate of each known vote in this epoch, including this Sentinel's own.
     fn votes_in(&self, epoch: u64) -> impl Iterator<Item = ReplId> {
         let last_votes = self.peers.values().filter_map(|peer| peer.vote).chain(self.last_vote());
@@ -211,7 +221,7 @@ impl Primary {
     }
 
     fn standing(&self, core: &Core, epoch: u64) -> Standing {
-        let reachable = 1 + self.peers.values().filter(|peer| peer.node.is_reachable()).count();
+        let reachable = self.reachable_voters();
         let needed = if Planted::MajorityOfLive.is(core.planted) { reachable / 2 + 1 } else { self.votes_needed() };
         match winner(self.votes_in(epoch), needed) {
             Some(id) if id == core.my_id => return Standing::Won,
@@ -241,6 +251,7 @@ impl Primary {
         };
         match standing {
             Standing::Won => {
+                assert!(self.last_vote_epoch >= epoch, "a leader has used its vote in its epoch");
                 self.announce_self(core, Level::Warning, "+elected-leader");
                 if core.failpoints.after_election {
                     core.push(Output::Die);

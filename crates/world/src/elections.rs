@@ -42,13 +42,9 @@ pub(crate) struct Candidacy {
     epoch: u64,
 }
 
-/// A step of a failover, or of its preparation. All fields are hosts.
+/// A step of a failover. All fields are hosts.
 #[derive(Clone, Copy)]
 pub(crate) enum Step {
-    /// The process of a Sentinel has started.
-    Started { sentinel: usize },
-    /// A Sentinel has got an INFO from its primary.
-    Read { sentinel: usize, primary: usize },
     /// A Sentinel stands for election, to replace `primary`.
     Began { sentinel: usize, primary: usize },
     /// It was elected, and has chosen a replica.
@@ -81,7 +77,6 @@ impl Elections {
 
     fn on_event(&mut self, sentinel: usize, machine: &Sentinel, event: &Event) -> Result<(), String> {
         match event.name {
-            "+monitor" => self.steps.push(Step::Started { sentinel }),
             "+try-failover" => {
                 self.candidacies.push(Candidacy { candidate: machine.id(), epoch: machine.epoch() });
                 self.steps.push(Step::Began { sentinel, primary: subject_of(event) });

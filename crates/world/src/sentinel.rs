@@ -11,7 +11,6 @@ use quorate_sentinel::{Addr, ConnId, Input, LostReason, Output, Reply, Sentinel,
 use quorate_sim::End;
 use quorate_stdx::{Machine as _, ReplId};
 
-use crate::elections::Step;
 use crate::env::{Env, Message, PORT, Purpose, Socket, Timer, host_at, ip_of, planted};
 use crate::folder::Folder;
 use crate::witness::Witness;
@@ -94,7 +93,7 @@ impl Watcher {
             (End::Client, Purpose::Watch(conn, _), message) => match message {
                 Some(Message::Opened) => Input::Opened { conn, local: ip_of(env.host).parse().ok() },
                 Some(Message::Answer(tag, reply)) => {
-                    self.record_answer(env, socket, tag, &reply);
+                    Self::record_answer(env, socket, tag, &reply);
                     Input::Answered { conn, tag, answer: wire::read(tag, reply) }
                 }
                 Some(Message::Hello(text)) => {
@@ -116,13 +115,10 @@ impl Watcher {
     }
 
     /// Tells the checks which servers this Sentinel has heard.
-    fn record_answer(&self, env: &mut Env, socket: Socket, tag: Tag, reply: &Wire) {
+    fn record_answer(env: &mut Env, socket: Socket, tag: Tag, reply: &Wire) {
         let Some(elections) = &mut env.elections else { return };
         if tag == Tag::Ping && matches!(reply, Wire::Simple(_)) {
             elections.pongs.insert(socket.conn, env.now);
-        }
-        if tag == Tag::Info && self.view().is_some_and(|(_, primary)| primary == socket.peer) {
-            elections.steps.push(Step::Read { sentinel: env.host, primary: socket.peer });
         }
     }
 

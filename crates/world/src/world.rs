@@ -174,6 +174,10 @@ impl World {
         (&mut self.hosts[host].process, &mut self.env)
     }
 
+    pub(crate) fn clock_of(&self, host: usize) -> quorate_stdx::Now {
+        self.env.clock_at(host, self.hosts[host].started)
+    }
+
     /// Runs a command at a server; `None` if none runs there.
     pub(crate) fn at_server<R>(&mut self, host: usize, command: impl FnOnce(&mut Server, &mut Env) -> R) -> Option<R> {
         let (Process::Server(server), env) = self.enter(host) else { return None };

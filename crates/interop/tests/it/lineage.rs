@@ -131,14 +131,37 @@ fn the_lineage_survives_restarts_with_each_kind_of_file() {
 }
 
 #[test]
-fn replicas_keep_their_keys_from_an_old_snapshot_and_status_names_the_way_out() {
+fn a_replica_follows_an_old_snapshot_and_sets_its_further_writes_aside() {
+    let mut primary = Server::start(&["--save", "3600 1"]);
+    let replica = Server::start(&AOF);
+    follow(&replica, "REPLICAOF", &primary);
+    assert_eq!(primary.ask("SET first 1; SAVE; MSET a 1 b 2 c 3; WAIT 1 0"), "OK; OK; OK; 1");
+    primary.restart();
+    await_data("the replica has the snapshot", || replica.try_ask("DBSIZE") == "1");
+    assert_eq!(files(&replica).len(), 1);
+}
+
+#[test]
+fn the_replica_of_a_cache_follows_an_emptied_primary_that_has_new_keys() {
+    let mut primary = Server::start(&["--save", ""]);
+    let replica = Server::start(&["--save", ""]);
+    follow(&replica, "REPLICAOF", &primary);
+    assert_eq!(primary.ask("SET price old; WAIT 1 0"), "OK; 1");
+    primary.restart();
+    primary.order("SET price new");
+    await_data("the replica has the new value", || replica.try_ask("GET price") == "new");
+    assert_eq!(files(&replica).len(), 1);
+}
+
+#[test]
+fn replicas_keep_their_keys_from_an_empty_snapshot_and_status_names_the_way_out() {
     let options = ["--save", "3600 1"];
     let plain = free_port();
     let mut primary = Server::start(&options);
     let replica =
         Server::start(&[&options[..], &["--plain-port", &plain.to_string(), "--plain-wait-limit", "100"]].concat());
     follow(&replica, "REPLICAOF", &primary);
-    assert_eq!(primary.ask("SET first 1; SAVE; MSET a 1 b 2 c 3; WAIT 1 0"), "OK; OK; OK; 1");
+    assert_eq!(primary.ask("SAVE; SET first 1; MSET a 1 b 2 c 3; WAIT 1 0"), "OK; OK; OK; 1");
     primary.restart();
     await_that("the replica refuses", || replica.ask("INFO replication").contains("full resync refused"));
     let mut gateway = connect(plain);

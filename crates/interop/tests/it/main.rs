@@ -103,6 +103,7 @@ mod refusals;
 mod released;
 mod renamed_commands;
 mod replication;
+mod runbooks;
 mod script_engine;
 mod scripts;
 mod sentinel;

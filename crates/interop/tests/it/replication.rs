@@ -282,7 +282,10 @@ fn a_primary_that_lost_its_folder_and_took_writes_wipes_no_replica_that_starts_l
     let primary = primary.replace(&options);
     primary.order("SET new 1");
 
-    replica.restart_as(Make::Ours, &[OPTIONS, &["--replicaof", "127.0.0.1", &primary.port().to_string()]].concat());
+    replica.restart_as(
+        Make::Ours,
+        &[OPTIONS, &["--save", "3600 1", "--replicaof", "127.0.0.1", &primary.port().to_string()]].concat(),
+    );
     await_data("the replica refuses the full sync", || replica.log().contains("has another dataset"));
     // The primary outgrows the replica before the next attempt.
     dataset::fill(&mut primary.connect(), 2000, 5).unwrap();

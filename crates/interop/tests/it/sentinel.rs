@@ -181,6 +181,42 @@ fn hostile_words_are_refused_and_nothing_is_believed() {
 }
 
 #[test]
+fn a_hello_on_a_channel_names_no_primary_that_the_servers_do_not_know() {
+    let Some(deployment) = Deployment::start(&[Redis; 2], &[Ours; 1], "") else { return };
+    let [primary, replica] = &deployment.servers[..] else { unreachable!() };
+    let sentinel = &deployment.sentinels[0];
+    let outsider = Server::configured(Ours, "");
+    for (digit, named) in [("1", &outsider), ("2", replica)] {
+        let id = digit.repeat(40);
+        let hello = format!("127.0.0.1,{},{id},9,{NAME},127.0.0.1,{},9", free_port(), named.port());
+        await_that("the Sentinel has read the hello", || {
+            primary.try_ask(&format!("PUBLISH __sentinel__:hello {hello}"));
+            sentinel.log().contains(&id)
+        });
+        assert_eq!(sentinel.named_primary(), Some(primary.port()));
+    }
+    assert!(!outsider.ask("CLIENT LIST").contains("sentinel-"));
+}
+
+#[test]
+fn only_a_user_with_the_rights_of_a_sentinel_may_publish_a_hello() {
+    let users = "user app on >a ~* &* +@all -@admin\nuser watch on >w &* +publish +slaveof";
+    let server = Server::configured(Ours, users);
+    let port = server.port();
+    let hello = format!("127.0.0.1,{port},{},9,{NAME},127.0.0.1,{port},9", "1".repeat(40));
+    let publish = format!("PUBLISH __sentinel__:hello {hello}");
+    for name in ["app", "sentinel-1-cmd"] {
+        let reply = server.ask(&format!("AUTH app a; CLIENT SETNAME {name}; PING; {publish}"));
+        assert!(reply.contains("NOPERM"), "{reply}");
+    }
+    assert_eq!(server.ask(&format!("AUTH watch w; {publish}")), "OK; 0");
+
+    let monitor = format!("sentinel monitor {NAME} 127.0.0.1 {port} 2");
+    let sentinel = Server::sentinel(Ours, &format!("{monitor}\nuser app on >a &* +@pubsub"));
+    assert!(sentinel.ask(&format!("AUTH app a; {publish}")).contains("NOPERM"));
+}
+
+#[test]
 fn a_vote_that_can_not_be_saved_is_not_given() {
     let mut deployment = Deployment::start(&[Ours; 2], &[Ours; 1], "").unwrap();
     let sentinel = &mut deployment.sentinels[0];

@@ -2,19 +2,19 @@
 //!
 //! | our copy is | operator's order | automatic order | no order |
 //! | --- | --- | --- | --- |
-//! | covered | load | load | load |
-//! | ahead, diverged | load | set aside, load | the same, but keep if the offer lacks most of our keys |
+//! | equal, behind | load | load | load |
+//! | ahead, diverged | load | set aside, load | the same, but keep if the offer is empty |
 //! | foreign | load | set aside, load | keep |
 //! | unknown | load | set aside, load | keep if the primary has lost its data in a restart |
 //!
 //! An offer of the process that we have followed counts as an automatic order, as in a chain of replicas. A refused history
-//! stays refused until an order accepts it, however many keys it gains.
+//! stays refused until an order accepts it, however many keys it gains. Only a cache follows as soon as that history has writes.
 //!
 //! The decision is made after the first bytes of the snapshot, and before the first change to our dataset.
 
 use std::time::Duration;
 
-use quorate_stdx::{Relation, ReplId};
+use quorate_stdx::{Order, ReplId};
 
 use crate::timers::UPTIME_SLACK;
 use crate::wire::{Origin, Started};
@@ -25,15 +25,13 @@ use crate::{Config, OrderedBy};
 pub struct Replacement<'a> {
     pub config: &'a Config,
     /// How our copy stands to the snapshot.
-    pub relation: Relation,
+    pub order: Order,
     pub ordered_by: OrderedBy,
     pub is_clustered: bool,
     /// Number of keys that we hold.
     pub ours: u64,
     /// Number of keys in the snapshot, counted or as it announces; `None` if it has keys but their number is unknown.
     pub theirs: Option<u64>,
-    /// The offered offset is lower than ours.
-    pub behind: bool,
     /// The origin of the primary's data, as far as INFO showed it.
     pub origin: &'a Origin,
     /// Time since we last heard the stream of the primary at this address; `None` if we never did.
@@ -61,11 +59,6 @@ pub enum RefusedOffer {
     StartedEmpty,
     /// It has another dataset.
     Foreign,
-    /// It lacks some of our writes, and most of our keys.
-    Shrunk {
-        /// Number of keys that it holds.
-        theirs: u64,
-    },
 }
 
 impl std::fmt::Display for RefusedOffer {
@@ -74,48 +67,47 @@ impl std::fmt::Display for RefusedOffer {
             RefusedOffer::Empty => f.write_str("the master is empty and its history unknown"),
             RefusedOffer::StartedEmpty => f.write_str("the master was restarted without its data"),
             RefusedOffer::Foreign => f.write_str("the master has another dataset"),
-            RefusedOffer::Shrunk { theirs } => {
-                write!(f, "the master lacks our last writes, and has only {theirs} keys")
-            }
         }
     }
 }
 
 /// Decides about the offered dataset.
 pub fn judge(case: &Replacement<'_>) -> Verdict {
-    if case.relation == Relation::Covered || case.ordered_by == OrderedBy::Operator {
+    if matches!(case.order, Order::Equal | Order::Behind) || case.ordered_by == OrderedBy::Operator {
         return Verdict::Load;
     }
     let was_followed = case.origin.run.is_some() && case.origin.run == case.followed;
     let is_ordered = case.ordered_by == OrderedBy::Automation || was_followed;
     let may_refuse = case.config.refuse_empty_primary && case.ours > 0 && !is_ordered;
     if may_refuse && let Some(why) = refusal(case) {
-        return Verdict::Keep(why);
+        let is_outdated = case.refused.is_some() && case.theirs != Some(0);
+        return match case.config.cache {
+            Some(cache) if is_outdated && cache.sets_aside => Verdict::SetAside,
+            Some(_) if is_outdated => Verdict::Load,
+            _ => Verdict::Keep(why),
+        };
     }
     if case.config.sets_aside { Verdict::SetAside } else { Verdict::Load }
 }
 
 /// The reason to keep our data if nobody has ordered this dataset.
 fn refusal(case: &Replacement<'_>) -> Option<RefusedOffer> {
-    let shrunk =
-        case.theirs.filter(|theirs| *theirs < case.ours.div_ceil(2)).map(|theirs| RefusedOffer::Shrunk { theirs });
     let restarted = was_restarted(case.origin.uptime, case.unheard);
     let has_started_empty = case.origin.started == Started::Empty && restarted == Some(true);
-    match (case.refused, case.relation) {
+    match (case.refused, case.order) {
         // The primary's new keys don't bring the lost ones back.
         (Some(RefusedOffer::Empty), _) if case.theirs != Some(0) => Some(RefusedOffer::StartedEmpty),
         (Some(why), _) => Some(why),
-        (_, Relation::Covered) => None,
+        (_, Order::Equal | Order::Behind) => None,
         // A cluster and a sync set have compared the copies before their primary sends a snapshot.
-        (_, Relation::Ahead | Relation::Diverged) if case.is_clustered || case.config.member.is_some() => None,
-        (_, Relation::Ahead | Relation::Diverged) => shrunk,
+        (_, Order::Ahead | Order::Diverged) if case.is_clustered || case.config.member.is_some() => None,
+        (_, Order::Ahead | Order::Diverged) => (case.theirs == Some(0)).then_some(RefusedOffer::Empty),
         // It has run since before we lost it, so it only lacks keys that its clients have removed.
-        (_, Relation::Unknown) if restarted == Some(false) => None,
+        (_, Order::Unknown) if restarted == Some(false) => None,
         _ if case.theirs == Some(0) => Some(RefusedOffer::Empty),
         _ if has_started_empty => Some(RefusedOffer::StartedEmpty),
-        (_, Relation::Foreign) => Some(RefusedOffer::Foreign),
-        (_, Relation::Unknown) if case.behind && case.origin.started != Started::WithData => shrunk,
-        (_, Relation::Unknown) => None,
+        (_, Order::Foreign) => Some(RefusedOffer::Foreign),
+        (_, Order::Unknown) => None,
     }
 }
 
@@ -127,7 +119,7 @@ fn was_restarted(uptime: Option<Duration>, unheard: Option<Duration>) -> Option<
 
 #[cfg(test)]
 mod tests {
-    use Relation::{Ahead, Covered, Diverged, Foreign, Unknown};
+    use Order::{Ahead, Behind, Diverged, Foreign, Unknown};
     use Verdict::{Keep, Load, SetAside};
 
     use super::*;
@@ -135,17 +127,16 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     /// We save our 100 keys, nobody has ordered this primary, and it offers 99 keys.
-    fn verdict(relation: Relation, change: impl FnOnce(&mut Replacement<'_>, &mut Config, &mut Origin)) -> Verdict {
+    fn verdict(order: Order, change: impl FnOnce(&mut Replacement<'_>, &mut Config, &mut Origin)) -> Verdict {
         let saving = Config { sets_aside: true, ..Config::default() };
         let untold = Origin::default();
         let mut case = Replacement {
             config: &saving,
-            relation,
+            order,
             ordered_by: OrderedBy::Nobody,
             is_clustered: false,
             ours: 100,
             theirs: Some(99),
-            behind: true,
             origin: &untold,
             unheard: None,
             followed: None,
@@ -159,18 +150,18 @@ mod tests {
 
     #[test]
     fn only_an_operator_gives_up_writes() {
-        let row = |relation| {
+        let row = |order| {
             [OrderedBy::Operator, OrderedBy::Automation, OrderedBy::Nobody]
-                .map(|by| verdict(relation, |case, _, _| case.ordered_by = by))
+                .map(|by| verdict(order, |case, _, _| case.ordered_by = by))
         };
-        assert_eq!(row(Covered), [Load; 3]);
+        assert_eq!(row(Behind), [Load; 3]);
         assert_eq!([row(Ahead), row(Diverged), row(Unknown)], [[Load, SetAside, SetAside]; 3]);
         assert_eq!(row(Foreign), [Load, SetAside, Keep(RefusedOffer::Foreign)]);
     }
 
     #[test]
     fn a_cache_sets_nothing_aside_and_still_refuses_foreign_data() {
-        let cache = |relation| verdict(relation, |_, config, _| config.sets_aside = false);
+        let cache = |order| verdict(order, |_, config, _| config.sets_aside = false);
         assert_eq!([cache(Diverged), cache(Foreign)], [Load, Keep(RefusedOffer::Foreign)]);
     }
 
@@ -189,18 +180,30 @@ mod tests {
     }
 
     #[test]
-    fn an_old_snapshot_is_refused_unless_a_cluster_or_a_sync_set_has_chosen_it() {
-        for relation in [Ahead, Diverged, Unknown] {
-            assert_eq!(
-                verdict(relation, |case, _, _| case.theirs = Some(49)),
-                Keep(RefusedOffer::Shrunk { theirs: 49 })
-            );
-            assert_eq!(verdict(relation, |case, _, _| case.theirs = Some(50)), SetAside);
-            assert_eq!(verdict(relation, |case, _, _| case.theirs = None), SetAside);
+    fn a_cache_follows_at_the_second_offer_if_the_primary_has_keys() {
+        let cache = |refused, theirs, sets_aside| {
+            verdict(Foreign, |case, config, _| {
+                config.cache = Some(crate::Cache { sets_aside });
+                case.refused = refused;
+                case.theirs = Some(theirs);
+            })
+        };
+        let again = Some(RefusedOffer::Empty);
+        assert_eq!(cache(None, 1, true), Keep(RefusedOffer::Foreign));
+        assert_eq!(cache(again, 0, true), Keep(RefusedOffer::Empty));
+        assert_eq!([cache(again, 1, true), cache(again, 1, false)], [SetAside, Load]);
+    }
+
+    #[test]
+    fn an_old_snapshot_is_refused_only_if_it_is_empty_and_nobody_has_chosen_it() {
+        for order in [Ahead, Diverged, Unknown] {
+            assert_eq!(verdict(order, |case, _, _| case.theirs = Some(0)), Keep(RefusedOffer::Empty));
+            assert_eq!(verdict(order, |case, _, _| case.theirs = Some(1)), SetAside);
+            assert_eq!(verdict(order, |case, _, _| case.theirs = None), SetAside);
         }
         assert_eq!(
             verdict(Ahead, |case, _, _| {
-                case.theirs = Some(1);
+                case.theirs = Some(0);
                 case.is_clustered = true;
             }),
             SetAside
@@ -208,7 +211,7 @@ mod tests {
         let member = Some((ReplId::NONE, None));
         assert_eq!(
             verdict(Ahead, |case, config, _| {
-                case.theirs = Some(1);
+                case.theirs = Some(0);
                 config.member = member;
             }),
             SetAside
@@ -224,7 +227,7 @@ mod tests {
             })
         };
         assert_eq!(grown(RefusedOffer::Empty), Keep(RefusedOffer::StartedEmpty));
-        assert_eq!(grown(RefusedOffer::Shrunk { theirs: 1 }), Keep(RefusedOffer::Shrunk { theirs: 1 }));
+        assert_eq!(grown(RefusedOffer::Foreign), Keep(RefusedOffer::Foreign));
     }
 
     #[test]
@@ -241,12 +244,5 @@ mod tests {
         assert_eq!(told(150, 1, Started::Empty), Keep(RefusedOffer::StartedEmpty), "INFO has cut its uptime");
         assert_eq!(told(0, 2, Started::Empty), SetAside, "its clients have flushed it");
         assert_eq!(told(1, 0, Started::WithData), SetAside);
-        assert_eq!(
-            verdict(Unknown, |case, _, _| {
-                case.theirs = Some(1);
-                case.behind = false;
-            }),
-            SetAside
-        );
     }
 }

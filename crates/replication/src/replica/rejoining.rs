@@ -11,7 +11,7 @@
 //! A *rewind* drops writes, so it follows the rules of a snapshot. The primary allows it only when it may send one, and the guard
 //! sets the writes aside first. Only the source of the dataset differs. If it fails, the next attempt gets a snapshot.
 
-use quorate_stdx::{Junction, Lineage, Offset, Relation, ReplId};
+use quorate_stdx::{Junction, Lineage, Offset, ReplId};
 
 use super::{Output, Replica, Stage};
 use crate::event::LinkEvent;
@@ -68,7 +68,7 @@ impl Replica {
         let is_possible = if needs_rewind {
             cx.config.append_only && !upstream.has_tried_rewind
         } else {
-            own.compare(theirs) == Relation::Covered
+            theirs.order(&own).covers()
         };
         (is_possible && own.end() == end).then_some(Rejoin { id, junction, needs_rewind })
     }

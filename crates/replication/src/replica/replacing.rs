@@ -1,15 +1,25 @@
 //! Replaces our dataset by the primary's snapshot. No other code does that, so no write is dropped without the guard's verdict.
 
-use quorate_stdx::{Lineage, Offset, Relation};
+use quorate_stdx::{Lineage, Order};
 
 use super::{Output, PrimaryLink, Replacement, Replica, Stage, Turn, Verdict, judge};
 use crate::event::LinkEvent;
 use crate::replication::Cx;
-use crate::timers::{KEEP_ALIVE_PERIOD, REFUSED_RETRY};
+use crate::timers::{CACHE_REFUSED_RETRY, KEEP_ALIVE_PERIOD, REFUSED_RETRY};
 use crate::{LinkId, Planted};
 
 /// `master_link_error` of a replica that waits for the Sentinels of its primary.
 const AWAITS_SENTINELS: &str = "it has writes that the master lacks, and waits for the Sentinels";
+
+/// How our copy stands to the primary's. Any copy is ahead of a blank one, but a primary that has lost all has another dataset.
+fn order_of(own: &Lineage, theirs: &Lineage) -> Order {
+    match own.order(theirs) {
+        Order::Ahead if own.is_related_to(theirs) => Order::Ahead,
+        Order::Ahead if own.dataset().is_some() && theirs.dataset().is_some() => Order::Foreign,
+        Order::Ahead => Order::Unknown,
+        order => order,
+    }
+}
 
 impl Replica {
     /// Ends the attempt before PSYNC if the Sentinels may still prefer our data to those of the primary. Returns whether it did.
@@ -19,7 +29,7 @@ impl Replica {
             return false;
         }
         let Some(theirs) = &handshake.origin.lineage else { return false };
-        let has_more = matches!(cx.lineage().compare(theirs), Relation::Ahead | Relation::Diverged);
+        let has_more = matches!(order_of(&cx.lineage(), theirs), Order::Ahead | Order::Diverged);
         let Some(upstream) = &mut self.upstream else { return false };
         if !has_more || upstream.is_ordered(cx.now) {
             return false;
@@ -44,16 +54,15 @@ impl Replica {
         let offer = offer.clone();
         let own = cx.lineage().holding(ours > 0);
         let offered = offer.lineage(stored, theirs != Some(0));
-        let relation = own.compare(&offered);
+        let order = order_of(&own, &offered);
         let upstream = self.upstream.as_ref();
         let replacement = Replacement {
             config: cx.config,
-            relation,
+            order,
             ordered_by: offer.ordered_by,
             is_clustered: upstream.is_some_and(|upstream| upstream.node.is_some()),
             ours,
             theirs,
-            behind: offer.history.map_or(Offset(0), |(_, at)| at) < cx.backlog.end(),
             origin: &offer.origin,
             unheard: upstream.and_then(|upstream| upstream.heard).map(|heard| cx.now.since(heard)),
             followed: upstream.and_then(|upstream| upstream.run),
@@ -66,7 +75,8 @@ impl Replica {
                 if let Some(upstream) = &mut self.upstream {
                     upstream.on_refused(&offer, refused);
                 }
-                self.link = PrimaryLink::Waiting { until: cx.now + REFUSED_RETRY };
+                let pause = if cx.config.cache.is_some() { CACHE_REFUSED_RETRY } else { REFUSED_RETRY };
+                self.link = PrimaryLink::Waiting { until: cx.now + pause };
                 Turn::Stay
             }
             Verdict::SetAside if !cx.config.has(Planted::SkipsSetAside) => {
@@ -75,13 +85,17 @@ impl Replica {
                 cx.push(Output::SetAside { link, tail });
                 Turn::Stay
             }
-            _ => Turn::Replace { is_covered: relation == Relation::Covered },
+            _ => Turn::Replace { is_covered: matches!(order, Order::Equal | Order::Behind) },
         }
     }
 
     pub(super) fn on_set_aside(&mut self, cx: &mut Cx<'_>, link: LinkId, result: Result<(), String>) -> Turn {
         let Some(Stage::Receiving { .. }) = self.stage(cx.now, link) else { return Turn::Stay };
         let Err(error) = result else { return Turn::Replace { is_covered: false } };
+        // A cache may have no disk to write to.
+        if cx.config.cache.is_some() {
+            return Turn::Replace { is_covered: false };
+        }
         self.close_link(cx);
         let Some(upstream) = &mut self.upstream else { return Turn::Stay };
         let why = format!(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_stdx::{Lineage, Mono, Offset, Relation, ReplId};
+use quorate_stdx::{Lineage, Mono, Offset, ReplId};
 
 use crate::handover::Takeover;
 use crate::timers::{STABLE_STREAM, trouble_pause};
@@ -202,8 +202,7 @@ impl Upstream {
     /// The primary has answered PSYNC. A snapshot may take long, so it is accepted at once if the guard has no reason to refuse one.
     pub(super) fn on_answered(&mut self, now: Mono, ours: &Lineage, origin: &Origin, has_shard: bool) {
         self.is_stranger = false;
-        let has_our_data =
-            |theirs: &Lineage| ours.compare(theirs) == Relation::Covered || (has_shard && ours.is_related_to(theirs));
+        let has_our_data = |theirs: &Lineage| theirs.order(ours).covers() || (has_shard && ours.is_related_to(theirs));
         let is_ordered = self.is_ordered(now) && !has_shard;
         if is_ordered || ours.is_blank() || origin.lineage.as_ref().is_some_and(has_our_data) {
             self.accepted = Acceptance::of(origin.run);

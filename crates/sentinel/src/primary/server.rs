@@ -30,8 +30,9 @@ pub(crate) struct Server {
     pub(crate) rebooted: Option<Mono>,
     /// The time at which this primary was noticed to have restarted with less data than its replicas hold.
     pub(crate) emptied: Option<Mono>,
-    /// The lineage of this replica at the last comparison, if it had writes that the primary lacked.
-    pub(crate) better_copy: Option<Lineage>,
+    /// The priority and the offset in its last INFO as a replica. As in Redis, they stay while it leads beside the primary.
+    pub(crate) priority: u32,
+    pub(crate) replica_offset: u64,
     /// Only an operator has named it. It gets no order before its INFO shows that it belongs here.
     pub(crate) is_unverified: bool,
     /// Its progress in following the promoted replica.
@@ -79,7 +80,8 @@ impl Server {
             leads_since: None,
             rebooted: None,
             emptied: None,
-            better_copy: None,
+            priority: DEFAULT_PRIORITY,
+            replica_offset: 0,
             is_unverified: false,
             reconfiguration: Reconfiguration::No,
             corrected: None,
@@ -113,9 +115,8 @@ impl Server {
         self.info.as_ref().is_some_and(|info| info.has_keys)
     }
 
-    /// Its `replica-priority`. A server that leads reports none, and has the default.
-    pub(crate) fn priority(&self) -> u32 {
-        self.following().map_or(DEFAULT_PRIORITY, |following| following.priority)
+    pub(crate) fn is_linked(&self) -> bool {
+        self.following().is_some_and(|following| following.is_linked)
     }
 
     /// Whether its INFO has only replication ids, like that of Redis.

@@ -8,7 +8,7 @@ use quorate_replication::{Addr, Authority, LinkView, Order, RoleView};
 use quorate_resp::Reply;
 use quorate_sentinel::hello;
 use quorate_sim::{End, MS};
-use quorate_stdx::{Mono, ReplId};
+use quorate_stdx::{Mono, Now, ReplId};
 use quorate_syncset::Closed;
 
 use super::{Entry, Server};
@@ -162,10 +162,14 @@ impl Server {
 
     /// The fields that Sentinels, replicas and `quorate status` read.
     pub(crate) fn info(&self, env: &Env) -> String {
+        self.info_at(env.clock())
+    }
+
+    pub(crate) fn info_at(&self, now: Now) -> String {
         let data = &self.data;
-        let view = self.replication.machine.view(env.clock());
+        let view = self.replication.machine.view(now);
         let mut lines = vec![
-            format!("run_id:{}\r\nuptime_in_seconds:{}", data.run_id, env.mono().since(Mono(0)).as_secs()),
+            format!("run_id:{}\r\nuptime_in_seconds:{}", data.run_id, now.mono.since(Mono(0)).as_secs()),
             format!("loading:{}\r\nrdb_last_load_keys_loaded:{}", u8::from(data.state.is_loading), data.loaded_keys),
             format!("aof_enabled:{}", u8::from(data.folder.settings.persistence.appends())),
             format!("master_replid:{}\r\nmaster_repl_offset:{}", data.history.id(), data.end()),
@@ -207,6 +211,11 @@ impl Server {
                     primary.addr.host, primary.addr.port
                 ));
                 lines.push(format!("master_link_status:{status}\r\nmaster_link_down_since_seconds:{down_for}"));
+                if let Some(time) = primary.down_for
+                    && !settings.hides_lineage
+                {
+                    lines.push(format!("master_link_down_since_ms:{}", time.as_millis()));
+                }
                 lines.extend(primary.error.map(|error| format!("master_link_error:{error}")));
                 lines.extend(settings.replication.as_ref().map(|config| format!("slave_priority:{}", config.priority)));
                 let is_comparable = primary.has_history || self.has_all_writes() || settings.mimics_redis;

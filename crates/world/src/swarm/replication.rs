@@ -300,7 +300,6 @@ fn the_seeds_reach_every_corner_that_has_a_name() {
         "Unapplied",
         "Empty",
         "StartedEmpty",
-        "Shrunk",
         "AbortLoad",
         "Failover(Synced",
         "Failover(Forced",

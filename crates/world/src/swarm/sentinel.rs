@@ -37,6 +37,9 @@ enum Scenario {
     Cycle,
     LostDataBesideStray,
     StrayBesideAbandoned,
+    Maintenance,
+    CrashingVoters,
+    CrashBesideForeign,
 }
 
 impl Scenario {
@@ -54,6 +57,9 @@ impl Scenario {
             Scenario::LostDataBesideExcluded => deployment.lose_data_beside_excluded(),
             Scenario::OldDataBesideStray => deployment.lose_writes_beside_stray(),
             Scenario::TwoUnseenRestarts => deployment.restart_twice_unseen(),
+            Scenario::Maintenance => deployment.restart_beside_stale_replicas(),
+            Scenario::CrashBesideForeign => deployment.fail_beside_foreign(),
+            Scenario::CrashingVoters => deployment.play_crashing_voters(),
             Scenario::Cycle => deployment.follow_in_cycle(),
             Scenario::LostDataBesideStray => deployment.lose_data_beside_stray(),
             Scenario::StrayBesideAbandoned => deployment.fail_beside_abandoned_data(),
@@ -250,6 +256,17 @@ impl Deployment {
         self.start(host);
     }
 
+    fn play_crashing_voters(&mut self) -> Result<(), String> {
+        self.found(0)?;
+        self.start_sentinels();
+        self.pass(2 * SECOND)?;
+        self.env.sentinel_disk = Some(Delay { least: 1, jitter: 150 * MS });
+        // The first leader must not finish before the next election.
+        self.env.net.delay = Delay { least: MS, jitter: 20 * MS };
+        self.crash_voters()?;
+        self.pass(3 * SECOND)
+    }
+
     /// Sentinels crash while they save their votes.
     fn crash_voters(&mut self) -> Result<(), String> {
         self.stop_primary(Stop::Kill);
@@ -368,7 +385,7 @@ fn a_primary_that_restarts_twice_unseen_does_not_give_way_to_an_older_copy() {
 }
 
 #[test]
-fn a_primary_that_follows_its_replicas_leads_again_if_it_has_more() {
+fn servers_that_follow_each_other_get_a_primary() {
     assert_all_pass(0..6, |seed, is_traced| Scenario::Cycle.play(seed, None, is_traced));
 }
 
@@ -386,6 +403,16 @@ fn an_empty_primary_gives_way_to_a_replica_that_was_promoted_by_hand() {
 #[test]
 fn two_sentinels_do_not_split_their_votes_twice() {
     assert_eq!(Scenario::EarlyFault.play(736, None, false).0, Ok(()));
+}
+
+#[test]
+fn a_primary_that_returns_in_time_does_not_give_way_to_stale_replicas() {
+    assert_all_pass(seeds(12), |seed, is_traced| Scenario::Maintenance.play(seed, None, is_traced));
+}
+
+#[test]
+fn foreign_data_with_a_great_offset_do_not_beat_a_linked_replica() {
+    assert_all_pass(0..8, |seed, is_traced| Scenario::CrashBesideForeign.play(seed, None, is_traced));
 }
 
 /// In each of these seeds, a leader once promoted a server although a reachable one had more of the primary's writes.
@@ -428,7 +455,7 @@ fn an_unfinished_failover_costs_no_write_of_the_primary() {
 }
 
 #[test]
-fn a_copy_counts_by_its_share_of_the_primarys_past() {
+fn former_primaries_and_foreign_data_do_no_more_harm_than_in_redis() {
     for (scenario, seed, story) in [
         (Scenario::RandomFaults, 12_002_120, "only two former primaries are left"),
         (Scenario::RandomFaults, 12_004_961, "former primaries stand beside foreign data"),
@@ -445,7 +472,7 @@ fn a_copy_counts_by_its_share_of_the_primarys_past() {
 }
 
 #[test]
-fn a_sentinel_that_has_missed_a_change_still_finds_the_best_copy() {
+fn a_sentinel_that_has_missed_a_change_chooses_no_worse_than_redis() {
     for (scenario, seed, story) in [
         (Scenario::RandomFaults, 10_004_432, "the chosen replica changes its id twice"),
         (Scenario::RandomFaults, 12_000_775, "a replica follows the primary through two restarts"),
@@ -459,6 +486,7 @@ fn a_sentinel_that_has_missed_a_change_still_finds_the_best_copy() {
         (Scenario::RandomFaults, 26_004_704, "the primary returns with other data during the election"),
         (Scenario::RandomFaults, 124, "an emptied server has reached its earlier offset again"),
         (Scenario::LostData, 27_000_229, "the replica with the keys has not refused the empty primary yet"),
+        (Scenario::ServerFaults, 1133, "only some replicas follow the primary through two restarts"),
         (Scenario::ServerFaults, 7906, "a replica restarts, syncs and loses its link"),
     ] {
         assert_eq!(scenario.play(seed, None, false).0, Ok(()), "{story}");
@@ -468,13 +496,13 @@ fn a_sentinel_that_has_missed_a_change_still_finds_the_best_copy() {
 #[test]
 fn each_planted_bug_is_caught() {
     for (bug, scenario, first, property) in [
-        (Planted::VotesBeforePersist, Scenario::RandomFaults, 257, "it votes for"),
+        (Planted::VotesBeforePersist, Scenario::CrashingVoters, 437, "it votes for"),
         (Planted::VotesTwice, Scenario::RandomFaults, 0, "it votes for"),
         (Planted::MajorityOfLive, Scenario::RandomFaults, 23, "second leader"),
-        (Planted::IgnoresLineage, Scenario::RandomFaults, 39, "the only data"),
+        (Planted::IgnoresLineage, Scenario::CrashBesideForeign, 0, "the foreign data lead"),
         (Planted::IgnoresOffsets, Scenario::RandomFaults, 43, "more writes"),
-        (Planted::IgnoresPriorities, Scenario::RandomFaults, 7, "a better priority"),
-        (Planted::ComparesOnlyIds, Scenario::TwoUnseenRestarts, 0, "more writes"),
+        (Planted::IgnoresPriorities, Scenario::RandomFaults, 8, "a better priority"),
+        (Planted::NeedsNoProof, Scenario::Maintenance, 0, "is not kept"),
         (Planted::VotesUnheard, Scenario::LostDisk, 91, "second leader"),
         (Planted::AwaitsNoVerdict, Scenario::LostData, 0, "without the data"),
     ] {

@@ -25,6 +25,9 @@ pub(super) fn section(lines: &mut Lines, &Subject { server, ref config, now, .. 
         primary.read = view.offset.max(primary.read);
     }
     replication(lines, &view, config);
+    if let RoleView::Replica(PrimaryView { down_for: Some(time), .. }) = &view.role {
+        lines.field("master_link_down_since_ms", time.as_millis());
+    }
     if let Some(addr) = &view.former_primary {
         lines.field("former_primary", addr.to_string());
     }

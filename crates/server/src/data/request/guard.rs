@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use quorate_acl::{Channel, CommandId, Context, Denied, Key, Need, Reason, Request, User};
 use quorate_commands::{Access, Args, CommandError, Flags, Special};
+use quorate_sentinel::hello;
 use smallvec::SmallVec;
 
 use crate::data::clients::client::{Client, Session};
@@ -52,7 +53,25 @@ pub fn check(user: &User, command: &Command, args: Args<'_>) -> Result<(), Denie
         first_argument: args.get(1),
         keys: &keys,
         channels: &channels,
-    })
+    })?;
+    match channels.first() {
+        Some(channel) if channel.name == hello::CHANNEL.as_bytes() => check_hello(user, command, args),
+        _ => Ok(()),
+    }
+}
+
+/// DIFFERS: A hello needs the right to SLAVEOF, which each Sentinel has. Sentinels and voters log in at the addresses in it.
+#[cold]
+fn check_hello(user: &User, command: &Command, args: Args<'_>) -> Result<(), Denied> {
+    let is_publish = table().catalog().name(CommandId(command.index)) == "publish";
+    if !is_publish || args.get(2).is_none_or(|text| hello::parse(text).is_err()) {
+        return Ok(());
+    }
+    let may_run = |name| {
+        let command = CommandId(table().by_own_name(name).index);
+        user.check(&Request { command, is_free: false, first_argument: None, keys: &[], channels: &[] })
+    };
+    may_run("slaveof").or_else(|_| may_run("replicaof")).map_err(|_| Denied::Channel(1))
 }
 
 fn keys_of<'a>(command: &Command, args: Args<'a>) -> SmallVec<[Key<'a>; 8]> {

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use quorate_acl::Request;
 use quorate_sentinel::{Input, hello};
 
 use super::{Cx, Outcome};
 use crate::admin::pubsub;
 use crate::sentinel::clients::Client;
+use crate::sentinel::users::catalog;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Kind {
@@ -53,6 +55,13 @@ pub(super) fn publish(cx: &mut Cx<'_>) -> Outcome {
         return Err("ERR Only HELLO messages are accepted by Sentinel instances.".to_owned());
     }
     let hello = hello::parse(cx.word(2)).map_err(|error| format!("ERR Invalid hello: {error}"))?;
+    let command = catalog().find(b"sentinel|is-master-down-by-addr").expect("a Sentinel has this command");
+    let vote = Request { command, is_free: false, first_argument: None, keys: &[], channels: &[] };
+    if cx.client().user.check(&vote).is_err() {
+        return Err(
+            "NOPERM Only Sentinels may send hellos. Their user needs +sentinel|is-master-down-by-addr".to_owned()
+        );
+    }
     cx.shell.tell(Input::Heard { conn: None, hello });
     cx.count(1)
 }

@@ -4,34 +4,33 @@
 //! The writes *at stake* are the acknowledged ones that the replaced primary has had since its promotion, even if it has lost
 //! them in a restart. A server is *reachable* if it has served the leader without a break, from the candidacy to the choice.
 //!
-//! 1. No reachable server had all the winner's writes at stake and more, unless the operator has given it a worse priority.
-//! 2. Whatever the priorities are, a winner without any of these writes beats no reachable server that has some.
-//! 3. Of the replicas that have got the primary's stream, no reachable one with a better priority had all the winner's writes.
-//! 4. The winner's priority is not 0.
+//! The *rivals* of the winner are the reachable replicas that Redis' Sentinel could promote.
 //!
-//! If the winner is no older copy of that server's data, only the past tells which of the two datasets was the primary's. So the
-//! leader's process must then have seen some of these writes at a primary.
+//! 1. No rival that Redis' Sentinel would prefer had all the winner's writes at stake and more. Nor had a reachable primary.
+//! 2. If servers state their lineages, the same holds for each rival with the winner's priority and with all its writes.
+//! 3. No rival with a better priority had all the winner's writes, and the primary's stream up to its end.
+//! 4. The winner's priority is not 0.
 
 use std::collections::BTreeMap;
 
 use quorate_replication::Config;
+use quorate_sentinel::info::{self, Info, Role};
 use quorate_sim::End;
 
 use crate::elections::{Elections, Step};
 use crate::env::Purpose;
 use crate::keys::{Key, Keys};
+use crate::server::Server;
 use crate::world::World;
 
 #[derive(Default)]
 pub(super) struct Successors {
     /// For each host, the writes that it has had as a primary since its last promotion.
     reigns: BTreeMap<usize, Keys>,
-    /// For each replica, the host whose stream it has got last.
+    /// For each replica, the host whose stream it gets, or has got until that process ended.
     sources: BTreeMap<usize, usize>,
     /// The number of writes that clients had tried when `reigns` was updated.
     attempts: Key,
-    /// For the host of each Sentinel, the writes that its primaries had when its process read their INFO.
-    seen: BTreeMap<usize, Keys>,
     /// The unfinished failover of each Sentinel, by its host.
     failovers: BTreeMap<usize, Failover>,
 }
@@ -49,13 +48,25 @@ struct Rival {
     /// The leader's connection to it.
     conn: u64,
     priority: u32,
+    /// Its INFO at the candidacy.
+    info: Info,
     /// The writes that it had at the candidacy, and has kept until the choice.
     writes: Keys,
+}
+
+impl Rival {
+    /// Whether Redis' Sentinel would keep it as the primary, or could promote it.
+    fn could_lead(&self, primary: usize, down_after: u64) -> bool {
+        let Role::Replica(following) = &self.info.role else { return self.host == primary };
+        let is_recent = following.down_for.is_none_or(|time| time.as_micros() < u128::from(10 * down_after));
+        self.host != primary && self.priority > 0 && is_recent
+    }
 }
 
 struct Winner {
     host: usize,
     priority: u32,
+    offset: u64,
 }
 
 impl Successors {
@@ -66,6 +77,7 @@ impl Successors {
             self.attempts = world.env.ledger.attempts;
             self.record_roles(world, servers);
         }
+        self.record_sources(world, servers);
         for (sentinel, failover) in &mut self.failovers {
             if failover.winner.is_none() {
                 failover.rivals.retain(|rival| serves(world, *sentinel, rival));
@@ -83,8 +95,16 @@ impl Successors {
             let Some(server) = world.server(host) else { continue };
             if server.primary().is_none() {
                 add(self.reigns.entry(host).or_default(), &writes_of(world, host));
-                self.sources.remove(&host);
-            } else if let Some(source) = server.source() {
+            }
+        }
+    }
+
+    fn record_sources(&mut self, world: &World, servers: usize) {
+        for host in 0..servers {
+            let server = world.server(host);
+            let ended = self.sources.remove(&host).filter(|source| !world.is_up(*source));
+            let Some(source) = server.and_then(|server| server.source().or(ended)) else { continue };
+            if !world.env.net.paths.is_blocked(source, host) && server.and_then(Server::primary) == Some(source) {
                 self.sources.insert(host, source);
             }
         }
@@ -92,12 +112,9 @@ impl Successors {
 
     fn on_step(&mut self, world: &World, step: Step, down_after: u64) -> Result<(), String> {
         match step {
-            Step::Started { sentinel } => {
-                self.seen.insert(sentinel, Keys::default());
-            }
-            Step::Read { sentinel, primary } => add(self.seen.entry(sentinel).or_default(), &writes_of(world, primary)),
             Step::Began { sentinel, primary } => {
-                let rivals = reachable_servers(world, sentinel, down_after);
+                let mut rivals = reachable_servers(world, sentinel, down_after);
+                rivals.retain(|rival| rival.could_lead(primary, down_after));
                 self.failovers.insert(sentinel, Failover { primary, rivals, winner: None });
             }
             Step::Chose { sentinel, winner } => {
@@ -105,14 +122,18 @@ impl Successors {
                 for rival in &mut failover.rivals {
                     rival.writes = common(&rival.writes, &writes_of(world, rival.host));
                 }
-                failover.winner = Some(Winner { host: winner, priority: priority_of(world, winner) });
+                failover.winner = Some(Winner {
+                    host: winner,
+                    priority: priority_of(world, winner),
+                    offset: info_of(world, winner).log_end,
+                });
             }
             Step::Obeyed { server } => {
                 self.reigns.insert(server, writes_of(world, server));
             }
             Step::Succeeded { sentinel } => {
                 let failover = self.failovers.remove(&sentinel).expect("it has stood for election");
-                self.judge(world, &failover, &self.seen[&sentinel]).map_err(|why| format!("host {sentinel}: {why}"))?;
+                self.judge(world, &failover).map_err(|why| format!("host {sentinel}: {why}"))?;
             }
             Step::Aborted { sentinel } => {
                 self.failovers.remove(&sentinel);
@@ -125,7 +146,7 @@ impl Successors {
         self.reigns.get(&host).cloned().unwrap_or_default()
     }
 
-    fn judge(&self, world: &World, failover: &Failover, seen: &Keys) -> Result<(), String> {
+    fn judge(&self, world: &World, failover: &Failover) -> Result<(), String> {
         let winner = failover.winner.as_ref().expect("it has chosen a replica");
         if winner.priority == 0 {
             return Err(format!("it promotes host {}, whose priority is 0", winner.host));
@@ -135,21 +156,19 @@ impl Successors {
         let kept = common(&winners_writes, &at_stake);
         for rival in failover.rivals.iter().filter(|rival| rival.host != winner.host) {
             let offered = common(&rival.writes, &at_stake);
-            let is_older_copy = !kept.is_empty() && rival.writes.covers(&winners_writes);
-            let was_seen = !common(&offered, seen).is_empty();
-            let is_decidable = is_older_copy || was_seen;
-            if !is_decidable || !offered.covers(&kept) {
+            if !offered.covers(&kept) {
                 continue;
             }
             let has_more = offered.len() > kept.len();
             let is_primary = rival.host == failover.primary;
             let has_streamed = self.sources.get(&rival.host) == Some(&failover.primary);
-            let is_eligible = rival.priority > 0;
-            let fault = if kept.is_empty() {
-                "the only data"
-            } else if has_more && (is_primary || (is_eligible && rival.priority <= winner.priority)) {
+            let is_further = rival.info.offset > winner.offset;
+            let is_provable = rival.info.states_lineage && !kept.is_empty() && rival.writes.covers(&winners_writes);
+            let is_preferred =
+                rival.priority < winner.priority || (rival.priority == winner.priority && (is_further || is_provable));
+            let fault = if has_more && (is_primary || is_preferred) {
                 "more writes"
-            } else if has_streamed && is_eligible && rival.priority < winner.priority {
+            } else if has_streamed && !kept.is_empty() && rival.priority < winner.priority {
                 "a better priority"
             } else {
                 continue;
@@ -176,6 +195,7 @@ fn reachable_servers(world: &World, sentinel: usize, down_after: u64) -> Vec<Riv
                 host,
                 conn: *conn,
                 priority: priority_of(world, host),
+                info: info_of(world, host),
                 writes: writes_of(world, host),
             });
         }
@@ -192,6 +212,11 @@ fn serves(world: &World, sentinel: usize, rival: &Rival) -> bool {
     let is_frozen = world.is_frozen(sentinel) || world.is_frozen(rival.host);
     let has_data = world.server(rival.host).is_some_and(|server| !server.state().is_loading);
     is_open && !is_cut && !is_frozen && has_data
+}
+
+fn info_of(world: &World, host: usize) -> Info {
+    let Some(server) = world.server(host) else { return Info::default() };
+    info::parse(server.info_at(world.clock_of(host)).as_bytes()).expect("a server writes a valid INFO")
 }
 
 /// The writes in the memory of a host.
