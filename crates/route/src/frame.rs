@@ -4,7 +4,7 @@
 //! bit of the length says that the message goes on. The messages of one stream keep their order. Small messages of other streams
 //! overtake a large one, so a large value delays no other client for long.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Most bytes of a message in one frame.
 const PIECE: usize = 64 << 10;
@@ -140,16 +140,36 @@ pub struct Inbox {
     pub bytes: Vec<u8>,
     /// The beginning of each stream's large message.
     begun: BTreeMap<u64, Vec<u8>>,
+    /// The streams whose current message is skipped.
+    dropped: BTreeSet<u64>,
 }
 
 impl Inbox {
     pub fn heap_bytes(&self) -> usize {
-        self.bytes.capacity() + self.begun.values().map(|begun| size_of_val(begun) + begun.capacity()).sum::<usize>()
+        let begun: usize = self.begun.values().map(|begun| size_of_val(begun) + begun.capacity()).sum();
+        self.bytes.capacity() + begun + self.dropped.len() * size_of::<u64>()
+    }
+
+    /// Drops the largest of the unfinished messages, until the others have at most `limit` bytes. Returns their streams.
+    pub fn drop_above(&mut self, limit: usize) -> Vec<u64> {
+        let mut by_size = Vec::from_iter(self.begun.iter().map(|(stream, begun)| (begun.len(), *stream)));
+        by_size.sort_unstable();
+        let mut total = 0;
+        let mut streams = Vec::new();
+        for (len, stream) in by_size {
+            total += len;
+            if total > limit {
+                self.begun.remove(&stream);
+                self.dropped.insert(stream);
+                streams.push(stream);
+            }
+        }
+        streams
     }
 
     /// Whether a message has arrived in part.
     pub fn is_midway(&self) -> bool {
-        !self.bytes.is_empty() || !self.begun.is_empty()
+        !self.bytes.is_empty() || !self.begun.is_empty() || !self.dropped.is_empty()
     }
 
     /// Passes each whole message with its stream to `on_message`.
@@ -169,7 +189,11 @@ impl Inbox {
             }
             let Some((piece, behind)) = behind.split_at_checked(len) else { break };
             rest = behind;
-            if word & MORE != 0 {
+            if self.dropped.contains(&stream) {
+                if word & MORE == 0 {
+                    self.dropped.remove(&stream);
+                }
+            } else if word & MORE != 0 {
                 self.begun.entry(stream).or_default().extend_from_slice(piece);
             } else if let Some(mut message) = self.begun.remove(&stream) {
                 message.extend_from_slice(piece);
@@ -240,6 +264,19 @@ mod tests {
         outbox.take(&mut wire);
         receive(&mut Inbox::default(), &wire, &mut got);
         assert_eq!(got, [(2, vec![2])]);
+    }
+
+    #[test]
+    fn a_dropped_message_harms_no_other() {
+        let frame = |stream, piece: &[u8], has_more| [&header(stream, piece.len(), has_more), piece].concat();
+        let mut inbox = Inbox::default();
+        let mut got = Vec::new();
+        receive(&mut inbox, &[frame(1, b"large", true), frame(2, b"sm", true)].concat(), &mut got);
+        assert_eq!([inbox.drop_above(7), inbox.drop_above(6)], [vec![], vec![1]]);
+        let rest = [frame(1, b"r", true), frame(2, b"all", false), frame(1, b"!", false), frame(1, b"next", false)];
+        receive(&mut inbox, &rest.concat(), &mut got);
+        assert_eq!(got, [(2, b"small".to_vec()), (1, b"next".to_vec())]);
+        assert!(!inbox.is_midway());
     }
 
     #[test]

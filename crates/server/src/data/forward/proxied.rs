@@ -18,6 +18,7 @@ use crate::data::network::worker::Worker;
 
 /// Each inquiry reads the backlog. A proxy with more open ones has to ask again.
 const INQUIRIES_MAX: usize = 64;
+const TOO_LARGE: &str = "ERR The request is too large for maxmemory-clients of the primary";
 
 pub(super) fn incarnation_of(secret: u64) -> u64 {
     let hash = digest(&SHA256, &secret.to_le_bytes());
@@ -56,16 +57,24 @@ impl Worker {
         }
     }
 
-    /// Counts the links of proxies, and closes those that take too much memory. Runs at each sweep.
+    /// Counts the links of proxies, and limits their memory. Runs at each sweep.
     pub(super) fn sweep_proxies(&mut self) {
         let Thread { local, net, .. } = &mut self.thread;
         let published = &local.published;
         let largest_message = published.client_memory.map_or(published.query_limit, |limit| limit as usize);
         let mut proxy_count = 0;
         let mut guest_count = 0;
+        let mut senders_of_too_much = Vec::new();
         for link in net.links.incoming.values_mut().filter(|link| link.proxy.is_some()) {
             proxy_count += 1;
             guest_count += link.guests.len();
+            // All clients of a proxy share the link, so it must outlast the large request of one.
+            for stream in link.wire.inbox.drop_above(largest_message) {
+                match link.guests.get(&stream) {
+                    Some(guest) => senders_of_too_much.push(*guest),
+                    None => link.is_broken = true,
+                }
+            }
             link.is_broken |= link.wire.exceeds(largest_message);
             // The proxy's ping may be behind a large request.
             if link.silent_for.is_zero() && link.wire.inbox.is_midway() {
@@ -74,5 +83,10 @@ impl Worker {
         }
         local.stats.gateway.proxies.set(proxy_count);
         local.stats.gateway.proxy_guests.set(guest_count as i64);
+        for id in senders_of_too_much {
+            if let Some(guest) = self.thread.client(id) {
+                self.dismiss_proxied(&guest, TOO_LARGE);
+            }
+        }
     }
 }

@@ -43,6 +43,13 @@ fn each_client_has_the_rights_of_its_own_login() {
     assert!(idle.ask("GET open:a").starts_with("WRONGPASS"));
     assert_eq!([idle.hear(), subscriber.hear()], ["closed", "closed"]);
 
+    admin.order("CONFIG SET maxmemory-clients 2mb");
+    let [mut careless, mut neighbour] = [(); 2].map(|()| proxy.log_in(&shop.password()));
+    neighbour.order("WATCH n");
+    let reply = careless.ask_words(&["SET", "large", &"x".repeat(100 << 20)]);
+    assert!(!reply.starts_with("LOADING"), "{reply}");
+    assert_eq!(neighbour.ask("MULTI; INCR n; EXEC"), "OK; QUEUED; [1]");
+
     admin.order("CONFIG SET maxclients 1");
     assert_eq!(connect(proxy.address).ask("AUTH reader other"), "ERR max number of clients reached");
 }
