@@ -24,7 +24,7 @@ use crate::machine::{ConnId, LostReason, Output, Timer};
 use crate::names::Known;
 use crate::round_trips::RoundTrips;
 use crate::settings::Watch;
-use crate::timers::{CONNECT_TIMEOUT, EAGER_CONNECT_PERIOD, EAGER_CONNECT_TIME};
+use crate::timers::{BUSY_INFO_PERIOD, CONNECT_TIMEOUT, EAGER_CONNECT_PERIOD, EAGER_CONNECT_TIME};
 use crate::wire::{self, Tag};
 
 /// Number of unanswered requests on a connection from which on no PING, INFO or hello is sent.
@@ -303,7 +303,9 @@ impl Node {
         if core.is_due_or_wake(next_ping, Timer::Ping) {
             self.ping(core, care.watch);
         }
-        if let Some(period) = care.info_period
+        // Frequent requests would pile up at a slow server, and delay the order that promotes it.
+        let least_period = if self.link.infos_pending > 0 { BUSY_INFO_PERIOD } else { Duration::ZERO };
+        if let Some(period) = care.info_period.map(|period| period.max(least_period))
             && self.link.info_asked.is_none_or(|asked| core.is_due_or_wake(asked + period, Timer::Info))
         {
             self.link.info_asked = Some(core.mono());
