@@ -1,7 +1,10 @@
 //! Counts connections against `maxclients`.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
 
 /// A client's place within `maxclients`, released when dropped.
 pub struct ConnectionPermit(Arc<AtomicUsize>);
@@ -23,5 +26,72 @@ impl ConnectionPermit {
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// When a proxy changes its path, the guests of the old link stay until the host notices its silence.
+const GUESTS_PER_PLACE: usize = 2;
+
+/// The places of the proxies' clients, by the number of their front.
+#[derive(Clone, Default)]
+pub struct ProxyPlaces(Arc<Mutex<HashMap<u64, Place>>>);
+
+struct Place {
+    _permit: ConnectionPermit,
+    guest_count: usize,
+}
+
+/// A guest's share of its client's place, released when dropped.
+pub struct GuestPermit {
+    places: ProxyPlaces,
+    front_id: u64,
+    /// A guest beyond [`GUESTS_PER_PLACE`] counts by itself.
+    _own: Option<ConnectionPermit>,
+}
+
+impl ProxyPlaces {
+    /// Like [`ConnectionPermit::take`].
+    pub fn take(&self, front_id: u64, taken: &Arc<AtomicUsize>, max: usize) -> Option<GuestPermit> {
+        let mut places = self.0.lock();
+        let mut own = None;
+        if let Some(place) = places.get_mut(&front_id) {
+            if place.guest_count >= GUESTS_PER_PLACE {
+                own = Some(ConnectionPermit::take(taken, max)?);
+            }
+            place.guest_count += 1;
+        } else {
+            places.insert(front_id, Place { _permit: ConnectionPermit::take(taken, max)?, guest_count: 1 });
+        }
+        Some(GuestPermit { places: self.clone(), front_id, _own: own })
+    }
+}
+
+impl Drop for GuestPermit {
+    fn drop(&mut self) {
+        let mut places = self.places.0.lock();
+        let place = places.get_mut(&self.front_id).expect("a place stays while it has guests");
+        place.guest_count -= 1;
+        if place.guest_count == 0 {
+            places.remove(&self.front_id);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_of_a_proxy_keeps_its_place_on_a_second_link() {
+        let places = ProxyPlaces::default();
+        let taken = Arc::default();
+        let take = |front_id| places.take(front_id, &taken, 1);
+        let direct = take(7).unwrap();
+        let detoured = take(7).unwrap();
+        assert!(take(7).is_none());
+        drop(direct);
+        assert!(take(8).is_none());
+        drop(detoured);
+        assert!(take(8).is_some());
     }
 }

@@ -14,6 +14,8 @@ use quorate_route::{
 };
 use quorate_stdx::{Mono, Offset};
 
+use crate::data::clients::permit::GuestPermit;
+
 #[expect(clippy::large_enum_variant, reason = "it is boxed as a whole")]
 pub enum Plain {
     Front(Front),
@@ -339,6 +341,7 @@ pub struct Guest {
 
 #[derive(Default)]
 pub struct ProxiedGuest {
+    pub permit: Option<GuestPermit>,
     pub login: Option<ClientLogin>,
     /// Set if its client must end with it; see `Message::Dismiss`.
     pub dismissal: Option<&'static str>,

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 
 use crate::data::clients::client::{Client, ClientId};
+use crate::data::clients::permit::ProxyPlaces;
 use crate::data::clients::reserve::Reserve;
 
 #[derive(Default)]
@@ -15,6 +16,7 @@ pub struct Registry {
     last_id: AtomicU64,
     /// Number of connections that count for `maxclients`.
     pub permits_taken: Arc<AtomicUsize>,
+    pub proxy_places: ProxyPlaces,
     pub reserve: Reserve,
     /// Number of accepted connections, including those that were then refused.
     pub accepted: AtomicU64,

@@ -18,8 +18,7 @@ use quorate_route::{AclUser, Batch, End, Malformed, Message, Profile, Recorder, 
 use quorate_stdx::Offset;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Peer, Session, Socket};
-use crate::data::clients::permit::ConnectionPermit;
-use crate::data::clients::plain::{Guest, Plain, WriteRight};
+use crate::data::clients::plain::{Guest, Plain, ProxiedGuest, WriteRight};
 use crate::data::clients::prefixes::Prefixes;
 use crate::data::clients::subscriptions;
 use crate::data::clients::tracking::{Mode, Tracking};
@@ -144,11 +143,11 @@ impl Worker {
         let mut guest = Guest { link, stream, front_id: profile.id, client_id: profile.id, ..Guest::default() };
         if let Some(proxied) = &profile.proxied {
             guest.front_id = proxied.key | PROXIED_FRONT;
-            guest.proxied = Some(Default::default());
-            session.permit =
-                ConnectionPermit::take(&data.clients.permits_taken, data.config.load().clients.max as usize);
+            let max = data.config.load().clients.max as usize;
+            let permit = data.clients.proxy_places.take(guest.front_id, &data.clients.permits_taken, max);
+            guest.proxied = Some(ProxiedGuest { permit, ..ProxiedGuest::default() });
         }
-        let lacks_room = guest.proxied.is_some() && session.permit.is_none();
+        let lacks_room = guest.proxied.as_ref().is_some_and(|proxied| proxied.permit.is_none());
         session.plain = Some(Box::new(Plain::Guest(guest)));
         let client = net.register(data, session)?;
         net.links.incoming.get_mut(&link)?.guests.insert(stream, client.id);

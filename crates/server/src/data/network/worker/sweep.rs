@@ -145,6 +145,9 @@ impl Worker {
         session.discard_output();
         session.transaction = None;
         session.permit = None;
+        if let Some(proxied) = session.proxied_mut() {
+            proxied.permit = None;
+        }
         if session.is_in_reserve {
             data.clients.reserve.leave(client.id);
         }
