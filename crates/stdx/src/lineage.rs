@@ -12,7 +12,6 @@
 //! Two copies have the same writes up to their *fork*. So [`Lineage::compare`] only asks which of them has written after it.
 //! Where a fact is missing, it errs towards "not covered".
 
-mod ancestors;
 mod junction;
 mod text;
 
@@ -191,6 +190,11 @@ impl Lineage {
     fn mark_write(&mut self, end: Offset) {
         let index = self.branches.iter().rposition(|branch| branch.start < end).unwrap_or(0);
         self.written = if self.branches.is_empty() { Written::Earlier } else { Written::At(index, end) };
+    }
+
+    /// Corrects a lineage that only seems blank. Its last write may be anywhere, so it counts as being at the end.
+    pub fn assume_written(&mut self) {
+        self.mark_write(self.end());
     }
 
     /// Our primary lets us continue, and its replication id is `id`. Its lineage, if known, says where its branches begin.
