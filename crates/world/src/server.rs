@@ -25,7 +25,6 @@ use crate::env::{Env, Message, Purpose, Socket, Timer, primary_at};
 use crate::folder::{Folder, Persistence, Record};
 use crate::keys::{Key, Keys, slot_of};
 use crate::witness::Witness;
-use crate::world::Stop;
 pub(crate) use audit::Audit;
 use cluster::ClusterNode;
 use commit_point::Reply;
@@ -33,6 +32,15 @@ use data::Data;
 pub(crate) use data::Entry;
 pub(crate) use exports::Transfer;
 pub(crate) use plain_port::{Forwarded, Proxy};
+
+/// The way in which a process ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stop {
+    Clean,
+    Kill,
+    /// The host loses its unsynced data, and answers nothing until its next start.
+    Power,
+}
 
 pub(crate) struct Server {
     data: Data,

@@ -10,20 +10,12 @@ use crate::env::{Env, Event, HOSTS, Message, Purpose, Socket};
 use crate::folder::Folder;
 use crate::keys::Key;
 use crate::sentinel::Watcher;
+pub(crate) use crate::server::Stop;
 use crate::server::{Proxy, Server};
 
 pub(crate) const PROXY_HOST: usize = HOSTS - 1;
 /// A message that meets a blocked port tries again after this time.
 const RETRANSMISSION: u64 = 200 * MS;
-
-/// The way in which a process ends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stop {
-    Clean,
-    Kill,
-    /// The host loses its unsynced data, and answers nothing until its next start.
-    Power,
-}
 
 enum Process {
     /// None runs, so the folder is free.

@@ -183,11 +183,8 @@ impl Gateway<'_> {
             dispatch::queue(self.local, self.session, command, args);
             return Decision::Made(Step::Done);
         }
-        if self.links.is_of_proxy && self.try_check(command, policy, args) {
-            return Decision::Made(Step::Postponed);
-        }
-        let awaits_scripts = self.try_share_scripts(command, args);
-        if awaits_scripts {
+        let awaits_check = self.links.is_of_proxy && self.try_check(command, policy, args);
+        if awaits_check || self.try_share_scripts(command, args) {
             return Decision::Made(Step::Postponed);
         }
         let has_one_shard = self.links.topology.primaries.len() == 1;
