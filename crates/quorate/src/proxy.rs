@@ -14,7 +14,7 @@ use quorate_server::os::log;
 const AFTER_HELP: &str = "The login of the target only opens the proxy's links. Each client sends a password of its own.\n\n\
     Examples:\n  \
     quorate proxy shop --listen 127.0.0.1:7000\n  \
-    quorate proxy /etc/quorate/shop --listen /run/shop.sock --metrics 127.0.0.1:9122";
+    quorate proxy shop/application --listen /run/shop.sock --metrics 127.0.0.1:9122";
 
 /// Run beside an application, so that the failure of any host is only a short pause
 #[derive(Parser)]
