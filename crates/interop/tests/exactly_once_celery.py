@@ -24,10 +24,9 @@ def job(number):
     os.write(reporter, b"%d\n" % number)
 
 
-def work(parent):
+def work(parent_pipe):
     def end_with_parent():
-        while os.getppid() == parent:
-            time.sleep(PAUSE)
+        os.read(parent_pipe, 1)
         os.killpg(0, signal.SIGKILL)
 
     os.setpgid(0, 0)
@@ -83,9 +82,10 @@ class Jobs:
                 self.note("duplicate" if self.runs[number] else "lost", f"job {number}")
 
 
-own_id = os.getpid()
+reading_end, writing_end = os.pipe()
 if os.fork() == 0:
-    work(own_id)
+    os.close(writing_end)
+    work(reading_end)
     sys.exit()
 jobs = Jobs()
 for line in sys.stdin:

@@ -85,6 +85,7 @@ impl Tool {
         match self.name.as_str() {
             "top" => Some(("", "2 of 3 nodes answer")),
             "dashboard" => Some(("--listen 127.0.0.1:0", "The page is at")),
+            "proxy" => Some(("--listen ./proxy$$.sock", "Requests go to the primary")),
             "backup run" => Some(("", "Copying")),
             "link serve" => Some(("--listen #.2:7400 --peer #.1:7400 --secret-file shop/password", "Listening at")),
             _ => None,
