@@ -40,9 +40,12 @@ fn a_host_that_is_cut_off_or_loads_refuses_applications_and_admits_the_tools() {
     }
     let [third, second, lonely] = shop.roles();
     let [mut left, mut kept] = [lonely, second].map(|host| subscribe(&shop, host));
-    shop.ask(lonely, 6380, &format!("debug drop-from #.{second} #.{third}"));
-    for host in [second, third] {
-        shop.ask(host, 6380, &format!("debug drop-from #.{lonely}"));
+    // The first round misses a connection that waits at a listener.
+    for _ in 0..2 {
+        shop.ask(lonely, 6380, &format!("debug drop-from #.{second} #.{third}"));
+        for host in [second, third] {
+            shop.ask(host, 6380, &format!("debug drop-from #.{lonely}"));
+        }
     }
     await_that("the subscriber is let go", || left.has_ended());
     await_that("both ports are closed", || !listens(&shop, lonely, 6379) && !listens(&shop, lonely, 26379));
