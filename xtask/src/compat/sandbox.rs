@@ -70,7 +70,7 @@ pub(super) const CHANGES: &[Change] = &[
         instead: "            socket-mark-id\n metrics-port metrics-bind dashboard dashboard-port dashboard-bind \
                   server-cpulist bio-cpulist aof-rewrite-cpulist bgsave-cpulist unixsocketgroup hash-seed mptcp \
                   repl-mptcp rdma-rx-size rdma-completion-vector cluster-databases plain-port plain-tls-port \
-                  plain-port-shared profile\n        }\n",
+                  plain-port-shared plain-sentinel-port profile\n        }\n",
         why: "The test of CONFIG SET skips directives that can't be changed at runtime. These are the ones that Redis \
               7.0 does not have.",
     },
