@@ -188,13 +188,16 @@ impl Primary {
         if replica.priority == 0 || has_its_stream || hides_copy || self.is_stranger(core, replica) {
             return false;
         }
+        // A server that was down during a change of the primary still follows the former one.
+        let is_its_upstream = |other: &Server| other.following().is_some() && replica.follows(core, &other.node.addr);
         let follows = self.is_followed_by(core, replica);
+        let is_in_chain = follows || self.replicas.values().any(is_its_upstream);
         match theirs.order(own) {
             Order::Equal | Order::Behind | Order::Unknown => false,
             // Without a lineage of its own, hellos and the changes to an earlier dataset count as writes.
             Order::Ahead if own.is_blank() && !info.has_keys && !info.states_lineage => false,
             Order::Ahead if own.is_blank() && proof < Proof::Related => {
-                follows && info.has_keys && (refuses || info.states_lineage)
+                is_in_chain && info.has_keys && (refuses || info.states_lineage)
             }
             Order::Ahead => {
                 // The further writes of a detached replica may all be its own.

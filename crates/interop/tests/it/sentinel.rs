@@ -217,6 +217,22 @@ fn only_a_user_with_the_rights_of_a_sentinel_may_publish_a_hello() {
 }
 
 #[test]
+fn the_only_copy_replaces_an_empty_primary_also_from_the_end_of_a_chain() {
+    let empty = Server::configured(Ours, "");
+    let middle = Server::configured(Ours, &format!("replicaof 127.0.0.1 {}", empty.port()));
+    let mut copy = Server::start(&[]);
+    assert_eq!(copy.ask("SET order paid; SAVE"), "OK; OK");
+    copy.restart_as(Ours, &["--save", "3600 1", "--replicaof", "127.0.0.1", &middle.port().to_string()]);
+    let mut config = format!("sentinel monitor {NAME} 127.0.0.1 {} 1", empty.port());
+    for replica in [&middle, &copy] {
+        config += &format!("\nsentinel known-replica {NAME} 127.0.0.1 {}", replica.port());
+    }
+    let sentinel = Server::sentinel(Ours, &config);
+    await_that("the copy leads", || sentinel.named_primary() == Some(copy.port()));
+    assert_eq!(copy.ask("GET order"), "paid");
+}
+
+#[test]
 fn a_vote_that_can_not_be_saved_is_not_given() {
     let mut deployment = Deployment::start(&[Ours; 2], &[Ours; 1], "").unwrap();
     let sentinel = &mut deployment.sentinels[0];
