@@ -44,7 +44,7 @@ pub use directives::memory::{Memory, Policy};
 pub use directives::network::Network;
 pub use directives::plain::{PipelineOrder, Plain};
 pub use directives::process::{OomScore, Process};
-pub use directives::replication::{DisklessLoad, Primary, RefuseEmpty, Replication, Witness};
+pub use directives::replication::{DisklessLoad, Primary, Replication, Witness};
 pub use directives::security::{DefaultChannels, Security};
 pub use directives::shutdown::{Saving, Shutdown, ShutdownOptions};
 pub use directives::slow_log::SlowLog;

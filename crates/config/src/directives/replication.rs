@@ -35,9 +35,9 @@ directives! {
     pub password: Option<Secret> = None,
         text("masterauth").also(&["primaryauth"]).is(Flags::SENSITIVE).takes("password");
 
-    /// Keep the data if the primary is empty or has another dataset. With `auto`, a cache follows once that primary has keys.
-    pub refuse_empty_primary: RefuseEmpty = RefuseEmpty::Auto,
-        choice("replica-refuse-empty-primary").ours();
+    /// Keep the data if the primary is empty or has another dataset. A cache does so for good only if its config file says `yes`.
+    pub refuse_empty_primary: bool = true,
+        switch("replica-refuse-empty-primary").ours();
 
     /// Save the writes that the primary lacks, before its dataset replaces them.
     pub set_aside: bool = true,
@@ -352,20 +352,4 @@ mod tests {
             assert_eq!(written, b"primary-lease yes\n");
         }
     }
-}
-
-/// Whether a replica keeps its data from a primary that has lost them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RefuseEmpty {
-    /// Without persistence, only until the primary has keys.
-    Auto,
-    /// Until it gets an order to follow.
-    Yes,
-    /// Never, as in Redis.
-    No,
-}
-
-impl Choice for RefuseEmpty {
-    const WORDS: &'static [(&'static str, RefuseEmpty)] =
-        &[("auto", RefuseEmpty::Auto), ("yes", RefuseEmpty::Yes), ("no", RefuseEmpty::No)];
 }

@@ -145,12 +145,16 @@ fn a_replica_follows_an_old_snapshot_and_sets_its_further_writes_aside() {
 fn the_replica_of_a_cache_follows_an_emptied_primary_that_has_new_keys() {
     let mut primary = Server::start(&["--save", ""]);
     let replica = Server::start(&["--save", ""]);
+    let strict = Server::start(&["--save", "", "--replica-refuse-empty-primary", "yes"]);
     follow(&replica, "REPLICAOF", &primary);
-    assert_eq!(primary.ask("SET price old; WAIT 1 0"), "OK; 1");
+    follow(&strict, "REPLICAOF", &primary);
+    assert_eq!(primary.ask("SET price old; WAIT 2 0"), "OK; 2");
     primary.restart();
     primary.order("SET price new");
     await_data("the replica has the new value", || replica.try_ask("GET price") == "new");
     assert_eq!(files(&replica).len(), 1);
+    await_that("the other one refuses again", || strict.log().matches("Full resync refused").count() >= 2);
+    assert_eq!(strict.ask("GET price"), "old");
 }
 
 #[test]
