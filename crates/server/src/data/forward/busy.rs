@@ -45,7 +45,7 @@ impl Links {
 /// Refuses a batch, unless it kills the busy script.
 fn answer_busy(data: &Data, link: &mut Incoming, stream: u64, batch: &Batch<'_>) {
     let mut end = End { db: batch.db, ..End::default() };
-    // Nobody has checked the rights of a proxy's client.
+    // A proxy's client may not kill the script, because its rights can't be checked here.
     let requests = if link.proxy.is_some() { &[] } else { batch.requests };
     let wire = &mut link.wire;
     match kill_script(data, requests) {

@@ -108,7 +108,7 @@ impl Proxy {
                     self.gateway.dial(env, detour, carrier, Purpose::Proxy { far_host: Some(host) });
                 }
             }
-            // The sweep closes the direct link, whose owner now counts as replaced.
+            // The direct link is no longer in `primaries`, so the next sweep closes it.
             Path::Detour => return detour,
         }
         host
