@@ -288,6 +288,10 @@ impl Spec {
 
     /// The lines that CONFIG REWRITE writes for the value; may be empty.
     pub(crate) fn lines(&self, config: &Config) -> Vec<Vec<u8>> {
+        // A line with this default would mean more than the default does.
+        if self.name == "replica-refuse-empty-primary" && config.replication.refuse_empty_primary.is_none() {
+            return Vec::new();
+        }
         let written = match &self.kind {
             Kind::Number { bounds, get, .. } => vec![vec![bounds.write(get(config)).into_bytes()]],
             Kind::Kept { form: Form::Number(bounds), .. } => {

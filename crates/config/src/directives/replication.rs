@@ -35,9 +35,15 @@ directives! {
     pub password: Option<Secret> = None,
         text("masterauth").also(&["primaryauth"]).is(Flags::SENSITIVE).takes("password");
 
-    /// Keep the data if the primary is empty or has another dataset. A cache does so for good only if its config file says `yes`.
-    pub refuse_empty_primary: bool = true,
-        switch("replica-refuse-empty-primary").ours();
+    /// Keep the data if the primary is empty or has another dataset. A cache does so for good only if you set `yes` yourself.
+    ///
+    /// `None` until it is set, which shows as `yes`.
+    pub refuse_empty_primary: Option<bool> = None,
+        switch(
+            "replica-refuse-empty-primary",
+            |c| c.replication.refuse_empty_primary != Some(false),
+            |c, on| c.replication.refuse_empty_primary = Some(on),
+        ).ours();
 
     /// Save the writes that the primary lacks, before its dataset replaces them.
     pub set_aside: bool = true,

@@ -62,7 +62,6 @@ struct Besides {
 fn configuration(options: &Options) -> Result<(Config, Besides), ParseError> {
     let sources = options.sources().map_err(|error| ParseError::of(format!("can't read standard input: {error}")))?;
     let loaded = quorate_config::load(Mode::Server, &sources)?;
-    replication::settings::IS_REFUSAL_STATED.store(loaded.sets(b"replica-refuse-empty-primary"), Ordering::Relaxed);
     let mut config = loaded.config;
     if let Some(module) = loaded.modules.first() {
         return Err(ParseError::at(module.place.clone(), "Modules are not supported; remove this line"));

@@ -1,7 +1,6 @@
 //! Translates the configuration for the replication machine.
 
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_config::Config;
@@ -9,9 +8,6 @@ use quorate_replication::{Addr, Cache, Config as Settings, Secret};
 use quorate_stdx::ReplId;
 
 use crate::data::forward::login::Credentials;
-
-/// Whether the process has started with a line for `replica-refuse-empty-primary`. Then even a cache keeps refusing.
-pub static IS_REFUSAL_STATED: AtomicBool = AtomicBool::new(false);
 
 /// The version that we announce to our primary: the first one of Valkey that has the newest format which we can read. A
 /// primary of Valkey chooses the format of its snapshot by this version. To an older one it can't send hash fields that
@@ -25,10 +21,7 @@ pub fn of(config: &Config, member: Option<(ReplId, Option<ReplId>)>) -> Settings
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let diskless_delay = replication.diskless_sync_delay;
     let accepts_loss = member.is_some() && replication.accepts_loss;
-    let follows_as_cache = replication.refuse_empty_primary
-        && !IS_REFUSAL_STATED.load(Ordering::Relaxed)
-        && member.is_none()
-        && !has_files(config);
+    let follows_as_cache = replication.refuse_empty_primary.is_none() && member.is_none() && !has_files(config);
     let announce_ip = match &replication.announce_ip {
         Some(ip) => Some(text(ip.as_bytes())),
         None if member.is_some() => sole_address(config),
@@ -59,7 +52,7 @@ pub fn of(config: &Config, member: Option<(ReplId, Option<ReplId>)>) -> Settings
         announced: replication.announced,
         append_only: config.append_only.enabled,
         // The others may have gone on without our data. The sync set lets only its leader send a snapshot.
-        refuse_empty_primary: replication.refuse_empty_primary && !accepts_loss,
+        refuse_empty_primary: replication.refuse_empty_primary != Some(false) && !accepts_loss,
         cache: follows_as_cache.then_some(Cache { sets_aside: replication.set_aside }),
         sets_aside: sets_aside(config, member.is_some()),
         planted: None,
