@@ -24,7 +24,8 @@
 //! it. If this record exists at the start, writes wait until a majority confirms the primary, or until it is told to
 //! follow another one. After the configured time, the primary deletes the record and accepts writes again. Only a Sentinel
 //! that still compares the copies, or names another primary, prolongs the wait.
-//! Sentinels that stop leave the record, because they also stop first when all machines are shut down.
+//! Sentinels that stop leave the record, because they also stop first when all machines are shut down. But the primary deletes it
+//! when its last Sentinel has given it up (SENTINEL REMOVE).
 //!
 //! **Sentinels without terms** (Redis' Sentinels) only publish a hello every two seconds, so their silence proves
 //! nothing. But a primary that has heard hellos and then stood still for [`FREEZE`] or longer holds writes back. It
@@ -49,7 +50,7 @@ const MONITORS_MAX: usize = 1024;
 pub struct Confirmation {
     /// The id of the Sentinel.
     pub by: ReplId,
-    /// Number of Sentinels, including this one.
+    /// Number of Sentinels, including this one. With 0, this Sentinel no longer watches the primary.
     pub sentinels: u32,
     /// The confirmation is valid for this time after the stamp.
     pub term: Duration,
@@ -278,10 +279,13 @@ impl Lease {
         if !self.leads || !has_room {
             return;
         }
+        if sentinels == 0 {
+            self.on_removed(by);
+            return;
+        }
         let term = term.clamp(*TERMS.start(), *TERMS.end());
         // A stamp from the future comes from an earlier process of this server.
         let until = if stamp == Mono(0) || stamp > self.now { None } else { Some(stamp + term) };
-        let sentinels = sentinels.max(1);
         // A Sentinel counts from its first valid confirmation on. So a new Sentinel can't cause a hold.
         let until = match self.sentinels.get(&by) {
             Some(known) => until.max(Some(known.until)),
@@ -298,6 +302,15 @@ impl Lease {
         {
             // The Sentinel has yet to decide, and may find a replica with more data.
             hearing.end = hearing.end.max(self.now + HEARING);
+        }
+    }
+
+    fn on_removed(&mut self, by: ReplId) {
+        let was_known = self.sentinels.remove(&by).is_some();
+        if was_known && self.sentinels.is_empty() {
+            self.hello = None;
+            self.named = None;
+            self.remember(false);
         }
     }
 
@@ -364,7 +377,10 @@ impl Machine for Lease {
                 self.named = None;
                 self.own_name = None;
                 self.hearing = None;
-                self.remember(false);
+                // The configuration may still name a demoted server as the primary at its next start.
+                if leads {
+                    self.remember(false);
+                }
             }
             Input::Enabled(enabled) => self.enabled = enabled,
             Input::Timeout => {}
@@ -537,6 +553,17 @@ mod tests {
     }
 
     #[test]
+    fn a_restart_waits_until_the_last_sentinel_has_removed_the_primary() {
+        let mut primary = Primary::confirmed();
+        primary.hello(1001, "us:1");
+        for sentinel in 0..3 {
+            assert!(primary.restarted(2000).holds);
+            assert!(!primary.confirm(sentinel, 0, 0));
+        }
+        assert!(!primary.restarted(2000).holds && !primary.lease.has_heard_sentinel(primary.mono()));
+    }
+
+    #[test]
     fn a_primary_that_nobody_watches_never_holds() {
         let mut primary = Primary::new();
         assert!(!primary.at(100_000, Input::Timeout));
@@ -607,7 +634,7 @@ mod tests {
         assert!(moved.confirm(0, 3, 0) && moved.at(91_999, Input::Timeout) && !moved.at(92_000, Input::Timeout));
         // The server is told to follow another one.
         let mut old = primary.restarted(2000);
-        assert!(!old.at(2100, Input::Role { leads: false }) && !old.is_remembered);
+        assert!(!old.at(2100, Input::Role { leads: false }) && old.restarted(3000).holds);
     }
 
     /// Simulates Sentinels and a primary, with message delays, partitions and freezes. The primary accepts no write once

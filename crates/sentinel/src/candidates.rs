@@ -17,13 +17,24 @@ impl Primary {
         for (addr, server) in &self.replicas {
             // A second address of the primary is a successor only if the first one no longer leads to it.
             let is_primary = self.server.node.is_reachable() && self.is_same_server(addr, &self.server.node.addr);
-            if !is_primary && !self.is_stranger(core, server) {
+            if !is_primary && !self.is_stranger(core, server) && !self.is_refused_like_primary(core, server) {
                 let mut candidate = self.candidate(core, server);
                 candidate.plant(core.planted);
                 candidates.push(candidate);
             }
         }
         candidates
+    }
+
+    /// Whether the primary answers, but may not lead its sync set, and this server has only a copy of its log.
+    fn is_refused_like_primary(&self, core: &Core, server: &Server) -> bool {
+        let (Some(primary), Some(info)) = (&self.server.info, &server.info) else { return false };
+        let is_recent = |at| core.mono().since(at) <= core.periods.answer_validity();
+        let answers = self.server.has_reported() && self.server.info_at.is_some_and(is_recent);
+        let is_refused = self.server.says_it_leads && self.server.node.down.is_some() && !primary.has_bad_disk;
+        let are_outsiders =
+            info.shard.is_some() && info.shard == primary.shard && !info.is_member && !primary.is_member;
+        answers && is_refused && are_outsiders && server.is_linked() && info.history == primary.history
     }
 
     fn candidate<'a>(&self, core: &Core, server: &'a Server) -> Candidate<'a> {

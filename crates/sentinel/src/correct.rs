@@ -5,6 +5,10 @@
 //! asks the other Sentinels for their configurations. Once a majority has answered after the server's return, and none
 //! knows a later failover, no such hello can be on its way. This does not hold while a Sentinel that this one has elected
 //! may still promote a server.
+//!
+//! A server that can't rewrite its configuration restarts in the role that it had before a failover. The same rule corrects that.
+
+use quorate_stdx::Holding;
 
 use crate::address::Addr;
 use crate::core::{Core, NodeId};
@@ -18,12 +22,16 @@ use crate::timers::CORRECTION_RETRY;
 impl Primary {
     /// Handles the role in a server's INFO.
     pub(crate) fn follow_up(&mut self, core: &mut Core, node: NodeId) {
+        let is_primary = self.server.node.id == node;
         let Some(server) = self.server_mut(node) else { return };
         let addr = server.node.addr.clone();
         let leads = server.says_it_leads;
         if !leads {
             server.was_primary = false;
             server.leads_since = None;
+        }
+        if !is_primary && server.is_held_primary() {
+            server.was_primary = true;
         }
         if leads && server.was_primary && server.leads_since.is_none() {
             // A former primary has returned. Ask at once whether other Sentinels have made it the primary again.
@@ -32,7 +40,6 @@ impl Primary {
                 peer.was_asked_where = false;
             }
         }
-        let is_primary = self.server.node.id == node;
         match self.failover.clone() {
             Failover::HandingOver { .. } if is_primary => self.on_handover_info(core),
             Failover::HandingOver { epoch, replica, stage: Stage::Told | Stage::Accepted, .. }
@@ -88,12 +95,35 @@ impl Primary {
             return;
         }
         let to = self.server.node.addr.clone();
+        if self.has_lost_role(core) && self.tell_to_lead(core, &to) {
+            self.server.corrected = Some(core.mono());
+            self.announce_self(core, Level::Notice, "+convert-to-master");
+        }
         let addrs: Vec<Addr> = self.replicas.keys().cloned().collect();
         for addr in addrs {
             if let Some(event) = self.wrong(core, &addr) {
                 self.convert(core, &addr, &to, event);
             }
         }
+    }
+
+    /// Whether the primary follows its predecessor, which takes no writes, and no server has a write that the primary lacks.
+    fn has_lost_role(&self, core: &mut Core) -> bool {
+        let is_upstream = |server: &&Server| server.is_held_primary() && self.server.follows(core, &server.node.addr);
+        let Some(returned_at) = self.reachable_replicas().find(is_upstream).and_then(|server| server.leads_since)
+        else {
+            return false;
+        };
+        let since = returned_at.max(self.server.role_since);
+        let own = Holding::of(self.server.lineage());
+        let is_covered = |server: &Server| server.has_reported() && own.order(&Holding::of(server.lineage())).covers();
+        // A sync set finds its leader itself.
+        let is_durable = self.server.info.as_ref().is_some_and(|info| info.shard.is_some());
+        let is_fit = !is_durable && self.server.has_reported() && self.reachable_replicas().all(is_covered);
+        is_fit
+            && self.is_sure_since(since)
+            && !self.awaits_promotion(core)
+            && self.may_correct(core, self.server.corrected)
     }
 
     /// Whether the old primary has sent an INFO since the promotion.

@@ -319,7 +319,7 @@ impl Primary {
     }
 
     /// Tells a server to become a primary. Returns false if there is no connection.
-    fn tell_to_lead(&mut self, core: &mut Core, addr: &Addr) -> bool {
+    pub(crate) fn tell_to_lead(&mut self, core: &mut Core, addr: &Addr) -> bool {
         self.send_replicaof(core, addr, None)
     }
 

@@ -73,6 +73,14 @@ impl Primary {
         }
     }
 
+    /// Tells the primary that it need not wait for this Sentinel after a restart. For earlier releases, this confirms nothing.
+    pub(crate) fn give_up_lease(&mut self, core: &mut Core) {
+        if self.server.info.as_ref().is_some_and(|info| info.has_lease) {
+            let words = wire::words(&["TENURE", "CONFIRM", core.my_id.as_str(), "0", "0", "0", "0"]);
+            self.server.node.send(core, Tag::Lease, words, &self.watch);
+        }
+    }
+
     pub(crate) fn confirm_lease(&mut self, core: &mut Core) {
         let term = self.watch.lease_term(self.server.node.link.round_trips.usual());
         self.expire_backings(core);

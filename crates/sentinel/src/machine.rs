@@ -500,6 +500,7 @@ impl Sentinel {
             Order::Remove { name } => {
                 let mut primary = primaries.remove(&name).ok_or(NO_SUCH)?;
                 primary.announce_self(core, Level::Warning, "-monitor");
+                primary.give_up_lease(core);
                 primary.close(core);
                 core.save();
             }

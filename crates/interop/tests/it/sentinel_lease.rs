@@ -42,6 +42,35 @@ fn sentinels_that_end_are_missed_by_nobody() {
 }
 
 #[test]
+fn a_primary_that_its_sentinel_has_removed_restarts_without_a_wait() {
+    let mut deployment = Deployment::start(&[Ours], &[Ours], "").unwrap();
+    let primary = &mut deployment.servers[0];
+    let record = primary.directory().join("primary.tenure");
+    await_that("the primary knows its Sentinel", || record.exists());
+    deployment.sentinels[0].order("SENTINEL REMOVE mymaster");
+    await_that("the primary forgets its Sentinel", || !record.exists());
+    primary.restart();
+    assert_eq!(primary.info("tenure"), "unwatched");
+}
+
+#[test]
+fn servers_that_restart_in_their_old_roles_lose_no_write() {
+    let mut deployment = Deployment::start_with(&[Ours; 2], "appendonly yes", &[Ours], "").unwrap();
+    let files = Vec::from_iter(deployment.servers.iter().map(|server| std::fs::read(server.file()).unwrap()));
+    deployment.servers[0].await_info("tenure", "confirmed");
+    assert!(deployment.servers[0].shut_down());
+    deployment.await_successor(deployment.servers[0].port());
+    deployment.servers[1].order("SET key value");
+    assert!(deployment.servers[1].shut_down());
+    for (server, file) in deployment.servers.iter_mut().zip(files) {
+        std::fs::write(server.file(), file).unwrap();
+        server.restart();
+    }
+    let primary = deployment.await_stable_roles();
+    assert_eq!(deployment.servers[primary].ask("GET key"), "value");
+}
+
+#[test]
 fn under_other_sentinels_nothing_is_held_back_but_after_a_freeze() {
     let quick = "sentinel down-after-milliseconds mymaster 30000";
     let Some(deployment) = Deployment::start(&[Ours; 2], &[Redis; 3], quick) else { return };

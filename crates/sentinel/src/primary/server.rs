@@ -111,6 +111,11 @@ impl Server {
         self.run_id.is_some() && info.run_id.is_some() && self.run_id != info.run_id
     }
 
+    /// Whether it holds writes back until Sentinels confirm it again.
+    pub(crate) fn is_held_primary(&self) -> bool {
+        self.says_it_leads && self.info.as_ref().is_some_and(|info| info.awaits_lease)
+    }
+
     pub(crate) fn has_keys(&self) -> bool {
         self.info.as_ref().is_some_and(|info| info.has_keys)
     }

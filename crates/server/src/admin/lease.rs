@@ -59,5 +59,5 @@ static HELP: &[&str] = &[
     "CONFIRM <monitor-id> <monitors> <term-ms> <timeout-ms> <stamp>",
     "    Confirm this server as primary until <term-ms> after <stamp>.",
     "    <stamp> is the reply to the sender's last CONFIRM, or 0. <monitors> is the number of Sentinels.",
-    "    The sender closes a silent connection only after <timeout-ms>.",
+    "    The sender closes a silent connection only after <timeout-ms>. With 0 <monitors>, it stops watching.",
 ];

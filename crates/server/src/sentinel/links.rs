@@ -56,7 +56,12 @@ impl Links {
     }
 
     pub(super) fn disconnect(&mut self, conn: ConnId) {
-        self.open.remove(&conn);
+        if let Some(mut peer) = self.open.remove(&conn)
+            && peer.link.unsent() > 0
+        {
+            // The last request may give up a lease. If it is lost, the primary only waits at its next start.
+            let _ = peer.link.flush();
+        }
     }
 
     /// Queues a request. [`Links::flush`] sends it.

@@ -100,11 +100,12 @@ pub(super) struct Data {
 }
 
 impl Data {
-    pub(super) fn new(env: &mut Env, folder: Folder, identity: Option<(ReplId, Option<ReplId>)>) -> Data {
+    pub(super) fn new(env: &mut Env, mut folder: Folder, identity: Option<(ReplId, Option<ReplId>)>) -> Data {
         let primary = folder.settings.replica_of;
         let is_clustered = folder.settings.cluster.is_some();
         let role = if primary.is_none() { Role::Primary } else { Role::Replica(LinkState::default()) };
-        let wait = (primary.is_none() && folder.was_confirmed).then_some(lease::HEARING);
+        folder.was_confirmed &= primary.is_none();
+        let wait = folder.was_confirmed.then_some(lease::HEARING);
         let mut lease = Lease::new(primary.is_none(), true, wait, Mono(0));
         Data {
             keys: Keys::default(),

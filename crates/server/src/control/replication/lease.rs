@@ -26,6 +26,9 @@ impl LeaseDriver {
         let config = data.config.load();
         let enabled = config.replication.lease;
         let wait = config.replication.lease_wait;
+        if !leads {
+            log_failure(std::fs::remove_file(FILE));
+        }
         let is_remembered = leads && enabled && std::path::Path::new(FILE).exists();
         let mut machine = Lease::new(leads, enabled, is_remembered.then_some(wait), Mono(0));
         let held = machine.poll_output() == Some(Output::Hold);
