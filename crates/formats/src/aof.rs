@@ -5,7 +5,7 @@
 //! - [`Reader`]: the requests of one file, and where each ends.
 //!
 //! A file holds requests as clients send them, and annotations: lines that begin with `#`. Redis writes `#TS:`, a time,
-//! and ignores all others. Four annotations are ours. They tell which part of a replication history the file's requests
+//! and ignores all others. Five annotations are ours. They tell which part of a replication history the file's requests
 //! are. The first request starts at the offset that the base names, and each byte of a request advances the offset by
 //! one:
 //!
@@ -13,6 +13,7 @@
 //! - `#REPL:id:n`: from here on the replication ID is `id`, and the offset is `n`.
 //! - `#LINEAGE:word`, then lines `#LINEAGE,word`: the lineage at the next `#REPL`. Each word has a line, because readers limit
 //!   the length of lines.
+//! - `#TERM:shard:n:id`: a [`TermRecord`] for the last lineage.
 //! - `#SUM:n:bytes:crc`: a [`Seal`]. Only members of a sync set write it.
 //!
 //! In our files SELECT is spelled [`SELECT`]. A server that continues another server's file always selects a database
@@ -25,7 +26,7 @@ mod seal;
 
 use std::ops::Range;
 
-use quorate_stdx::{Lineage, Offset, ReplId};
+use quorate_stdx::{Lineage, Offset, ReplId, TermRecord};
 
 pub use manifest::{Manifest, ManifestError, Part};
 pub use reader::{Error, Item, Reader};
@@ -44,6 +45,7 @@ pub enum Annotation {
     /// The replication ID from here on, and the offset.
     Position(ReplId, Offset),
     Seal(Seal),
+    Term(TermRecord),
     /// Any other line; we ignore it.
     Other,
 }
@@ -61,6 +63,9 @@ impl Annotation {
         if let Some(seal) = line.strip_prefix(b"#SUM:") {
             return Seal::parse(seal).map_or(Annotation::Other, Annotation::Seal);
         }
+        if let Some(record) = line.strip_prefix(b"#TERM:") {
+            return TermRecord::parse(record).map_or(Annotation::Other, Annotation::Term);
+        }
         let Some(position) = line.strip_prefix(b"#REPL:") else { return Annotation::Other };
         let Some((id, offset)) = position.split_at_checked(40) else { return Annotation::Other };
         match (ReplId::parse(id), offset.strip_prefix(b":").and_then(number)) {
@@ -76,6 +81,7 @@ impl Annotation {
             Annotation::Skipped(bytes) => format!("#SKIP:{bytes}\r\n"),
             Annotation::Position(id, offset) => format!("#REPL:{id}:{offset}\r\n"),
             Annotation::Seal(seal) => format!("#SUM:{seal}\r\n"),
+            Annotation::Term(record) => format!("#TERM:{record}\r\n"),
             Annotation::Other => return,
         };
         out.extend_from_slice(line.as_bytes());
@@ -90,6 +96,9 @@ pub fn write_position(out: &mut Vec<u8>, (id, offset): (ReplId, Offset), lineage
     let lines = lineage.to_string().replace(',', &format!("\r\n{LINEAGE},"));
     out.extend_from_slice(format!("{LINEAGE}:{lines}\r\n").as_bytes());
     Annotation::Position(id, offset).write(out);
+    if let Some(record) = lineage.term_record() {
+        Annotation::Term(record).write(out);
+    }
 }
 
 /// One request of a file: its bytes, and the position of each word in them.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use quorate_cluster::Cluster;
 use quorate_replication::{self as replication, History};
-use quorate_stdx::{Machine as _, Mono, Now, Offset, ReplId};
+use quorate_stdx::{Machine as _, Mono, Now, Offset, ReplId, TermRecord};
 use quorate_syncset::{
     Addr, BEAT, Event, HeldAnswers, IDLE_BEAT, Input, Output, Policy, Position, Replica, Reply, Report, Request,
     RequestId, Rule, Saved, SyncSet, Verdict, View,
@@ -83,6 +83,8 @@ pub enum Action {
     Committed(Offset),
     /// Follow the leader, as after REPLICAOF.
     Follow(replication::Order),
+    /// Give replication [`replication::Order::RecordTerm`].
+    RecordTerm(TermRecord),
     /// Lead again: this server has led last, and follows its own replica.
     Resume,
     /// Lead in the place of a primary that has returned with a shorter log.
@@ -463,6 +465,7 @@ impl SyncSetPart {
                 self.owes_report = true;
                 Some(Action::Rule(rule))
             }
+            Output::RecordTerm(record) => Some(Action::RecordTerm(record)),
             Output::Lease { until } => Some(Action::Lease { until }),
             // A cluster tells each node itself which primary to follow.
             Output::Leader { .. } | Output::Resume | Output::TakeOver if host.state().is_clustered => None,

@@ -16,7 +16,7 @@
 //! The [`Lineage`] goes further back, and knows the last write. It is stored as of the last change of the history, so that
 //! writes cost nothing. [`History::lineage`] adds the later ones.
 
-use quorate_stdx::{Lineage, Offset, ReplId};
+use quorate_stdx::{Lineage, Offset, ReplId, TermRecord};
 
 use crate::backlog::Backlog;
 
@@ -101,6 +101,10 @@ impl History {
     pub(crate) fn set_lineage(&mut self, lineage: Lineage, is_logged: bool) {
         self.lineage = lineage;
         self.count = if is_logged { Count::Offsets } else { Count::Nothing };
+    }
+
+    pub(crate) fn record_term(&mut self, record: TermRecord) {
+        self.lineage.record_term(record);
     }
 
     /// Begins a branch for our new id. Call it when the backlog is as that branch needs it.

@@ -40,6 +40,8 @@ pub enum Order {
     Rename,
     /// The driver has deleted all keys without a write, as CLUSTER RESET does. The dataset is blank again.
     Forget,
+    /// The sync set has learned which leader writes our branch.
+    RecordTerm(quorate_stdx::TermRecord),
 }
 
 /// The source of an order to follow a primary.

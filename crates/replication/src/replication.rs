@@ -94,6 +94,8 @@ pub enum Output {
     Role(Role),
     /// The history for INFO and for the snapshots that we write.
     Adopt(History),
+    /// The same for a history in which only the term is new. Append that to the file.
+    RecordTerm(History),
     /// Stop all writes. When none runs any more, hand in `Fed` and `WritesPaused`.
     PauseWrites,
     /// Allow writes again, as far as the role permits.
@@ -387,6 +389,11 @@ impl Replication {
             }
             Order::Rename => {
                 self.context(now).rename();
+                Answer::Ok
+            }
+            Order::RecordTerm(record) => {
+                self.history.record_term(record);
+                self.out.push_back(Output::RecordTerm(self.history.clone()));
                 Answer::Ok
             }
             Order::Forget => {

@@ -27,7 +27,7 @@ mod time;
 
 pub use addr::Addr;
 pub use id::ReplId;
-pub use lineage::{Evidence, Junction, Lineage, Relation};
+pub use lineage::{Evidence, Junction, Lineage, Relation, TermRecord};
 pub use machine::Machine;
 pub use order::{Holding, Order, Term};
 pub use persistent_map::PersistentMap;

@@ -13,10 +13,12 @@
 //! Where a fact is missing, it errs towards "not covered".
 
 mod junction;
+mod term;
 mod text;
 
 use crate::{Offset, Order, ReplId};
 pub use junction::{Evidence, Junction};
+pub use term::TermRecord;
 
 /// Number of branches that a lineage keeps.
 const BRANCHES_MAX: usize = 32;
@@ -53,6 +55,7 @@ pub struct Lineage {
     written: Written,
     /// The copy also has a part of a transaction, so it is no state of any branch.
     is_damaged: bool,
+    term_record: Option<TermRecord>,
 }
 
 /// How our copy stands to another one.

@@ -71,6 +71,11 @@ impl<'a> Holding<'a> {
         Holding { lineage: Some(Cow::Owned(Lineage::inferred(history, None, end))), log: None }
     }
 
+    /// A copy of which only the term and the offset are known. See [`Holding::written_in`].
+    pub fn of_log(term: Term, end: Offset) -> Holding<'a> {
+        Holding::default().written_in(term, end)
+    }
+
     /// Adds that the copy is the log of this term's leader up to `end`. To outrank an earlier term, it must have all that this
     /// leader had at its election.
     #[must_use]

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_stdx::{Holding, Offset, ReplId, Term};
+use quorate_stdx::{Holding, Offset, Order, ReplId, Term};
 
 use crate::{Addr, Data, Membership, MembershipNumber, Replica, Report};
 
@@ -256,16 +256,37 @@ impl Answers {
         own_data: &Data,
         counts: impl Fn(ReplId) -> bool,
     ) -> Option<&Addr> {
-        let servers = self.by_voter.iter().filter(|(id, _)| counts(**id));
-        // A foreign tail still decides between equal members. All may have one, after a time without `sync-replication`.
-        let rank = |id, data: &Data| {
-            let counted_end = self.counted_end(id, data);
-            let whole_end = if self.is_member(id) { data.at.end } else { counted_end };
-            (counted_end, whole_end)
+        let mut best_id = own_id;
+        let mut best_data = *own_data;
+        let mut best_addr: Option<&Addr> = None;
+        for (id, answer) in self.by_voter.iter().filter(|(id, _)| counts(**id)) {
+            let Some(data) = answer.data else { continue };
+            let is_better = match self.order((*id, &data), (best_id, &best_data)) {
+                Order::Equal => best_addr.is_some_and(|addr| answer.from > *addr),
+                order => order == Order::Ahead,
+            };
+            if is_better {
+                best_id = *id;
+                best_data = data;
+                best_addr = Some(&answer.from);
+            }
+        }
+        best_addr
+    }
+
+    /// How the data of one server stand to those of another. The parts that count are prefixes of the last leader's log.
+    fn order(&self, one: (ReplId, &Data), other: (ReplId, &Data)) -> Order {
+        let Some(last) = self.memberships.values().last() else { return Order::Unknown };
+        let term = Term { shard: last.shard, number: last.term };
+        let counted = |(id, data): (ReplId, &Data)| Holding::of_log(term, self.counted_end(id, data));
+        let whole = |(id, data): (ReplId, &Data)| {
+            if self.is_member(id) { Holding::of_log(term, data.at.end) } else { counted((id, data)) }
         };
-        let ranks = servers.filter_map(|(id, answer)| Some((rank(*id, &answer.data?), &answer.from)));
-        let (highest_rank, addr) = ranks.max()?;
-        (highest_rank > rank(own_id, own_data)).then_some(addr)
+        match counted(one).order(&counted(other)) {
+            // All members may have a foreign tail, after a time without `sync-replication`. The longest wins, as in Redis.
+            Order::Equal => whole(one).order(&whole(other)),
+            order => order,
+        }
     }
 
     /// Whether a server has data of the last leader that are committed beyond `end`.

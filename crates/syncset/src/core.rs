@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use quorate_stdx::{Lineage, Mono, Offset, ReplId, Rng};
+use quorate_stdx::{Lineage, Mono, Offset, ReplId, Rng, Term, TermRecord};
 
 use crate::machine::NO_TERM;
 use crate::planted::{Bugs, Planted};
@@ -237,8 +237,10 @@ impl Core {
         // Each start as a primary renames the history, but only a leader has added writes.
         let term = if at.history == history || self.report.previous == Some(history) || lineage.contains(history) {
             source.term
+        } else if let Some(term) = self.recorded_term() {
+            term
         } else if self.has_complete_data() {
-            // The log is older than the votes beside it.
+            // The log is of an earlier release, and older than the votes beside it.
             source.term.saturating_sub(1)
         } else {
             NO_TERM
@@ -276,10 +278,29 @@ impl Core {
 
     /// See [`View::log_term`](crate::View::log_term).
     pub(crate) fn log_term(&self) -> Option<u64> {
-        let Source { term, committed } = self.voter.saved().source?;
-        let lineage = &self.report.lineage;
-        let has_reached_branch = lineage.branch_ends().any(|(id, _)| id == committed.history);
-        (has_reached_branch && !has_written_after(lineage, committed.history)).then_some(term)
+        self.recorded_term().max(self.record_by_votes().map(|record| record.term.number))
+    }
+
+    fn recorded_term(&self) -> Option<u64> {
+        let Term { shard, number } = self.report.lineage.term_record()?.term;
+        (Some(shard) == self.shard()).then_some(number)
+    }
+
+    /// The last leader whose data we had, if our log ends in its branch.
+    fn record_by_votes(&self) -> Option<TermRecord> {
+        let Source { term: number, committed } = self.voter.saved().source?;
+        let record = TermRecord { term: Term { shard: self.shard()?, number }, branch: committed.history };
+        self.report.lineage.ends_in(record.branch).then_some(record)
+    }
+
+    /// Puts the term of our leader into the log. The log then keeps its rank, whichever votes lie beside it.
+    pub(crate) fn record_term(&mut self) {
+        if let Some(record) = self.record_by_votes()
+            && self.recorded_term() < Some(record.term.number)
+        {
+            self.report.lineage.record_term(record);
+            self.push_output(Output::RecordTerm(record));
+        }
     }
 
     pub(crate) fn source_term(&self) -> Option<u64> {
@@ -410,6 +431,7 @@ impl Core {
     }
 
     pub(crate) fn open_rule(&mut self, rule: Rule) {
+        self.record_term();
         if self.rule.as_ref() != Some(&rule) {
             self.push_output(Output::Rule(rule.clone()));
             self.rule = Some(rule);

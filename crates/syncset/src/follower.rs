@@ -181,6 +181,7 @@ impl Follower {
             self.survey.stop();
         }
         if core.has_confirmed_data() {
+            core.record_term();
             return;
         }
         match self.leader_position {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_stdx::{Lineage, Mono, Offset, ReplId};
+use quorate_stdx::{Lineage, Mono, Offset, ReplId, TermRecord};
 
 use crate::{Addr, Membership, Position, Reply, Request};
 
@@ -202,6 +202,8 @@ pub enum Output {
         by: RequestId,
         reply: Reply,
     },
+    /// Put this into the log, before any later write.
+    RecordTerm(TermRecord),
     /// The rule by which writes commit from now on.
     Rule(Rule),
     /// Replies may be sent until then. Later ones wait for the next lease. After a closed rule, the time has passed

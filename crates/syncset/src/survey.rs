@@ -72,7 +72,7 @@ impl Survey {
         let Some(round_started_at) = self.asked_at else { return };
         let Verdict::Known { membership, data } = &reply.verdict else { return };
         let mut data = data.filter(|data| !data.is_claim());
-        // The follower also sends `Ask` to its last leader, whose answer has no provenance.
+        // Only an answer to `Compare` has a provenance. An answer to `Ask` arrives here too, and must not erase it.
         if let Some(data) = &mut data
             && let Some(earlier) = self.answers.get(from).and_then(|answer| answer.data)
             && earlier.at.history == data.at.history

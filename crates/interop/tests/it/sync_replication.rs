@@ -286,3 +286,25 @@ fn a_leader_that_is_told_to_follow_its_own_replica_leads_again() {
     await_that("the primary leads again", || primary.is_primary() && primary.try_ask("SET key after") == "OK");
     await_data("the replica has the write", || replica.try_ask("GET key") == "after");
 }
+
+#[test]
+fn a_log_keeps_its_term_beside_the_votes_of_a_later_one() {
+    let lines = "sync-replication yes\nappendonly yes\nappendfsync always";
+    let mut primary = Server::configured(Make::Ours, lines);
+    let mut replica = primary.replica(lines);
+    await_that("the primary leads", || primary.ask("SET key 1") == "OK");
+    let log = primary.directory().join("appendonlydir");
+    let old_log = Vec::from_iter(
+        log.read_dir().unwrap().flatten().map(|file| (file.path(), std::fs::read(file.path()).unwrap())),
+    );
+    primary.restart();
+    await_that("the primary leads again", || primary.ask("SET key 2") == "OK");
+    await_that("the replica has the new term", || replica.figure("sync_repl_log_term") > 1);
+    replica.kill();
+    primary.kill();
+    for (path, bytes) in old_log {
+        std::fs::write(path, bytes).unwrap();
+    }
+    primary.spawn();
+    primary.await_info("sync_repl_log_term", "1");
+}

@@ -353,6 +353,19 @@ impl Aof {
         self.write(storage);
     }
 
+    /// Records the term of the log in the file. The calling thread has exclusive access.
+    pub fn record_term(&self, storage: &Storage) {
+        if let Some(record) = storage.lineage().term_record()
+            && self.marks.follows_log()
+        {
+            self.write_rest(storage);
+            if let Some(writer) = &mut *self.writer.lock() {
+                writer.note_term(record);
+            }
+            self.write(storage);
+        }
+    }
+
     /// Stops writing to the files because the dataset is about to be replaced. Their content stays. The calling thread
     /// has exclusive access.
     pub fn suspend(&self, storage: &Storage) {

@@ -11,7 +11,7 @@ use quorate_formats::rdb::{self, Access, Checksums, Item, ReadOptions, Reader, S
 use quorate_keyspace::{
     Db, Entry, Exclusive, Expiry, KeyView, Member, Scope, Slot, SlotSet, from_frequency, from_idle_seconds,
 };
-use quorate_stdx::{Evidence, Lineage, Offset, ReplId, Rng, UnixMs};
+use quorate_stdx::{Evidence, Lineage, Offset, ReplId, Rng, TermRecord, UnixMs};
 
 use super::delay;
 use crate::data::scripts::functions::{self, LibrarySet};
@@ -57,6 +57,14 @@ pub struct Loaded {
     /// The open records of transactions over shards.
     pub records: Vec<quorate_txn::Record>,
     pub journal: quorate_journal::LogState,
+}
+
+impl Loaded {
+    pub(super) fn record_term(&mut self, record: TermRecord) {
+        if let Some(lineage) = &mut self.lineage {
+            lineage.record_term(record);
+        }
+    }
 }
 
 /// Why a snapshot could not be loaded. Entries that were inserted before the error remain.
@@ -273,6 +281,11 @@ impl<'a, 'b> Loader<'a, 'b> {
                 }
             }
             _ if key == super::replication::LINEAGE.as_bytes() => loaded.lineage = Lineage::parse(value),
+            _ if key == super::replication::TERM.as_bytes() => {
+                if let Some(record) = TermRecord::parse(value) {
+                    loaded.record_term(record);
+                }
+            }
             b"quorate-txn" => {
                 if let Some(record) = quorate_txn::Record::parse(value) {
                     loaded.records.push(record);

@@ -9,6 +9,8 @@ use crate::persist::Storage;
 
 /// The auxiliary field of a snapshot that has its lineage.
 pub const LINEAGE: &str = "quorate-lineage";
+/// The one after it, with the term of a durable log.
+pub const TERM: &str = "quorate-term";
 
 impl Storage {
     /// A write that is under way may count in both figures.

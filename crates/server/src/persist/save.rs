@@ -487,7 +487,11 @@ fn preamble(storage: &Storage, options: &WriteOptions, aof_base: bool) -> Vec<u8
             aof_base,
         },
     );
-    rdb::write_aux(&mut head, replication::LINEAGE, storage.lineage().to_string().as_bytes());
+    let lineage = storage.lineage();
+    rdb::write_aux(&mut head, replication::LINEAGE, lineage.to_string().as_bytes());
+    if let Some(record) = lineage.term_record() {
+        rdb::write_aux(&mut head, replication::TERM, record.to_string().as_bytes());
+    }
     storage.txn.with_ledger(|ledger| {
         for record in ledger.records() {
             rdb::write_aux(&mut head, "quorate-txn", &record.to_text());

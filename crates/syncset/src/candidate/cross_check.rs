@@ -3,7 +3,7 @@
 //! Each complete member has all committed writes, unless its disk was cut or has gone back in time. So the best log of two such
 //! members has them in any case. Its further writes may never have been acknowledged, but no server can know that.
 
-use quorate_stdx::Mono;
+use quorate_stdx::{Holding, Mono, Order, Term};
 
 use super::{ANY_TERM, Candidate, fitness};
 use crate::answers::Log;
@@ -63,17 +63,33 @@ impl Log<'_> {
     /// Whether it may have committed writes that ours lacks. The tail of a deposed leader has none, however long it is.
     fn outranks(&self, core: &Core, base: &Membership) -> bool {
         let own = core.own_data();
-        let is_longer = self.data.at.end > own.at.end;
-        let history = self.data.at.history;
-        let has_same_history = core.report.lineage.contains(history);
-        if core.voter.saved().source.is_some_and(|source| source.committed.history == history) {
-            return is_longer || (self.may_lead() && source_term(&own) < core.source_term() && !has_same_history);
+        let own_term = Term { shard: base.shard, number: source_term(&own).unwrap_or(NO_TERM) };
+        self.holding(core, base).order(&Holding::of_log(own_term, own.at.end)) == Order::Ahead
+    }
+
+    fn holding(&self, core: &Core, base: &Membership) -> Holding<'static> {
+        match self.counted_term(core, base) {
+            Some(number) => Holding::of_log(Term { shard: base.shard, number }, self.data.at.end),
+            None => Holding::default(),
         }
-        match (source_term(&self.data), source_term(&own)) {
-            (theirs, _) if !self.may_lead() => is_longer && theirs >= Some(base.term),
-            (Some(theirs), Some(ours)) => (theirs > ours && !has_same_history) || (theirs >= ours && is_longer),
-            (None, Some(ours)) => is_longer && self.stored_number.term >= ours,
-            (_, None) => is_longer,
+    }
+
+    /// The term with which it is compared with our log; `None` if it has no committed write of its own.
+    ///
+    /// A later term counts only for a complete member with a branch that we lack. Any other log may have been cut, so it gets our term.
+    fn counted_term(&self, core: &Core, base: &Membership) -> Option<u64> {
+        let ours = source_term(&core.own_data()).unwrap_or(NO_TERM);
+        let history = self.data.at.history;
+        let may_be_later = self.may_lead() && !core.report.lineage.contains(history);
+        if let Some(source) = core.voter.saved().source
+            && source.committed.history == history
+        {
+            return Some(if may_be_later { source.term.max(ours) } else { ours });
+        }
+        match source_term(&self.data) {
+            theirs if !self.may_lead() => (theirs >= Some(base.term)).then_some(ours),
+            Some(theirs) if may_be_later && ours != NO_TERM => Some(theirs),
+            theirs => Some(theirs.unwrap_or(self.stored_number.term).min(ours)),
         }
     }
 }
@@ -137,10 +153,13 @@ impl Candidate {
             && !core.bugs.has(Planted::BelievesOtherDisk)
     }
 
-    /// The complete member with the longest of the logs that outrank ours.
+    /// The complete member with the best of the logs that outrank ours.
     fn better_member(&self, core: &Core, base: &Membership) -> Option<Addr> {
         let better = self.answers.logs(base).into_iter().filter(|log| log.may_lead() && log.outranks(core, base));
-        better.max_by_key(|log| log.data.at.end).map(|log| log.at.clone())
+        let covers =
+            |one: &Log<'_>, other: &Log<'_>| one.holding(core, base).order(&other.holding(core, base)).covers();
+        let best = better.reduce(|best, log| if covers(&log, &best) { log } else { best })?;
+        Some(best.at.clone())
     }
 
     fn yield_to(&mut self, core: &mut Core, now: Mono, server: Addr) -> Finding {

@@ -188,7 +188,7 @@ impl Server {
                 data.state.role = Role::Replica(LinkState::default());
                 data.primary = Some(host_at(&of.host));
             }
-            Output::Adopt(history) => data.history = history,
+            Output::Adopt(history) | Output::RecordTerm(history) => data.history = history,
             Output::PauseWrites => {
                 data.state.hands_over = true;
                 self.links.is_draining = true;

@@ -241,6 +241,7 @@ impl Turn<'_> {
             Action::Committed(upto) => server.data.commit_point.advance(upto),
             Action::Follow(_) if server.data.folder.settings.is_directed => {}
             Action::Follow(order) => drop(server.order(env, order)),
+            Action::RecordTerm(record) => drop(server.order(env, Order::RecordTerm(record))),
             Action::Resume | Action::TakeOver => drop(server.order(env, Order::Lead)),
             Action::Reconfigure => {
                 server.reconfigure(env);

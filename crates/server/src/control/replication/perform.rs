@@ -33,6 +33,7 @@ impl Inner {
             | Output::CloseLog
             | Output::Role(_)
             | Output::Adopt(_)
+            | Output::RecordTerm(_)
             | Output::PauseWrites
             | Output::ResumeWrites
             | Output::Primary(primary::Output::TakeSnapshot { .. }) => true,
@@ -75,6 +76,10 @@ impl Inner {
                 server.history.store(Arc::new(history));
                 server.aof.renamed(server);
                 seal_grants(server);
+            }
+            Output::RecordTerm(history) => {
+                server.history.store(Arc::new(history));
+                server.aof.record_term(server);
             }
             Output::PauseWrites => {
                 server.publish(|next| next.handover = true);

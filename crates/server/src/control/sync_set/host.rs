@@ -144,6 +144,7 @@ impl Host for ServerHost<'_> {
             Action::Lease { until } => server.commit_point.extend_lease(server, until),
             Action::Committed(upto) => server.commit_point.on_primary_committed(server, upto),
             Action::Follow(order) => self.order(order),
+            Action::RecordTerm(record) => self.order(Order::RecordTerm(record)),
             Action::Resume => {
                 log::warning("This server and its primary follow each other. It has led last, so it leads again");
                 self.order(Order::Lead);

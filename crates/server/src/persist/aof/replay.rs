@@ -310,6 +310,7 @@ impl<'a, 'b> Player<'a, 'b> {
                     advance(&mut position, bytes);
                 }
                 Item::Annotation(Annotation::Time(second)) => self.note_time(second),
+                Item::Annotation(Annotation::Term(record)) => self.loaded.record_term(record),
                 Item::Annotation(Annotation::Seal(_) | Annotation::Other) => {}
                 Item::Request(request) => {
                     if !is_base {

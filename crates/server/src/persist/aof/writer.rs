@@ -144,6 +144,10 @@ impl Writer {
         }
     }
 
+    pub(super) fn note_term(&mut self, record: quorate_stdx::TermRecord) {
+        Annotation::Term(record).write(&mut self.head);
+    }
+
     /// Continues at the beginning of a new log.
     pub(super) fn restart(&mut self, replog: &ReplicationLog, position: &[u8]) {
         self.asides.clear();
