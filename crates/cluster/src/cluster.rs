@@ -204,17 +204,19 @@ impl Cluster {
         self.nodes.change_all(|node| {
             node.has_vote = saved.voters.contains(&node.id);
             node.has_saved_keys = saved.savers.contains(&node.id);
+            node.last_write = saved.last_writes.iter().copied().find(|last_write| last_write.primary == node.id);
         });
         // Some may be slots of our own, which we may still lose to an earlier claim.
         self.dirty = saved.dirty;
         self.adopt_saved_grants(saved.granted);
         self.adopt_saved_claims(saved.claimed);
+        let former_address = self.myself().address.clone();
         self.adopt_announcement();
         self.reshard.wants_occupied = self.myself().is_primary();
         self.reshard.has_just_loaded = self.myself().is_primary();
         match is_new {
             true => self.announce(Event::NewIdentity(self.me)),
-            false => self.note_restart(),
+            false => self.note_restart(former_address),
         }
         self.settle();
     }
@@ -474,6 +476,12 @@ impl Cluster {
             nodes,
             voters: self.nodes.ids(|node| node.has_vote),
             savers: self.replicas(self.me).filter(|node| node.has_saved_keys).map(|node| node.id).collect(),
+            last_writes: self
+                .nodes
+                .iter()
+                .filter(|node| node.id != self.me)
+                .filter_map(|node| node.last_write)
+                .collect(),
             cluster: self.membership.cluster,
             acceptor_state: self.joining.acceptor_state.clone(),
             current_epoch: self.current_epoch,
@@ -574,6 +582,7 @@ impl Machine for Cluster {
             Input::Received { .. }
                 | Input::Replication(_)
                 | Input::Lineage(_)
+                | Input::Wrote { .. }
                 | Input::Publish(_)
                 | Input::PortProbed { fault: None, .. }
         );
@@ -591,6 +600,7 @@ impl Machine for Cluster {
             Input::Received { link, packet } => self.on_received(link, packet),
             Input::Replication(status) => self.on_replication(status),
             Input::Lineage(lineage) => self.restart.lineage = Some(lineage),
+            Input::Wrote { lineage, saves } => self.on_wrote(&lineage, saves),
             Input::SlotStates(states) => self.on_slot_states(states),
             Input::Occupied(slots) => self.on_occupied(&slots),
             Input::WritesPaused { offset } => self.on_writes_paused(offset),

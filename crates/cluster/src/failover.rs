@@ -6,6 +6,7 @@ pub(crate) mod election;
 pub(crate) mod failure;
 pub(crate) mod health;
 pub(crate) mod isolation;
+pub(crate) mod last_write;
 pub(crate) mod manual;
 pub(crate) mod prospects;
 pub(crate) mod quick;

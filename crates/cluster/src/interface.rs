@@ -49,6 +49,12 @@ pub enum Input {
     Replication(ReplicaStatus),
     /// The lineage of the files that this node has loaded, or that of a replica without a link.
     Lineage(Lineage),
+    /// The data of this primary, while it [watches its writes](crate::Cluster::watches_writes).
+    Wrote {
+        lineage: Lineage,
+        /// The settings ask for snapshots or for an append-only file.
+        saves: bool,
+    },
     /// Slot states from the primary's replication stream.
     SlotStates(SlotStates),
     /// The answer to [`Output::FindOccupied`]: the slots in which we hold keys.

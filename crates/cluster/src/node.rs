@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use quorate_stdx::{Lineage, Mono, Now};
+use quorate_stdx::{Holding, Lineage, Mono, Now, Offset, ReplId};
 
 use crate::bus::packet::{Extension, Gossip, Identity};
+use crate::failover::last_write::LastWrite;
 use crate::membership::absent_voters::AbsentVoters;
 use crate::membership::bootstrap::AcceptorState;
 use crate::{Address, Epoch, LinkId, NodeFlags, NodeId, SavedNode, ShardId, Slots};
@@ -145,6 +146,10 @@ pub(crate) struct Node {
     pub(crate) offset: u64,
     /// `None` unless the node announces it; see `restart`.
     pub(crate) lineage: Option<Box<Lineage>>,
+    /// `None` unless the node announces it.
+    pub(crate) last_write: Option<LastWrite>,
+    /// The last write of our failed primary, as this node knows it.
+    pub(crate) relayed_write: Option<LastWrite>,
     pub(crate) health: Health,
     /// When this node found that it can't reach the other one; `None` if it can.
     pub(crate) missed_at: Option<Mono>,
@@ -224,6 +229,15 @@ pub(crate) struct Outgoing {
     /// The process that has answered on this link.
     pub(crate) run: Option<u32>,
     pub(crate) since: Mono,
+}
+
+impl NodeId {
+    /// The copy of a node that announces this offset in the stream of this primary. The bus names no replication id, so a replica
+    /// announces 0 until it has its primary's history.
+    pub(crate) fn stream_up_to(self, offset: u64) -> Holding<'static> {
+        let stream = ReplId::parse(&self.digits()).expect("both IDs have 40 hexadecimal digits");
+        Holding::at(stream, Offset(offset))
+    }
 }
 
 impl Node {
@@ -341,6 +355,11 @@ impl Node {
     /// Whether it could take over as a replica.
     pub(crate) fn may_stand(&self) -> bool {
         !self.is_failed() && !self.told.any(NodeFlags::NO_FAILOVER)
+    }
+
+    /// Whether a replica that announces this offset has all that this primary has announced.
+    pub(crate) fn is_covered_by(&self, offset: u64) -> bool {
+        self.id.stream_up_to(offset).order(&self.id.stream_up_to(self.offset)).covers()
     }
 
     /// Whether it is a primary with slots.

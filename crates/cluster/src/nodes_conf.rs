@@ -5,6 +5,7 @@
 //! vars currentEpoch <n> lastVoteEpoch <n> [nodes <id>,<key>=<value>[,...][;...]]
 //!      [granted|claimed <migration>:<node>:<epoch>:<slots>]... [dirty <slots>] [data <origin>]
 //!      [cluster <id>] [founding <acceptor state>] [balance <limits>] [seats <id>[,...]] [savers <id>[,...]]
+//!      [lastWrite <id>:<place>]...
 //! ```
 //!
 //! CLUSTER NODES answers with the same lines, without the last one.
@@ -20,6 +21,7 @@ use std::fmt::Write as _;
 
 use crate::address::Address;
 use crate::balance::SavedBalance;
+use crate::failover::last_write::LastWrite;
 use crate::membership::bootstrap::AcceptorState;
 use crate::{ClientAddress, ClusterId, Epoch, NodeFlags, NodeId, Reach, SLOTS, ShardId, Slots, TransferId, text};
 
@@ -47,6 +49,8 @@ pub struct NodesConf {
     pub voters: Vec<NodeId>,
     /// The replicas of this node that save keys to disk.
     pub savers: Vec<NodeId>,
+    /// Those that other primaries announce.
+    pub(crate) last_writes: Vec<LastWrite>,
     pub(crate) balance: SavedBalance,
 }
 
@@ -126,6 +130,7 @@ impl NodesConf {
     pub fn own_state(&self) -> NodesConf {
         let mut own = NodesConf { current_epoch: Epoch(0), last_vote_epoch: Epoch(0), ..self.clone() };
         own.nodes.retain(|node| node.flags.any(NodeFlags::MYSELF));
+        own.last_writes.clear();
         own
     }
 
@@ -205,6 +210,9 @@ impl NodesConf {
                 let _ = write!(file, " {name} {}", NodeId::join(ids));
             }
         }
+        for last_write in &self.last_writes {
+            let _ = write!(file, " lastWrite {last_write}");
+        }
         file.push('\n');
         file
     }
@@ -234,6 +242,7 @@ fn vars(words: &[&[u8]]) -> Result<NodesConf, &'static str> {
             b"savers" => conf.savers = NodeId::parse_list(value).ok_or("the ID of a replica is invalid")?,
             // A later version may write more.
             b"balance" => conf.balance = SavedBalance::parse(value).unwrap_or_default(),
+            b"lastWrite" => conf.last_writes.extend(LastWrite::parse(value)),
             _ => {} // A later version may remember more.
         }
     }
@@ -479,6 +488,9 @@ mod tests {
         conf.nodes[1].client = client;
         conf.cluster = ClusterId::parse(b"00000000000000ff");
         conf.acceptor_state = AcceptorState::parse(format!("2:{A}:1:{B}:00000000000000ff:{A},{B}").as_bytes()).unwrap();
+        for place in ["none", "memory", &format!("{B}:70")] {
+            conf.last_writes.push(LastWrite::parse(format!("{A}:{place}").as_bytes()).unwrap());
+        }
         for encrypted in [false, true] {
             assert_eq!(NodesConf::parse(conf.to_text(encrypted).as_bytes()), Ok(Some(conf.clone())));
         }

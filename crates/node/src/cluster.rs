@@ -153,6 +153,8 @@ impl ClusterPart {
         }
         if !state.leads() && !link.up && !state.is_loading {
             self.handle(now, Input::Lineage(lineage()));
+        } else if state.leads() && !state.is_loading && self.machine.watches_writes() {
+            self.handle(now, Input::Wrote { lineage: lineage(), saves: facts.saves });
         }
         let status = ReplicaStatus {
             // A replica's offset is about data that the snapshot being loaded replaces.

@@ -68,6 +68,11 @@ mod passing {
     }
 
     #[test]
+    fn a_former_primary_returns_unless_its_lost_successor_has_written() {
+        assert_all_pass(seeds(6), |seed, is_traced| year::play(seed, &Plan::lost_successor(seed), None, is_traced));
+    }
+
+    #[test]
     fn rare_failovers_are_neither_late_nor_needless() {
         let passes = |plan: fn(u64) -> Plan, seed: u64, story: &str| {
             let (verdict, _) = year::play(seed, &plan(seed), None, false);

@@ -8,6 +8,7 @@ mod hosts;
 mod old_disks;
 mod outage;
 mod quick;
+mod successor;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -70,6 +71,8 @@ pub(crate) enum Incident {
     ReturnWithoutOne,
     /// See `old_disks.rs`.
     OldDisk,
+    /// See `successor.rs`.
+    LoseSuccessor,
 }
 
 use Incident::*;
@@ -149,6 +152,16 @@ impl Plan {
             is_durable: true,
             profile: Some(Profile::Store),
             incidents: vec![OldDisk; 2],
+        }
+    }
+
+    /// Two or three shards of two copies, without durable writes.
+    pub(crate) fn lost_successor(seed: u64) -> Plan {
+        Plan {
+            nodes: if seed % 4 == 3 { 6 } else { 4 },
+            is_durable: false,
+            profile: None,
+            incidents: vec![LoseSuccessor],
         }
     }
 
@@ -310,6 +323,7 @@ impl Year {
             ReturnWithoutOne => return self.return_without(any),
             Copies => return crate::copies::suffer(&mut self.world, &members),
             Outage => return self.suffer_outage(),
+            LoseSuccessor => return self.lose_successor(),
             OldDisk => return self.return_with_old_disk(any),
             HandOver | DeleteReplica => return self.maintain(incident, free),
             Silence | Stutter | FreezeAll | FlapReplicas | FlapAll => return self.suffer_quickly(incident),

@@ -130,6 +130,7 @@ impl Cluster {
             extensions.push(Extension::Zone(self.myself().zone.clone()));
             extensions.extend(self.acceptor_state_for(to));
             extensions.push(self.absent_voters_for(to));
+            extensions.extend(self.last_writes_for(to));
         }
         extensions
     }
@@ -394,7 +395,10 @@ impl Cluster {
                 Extension::ClientPort(port) => client.port = *port,
                 Extension::ClientTlsPort(port) => client.tls_port = *port,
                 Extension::Forgotten { .. } | Extension::Clocks { .. } | Extension::Unknown(..) => {}
-                Extension::Zone(_) | Extension::AcceptorState(_) | Extension::AbsentVoters(_) => {}
+                Extension::Zone(_)
+                | Extension::AcceptorState(_)
+                | Extension::AbsentVoters(_)
+                | Extension::LastWrite(_) => {}
             }
         }
         let node = self.node_mut(sender);
@@ -418,6 +422,7 @@ impl Cluster {
             if self.myself().primary() == Some(sender) {
                 has_unsaved_news |= change(&mut self.myself_mut().shard, shard);
             }
+            self.note_last_writes(sender, extensions);
         }
         self.has_unsaved_news |= has_unsaved_news;
         if is_renamed {

@@ -75,7 +75,7 @@ impl Cluster {
 
     /// Whether this replica has all that its crashed primary is known to have written.
     pub(crate) fn is_complete(&self, primary: &Node) -> bool {
-        matches!(self.stream, Stream::Ended { .. }) && self.has_history() && self.status.offset >= primary.offset
+        matches!(self.stream, Stream::Ended { .. }) && self.has_history() && primary.is_covered_by(self.status.offset)
     }
 
     /// Suspects a node if its process has ended, and this node needs no word of a replica.
@@ -100,7 +100,7 @@ impl Cluster {
     pub(crate) fn note_successor(&mut self, replica: NodeId, primary: NodeId) {
         let replica = &self.nodes[replica];
         let primary = &self.nodes[primary];
-        let can_replace = replica.may_stand() && replica.offset >= primary.offset;
+        let can_replace = replica.may_stand() && primary.is_covered_by(replica.offset);
         if !self.config.is_durable && primary.is_gone && primary.is_fine() && can_replace {
             self.suspect_ended_process(primary.id);
         }

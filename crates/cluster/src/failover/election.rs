@@ -28,7 +28,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_stdx::Mono;
+use quorate_stdx::{Mono, Order};
 
 use crate::bus::packet::{Body, Header};
 use crate::cluster::Cluster;
@@ -185,7 +185,10 @@ impl Cluster {
         if self.status.is_refused {
             return Err(Obstacle::LacksWrites);
         }
-        let has_enough = self.are_our_data_fresh() || self.has_best_copy_left(primary) || self.accepts_loss_of(primary);
+        let has_enough = self.are_our_data_fresh()
+            || self.has_last_write_of(primary)
+            || self.has_best_copy_left(primary)
+            || self.accepts_loss_of(primary);
         if has_enough { Ok(()) } else { Err(Obstacle::StaleData) }
     }
 
@@ -285,8 +288,11 @@ impl Cluster {
     ///
     /// A stuck replica comes behind all others, because the offsets that they last reported may be old. So does one with a bad disk.
     fn rank(&self, primary: NodeId) -> usize {
-        let our_offset = self.status.offset;
-        let is_ahead = |rival: &Node| rival.offset > our_offset || (rival.offset == our_offset && rival.id < self.me);
+        let ours = primary.stream_up_to(self.status.offset);
+        let is_ahead = |rival: &Node| match primary.stream_up_to(rival.offset).order(&ours) {
+            Order::Equal => rival.id < self.me,
+            order => order == Order::Ahead,
+        };
         let rivals_ahead = self.rivals(primary).filter(|rival| is_ahead(rival) && !rival.has_bad_disk()).count();
         let rival_count = self.rivals(primary).count();
         let comes_last = self.status.is_stuck || self.health_check.has_bad_disk;
@@ -380,6 +386,7 @@ impl Cluster {
             self.announce(Event::ElectionWon(epoch));
             let me = self.myself_mut();
             me.config_epoch = me.config_epoch.max(epoch);
+            self.restart.is_newly_elected = !self.config.is_durable;
             self.replace_primary();
         }
     }
@@ -454,7 +461,10 @@ impl Cluster {
         if has_voted_for_rival && !votes_twice {
             return Err("can't vote about this master so soon again");
         }
-        let is_rival_with_data = |replica: &Node| replica.id != candidate && replica.offset > 0;
+        let offered = primary_id.stream_up_to(header.offset);
+        let is_rival_with_data = |replica: &Node| {
+            replica.id != candidate && primary_id.stream_up_to(replica.offset).order(&offered) == Order::Ahead
+        };
         if header.offset == 0 && !header.force_ack && self.able_replicas(primary_id).any(is_rival_with_data) {
             return Err("it has no data of its master, and another replica has");
         }

@@ -156,6 +156,7 @@ impl Cluster {
         // Gateways stop waiting for it. For a primary, the failover brings the new map.
         self.is_map_dirty |= self.config.is_quick() && !self.nodes[id].leads_shard();
         self.has_unsaved_news = true;
+        self.relay_last_write(id);
     }
 
     /// A node has answered: ends its suspicion or failure.

@@ -7,19 +7,19 @@
 //! | the replica | a primary with data waits | an empty primary waits |
 //! | --- | --- | --- |
 //! | loads its data | until it has loaded them | until it has loaded them |
-//! | is silent, and saves keys to disk | for twice the election timeout | until it returns or is forgotten |
-//! | refuses connections, and saves keys to disk | for 2 s | until it returns or is forgotten |
+//! | is absent, and saves keys to disk | for 2 s | until it returns or is forgotten |
 //! | is absent otherwise | for 2 s | for 2 s |
 //! | has more, and saves keys to disk | for twice the election timeout | until it leads |
 //! | has more otherwise | for twice the election timeout | for twice the election timeout |
 //!
 //! Both sides announce their lineages, and ask [`has_lost_writes`]. So a primary yields exactly to a replica that stands.
 //!
-//! These times pass only while the primary reaches a majority, because no replica can be elected before.
+//! These times pass only while the primary reaches a majority, because no replica can be elected before. A primary at a new
+//! address gives a silent replica twice the election timeout, because that one may take it for a copy.
 //!
 //! **A replica that has loaded its data from disk** doesn't know their age. It may have been down for a week, so it usually doesn't
 //! stand for election. It does if its primary has resigned with less data. It also does if the primary stays away, and most voters
-//! have restarted as well: then the cluster has not gone on without this replica.
+//! have restarted as well: then the cluster has not gone on without this replica. `last_write` has a third case.
 //!
 //! **A replica with an old nodes.conf** may have replaced its primary meanwhile. The others tell it, and it restarts as that primary.
 //!
@@ -29,6 +29,7 @@
 use quorate_stdx::{Lineage, Mono, Order};
 
 use crate::NodeId;
+use crate::address::Address;
 use crate::bus::packet::{Extension, Header};
 use crate::cluster::Cluster;
 use crate::event::Event;
@@ -46,8 +47,14 @@ pub(crate) struct Restart {
     had_saved_keys_at: Option<Mono>,
     /// The end of the limited waits of a primary that compares itself with its replicas; `None` after the comparison.
     compares_until: Option<Mono>,
+    /// When this primary last lacked the answers of a majority.
+    unheard_at: Mono,
+    /// The address of this node in nodes.conf.
+    former_address: Address,
     /// The comparison has found a replica with more data.
     has_yielded: bool,
+    /// This node has won an election, and has not announced its last write yet.
+    pub(crate) is_newly_elected: bool,
     /// For a primary, that of its files: keys that have expired since are no writes of its own.
     pub(crate) lineage: Option<Lineage>,
 }
@@ -72,6 +79,7 @@ impl Restart {
 /// The facts that a node announces about its data.
 #[derive(Clone, Copy)]
 struct Offer<'a> {
+    by: NodeId,
     /// 0 for a replica that would not stand, or whose data are of another history than its primary's.
     offset: u64,
     lineage: Option<&'a Lineage>,
@@ -79,7 +87,7 @@ struct Offer<'a> {
 
 impl Offer<'_> {
     fn of(node: &Node) -> Offer<'_> {
-        Offer { offset: node.offset, lineage: node.lineage.as_deref() }
+        Offer { by: node.id, offset: node.offset, lineage: node.lineage.as_deref() }
     }
 }
 
@@ -88,13 +96,14 @@ fn has_lost_writes(primary: Offer<'_>, replica: Offer<'_>) -> bool {
     match (primary.lineage, replica.lineage) {
         (Some(of_primary), Some(of_replica)) if replica.offset > 0 => of_replica.order(of_primary) == Order::Ahead,
         // Redis and earlier releases announce only offsets.
-        _ => replica.offset > primary.offset,
+        _ => primary.by.stream_up_to(replica.offset).order(&primary.by.stream_up_to(primary.offset)) == Order::Ahead,
     }
 }
 
 impl Cluster {
     /// This node has started with a nodes.conf.
-    pub(crate) fn note_restart(&mut self) {
+    pub(crate) fn note_restart(&mut self, former_address: Address) {
+        self.restart.former_address = former_address;
         self.restart.is_starting = true;
         // Until the driver reports, this node doesn't know what it has.
         self.status.is_loading = true;
@@ -125,7 +134,11 @@ impl Cluster {
     fn own_offer(&self) -> Offer<'_> {
         let is_compared = if self.is_replica() { !self.status.is_linked } else { !self.restart.has_ended_comparison() };
         let has_lineage = is_compared && self.status.has_data && !self.status.is_loading && !self.config.is_durable;
-        Offer { offset: self.status.offset, lineage: if has_lineage { self.restart.lineage.as_ref() } else { None } }
+        Offer {
+            by: self.me,
+            offset: self.status.offset,
+            lineage: if has_lineage { self.restart.lineage.as_ref() } else { None },
+        }
     }
 
     /// Our lineage, if `to` may have to compare it with its own.
@@ -191,15 +204,18 @@ impl Cluster {
         if self.has_told_data(replica, waits_until) {
             return false;
         }
-        let now = self.now.mono;
-        let started_at = self.state.started;
-        let has_just_started = now.since(started_at) < WRITABLE_DELAY;
-        let had_failed_before_start = replica.health == Health::Failed { since: started_at };
-        // A silent replica may run, and only not know our address yet. One that refuses connections may stay down for any time.
-        let may_run = has_just_started || !replica.is_gone;
-        let may_return_in_time = replica.has_saved_keys && !had_failed_before_start && may_run && now < waits_until;
+        let has_just_started = self.now.mono.since(self.state.started) < WRITABLE_DELAY;
         let may_answer = replica.is_fine() && (replica.is_heard() || has_just_started);
-        self.may_be_last_copy(replica) || may_return_in_time || may_answer
+        let may_run = replica.has_saved_keys && !replica.is_gone && !replica.is_failed();
+        let may_answer_later = may_run && self.may_be_unheard() && self.now.mono < waits_until;
+        self.may_be_last_copy(replica) || may_answer || may_answer_later
+    }
+
+    /// Whether the silence of others may have its cause here. They ignore a node at a new address until the old one has timed out.
+    fn may_be_unheard(&self) -> bool {
+        let has_moved =
+            self.restart.former_address.ip.is_some() && self.restart.former_address != self.myself().address;
+        has_moved || self.now.mono.since(self.restart.unheard_at) < WRITABLE_DELAY
     }
 
     /// Whether this node may accept writes and send snapshots. A primary that has restarted may not, while one of its replicas may
@@ -239,6 +255,10 @@ impl Cluster {
         }
         if self.restart.compares_until.is_none() {
             return;
+        }
+        let heard_voters = self.nodes.iter().filter(|node| node.is_voter() && (node.id == self.me || node.is_heard()));
+        if heard_voters.count() < self.majority() {
+            self.restart.unheard_at = self.now.mono;
         }
         let begins_to_yield = !self.restart.has_yielded && self.yields_to_replica();
         if begins_to_yield {
@@ -321,7 +341,7 @@ impl Cluster {
     }
 
     /// Whether a majority of the voters has not seen the whole cluster since its own start.
-    fn have_most_voters_restarted(&self) -> bool {
+    pub(crate) fn have_most_voters_restarted(&self) -> bool {
         let is_starting = |node: &Node| {
             if node.id == self.me {
                 self.restart.is_starting
@@ -350,6 +370,17 @@ mod tests {
             lineage.advance(Offset(*end), Offset(*end));
         }
         lineage
+    }
+
+    #[test]
+    fn a_silent_replica_is_awaited_only_while_the_primary_may_be_unheard() {
+        let mut cluster = started(Config::default(), vec![primary(1, 1, Slots::all()), replica(2, 1)]);
+        cluster.status = crate::ReplicaStatus { has_data: true, offset: 60, ..Default::default() };
+        cluster.node_mut(id(2)).has_saved_keys = true;
+        cluster.now.mono = cluster.state.started + WRITABLE_DELAY;
+        assert_eq!(cluster.standing_after_restart(), Standing::Leads);
+        cluster.restart.former_address.ip = Some("10.0.0.9".into());
+        assert_eq!(cluster.standing_after_restart(), Standing::Awaits(id(2)));
     }
 
     #[test]

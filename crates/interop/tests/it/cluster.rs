@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
 use quorate_interop::Make::{Ours, Redis};
-use quorate_interop::cluster::{addresses, ask_any, lone, start_all};
+use quorate_interop::cluster::{EVEN, addresses, ask_any, join, lone, start, start_all};
 use quorate_interop::peers::has_program;
 use quorate_interop::{Make, Nodes, Ran, Server, TIMEOUT, Talk, assert_in_time, await_data, await_that};
 
@@ -80,15 +80,23 @@ fn has_all_keys(nodes: &Nodes) -> bool {
 
 #[test]
 fn our_nodes_and_real_ones_are_one_cluster_and_replace_each_other() {
-    let Some(mut nodes) = filled(&[Ours, Redis, Ours, Ours, Ours, Ours], &[]) else { return };
-    // Our replica must take over long before the node timeout of 15 s. One of Redis can't show that it is complete.
+    // redis-cli would choose the pairs by chance. Here each primary has a replica of the other make.
+    let Some(started) = MIXED.iter().map(|make| start(*make, &QUICK_GOSSIP)).collect() else { return };
+    let mut nodes = Nodes::of(join(started, &EVEN));
+    await_agreement(&nodes);
+    nodes.node(0).write_keys(KEYS);
+    await_data("the replicas have the keys", || nodes.running().map(Server::key_count).sum::<usize>() == 2 * KEYS);
+    // Our replica takes over before the node timeout. One of Redis can't show that it is complete, and waits for it.
     nodes.kill(1);
     let killed = Instant::now();
+    nodes.node(4).await_info("role", "master");
+    assert_in_time!(killed.elapsed() < Duration::from_secs(5), "took over after {:?}", killed.elapsed());
+    nodes.kill(0);
+    await_data("the cluster has all keys", || has_all_keys(&nodes));
     let all_answer = |request: &str, reply: &str| {
         (0..100).all(|number| ask_any(nodes.running(), &request.replace('#', &number.to_string())) == reply)
     };
     await_that("all slots take writes", || all_answer("SET key:# 2", "OK"));
-    assert_in_time!(killed.elapsed() < Duration::from_secs(10), "took over after {:?}", killed.elapsed());
     assert!(all_answer("GET key:#", "2"));
     assert_eq!(nodes.running().filter(|node| node.is_primary()).count(), 3);
     await_agreement(&nodes);

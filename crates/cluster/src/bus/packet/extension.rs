@@ -9,6 +9,7 @@ use quorate_stdx::{Lineage, UnixMs};
 
 use super::Malformed;
 use super::bytes::{Reader, Writer, until_zero};
+use crate::failover::last_write::LastWrite;
 use crate::membership::absent_voters::AbsentVoters;
 use crate::membership::bootstrap::AcceptorState;
 use crate::{NodeId, ShardId, text};
@@ -27,6 +28,7 @@ const ZONE: u16 = 0x5101;
 const ACCEPTOR_STATE: u16 = 0x5102;
 const ABSENT_VOTERS: u16 = 0x5103;
 const LINEAGE: u16 = 0x5104;
+const LAST_WRITE: u16 = 0x5105;
 const CLOCKS: u16 = 0x5110;
 
 /// Size of the length, the type and two unused bytes.
@@ -66,6 +68,8 @@ pub enum Extension {
     AbsentVoters(AbsentVoters),
     /// The past of the sender's data, while a primary that has restarted may have to be compared with a replica.
     Lineage(Box<Lineage>),
+    /// That of the sender, or of the receiver's failed primary.
+    LastWrite(LastWrite),
     /// The wall clock of the sender, and the time by which it expires keys if it has that from its cluster.
     Clocks {
         wall: UnixMs,
@@ -111,6 +115,7 @@ impl Extension {
             ACCEPTOR_STATE => AcceptorState::parse(until_zero(value)?).map(Extension::AcceptorState),
             ABSENT_VOTERS => AbsentVoters::parse(until_zero(value)?).map(Extension::AbsentVoters),
             LINEAGE => Lineage::parse(until_zero(value)?).map(Box::new).map(Extension::Lineage),
+            LAST_WRITE => LastWrite::parse(until_zero(value)?).map(Extension::LastWrite),
             CLOCKS => {
                 let mut times = value.as_chunks::<8>().0.iter().map(|bytes| UnixMs(i64::from_be_bytes(*bytes)));
                 Some(Extension::Clocks { wall: times.next()?, time: times.next() })
@@ -128,6 +133,7 @@ impl Extension {
             Extension::ClientPort(port) => (CLIENT_PORT, port.to_be_bytes().to_vec()),
             Extension::ClientTlsPort(port) => (CLIENT_TLS_PORT, port.to_be_bytes().to_vec()),
             Extension::Lineage(lineage) => (LINEAGE, terminated(&lineage.to_string())),
+            Extension::LastWrite(last_write) => (LAST_WRITE, terminated(&last_write.to_string())),
             Extension::Zone(zone) => (ZONE, terminated(zone)),
             Extension::AbsentVoters(absent) => (ABSENT_VOTERS, terminated(&absent.to_word())),
             Extension::AcceptorState(acceptor_state) => (ACCEPTOR_STATE, terminated(&acceptor_state.to_word())),
