@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use quorate_resp::Reply;
+use quorate_stdx::{Holding, Offset, Order, ReplId};
 
 use crate::address::Address;
 use crate::cluster::{Cluster, Member};
@@ -79,6 +80,10 @@ impl ServerState {
         })
     }
 
+    fn holding(&self) -> Holding<'static> {
+        Holding::at(ReplId::parse(self.history.as_bytes()).unwrap_or(ReplId::NONE), Offset(self.offset))
+    }
+
     /// Whether another server is the primary, and has confirmed that.
     pub fn is_replaced(&self) -> bool {
         self.follows.is_some() && self.failover == FailoverState::None
@@ -105,12 +110,14 @@ pub enum Fitness {
 impl Fitness {
     /// Judges a replica by its own INFO.
     pub fn of(replica: &ServerState, primary: &ServerState) -> Fitness {
-        if replica.priority == 0 {
-            Fitness::Excluded
-        } else if !replica.is_linked || replica.history != primary.history {
-            Fitness::Syncing
-        } else {
-            Fitness::Ready { priority: replica.priority, lag: primary.offset.saturating_sub(replica.offset) }
+        let priority = replica.priority;
+        match replica.holding().order(&primary.holding()) {
+            _ if priority == 0 => Fitness::Excluded,
+            _ if !replica.is_linked => Fitness::Syncing,
+            // Its report may be the newer one.
+            Order::Equal | Order::Ahead => Fitness::Ready { priority, lag: 0 },
+            Order::Behind => Fitness::Ready { priority, lag: primary.offset.saturating_sub(replica.offset) },
+            Order::Diverged | Order::Foreign | Order::Unknown => Fitness::Syncing,
         }
     }
 }
@@ -215,6 +222,7 @@ mod tests {
     use crate::sample::{at, list};
 
     fn state(lines: &str) -> ServerState {
+        let lines = lines.replace("replid:", &format!("replid:{}", "0".repeat(39)));
         ServerState::read(&Reply::Bulk(lines.replace(' ', "\r\n").into_bytes())).unwrap()
     }
 
@@ -237,7 +245,7 @@ mod tests {
             fitness("master_replid:a slave_priority:100 master_repl_offset:90"),
             fitness("master_replid:a master_repl_offset:80"),
             Fitness::Unknown,
-            fitness("master_replid:stranger slave_priority:1 master_repl_offset:90"),
+            fitness("master_replid:b slave_priority:1 master_repl_offset:90"),
             fitness("master_replid:a slave_priority:0 master_repl_offset:90"),
         ];
         assert!(best_first.is_sorted_by(|one, next| one < next), "{best_first:?}");
