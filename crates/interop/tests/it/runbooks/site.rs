@@ -1,0 +1,153 @@
+//! Performs the steps of a runbook on the processes of one make.
+
+use std::time::Instant;
+
+use quorate_interop::deployment::{Deployment, NAME};
+use quorate_interop::{Make, Server, await_that, cluster, free_port};
+
+use super::script::{COPIES, FAILURE_TIMEOUT, Runbook, Step, Strategy};
+
+/// Its slot belongs to the first of three shards.
+const TAG: &str = "{b}";
+
+pub(super) struct Site {
+    strategy: Strategy,
+    hosts: Vec<Server>,
+    /// Empty outside of a cluster.
+    node_ids: Vec<String>,
+    frozen: Vec<usize>,
+    key_count: usize,
+}
+
+fn form_cluster(make: Make, runbook: &Runbook) -> Vec<Server> {
+    let start = |_| {
+        let bus = free_port();
+        let timeout = FAILURE_TIMEOUT.as_millis();
+        let lines = format!("cluster-enabled yes\ncluster-port {bus}\ncluster-node-timeout {timeout}");
+        // A replica that moves to another shard would leave the runbook.
+        let replication = "cluster-allow-replica-migration no\nrepl-diskless-sync-delay 0";
+        (Server::configured(make, &format!("{lines}\n{replication}\n{}", runbook.persistence)), bus)
+    };
+    let mut hosts = cluster::join((0..runbook.host_count()).map(start).collect(), &cluster::EVEN);
+    hosts[1..].rotate_left(2);
+    hosts[2].replicate(&hosts[0]);
+    let role = format!("slave {}", hosts[0].id());
+    await_that("all know both replicas", || {
+        hosts.iter().all(|host| host.ask("CLUSTER NODES").matches(&role).count() == 2)
+    });
+    hosts[2].await_link();
+    hosts
+}
+
+impl Site {
+    pub(super) fn start(make: Make, runbook: &Runbook) -> Site {
+        let mut node_ids = Vec::new();
+        let mut hosts;
+        if runbook.strategy == Strategy::Cluster {
+            hosts = form_cluster(make, runbook);
+            node_ids.extend(hosts.iter().map(Server::id));
+        } else {
+            let sentinels = vec![make; runbook.host_count() - COPIES];
+            let lines = format!("sentinel down-after-milliseconds {NAME} {}", FAILURE_TIMEOUT.as_millis());
+            let deployment = Deployment::start_with(&[make; COPIES], runbook.persistence, &sentinels, &lines).unwrap();
+            hosts = deployment.servers;
+            hosts.extend(deployment.sentinels);
+        }
+        Site { strategy: runbook.strategy, hosts, node_ids, frozen: Vec::new(), key_count: 0 }
+    }
+
+    pub(super) fn perform(&mut self, step: Step) {
+        let hosts = &mut self.hosts;
+        let dump = hosts[0].directory().join("dump.rdb");
+        match step {
+            Step::Write => self.write(),
+            Step::Stop(host) => {
+                // Redis refuses to stop while it writes its first append-only file.
+                await_that("the file is written", || hosts[host].info("aof_rewrite_in_progress") != "1");
+                assert!(hosts[host].shut_down());
+            }
+            Step::Kill(host) => hosts[host].kill(),
+            Step::Start(host) => hosts[host].restart(),
+            Step::Freeze(host) => {
+                hosts[host].signal("-STOP");
+                self.frozen.push(host);
+            }
+            Step::BreakLink(host) => {
+                hosts[host].order("CONFIG SET masteruser nobody masterauth wrong");
+                hosts[host].ask("CLIENT KILL TYPE master");
+            }
+            Step::MendLink(host) => {
+                await_that("the replica has its login", || hosts[host].try_ask("CONFIG SET masteruser default") == "OK")
+            }
+            Step::Detach(host) if self.strategy == Strategy::Cluster => hosts[host].order("CLUSTER RESET"),
+            Step::Detach(host) => hosts[host].order("REPLICAOF NO ONE"),
+            Step::Attach(host) => hosts[host].order(&hosts[0].replicaof()),
+            Step::Forget(host) => self.forget(host),
+            Step::BackUp => {
+                await_that("the primary saves", || hosts[0].ask("SAVE") == "OK");
+                std::fs::copy(&dump, dump.with_extension("old")).unwrap();
+            }
+            Step::Flush => hosts[0].order("FLUSHALL"),
+            Step::Restore => std::fs::rename(dump.with_extension("old"), &dump).unwrap(),
+            // A killed replica may have none.
+            Step::DeleteDump(host) => drop(std::fs::remove_file(hosts[host].directory().join("dump.rdb"))),
+            Step::Pause(time) => {
+                let began = Instant::now();
+                await_that("the operator goes on", || began.elapsed() >= time);
+            }
+        }
+    }
+
+    fn write(&mut self) {
+        let key = self.key_count.to_string();
+        self.hosts[0].order(&format!("SET {TAG}{key} 1"));
+        self.key_count += 1;
+        await_that("the linked replicas have the key", || {
+            self.copies().all(|copy| !copy.is_linked() || !lacks(copy, &key))
+        });
+    }
+
+    fn forget(&self, host: usize) {
+        if let Some(id) = self.node_ids.get(host) {
+            for node in self.copies().chain(&self.hosts[COPIES..]) {
+                node.try_ask(&format!("CLUSTER FORGET {id}"));
+            }
+            return;
+        }
+        for sentinel in &self.hosts[COPIES..] {
+            sentinel.ask("SENTINEL RESET *");
+            await_that("it knows the others again", || sentinel.field("num-other-sentinels").as_deref() == Some("2"));
+        }
+    }
+
+    /// A request to a frozen one would hang.
+    fn copies(&self) -> impl Iterator<Item = &Server> {
+        (0..COPIES).filter(|host| !self.frozen.contains(host)).map(|host| &self.hosts[host])
+    }
+
+    /// Whether the primary that a client would find gives this reply.
+    fn answers(&self, request: &str, reply: &str) -> bool {
+        let is_asked = |copy: &Server| match self.strategy {
+            Strategy::Replicas => copy.port() == self.hosts[0].port(),
+            Strategy::Sentinels => Some(copy.port()) == self.hosts[COPIES].named_primary(),
+            Strategy::Cluster => true,
+        };
+        self.copies().any(|copy| is_asked(copy) && copy.try_ask(request) == reply)
+    }
+
+    pub(super) fn takes_last_write(&self) -> bool {
+        self.answers(&format!("SET {TAG}last 1"), "OK")
+    }
+
+    pub(super) fn serves_stale_data(&self) -> bool {
+        self.copies().any(|copy| lacks(copy, "last"))
+    }
+
+    pub(super) fn count_lost_keys(&self) -> usize {
+        (0..self.key_count).filter(|key| !self.answers(&format!("GET {TAG}{key}"), "1")).count()
+    }
+}
+
+fn lacks(copy: &Server, key: &str) -> bool {
+    copy.try_ask(&format!("READONLY; GET {TAG}{key}")).ends_with("nil")
+}
