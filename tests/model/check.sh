@@ -1,8 +1,9 @@
 #!/bin/sh
 # Checks the model of the sync set with spin. All rules together must pass, and the model must fail without any one of them.
-# With arguments, it runs one search: [OLD_DISKS=1] check.sh SERVERS TERMS MEMBERSHIPS [REMOVED_RULE]
+# With arguments, it runs one search: [OLD_DISKS=1] [LOG_TERMS=1] check.sh SERVERS TERMS MEMBERSHIPS [REMOVED_RULE]
 set -eu
 old_disks=${OLD_DISKS:-0}
+log_terms=${LOG_TERMS:-0}
 command -v spin >/dev/null || { echo 'The model needs spin and a C compiler: apt-get install spin gcc' >&2; exit 2; }
 model=$(realpath "$(dirname "$0")/sync-set.pml")
 work=$(mktemp -d)
@@ -11,7 +12,7 @@ cd "$work"
 
 # Prints the result of one search, and fails unless it is the expected one.
 search() {
-    spin -a -DSERVERS="$1" -DTERMS="$2" -DMEMBERSHIPS="$3" -DOLD_DISKS="$old_disks" ${4:+"-D$4"} "$model"
+    spin -a -DSERVERS="$1" -DTERMS="$2" -DMEMBERSHIPS="$3" -DOLD_DISKS="$old_disks" -DLOG_TERMS="$log_terms" ${4:+"-D$4"} "$model"
     # A short way to a violation is found sooner without the compiler's optimizations.
     cc -w "-O$([ -z "${4:-}" ] && echo 1 || echo 0)" -DSAFETY -DNOREDUCE -DMEMLIM=8000 -o pan pan.c
     ./pan -n -E -m1000000 -w22 >report || true
@@ -43,3 +44,10 @@ search 3 2 3
 old_disks=1
 for rule in BELIEVES_OWN_DISK BELIEVES_OTHER_DISK; do search 3 1 1 $rule; done
 search 3 2 2
+
+# Terms in the logs multiply the states, so only these searches have them.
+log_terms=1
+search 3 2 2 TRUSTS_CUT_TERM
+search 3 2 2
+old_disks=0
+search 3 2 2 RECORDS_EARLY

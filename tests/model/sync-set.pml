@@ -7,7 +7,8 @@
  * outside of the first membership is its successor.
  *
  * SERVERS (3 or 4), TERMS (at most 4) and MEMBERSHIPS (at most 5) bound the search. OLD_DISKS (0 or 1) is the number of disks that go
- * back in time. Each other macro in a condition removes a rule.
+ * back in time. With LOG_TERMS 1, logs record their terms, and only old disks lose data.
+ * Each other macro in a condition removes a rule.
  */
 
 #define BIT(s) (1 << (s))
@@ -22,6 +23,8 @@ byte term_of[MEMBERSHIPS], leader_of[MEMBERSHIPS], members[MEMBERSHIPS], voters[
 
 /* On the disk of each server. */
 byte term[4], stored[4];
+/* The term that its log records, or 0. */
+byte log_term[4];
 /* Sets of servers: those that have the write, those that have lost no data, and those whose promise has not expired. */
 byte has, complete, promised;
 /* The servers that have set the acknowledged write aside. */
@@ -29,6 +32,8 @@ byte aside;
 /* The server with an old disk, until it has led or a leader has confirmed its data. It takes itself for complete. */
 byte aged;
 byte old_disks;
+/* The server whose log was cut, and has kept its term. */
+byte cut;
 
 /* In the memory of each leader. `previous` counts until a majority has stored `current`. */
 byte current[4], previous[4], has_stored[4], acked[4];
@@ -93,7 +98,24 @@ byte compared;
 #else
 #define RESTS_ON_DISK(s, m) (IN(s, aged) || (aged && !IN(s, FIT(m))))
 #endif
-#define YIELDS(s, m) (RESTS_ON_DISK(s, m) && !IN(s, has) && (FIT(m) & has))
+#define YIELDS_TO(s, m, o) (IN(o, FIT(m)) && OUTRANKS(o, s))
+#define YIELDS(s, m) (RESTS_ON_DISK(s, m) && (YIELDS_TO(s, m, 0) || YIELDS_TO(s, m, 1) || YIELDS_TO(s, m, 2) || YIELDS_TO(s, m, 3)))
+
+/* The order of copies: the later term wins, and then the longer log. Lineages come first, and show a cut log as a mere prefix. */
+#ifdef TRUSTS_CUT_TERM
+#define IS_PREFIX(s, o) false
+#else
+#define IS_PREFIX(s, o) (IN(s, cut) && IN(o, has) > IN(s, has))
+#endif
+#define RANK(s) (2 * log_term[s] + IN(s, has))
+#define OUTRANKS(o, s) (IS_PREFIX(s, o) || (!IS_PREFIX(o, s) && RANK(o) > RANK(s)))
+
+/* A log takes a leader's term when it has all that this leader had at its election. */
+#ifdef RECORDS_EARLY
+#define HAS_REACHED(s, o) true
+#else
+#define HAS_REACHED(s, o) (IN(o, has) == IN(s, has))
+#endif
 
 /* Rule 4: a voter refuses a candidate with an older membership. */
 #ifdef ELECTS_OUTDATED
@@ -183,7 +205,10 @@ inline accept(s, m) {
     if
     :: IN(v, leaders) && current[v] == m && !HOLDS(v) ->
         has_stored[v] = has_stored[v] | BIT(s);
-        if :: IS_MAJORITY(has_stored[v], m) -> open = open | BIT(v); previous[v] = m; has_stored[v] = 0 :: else fi
+        if :: IS_MAJORITY(has_stored[v], m) ->
+            open = open | BIT(v); previous[v] = m; has_stored[v] = 0; log_term[v] = LOG_TERMS * term[v]
+        :: else
+        fi
     :: else
     fi
 }
@@ -201,24 +226,25 @@ inline crash(s) {
 }
 
 inline lose_data(s) {
-    crash(s); has = has & ~BIT(s); aside = aside & ~BIT(s)
+    crash(s); has = has & ~BIT(s); aside = aside & ~BIT(s); log_term[s] = 0
 }
 
 /* The log loses the write, and the record of intact files stays or comes back. */
 inline age_log(s) {
-    lose_data(s); complete = complete | BIT(s); aged = BIT(s); old_disks++
+    v = log_term[s]; lose_data(s); log_term[s] = v; cut = LOG_TERMS << s;
+    complete = complete | BIT(s); aged = BIT(s); old_disks++
 }
 
 /* The votes go back, too. A voter that had missed them would be a second failure. */
 #define KNOWS_VOTES(o, s) (o >= SERVERS || (term[o] >= term[s] && !IS_NEWER(stored[s], stored[o])))
 inline age_volume(s) {
-    age_log(s); term[s] = 1; stored[s] = 0
+    age_log(s); term[s] = 1; stored[s] = 0; log_term[s] = LOG_TERMS
 }
 
 /* A snapshot or a move replaces the data of `s`, without a fault and without an operator. */
 inline replace(s) {
     assert(!is_acknowledged || !IN(s, has) || (has & ~BIT(s)) | aside); /* The write never leaves its last place. */
-    crash(s); has = has & ~BIT(s)
+    crash(s); has = has & ~BIT(s); log_term[s] = 0
 }
 
 /* Rule 10: a server that leaves its shard gives up its claim to the data. */
@@ -259,10 +285,13 @@ byte who, base, new_term, quorum;
 
 /* The steps of `s` with the server `o`: replication, snapshots, and the changes of the membership. */
 #define WITH(s, o) \
-    STEP(o < SERVERS && !IN(o, leaders) && IN(s, has), has = has | BIT(o); acked[s] = acked[s] | IN(s, leaders) << o) \
+    STEP(o < SERVERS && !IN(o, leaders) && IN(s, has), has = has | BIT(o); acked[s] = acked[s] | IN(s, leaders) << o; \
+        log_term[o] = (log_term[s] > log_term[o] -> log_term[s] : log_term[o])) \
+    STEP(LOG_TERMS && o < SERVERS && !IN(o, leaders) && IN(s, leased) && HAS_REACHED(s, o), log_term[o] = term[s]) \
+    STEP(LOG_TERMS && IS_PROMISED && IN(s, has) && o < SERVERS, assert(IN(o, has) || OUTRANKS(s, o))) /* The order prefers the write. */ \
     STEP(o < SERVERS && !IN(o, leaders) && IN(o, has) && !IN(s, has) && MAY_REPLACE(s, o), \
         assert(!IS_PROMISED); /* No snapshot removes an acknowledged write. */ aside = aside | SET_ASIDE(o); replace(o)) \
-    STEP(o < SERVERS && !IN(o, leaders) && MAY_MOVE(s, o), replace(o)) \
+    STEP(!LOG_TERMS && o < SERVERS && !IN(o, leaders) && MAY_MOVE(s, o), replace(o)) \
     STEP(o < SERVERS && !IN(o, leaders) && IN(s, leased) && IN(o, has) == IN(s, has), complete = complete | BIT(o); aged = aged & ~BIT(o)) \
     STEP(MAY_CHANGE(s) && IN(o, members[current[s]]), propose(s, members[current[s]] & ~BIT(o), voters[current[s]])) \
     STEP(MAY_CHANGE(s) && IN(o, voters[current[s]]), propose(s, members[current[s]] & ~BIT(o), voters[current[s]] & ~BIT(o))) \
@@ -275,7 +304,7 @@ byte who, base, new_term, quorum;
     STEP(IN(s, open) && !is_written, is_written = true; has = BIT(s)) \
     STEP(IN(s, leased & has) && !(NEEDED(s) & ~acked[s]), is_acknowledged = true; owes = owes | BIT(s)) \
     STEP(IN(s, leased), assert(!IS_PROMISED || IN(s, has))) /* Each answer shows each acknowledged write. */ \
-    STEP(true, restart(s)) STEP(true, crash(s)) STEP(true, lose_data(s)) STEP(true, leave(s)) \
+    STEP(true, restart(s)) STEP(!LOG_TERMS, crash(s)) STEP(!LOG_TERMS, lose_data(s)) STEP(!LOG_TERMS, leave(s)) \
     STEP(old_disks < OLD_DISKS, age_log(s)) \
     STEP(old_disks < OLD_DISKS && KNOWS_VOTES(a, s) && KNOWS_VOTES(b, s) && KNOWS_VOTES(c, s), age_volume(s)) \
     ACCEPT(s, 1) ACCEPT(s, 2) ACCEPT(s, 3) ACCEPT(s, 4) \
@@ -285,6 +314,7 @@ init {
     /* Server 0 leads three voters. The third is a member or a witness. */
     atomic {
         term_of[0] = 1; voters[0] = 7; complete = 7; term[0] = 1; term[1] = 1; term[2] = 1; leaders = 1; open = 1;
+        log_term[0] = LOG_TERMS;
         if :: members[0] = 7 :: members[0] = 3 fi
     }
     do
