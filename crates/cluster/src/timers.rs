@@ -55,6 +55,8 @@ pub(crate) const LONGEST_WATCH_STEP: Duration = WATCH_STEP.saturating_mul(2);
 pub(crate) const QUICK_DOUBT: Duration = Duration::from_millis(40);
 /// The most patience that slow answers add. A primary that is slower still is worth replacing.
 pub(crate) const SLOWNESS_MAX: Duration = QUICK_PATIENCE;
+/// The most that these and needless failovers add together. Clients lose less by a further failover than by a longer wait.
+pub(crate) const LEARNED_PATIENCE_MAX: Duration = QUICK_PATIENCE.saturating_mul(3);
 /// Slow answers, and needless failovers, count half as much after these times.
 pub(crate) const SLOWNESS_HALF_LIFE: Duration = Duration::from_secs(10);
 pub(crate) const PENALTY_HALF_LIFE: Duration = Duration::from_secs(30);

@@ -63,6 +63,12 @@ mod passing {
     }
 
     #[test]
+    fn failovers_that_follow_each_other_stay_quick() {
+        let (verdict, _) = year::play(0, &Plan::silence_in_turn(0), None, false);
+        assert_eq!(verdict, Ok(()));
+    }
+
+    #[test]
     fn a_primary_that_is_cut_off_from_only_its_replicas_is_replaced() {
         assert_all_pass(seeds(2), |seed, is_traced| year::play(seed, &Plan::cut_primary(seed), None, is_traced));
     }

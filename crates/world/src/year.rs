@@ -57,6 +57,8 @@ pub(crate) enum Incident {
     Silence,
     /// The primary of a shard stands still several times.
     Stutter,
+    /// Each primary is cut off until it is replaced, and returns at once.
+    SilenceInTurn,
     /// All nodes stand still together.
     FreezeAll,
     /// The links between a primary and its replicas fail in turn.
@@ -120,6 +122,10 @@ impl Plan {
         let kinds = [Silence, Silence, Stutter, FreezeAll, FlapReplicas, FlapAll, FlapAll, HandOver];
         let incidents = (0..4).map(|_| kinds[dice.below(kinds.len() as u64) as usize]).collect();
         Plan { nodes: if seed % 4 == 3 { 6 } else { 3 }, is_durable: true, profile: Some(Profile::Store), incidents }
+    }
+
+    pub(crate) fn silence_in_turn(seed: u64) -> Plan {
+        Plan { incidents: vec![SilenceInTurn], ..Plan::profile(seed) }
     }
 
     /// Partial and shared faults of a store or a cache, which also grows and shrinks.
@@ -326,7 +332,9 @@ impl Year {
             LoseSuccessor => return self.lose_successor(),
             OldDisk => return self.return_with_old_disk(any),
             HandOver | DeleteReplica => return self.maintain(incident, free),
-            Silence | Stutter | FreezeAll | FlapReplicas | FlapAll => return self.suffer_quickly(incident),
+            Silence | SilenceInTurn | Stutter | FreezeAll | FlapReplicas | FlapAll => {
+                return self.suffer_quickly(incident);
+            }
             Grow | Shrink | LoseSeeds => {}
         }
         Ok(())

@@ -10,7 +10,8 @@
 //! ```
 //!
 //! **The patience** follows the network and the machines. It grows with the distance of the primary, with slow answers of the last seconds,
-//! and with the silence of a primary that was replaced and then answered after all.
+//! and with the silence of a primary that was replaced and then answered after all. That silence includes the last patience, so
+//! without a limit each failover would be slower than the one before.
 //!
 //! **Only observed time counts.** While this process stands still, or its ping waits for its own disk, the primary owes nothing.
 
@@ -25,7 +26,8 @@ use crate::config::Planted;
 use crate::failover::manual::Manual;
 use crate::node::Node;
 use crate::timers::{
-    LONGEST_WATCH_STEP, PENALTY_HALF_LIFE, QUICK_DOUBT, QUICK_PATIENCE, SLOWNESS_HALF_LIFE, SLOWNESS_MAX, WATCH_STEP,
+    LEARNED_PATIENCE_MAX, LONGEST_WATCH_STEP, PENALTY_HALF_LIFE, QUICK_DOUBT, QUICK_PATIENCE, SLOWNESS_HALF_LIFE,
+    SLOWNESS_MAX, WATCH_STEP,
 };
 use crate::{NodeId, ReplicaStatus};
 
@@ -94,10 +96,8 @@ impl Cluster {
 
     fn patience_with(&self, node: &Node, now: Mono) -> Duration {
         let Quick { answer_delay, needless_failover_penalty, .. } = &self.quick;
-        let patience = QUICK_PATIENCE
-            + node.round_trip()
-            + answer_delay.get(now, SLOWNESS_HALF_LIFE)
-            + needless_failover_penalty.get(now, PENALTY_HALF_LIFE);
+        let learned = answer_delay.get(now, SLOWNESS_HALF_LIFE) + needless_failover_penalty.get(now, PENALTY_HALF_LIFE);
+        let patience = QUICK_PATIENCE + node.round_trip() + learned.min(LEARNED_PATIENCE_MAX);
         patience.min(self.config.node_timeout)
     }
 

@@ -9,6 +9,8 @@ use crate::world::Stop;
 
 /// Writes must go on within this time after a primary has fallen silent. The other replica may be slow meanwhile, which costs 250 ms.
 const PAUSE_MAX: u64 = 800 * MS;
+/// The same after any history.
+const REPEATED_PAUSE_MAX: u64 = 1500 * MS;
 /// After this time, the nodes have forgotten earlier slow answers and needless failovers.
 const CALM: u64 = 240 * SECOND;
 
@@ -20,6 +22,7 @@ impl Year {
         let before = self.primaries();
         match incident {
             Incident::Silence => return self.silence(primary),
+            Incident::SilenceInTurn => return self.silence_in_turn(),
             Incident::Stutter => return self.stutter(replica),
             Incident::FlapAll => return self.flap(),
             Incident::FlapReplicas => {
@@ -38,14 +41,8 @@ impl Year {
     }
 
     fn silence(&mut self, primary: usize) -> Result<(), String> {
-        let id = self.machine(primary).id();
         let others = self.members.clone();
-        let slots = self
-            .machine(primary)
-            .views()
-            .into_iter()
-            .find(|view| view.id == id)
-            .map_or(Slots::none(), |view| view.slots);
+        let slots = self.slots_at(primary);
         let begun = self.world.env.now;
         while others.iter().any(|host| self.patience(*host) >= 250 * MS) {
             self.world.pass(5 * SECOND)?;
@@ -70,6 +67,38 @@ impl Year {
                 }
             }),
         }
+        let pause = self.measure_pause(primary, &slots)?;
+        if pause > PAUSE_MAX {
+            return Err(format!("writes stop for {} ms after the silence {way} of host {primary}", pause / MS));
+        }
+        self.world.pass(3 * SECOND)?;
+        self.world.heal();
+        self.world.start(primary);
+        Ok(())
+    }
+
+    fn silence_in_turn(&mut self) -> Result<(), String> {
+        for round in 0..8 {
+            let primary = self.primaries()[0];
+            self.world.isolate(&[primary]);
+            let pause = self.measure_pause(primary, &self.slots_at(primary))?;
+            if pause > REPEATED_PAUSE_MAX {
+                return Err(format!("writes stop for {} ms after {round} earlier failovers", pause / MS));
+            }
+            self.world.pass(200 * MS)?;
+            self.world.heal();
+            self.write_for(3 * SECOND)?;
+        }
+        Ok(())
+    }
+
+    fn slots_at(&self, primary: usize) -> Slots {
+        let machine = self.machine(primary);
+        machine.views().into_iter().find(|view| view.id == machine.id()).map_or(Slots::none(), |view| view.slots)
+    }
+
+    /// Returns the time until a write to the slots of a silent primary is acknowledged.
+    fn measure_pause(&mut self, primary: usize, slots: &Slots) -> Result<u64, String> {
         let struck = self.world.env.now;
         let first = self.world.env.ledger.attempts;
         let has_written =
@@ -83,14 +112,7 @@ impl Year {
             self.world.bystanders.clear();
             self.world.pass(10 * MS)?;
         }
-        let pause = self.world.env.now - struck;
-        if pause > PAUSE_MAX {
-            return Err(format!("writes stop for {} ms after the silence {way} of host {primary}", pause / MS));
-        }
-        self.world.pass(3 * SECOND)?;
-        self.world.heal();
-        self.world.start(primary);
-        Ok(())
+        Ok(self.world.env.now - struck)
     }
 
     fn patience(&self, host: usize) -> u64 {
