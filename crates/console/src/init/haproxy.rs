@@ -1,5 +1,6 @@
 //! The configuration of a load balancer. Later changes only add and remove the lines of hosts, so the operator's edits stay.
 
+use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::Result;
@@ -12,6 +13,8 @@ pub(super) const HAPROXY: &str = "haproxy.cfg";
 
 /// Begins the names of the servers that `quorate init` adds and removes.
 const PREFIX: &str = "quorate-";
+/// Ends the name of a host's second server.
+const BY_DNS: &str = "_dns";
 
 pub(super) fn update(folder: &Path, plan: &Plan) -> Result<()> {
     let path = folder.join(HAPROXY);
@@ -26,6 +29,11 @@ fn head(plan: &Plan) -> String {
         "\
 # Start it with: haproxy -f haproxy.cfg
 # quorate init adds and removes the servers {PREFIX}*, and keeps all other lines.
+
+# A host with a name has two servers. The first keeps the address from the start. The second follows DNS, but knows neither
+# /etc/hosts nor search domains.
+resolvers quorate
+    parse-resolv-conf
 
 listen quorate
     bind {address}:7000
@@ -53,7 +61,8 @@ listen quorate
 }
 
 fn host_of(line: &str) -> Option<&str> {
-    line.trim_start().strip_prefix("server")?.split_whitespace().next()?.strip_prefix(PREFIX)
+    let name = line.trim_start().strip_prefix("server")?.split_whitespace().next()?.strip_prefix(PREFIX)?;
+    Some(name.trim_end_matches(BY_DNS))
 }
 
 fn with_hosts(old: &str, hosts: &[Host]) -> String {
@@ -61,7 +70,12 @@ fn with_hosts(old: &str, hosts: &[Host]) -> String {
     for host in hosts {
         if !lines.iter().any(|line| host_of(line) == Some(host.name())) {
             let place = lines.iter().rposition(|line| host_of(line).is_some()).map_or(lines.len(), |last| last + 1);
-            lines.insert(place, format!("    server {PREFIX}{} {}:6379", host.name(), host.in_address()));
+            let name = host.name();
+            lines.insert(place, format!("    server {PREFIX}{name} {}:6379", host.in_address()));
+            if name.parse::<IpAddr>().is_err() {
+                let options = "resolvers quorate resolve-prefer ipv4 init-addr none";
+                lines.insert(place + 1, format!("    server {PREFIX}{name}{BY_DNS} {name}:6379 {options}"));
+            }
         }
     }
     lines.retain(|line| host_of(line).is_none_or(|name| hosts.iter().any(|host| host.name() == name)));
@@ -71,6 +85,13 @@ fn with_hosts(old: &str, hosts: &[Host]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_host_with_a_name_has_a_second_server_that_leaves_with_it() {
+        let text = with_hosts("listen a\n", &[Host::parse("db1").unwrap()]);
+        assert!(text.contains("db1 db1:6379\n    server quorate-db1_dns db1:6379 resolvers"), "{text}");
+        assert_eq!(with_hosts(&text, &[]), "listen a\n");
+    }
 
     #[test]
     fn a_change_of_hosts_keeps_the_edits_of_the_operator() {
