@@ -15,8 +15,11 @@ const nodes = sentinels.map(({ host }) => ({ host, port: 6380 }));
 // Otherwise ioredis compares the first certificate with an IP address, at any cluster.
 const dnsLookup = (host, done) => done(null, host);
 
+const bySentinels = { name, sentinels, password, tls, sentinelTLS: tls, enableTLSForSentinelMode: true };
+const reader = new Redis({ ...bySentinels, role: 'slave' }).on('error', () => {});
+
 const clients = {
-  'ioredis-sentinel': new Redis({ name, sentinels, password, tls, sentinelTLS: tls, enableTLSForSentinelMode: true }),
+  'ioredis-sentinel': new Redis(bySentinels),
   'ioredis-cluster': new Redis.Cluster(nodes, { dnsLookup, redisOptions: { password, tls } }),
   'node-redis-sentinel': createSentinel({
     name,
@@ -39,7 +42,8 @@ async function count([key, client]) {
 }
 
 console.log('writing');
-Promise.all(Object.entries(clients).map(count)).then(() => {
+Promise.all(Object.entries(clients).map(count)).then(async () => {
+  if (!(await reader.mget(Object.keys(clients))).every(Boolean)) throw new Error('the replica lacks a key');
   console.log('all is well');
   process.exit(0);
 });

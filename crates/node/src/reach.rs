@@ -50,6 +50,7 @@ pub struct Failure {
 pub struct Offer {
     pub plain_port: u16,
     pub sentinel_port: u16,
+    pub replica_port: u16,
     /// See [`crate::service`].
     pub serves: bool,
 }

@@ -93,6 +93,12 @@ pub fn as_standalone(text: &str, port: u16) -> String {
     print(&sections)
 }
 
+/// Turns the text of [`as_standalone`] into that of a replica whose primary has this address.
+pub fn as_replica(text: &str, host: &str, port: u16) -> String {
+    let role = format!("\nrole:slave\r\nmaster_host:{host}\r\nmaster_port:{port}\r\nmaster_link_status:up");
+    text.replace("\nrole:master", &role)
+}
+
 /// The gateway's own text with the figures of the primaries.
 pub(crate) fn merge(own: &str, primaries: &[String]) -> String {
     let primaries: Vec<Vec<Section<'_>>> = primaries.iter().map(|text| parse(text)).collect();

@@ -1,5 +1,8 @@
 //! Commands about the connection itself: PING, ECHO, SELECT, HELLO, AUTH, QUIT, RESET.
 
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+
 use quorate_acl::{DEFAULT, Reason};
 use quorate_cluster::SlotStates;
 use quorate_commands::Arity::{AtLeast, Exactly};
@@ -11,7 +14,7 @@ use quorate_route::ClientLogin;
 
 use crate::admin::declaration::{ANY_STATE, Declaration, TO_ALL_SHARDS, command};
 use crate::admin::reply::{Compound, error};
-use crate::data::clients::client::{Closing, Kind, ReplyMode};
+use crate::data::clients::client::{Closing, Kind, Peer, ReplyMode};
 use crate::data::clients::client_list::is_printable;
 use crate::data::forward::login::{NODE_USER, Secrets};
 use crate::data::push::{pubsub, tracking};
@@ -222,10 +225,22 @@ fn hello(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
+/// The primary that the replica port claims to follow, which is the plain port of its host. `None` for a client of another port.
+pub(super) fn shown_primary(cx: &Cx<'_, '_>) -> Option<SocketAddr> {
+    let Peer::Inet { local, .. } = &cx.session.peer else { return None };
+    let is_at_replica_port =
+        cx.session.front().is_some() && local.port() == cx.data.service.replica_port.load(Ordering::Relaxed);
+    is_at_replica_port.then(|| SocketAddr::new(local.ip(), cx.data.config.load().plain.preferred_port()))
+}
+
 /// Writes the reply of HELLO.
 fn greet(cx: &mut Cx<'_, '_>) {
     let is_plain = cx.session.plain.is_some();
-    let is_replica = !is_plain && matches!(cx.local.published.role, crate::data::published::Role::Replica(_));
+    let is_replica = if is_plain {
+        shown_primary(cx).is_some()
+    } else {
+        matches!(cx.local.published.role, crate::data::published::Role::Replica(_))
+    };
     let id = cx.client.id.0;
     let mode: &[u8] = if cx.data.is_clustered && !is_plain { b"cluster" } else { b"standalone" };
     let config = cx.data.config.load();

@@ -95,10 +95,11 @@ fn open(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 fn ports(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let offer = crate::control::reach::own_offer(cx.server());
     let mut reply = cx.reply();
-    reply.array(3);
+    reply.array(4);
     reply.int(offer.plain_port.into());
     reply.int(offer.sentinel_port.into());
     reply.int(offer.serves.into());
+    reply.int(offer.replica_port.into());
     Ok(())
 }
 

@@ -120,6 +120,9 @@ fn info(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             && let Peer::Inet { local, .. } = &cx.session.peer
         {
             let mut text = quorate_route::info::as_standalone(&lines.to_text(), local.port());
+            if let Some(primary) = super::connection::shown_primary(cx) {
+                text = quorate_route::info::as_replica(&text, &primary.ip().to_string(), primary.port());
+            }
             if cx.session.front().is_some() && cx.data.service.verdict().obstacle().is_some() {
                 // Libraries take this field for the server's readiness.
                 text = text.replace("\nloading:0", "\nloading:1");

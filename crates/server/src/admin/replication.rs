@@ -16,6 +16,7 @@ use quorate_replication::{
 use quorate_resp::ReplyWriter;
 use quorate_stdx::Offset;
 
+use crate::admin::connection::shown_primary;
 use crate::admin::declaration::{ANY_STATE, Declaration, OPERATOR, command};
 use crate::admin::reply::{Compound, timeout_millis};
 use crate::control::replication::{self, clock};
@@ -172,6 +173,16 @@ fn failover(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn role(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let mut view = cx.server().control.view(cx.server());
+    if let Some(primary) = shown_primary(cx) {
+        let mut reply = cx.reply();
+        reply.array(5);
+        reply.bulk(b"slave");
+        reply.bulk(primary.ip().to_string().as_bytes());
+        reply.int(primary.port().into());
+        reply.bulk(b"connected");
+        reply.int(view.offset.0 as i64);
+        return Ok(());
+    }
     if cx.session.plain.is_some() {
         view.role = RoleView::Primary;
         view.replicas = Vec::new();

@@ -87,6 +87,7 @@ pub fn own_offer(server: &Server) -> Offer {
     Offer {
         plain_port: server.config.load().plain.preferred_port(),
         sentinel_port: server.service.sentinel_port.load(Ordering::Relaxed),
+        replica_port: server.service.replica_port.load(Ordering::Relaxed),
         serves: server.service.verdict() == Verdict::Serves,
     }
 }
@@ -194,10 +195,11 @@ fn try_logins(server: &Server, address: &Address, stream: TcpStream) -> Result<(
 
 /// Reads the reply of GATEWAY PORTS.
 fn offer_in(reply: &Reply) -> Option<Offer> {
-    let [plain_port, sentinel_port, serves, ..] = reply.items() else { return None };
+    let [plain_port, sentinel_port, serves, replica_port, ..] = reply.items() else { return None };
     Some(Offer {
         plain_port: plain_port.integer()?.try_into().ok()?,
         sentinel_port: sentinel_port.integer()?.try_into().ok()?,
+        replica_port: replica_port.integer()?.try_into().ok()?,
         serves: serves.integer()? == 1,
     })
 }

@@ -2,6 +2,9 @@
 //!
 //! It only reports what the cluster has decided, and shows no data, so it needs no login. It has a thread of its own, which no slow
 //! command delays. That also makes its PING the health check for load balancers.
+//!
+//! Clients check the role of the replicas that a Sentinel names, and each plain port calls itself a primary. So the *replica port* is a
+//! further plain port that calls itself a replica. It is open while the Sentinel port is.
 
 mod answers;
 mod picture;
@@ -20,7 +23,7 @@ use self::picture::Picture;
 use super::clients::Clients;
 use super::events::{CLIENT, KINDS, LISTENER, WAKE};
 use crate::control::server::Server;
-use crate::data::network::listen::bind_all;
+use crate::data::network::listen::{ListenError, bind_all};
 use crate::os::{descriptors, log};
 
 /// How often to look at the other nodes. A new primary wakes the thread at once.
@@ -125,6 +128,7 @@ impl Port {
 
     fn close(&mut self) {
         self.listeners.clear();
+        self.set_replica_port(0);
         for id in Vec::from_iter(self.clients.iter().map(|client| client.id)) {
             self.clients.close(id);
         }
@@ -145,6 +149,20 @@ impl Port {
             0
         });
         self.server.service.sentinel_port.store(port, Ordering::Relaxed);
+        self.set_replica_port(if port == 0 { 0 } else { port.wrapping_add(1) });
+    }
+
+    /// The port 0 closes it.
+    fn set_replica_port(&self, port: u16) {
+        let announced = &self.server.service.replica_port;
+        announced.store(port, Ordering::Relaxed);
+        if let Err(ListenError { error, .. }) = self.server.acceptor.set_replica_port(port, &self.server.config.load())
+        {
+            announced.store(0, Ordering::Relaxed);
+            log::warning(&format!(
+                "Can't listen for Sentinel clients that want a replica: {error}. Set plain-sentinel-port to the first of two free ports"
+            ));
+        }
     }
 
     /// Returns the port.

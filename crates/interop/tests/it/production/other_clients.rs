@@ -49,14 +49,14 @@ fn authority(shop: &Shop) -> TlsCertificates {
     TlsCertificates { client_tls: None, root_cert: Some(std::fs::read(shop.path("shop/application/ca.crt")).unwrap()) }
 }
 
-fn sentinel_client(shop: &Shop) -> SentinelClient {
+fn sentinel_client(shop: &Shop, role: SentinelServerType) -> SentinelClient {
     let address = |host| ConnectionAddr::TcpTls {
         host: format!("db{host}"),
         port: sentinel_port(host),
         insecure: false,
         tls_params: None,
     };
-    SentinelClientBuilder::new(HOSTS.map(address), "orders", SentinelServerType::Master)
+    SentinelClientBuilder::new(HOSTS.map(address), "orders", role)
         .unwrap()
         .set_client_to_sentinel_tls_mode(TlsMode::Secure)
         .set_client_to_sentinel_certificates(authority(shop))
@@ -70,9 +70,13 @@ fn sentinel_client(shop: &Shop) -> SentinelClient {
 /// Waits until each client has written again. `host` lives.
 #[track_caller]
 fn await_writes(shop: &Shop, host: u8) {
-    let mut sentinel = sentinel_client(shop);
+    let mut sentinel = sentinel_client(shop, SentinelServerType::Master);
     await_that("the Sentinel client of redis-rs writes", || {
         sentinel.get_connection().and_then(|mut it| it.mset::<_, _, ()>(&[("a", 1), ("b", 2)])).is_ok()
+    });
+    let mut reader = sentinel_client(shop, SentinelServerType::Replica);
+    await_that("it finds a replica", || {
+        reader.get_connection().and_then(|mut it| it.mget(&["a", "b"])).is_ok_and(|values: Vec<i64>| values == [1, 2])
     });
     let nodes = ClusterClient::builder(HOSTS.map(|host| format!("rediss://db{host}:6380")));
     let cluster = nodes.password(shop.password()).certs(authority(shop)).build().unwrap();

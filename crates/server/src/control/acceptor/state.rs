@@ -48,6 +48,12 @@ impl AcceptorHandle {
         self.listeners.get().map_or(Ok(()), |listeners| listeners.lock().restore_gateway(config))
     }
 
+    /// # Errors
+    /// See [`Listeners::set_replica_port`].
+    pub fn set_replica_port(&self, port: u16, config: &Config) -> Result<(), ListenError> {
+        self.listeners.get().map_or(Ok(()), |listeners| listeners.lock().set_replica_port(port, config))
+    }
+
     pub fn close_listeners(&self) {
         if let Some(listeners) = self.listeners.get() {
             listeners.lock().close();

@@ -61,6 +61,11 @@ enum Listener {
         listener: TcpListener,
         is_encrypted: bool,
     },
+    /// A further plain port, whose clients see the role of a replica. The thread of the Sentinel port opens and closes it.
+    Replica {
+        listener: TcpListener,
+        is_encrypted: bool,
+    },
     Unix {
         listener: UnixListener,
         path: Text,
@@ -113,7 +118,7 @@ impl ListenerSet {
             Listener::Tcp(_) => self.includes(ListenerSet::Plain),
             Listener::Tls(_) => self.includes(ListenerSet::Tls),
             Listener::Gateway { .. } => self.includes(ListenerSet::Gateway),
-            Listener::Unix { .. } => false,
+            Listener::Replica { .. } | Listener::Unix { .. } => false,
         }
     }
 }
@@ -207,6 +212,25 @@ impl Listeners {
                 }
             }
         }
+        self.add(opened, config)
+    }
+
+    /// Replaces the listeners of the replica port. The port 0 only closes them.
+    ///
+    /// # Errors
+    /// Another process has the port.
+    pub fn set_replica_port(&mut self, port: u16, config: &Config) -> Result<(), ListenError> {
+        self.open.retain(|open| !matches!(open.listener, Listener::Replica { .. }));
+        // A shutdown has closed all listeners for good.
+        if self.is_empty() {
+            return Ok(());
+        }
+        let is_encrypted = config.plain.tls_port > 0;
+        let bound = bind_all(port, config)?;
+        self.add(bound.into_iter().map(|listener| Listener::Replica { listener, is_encrypted }).collect(), config)
+    }
+
+    fn add(&mut self, opened: Vec<Listener>, config: &Config) -> Result<(), ListenError> {
         for listener in opened {
             let open = OpenListener { token: Token(self.next_token), listener, keepalive: config.network.keepalive };
             self.next_token += 1;
@@ -269,10 +293,14 @@ impl Listeners {
     fn accept_all(&mut self, data: &Data, index: usize, by: AcceptedBy) {
         loop {
             let accepted = match &self.open[index].listener {
-                Listener::Tcp(listener) | Listener::Gateway { listener, is_encrypted: false } => {
+                Listener::Tcp(listener)
+                | Listener::Gateway { listener, is_encrypted: false }
+                | Listener::Replica { listener, is_encrypted: false } => {
                     accept_tcp(listener).map(|(stream, peer)| (Socket::Tcp(stream), peer))
                 }
-                Listener::Tls(listener) | Listener::Gateway { listener, is_encrypted: true } => {
+                Listener::Tls(listener)
+                | Listener::Gateway { listener, is_encrypted: true }
+                | Listener::Replica { listener, is_encrypted: true } => {
                     let is_encrypted = true;
                     match accept_tcp(listener) {
                         Ok((stream, peer)) => match data.incoming(stream, is_encrypted) {
@@ -334,7 +362,7 @@ impl Listeners {
             // If the connection is already closed, the first read shows it.
             let _ = keep_alive(&SockRef::from(stream), config.network.keepalive);
         }
-        let is_plain = matches!(listener, Listener::Gateway { .. }) || data.is_proxy();
+        let is_plain = matches!(listener, Listener::Gateway { .. } | Listener::Replica { .. }) || data.is_proxy();
         let mail = Mail::Adopt { socket, peer, permit, refusal: is_denied.then_some(DENIED), is_plain };
         let workers = data.workers.get().expect("all threads are known");
         if by == AcceptedBy::NetworkThread {
@@ -358,7 +386,10 @@ impl Listener {
 impl AsFd for Listener {
     fn as_fd(&self) -> BorrowedFd<'_> {
         match self {
-            Listener::Tcp(listener) | Listener::Tls(listener) | Listener::Gateway { listener, .. } => listener.as_fd(),
+            Listener::Tcp(listener)
+            | Listener::Tls(listener)
+            | Listener::Gateway { listener, .. }
+            | Listener::Replica { listener, .. } => listener.as_fd(),
             Listener::Unix { listener, .. } => listener.as_fd(),
         }
     }

@@ -33,11 +33,15 @@ pub(super) struct Event {
 }
 
 impl Host {
-    fn address(&self) -> String {
-        format!("{}:{}", self.name, self.offer.plain_port)
+    fn port_as_replica(&self) -> u16 {
+        if self.offer.replica_port > 0 { self.offer.replica_port } else { self.offer.plain_port }
     }
 
-    /// The address in an event.
+    fn name_as_replica(&self) -> String {
+        format!("{}:{}", self.name, self.port_as_replica())
+    }
+
+    /// The address of a primary in an event.
     fn words(&self) -> String {
         format!("{} {}", self.name, self.offer.plain_port)
     }
@@ -58,7 +62,7 @@ impl Host {
     }
 
     pub(super) fn as_replica_of(&self, primary: &Host) -> Fields {
-        let mut fields = self.fields(self.address(), "slave", self.offer.plain_port);
+        let mut fields = self.fields(self.name_as_replica(), "slave", self.port_as_replica());
         fields.extend([
             ("role-reported", "slave".to_owned()),
             ("master-link-status", if self.is_down { "err" } else { "ok" }.to_owned()),
@@ -130,8 +134,9 @@ impl Picture {
             events.push(Event { channel: health(primary), text: format!("master {name} {}", primary.words()) });
         }
         for replica in &self.replicas {
-            let text = || format!("slave {} {} @ {name} {}", replica.address(), replica.words(), primary.words());
-            let known = before.replicas.iter().find(|known| known.id == replica.id);
+            let address = format!("{} {}", replica.name, replica.port_as_replica());
+            let text = || format!("slave {} {address} @ {name} {}", replica.name_as_replica(), primary.words());
+            let known = before.replicas.iter().find(|known| known.name_as_replica() == replica.name_as_replica());
             if has_switched || known.is_none() {
                 events.push(Event { channel: "+slave", text: text() });
             }
