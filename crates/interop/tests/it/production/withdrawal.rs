@@ -4,7 +4,7 @@ use std::fs::File;
 use std::net::TcpStream;
 use std::process::Command;
 
-use quorate_interop::{Process, await_that, binary, is_redis_installed, peers};
+use quorate_interop::{Process, Talk, await_that, binary, is_redis_installed, peers};
 
 use super::{Shop, three_hosts};
 
@@ -48,7 +48,7 @@ fn a_host_that_is_cut_off_or_loads_refuses_applications_and_admits_the_tools() {
         }
     }
     await_that("the subscriber is let go", || left.has_ended());
-    await_that("both ports are closed", || !listens(&shop, lonely, 6379) && !listens(&shop, lonely, 26379));
+    await_that("its ports are closed", || [6379, 26379, 26380].iter().all(|port| !listens(&shop, lonely, *port)));
     for target in [format!("shop/#.{lonely}"), format!("rediss://:{}@#.{lonely}:6379", shop.password())] {
         await_that("the tools reach the host", || {
             shop.run(binary(), &format!("cli {target} info gateway")).out.contains("plain_obstacle:cut_off")
@@ -60,7 +60,9 @@ fn a_host_that_is_cut_off_or_loads_refuses_applications_and_admits_the_tools() {
     for host in 1..=3 {
         shop.ask(host, 6380, "debug drop-from");
     }
-    await_that("the host serves again", || shop.ask(lonely, 6379, "get a") == "1" && listens(&shop, lonely, 26379));
+    await_that("the host serves again", || {
+        shop.ask(lonely, 6379, "get a") == "1" && listens(&shop, lonely, 26379) && listens(&shop, lonely, 26380)
+    });
 
     let [primary, ..] = shop.roles();
     shop.ask(primary, 6379, "-r 100 incr a");
@@ -69,6 +71,23 @@ fn a_host_that_is_cut_off_or_loads_refuses_applications_and_admits_the_tools() {
     shop.start(primary);
     await_that("the host says that it loads", || shop.ask(primary, 6379, "ping").starts_with("LOADING This host"));
     assert!(shop.ask(primary, 6379, "info").contains("\nloading:1"));
+}
+
+#[test]
+fn a_primary_that_is_cut_off_closes_a_writer_instead_of_answering_uncommitted() {
+    let shop = Shop::unencrypted(133);
+    let [primary, second, third] = shop.unencrypted_roles();
+    let mut writer = shop.client_at(primary, 6379);
+    // The script begins before the fault, and its write ends after it.
+    let script = "redis.call('SET', KEYS[1], 1) local last = redis.call('TIME')[1] + 2 \
+                  repeat until redis.call('TIME')[1] + 0 >= last";
+    writer.push(&["EVAL", script, "1", "a"]);
+    writer.flush().unwrap();
+    for replica in [second, third] {
+        shop.servers[&replica].signal("-STOP");
+    }
+    let reply = writer.hear();
+    assert!(!reply.starts_with("UNCOMMITTED"), "{reply}");
 }
 
 #[test]

@@ -270,7 +270,7 @@ fn close_if_role_lost(data: &Data, local: &Local, session: &mut Session, leads: 
     }
     let may_serve = data.commit_point.may_serve(session.durability.role_changes);
     if !may_serve && !relay::keeps_client(data, &local.published, session) {
-        void_replies_of_former_role(&local.stats, session);
+        void_replies_of_former_role(data, &local.stats, session);
         session.closing.get_or_insert(Closing::AfterReplies);
     }
 }
@@ -287,17 +287,23 @@ fn take_later_output(session: &mut Session) -> Vec<u8> {
 /// Ends held replies whose outcome is unknown.
 #[cold]
 fn void_held_replies(data: &Data, stats: &Statistics, session: &mut Session) {
-    if session.durability.held.is_some_and(|held| held.role_changes != data.commit_point.role_changes()) {
-        void_replies_of_former_role(stats, session);
+    let has_role_changed =
+        session.durability.held.is_some_and(|held| held.role_changes != data.commit_point.role_changes());
+    // A primary that is cut off can't hear that it has been replaced.
+    let is_cut_off = data.published().cluster.as_ref().is_some_and(|routing| !routing.map.may_serve);
+    if has_role_changed || (is_cut_off && data.config.load().has_profile()) {
+        void_replies_of_former_role(data, stats, session);
     } else {
         replace_uncleared_by_errors(stats, session);
     }
 }
 
-/// A guest closes without its replies, if its gateway can learn their outcome from the next primary. Other clients get errors.
+/// A guest closes without its replies, if its gateway can learn their outcome from the next primary. With a profile, so does a
+/// front: job queues survive a closed connection, but exit at an error that they don't know. Other clients get errors.
 #[cold]
-fn void_replies_of_former_role(stats: &Statistics, session: &mut Session) {
-    if session.guest().is_some_and(|guest| guest.is_recoverable) {
+fn void_replies_of_former_role(data: &Data, stats: &Statistics, session: &mut Session) {
+    let is_let_go = session.front().is_some() && data.config.load().has_profile();
+    if is_let_go || session.guest().is_some_and(|guest| guest.is_recoverable) {
         session.take_uncleared();
         session.mark_output_cleared();
         session.closing.get_or_insert(Closing::AfterReplies);
