@@ -143,7 +143,12 @@ impl Flow {
         if has_waited_behind_another {
             return None;
         }
-        self.retries.back_off(timing.now, timing.wait_limit)
+        // No owner could be tried during a stall. `admit` refuses a write that has become too old by it.
+        let untried_for = match (self.waiting_since(), self.delay.found_at) {
+            (Some(since), Some(woke_at)) => woke_at.since(since),
+            _ => Duration::ZERO,
+        };
+        self.retries.back_off(timing.now, timing.wait_limit + untried_for)
     }
 
     /// The first unanswered request has been at other nodes since this time, in vain.
@@ -288,5 +293,27 @@ impl Flow {
             None if has_begun => Unanswered::Here,
             None => Unanswered::None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn after_a_stall_only_a_write_is_refused_without_a_further_wait() {
+        let at = |seconds: u64| Timing {
+            now: Mono(seconds * 1_000_000),
+            read_at: Mono(0),
+            wait_limit: Duration::from_secs(4),
+        };
+        let mut flow = Flow::default();
+        assert!(flow.back_off(at(0)).is_some());
+        flow.on_stall(at(8).now);
+        let admissions =
+            [true, false].map(|may_overwrite| flow.admit(at(8), &Lateness::default(), may_overwrite, || false));
+        assert_eq!(admissions, [Admission::Refuse, Admission::Send]);
+        assert!(flow.back_off(at(8)).is_some());
+        assert_eq!(flow.back_off(at(12)), None);
     }
 }

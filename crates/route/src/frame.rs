@@ -83,6 +83,11 @@ impl Outbox {
         self.ready.len() + self.queued
     }
 
+    /// The waiting bytes of the largest message that small ones overtake; 0 if there is none.
+    pub fn largest_len(&self) -> usize {
+        self.queues.values().map(|queue| queue.messages[0].len() - queue.framed).max().unwrap_or(0)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.ready.is_empty() && self.queues.is_empty()
     }

@@ -44,7 +44,7 @@ pub use message::{
     AclUser, Address, Batch, CHECK, ClientLogin, End, Message, PROXY_PASSWORDS_MAX, PROXY_VERSION, Profile, Proxied,
     Reads, Span, Stop, TimeLeft, Topic, Tracking,
 };
-pub use path::{LinkState, Path, choose_path};
+pub use path::{LinkState, Plan, Target};
 pub use policy::{Policy, is_about_one_node, policy_at_proxy, policy_of};
 pub use receipt::{Follows, Recorder, SEAL_TEXT, Tag, follows_record, seal_record};
 pub use search::{Finding, Inquiry, LogPosition, Verdict};

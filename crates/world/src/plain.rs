@@ -2,7 +2,7 @@
 //!
 //! Even seeds have one fault in a healthy cluster, which only the clients of its host may notice. Odd seeds have a storm: several
 //! faults that overlap, often with a small backlog. There a gateway may close a client, but it must never guess.
-//! With a proxy, all clients are there, so none may notice a single fault.
+//! With a proxy, all clients are there, so none may notice a single fault. They also send transactions and scripts.
 
 pub(crate) mod clients;
 mod faults;
@@ -161,7 +161,11 @@ impl Store {
 
     /// An idle client sends its next pipeline.
     fn send(&mut self, client: usize) {
-        use Command::{Get, Incr, Pop, Push};
+        use Command::{Exec, Get, Incr, Pop, Push, Script};
+        let commands: &[Command] = match self.way {
+            Way::Hosts => &[Get, Get, Get, Incr, Incr, Incr, Push],
+            Way::Proxy => &[Get, Get, Incr, Incr, Push, Exec, Script, Script],
+        };
         let host = self.host_of(client);
         if !self.is_idle(client) || (host != PROXY_HOST && !self.world.is_up(host)) {
             return;
@@ -177,7 +181,7 @@ impl Store {
             if world.one_in(2) {
                 topic = world.pick(&self.topics);
             }
-            let command = if is_worker { Pop } else { world.pick(&[Get, Get, Get, Incr, Incr, Incr, Push]) };
+            let command = if is_worker { Pop } else { world.pick(commands) };
             world.env.clients.send(world.env.now, self.connections[client], topic, command);
         }
         world.at_proxy(|_, _| ());

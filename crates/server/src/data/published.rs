@@ -68,6 +68,7 @@ pub struct Published {
     /// The reason why the append-only file can't be written; `None` if it can.
     pub append_failure: Option<Arc<str>>,
     pub disk_room: DiskRoom,
+    pub disk_room_since: Mono,
     /// `enable-debug-command`
     pub debug_command: Permission,
     /// SLOWLOG or LATENCY records commands that take at least this number of nanoseconds.
@@ -253,6 +254,7 @@ impl Published {
             save_failed: false,
             append_failure: None,
             disk_room: DiskRoom::Ample,
+            disk_room_since: Mono(0),
             debug_command: Permission::No,
             notable: u64::MAX,
             track_latency: true,

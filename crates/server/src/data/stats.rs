@@ -118,6 +118,8 @@ pub struct GatewayStats {
     pub proxy_guests: Tally,
     /// At a proxy: the primaries that it reaches through another host.
     pub detours: Tally,
+    /// At a proxy: the links whose login fails.
+    pub refused_links: Tally,
     /// At a proxy: 1 if the thread reaches a primary for each slot.
     pub ready_threads: Tally,
 }

@@ -209,6 +209,7 @@ pub(super) static FIELDS: &[Field] = &[
     gauge("quorate_plain_proxy_guests", "Sessions that run the requests of their clients."),
     gauge("quorate_proxy_ready", "Whether this proxy reaches a primary for each slot."),
     gauge("quorate_proxy_detours", "Primaries that this proxy reaches only through another host."),
+    gauge("quorate_proxy_refused_links", "Links of this proxy whose login fails."),
     odd("redis_replica_resyncs_full", "Full synchronizations with replicas.").of("sync_full"),
     odd("redis_replica_partial_resync_accepted", "Accepted partial resynchronizations.").of("sync_partial_ok"),
     odd("redis_replica_partial_resync_denied", "Refused partial resynchronizations.").of("sync_partial_err"),

@@ -18,7 +18,7 @@ pub(crate) fn slots_of(topic: usize) -> Range<u16> {
     first..first + 256
 }
 
-/// Each reply is an integer.
+/// Each reply is an integer, or begins with one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Command {
     Get,
@@ -27,6 +27,25 @@ pub(crate) enum Command {
     Push,
     /// Blocks without a timeout.
     Pop,
+    /// A transaction of `Incr` and `Push`. The gateway has queued them, and sends them with the EXEC.
+    Exec,
+    /// EVALSHA of the topic's script. If the counter is odd, it increments it twice. Otherwise it returns 0.
+    Script,
+}
+
+impl Command {
+    /// Whether no other request may join its batch.
+    pub(crate) fn goes_alone(self) -> bool {
+        matches!(self, Command::Pop | Command::Exec)
+    }
+
+    pub(crate) fn has_written(self, reply: usize) -> bool {
+        match self {
+            Command::Get => false,
+            Command::Script => reply > 0,
+            Command::Incr | Command::Push | Command::Pop | Command::Exec => true,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -94,6 +113,16 @@ impl Values {
                 Some(self.queue.len())
             }
             Command::Pop => self.queue.pop_front(),
+            Command::Exec => {
+                self.counter += 1;
+                self.queue.push_back(request.id);
+                Some(self.counter)
+            }
+            Command::Script if self.counter.is_multiple_of(2) => Some(0),
+            Command::Script => {
+                self.counter += 2;
+                Some(self.counter)
+            }
         }
     }
 }
@@ -155,6 +184,12 @@ impl Clients {
         }
         runs.push(Run { key, request, at: now, serial });
         key
+    }
+
+    /// Whether a key stands for several effects, which a real log has between MULTI and EXEC. Replicas take all of them or none.
+    pub(crate) fn is_transaction(&self, key: Key) -> bool {
+        let run = self.runs.iter().flatten().find(|run| run.key == key);
+        run.is_some_and(|run| matches!(run.request.command, Command::Exec | Command::Script))
     }
 
     /// The writes to a topic that a dataset has, in their order.

@@ -13,6 +13,10 @@ pub(crate) enum Mistake {
     AnswersBeforeCommit,
     ReceiptFollowsEffects,
     ReceiptsLackReads,
+    /// The same for the replies of scripts that have not written.
+    ReceiptsLackIdleScripts,
+    /// The gateway judges EXEC by its own flags, and not by those of the queued commands.
+    ExecCountsAsRead,
     /// A grant moves on although a batch with earlier receipts has not ended.
     GrantPassesReceipts,
     /// The search follows the seal at once, while a waiter can still be served.

@@ -60,7 +60,7 @@ impl<'a> Replay<'a> {
     fn check_once(&self, call: &Call) -> Result<(), String> {
         let count = self.logged[call.request.id].len();
         let is_right = match call.fate {
-            Fate::Answered(_) if call.request.command != Command::Get => count == 1,
+            Fate::Answered(reply) => count == usize::from(call.request.command.has_written(reply)),
             Fate::Refused | Fate::Drained => count == 0,
             _ => count <= 1,
         };
@@ -80,7 +80,7 @@ impl<'a> Replay<'a> {
     fn place(&self, call: &Call) -> Option<usize> {
         match (call.request.command, call.fate) {
             (Command::Get, Fate::Answered(value)) => Some(2 * value + 1),
-            (Command::Incr, _) => Some(2 * self.logged(call)?.reply?),
+            (Command::Incr | Command::Exec | Command::Script, _) => Some(2 * self.logged(call)?.reply?),
             _ => None,
         }
     }

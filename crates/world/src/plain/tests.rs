@@ -42,6 +42,16 @@ fn a_proxy_without_detours_or_inquiries_is_caught() {
     }
 }
 
+#[test]
+fn a_proxy_that_repeats_a_write_because_of_a_transaction_or_a_script_is_caught() {
+    for mistake in [Mistake::ExecCountsAsRead, Mistake::ReceiptsLackIdleScripts] {
+        assert_caught_among(Bug::Plain(mistake), 0..500, "the log has", |seed, bug| {
+            let (verdict, _) = play_by(Way::Proxy, seed, 1, bug, false);
+            verdict.err().filter(|why| why.contains("the log has")).map_or(Ok(()), Err)
+        });
+    }
+}
+
 fn trace(seed: u64, shards: usize) -> String {
     let (_, trace) = play(seed, shards, None, true);
     trace

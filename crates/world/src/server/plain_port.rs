@@ -32,7 +32,7 @@ pub(crate) enum Forwarded {
     Pong,
     Grant(Grant),
     Layout(Layout),
-    Run { number: u64, tag: Option<Tag>, requests: Vec<Request> },
+    Run { number: u64, tag: Option<Tag>, requests: Vec<Request>, has_script: bool },
     Blocked { number: u64 },
     Output { number: u64, replies: Vec<u8> },
     End { number: u64, stop: Option<Stop> },

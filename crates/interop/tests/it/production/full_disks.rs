@@ -65,8 +65,14 @@ fn a_store_serves_reads_with_any_disks_full_and_writes_while_two_have_room() {
     let is_readable = |shop: &Shop| (1..=3).all(|host| shop.ask(host, 6379, "get order") == "paid");
 
     let first = primary(&shop);
+    let filled_at = std::time::Instant::now();
     fill(first);
-    await_that("a replica has taken over", || shop.ask(first, 6380, "role").starts_with("slave"));
+    await_that("a replica has taken over", || {
+        let replies = shop.ask(first, 6379, "-r 20 -i 0.01 set other 0");
+        let has_waited = filled_at.elapsed().as_secs() >= 2;
+        assert!(has_waited || !replies.contains("MISCONF"), "{replies}");
+        shop.ask(first, 6380, "role").starts_with("slave")
+    });
     await_that("the store takes writes", || shop.ask(first, 6379, "set order paid") == "OK");
 
     let second = (1..=3).find(|host| shop.ask(*host, 6380, "role").starts_with("master")).unwrap();

@@ -132,6 +132,7 @@ fn a_connection_keeps_its_state_through_a_handover_and_a_crash() {
     shop.kill(primary);
     assert_eq!(client.ask(&format!("EVALSHA {digest} 1 n; PUBLISH news second; RPUSH jobs mail")), "2; 1; 1");
     assert_eq!([subscriber.hear(), worker.hear()], ["[message news second]", "[jobs mail]"]);
+    client.converse(&[("SCRIPT FLUSH", "ERR The command succeeded on 2 of 3 nodes*")]);
     assert_eq!(client.ask("RESET; GET n"), "RESET; NOAUTH Authentication required.");
 }
 
@@ -146,7 +147,8 @@ fn it_starts_before_its_store_refuses_another_one_and_stops_cleanly() {
     assert_eq!(readiness(), 503);
     shop.start_all();
     await_that("the proxy is ready", || readiness() == 200);
-    assert!(http::get(metrics, "/metrics").unwrap().1.contains("\nquorate_proxy_ready 1"));
+    let shows = |line: &str| http::get(metrics, "/metrics").unwrap().1.lines().any(|shown| shown == line);
+    assert!(shows("quorate_proxy_ready 1"));
     let mut client = proxy.log_in(&shop.password());
     client.order("SET a 1");
 
@@ -169,6 +171,7 @@ fn it_starts_before_its_store_refuses_another_one_and_stops_cleanly() {
     }
     shop.start_all();
     proxy.await_log("another deployment");
+    await_that("the metrics show it", || shows("quorate_proxy_refused_links 3"));
     assert!(client.ask("SET a 2").starts_with("LOADING"));
     assert_eq!(shop.client_at(1, 6379).ask("DBSIZE"), "0");
     proxy.process.signal("-TERM");

@@ -42,6 +42,7 @@ pub(super) fn gateway(lines: &mut Lines, subject: &Subject<'_>) {
     if subject.server.is_proxy() {
         lines.flag("proxy_ready", sum(|stats| &stats.ready_threads) > 0);
         lines.field("proxy_detours", sum(|stats| &stats.detours));
+        lines.field("proxy_refused_links", sum(|stats| &stats.refused_links));
     } else {
         lines.field("plain_proxies", sum(|stats| &stats.proxies));
         lines.field("plain_proxy_guests", sum(|stats| &stats.proxy_guests));

@@ -1,13 +1,13 @@
 //! The parts of a session that only fronts and guests have.
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
 use quorate_acl::User;
 use quorate_commands::{Args, Flags};
 use quorate_keyspace::{Db, Slot};
+pub use quorate_route::Target;
 use quorate_route::{
     Address, Answer, ClientLogin, Effect, Flow, Incarnation, Merge, Proxied, Recorder, Sent, Span, Stop, TimeLeft,
     Topic,
@@ -20,25 +20,6 @@ use crate::data::clients::permit::GuestPermit;
 pub enum Plain {
     Front(Front),
     Guest(Guest),
-}
-
-/// A node to which requests go.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Target {
-    Own,
-    At(Address),
-    /// A proxy reaches this node through another one.
-    Detour(Address),
-}
-
-impl fmt::Display for Target {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Target::Own => formatter.write_str("this node"),
-            Target::At(address) => address.fmt(formatter),
-            Target::Detour(address) => write!(formatter, "{address} through another host"),
-        }
-    }
 }
 
 /// The far end of a proxy's link that this node carries.

@@ -152,7 +152,7 @@ impl Gateway<'_> {
     /// Counts a request that has waited in vain, and returns its error.
     pub(super) fn count_timeout(&mut self) -> Vec<u8> {
         let mut primary_links = self.links.topology.primaries.iter().filter_map(|target| self.links.find(target));
-        let is_refused = primary_links.any(|link| self.links.outgoing[link].last_failure.starts_with("the login"));
+        let is_refused = primary_links.any(|link| self.links.outgoing[link].is_refused());
         let why = if is_refused {
             "a node refuses the link of this one. See the log"
         } else if self.links.is_of_proxy && self.links.topology.primaries.is_empty() {

@@ -446,6 +446,10 @@ impl Gateway<'_> {
             GatherKind::Scripts => return self.finish_sharing_scripts(&gather),
             GatherKind::Check => return self.finish_check(&gather),
             GatherKind::Wait => self.finish_wait(&mut gather),
+            // An error counts the nodes, and a proxy is none.
+            GatherKind::Nodes if self.links.is_of_proxy && gather.merge == Merge::First && gather.parts.len() > 1 => {
+                gather.parts.remove(0);
+            }
             // This node has answered under its own name already.
             GatherKind::Nodes => {
                 gather.parts.retain(|part| part.target != Target::Own || part.state == PartState::Answered)

@@ -31,6 +31,7 @@ use crate::data::forward::topology::{address_of, followed};
 use crate::data::forward::{late, spanning};
 use crate::data::network::thread::{OnBusyScript, Thread};
 use crate::data::network::worker::Worker;
+use crate::data::published::disk_room::DiskRoom;
 use crate::data::published::{Published, Role};
 use crate::data::push::pubsub::{self, Listener};
 use crate::data::push::tracking;
@@ -456,6 +457,9 @@ fn stop_before_gates(
     if published.held && command.spec.special != Special::Info && data.commit_point.refusal(data).is_some() {
         return Some(Stop::Wait);
     }
+    if published.disk_room == DiskRoom::Full && !is_repeatable(command) && expects_successor(data, published) {
+        return Some(Stop::Wait);
+    }
     if session.transaction.is_some()
         && let Some(watch) = &session.watch
         && let Some(routing) = &published.cluster
@@ -469,6 +473,13 @@ fn stop_before_gates(
         return Some(Stop::NoScript);
     }
     None
+}
+
+/// Whether a replica may be about to replace this primary, whose disk is full. If none does, clients get the true reason in time.
+#[cold]
+fn expects_successor(data: &Data, published: &Published) -> bool {
+    let config = data.config.load();
+    config.has_profile() && data.mono().since(published.disk_room_since) < config.plain.wait_limit / 2
 }
 
 /// The stop for a reply that the routing has given because the slot moves key by key.

@@ -250,6 +250,11 @@ impl Outgoing {
         self.is_ready() && self.health == Health::Fine
     }
 
+    /// Whether its last try has failed at the login, which needs an operator.
+    pub fn is_refused(&self) -> bool {
+        self.last_failure.starts_with("the login")
+    }
+
     pub fn is_login_overdue(&self, now: Mono) -> bool {
         matches!(self.state, State::Opening(_)) && now.since(self.state_since) > LOGIN_TIMEOUT
     }
@@ -424,9 +429,17 @@ impl Links {
         if *target == Target::Own { Some(OWN) } else { self.index_of_target.get(target).copied() }
     }
 
+    /// The owner at the end of an open link has given a sign of life.
+    pub fn on_heard(&mut self, index: usize, now: Mono) {
+        let link = &mut self.outgoing[index];
+        self.has_link_changed |= link.health != Health::Fine;
+        link.liveness.on_heard(now);
+        link.health = Health::Fine;
+    }
+
     pub fn is_usable(&self, index: usize) -> bool {
         let link = &self.outgoing[index];
-        link.answers() && !link.wire.is_full()
+        link.answers() && link.wire.takes_requests()
     }
 
     /// Finds the link to a node, and begins to open it if it is down.

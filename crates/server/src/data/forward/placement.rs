@@ -14,6 +14,7 @@ use crate::data::clients::client::Session;
 use crate::data::clients::plain::Target;
 use crate::data::forward::gateway::Gateway;
 use crate::data::forward::topology::{Basis, Standing};
+use crate::data::published::disk_room::DiskRoom;
 use crate::data::published::{Loading, Published, Role};
 use crate::data::request::route;
 use crate::data::table::{Command, Runner, table};
@@ -21,6 +22,8 @@ use crate::data::txn::intents::has_other_shards;
 
 /// Subcommands of DEBUG whose argument is a key.
 const DEBUG_ON_KEY: [&str; 6] = ["OBJECT", "SDSLEN", "LISTPACK", "QUICKLIST", "HTSTATS-KEY", "DIGEST-VALUE"];
+/// Libraries and monitors send these. No flag says that they change nothing.
+const ADMINISTRATIVE_READS: [&str; 4] = ["config|get", "latency|latest", "slowlog|get", "slowlog|len"];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Placement {
@@ -40,10 +43,10 @@ pub(super) fn leads(published: &Published) -> bool {
         && published.cluster.as_ref().is_none_or(|routing| routing.map.may_serve)
 }
 
-/// Whether this node leads these slots, and neither its role nor one of them is changing.
+/// Whether this node leads these slots, and neither its role nor one of them is about to change.
 #[inline]
 pub(super) fn is_settled_here(published: &Published, mut slots: impl Iterator<Item = Slot>) -> bool {
-    if !leads(published) || published.held || published.handover {
+    if !leads(published) || published.held || published.handover || published.disk_room == DiskRoom::Full {
         return false;
     }
     let Some(routing) = &published.cluster else { return true };
@@ -182,7 +185,7 @@ pub(super) fn effect_of(session: &Session, command: &Command) -> Effect {
     if is_repeatable(command) {
         Effect::None
     } else if is_unlogged(command) || queue.any(|queued| is_unlogged(queued.command)) {
-        Effect::Unlogged
+        if ADMINISTRATIVE_READS.contains(&command.full_name.as_str()) { Effect::None } else { Effect::Unlogged }
     } else {
         Effect::Logged
     }

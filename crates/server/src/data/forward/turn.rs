@@ -33,6 +33,11 @@ const STALL_AFTER: Duration = Duration::from_secs(2);
 /// A script that has become busy answers pings within this time.
 const BUSY_MARGIN: Duration = Duration::from_secs(1);
 
+/// Whether an owner also sends such a message while it hears nothing.
+fn comes_unasked(message: &Message<'_>) -> bool {
+    matches!(message, Message::Grant(_) | Message::Layout(_) | Message::Output { has_pushes: true, .. })
+}
+
 impl Worker {
     /// Longest wait for events that the links allow.
     pub(crate) fn timeout_of_links(&self) -> Duration {
@@ -203,7 +208,6 @@ impl Worker {
             return;
         }
         let was_open = link.is_open();
-        let was_usable = was_open && link.health == Health::Fine;
         let len_before = link.wire.inbox.bytes.len();
         let mut failure = link.read(data, now.mono).err();
         if link.health == Health::Dead {
@@ -219,15 +223,23 @@ impl Worker {
             }
         }
         if link.is_open() {
-            let is_heard = link.wire.inbox.bytes.len() > len_before || index == OWN;
-            if is_heard {
-                link.liveness.on_heard(now.mono);
-                link.health = Health::Fine;
-            }
-            let has_become_usable = !was_usable && link.health == Health::Fine;
+            let now = now.mono;
+            let has_new_bytes = link.wire.inbox.bytes.len() > len_before || index == OWN;
             let mut inbox = std::mem::take(&mut link.wire.inbox);
-            links.has_link_changed |= has_become_usable;
-            let drained = inbox.drain(|stream, message| self.on_owner(index, stream, message));
+            links.has_link_changed |= !was_open;
+            if has_new_bytes && !links.is_of_proxy {
+                links.on_heard(index, now);
+            }
+            let mut has_answer = false;
+            let drained = inbox.drain(|stream, message| {
+                let message = Message::decode(message)?;
+                has_answer |= !comes_unasked(&message);
+                self.on_owner(index, stream, message)
+            });
+            // A proxy needs a detour also if only its own bytes are lost. An answer may be behind a long message.
+            if has_answer || (has_new_bytes && inbox.is_midway()) {
+                self.thread.net.links.on_heard(index, now);
+            }
             if drained.is_err() {
                 failure = Some("the other node has sent an invalid message".to_owned());
             }
@@ -240,8 +252,7 @@ impl Worker {
         }
     }
 
-    fn on_owner(&mut self, link: usize, stream: u64, message: &[u8]) -> Result<(), Malformed> {
-        let message = Message::decode(message)?;
+    fn on_owner(&mut self, link: usize, stream: u64, message: Message<'_>) -> Result<(), Malformed> {
         if stream == PING_STREAM || stream == INQUIRY_STREAM {
             self.on_link_message(link, message);
             return Ok(());

@@ -49,6 +49,11 @@ impl Wire {
         self.outbox.len() >= FULL_BYTES
     }
 
+    /// One huge request doesn't count, because those of other clients overtake it.
+    pub fn takes_requests(&self) -> bool {
+        !self.is_full() || self.outbox.len() - self.outbox.largest_len() < FULL_BYTES
+    }
+
     /// Whether there is something to read or to write that no event will announce.
     pub fn has_work(&self) -> bool {
         self.is_readable || (!self.outbox.is_empty() && !self.waits_for_socket())
@@ -107,6 +112,20 @@ impl Wire {
         if far_end.inbox.bytes.is_empty() && !self.outbox.is_empty() {
             // These are whole frames, so the other end empties its inbox.
             self.outbox.take(&mut far_end.inbox.bytes);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_huge_request_keeps_no_other_client_out() {
+        let mut wire = Wire::default();
+        for (stream, takes_more) in [(1, true), (2, false)] {
+            wire.outbox.send(stream, |out| out.extend_from_slice(&vec![0; FULL_BYTES]));
+            assert_eq!(wire.takes_requests(), takes_more);
         }
     }
 }

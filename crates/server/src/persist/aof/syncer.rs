@@ -69,7 +69,12 @@ impl Syncer {
         let storage = &self.storage;
         let room = self.space.room(storage);
         if room != storage.published().disk_room {
-            self.member.exclusively(|_| storage.publish(|next| next.disk_room = room));
+            self.member.exclusively(|_| {
+                storage.publish(|next| {
+                    next.disk_room = room;
+                    next.disk_room_since = storage.mono();
+                })
+            });
         }
     }
 

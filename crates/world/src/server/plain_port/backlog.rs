@@ -5,8 +5,11 @@ use quorate_route::{Inquiry, Verdict};
 use quorate_stdx::{Lineage, Offset};
 
 use crate::env::Env;
+use crate::plain::clients::Clients;
 use crate::plain::mistake::Mistake;
 use crate::server::data::{Data, Entry};
+
+const WRITE: &[&str] = &["INCR", "key"];
 
 struct Rendering {
     /// The same in both units: each entry outside of the backlog counts as one byte.
@@ -17,7 +20,7 @@ struct Rendering {
 }
 
 impl Rendering {
-    fn new(data: &Data, lineage: &Lineage) -> Option<Rendering> {
+    fn new(data: &Data, lineage: &Lineage, clients: &Clients) -> Option<Rendering> {
         let log = data.log.as_ref()?;
         let start = data.backlog()?.start;
         let mut bytes = Vec::new();
@@ -33,7 +36,13 @@ impl Rendering {
                     if begins_branch {
                         encode_request(&mut bytes, &["SELECT", "0"]);
                     }
-                    encode_request(&mut bytes, &["INCR", "key"]);
+                    let requests: &[&[&str]] = match entry {
+                        Entry::Set(key) if clients.is_transaction(*key) => &[&["MULTI"], WRITE, WRITE, &["EXEC"]],
+                        _ => &[WRITE],
+                    };
+                    for request in requests {
+                        encode_request(&mut bytes, request);
+                    }
                 }
             }
         }
@@ -51,7 +60,7 @@ impl Rendering {
 
 pub(super) fn search(env: &mut Env, data: &Data, mut inquiry: Inquiry) -> Vec<Verdict> {
     let lineage = data.lineage();
-    let rendering = Rendering::new(data, &lineage).expect("a durable primary has a log");
+    let rendering = Rendering::new(data, &lineage, &env.clients).expect("a durable primary has a log");
     let mut in_bytes = Lineage::default();
     for (id, mut end) in lineage.branch_ends() {
         if id == inquiry.from.branch && is_torn_at(data, end) {

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use quorate_resp::parse_reply;
 use quorate_route::forwarder::Input;
 use quorate_route::{Flow, Forwarder, InFlight, Next, Timing, Verdict};
 use quorate_stdx::{Machine as _, Mono};
@@ -21,10 +22,19 @@ pub(super) struct Front {
     pub(super) read_at: Mono,
     pub(super) routes_at: Mono,
     pub(super) flow: Flow,
+    /// The id of the request for whose script an owner has asked.
+    pub(super) sends_script_of: Option<usize>,
 }
 
-fn parse_replies(bytes: &[u8]) -> Vec<usize> {
-    String::from_utf8_lossy(bytes).lines().map(|line| line[1..].parse().expect("each reply is an integer")).collect()
+/// The array of a transaction stands for its first integer.
+fn parse_replies(mut bytes: &[u8]) -> Vec<usize> {
+    let mut values = Vec::new();
+    while let Some((reply, len)) = parse_reply(bytes).expect("owners and receipts have RESP") {
+        let first = reply.items().first().unwrap_or(&reply);
+        values.push(first.integer().expect("each command returns an integer") as usize);
+        bytes = &bytes[len..];
+    }
+    values
 }
 
 impl Front {

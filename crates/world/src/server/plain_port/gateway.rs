@@ -8,7 +8,7 @@ use quorate_cluster::{Map, SLOTS};
 use quorate_route::forwarder::{Input, Output};
 use quorate_route::{
     Admission, Age, Drain, Effect, Flow, Forwarder, Health, Lateness, LinkState, Liveness, Next, OwnerState, Sent,
-    SilenceLimits, Unanswered, short_wait,
+    SilenceLimits, Stop, Unanswered, short_wait,
 };
 use quorate_sim::End;
 use quorate_stdx::{Machine as _, Mono};
@@ -153,6 +153,7 @@ impl Gateway {
             read_at: now,
             routes_at: now,
             flow: Flow::default(),
+            sends_script_of: None,
         });
     }
 
@@ -167,7 +168,7 @@ impl Gateway {
         let front = &mut self.fronts[at];
         let timing = front.timing(env);
         let is_blocking = first.command == Command::Pop;
-        let may_overwrite = matches!(first.command, Command::Incr | Command::Push);
+        let may_overwrite = !matches!(first.command, Command::Get | Command::Pop);
         let has_left = front.has_left(env);
         let admission = front.flow.admit(timing, &self.lateness, may_overwrite, || has_left);
         if admission == Admission::RefuseAndClose || (has_left && is_blocking) {
@@ -178,16 +179,23 @@ impl Gateway {
             return front.refuse(env);
         }
         let Some(link) = owner else { return front.perform(env, Next::BackOff) };
-        let joins =
-            |request: &&Request| !is_blocking && request.command != Command::Pop && self.owners[request.topic] == owner;
+        let joins = |request: &&Request| !request.command.goes_alone() && self.owners[request.topic] == owner;
+        let has_script = front.sends_script_of == Some(first.id);
+        let goes_alone = has_script || first.command.goes_alone();
         let mut requests = vec![first];
-        if front.flow.age(timing, &self.lateness) != Age::Overdue {
+        if !goes_alone && front.flow.age(timing, &self.lateness) != Age::Overdue {
             requests.extend(front.input.iter().skip(1).take_while(joins));
         }
-        let only_reads = requests.iter().all(|request| request.command == Command::Get);
+        let is_read = |request: &Request| match request.command {
+            Command::Get => true,
+            Command::Exec => Mistake::ExecCountsAsRead.is_in(env.bug),
+            _ => false,
+        };
+        let only_reads = requests.iter().all(is_read);
         let sent = self.forwarder.send(link, if only_reads { Effect::None } else { Effect::Logged });
         front.flow.on_sent(now, sent, requests.len() as u64, is_blocking);
-        send(env, self.links[&link].conn, End::Client, Forwarded::Run { number: sent.number, tag: sent.tag, requests });
+        let batch = Forwarded::Run { number: sent.number, tag: sent.tag, requests, has_script };
+        send(env, self.links[&link].conn, End::Client, batch);
     }
 
     fn run_forwarder(&mut self, env: &mut Env) {
@@ -211,8 +219,11 @@ impl Gateway {
 
     pub(super) fn on_message(&mut self, env: &mut Env, host: usize, message: Forwarded) {
         let Some(link) = self.links.get_mut(&host) else { return };
-        link.liveness.on_heard(env.mono());
-        link.health = Health::Fine;
+        let comes_unasked = matches!(message, Forwarded::Grant(_)) && link.dialed_at.is_none();
+        if !self.is_of_proxy || !comes_unasked {
+            link.liveness.on_heard(env.mono());
+            link.health = Health::Fine;
+        }
         match message {
             Forwarded::Grant(grant) => {
                 link.dialed_at = None;
@@ -241,6 +252,9 @@ impl Gateway {
                 let batch = *front.flow.batch().expect("its number has named the front");
                 let next = front.flow.on_end(stop.as_ref());
                 front.remove_answered(batch.reply_count);
+                if stop == Some(Stop::NoScript) {
+                    front.sends_script_of = front.input.front().map(|request| request.id);
+                }
                 front.perform(env, next);
             }
             _ => front.lose_batch(env, &mut self.forwarder),
@@ -282,6 +296,11 @@ impl Gateway {
 
     pub(super) fn has_link(&self, link: usize) -> bool {
         self.links.contains_key(&link)
+    }
+
+    /// `None` unless the link is open or opens.
+    pub(super) fn health_of(&self, link: usize) -> Option<Health> {
+        self.links.get(&link).map(|link| link.health)
     }
 
     pub(super) fn link_of(&self, conn: u64) -> Option<usize> {

@@ -1,6 +1,6 @@
 //! The owner's end of links: grants, guests with their receipts, and the answers to inquiries.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +26,8 @@ pub(super) struct Owner {
     questions: Vec<Question>,
     /// Whether the server has led in the last turn, and its replication id.
     role: Option<(bool, ReplId)>,
+    /// The topics whose script this process has got.
+    scripts: BTreeSet<usize>,
 }
 
 struct Link {
@@ -100,7 +102,12 @@ impl Owner {
         link.grantor.on_heard(env.mono());
         match message {
             Forwarded::Ping => send(env, conn, End::Server, Forwarded::Pong),
-            Forwarded::Run { number, tag, requests } => self.guests.push(Guest::new(link, number, tag, requests)),
+            Forwarded::Run { number, tag, requests, has_script } => {
+                if has_script {
+                    self.scripts.insert(requests[0].topic);
+                }
+                self.guests.push(Guest::new(link, number, tag, requests));
+            }
             Forwarded::Close { number } => self.guests.retain(|guest| guest.conn != conn || guest.number != number),
             Forwarded::Recall { number } => {
                 let guest = self.guests.iter_mut().find(|guest| guest.conn == conn && guest.number == number);
@@ -180,8 +187,12 @@ impl Owner {
             }
             while matches!(self.guests[at].phase, Phase::Running { goes_on_at } if goes_on_at <= now) {
                 let request = self.guests[at].requests[0];
+                if request.command == Command::Script && !self.scripts.contains(&request.topic) {
+                    self.guests[at].end(Some(Stop::NoScript));
+                    break;
+                }
                 self.guests[at].step(env, server);
-                if request.command == Command::Push {
+                if matches!(request.command, Command::Push | Command::Exec) {
                     self.serve_waiters(env, server, request.topic);
                 }
             }
@@ -235,12 +246,21 @@ impl Guest {
         if meets_seal || !server.serves_topic(request.topic) || !server.may_write(env) {
             return self.end(Some(Stop::Wait));
         }
-        let Some(value) = env.clients.values(request.topic, server.keys()).run(request) else { return self.block(env) };
-        let reply = format!(":{value}\r\n").into_bytes();
-        if request.command != Command::Get {
+        let mut values = env.clients.values(request.topic, server.keys());
+        let Some(value) = values.run(request) else { return self.block(env) };
+        let reply = match request.command {
+            Command::Exec => format!("*2\r\n:{value}\r\n:{}\r\n", values.queue.len()).into_bytes(),
+            _ => format!(":{value}\r\n").into_bytes(),
+        };
+        let omission = if request.command == Command::Script {
+            Mistake::ReceiptsLackIdleScripts
+        } else {
+            Mistake::ReceiptsLackReads
+        };
+        if request.command.has_written(value) {
             self.write(env, server, request, &reply);
         } else if let Some(recorder) = &mut self.recorder
-            && !Mistake::ReceiptsLackReads.is_in(env.bug)
+            && !omission.is_in(env.bug)
         {
             recorder.note_read(&reply);
         }

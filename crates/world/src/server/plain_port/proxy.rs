@@ -1,12 +1,12 @@
 //! A proxy: the gateway as a process of its own, as in `data/forward/proxy/hosts.rs`. A detour to a host has the index `HOSTS + host`.
 
-use quorate_route::{Directory, LayoutNode, LinkState, Path, choose_path, short_wait};
+use quorate_route::{Address, Directory, LinkState, Plan, Target, short_wait};
 use quorate_stdx::Mono;
 
 use super::front::WAIT_LIMIT;
 use super::gateway::Gateway;
 use super::{Forwarded, SWEEP_INTERVAL};
-use crate::env::{Env, HOSTS, Message, Purpose, Socket, host_at};
+use crate::env::{Env, HOSTS, Message, PORT, Purpose, Socket, host_at, ip_of};
 use crate::plain::clients::slots_of;
 use crate::plain::mistake::Mistake;
 
@@ -19,6 +19,22 @@ pub(crate) struct Proxy {
     sweeps_at: Mono,
     /// The time of its next timer, by the clock of the world.
     planned: u64,
+}
+
+fn address_of(host: usize) -> Address {
+    Address { host: ip_of(host).into(), port: PORT }
+}
+
+fn target_of(link: usize) -> Target {
+    if link < HOSTS { Target::At(address_of(link)) } else { Target::Detour(address_of(link - HOSTS)) }
+}
+
+fn link_to(target: &Target) -> usize {
+    match target {
+        Target::At(node) => host_at(&node.host),
+        Target::Detour(node) => HOSTS + host_at(&node.host),
+        Target::Own => unreachable!("a proxy has no keys"),
+    }
 }
 
 impl Proxy {
@@ -69,11 +85,31 @@ impl Proxy {
                 self.directory.on_link_down(link);
             }
         }
+        let state_of = |target: &Target| self.state_of(env, link_to(target));
+        let plan = Plan::new(self.directory.layout(), &[address_of(self.seed)], state_of);
+        self.follow_layout(&plan);
+        for target in &plan.wanted {
+            self.dial(env, link_to(target));
+        }
+        for link in 0..2 * HOSTS {
+            if let Some(health) = self.gateway.health_of(link)
+                && plan.reason_to_close(&target_of(link), health).is_some()
+            {
+                self.gateway.fail_link(env, link);
+            }
+        }
+    }
+
+    fn state_of(&self, env: &Env, link: usize) -> LinkState {
+        self.gateway.state_of(link, env.mono(), short_wait(WAIT_LIMIT))
+    }
+
+    fn follow_layout(&mut self, plan: &Plan) {
         self.gateway.primaries.clear();
         self.gateway.failed.clear();
-        let nodes = self.directory.layout().nodes.clone();
-        for node in &nodes {
-            let link = self.choose_link(env, node);
+        for node in &self.directory.layout().nodes {
+            let host = host_at(&node.host);
+            let link = if plan.detoured.contains(&node.address()) { HOSTS + host } else { host };
             if node.has_failed {
                 self.gateway.failed.push(link);
             }
@@ -86,31 +122,17 @@ impl Proxy {
                 }
             }
         }
-        for host in nodes.iter().map(|node| host_at(&node.host)).chain([self.seed]) {
-            self.gateway.dial(env, host, host, Purpose::Proxy { far_host: None });
-        }
     }
 
-    /// Returns the link for the requests to a node. Opens or closes its detour.
-    fn choose_link(&mut self, env: &mut Env, node: &LayoutNode) -> usize {
-        let host = host_at(&node.host);
-        let detour = HOSTS + host;
-        let state_of = |link| self.gateway.state_of(link, env.mono(), short_wait(WAIT_LIMIT));
-        let needs_none = node.slots.is_empty() || Mistake::NoDetour.is_in(env.bug);
-        let path = if needs_none { Path::Direct } else { choose_path(state_of(host), state_of(detour)) };
-        match path {
-            Path::Direct => self.gateway.fail_link(env, detour),
-            Path::TryDetour => {
-                let carriers = Vec::from_iter((0..HOSTS).filter(|other| state_of(*other) == LinkState::Answers));
-                if !carriers.is_empty() && !self.gateway.has_link(detour) {
-                    self.detour_count += 1;
-                    let carrier = carriers[self.detour_count % carriers.len()];
-                    self.gateway.dial(env, detour, carrier, Purpose::Proxy { far_host: Some(host) });
-                }
-            }
-            // The direct link is no longer in `primaries`, so the next sweep closes it.
-            Path::Detour => return detour,
+    fn dial(&mut self, env: &mut Env, link: usize) {
+        let Some(far_host) = link.checked_sub(HOSTS) else {
+            return self.gateway.dial(env, link, link, Purpose::Proxy { far_host: None });
+        };
+        let carriers = Vec::from_iter((0..HOSTS).filter(|host| self.state_of(env, *host) == LinkState::Answers));
+        if !carriers.is_empty() && !self.gateway.has_link(link) && !Mistake::NoDetour.is_in(env.bug) {
+            self.detour_count += 1;
+            let carrier = carriers[self.detour_count % carriers.len()];
+            self.gateway.dial(env, link, carrier, Purpose::Proxy { far_host: Some(far_host) });
         }
-        host
     }
 }

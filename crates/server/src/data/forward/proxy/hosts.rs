@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_route::{Address, Health, Layout, LayoutNode, LinkState, Path, choose_path, short_wait};
+use quorate_route::{Layout, LinkState, Plan, short_wait};
 use quorate_stdx::Mono;
 
 use crate::data::clients::plain::Target;
@@ -14,13 +14,6 @@ use crate::os::log;
 const OTHER_DEPLOYMENT: &str = "the login has found another deployment, or a host that has not joined yet. \
                                 If you have replaced the whole deployment, restart the proxy";
 
-/// The links that a proxy wants.
-struct Plan {
-    wanted: Vec<Target>,
-    /// The primaries whose requests take a detour.
-    detoured: Vec<Address>,
-}
-
 impl Links {
     fn state_of(&self, target: &Target, now: Mono, patience: Duration) -> LinkState {
         let Some(link) = self.find(target).map(|index| &self.outgoing[index]) else { return LinkState::Untried };
@@ -29,29 +22,6 @@ impl Links {
         }
         let is_new = link.failure_count == 0 && now.since(link.state_since) < patience;
         if is_new { LinkState::Untried } else { LinkState::Fails }
-    }
-
-    fn plan(&self, seeds: &[Address], now: Mono, patience: Duration) -> Plan {
-        let state_of = |target: &Target| self.state_of(target, now, patience);
-        let nodes = &self.directory.layout().nodes;
-        let mut wanted = Vec::from_iter(nodes.iter().map(LayoutNode::address).map(Target::At));
-        // The hosts may have new addresses, or only the ports of the seeds may be open to this machine.
-        if wanted.iter().all(|node| state_of(node) != LinkState::Answers) {
-            wanted.extend(seeds.iter().cloned().map(Target::At));
-        }
-        let mut detoured = Vec::new();
-        for primary in nodes.iter().filter(|node| !node.slots.is_empty()) {
-            let detour = Target::Detour(primary.address());
-            match choose_path(state_of(&Target::At(primary.address())), state_of(&detour)) {
-                Path::Direct => {}
-                Path::TryDetour => wanted.push(detour),
-                Path::Detour => {
-                    wanted.push(detour);
-                    detoured.push(primary.address());
-                }
-            }
-        }
-        Plan { wanted, detoured }
     }
 
     fn reaches_all_primaries(&self) -> bool {
@@ -75,29 +45,29 @@ impl Worker {
         let Some(proxy) = data.proxy.get() else { return };
         let links = &mut *net.links;
         let patience = short_wait(data.config.load().plain.wait_limit);
-        let Plan { wanted, detoured } = links.plan(&proxy.seeds, now.mono, patience);
+        let state_of = |target: &Target| links.state_of(target, now.mono, patience);
+        let plan = Plan::new(links.directory.layout(), &proxy.seeds, state_of);
 
         let primaries_before = links.topology.primaries.clone();
-        links.topology.follow_layout(links.directory.layout(), &detoured);
+        links.topology.follow_layout(links.directory.layout(), &plan.detoured);
         for primary in links.topology.primaries.iter().filter(|primary| !primaries_before.contains(primary)) {
             log::notice(&format!("Requests go to the primary {primary}"));
         }
-        local.stats.gateway.detours.set(detoured.len() as i64);
+        local.stats.gateway.detours.set(plan.detoured.len() as i64);
+        let refused = links.outgoing.iter().filter(|link| link.is_refused() && plan.wanted.contains(&link.target));
+        local.stats.gateway.refused_links.set(refused.count() as i64);
         local.stats.gateway.ready_threads.set(links.reaches_all_primaries().into());
 
         let dialer = Dialer { data, registry: net.poll.registry(), worker: net.index, now: now.mono };
-        for target in &wanted {
+        for target in &plan.wanted {
             let _ = links.reach(target, dialer);
         }
-        // A subscriber with two links to one node would get its messages twice.
         let mut replaced = Vec::new();
         for (index, link) in links.outgoing.iter().enumerate().skip(OWN + 1) {
-            let is_bypassed =
-                link.health != Health::Fine && matches!(&link.target, Target::At(at) if detoured.contains(at));
-            if is_bypassed {
-                replaced.push((index, "the other node answers only on a detour"));
-            } else if !wanted.contains(&link.target) && !matches!(link.state, State::Down) {
-                replaced.push((index, "it is no longer needed"));
+            if !matches!(link.state, State::Down)
+                && let Some(why) = plan.reason_to_close(&link.target, link.health)
+            {
+                replaced.push((index, why));
             }
         }
         for (index, why) in replaced {
