@@ -52,6 +52,7 @@ mod fixture;
 mod flags;
 mod id;
 mod interface;
+mod last_write;
 mod membership;
 mod node;
 mod nodes;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_stdx::{Holding, Lineage, Mono, Now, Offset, ReplId};
 
 use crate::bus::packet::{Extension, Gossip, Identity};
-use crate::failover::last_write::LastWrite;
+use crate::last_write::LastWrite;
 use crate::membership::absent_voters::AbsentVoters;
 use crate::membership::bootstrap::AcceptorState;
 use crate::{Address, Epoch, LinkId, NodeFlags, NodeId, SavedNode, ShardId, Slots};

@@ -21,7 +21,7 @@ use std::fmt::Write as _;
 
 use crate::address::Address;
 use crate::balance::SavedBalance;
-use crate::failover::last_write::LastWrite;
+use crate::last_write::LastWrite;
 use crate::membership::bootstrap::AcceptorState;
 use crate::{ClientAddress, ClusterId, Epoch, NodeFlags, NodeId, Reach, SLOTS, ShardId, Slots, TransferId, text};
 

@@ -9,55 +9,13 @@
 //!
 //! The news of a write may not arrive. So this is no proof, and the replica waits for the node timeout.
 
-use std::fmt;
-
-use quorate_stdx::{Holding, Lineage, Offset, ReplId};
+use quorate_stdx::{Holding, Lineage};
 
 use crate::NodeId;
 use crate::bus::packet::{Extension, Heartbeat};
 use crate::cluster::Cluster;
+use crate::last_write::{LastWrite, Place};
 use crate::node::Node;
-
-/// The last write with which a primary could return after a failure.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LastWrite {
-    pub(crate) primary: NodeId,
-    place: Place,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
-    /// The primary has never had a write, or has lost all with its process.
-    Nowhere,
-    /// The primary saves nothing, so its writes end with its process.
-    Memory,
-    /// The branch and the end of the write.
-    At(ReplId, Offset),
-}
-
-impl LastWrite {
-    /// `node:none`, `node:memory` or `node:branch:offset`
-    pub(crate) fn parse(word: &[u8]) -> Option<LastWrite> {
-        let (primary, place) = std::str::from_utf8(word).ok()?.split_once(':')?;
-        let place = match place.split_once(':') {
-            Some((branch, end)) => Place::At(ReplId::parse(branch.as_bytes())?, Offset(end.parse().ok()?)),
-            None if place == "none" => Place::Nowhere,
-            None if place == "memory" => Place::Memory,
-            None => return None,
-        };
-        Some(LastWrite { primary: NodeId::parse(primary.as_bytes())?, place })
-    }
-}
-
-impl fmt::Display for LastWrite {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.place {
-            Place::Nowhere => write!(f, "{}:none", self.primary),
-            Place::Memory => write!(f, "{}:memory", self.primary),
-            Place::At(branch, end) => write!(f, "{}:{branch}:{end}", self.primary),
-        }
-    }
-}
 
 impl Cluster {
     // ---- the primary ------------------------------------------------------------------------------------

@@ -9,7 +9,7 @@ use quorate_stdx::{Lineage, UnixMs};
 
 use super::Malformed;
 use super::bytes::{Reader, Writer, until_zero};
-use crate::failover::last_write::LastWrite;
+use crate::last_write::LastWrite;
 use crate::membership::absent_voters::AbsentVoters;
 use crate::membership::bootstrap::AcceptorState;
 use crate::{NodeId, ShardId, text};

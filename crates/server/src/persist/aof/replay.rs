@@ -309,9 +309,7 @@ impl<'a, 'b> Player<'a, 'b> {
                     self.tail.skip(bytes, if valid > kept_from { self.backlog } else { 0 });
                     advance(&mut position, bytes);
                 }
-                Item::Annotation(Annotation::Time(second)) => self.note_time(second),
-                Item::Annotation(Annotation::Term(record)) => self.loaded.record_term(record),
-                Item::Annotation(Annotation::Seal(_) | Annotation::Other) => {}
+                Item::Annotation(other) => self.note(other),
                 Item::Request(request) => {
                     if !is_base {
                         self.count(request, &mut position, &mut written);
@@ -336,6 +334,15 @@ impl<'a, 'b> Player<'a, 'b> {
             if count.is_multiple_of(BITE) || !self.pause.is_zero() {
                 self.look_around(reader.position())?;
             }
+        }
+    }
+
+    /// Takes an annotation that doesn't move the position.
+    fn note(&mut self, annotation: Annotation) {
+        match annotation {
+            Annotation::Time(second) => self.note_time(second),
+            Annotation::Term(record) => self.loaded.record_term(record),
+            _ => {}
         }
     }
 
