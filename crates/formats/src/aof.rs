@@ -5,7 +5,7 @@
 //! - [`Reader`]: the requests of one file, and where each ends.
 //!
 //! A file holds requests as clients send them, and annotations: lines that begin with `#`. Redis writes `#TS:`, a time,
-//! and ignores all others. Five annotations are ours. They tell which part of a replication history the file's requests
+//! and ignores all others. Six annotations are ours. They tell which part of a replication history the file's requests
 //! are. The first request starts at the offset that the base names, and each byte of a request advances the offset by
 //! one:
 //!
@@ -15,11 +15,13 @@
 //!   the length of lines.
 //! - `#TERM:shard:n:id`: a [`TermRecord`] for the last lineage.
 //! - `#SUM:n:bytes:crc`: a [`Seal`]. Only members of a sync set write it.
+//! - `#SYNCED:n`: a write with a seal begins, and the first `n` bytes of this file are on disk. See [`Audit`].
 //!
 //! In our files SELECT is spelled [`SELECT`]. A server that continues another server's file always selects a database
 //! first. So a SELECT in capitals shows that another server, which does not know the history, has written to the file.
 //! From there on the offset is unknown.
 
+mod audit;
 mod manifest;
 mod reader;
 mod seal;
@@ -28,6 +30,7 @@ use std::ops::Range;
 
 use quorate_stdx::{Lineage, Offset, ReplId, TermRecord};
 
+pub use audit::{Audit, Rest};
 pub use manifest::{Manifest, ManifestError, Part};
 pub use reader::{Error, Item, Reader};
 pub use seal::{Seal, Unsealed, Verifier};
@@ -46,6 +49,8 @@ pub enum Annotation {
     Position(ReplId, Offset),
     Seal(Seal),
     Term(TermRecord),
+    /// Announces a write with a seal. This many bytes of the file were on disk before it.
+    Synced(u64),
     /// Any other line; we ignore it.
     Other,
 }
@@ -59,6 +64,9 @@ impl Annotation {
         }
         if let Some(bytes) = line.strip_prefix(b"#SKIP:") {
             return number(bytes).map_or(Annotation::Other, Annotation::Skipped);
+        }
+        if let Some(bytes) = line.strip_prefix(b"#SYNCED:") {
+            return number(bytes).map_or(Annotation::Other, Annotation::Synced);
         }
         if let Some(seal) = line.strip_prefix(b"#SUM:") {
             return Seal::parse(seal).map_or(Annotation::Other, Annotation::Seal);
@@ -82,6 +90,7 @@ impl Annotation {
             Annotation::Position(id, offset) => format!("#REPL:{id}:{offset}\r\n"),
             Annotation::Seal(seal) => format!("#SUM:{seal}\r\n"),
             Annotation::Term(record) => format!("#TERM:{record}\r\n"),
+            Annotation::Synced(bytes) => format!("#SYNCED:{bytes}\r\n"),
             Annotation::Other => return,
         };
         out.extend_from_slice(line.as_bytes());

@@ -2,6 +2,7 @@
 
 pub mod clients;
 pub mod drivers;
+pub mod entrance;
 pub mod forward;
 pub mod grants;
 pub mod heartbeat;

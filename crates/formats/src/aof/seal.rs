@@ -11,9 +11,9 @@ use crate::crc64::Digest;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seal {
     /// The offset in the replication history.
-    end: Offset,
+    pub(super) end: Offset,
     /// Length of the requests since the previous seal or position, in bytes.
-    bytes: u64,
+    pub(super) bytes: u64,
     /// The lower half of their CRC-64.
     sum: u32,
 }
@@ -100,7 +100,7 @@ impl Verifier {
                 self.offset = Some(stated);
             }
             Item::Annotation(Annotation::Seal(stated)) => self.conclude(self.judge(stated)),
-            Item::Annotation(Annotation::Time(_) | Annotation::Term(_) | Annotation::Other) => {}
+            Item::Annotation(Annotation::Time(_) | Annotation::Term(_) | Annotation::Synced(_) | Annotation::Other) => {}
         }
     }
 

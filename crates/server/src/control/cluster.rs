@@ -159,8 +159,7 @@ fn perform_task(server: &Arc<Server>, node: &Node, everyone: &mut Everyone<'_, '
             if server.replog.is_on() && server.published().role == Role::Primary {
                 let mut ping = Vec::new();
                 quorate_resp::encode_request(&mut ping, &[b"PING", states.to_text().as_bytes()]);
-                server.replog.append_aside(&ping);
-                server.replicas.flush(&server.replog);
+                server.append_own_aside(&ping);
             }
         }
         Output::DropEverything => {

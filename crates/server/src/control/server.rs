@@ -14,7 +14,7 @@ use quorate_node::reach::Contact;
 use quorate_node::{LinkState, Role, State};
 use quorate_replication::Start;
 use quorate_route::Address;
-use quorate_stdx::{Mono, Now};
+use quorate_stdx::{Mono, Now, ReplId};
 
 use crate::control::acceptor::state::AcceptorHandle;
 use crate::control::cluster::state::Node;
@@ -64,7 +64,13 @@ impl Server {
     /// Creates a server for tests, with its drivers and without threads.
     #[cfg(test)]
     pub fn new(config: Config, config_file: Option<PathBuf>, seed: u64) -> Arc<Server> {
-        crate::control::drivers::connect(Server::with(config, config_file, None, seed))
+        crate::control::drivers::connect(Server::with(config, config_file, None, None, seed))
+    }
+
+    /// Like [`Server::new`], for a member of a sync set.
+    #[cfg(test)]
+    pub fn member(config: Config, shard: Option<ReplId>) -> Arc<Server> {
+        crate::control::drivers::connect(Server::with(config, None, None, Some((ReplId::NONE, shard)), 1))
     }
 
     /// Creates a server without drivers and threads, and claims the folder for the sync set.
@@ -73,13 +79,20 @@ impl Server {
     /// Another process uses the folder. The text is for the operator.
     pub fn open(config: Config, config_file: Option<PathBuf>, seed: u64) -> Result<Server, String> {
         let sync_set = SyncSetThread::open(&config, seed)?;
-        Ok(Server::with(config, config_file, sync_set, seed))
+        let identity = sync_set.as_ref().map(SyncSetThread::first_identity);
+        Ok(Server::with(config, config_file, sync_set, identity, seed))
     }
 
-    fn with(config: Config, config_file: Option<PathBuf>, sync_set: Option<SyncSetThread>, seed: u64) -> Server {
+    fn with(
+        config: Config,
+        config_file: Option<PathBuf>,
+        sync_set: Option<SyncSetThread>,
+        identity: Option<(ReplId, Option<ReplId>)>,
+        seed: u64,
+    ) -> Server {
         let now = Now { mono: Mono(0), unix: unix_now() };
         let leads = config.replication.primary.is_none();
-        let commit_point = CommitPoint::new(sync_set.as_ref().map(SyncSetThread::first_identity), leads);
+        let commit_point = CommitPoint::new(identity, leads);
         let start = Start { follow: settings::primary(&config), ..Start::default() };
         let control = Control::new(settings::of(&config, commit_point.identity()), start, seed, now);
         let data = Data::new(config, commit_point, control.history(now), seed);

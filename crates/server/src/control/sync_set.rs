@@ -180,6 +180,11 @@ impl SyncSetThread {
         self.order(Input::Loaded { is_intact, lineage });
     }
 
+    /// The start is about to cut off damaged writes. The error is a text for the log.
+    pub fn withdraw_proof(&self) -> Result<(), String> {
+        self.proof.withdraw()
+    }
+
     /// The settings have changed. Call it before the append-only file follows them.
     pub fn on_configured(&self, config: &Config) {
         self.proof.on_configured(config);

@@ -18,6 +18,7 @@ use crate::data::clients::client::{ClientId, Peer, Socket};
 use crate::data::clients::handoff::{OBSERVERS, UpstreamHandle};
 use crate::data::clients::registry::Registry;
 use crate::data::drivers::Drivers;
+use crate::data::entrance::Entrance;
 use crate::data::grants::Grants;
 use crate::data::heartbeat::Heartbeats;
 use crate::data::idle::IdleBackoff;
@@ -67,6 +68,7 @@ pub struct Data {
     pub space: Arc<Keyspace>,
     /// The replication log.
     pub replog: ReplicationLog,
+    pub entrance: Entrance,
     pub pubsub: PubSub,
     pub scripts: Scripts,
     /// The libraries of FUNCTION.
@@ -159,6 +161,7 @@ impl Data {
             space: Arc::new(Keyspace::new(databases as usize)),
             is_clustered: config.cluster.enabled,
             replog: ReplicationLog::default(),
+            entrance: Entrance::default(),
             pubsub: PubSub::default(),
             scripts: Scripts::default(),
             libraries: Libraries::default(),

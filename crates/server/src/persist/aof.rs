@@ -18,6 +18,7 @@
 //! - [`folder`]: the names of the files, and the replacement of the manifest.
 //! - [`as_commands`]: a base made of requests, for `aof-use-rdb-preamble no`.
 //! - [`start`]: loads the files, and opens the one for the first write.
+//! - [`flaw`]: cuts off the writes that checksums don't confirm.
 //! - [`replay`]: runs the requests of a file.
 //! - [`rewind`]: cuts the files back to an earlier offset.
 //! - [`check`]: `quorate check-aof`.
@@ -31,6 +32,7 @@
 pub(super) mod as_commands;
 pub mod check;
 mod damage;
+mod flaw;
 pub mod folder;
 pub mod replay;
 pub mod rewind;

@@ -104,9 +104,18 @@ fn second_name(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Loads the dataset. Call [`open_doors`] afterwards. The error is a text for the log; the process then ends.
-pub fn finish(storage: &Arc<Storage>, source: Source) -> Result<Loaded, String> {
+///
+/// It calls `on_loss` before it gives up damaged writes.
+pub fn finish(
+    storage: &Arc<Storage>,
+    source: Source,
+    on_loss: impl FnOnce() -> Result<(), String>,
+) -> Result<Loaded, String> {
     match source {
-        Source::AppendOnly(files) => files.load(storage).inspect(|loaded| storage.persistence.note_loaded(loaded)),
+        Source::AppendOnly(files) => {
+            files.verify(storage, on_loss)?;
+            files.load(storage).inspect(|loaded| storage.persistence.note_loaded(loaded))
+        }
         Source::Snapshot { file, bytes, path } => finish_snapshot(storage, file, bytes, &path),
     }
 }

@@ -475,6 +475,8 @@ fn head(storage: &Storage, options: &WriteOptions, base: Option<Base>) -> Vec<u8
 
 /// The part of an RDB file before the keys.
 fn preamble(storage: &Storage, options: &WriteOptions, aof_base: bool) -> Vec<u8> {
+    // The position and the lineage must end at the same offset.
+    let _hold = storage.hold_log();
     let mut head = Vec::new();
     rdb::write_header(&mut head, options.version);
     rdb::write_preamble(

@@ -330,7 +330,7 @@ fn a_background_save_becomes_the_file_and_is_loaded_again() {
     let second = server(&running.file);
     let source = boot::prepare(&second).unwrap().expect("there is a file");
     assert_ne!(second.published().loading, crate::data::published::Loading::No);
-    let loaded = boot::finish(&second.storage, source).unwrap();
+    let loaded = boot::finish(&second.storage, source, || Ok(())).unwrap();
     assert_eq!((loaded.keys, loaded.expired), (3_000, 0));
     boot::open_doors(&second);
     assert_eq!(second.published().loading, crate::data::published::Loading::No);
@@ -408,7 +408,7 @@ fn a_file_that_is_cut_off_anywhere_or_altered_stops_the_start_with_an_explanatio
         fs::write(&file, bytes).unwrap();
         let second = server(&file);
         let source = boot::prepare(&second).unwrap().expect("there is a file");
-        boot::finish(&second.storage, source).unwrap_err()
+        boot::finish(&second.storage, source, || Ok(())).unwrap_err()
     };
     for len in 0..bytes.len() {
         let text = explained(&bytes[..len]);

@@ -272,9 +272,9 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
         let mut lineage = Lineage::default();
         if let Some(source) = source {
             process::notify("STATUS=Redis is loading...");
-            match persist::boot::finish(&server.storage, source) {
+            match persist::boot::finish(&server.storage, source, || withdraw_proof(&server)) {
                 Ok(mut found) => {
-                    persist::new_dataset::forget_history(&mut found);
+                    persist::new_dataset::forget_original(&server, &mut found);
                     if server.sync_set.is_some() && found.evidence == Evidence::Contradicted {
                         // With its offset, a damaged log would rank like the whole ones of the other members.
                         found.replication = None;
@@ -330,6 +330,10 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
         let _ = started.recv();
     }
     Ok(thread)
+}
+
+fn withdraw_proof(server: &Server) -> Result<(), String> {
+    server.sync_set.as_ref().map_or(Ok(()), |set| set.withdraw_proof())
 }
 
 /// Removes the remains of interrupted writes to the configuration file and to the ACL file.

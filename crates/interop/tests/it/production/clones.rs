@@ -158,3 +158,24 @@ pub(crate) fn a_sentinel_with_a_copied_file_is_refused_until_it_follows_its_advi
     await_that("three Sentinels vote", || first.info("master0").contains("sentinels=3") && status().is_ok());
     advice
 }
+
+#[test]
+fn a_copy_of_a_standby_takes_writes_and_expects_no_link_also_after_a_restart() {
+    let mut original =
+        quorate_interop::Server::configured(Make::Ours, "cluster-enabled yes\nappendonly yes\nappendfsync always");
+    original.order("CLUSTER ADDSLOTSRANGE 0 16383");
+    await_that("it takes writes", || original.ask("SET order paid") == "OK");
+    original.ask("JOURNAL REGISTER west standby 1; JOURNAL FENCE west 2");
+    assert_eq!(original.info("journal_read_only"), "1");
+    original.kill();
+    let mut shop = Shop::new(87);
+    shop.init(&format!("--hosts #.1 #.2 #.3 --from {}", original.directory().display()));
+    for _ in 0..2 {
+        shop.servers.clear();
+        for host in 1..=3 {
+            shop.start(host);
+        }
+        shop.await_reply(1, "set order paid get", "paid");
+        assert!(!shop.ask(1, 6380, "info replication").contains("journal0"));
+    }
+}

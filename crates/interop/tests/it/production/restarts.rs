@@ -258,7 +258,7 @@ fn a_primary_rewinds_writes_that_only_its_own_file_has_after_two_failovers() {
 }
 
 #[test]
-fn all_hosts_restart_without_a_full_sync_but_a_changed_file_needs_one() {
+fn all_hosts_restart_without_a_full_sync_but_an_added_command_needs_one() {
     let mut store = Store::start(22);
     let access = store.access.clone();
     let primary = access.await_primary(3);
@@ -280,7 +280,8 @@ fn all_hosts_restart_without_a_full_sync_but_a_changed_file_needs_one() {
 
     let changes: [fn(&str) -> String; 2] =
         [|file| file.replace("original", "tampered"), |file| format!("{file}*2\r\n$4\r\nINCR\r\n$5\r\nother\r\n")];
-    for change in changes {
+    // The changed write is cut off, and the primary sends it again.
+    for (change, needed) in changes.into_iter().zip([0, 1]) {
         let primary = access.await_primary(3);
         let replica = primary % 3 + 1;
         let full_syncs = store.full_syncs();
@@ -294,6 +295,6 @@ fn all_hosts_restart_without_a_full_sync_but_a_changed_file_needs_one() {
         store.shop.start(replica);
         access.await_primary(3);
         store.require_equal_data();
-        assert_eq!(store.full_syncs(), full_syncs + 1);
+        assert_eq!(store.full_syncs(), full_syncs + needed);
     }
 }

@@ -17,8 +17,10 @@ use crate::os::process::{self, Yielder};
 
 /// Most keys to delete before other threads have their turn.
 const BITE: usize = 64;
-/// How often to check whether writes are still held.
-const HANDOVER_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
+/// Most bytes of a DEL in the log, beside its key.
+const DEL_BYTES: usize = 32;
+/// How often to check whether the log takes writes again.
+const ENTRANCE_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
 
 /// Slots whose keys are to be deleted.
 #[derive(Default, Clone)]
@@ -85,16 +87,16 @@ fn drop_some(data: &Data, member: &mut Member, slot: Slot) -> bool {
     // Read while active, so the map can't change until this member leaves.
     let published = data.published();
     let is_elsewhere = published.cluster.as_ref().is_some_and(|routing| routing.map.may_drop(slot.index() as u16));
-    if published.handover {
-        // A replica takes over once it has exactly what we have, so the log must stand still.
-        member.leave();
-        std::thread::park_timeout(HANDOVER_CHECK_INTERVAL);
-        return true;
-    }
     let mut has_dropped = false;
     if is_elsewhere && published.role == Role::Primary {
         let db = member.view(SlotSet::None, &scope).next_database(slot, 0).unwrap_or(Db(0));
         let keys = member.view(SlotSet::None, &scope).keys_in(db, slot, BITE);
+        let bytes: usize = keys.iter().map(|key| key.len() + DEL_BYTES).sum();
+        if !data.admits_own_write(bytes as u64) {
+            member.leave();
+            std::thread::park_timeout(ENTRANCE_CHECK_INTERVAL);
+            return true;
+        }
         let mut view = member.view(SlotSet::One(slot), &scope);
         for key in keys {
             if let Some(entry) = view.remove_raw(db, &key) {

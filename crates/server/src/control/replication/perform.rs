@@ -211,13 +211,9 @@ impl Inner {
                 server.replicas.remove(&server.replog, client);
                 server.condemn(client);
             }
-            P::PingReplicas => {
-                server.replog.append_aside(PING);
-                server.replicas.flush(&server.replog);
-            }
+            P::PingReplicas => server.append_own_aside(PING),
             P::AskAcks => {
-                server.replog.append_aside(GETACK);
-                server.replicas.flush(&server.replog);
+                server.append_own_aside(GETACK);
                 if let Some(held) = server.replog.backlog() {
                     self.part.inputs.push_front(Input::Fed { held });
                 }

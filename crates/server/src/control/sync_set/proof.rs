@@ -170,6 +170,14 @@ impl Proof {
         is_synced || is_stopped || is_inferred
     }
 
+    /// Removes the record of the last process, before it is taken over.
+    pub(super) fn withdraw(&self) -> Result<(), String> {
+        if self.is_inherited {
+            return Err("The append-only file is damaged. Move its folder away to get all data from a peer".to_owned());
+        }
+        remove(&self.path)
+    }
+
     /// Writes `synced` if it has become true. The machine must have stored any earlier loss.
     pub(super) fn write_if_synced(&self, storage: &Storage) {
         let mut state = self.state.lock();

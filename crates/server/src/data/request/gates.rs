@@ -315,7 +315,7 @@ fn exceeds_disk(data: &Data, published: &Published, session: &Session, command: 
     // The file has only the length of a message.
     let own = if matches!(command.spec.split, Split::Message { .. }) { 0 } else { size(args.words()) };
     let queued: u64 = run_by_exec(session, command).iter().map(|queued| size(&queued.words())).sum();
-    data.disk.end_mark(&data.replog) + own + queued > data.disk.room_mark.load(Ordering::Relaxed)
+    !data.fits_on_disk(own + queued)
 }
 
 /// The last checks: whether the sync set, a failover, the clock or CLIENT PAUSE holds a request back.

@@ -534,7 +534,7 @@ impl<'a, 'b> Player<'a, 'b> {
 }
 
 /// The length of a file without the zeros at its end. After a power failure, they stand for writes that never reached the disk.
-fn filled_length(file: &File, mut length: u64) -> io::Result<u64> {
+pub(super) fn filled_length(file: &File, mut length: u64) -> io::Result<u64> {
     let mut buffer = [0; 4096];
     while length > 0 {
         let start = length.saturating_sub(buffer.len() as u64);

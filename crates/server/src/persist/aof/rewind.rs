@@ -64,6 +64,7 @@ impl Cut {
     ) -> io::Result<Option<Cut>> {
         let mut reader = Reader::new(input, 0);
         let mut found = None;
+        let mut is_within_write = false;
         loop {
             let length = reader.position();
             let item = reader.next().map_err(io::Error::other)?;
@@ -73,10 +74,12 @@ impl Cut {
             };
             if let Some(skipped) = verifier.offset().and_then(|offset| to.0.checked_sub(offset.0))
                 && skipped <= gap
+                && !is_within_write
             {
                 found = Some(Cut { to, part: part.clone(), length, skipped, seal: verifier.unsealed().seal(to) });
             }
             let Some(item) = item else { return Ok(found) };
+            is_within_write = matches!(item, Item::Annotation(Annotation::Synced(_)));
             verifier.add(item);
         }
     }

@@ -472,6 +472,7 @@ fn moment(
     if aof.phase() != phase || current.is_cancelled() {
         return Err(ErrorKind::Interrupted.into());
     }
+    let _hold = storage.hold_log();
     if aof.marks.follows_log() && !aof.write(storage) {
         return Err(io::Error::other("can't write to the append-only file; an earlier log line has the reason"));
     }
@@ -604,5 +605,31 @@ impl Aof {
             self.state.lock().manifest = manifest;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::persist::aof::tests::started;
+
+    #[test]
+    fn a_heartbeat_within_the_moment_of_a_rewrite_follows_the_base() {
+        let folder = tempfile::tempdir().unwrap();
+        let server = started(folder.path());
+        let mut rewriter = Rewriter { member: server.space.join(), storage: Arc::clone(&server.storage) };
+        server.aof.ask(&server, false);
+        let current = rewriter.take_up().unwrap();
+        let old_file_end = server.replog.end();
+        let ping = b"*1\r\n$4\r\nPING\r\n";
+        let snapshot = rewriter.at_the_moment(&current, |storage, _| {
+            storage.append_own_aside(ping);
+            Ok(())
+        });
+        let path = folder.path().join("base");
+        rewriter.write(snapshot.unwrap(), &current, &path, false).unwrap();
+        let base = crate::persist::peek::head(&fs::read(path).unwrap()[..]).unwrap();
+        assert_eq!(base.lineage.unwrap().end(), old_file_end);
+        assert_eq!(server.replog.end(), old_file_end.advance(ping.len()));
     }
 }

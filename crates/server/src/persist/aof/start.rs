@@ -12,18 +12,19 @@ use quorate_advice::Advice;
 use quorate_formats::aof::{Manifest, Part};
 use quorate_keyspace::{Exclusive, Member};
 
+use super::flaw::{Flaw, drop_cached_pages};
 use super::folder::{self, Folder};
 use super::replay::{Player, Trouble, Watch};
 use super::writer::Writer;
-use super::{Aof, Phase};
+use super::{Aof, Phase, is_guarded};
 use crate::data::published::Role;
 use crate::os::log;
-use crate::os::process::plain;
+use crate::os::process::{extend_timeout, plain};
 use crate::persist::Storage;
 use crate::persist::file::{Pending, cut};
-use crate::persist::leftovers;
 use crate::persist::load::{LoadError, Loaded, Place};
 use crate::persist::save::{Base, write_file};
+use crate::persist::{leftovers, new_dataset};
 
 /// The files to load.
 pub struct Files {
@@ -99,6 +100,38 @@ fn upgrade(folder: &Folder, manifest: Manifest) -> Result<Manifest, String> {
 }
 
 impl Files {
+    /// Leaves only bytes that a start may believe. It calls `on_loss` before it cuts off writes that may have been acknowledged.
+    /// The error is a text for the log.
+    pub fn verify(&self, storage: &Storage, on_loss: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
+        let config = storage.config.load();
+        let failed = |error: io::Error| format!("Can't verify the append-only file: {}", plain(&error));
+        let increments = Vec::from_iter(self.manifest.increments.iter().map(|part| self.folder.part(part)));
+        if is_guarded(&config) {
+            for path in &increments {
+                drop_cached_pages(path).map_err(failed)?;
+            }
+        }
+        let Some((_, shard)) = storage.commit_point.identity() else { return Ok(()) };
+        let watch = || {
+            extend_timeout();
+            let is_stopping = storage.stopping.load(Ordering::Acquire);
+            if is_stopping { Err(io::Error::other("the server is shutting down")) } else { Ok(()) }
+        };
+        let Some(flaw) = Flaw::find(&increments, &watch).map_err(failed)? else { return Ok(()) };
+        if !flaw.is_torn && shard.is_none() {
+            return Err(format!("{flaw}, and this server has no peers yet. Use another copy, or cut the file there"));
+        }
+        if !config.append_only.load_truncated {
+            return Err(format!("{flaw}. Set 'aof-load-truncated yes' to start without that part"));
+        }
+        if !flaw.is_torn {
+            on_loss()?;
+        }
+        log::warning(&format!("{flaw}, and is cut there"));
+        flaw.cut_off()
+            .map_err(|error| format!("Can't cut the append-only file: {}. Check the disk and its room", plain(&error)))
+    }
+
     /// Loads the files. Meanwhile clients get the error LOADING. The error is a text for the log.
     pub fn load(&self, storage: &Arc<Storage>) -> Result<Loaded, String> {
         let backlog = storage.config.load().replication.backlog_size;
@@ -214,7 +247,7 @@ pub fn open(storage: &Storage, exclusive: &mut Exclusive<'_>, loaded: Option<&Lo
     leftovers::clean_append_only(&folder);
     let mut manifest = storage.aof.state.lock().manifest.clone();
     let before = manifest.clone();
-    if manifest.parts().next().is_none() {
+    if manifest.parts().next().is_none() || new_dataset::is_pending() {
         let base = manifest.next_base(folder.prefix(), config.append_only.snapshot_first);
         log::notice(&format!("Creating AOF base file {} on server start", String::from_utf8_lossy(&base.name)));
         write_base(storage, exclusive, &folder, &base).map_err(|error| failed("create the AOF base file", error))?;

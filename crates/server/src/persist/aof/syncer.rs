@@ -141,7 +141,7 @@ impl Aof {
     /// Syncs the written part of the log, and tells the waiting threads. Returns whether that worked.
     pub(super) fn sync(&self, storage: &Storage) -> bool {
         let writer = self.writer.lock();
-        let Some((files, written)) =
+        let Some((unsynced, written)) =
             writer.as_ref().map(|writer| (writer.unsynced(), self.marks.written_mark.load(Ordering::Acquire)))
         else {
             return true;
@@ -149,12 +149,13 @@ impl Aof {
         self.syncing_since.store(storage.mono().0.max(1), Ordering::Release);
         let was_damaged = self.is_damaged();
         drop(writer);
-        let result = files.iter().try_for_each(|file| self.marks.watch.during(DiskCall::Sync, || file.sync_data()));
+        let result =
+            unsynced.files.iter().try_for_each(|file| self.marks.watch.during(DiskCall::Sync, || file.sync_data()));
         self.syncing_since.store(0, Ordering::Release);
         match result {
             Ok(()) => {
                 if let Some(writer) = &mut *self.writer.lock() {
-                    writer.synced(&files);
+                    writer.synced(&unsynced);
                 }
                 if !was_damaged && !self.is_damaged() {
                     self.marks.durable_mark.fetch_max(written, Ordering::AcqRel);

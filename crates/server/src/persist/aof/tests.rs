@@ -1,6 +1,8 @@
 //! Tests that the dataset comes back from the files. If they are cut off or damaged, a start either loads the complete
 //! part or reports the error.
 
+mod crashes;
+
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -37,7 +39,7 @@ fn start(server: &Arc<Server>) -> Result<(), String> {
     server.space.join().exclusively(|exclusive| start::open(server, exclusive, loaded.as_ref()))
 }
 
-fn started(folder: &Path) -> Arc<Server> {
+pub(super) fn started(folder: &Path) -> Arc<Server> {
     let server = server(folder, |_| {});
     start(&server).unwrap();
     server

@@ -28,6 +28,8 @@ pub(super) struct Writer {
     position: Arc<Position>,
     /// Length of the file in bytes.
     size: u64,
+    /// Bytes of it that are known to be on disk.
+    synced_size: u64,
     /// Total length of the files before it, in bytes.
     size_before: u64,
     /// Bytes to write before the next request.
@@ -50,8 +52,15 @@ pub(super) struct Writer {
     retired: Vec<Arc<File>>,
 }
 
+/// The files that may not be completely on disk, the oldest first.
+pub(super) struct Unsynced {
+    pub(super) files: Vec<Arc<File>>,
+    /// Length of the last one in bytes.
+    size: u64,
+}
+
 impl Writer {
-    /// Writes the log from its current end on to `file`, which has `size` bytes.
+    /// Writes the log from its current end on to `file`, which has `size` bytes on disk.
     pub(super) fn new(storage: &Storage, file: File, size: u64, size_before: u64) -> Writer {
         let replog = &storage.replog;
         let position = replog.read_from(replog.end()).expect("the log's end can be read from");
@@ -60,6 +69,7 @@ impl Writer {
             file: Arc::new(file),
             position,
             size,
+            synced_size: size,
             size_before,
             head: Vec::new(),
             skipped: 0,
@@ -78,6 +88,7 @@ impl Writer {
         let before = std::mem::replace(&mut self.file, Arc::new(file));
         self.retired.push(before);
         self.size_before += std::mem::take(&mut self.size);
+        self.synced_size = 0;
         self.head.clear();
         self.skipped = 0;
         self.noted_second = 0;
@@ -172,13 +183,15 @@ impl Writer {
         self.size_before + self.size
     }
 
-    /// The files that may not be completely on disk.
-    pub(super) fn unsynced(&self) -> Vec<Arc<File>> {
-        self.retired.iter().chain([&self.file]).cloned().collect()
+    pub(super) fn unsynced(&self) -> Unsynced {
+        Unsynced { files: self.retired.iter().chain([&self.file]).cloned().collect(), size: self.size }
     }
 
     /// Records that these files are on disk.
-    pub(super) fn synced(&mut self, files: &[Arc<File>]) {
+    pub(super) fn synced(&mut self, Unsynced { files, size }: &Unsynced) {
+        if files.last().is_some_and(|last| Arc::ptr_eq(last, &self.file)) {
+            self.synced_size = self.synced_size.max(*size);
+        }
         self.retired.retain(|retired| !files.iter().any(|file| Arc::ptr_eq(file, retired)));
     }
 
@@ -292,6 +305,10 @@ impl Writer {
         {
             self.noted_second = now.seconds();
             Annotation::Time(self.noted_second).write(&mut self.head);
+        }
+        let has_content = seal_at.is_some() || !requests.is_empty();
+        if has_content && self.unsealed.as_ref().is_some_and(Unsealed::is_empty) {
+            Annotation::Synced(self.synced_size).write(&mut self.head);
         }
         let head = std::mem::take(&mut self.head);
         let seal = self.seal(requests, seal_at);

@@ -1,0 +1,101 @@
+//! Cuts the files of a sync set's member back to the writes that the disk has and that checksums confirm. Its peers have the rest.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader, Read as _, Seek as _, SeekFrom};
+use std::path::{Path, PathBuf};
+
+use quorate_formats::aof::{Audit, Rest};
+use rustix::fs::{Advice, fadvise};
+
+use super::replay::{Watch, Watched, filled_length};
+use crate::os::clock::unix_now;
+use crate::os::log;
+use crate::persist::file::{cut, folder};
+
+/// The end of the increments that is not to be believed.
+pub(super) struct Flaw {
+    /// The file in which it begins, and all later ones.
+    ends: Vec<End>,
+    /// A crash explains it, so it has no write that was on disk.
+    pub(super) is_torn: bool,
+}
+
+struct End {
+    path: PathBuf,
+    /// Bytes of the file before it.
+    start: u64,
+}
+
+/// Makes the next read come from the disk. Linux keeps the pages of a failed fsync in its cache, as if they were written.
+pub(super) fn drop_cached_pages(path: &Path) -> io::Result<()> {
+    let file = File::open(path)?;
+    file.sync_data()?;
+    // A file system that refuses this offers no other way.
+    let _ = fadvise(&file, 0, None, Advice::DontNeed);
+    Ok(())
+}
+
+impl Flaw {
+    /// Changes nothing.
+    pub(super) fn find(increments: &[PathBuf], watch: Watch<'_>) -> io::Result<Option<Flaw>> {
+        let mut audit = Audit::default();
+        let mut ends = Vec::new();
+        for path in increments {
+            if !ends.is_empty() {
+                ends.push(End { path: path.clone(), start: 0 });
+                continue;
+            }
+            let length = fs::metadata(path)?.len();
+            let filled = filled_length(&File::open(path)?, length)?;
+            if let Some(start) = audit.find_flaw(Watched::open(path, watch)?.take(filled), length)? {
+                ends.push(End { path: path.clone(), start });
+            }
+        }
+        let mut rest = Rest::default();
+        for end in &ends {
+            rest.add(BufReader::new(end.open()?), end.start)?;
+        }
+        Ok((!ends.is_empty()).then(|| Flaw { ends, is_torn: audit.is_torn(&rest) }))
+    }
+
+    /// The newest file is cut first, so the next start finds the same flaw after a crash.
+    pub(super) fn cut_off(&self) -> io::Result<()> {
+        for end in self.ends.iter().rev() {
+            if !self.is_torn {
+                end.keep_copy()?;
+            }
+            cut(&end.path, end.start)?;
+        }
+        Ok(())
+    }
+}
+
+impl std::fmt::Display for Flaw {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let End { path, start } = &self.ends[0];
+        let fault = if self.is_torn { "has an unfinished write" } else { "does not match its checksums" };
+        write!(f, "The append-only file {} {fault} from byte {start} on", path.display())
+    }
+}
+
+impl End {
+    fn open(&self) -> io::Result<File> {
+        let mut file = File::open(&self.path)?;
+        file.seek(SeekFrom::Start(self.start))?;
+        Ok(file)
+    }
+
+    /// No other server may have these writes.
+    fn keep_copy(&self) -> io::Result<()> {
+        let mut name = self.path.clone().into_os_string();
+        name.push(format!(".damaged-{}", unix_now().0));
+        let mut copy = File::create_new(&name)?;
+        let copied = io::copy(&mut self.open()?, &mut copy).and_then(|_| copy.sync_all());
+        copied.inspect_err(|_| drop(fs::remove_file(&name)))?;
+        log::warning(&format!(
+            "Its end is kept as {}. Check the disk, and remove it when the shard is healthy",
+            name.display()
+        ));
+        quorate_stdx::file::sync_folder(folder(&self.path))
+    }
+}
