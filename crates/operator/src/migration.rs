@@ -161,6 +161,9 @@ fn check(line: CommandLine, target: &dyn Target) -> Result<Option<Severity>> {
         list.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     }
     // A link carries no directives.
+    for finding in findings.iter_mut().filter(|finding| is_for_link && finding.topic == "directives") {
+        finding.severity = Severity::Note;
+    }
     let shared = findings.iter().filter(|finding| finding.topic != "directives");
     let worst_of_link = shared.chain(&of_link).map(|finding| finding.severity).max();
     let worst = if is_for_link { worst_of_link } else { findings.first().map(|finding| finding.severity) };

@@ -85,6 +85,10 @@ fn psync(node: &mut Connection, user: &str) -> Found {
         Ok(said) => {
             vec![(Severity::Blocker, format!("a link needs PSYNC, which the server refuses: {said}. {ONE_TIME_COPY}"))]
         }
+        // Redis 6 has no way to ask, so this check could never be complete.
+        Err(error) if format!("{error:#}").to_lowercase().contains("err unknown subcommand") => {
+            vec![(Severity::Note, format!("the server lacks ACL DRYRUN, so check yourself that '{user}' has +psync"))]
+        }
         Err(error) => {
             vec![(Severity::Unchecked, format!("check yourself that '{user}' has +psync: {error:#}. {ONE_TIME_COPY}"))]
         }
