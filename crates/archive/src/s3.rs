@@ -149,7 +149,7 @@ impl Store for S3 {
                 }
                 self.agent.get(action.sign(SIGNATURE_TTL).as_str()).call()
             })?;
-            let page = body.and_then(|body| ListObjectsV2::parse_response(&String::from_utf8_lossy(&body)).ok());
+            let page = body.and_then(|body| ListObjectsV2::parse_response(&in_amazons_namespace(&body)).ok());
             let page = page.context(NOT_S3)?;
             for entry in page.contents {
                 let name = entry.key.strip_prefix(&self.prefix).context(NOT_S3)?.to_owned();
@@ -167,6 +167,14 @@ impl fmt::Display for S3 {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(format!("s3://{}/{}", self.bucket.name(), self.prefix).trim_end_matches('/'))
     }
+}
+
+/// The parser knows only that namespace. Google's listings have another one, and those of some servers have none.
+fn in_amazons_namespace(listing: &[u8]) -> String {
+    let text = String::from_utf8_lossy(listing);
+    let Some((_, root)) = text.split_once("<ListBucketResult") else { return text.into_owned() };
+    let content = root.split_once('>').map_or("", |(_, content)| content);
+    format!("<ListBucketResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">{content}")
 }
 
 fn remedy(reply: &Reply) -> &'static str {

@@ -273,3 +273,12 @@ fn an_instance_gets_the_keys_of_its_role_with_a_session() {
     mock.has_received(&["/iam/security-credentials/role ", "token: session"]);
     assert_refused(mock.archive("").get("a"), "Set AWS_ACCESS_KEY_ID");
 }
+
+#[test]
+fn a_listing_may_have_any_namespace() {
+    for namespace in ["", " xmlns='http://doc.s3.amazonaws.com/2006-03-01'"] {
+        let page =
+            format!("200 <ListBucketResult{namespace}><Contents><Key>shop/a</Key></Contents></ListBucketResult>");
+        assert_eq!(Mock::new(&[&page]).archive(KEYS).list("").unwrap()[0].name, "a");
+    }
+}

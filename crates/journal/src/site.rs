@@ -151,6 +151,11 @@ impl Site {
         self.pair_id == other.pair_id && other.role.writes_journal() && other.term < self.term
     }
 
+    /// Whether `peer` takes writes of which this site gets none.
+    pub fn is_replaced_by(&self, peer: &Site) -> bool {
+        self.role == Role::Fenced && peer.role == Role::Source
+    }
+
     /// The state after a start, given the newest entry of this link at its servers. Its folder may be from an earlier term.
     #[must_use]
     pub fn after_start(self, registration: &Registration, are_servers_open: bool) -> Site {

@@ -9,6 +9,7 @@ mod plan;
 mod restore;
 mod resumption;
 mod retention;
+mod series;
 mod service;
 mod upload;
 
@@ -127,7 +128,7 @@ struct Restore {
     /// Check everything, print the instant and what it holds, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Don't ask before restoring an instant after a break, or before a flush that may not be the last.
+    /// Don't ask before restoring an instant that has a warning, or before the target evicts keys.
     #[arg(long)]
     yes: bool,
     #[command(flatten)]

@@ -16,9 +16,10 @@ pub(crate) use quorate_access::discovery::read_cluster;
 use quorate_access::{Connection, Login};
 use quorate_client::Reply;
 use quorate_journal::picture::Picture;
+use quorate_journal::readiness::Memory;
 use quorate_journal::{CopyBackoff, Primary, Registration, SourceClock};
 use quorate_stdx::{Now, Slots, UnixMs};
-use quorate_topology::Address;
+use quorate_topology::{Address, Info};
 
 pub(crate) use self::facts::{Facts, branches_in, own_slots, registration_in};
 use self::facts::{Observer, Report};
@@ -211,6 +212,34 @@ impl Deployment {
 
     pub(crate) fn connect(&self, server: &Facts, limit: Duration) -> Result<Connection> {
         Connection::open(&server.address, &self.login)?.with_limit(limit)
+    }
+
+    pub(crate) fn memory_of(&self, server: &Facts) -> Result<Memory> {
+        let info = Info::read(&self.connect(server, SILENCE_LIMIT)?.call(&["INFO", "memory"])?);
+        Ok(Memory {
+            address: server.address.to_string(),
+            used_bytes: info.number("used_memory").saturating_sub(info.number("mem_not_counted_for_evict")),
+            max_bytes: info.parsed("maxmemory").filter(|max| *max > 0),
+        })
+    }
+
+    /// The answers of the Sentinels that we reach.
+    pub(crate) fn sentinels(&self) -> Vec<Arc<Facts>> {
+        let picture = self.picture.lock();
+        let answers = picture.addresses().into_iter().filter_map(|address| picture.answer_of(now().mono, &address));
+        answers.map(|seen| Arc::clone(&seen.details)).filter(|facts| facts.watched.is_some()).collect()
+    }
+
+    /// Waits until the Sentinels have named the primary anew. A deposed one doesn't know that it is.
+    pub(crate) fn confirm_primaries(&self) -> Result<()> {
+        let since = Instant::now();
+        retry(GRACE, || {
+            if let Some(late) = self.sentinels().iter().find(|sentinel| sentinel.asked_at < since) {
+                self.refresh_topology_soon();
+                bail!("the Sentinel {} doesn't answer", late.address);
+            }
+            self.primaries_of_all_slots().map(drop)
+        })
     }
 
     /// Looks at the servers often for a moment, because a role may be changing.

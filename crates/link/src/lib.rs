@@ -13,6 +13,7 @@ pub mod backup;
 mod connection;
 mod deployment;
 pub mod frame;
+mod gate;
 pub mod link;
 mod player;
 mod process;

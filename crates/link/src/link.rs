@@ -27,7 +27,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::{CommandFactory as _, Parser};
 use quorate_access::{TARGET_HELP, Target};
 use quorate_journal::Role;
-use quorate_journal::readiness::Findings;
+use quorate_journal::readiness::{Findings, Outline};
 use quorate_stdx::codec::Wire as _;
 use quorate_tls::Encryption;
 use quorate_topology::Address;
@@ -37,6 +37,7 @@ use self::channel::Security;
 use self::message::{Order, Report};
 pub(crate) use self::state::STATE_FILE;
 use crate::connection::ServerOptions;
+use crate::gate;
 use crate::player::catalog::KeptUsers;
 use crate::units::{self, shown_size, shown_time};
 
@@ -227,9 +228,7 @@ pub fn run(words: &[OsString]) -> ExitCode {
             Remote { address: to.or(address).context("name a link")?, channel }.tell(order)
         }
         Line::Promote { yes, partial, link } => {
-            if !yes {
-                confirm(&link.report()?)?;
-            }
+            gate::pass(&losses_of_promotion(&link)?, "Promote this site?", yes)?;
             link.tell(Order::Promote { partial })
         }
         Line::Rejoin(link) => link.tell(Order::Rejoin),
@@ -302,11 +301,21 @@ fn verify_as_json(link: &Remote) -> Result<()> {
     result.map(drop)
 }
 
-fn confirm(report: &Report) -> Result<()> {
+fn losses_of_promotion(link: &Remote) -> Result<Vec<String>> {
+    let report = link.report()?;
     ensure!(report.site.role != Role::Source, "nothing was changed: this site is the source already");
-    println!("The other site is {}. It accepts writes until it hears of the promotion.", report.other_side);
-    if let Some(time) = report.whole_at {
-        println!("Its writes after {} may be missing here.", shown_time(time));
+    let mut losses =
+        vec![format!("The other site is {}. It accepts writes until it hears of the promotion.", report.other_side)];
+    if matches!(report.site.role, Role::Fencing { .. } | Role::Fenced) {
+        losses.push(
+            "This site is fenced, and lacks all writes that the other one has taken since its promotion.".to_owned(),
+        );
+    } else if let Some(time) = report.whole_at {
+        losses.push(format!("Its writes after {} may be missing here.", shown_time(time)));
     }
-    crate::process::confirm("Promote this site?")
+    // A link of version 0.2.0 has no outline.
+    if let Some(outline) = link.ask(Order::Outline).ok().and_then(|reply| Outline::decode(&reply)) {
+        losses.extend(outline.primaries.iter().filter_map(gate::lack_of_memory));
+    }
+    Ok(losses)
 }

@@ -16,7 +16,7 @@ use quorate_journal::occupancy::{Occupancy, Verdict};
 use quorate_journal::{Batch, Entry, Position};
 use quorate_stdx::Slots;
 use quorate_stdx::codec::Wire;
-use quorate_topology::Info;
+use quorate_topology::{Info, part};
 
 use crate::deployment::{Deployment, Facts};
 use crate::frame::Frame;
@@ -45,6 +45,13 @@ struct Step {
     from: Option<Position>,
     to: Option<Position>,
     entries: Vec<u8>,
+}
+
+#[derive(Default)]
+pub(crate) struct KeyCount {
+    pub(crate) lasting: u64,
+    /// The servers also count keys whose time has passed, until they have removed them.
+    pub(crate) expiring: u64,
 }
 
 pub(crate) struct Player {
@@ -152,11 +159,17 @@ impl Player {
         self.shards.iter().any(|shard| shard.primary.info.keys() > 0)
     }
 
-    pub(crate) fn count_keys(&mut self) -> Result<u64> {
+    pub(crate) fn count_keys(&mut self) -> Result<KeyCount> {
         self.refresh_positions()?;
-        let mut count = 0;
+        let mut count = KeyCount::default();
         for mut shard in std::mem::take(&mut self.shards) {
-            count += Info::read(&shard.connection.call(&["INFO", "keyspace"])?).keys();
+            let info = Info::read(&shard.connection.call(&["INFO", "keyspace"])?);
+            let expiring = info
+                .numbered("db")
+                .filter_map(|(_, db)| part(db, "expires")?.parse().ok())
+                .fold(0, u64::saturating_add);
+            count.lasting += info.keys().saturating_sub(expiring);
+            count.expiring += expiring;
         }
         Ok(count)
     }

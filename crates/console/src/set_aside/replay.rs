@@ -42,6 +42,9 @@ pub(super) struct Options {
     /// Also replace existing keys and libraries by those of a snapshot, and run a tail's FLUSHALL, FLUSHDB, SWAPDB and FUNCTION FLUSH
     #[arg(long)]
     replace: bool,
+    /// Replay the snapshot of a link, although it brings back keys that were deleted since
+    #[arg(long)]
+    yes: bool,
     /// Skip the first NUM writes, to continue a replay that has stopped
     #[arg(long, value_name = "NUM", default_value_t = 0)]
     skip: u64,
@@ -59,12 +62,22 @@ struct Counts {
 pub(super) fn run(options: &Options) -> Result<u8> {
     // A damaged file must not be applied in part.
     let mut total = 0;
-    content::read(&options.file, |_, _| {
+    let mut is_snapshot = false;
+    content::read(&options.file, |_, write| {
+        is_snapshot |= matches!(write, Write::Key { .. });
         total += 1;
         Ok(())
     })?;
     if total <= options.skip {
         bail!("the file has {}, so there is nothing to replay", counted(total, "write"));
+    }
+    // The promoted site has had most of these keys, so it has probably deleted those that it lacks.
+    let is_of_link = options.file.file_name().is_some_and(|name| name.to_string_lossy().contains("-link-"));
+    if is_snapshot && is_of_link && !options.yes && !options.replace {
+        bail!(
+            "nothing was changed: the file has all keys of the old site, and would bring back those that were deleted since. \
+             Load it into a spare server and copy the keys that you need, or add --yes"
+        );
     }
     let mut client = connect(options).with_context(|| format!("can't use {}", options.server))?;
     let mut done = 0;

@@ -9,6 +9,8 @@ use quorate_stdx::UnixMs;
 use quorate_stdx::codec::Wire as _;
 
 use super::listing::{IDENTITY_OBJECT, Journal, path};
+use super::series::Series;
+use crate::timing::{GRACE, LastingError, retry};
 
 pub(super) const FOLDER: &str = "breaks";
 
@@ -52,9 +54,15 @@ impl Break {
 
 /// The history of the newest journal in a location, which the next one must continue.
 pub(super) fn newest_identity(archive: &Archive) -> Result<Identity> {
-    let journals = Journal::all(archive)?.into_iter().filter(|journal| journal.has_object(IDENTITY_OBJECT));
+    // A running backup may replace the object after it was listed.
+    retry(GRACE, || read_newest_identity(archive))
+}
+
+fn read_newest_identity(archive: &Archive) -> Result<Identity> {
+    let journals =
+        Journal::all(archive)?.into_iter().filter(|journal| Series::of(journal, IDENTITY_OBJECT).newest.is_some());
     let Some(newest) = journals.max_by_key(Journal::end_time) else { return Ok(Identity::default()) };
-    let name = path(newest.id, IDENTITY_OBJECT);
-    let bytes = archive.get(&name)?.unwrap_or_default();
-    Identity::decode(&bytes).with_context(|| format!("{name} in {archive} is damaged. Delete it"))
+    let name = path(newest.id, Series::of(&newest, IDENTITY_OBJECT).newest.unwrap_or_default());
+    let bytes = archive.get(&name)?.with_context(|| format!("{name} in {archive} was just replaced. Try again"))?;
+    Identity::decode(&bytes).with_context(|| LastingError(format!("{name} in {archive} is damaged. Delete it")))
 }

@@ -9,6 +9,7 @@ use super::breaks::Break;
 use super::listing::{HEAD_OBJECT, Journal, Period, path};
 use super::objects::Objects;
 use super::plan::replayable_entries;
+use super::series::Series;
 use super::upload::is_gap;
 use crate::frame::{BatchId, Frame};
 use crate::timing::age;
@@ -43,15 +44,19 @@ pub(super) fn list(archive: &Archive, as_json: bool) -> Result<()> {
     let parts = journals.iter().flat_map(Journal::intact_parts);
     let mut flushes = Vec::from_iter(parts.filter_map(|part| part.last_flush_at).map(|time| time.0));
     flushes.sort_unstable();
+    let marks = Break::stored(archive)?;
+    flushes.retain(|time| marks.iter().all(|found| found.at.0 != *time));
+    let closed = Vec::from_iter(journals.iter().flat_map(Journal::closed_periods));
     let missing = Vec::from_iter(journals.iter().flat_map(Journal::gaps).map(|gap| gap.text));
     if as_json {
-        let ranges =
-            Vec::from_iter(ranges.iter().map(|Period { from, to }| json!({ "from_ms": from.0, "to_ms": to.0 })));
+        let period = |Period { from, to }: &Period| json!({ "from_ms": from.0, "to_ms": to.0 });
+        let ranges = Vec::from_iter(ranges.iter().map(period));
+        let closed = Vec::from_iter(closed.iter().map(period));
         let breaks =
             Vec::from_iter(breaks.iter().map(|it| json!({ "at_ms": it.at.0, "last_before_ms": it.last_before.0 })));
         println!(
             "{}",
-            json!({ "ranges": ranges, "flushes_ms": flushes, "breaks": breaks, "bytes": bytes, "missing": missing })
+            json!({ "ranges": ranges, "flushes_ms": flushes, "breaks": breaks, "bytes": bytes, "missing": missing, "standby": closed })
         );
         return Ok(());
     }
@@ -62,8 +67,9 @@ pub(super) fn list(archive: &Archive, as_json: bool) -> Result<()> {
     for Break { last_before, at } in &breaks {
         println!("  break        {}; the last instant before it is {}", shown_time(*at), shown_time(*last_before));
     }
-    let marks = Break::stored(archive)?;
-    flushes.retain(|time| marks.iter().all(|found| found.at.0 != *time));
+    for Period { from, to } in &closed {
+        println!("  standby      {} to {}; the data may be older than these times", shown_time(*from), shown_time(*to));
+    }
     let recent = &flushes[flushes.len().saturating_sub(MAX_SHOWN_FLUSHES)..];
     for time in recent {
         println!("  flush        {}", shown_time(UnixMs(*time)));
@@ -81,12 +87,14 @@ pub(super) fn list(archive: &Archive, as_json: bool) -> Result<()> {
 /// Reads all objects of a journal.
 pub(super) fn problems(archive: &Archive, journal: &Journal) -> Vec<String> {
     let mut problems = Vec::from_iter(journal.gaps().into_iter().map(|gap| gap.text));
-
-    if journal.has_damaged_head {
-        problems.push(format!("{} is damaged", path(journal.id, HEAD_OBJECT)));
+    let head = Series::of(journal, HEAD_OBJECT).newest;
+    if journal.has_damaged_head
+        && let Some(head) = &head
+    {
+        problems.push(format!("{} is damaged", path(journal.id, head)));
     }
     // The first upload may have ended before its head was written.
-    let lacks_head = !journal.has_object(HEAD_OBJECT) && journal.parts.len() > 1;
+    let lacks_head = head.is_none() && journal.parts.len() > 1;
     if lacks_head {
         problems.push(format!("{} is missing", path(journal.id, HEAD_OBJECT)));
     }

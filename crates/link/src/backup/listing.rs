@@ -7,6 +7,7 @@ use quorate_archive::Archive;
 use quorate_journal::Kind;
 use quorate_stdx::UnixMs;
 
+use super::series::{Series, is_of_series};
 use crate::frame::Frame;
 
 /// Names the last object, so that its loss shows.
@@ -19,6 +20,9 @@ pub(super) const EXPIRED_OBJECT: &str = "expired";
 pub(super) const PIN_PREFIX: &str = "restore-";
 /// Begins the name of a mark, which ends with the last instant before a shard was copied again.
 pub(super) const UNSEEN_PREFIX: &str = "unseen-";
+/// Begin the names of marks, which end with a time. After it the source was a standby or fenced, or took writes again.
+pub(super) const CLOSED_PREFIX: &str = "closed-";
+pub(super) const OPENED_PREFIX: &str = "opened-";
 /// The low bits of a journal's ID are random, and the others are its first time.
 const RANDOM_BITS: u32 = 20;
 
@@ -137,9 +141,11 @@ impl Journal {
             let Ok(id) = u64::from_str_radix(folder, 16) else { continue };
             let part = Part::parse(name);
             if part.is_some()
-                || [HEAD_OBJECT, IDENTITY_OBJECT, EXPIRED_OBJECT].contains(&name)
-                || name.starts_with(PIN_PREFIX)
-                || name.starts_with(UNSEEN_PREFIX)
+                || name == EXPIRED_OBJECT
+                || [HEAD_OBJECT, IDENTITY_OBJECT].iter().any(|stem| is_of_series(stem, name))
+                || [PIN_PREFIX, UNSEEN_PREFIX, CLOSED_PREFIX, OPENED_PREFIX]
+                    .iter()
+                    .any(|prefix| name.starts_with(prefix))
             {
                 let journal = journals.entry(id).or_insert_with(|| Journal { id, ..Journal::default() });
                 if let Some(part) = part {
@@ -161,7 +167,7 @@ impl Journal {
     }
 
     fn with_head(mut self, archive: &Archive) -> Result<Journal> {
-        let Some(text) = archive.get(&path(self.id, HEAD_OBJECT))? else { return Ok(self) };
+        let Some(text) = Series::of(&self, HEAD_OBJECT).get(archive, self.id)? else { return Ok(self) };
         let Some(head) = Part::parse(String::from_utf8_lossy(&text).trim()) else {
             self.has_damaged_head = true;
             return Ok(self);
@@ -183,6 +189,25 @@ impl Journal {
 
     pub(super) fn has_object(&self, name: &str) -> bool {
         self.object_names.iter().any(|object| object == name)
+    }
+
+    fn marks(&self, prefix: &str) -> impl Iterator<Item = UnixMs> {
+        self.object_names.iter().filter_map(move |name| name.strip_prefix(prefix)?.parse().ok()).map(UnixMs)
+    }
+
+    /// Whether the last of these marks says that the source is a standby or fenced.
+    pub(super) fn ends_closed(&self) -> bool {
+        self.marks(CLOSED_PREFIX).max().is_some_and(|closed| self.marks(OPENED_PREFIX).all(|opened| opened <= closed))
+    }
+
+    /// The instants that may lack writes which another site had acknowledged before them.
+    pub(super) fn closed_periods(&self) -> Vec<Period> {
+        let Some(span) = self.span() else { return Vec::new() };
+        let period = |after: UnixMs| Period {
+            from: span.from.max(after + 1),
+            to: self.marks(OPENED_PREFIX).filter(|time| *time > after).min().unwrap_or(span.to),
+        };
+        self.marks(CLOSED_PREFIX).map(period).filter(|period| period.from <= period.to).collect()
     }
 
     pub(super) fn gaps(&self) -> Vec<Gap> {

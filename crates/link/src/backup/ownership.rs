@@ -21,6 +21,8 @@ use crate::timing::{GRACE, HEARTBEAT, now, pause};
 
 /// Has the `run_id` of each server in a line, and `lease HOLDER SERIAL` while a backup runs.
 const OWNER_OBJECT: &str = "source";
+/// Has an empty object `HOLDER-SERIAL` for the last renewal, because buckets limit the versions of one object.
+const RENEWALS: &str = "renewals";
 const README_OBJECT: &str = "README";
 
 #[derive(Default)]
@@ -49,6 +51,17 @@ impl Note {
     }
 }
 
+fn renewal_name(Lease { holder, serial }: Lease) -> String {
+    format!("{RENEWALS}/{holder:020}-{serial:020}")
+}
+
+/// `None` for a file that no backup has written.
+fn parse_renewal(name: &str) -> Option<Lease> {
+    let (holder, serial) = name.strip_prefix(RENEWALS)?.strip_prefix('/')?.split_once('-')?;
+    let lease = Lease { holder: holder.parse().ok()?, serial: serial.parse().ok()? };
+    (renewal_name(lease) == name).then_some(lease)
+}
+
 /// A number for a `--dir`, which a copy of that folder doesn't share.
 pub(super) fn holder_of(folder: &Path) -> Result<u64> {
     let mut file = std::fs::File::options().read(true).append(true).create(true).open(folder.join("backup-id"))?;
@@ -66,6 +79,8 @@ pub(super) struct Owner {
     source: Arc<Deployment>,
     holder: u64,
     tenant: Mutex<Tenant>,
+    /// The last renewal by this process.
+    renewal: Mutex<Option<Lease>>,
     /// Whether the backup has stopped. It is locked during each change of the lease.
     is_released: Mutex<bool>,
 }
@@ -78,6 +93,7 @@ impl Owner {
             source: Arc::clone(source),
             holder,
             tenant,
+            renewal: Mutex::default(),
             is_released: Mutex::new(false),
         })
     }
@@ -95,7 +111,7 @@ impl Owner {
             self.is_of_source(note) && is_silent
         };
         self.await_vacancy(has_died)?;
-        self.write(Some(Lease { holder, serial: rand::random() }))?;
+        self.write(Some(Lease { holder, serial: rand::random::<u32>().into() }))?;
         *self.tenant.lock() = Tenant::new(holder);
         // Of two backups that start together, the later write wins.
         pause(HEARTBEAT / 10);
@@ -154,7 +170,9 @@ impl Owner {
     pub(super) fn release(&self) -> Result<()> {
         self.require()?;
         *self.is_released.lock() = true;
-        self.write(None)
+        self.write(None)?;
+        self.replace_renewal(None);
+        Ok(())
     }
 
     fn renew(&self) -> Result<()> {
@@ -164,7 +182,13 @@ impl Owner {
         let note = self.read()?;
         let claim = self.tenant.lock().on_read(now().mono, note.lease);
         let Claim::Write(lease) = claim else { bail!(self.refusal(&note)) };
-        self.write(Some(lease))?;
+        let is_ours = note.lease.is_some_and(|found| found.holder == self.holder);
+        let names_all_servers = self.source.servers().iter().all(|server| note.run_ids.contains(&server.run_id));
+        if !is_ours || !names_all_servers {
+            self.write(Some(lease))?;
+        }
+        self.archive.put(&renewal_name(lease), b"")?;
+        self.replace_renewal(Some(lease));
         self.tenant.lock().on_written(began_at);
         Ok(())
     }
@@ -183,13 +207,39 @@ impl Owner {
     }
 
     fn read(&self) -> Result<Note> {
-        let Some(note) = Note::parse(&self.archive.get(OWNER_OBJECT)?.unwrap_or_default()) else {
+        let Some(mut note) = Note::parse(&self.archive.get(OWNER_OBJECT)?.unwrap_or_default()) else {
             bail!(
                 "{}/{OWNER_OBJECT} is not from a backup, which needs this name. Choose an empty location",
                 self.archive
             );
         };
+        if let Some(lease) = &mut note.lease {
+            let own = self.renewal.lock().filter(|own| own.holder == lease.holder);
+            let renewals = self.renewals_after(own)?;
+            let serials =
+                renewals.iter().filter(|renewal| renewal.holder == lease.holder).map(|renewal| renewal.serial);
+            lease.serial = serials.fold(lease.serial, u64::max);
+        }
         Ok(note)
+    }
+
+    /// The renewals in the location. After its own one, this process knows them without a listing.
+    fn renewals_after(&self, own: Option<Lease>) -> Result<Vec<Lease>> {
+        match own {
+            Some(own) => Ok(vec![own]),
+            None => Ok(self.archive.list(RENEWALS)?.iter().filter_map(|object| parse_renewal(&object.name)).collect()),
+        }
+    }
+
+    /// Deletes the earlier renewals. One that stays does no harm.
+    fn replace_renewal(&self, new: Option<Lease>) {
+        let previous = std::mem::replace(&mut *self.renewal.lock(), new);
+        for old in self.renewals_after(previous).unwrap_or_default().into_iter().filter(|old| Some(*old) != new) {
+            let deleted = self.archive.delete(&renewal_name(old));
+            if deleted.is_err() {
+                return;
+            }
+        }
     }
 
     fn write(&self, lease: Option<Lease>) -> Result<()> {

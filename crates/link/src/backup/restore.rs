@@ -20,7 +20,8 @@ use super::upload::is_gap;
 use super::{Restore, resumption};
 use crate::deployment::Deployment;
 use crate::frame::Frame;
-use crate::player::Player;
+use crate::gate;
+use crate::player::{KeyCount, Player};
 use crate::process::confirm;
 use crate::timing::{HEARTBEAT, LastingError, PATIENCE, now, retry};
 use crate::units::{shown_size, shown_time};
@@ -83,6 +84,9 @@ pub(super) fn run(options: &Restore) -> Result<()> {
     while !is_complete {
         is_complete = retry(PATIENCE, &mut step).context("the restore is not complete. The same command resumes it")?;
     }
+    let evictions = retry(PATIENCE, || evictions(&target))?;
+    gate::pass(&evictions, "Open the target?", options.yes)
+        .context("the target stays read-only, and the same command resumes")?;
     // A restore needs no right to write, and a mark that stays ends after a day.
     let _ = archive.delete(&pin);
     println!("Restored the state of {time}, with its functions and users. The password of `default` is unchanged.");
@@ -126,6 +130,12 @@ fn announce(archive: &Archive, journals: &[Journal], plan: &Plan, options: &Rest
              before it, use --at {}",
             shown_time(*at),
             shown_time(*last_before)
+        );
+    }
+    let mut closed = journals.iter().flat_map(Journal::closed_periods);
+    if closed.any(|period| (period.from..=period.to).contains(&plan.header.time)) {
+        eprintln!(
+            "Warning: this instant is from a standby or a fenced site, and may lack earlier writes of the other site."
         );
     }
     if options.dry_run {
@@ -215,15 +225,33 @@ fn prepare<'j>(
     )
 }
 
+fn evictions(target: &Deployment) -> Result<Vec<String>> {
+    let mut texts = Vec::new();
+    for primary in target.primaries_of_all_slots()? {
+        if !primary.info.says("maxmemory_policy", "noeviction")
+            && let Some(text) = gate::lack_of_memory(&target.memory_of(&primary)?)
+        {
+            texts.push(text);
+        }
+    }
+    Ok(texts)
+}
+
 fn open(target: &Deployment, player: &mut Player, journal: u64) -> Result<()> {
-    let key_count = retry(PATIENCE, || {
+    let KeyCount { lasting, expiring } = retry(PATIENCE, || {
         player.move_closed_slots(Position { journal, batch: DONE_BATCH })?;
         resumption::forget(target)?;
         player.open_all()?;
         player.await_replicas()?;
         player.count_keys()
     })?;
-    println!("The target has {key_count} keys, and accepts writes now.");
+    if expiring == 0 {
+        println!("The target has {lasting} keys, and accepts writes now.");
+    } else {
+        println!(
+            "The target has {lasting} keys that never expire and at most {expiring} that do, and accepts writes now."
+        );
+    }
     Ok(())
 }
 

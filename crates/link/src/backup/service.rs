@@ -76,7 +76,6 @@ pub(super) fn run(options: &Run) -> Result<()> {
     }
     service.inherited_loss = service.uploads.first().and_then(Upload::last_loss);
     let interval = (options.upload_every / 100).clamp(RETRY_PAUSE, HEARTBEAT);
-    let mut safe_until = None;
     let mut problem_log = ProblemLog::default();
     while !stop.load(Ordering::Relaxed) {
         for upload in &service.uploads {
@@ -85,10 +84,7 @@ pub(super) fn run(options: &Run) -> Result<()> {
         let failure = service.step().err().map(|error| format!("{error:#}"));
         pause(if failure.is_some() { HEARTBEAT } else { interval });
         let oldest = service.uploads.first();
-        let newest = service.uploads.iter().filter_map(|upload| upload.newest_instant).max();
-        if newest > safe_until {
-            safe_until = newest;
-        }
+        let safe_until = service.uploads.iter().filter_map(|upload| upload.newest_instant).max();
         let mut problem = failure.or_else(|| oldest?.recording.status().problem).or_else(|| service.hidden_failure());
         if problem.is_none() && safe_until.is_none() {
             problem = Some("the first copy is under way".to_owned());

@@ -11,7 +11,10 @@ use quorate_stdx::UnixMs;
 use quorate_stdx::codec::Wire as _;
 
 use super::breaks::Break;
-use super::listing::{EXPIRED_OBJECT, HEAD_OBJECT, IDENTITY_OBJECT, Journal, Part, UNSEEN_PREFIX, path};
+use super::listing::{
+    CLOSED_PREFIX, EXPIRED_OBJECT, HEAD_OBJECT, IDENTITY_OBJECT, Journal, OPENED_PREFIX, Part, UNSEEN_PREFIX, path,
+};
+use super::series::Series;
 use crate::deployment::Deployment;
 use crate::frame::{Frame, MAGIC};
 use crate::process::log;
@@ -37,6 +40,13 @@ pub(super) struct Upload {
     pub(super) newest_instant: Option<UnixMs>,
     uploaded_at: Instant,
     uploaded_identity: Identity,
+    heads: Series,
+    identities: Series,
+    source: Arc<Deployment>,
+    /// The source has been a standby or fenced since the last upload.
+    was_closed: bool,
+    /// The archive says so about the next instants.
+    is_marked_closed: bool,
     pub(super) started_at: Instant,
     /// When the archive was last seen to have all uploads.
     listed_at: Option<Instant>,
@@ -66,6 +76,11 @@ impl Upload {
             recording,
             spool,
             last_uploaded: 0,
+            heads: Series::of(&Journal::default(), HEAD_OBJECT),
+            identities: Series::of(&Journal::default(), IDENTITY_OBJECT),
+            source: Arc::clone(source),
+            was_closed: false,
+            is_marked_closed: false,
             uploaded_identity: Identity::default(),
             started_at: Instant::now(),
             newest_instant: None,
@@ -97,6 +112,7 @@ impl Upload {
 
     /// Uploads if that is due. The error is [`LastingError`] if the spool doesn't continue the archive's journal.
     pub(super) fn step(&mut self, archive: &Archive, interval: Duration) -> Result<()> {
+        self.was_closed |= self.is_source_closed();
         let index = self.spool.index();
         let has_first_instant = self.newest_instant.is_none() && index.last_whole.is_some();
         // After a flush, an operator will want to restore at once.
@@ -110,27 +126,62 @@ impl Upload {
     pub(super) fn upload_all(&mut self, archive: &Archive) -> Result<()> {
         // The time is put back only at the end. So after an error, the next attempt asks the archive what has arrived.
         let listed_at = match self.listed_at.take() {
-            Some(at) if at.elapsed() < REPLAY_WINDOW => at,
+            Some(at) if at.elapsed() < REPLAY_WINDOW && self.has_head(archive)? => at,
             _ => self.find_end(archive)?,
         };
         let started_at = Instant::now();
         let last = self.spool.index().last_number();
         let identity = self.identity();
+        if self.last_uploaded < last {
+            self.mark_role(archive)?;
+        }
         while self.last_uploaded < last {
             self.upload_object(archive, last)?;
         }
         if identity != self.uploaded_identity && self.newest_instant.is_some() {
-            archive.put(&path(self.spool.journal, IDENTITY_OBJECT), &identity.encode())?;
+            self.identities.put(archive, self.spool.journal, last, &identity.encode())?;
             self.uploaded_identity = identity;
         }
+        self.was_closed = self.is_source_closed();
         self.uploaded_at = started_at;
         self.listed_at = Some(listed_at);
+        Ok(())
+    }
+
+    /// A location that was emptied or unmounted would still take new objects.
+    fn has_head(&self, archive: &Archive) -> Result<bool> {
+        Ok(self.last_uploaded == 0 || self.heads.get(archive, self.spool.journal)?.is_some())
+    }
+
+    fn is_source_closed(&self) -> bool {
+        self.source.servers().iter().any(|server| server.is_closed_by_link())
+    }
+
+    /// The mark comes before the instants that it describes.
+    fn mark_role(&mut self, archive: &Archive) -> Result<()> {
+        if self.was_closed == self.is_marked_closed {
+            return Ok(());
+        }
+        let prefix = if self.was_closed { CLOSED_PREFIX } else { OPENED_PREFIX };
+        let after = self.newest_instant.unwrap_or_default();
+        archive.put(&path(self.spool.journal, format_args!("{prefix}{}", after.0)), b"")?;
+        self.is_marked_closed = self.was_closed;
+        if self.was_closed {
+            log(
+                "Warning: these servers are a standby or fenced, so their data may be old. Back up the site that takes the writes",
+            );
+        }
         Ok(())
     }
 
     /// Asks the archive which batches it has. Returns the time of that.
     fn find_end(&mut self, archive: &Archive) -> Result<Instant> {
         let journal = Journal::find(archive, self.spool.journal)?.unwrap_or_default();
+        self.heads = Series::of(&journal, HEAD_OBJECT);
+        self.identities = Series::of(&journal, IDENTITY_OBJECT);
+        self.is_marked_closed = journal.ends_closed();
+        // The spool may still have instants of that time.
+        self.was_closed |= self.is_marked_closed;
         let last = journal.intact_parts().iter().max_by_key(|part| part.last_batch);
         self.last_uploaded = last.map_or(0, |part| part.last_batch);
         self.newest_instant =
@@ -207,7 +258,7 @@ impl Upload {
         let journal = self.spool.journal;
         // The object comes first, so the head never names one that is missing.
         archive.put(&path(journal, part), &object)?;
-        archive.put(&path(journal, HEAD_OBJECT), format!("{part}\n").as_bytes())?;
+        self.heads.put(archive, journal, part.last_batch, format!("{part}\n").as_bytes())?;
         self.last_uploaded = part.last_batch;
         if let Some(period) = part.whole_period {
             self.newest_instant = Some(period.to);

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use quorate_access::discovery::{self, Neighbours};
-use quorate_access::{Connection, Login};
+use quorate_access::{Connection, Login, text};
 use quorate_journal::occupancy::Rival;
 use quorate_journal::picture::{Duty, Membership, Sighting};
-use quorate_journal::{Mark, Registration, SourceClock};
-use quorate_stdx::{Lineage, Mono, Offset, ReplId, Slots, UnixMs};
+use quorate_journal::{Mark, Place, Registration, SourceClock};
+use quorate_stdx::{Junction, Lineage, Mono, Offset, ReplId, Slots, UnixMs};
 use quorate_topology::{Address, Cluster, Info, Journal, JournalKind, Watched, part};
 
 use crate::timing::{SILENCE_LIMIT, now};
@@ -90,6 +90,22 @@ impl Facts {
     /// The end of the previous history.
     pub(crate) fn fork_offset(&self) -> Offset {
         Offset(self.info.number("second_repl_offset").saturating_sub(1))
+    }
+
+    /// The end of a branch in its lineage, if its stream leads from `place` in that branch to the present without a gap.
+    pub(crate) fn fork_after(&self, place: Place) -> Option<Offset> {
+        let lineage = Lineage::parse(self.info.get("lineage")?.as_bytes())?;
+        let (_, end) = lineage.branch_ends().find(|(history, _)| *history == place.history)?;
+        let junction = Junction { branch: place.history, at: place.offset };
+        let mut recorded = lineage.clone();
+        recorded.return_to(junction);
+        (recorded.junction(&lineage) == Some(junction)).then_some(end)
+    }
+
+    /// Whether it belongs to a standby or a fenced site.
+    pub(crate) fn is_closed_by_link(&self) -> bool {
+        let is_link = |journal: &Journal| journal.kind != JournalKind::Backup;
+        self.is_primary && self.info.flag("journal_read_only") && Journal::list(&self.info).iter().any(is_link)
     }
 
     /// Its ID in a cluster.
@@ -183,8 +199,14 @@ impl Observer {
             connection.ask(&["JOURNAL", "REPORT", name, &lag.as_millis().to_string(), &problem])?;
         }
         let Neighbours { cluster, watched, servers: mut known_addresses } = Neighbours::ask(connection, &info)?;
-        let watched = watched.map(|all| choose(all, master_name, &connection.address)).transpose()?;
-        if let Some(group) = &watched {
+        let mut watched = watched.map(|all| choose(all, master_name, &connection.address)).transpose()?;
+        if let Some(group) = &mut watched {
+            // During a failover, this reply names the new primary before the list of all primaries does.
+            if let [host, port] = connection.ask(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", &group.name])?.items()
+                && let Ok(port) = text(port).parse()
+            {
+                group.primary = Address { host: text(host), port };
+            }
             let sentinels = connection.ask(&["SENTINEL", "SENTINELS", &group.name])?;
             known_addresses = Vec::from_iter(Watched::list(&sentinels).into_iter().map(|sentinel| sentinel.primary));
             known_addresses.push(group.primary.clone());

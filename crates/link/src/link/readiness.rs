@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use quorate_journal::readiness::{Findings, Memory, Outline, Purpose, SETTINGS, compare};
+use quorate_journal::readiness::{Findings, Outline, Purpose, SETTINGS, compare};
 use quorate_stdx::codec::Wire as _;
 
 use super::fence;
@@ -95,12 +95,7 @@ pub(super) fn outline(servers: &Deployment) -> Result<Outline> {
     let primaries = servers.primaries_of_all_slots()?;
     let mut outline = Outline { has_tls: servers.login.tls.is_some(), ..Outline::default() };
     for primary in &primaries {
-        let info = quorate_topology::Info::read(&servers.connect(primary, SILENCE_LIMIT)?.call(&["INFO", "memory"])?);
-        outline.primaries.push(Memory {
-            address: primary.address.to_string(),
-            used_bytes: info.number("used_memory").saturating_sub(info.number("mem_not_counted_for_evict")),
-            max_bytes: info.parsed("maxmemory").filter(|max| *max > 0),
-        });
+        outline.primaries.push(servers.memory_of(primary)?);
         if let Some(warning) = primary.min_replicas_warning() {
             outline.notes.push(warning);
         }

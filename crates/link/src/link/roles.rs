@@ -373,6 +373,7 @@ impl Worker {
         let started_at = Instant::now();
         let closed = Position { journal: site.journal_id(site.term + 1), batch: 0 };
         let player = &mut self.player;
+        let local = &self.link.local;
         let spool = Arc::clone(&self.link.state().spool);
         let last = retry(CLOSING_LIMIT, || {
             player.refresh_positions()?;
@@ -380,6 +381,7 @@ impl Worker {
             player.await_replicas()?;
             let last = recording.await_cut(CLOSING_LIMIT.saturating_sub(started_at.elapsed()))?;
             // A failover during the cut may have opened slots again.
+            local.confirm_primaries()?;
             player.refresh_positions()?;
             let positions = player.positions()?;
             ensure!(positions == [Some(closed)], "a shard has failed over, or is being restored");

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use crossbeam_channel::{Receiver, Sender};
 use quorate_access::Closer;
-use quorate_journal::{Break, Candidate, Checkpoint, CopyBackoff, Kind, Position, Recorder, Snapshot, StreamId};
+use quorate_journal::{Break, Candidate, Checkpoint, CopyBackoff, Kind, Place, Position, Recorder, Snapshot, StreamId};
 use quorate_stdx::codec::Wire;
-use quorate_stdx::{Mono, Now, ReplId, Slots, UnixMs};
+use quorate_stdx::{Mono, Now, Offset, ReplId, Slots, UnixMs};
 
 use super::follower::{self, Follower, News};
 use super::poller::Question;
@@ -40,6 +40,8 @@ struct Feed {
     primary: Arc<Facts>,
     history: ReplId,
     stream: Option<StreamId>,
+    /// The offset at which the primary has left the history of that stream.
+    fork: Offset,
     questions: Sender<Question>,
     closers: Vec<Closer>,
     has_begun_snapshot: bool,
@@ -84,6 +86,7 @@ pub(super) struct Driver {
     /// The last stream of each process that has ended since the last whole batch.
     ended_streams: BTreeMap<String, StreamId>,
     polled_at: Mono,
+    reviewed_at: Option<Instant>,
     /// The time of the last request for a cut, or of the last change of functions.
     urged_at: Mono,
     /// A base must get a higher number than this.
@@ -105,6 +108,7 @@ impl Driver {
             last_failures: BTreeMap::new(),
             ended_streams: BTreeMap::new(),
             polled_at: Mono::default(),
+            reviewed_at: None,
             urged_at: Mono::default(),
             base_floor: 0,
             base_backoff: CopyBackoff::default(),
@@ -143,13 +147,8 @@ impl Driver {
         } else if !self.job.options.skips_copy {
             self.recorder.start_over(self.source_now());
         }
-        let mut reviewed_at: Option<Instant> = None;
         loop {
-            if reviewed_at.is_none_or(|at| at.elapsed() >= POLL_INTERVAL) {
-                reviewed_at = Some(Instant::now());
-                self.review_feeds(started_at);
-            }
-            let until_next_poll = self.poll_if_due();
+            let until_next_poll = self.review_and_poll(started_at);
             let first = inputs.recv_timeout(until_next_poll).ok();
             let queued = inputs.try_iter().take(super::QUEUE_LENGTH);
             for input in first.into_iter().chain(queued) {
@@ -197,12 +196,19 @@ impl Driver {
     }
 
     /// Asks all primaries if that is due. Returns the time until the next poll.
-    fn poll_if_due(&mut self) -> Duration {
+    fn review_and_poll(&mut self, started_at: Mono) -> Duration {
         let is_urged = self.recorder.last_whole_poll_at().is_none_or(|at| at < self.urged_at);
-        let Some(now) = self.job.source.now() else { return POLL_INTERVAL };
         let is_busy = is_urged || self.recorder.wants_poll() || self.is_behind();
         let interval = if is_busy { POLL_INTERVAL } else { HEARTBEAT };
-        if now.mono.since(self.polled_at) >= interval {
+        let now = self.job.source.now();
+        let is_due = now.is_some_and(|now| now.mono.since(self.polled_at) >= interval);
+        // No poll goes to a primary that was known to be deposed at its time.
+        if is_due || self.reviewed_at.is_none_or(|at| at.elapsed() >= POLL_INTERVAL) {
+            self.reviewed_at = Some(Instant::now());
+            self.review_feeds(started_at);
+        }
+        let Some(now) = now else { return POLL_INTERVAL };
+        if is_due {
             self.polled_at = now.mono;
             self.recorder.begin_poll(now);
             let question = Question { asked_at: now.mono, urged_at: self.urged_at };
@@ -250,7 +256,7 @@ impl Driver {
             (News::Continued(history), Some(id)) => {
                 log(format_args!("Continuing at {}", feed.primary.address));
                 feed.history = history;
-                self.recorder.on_continued(id, history, feed.primary.fork_offset());
+                self.recorder.on_continued(id, history, feed.fork);
             }
             (News::Keys(writes), Some(id)) => self.recorder.on_keys(id, writes),
             (News::Copied, Some(id)) => {
@@ -294,6 +300,12 @@ impl Driver {
             && !self.last_failures.contains_key(&primary.run_id)
         {
             log(format_args!("Warning: {warning}"));
+        }
+        let is_watched_redis = !primary.has_journal_command && !self.job.source.sentinels().is_empty();
+        if is_watched_redis && !self.last_failures.contains_key(&primary.run_id) {
+            log(
+                "The Sentinels list this process as a dead replica with port 0. After its last run, send SENTINEL RESET to one at a time",
+            );
         }
         Ok(())
     }
@@ -437,7 +449,19 @@ impl Driver {
         if primary.slots.is_empty() && self.feeds.values().any(|feed| feed.history == previous_history) {
             return;
         }
-        let (stream, place) = self.recorder.reconnect(&[history, previous_history]).unzip();
+        let mut continued = self.recorder.reconnect(&[history, previous_history]);
+        let mut fork = primary.fork_offset();
+        if continued.is_none() && primary.has_journal_command && !primary.slots.is_empty() {
+            let earlier = self.recorder.reconnect(&Vec::from_iter(primary.branches.iter().map(|end| end.history)));
+            if let Some((stream, place)) = earlier
+                && let Some(end) = primary.fork_after(place)
+            {
+                // PSYNC knows only the last two IDs.
+                continued = Some((stream, Place { history, ..place }));
+                fork = end;
+            }
+        }
+        let (stream, place) = continued.unzip();
         if place.is_none() && !self.until_next_copy().is_zero() {
             return;
         }
@@ -462,6 +486,7 @@ impl Driver {
             primary,
             history,
             stream,
+            fork,
             questions,
             closers: Vec::new(),
             has_begun_snapshot: false,

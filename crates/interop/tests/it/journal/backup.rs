@@ -233,3 +233,65 @@ fn a_backup_of_the_first_format_is_restored() {
         assert_eq!(target.ask("FCALL answer 0; FLUSHALL; AUTH app password"), "42; OK; OK");
     }
 }
+
+#[test]
+fn a_backup_overwrites_no_object_and_begins_anew_in_a_location_that_has_vanished() {
+    let tools = Tools::new();
+    let source = Site::start(1, 0);
+    let _backup = start(&tools, &source, "archive", " --upload-every 100ms");
+    let write = || {
+        source.node(0).ask("INCR count");
+        await_upload(&tools, "archive");
+    };
+    write();
+    let journal = &tools.files("archive")[0];
+    let paths = [journal.join("head"), journal.join("identity"), tools.path("archive/source")];
+    let times = || paths.each_ref().map(|path| path.metadata().unwrap().modified().unwrap());
+    let before = times();
+    let renewals = tools.files("archive/renewals");
+    write();
+    await_that("the lease is renewed", || tools.files("archive/renewals").iter().all(|new| !renewals.contains(new)));
+    assert_eq!(times(), before);
+
+    std::fs::rename(tools.path("archive"), tools.path("elsewhere")).unwrap();
+    write();
+    tools.must("backup restore archive --dry-run");
+}
+
+#[test]
+fn a_restore_names_a_standby_asks_before_an_eviction_and_counts_expiring_keys_apart() {
+    let tools = Tools::new();
+    let source = Site::start(1, 0);
+    let target = Server::start(&["--maxmemory", "8mb", "--maxmemory-policy", "allkeys-lru"]);
+    source
+        .node(0)
+        .ask("SETRANGE large 10000000 x; SET session 1 EX 1000; JOURNAL REGISTER west standby 1; JOURNAL FENCE west 2");
+    tools.must(&format!("backup take {} archive", source.address()));
+    let list = tools.json("backup list archive");
+    assert_eq!(list["standby"], list["ranges"]);
+    let restore = format!("backup restore archive {}", target.address());
+    tools.run(&restore).require(1, "would evict keys");
+    target.order("CONFIG SET maxmemory 0");
+    let said = tools.must(&restore);
+    assert!(said.contains("from a standby") && said.contains("1 keys that never expire and at most 1 "), "{said}");
+}
+
+#[test]
+fn a_backup_needs_no_copy_after_its_source_has_changed_its_history_twice() {
+    let tools = Tools::new();
+    let mut source =
+        Server::start(&["--appendonly", "yes", "--repl-diskless-sync-delay", "0", "--repl-ping-replica-period", "999"]);
+    let mut backup = tools.start(&format!("backup run {} archive --dir spool --upload-every 100ms", source.address()));
+    await_upload(&tools, "archive");
+    backup.stop();
+    for _ in 0..2 {
+        source.kill();
+        source.restart();
+        source.await_info("loading", "0");
+        source.ask("INCR count");
+    }
+    backup.restart();
+    await_upload(&tools, "archive");
+    assert_eq!(source.figure("sync_full"), 0);
+    assert!(tools.must("backup restore archive --dry-run").contains("2 later writes"));
+}

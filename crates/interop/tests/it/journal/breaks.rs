@@ -19,6 +19,7 @@ fn the_last_instant_before_a_break_outlasts_the_spool_and_retention() {
 
     let list = tools.json("backup list archive");
     assert_eq!(list["breaks"].as_array().map(Vec::len), Some(1), "{list}");
+    assert_eq!(list["flushes_ms"].as_array().map(Vec::len), Some(0), "{list}");
     let restore = format!("backup restore archive {}", target.address());
     let said = tools.must(&restore);
     assert!(said.contains("The target has 0 keys"), "{said}");

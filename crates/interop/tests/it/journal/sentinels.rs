@@ -1,7 +1,9 @@
 //! A command that is given a server also asks the Sentinels of that server.
 
 use quorate_interop::deployment::Deployment;
-use quorate_interop::{Make, Server, await_that, tool};
+use quorate_interop::{Make, Server, await_that, free_port, tool};
+
+use super::tools::Tools;
 
 #[test]
 fn a_restore_leaves_a_deposed_primary_alone() {
@@ -19,4 +21,33 @@ fn a_restore_leaves_a_deposed_primary_alone() {
     await_that("the Sentinel has connected again", || old.ask("PUBSUB CHANNELS").contains("hello"));
     tool(&format!("backup restore {} {}", location.display(), old.address())).must();
     assert_eq!(new.ask("GET hello"), "world");
+}
+
+#[test]
+fn a_switch_in_the_middle_of_a_failover_has_the_last_write_of_the_new_primary() {
+    let Some(Deployment { servers, sentinels }) = Deployment::start(&[Make::Redis; 3], &[Make::Redis], "") else {
+        return;
+    };
+    // This replica never turns to the new primary, so the failover doesn't end.
+    servers[2].ask("CONFIG SET replica-priority 0; ACL SETUSER default -slaveof -replicaof");
+    sentinels[0].order("SENTINEL SET mymaster failover-timeout 600000");
+    let tools = Tools::new();
+    let target = Server::start(&[]);
+    let at = format!("127.0.0.1:{}", free_port());
+    let link = tools.start(&format!(
+        "link serve {} --dir link --listen {at} --from {}",
+        target.address(),
+        sentinels[0].address()
+    ));
+    await_that("the link follows", || tools.run(&format!("link status {at}")).is_ok());
+    assert!(link.log().contains("SENTINEL RESET"));
+    await_that("the Sentinel knows the priority", || {
+        sentinels[0].ask("SENTINEL REPLICAS mymaster").contains("priority 0")
+    });
+    await_that("the failover begins", || sentinels[0].ask("SENTINEL FAILOVER mymaster") == "OK");
+    let port = servers[1].port().to_string();
+    await_that("clients turn", || sentinels[0].ask("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster").contains(&port));
+    servers[1].order("SET order paid");
+    await_that("the switch succeeds", || tools.run(&format!("link switch --to {at}")).is_ok());
+    assert_eq!(target.ask("GET order"), "paid");
 }

@@ -472,6 +472,11 @@ fn a_promotion_fences_a_site_whose_link_has_lost_its_folder() {
     pair.links[0].restart();
     pair.tools.must(&format!("{} --yes", pair.line("promote", 1)));
     await_that("the late key is set aside", || pair.status(0)["problem"].to_string().contains("has all keys"));
+    pair.tools.run(&format!("{} --yes", pair.line("promote", 0))).require(1, "To return without a loss");
+    let snapshot = &pair.tools.files("site-0/set-aside")[0];
+    let replay = format!("set-aside replay {} {}", snapshot.display(), pair.sites[1].address());
+    pair.tools.run(&replay).require_refusal("deleted since");
+    assert!(pair.tools.must(&format!("{replay} --yes")).contains("Applied 1 write"));
     assert!(pair.sites[0].node(0).ask("SET split 1").starts_with("READONLY"));
     pair.tools.must(&pair.line("rejoin", 0));
     assert_eq!(pair.await_source(), 1);

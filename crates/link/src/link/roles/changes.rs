@@ -15,6 +15,8 @@ use crate::units::shown_time;
 
 const NOT_WHOLE_ERROR: &str =
     "the standby has no consistent state: its copy is not complete. --partial opens it with the keys that it has";
+const OUTDATED_ERROR: &str = "nothing was changed: the other site runs, and this one lacks all writes since its promotion. To return \
+                              without a loss, run quorate link rejoin, and then switch. To give these writes up, stop the other link first";
 
 /// How far a standby plays before it opens.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -57,6 +59,7 @@ impl Worker {
 
     fn catch_up_with_old_servers(&mut self, is_forced: bool) -> Result<()> {
         retry(GRACE, || self.require_sole_writer())?;
+        self.link.source().confirm_primaries()?;
         self.late_writes = LateWrites::before_switch(self.link.source());
         let last = self.ensure_recording().await_cut(GRACE)?;
         // The operator may have just removed its cause.
@@ -113,6 +116,8 @@ impl Worker {
 
     fn promote(&mut self, until: Until) -> Result<String> {
         let site = self.saved.site;
+        let peer = self.link.state().connected_peer().map(|peer| peer.site);
+        ensure!(!peer.is_some_and(|peer| site.is_replaced_by(&peer)), OUTDATED_ERROR);
         let batch = if site.role == Role::Standby { self.catch_up(until).context("nothing was changed")? } else { 0 };
         let time = self.spool().index().last_whole_until(batch).map(|whole| shown_time(whole.time));
         // A standby that has never met its source begins a pair of its own.
