@@ -12,6 +12,12 @@ use super::{Annotation, Error, Item, Reader, Seal, Unsealed};
 /// A disk writes at least this many bytes as a whole.
 const SECTOR: u64 = 512;
 
+/// Whether a read has failed with EIO. That also happens to pages whose fsync has failed.
+pub fn is_bad_page(error: &io::Error) -> bool {
+    const EIO: i32 = 5;
+    error.raw_os_error() == Some(EIO)
+}
+
 /// Reads the increments of one base in their order.
 #[derive(Default)]
 pub struct Audit {
@@ -70,6 +76,7 @@ impl Audit {
                     return Ok((is_unfinished && self.has_announcements && !has_plain_requests).then_some(sound));
                 }
                 Err(Error::Malformed { .. }) => return Ok((self.has_seals || !has_plain_requests).then_some(sound)),
+                Err(Error::Io { source, .. }) if is_bad_page(&source) => return Ok(Some(sound)),
                 Err(Error::Io { source, .. }) => return Err(source),
             }
         }

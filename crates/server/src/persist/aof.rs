@@ -46,7 +46,7 @@ mod writer;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -89,6 +89,8 @@ pub struct Aof {
     marks: Arc<DiskMarks>,
     /// Start of the current fsync, in microseconds of the server's clock; 0 if none is under way.
     syncing_since: AtomicU64,
+    /// An fsync has succeeded under the present settings. Until then, writes may be acknowledged under weaker ones and not synced.
+    has_synced: AtomicBool,
     /// Writes that no longer waited for an fsync (`aof_delayed_fsync`).
     delayed: AtomicU64,
     /// Delay of each write in microseconds (DEBUG AOF-FLUSH-SLEEP).
@@ -306,6 +308,7 @@ impl Aof {
 
     /// Decides whether replies wait for the disk, by the configuration and the phase.
     fn settle(&self, storage: &Storage) {
+        self.has_synced.store(false, Ordering::Relaxed);
         let config = storage.config.load();
         let is_on = self.state.lock().phase == Phase::On;
         let held =

@@ -65,7 +65,7 @@ fn keep_unloaded(path: &Path) -> Result<(), String> {
     if !path.is_file() {
         return Ok(());
     }
-    let kept = second_name(path).map_err(|error| {
+    let kept = second_name(path, "unloaded").map_err(|error| {
         format!(
             "Can't keep {}, which 'appendonly yes' does not load and the next save would replace: {error}. Move the \
              file away, or start with 'appendonly no'. Exiting.",
@@ -82,11 +82,11 @@ fn keep_unloaded(path: &Path) -> Result<(), String> {
 }
 
 /// Gives a file a second name, and returns that name. A save replaces only the first one.
-fn second_name(path: &Path) -> io::Result<PathBuf> {
+pub(super) fn second_name(path: &Path, ending: &str) -> io::Result<PathBuf> {
     let mut number = 1;
     loop {
         let mut name = path.as_os_str().to_owned();
-        name.push(format!(".unloaded-{number}"));
+        name.push(format!(".{ending}-{number}"));
         let kept = PathBuf::from(name);
         match fs::hard_link(path, &kept) {
             Ok(()) => return Ok(kept),
@@ -191,8 +191,8 @@ mod tests {
             // A save replaces the file by a new one.
             fs::write(folder.path().join("new"), content).unwrap();
             fs::rename(folder.path().join("new"), &path).unwrap();
-            let kept = second_name(&path).unwrap();
-            assert_eq!(second_name(&path).unwrap(), kept, "the same file needs no third name");
+            let kept = second_name(&path, "unloaded").unwrap();
+            assert_eq!(second_name(&path, "unloaded").unwrap(), kept, "the same file needs no third name");
             assert_eq!(kept, folder.path().join(format!("dump.rdb.unloaded-{}", number + 1)));
         }
         assert_eq!(fs::read(folder.path().join("dump.rdb.unloaded-1")).unwrap(), b"first");

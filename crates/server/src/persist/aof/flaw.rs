@@ -4,13 +4,13 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use quorate_formats::aof::{Audit, Rest};
+use quorate_formats::aof::{Audit, Rest, is_bad_page};
 use rustix::fs::{Advice, fadvise};
 
 use super::replay::{Watch, Watched, filled_length};
-use crate::os::clock::unix_now;
 use crate::os::log;
-use crate::persist::file::{cut, folder};
+use crate::persist::boot::second_name;
+use crate::persist::file::{Pending, cut};
 
 /// The end of the increments that is not to be believed.
 pub(super) struct Flaw {
@@ -46,14 +46,18 @@ impl Flaw {
                 continue;
             }
             let length = fs::metadata(path)?.len();
-            let filled = filled_length(&File::open(path)?, length)?;
+            // The audit meets the same error at its place.
+            let filled = filled_length(&File::open(path)?, length).unwrap_or(length);
             if let Some(start) = audit.find_flaw(Watched::open(path, watch)?.take(filled), length)? {
                 ends.push(End { path: path.clone(), start });
             }
         }
         let mut rest = Rest::default();
         for end in &ends {
-            rest.add(BufReader::new(end.open()?), end.start)?;
+            match rest.add(BufReader::new(end.open()?), end.start) {
+                Err(error) if is_bad_page(&error) => return Ok(Some(Flaw { ends, is_torn: false })),
+                added => added?,
+            }
         }
         Ok((!ends.is_empty()).then(|| Flaw { ends, is_torn: audit.is_torn(&rest) }))
     }
@@ -61,10 +65,11 @@ impl Flaw {
     /// The newest file is cut first, so the next start finds the same flaw after a crash.
     pub(super) fn cut_off(&self) -> io::Result<()> {
         for end in self.ends.iter().rev() {
-            if !self.is_torn {
-                end.keep_copy()?;
+            if self.is_torn {
+                cut(&end.path, end.start)?;
+            } else {
+                end.cut_copy()?;
             }
-            cut(&end.path, end.start)?;
         }
         Ok(())
     }
@@ -73,7 +78,7 @@ impl Flaw {
 impl std::fmt::Display for Flaw {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let End { path, start } = &self.ends[0];
-        let fault = if self.is_torn { "has an unfinished write" } else { "does not match its checksums" };
+        let fault = if self.is_torn { "has an unfinished write" } else { "is damaged" };
         write!(f, "The append-only file {} {fault} from byte {start} on", path.display())
     }
 }
@@ -85,17 +90,16 @@ impl End {
         Ok(file)
     }
 
-    /// No other server may have these writes.
-    fn keep_copy(&self) -> io::Result<()> {
-        let mut name = self.path.clone().into_os_string();
-        name.push(format!(".damaged-{}", unix_now().0));
-        let mut copy = File::create_new(&name)?;
-        let copied = io::copy(&mut self.open()?, &mut copy).and_then(|_| copy.sync_all());
-        copied.inspect_err(|_| drop(fs::remove_file(&name)))?;
+    /// Replaces the file by a copy of its sound part. The original stays, because no other server may have its writes.
+    fn cut_copy(&self) -> io::Result<()> {
+        let is_incremental = true;
+        let mut copy = Pending::create(&self.path, is_incremental)?;
+        io::copy(&mut File::open(&self.path)?.take(self.start), &mut copy)?;
+        let kept = second_name(&self.path, "damaged")?;
         log::warning(&format!(
-            "Its end is kept as {}. Check the disk, and remove it when the shard is healthy",
-            name.display()
+            "It is kept as {}. Check the disk, and remove it when the shard is healthy",
+            kept.display()
         ));
-        quorate_stdx::file::sync_folder(folder(&self.path))
+        copy.finish()
     }
 }

@@ -16,7 +16,7 @@ use super::flaw::{Flaw, drop_cached_pages};
 use super::folder::{self, Folder};
 use super::replay::{Player, Trouble, Watch};
 use super::writer::Writer;
-use super::{Aof, Phase, is_guarded};
+use super::{Aof, Phase};
 use crate::data::published::Role;
 use crate::os::log;
 use crate::os::process::{extend_timeout, plain};
@@ -106,12 +106,10 @@ impl Files {
         let config = storage.config.load();
         let failed = |error: io::Error| format!("Can't verify the append-only file: {}", plain(&error));
         let increments = Vec::from_iter(self.manifest.increments.iter().map(|part| self.folder.part(part)));
-        if is_guarded(&config) {
-            for path in &increments {
-                drop_cached_pages(path).map_err(failed)?;
-            }
-        }
         let Some((_, shard)) = storage.commit_point.identity() else { return Ok(()) };
+        for path in &increments {
+            drop_cached_pages(path).map_err(failed)?;
+        }
         let watch = || {
             extend_timeout();
             let is_stopping = storage.stopping.load(Ordering::Acquire);

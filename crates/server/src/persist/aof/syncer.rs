@@ -11,7 +11,7 @@ use quorate_config::Fsync;
 use quorate_keyspace::Member;
 
 use super::space::SpaceWatch;
-use super::{Aof, SHARED_FAULT_WAIT, is_guarded};
+use super::{Aof, SHARED_FAULT_WAIT, is_guarded, waits_for_disk};
 use crate::data::replication::disk_watch::DiskCall;
 use crate::os::log;
 use crate::persist::Storage;
@@ -117,6 +117,14 @@ impl Syncer {
         let failure = aof.failure.lock().clone();
         if failure.as_ref().is_some_and(|failure| !failure.is_out_of_space) && aof.marks.holds_replies_back() {
             log::warning("Can't recover from AOF write error when the AOF fsync policy is 'always'. Exiting...");
+            let writer = aof.writer.lock();
+            if let Some(writer) = &*writer
+                && aof.has_synced.load(Ordering::Relaxed)
+                && waits_for_disk(&storage.config.load())
+                && !aof.state.lock().has_lost_files()
+            {
+                writer.cut_unsynced();
+            }
             std::process::exit(1);
         }
         let damage = aof.state.lock().damage.clone();
@@ -158,6 +166,7 @@ impl Aof {
                     writer.synced(&unsynced);
                 }
                 if !was_damaged && !self.is_damaged() {
+                    self.has_synced.store(true, Ordering::Relaxed);
                     self.marks.durable_mark.fetch_max(written, Ordering::AcqRel);
                     self.tell(storage);
                 }

@@ -189,10 +189,16 @@ impl Writer {
 
     /// Records that these files are on disk.
     pub(super) fn synced(&mut self, Unsynced { files, size }: &Unsynced) {
-        if files.last().is_some_and(|last| Arc::ptr_eq(last, &self.file)) {
+        if !self.is_abandoned && files.last().is_some_and(|last| Arc::ptr_eq(last, &self.file)) {
             self.synced_size = self.synced_size.max(*size);
         }
         self.retired.retain(|retired| !files.iter().any(|file| Arc::ptr_eq(file, retired)));
+    }
+
+    /// Keeps the next process from appending behind pages that only the kernel's cache has.
+    pub(super) fn cut_unsynced(&self) {
+        // After an error, only the checksums can find these pages.
+        let _ = self.file.set_len(self.synced_size);
     }
 
     /// Replaces the file for a test, and returns it.

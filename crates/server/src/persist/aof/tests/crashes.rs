@@ -106,9 +106,7 @@ fn a_hole_in_synced_pages_is_a_loss_that_needs_peers_and_keeps_a_copy() {
     assert!(sample.load(&bytes, None).is_err_and(|why| why.contains("no peers")));
     let found = sample.load(&bytes, Some(ReplId::NONE)).unwrap();
     assert!(found.admits_loss && sample.keys.starts_with(&found.keys));
-    let mut paths = fs::read_dir(&sample.folder).unwrap().map(|entry| entry.unwrap().path());
-    let copy = paths.find(|path| path.to_string_lossy().contains(".damaged-")).unwrap();
-    assert_eq!([sample.folder.path().join(INCREMENT), copy].map(|path| fs::read(path).unwrap()).concat(), bytes);
+    assert_eq!(fs::read(sample.folder.path().join(format!("{INCREMENT}.damaged-1"))).unwrap(), bytes);
 }
 
 #[test]
