@@ -262,10 +262,10 @@ fn a_backup_overwrites_no_object_and_begins_anew_in_a_location_that_has_vanished
 fn a_restore_names_a_standby_asks_before_an_eviction_and_counts_expiring_keys_apart() {
     let tools = Tools::new();
     let source = Site::start(1, 0);
-    let target = Server::start(&["--maxmemory", "8mb", "--maxmemory-policy", "allkeys-lru"]);
-    source
-        .node(0)
-        .ask("SETRANGE large 10000000 x; SET session 1 EX 1000; JOURNAL REGISTER west standby 1; JOURNAL FENCE west 2");
+    let target = Server::start(&["--maxmemory", "29mb", "--maxmemory-policy", "allkeys-lru"]);
+    source.node(0).ask(
+        "DEBUG POPULATE 3000 key 10000; SET session 1 EX 1000; JOURNAL REGISTER west standby 1; JOURNAL FENCE west 2",
+    );
     tools.must(&format!("backup take {} archive", source.address()));
     let list = tools.json("backup list archive");
     assert_eq!(list["standby"], list["ranges"]);
@@ -273,7 +273,7 @@ fn a_restore_names_a_standby_asks_before_an_eviction_and_counts_expiring_keys_ap
     tools.run(&restore).require(1, "would evict keys");
     target.order("CONFIG SET maxmemory 0");
     let said = tools.must(&restore);
-    assert!(said.contains("from a standby") && said.contains("1 keys that never expire and at most 1 "), "{said}");
+    assert!(said.contains("from a standby") && said.contains("3000 keys that never expire and at most 1 "), "{said}");
 }
 
 #[test]
