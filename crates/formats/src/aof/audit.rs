@@ -70,6 +70,7 @@ impl Audit {
                     self.offset = None;
                     sound = reader.position();
                 }
+                Ok(Some(Item::Annotation(Annotation::Term(_)))) if start == sound => sound = reader.position(),
                 Ok(Some(Item::Annotation(_))) => {}
                 Ok(None) | Err(Error::Truncated { .. }) => {
                     let is_unfinished = sound < length;

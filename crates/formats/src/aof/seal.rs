@@ -100,7 +100,8 @@ impl Verifier {
                 self.offset = Some(stated);
             }
             Item::Annotation(Annotation::Seal(stated)) => self.conclude(self.judge(stated)),
-            Item::Annotation(Annotation::Time(_) | Annotation::Term(_) | Annotation::Synced(_) | Annotation::Other) => {}
+            Item::Annotation(Annotation::Time(_) | Annotation::Term(_) | Annotation::Synced(_) | Annotation::Other) => {
+            }
         }
     }
 

@@ -29,7 +29,8 @@ struct End {
 /// Makes the next read come from the disk. Linux keeps the pages of a failed fsync in its cache, as if they were written.
 pub(super) fn drop_cached_pages(path: &Path) -> io::Result<()> {
     let file = File::open(path)?;
-    file.sync_data()?;
+    // An error may be that of the last process. The next read shows what the disk has.
+    let _ = file.sync_data();
     // A file system that refuses this offers no other way.
     let _ = fadvise(&file, 0, None, Advice::DontNeed);
     Ok(())
