@@ -1,11 +1,12 @@
 //! Counters without contention: each thread writes its own set, and a reader adds them up.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
 
 use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
 use smallvec::{SmallVec, smallvec};
+
+use crate::sync::{AtomicI64, Ordering};
 
 /// A number with one writing thread and any number of readers.
 #[derive(Default)]
@@ -16,6 +17,17 @@ impl Tally {
     #[inline]
     pub fn add(&self, by: i64) {
         self.0.store(self.0.load(Ordering::Relaxed).wrapping_add(by), Ordering::Relaxed);
+    }
+
+    /// As [`Tally::add`], and publishes this thread's earlier writes to callers of [`Tally::get_acquire`].
+    #[inline]
+    pub fn add_release(&self, by: i64) {
+        self.0.store(self.get().wrapping_add(by), Ordering::Release);
+    }
+
+    /// As [`Tally::get`]. The caller then sees all that the owner wrote before it reached this number with [`Tally::add_release`].
+    pub fn get_acquire(&self) -> i64 {
+        self.0.load(Ordering::Acquire)
     }
 
     /// Replaces the number, for values that are measured rather than counted. Only the owning thread may call it.
@@ -132,5 +144,27 @@ mod tests {
         }
         assert_eq!((registry.sum(|counters| counters.hits.get()), stays.hits.get()), (100, 0));
         assert_eq!(registry.all.lock().len(), 2);
+    }
+}
+
+#[cfg(all(test, loom))]
+mod model {
+    use super::*;
+
+    #[test]
+    fn a_thread_that_sees_the_end_of_a_turn_sees_its_held_replies() {
+        loom::model(|| {
+            let turns = Arc::new(Tally::default());
+            let held = Arc::new(Tally::default());
+            let handover = {
+                let turns = Arc::clone(&turns);
+                let held = Arc::clone(&held);
+                loom::thread::spawn(move || turns.get_acquire() > 0 && held.get() == 0)
+            };
+            held.set(1);
+            turns.add_release(1);
+            let seems_drained = handover.join().unwrap();
+            assert!(!seems_drained);
+        });
     }
 }

@@ -111,7 +111,7 @@ impl Reclaim {
 
     /// `lazyfreed_objects`: objects freed in this way.
     pub fn freed(&self) -> u64 {
-        self.freed.load(Ordering::Relaxed)
+        self.freed.load(Ordering::Acquire)
     }
 
     /// Resets the number of freed objects (CONFIG RESETSTAT).
@@ -148,7 +148,8 @@ impl Reclaim {
         let count = |objects: usize| {
             self.pending_bytes.fetch_sub(objects * bytes_each, Ordering::Relaxed);
             self.pending.fetch_sub(objects, Ordering::Relaxed);
-            self.freed.fetch_add(objects as u64, Ordering::Relaxed);
+            // Publishes the lower numbers of pending objects and bytes.
+            self.freed.fetch_add(objects as u64, Ordering::Release);
         };
         match garbage {
             Garbage::Entry(entry) => {

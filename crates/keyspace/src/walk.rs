@@ -15,8 +15,7 @@
 //! are not.
 
 use std::collections::HashSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, atomic};
 
 use quorate_values::size_class;
 
@@ -25,6 +24,7 @@ use crate::extras::Extras;
 use crate::slot::{SLOTS, Slot};
 use crate::slot_set::SlotSet;
 use crate::space::{Db, Exclusive, Member, SlotData};
+use crate::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use crate::view::Scope;
 
 /// Takes the entries of a snapshot, in no particular order of databases. It is called under a slot's lock. It must copy
@@ -54,7 +54,7 @@ pub struct Walk {
     position: AtomicU64,
     sink: Box<dyn Sink>,
     /// See [`Walk::begin`].
-    bytes: Arc<AtomicUsize>,
+    bytes: Arc<atomic::AtomicUsize>,
 }
 
 /// The result of a walk's step.
@@ -73,7 +73,7 @@ impl Walk {
     ///
     /// # Panics
     /// If another walk is under way.
-    pub fn begin(exclusive: &mut Exclusive<'_>, sink: Box<dyn Sink>, bytes: Arc<AtomicUsize>) -> Arc<Walk> {
+    pub fn begin(exclusive: &mut Exclusive<'_>, sink: Box<dyn Sink>, bytes: Arc<atomic::AtomicUsize>) -> Arc<Walk> {
         exclusive.drop_drafts();
         let space = exclusive.space();
         let walk = Arc::new(Walk {
@@ -110,11 +110,12 @@ impl Walk {
 
     /// Cancels the walk, because everything changes at once (FLUSHALL, SWAPDB, a full sync).
     pub fn cancel(&self) {
-        self.cancelled.store(true, Ordering::Relaxed);
+        // Publishes the caller's own flag, by which the snapshot's thread tells a cancellation from a failure.
+        self.cancelled.store(true, Ordering::Release);
     }
 
     pub fn is_cancelled(&self) -> bool {
-        self.cancelled.load(Ordering::Relaxed)
+        self.cancelled.load(Ordering::Acquire)
     }
 
     /// Walks about `budget` more entries. The member must be active and hold no view.
@@ -220,5 +221,73 @@ fn table_bytes(saved: &HashSet<(Db, Box<[u8]>)>) -> usize {
             let buckets = keys.next_power_of_two() * (size_of::<(Db, Box<[u8]>)>() + 1);
             size_class(size_of::<Extras>()) + size_class(buckets + 16)
         }
+    }
+}
+
+#[cfg(all(test, loom))]
+mod model {
+    use loom::thread;
+    use quorate_values::dict::hash_bytes;
+
+    use super::*;
+    use crate::entry::Entry;
+
+    /// Counts the old values.
+    struct OldValues(Arc<AtomicUsize>);
+
+    impl Sink for OldValues {
+        fn entry(&self, _: Db, _: &Record) {}
+
+        fn old(&self, _: Db, _: &Record) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// A walk that has nearly finished slot 0.
+    fn walk(old_values: Arc<AtomicUsize>) -> Arc<Walk> {
+        Arc::new(Walk {
+            databases: 1,
+            cursor: AtomicUsize::new(0),
+            cancelled: AtomicBool::new(false),
+            db: AtomicUsize::new(0),
+            position: AtomicU64::new(u64::MAX),
+            sink: Box::new(OldValues(old_values)),
+            bytes: Arc::default(),
+        })
+    }
+
+    #[test]
+    fn a_writer_saves_the_old_value_while_the_cursor_moves_to_its_slot() {
+        loom::model(|| {
+            let old_values = Arc::new(AtomicUsize::new(0));
+            let walk = walk(Arc::clone(&old_values));
+            let other = Arc::clone(&walk);
+            let writer = thread::spawn(move || {
+                let hash = hash_bytes(b"k");
+                let mut data = SlotData::default();
+                data.table_mut(Db(0)).insert_new(hash, Entry::string(b"k", b"old", None));
+                other.before_change(&mut data, Slot::new(1).unwrap(), Db(0), hash, b"k");
+            });
+            walk.walk_slot(&mut SlotData::default(), Slot::new(0).unwrap(), 1);
+            writer.join().unwrap();
+            assert_eq!(old_values.load(Ordering::Relaxed), 1);
+        });
+    }
+
+    #[test]
+    fn a_thread_that_sees_the_cancellation_sees_its_reason() {
+        loom::model(|| {
+            let walk = walk(Arc::default());
+            let is_unwanted = Arc::new(AtomicBool::new(false));
+            let walker = {
+                let walk = Arc::clone(&walk);
+                let is_unwanted = Arc::clone(&is_unwanted);
+                thread::spawn(move || walk.is_cancelled() && !is_unwanted.load(Ordering::Acquire))
+            };
+            is_unwanted.store(true, Ordering::Release);
+            walk.cancel();
+            let reports_failure = walker.join().unwrap();
+            assert!(!reports_failure);
+        });
     }
 }

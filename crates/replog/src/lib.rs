@@ -186,6 +186,11 @@ impl ReplicationLog {
         Offset(self.end.load(Ordering::Acquire))
     }
 
+    /// As [`ReplicationLog::end`]. A thread that finds a later end also sees all that the caller has stored before this call.
+    pub fn end_under_lock(&self) -> Offset {
+        Offset(self.lock().end)
+    }
+
     /// Locks the state, and appends all buffered writes.
     #[inline]
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -135,3 +135,24 @@ fn the_end_includes_each_buffered_write_that_a_thread_has_seen() {
         writer.join().unwrap();
     });
 }
+
+#[test]
+fn a_write_is_sent_by_its_thread_or_by_the_one_that_puts_a_link_online() {
+    check(|| {
+        let (replog, position) = selected();
+        let is_online = Arc::new(AtomicBool::new(false));
+        let writer = {
+            let replog = Arc::clone(&replog);
+            let is_online = Arc::clone(&is_online);
+            thread::spawn(move || {
+                replog.append_buffered(0, slot(0), Db(0), b"a");
+                replog.end();
+                is_online.load(Ordering::Acquire)
+            })
+        };
+        is_online.store(true, Ordering::Release);
+        let is_sent_here = replog.end_under_lock() > position.get();
+        let is_sent_by_writer = writer.join().unwrap();
+        assert!(is_sent_here || is_sent_by_writer);
+    });
+}

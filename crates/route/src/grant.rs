@@ -4,7 +4,7 @@
 //! begins, and the blocked ones go back. Replies and subscriptions go on. So a needless seal costs only a round trip.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ pub struct Incarnations {
 impl Incarnations {
     /// `id` is a random number.
     pub fn open(&mut self, id: u64) -> Arc<Incarnation> {
-        self.by_id.retain(|_, known| known.strong_count() > 0);
+        self.by_id.retain(|_, known| !is_dropped(known));
         let incarnation = Arc::new(Incarnation { id, is_sealed: AtomicBool::new(false) });
         self.by_id.insert(id, Arc::downgrade(&incarnation));
         incarnation
@@ -77,8 +77,18 @@ impl Incarnations {
 
     /// Whether no request of this incarnation can run here any more.
     pub fn has_ended(&self, id: u64) -> bool {
-        self.by_id.get(&id).is_none_or(|known| known.strong_count() == 0)
+        self.by_id.get(&id).is_none_or(is_dropped)
     }
+}
+
+/// Whether the last holder has dropped it. If so, the caller sees all that the holders have logged.
+fn is_dropped(incarnation: &Weak<Incarnation>) -> bool {
+    if incarnation.strong_count() > 0 {
+        return false;
+    }
+    // The count is a relaxed load. This pairs with the release in the drop of an `Arc`.
+    fence(Ordering::Acquire);
+    true
 }
 
 /// Keeps the grant of one link. Dropping it seals the incarnation.

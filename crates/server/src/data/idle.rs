@@ -47,12 +47,13 @@ impl IdleBackoff {
             _ => None,
         };
         // An error means that the threads are already idle.
-        let _ = self.state.fetch_update(Ordering::AcqRel, Ordering::Relaxed, calmer);
+        let _ = self.state.fetch_update(Ordering::SeqCst, Ordering::SeqCst, calmer);
     }
 
     /// Whether nothing has changed for two rounds.
     pub fn is_idle(&self) -> bool {
-        self.state.load(Ordering::Acquire) == IDLE
+        // SeqCst, here and in `on_round`, is for the wake-up in `waiters::begin`.
+        self.state.load(Ordering::SeqCst) == IDLE
     }
 
     /// Time for which a polling thread sleeps. `active` is its time while there are changes.

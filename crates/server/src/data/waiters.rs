@@ -166,7 +166,7 @@ impl Waiters {
 
     /// Whether any request has `polls`.
     pub fn anybody_polls(&self) -> bool {
-        self.polling.load(Ordering::Relaxed) > 0
+        self.polling.load(Ordering::SeqCst) > 0
     }
 
     /// The requests with `polls` in order of arrival, for `request/blocked.rs`.
@@ -271,7 +271,8 @@ pub fn begin(
         data.waiters.minding_loss.fetch_add(1, Ordering::Relaxed);
     }
     if block.polls {
-        data.waiters.polling.fetch_add(1, Ordering::Relaxed);
+        // With SeqCst on both sides, the upkeep thread sees this request, or this thread sees that it is idle.
+        data.waiters.polling.fetch_add(1, Ordering::SeqCst);
         if data.idle.is_idle() {
             data.wake_upkeep();
         }

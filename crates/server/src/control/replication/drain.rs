@@ -30,8 +30,7 @@ impl Drain {
     pub(super) fn is_done(&self, data: &Data) -> bool {
         let mut workers = data.workers.get().into_iter().flatten().zip(&self.turns);
         workers.all(|(worker, turns)| {
-            let has_ended_turn = worker.stats.turns.get() > *turns;
-            std::sync::atomic::fence(std::sync::atomic::Ordering::Acquire);
+            let has_ended_turn = worker.stats.turns.get_acquire() > *turns;
             has_ended_turn && worker.stats.gauges.held.get() == 0
         })
     }

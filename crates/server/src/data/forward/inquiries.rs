@@ -2,6 +2,7 @@
 
 use std::cell::OnceCell;
 use std::sync::Arc;
+use std::sync::atomic::{Ordering, fence};
 
 use quorate_route::{Finding, Inquiry, Message, seal_record};
 use quorate_txn::TxnId;
@@ -75,6 +76,8 @@ fn advance(thread: &Thread, open: &mut OpenInquiry) -> Option<Finding> {
                 return Some(finding);
             }
             if aborts.strong_count() == 0 && data.grants.incarnations.lock().has_ended(open.inquiry.incarnation) {
+                // The count of `aborts` is a relaxed load, and the seal must follow their records.
+                fence(Ordering::Acquire);
                 open.stage = search(thread, &open.inquiry);
             }
             None

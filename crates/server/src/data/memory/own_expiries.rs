@@ -87,7 +87,9 @@ impl OwnExpiries {
             drop(view);
             self.keys.lock().remove(&(db, key));
         }
-        if self.keys.lock().is_empty() {
+        // The flag falls under the lock, or it could hide a key that another thread has just added.
+        let keys = self.keys.lock();
+        if keys.is_empty() {
             self.any.store(false, Ordering::Relaxed);
         }
     }

@@ -51,7 +51,7 @@ impl Default for Clock {
 impl Clock {
     #[inline]
     pub fn unix(&self, mono: Mono) -> UnixMs {
-        match self.distance.load(Ordering::Relaxed) {
+        match self.distance.load(Ordering::Acquire) {
             WALL => unix_now(),
             distance => self.own(Distance(distance).read(mono)),
         }
@@ -113,7 +113,8 @@ impl Clock {
         let trust = group.trust();
         let time = group.time();
         self.prefers_wall.store(!facts.is_steady, Ordering::Relaxed);
-        self.distance.store(if trust == Trust::Alone && !facts.is_steady { WALL } else { time.0 }, Ordering::Relaxed);
+        // Publishes `prefers_wall` with the distance.
+        self.distance.store(if trust == Trust::Alone && !facts.is_steady { WALL } else { time.0 }, Ordering::Release);
         match trust {
             Trust::Member => self.save(Some(time.0.saturating_sub(uptime.since_boot()))),
             Trust::Alone => self.save(None),

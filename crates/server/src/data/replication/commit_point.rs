@@ -263,7 +263,10 @@ impl CommitPoint {
     /// No offset is known for a single key, so the whole log must be committed. If it is not, other writes are held back until
     /// `deadline`, or it never would be. Postponed requests are resumed with the next commit, and at the deadline.
     pub fn try_begin_export(&self, data: &Data, deadline: Mono) -> bool {
+        // `wake_waiting` takes this lock after a commit. So it sees the flag, or this thread sees the commit.
+        let waiting = self.waiting_workers.lock();
         self.has_postponed.store(true, Ordering::SeqCst);
+        drop(waiting);
         let may_export = self.may_show_log(data, data.replog.end());
         let holds_writes = !may_export && data.mono() < deadline;
         if holds_writes {

@@ -43,7 +43,8 @@ impl DiskMarks {
     /// Whether the log is written to a file. If not, network threads have nothing to do for it.
     #[inline]
     pub fn follows_log(&self) -> bool {
-        self.follows_log.load(Ordering::Relaxed)
+        // The flag publishes the first marks to the syncing thread, which exclusive access doesn't stop.
+        self.follows_log.load(Ordering::Acquire)
     }
 
     #[inline]

@@ -144,7 +144,8 @@ impl Link {
     /// Starts the stream at the position that [`Link::try_hold_log`] has set.
     pub fn go_online(&self, replog: &ReplicationLog) {
         self.online.store(true, Ordering::Release);
-        self.flush(replog);
+        // A write is before this end, or its thread sees that the link is online and sends it.
+        self.flush_to(replog, replog.end_under_lock());
     }
 
     /// Sends a line before all output that was not written yet. The line includes its ending.
@@ -222,20 +223,22 @@ impl Link {
 
     /// Records the offsets that the replica reports `now`.
     pub fn acknowledge(&self, applied: Offset, fsynced: Option<Offset>, now: Mono) {
-        let before = self.acked_offset.fetch_max(applied.0, Ordering::AcqRel);
+        // Two threads may each record an offset, and then read the other's. With SeqCst on all these accesses, at least one
+        // thread sees both offsets and commits the write.
+        let before = self.acked_offset.fetch_max(applied.0, Ordering::SeqCst);
         let has_grown = before < applied.0;
         if has_grown || self.progressed_at().is_none() {
             // 0 stands for never.
             self.progressed_at.store(now.0.max(1), Ordering::Release);
         }
         if let Some(fsynced) = fsynced {
-            self.fsynced_offset.fetch_max(fsynced.0, Ordering::AcqRel);
+            self.fsynced_offset.fetch_max(fsynced.0, Ordering::SeqCst);
         }
     }
 
     /// Offset up to which the replica has applied the stream.
     pub fn acked_offset(&self) -> Offset {
-        Offset(self.acked_offset.load(Ordering::Acquire))
+        Offset(self.acked_offset.load(Ordering::SeqCst))
     }
 
     /// When the replica last acknowledged something new; `None` if it never has.
@@ -248,7 +251,7 @@ impl Link {
 
     /// Offset up to which the replica has the stream on disk.
     pub fn fsynced_offset(&self) -> Offset {
-        Offset(self.fsynced_offset.load(Ordering::Acquire))
+        Offset(self.fsynced_offset.load(Ordering::SeqCst))
     }
 
     /// Bytes of the log that its socket has not taken yet.

@@ -55,7 +55,8 @@ impl Worker {
 
     /// Writes the replies of this turn. The thread calls it once in each turn, so it also counts the turns.
     pub(super) fn write_all_replies(&mut self) {
-        self.thread.local.stats.turns.add(1);
+        // Publishes the number of held replies to a handover (`control/replication/drain.rs`).
+        self.thread.local.stats.turns.add_release(1);
         let mut clients = std::mem::take(&mut self.clients_to_write);
         for group in clients.chunks(BATCH_OPERATIONS) {
             if group.len() > 1 {
