@@ -22,7 +22,7 @@ impl Wire for Slot {
 }
 
 /// One attempt of a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TxnId {
     /// A random number of the coordinator's process.
     pub process: u64,

@@ -18,7 +18,7 @@
 //! keeps writes from being answered, PING returns an error.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::io::{ErrorKind, Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -64,7 +64,7 @@ pub fn start(server: &Arc<Server>, answer: Answer) -> std::io::Result<JoinHandle
     let handle = WorkerHandle { mailbox, stats: Arc::new(Statistics::default()) };
     assert!(server.observers.set(handle).is_ok(), "the thread is started once");
     let server = Arc::clone(server);
-    let run = move || Observers { server, poll, answer, connections: BTreeMap::new(), disk_hangs: false }.run();
+    let run = move || Observers { server, poll, answer, connections: HashMap::new(), disk_hangs: false }.run();
     std::thread::Builder::new().name("observers".to_owned()).spawn(run)
 }
 
@@ -110,7 +110,7 @@ struct Observers {
     server: Arc<Server>,
     poll: Poll,
     answer: Answer,
-    connections: BTreeMap<ClientId, Connection>,
+    connections: HashMap<ClientId, Connection>,
     /// The log says that the disk hangs.
     disk_hangs: bool,
 }

@@ -1,6 +1,6 @@
 //! Writes families of samples in both formats.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::fmt::Write as _;
 
 use super::Format;
@@ -29,7 +29,7 @@ pub(super) struct Family<'a> {
     kind: Kind,
     help: &'a str,
     /// How many samples there are with the same labels.
-    repeats: BTreeMap<String, u32>,
+    repeats: HashMap<String, u32>,
 }
 
 impl Encoder {
@@ -38,7 +38,7 @@ impl Encoder {
     }
 
     pub(super) fn family<'a>(&'a mut self, name: &'a str, kind: Kind, help: &'a str) -> Family<'a> {
-        Family { encoder: self, name, kind, help, repeats: BTreeMap::new() }
+        Family { encoder: self, name, kind, help, repeats: HashMap::new() }
     }
 
     pub(super) fn gauge<'a>(&'a mut self, name: &'a str, help: &'a str) -> Family<'a> {

@@ -1,7 +1,7 @@
 //! The bus thread reads and writes the sockets of the cluster bus. It decides nothing, and never blocks: another thread
 //! writes nodes.conf.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io::{self, Read as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ pub struct Bus {
     poll: Poll,
     listeners: Vec<TcpListener>,
     links: BTreeMap<Token, Peer>,
-    tokens: BTreeMap<LinkId, Token>,
+    tokens: HashMap<LinkId, Token>,
     next_token: usize,
     next_inbound: u64,
     /// Results of name lookups, which run on threads of their own.
@@ -53,7 +53,7 @@ pub struct Bus {
     /// Writes nodes.conf. Each content has the number of its `Persist`.
     file: Writer<(u64, Box<NodesConf>)>,
     /// Slots that are being sent to other nodes.
-    exports: BTreeMap<TransferId, Sender<Go>>,
+    exports: HashMap<TransferId, Sender<Go>>,
     rates: load::Rates,
 }
 
@@ -111,12 +111,12 @@ impl Bus {
             poll,
             listeners,
             links: BTreeMap::new(),
-            tokens: BTreeMap::new(),
+            tokens: HashMap::new(),
             next_token: FIRST_LINK,
             next_inbound: 0,
             resolved,
             resolved_sender,
-            exports: BTreeMap::new(),
+            exports: HashMap::new(),
             rates: load::Rates::default(),
         })
     }

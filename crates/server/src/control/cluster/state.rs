@@ -1,6 +1,6 @@
 //! The machine of this cluster node, and the inputs that need no exclusive access. `cluster.rs` and `bus.rs` perform its outputs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -49,7 +49,7 @@ pub struct Node {
 /// The output buffers of links, for CLUSTER LINKS and INFO.
 #[derive(Default)]
 pub struct Links {
-    pub waiting: Mutex<BTreeMap<LinkId, Waiting>>,
+    pub waiting: Mutex<HashMap<LinkId, Waiting>>,
     /// Number of links closed because their output exceeded `cluster-link-sendbuf-limit`.
     pub closed: AtomicU64,
 }

@@ -1,6 +1,6 @@
 //! The replication machine, and the work that its outputs have begun. `replication.rs` gives it inputs and performs its outputs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -55,7 +55,7 @@ impl Counts {
 pub(super) struct Inner {
     pub(super) part: ReplicationPart,
     /// Clients in WAIT and WAITAOF.
-    pub(super) waits: BTreeMap<WaitId, Wait>,
+    pub(super) waits: HashMap<WaitId, Wait>,
     /// Writes are paused for a handover, but its machine has not been told yet.
     pub(super) drain: Option<Drain>,
     /// The link to our primary, if there is one.
@@ -85,7 +85,7 @@ impl Control {
         let (nudge, nudged) = bounded(1);
         let inner = Inner {
             part: ReplicationPart::new(machine),
-            waits: BTreeMap::new(),
+            waits: HashMap::new(),
             drain: None,
             upstream: None,
             snapshots: BTreeMap::new(),

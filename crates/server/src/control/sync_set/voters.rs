@@ -8,7 +8,7 @@
 //! [`SERVER_USER`]. Servers without a password use their own login at Sentinels. If every login fails, the voter may still
 //! need none.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -54,12 +54,12 @@ const VOTERS_MAX: usize = 64;
 pub(super) struct Voters {
     server: Arc<Server>,
     replies: Sender<Input>,
-    links: BTreeMap<Addr, Sender<Request>>,
+    links: HashMap<Addr, Sender<Request>>,
 }
 
 impl Voters {
     pub(super) fn new(server: &Arc<Server>, replies: Sender<Input>) -> Voters {
-        Voters { server: Arc::clone(server), replies, links: BTreeMap::new() }
+        Voters { server: Arc::clone(server), replies, links: HashMap::new() }
     }
 
     /// Sends a request, or drops it if the voter is slow.
@@ -368,7 +368,7 @@ mod tests {
             let leader = ReplId::NONE;
             let mut membership = Membership { shard, term: 1, version: 1, leader, sync: [].into(), voters };
             locate(&mut membership, sender.parse().unwrap());
-            let by_port: BTreeMap<u16, String> =
+            let by_port: std::collections::BTreeMap<u16, String> =
                 membership.voters.into_values().map(|addr| (addr.port, addr.host)).collect();
             by_port.into_values().collect::<Vec<_>>().join(" ")
         };

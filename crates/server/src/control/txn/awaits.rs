@@ -3,7 +3,7 @@
 //! The driver waits for each such key with one ticket. A new element of a list or a sorted set wakes the client that has waited
 //! longest. That client may be gone, or be served elsewhere. So while the key has elements, each tick wakes twice as many more.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::Ordering;
 
 use quorate_keyspace::{Db, Ticket};
@@ -40,8 +40,8 @@ struct Queued {
 #[derive(Default)]
 pub(super) struct Awaits {
     waiters: BTreeMap<WaiterId, Waiter>,
-    queues: BTreeMap<Key, Queue>,
-    keys: BTreeMap<Ticket, Key>,
+    queues: HashMap<Key, Queue>,
+    keys: HashMap<Ticket, Key>,
     /// Keys that had elements at the last look, each with the number of waiters to wake at the next.
     waking: BTreeMap<Key, usize>,
     serial: u64,

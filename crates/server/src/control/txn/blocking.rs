@@ -6,7 +6,7 @@
 //! A batch has one receipt, and a seal waits for its end. So the request of a guest waits only for a moment, and then goes back to its
 //! gateway for the next attempt.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -47,7 +47,7 @@ struct Waiting {
 
 #[derive(Default)]
 pub(super) struct Blocked {
-    waiting: BTreeMap<RequestId, Waiting>,
+    waiting: HashMap<RequestId, Waiting>,
     timers: BTreeSet<Timer>,
 }
 
@@ -220,7 +220,7 @@ fn wait_of(work: &mut Work, now: UnixMs) -> Option<Waiting> {
         work.job.calls.first().filter(|_| work.job.kind == JobKind::Command && split::is_null(&work.product.reply))?;
     let spec = call.command.spec;
     let block = split::block(call.command.spec, Args::new(&borrowed(&call.words)), now)?;
-    let versions = BTreeMap::from_iter(std::mem::take(&mut work.product.notes.versions));
+    let versions: HashMap<_, _> = HashMap::from_iter(std::mem::take(&mut work.product.notes.versions));
     let keys = Vec::from_iter(
         block.keys.iter().map(|key| (Key::new(work.job.db, key), versions.get(&**key).copied().flatten())),
     );

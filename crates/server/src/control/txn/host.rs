@@ -1,6 +1,6 @@
 //! This node as the machines of a transaction see it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,8 +58,8 @@ pub(super) struct Node {
     /// How far the attempts that run on this thread have come.
     pub(super) ran: Vec<(RequestId, Ran)>,
     pub(super) finished: Vec<(RequestId, Outcome)>,
-    callers: BTreeMap<Caller, Origin>,
-    postponed: BTreeMap<Ticket, Postponed>,
+    callers: HashMap<Caller, Origin>,
+    postponed: HashMap<Ticket, Postponed>,
     /// Responses that wait for the end of the batch.
     responses: Vec<(Origin, Vec<u8>)>,
     /// The end of the log when the replicas were last asked for acknowledgements.
@@ -82,8 +82,8 @@ impl Node {
             ran: Vec::new(),
             works: BTreeMap::new(),
             finished: Vec::new(),
-            callers: BTreeMap::new(),
-            postponed: BTreeMap::new(),
+            callers: HashMap::new(),
+            postponed: HashMap::new(),
             responses: Vec::new(),
             acks_asked_at: Offset(0),
             wants_acks: false,

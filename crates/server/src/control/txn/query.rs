@@ -48,7 +48,7 @@ pub(super) struct Wait {
     pub(super) keys: Vec<(Key, Version)>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Key {
     pub(super) db: u16,
     pub(super) name: Vec<u8>,

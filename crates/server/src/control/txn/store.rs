@@ -3,7 +3,7 @@
 mod databases;
 mod drafts;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use quorate_cluster::{Map, packet};
@@ -54,7 +54,7 @@ pub(super) struct Store {
     pub(super) interruptions: u64,
     /// Keys that may serve blocked clients, once their slots have no intent.
     ready: Vec<(Db, Box<[u8]>)>,
-    drafts: BTreeMap<TxnId, Draft>,
+    drafts: HashMap<TxnId, Draft>,
     pub(super) instants: Notices,
     /// For steps with commands of the server.
     client: Option<Private>,
@@ -80,7 +80,7 @@ impl Store {
             is_outdated: false,
             interruptions: 0,
             ready: Vec::new(),
-            drafts: BTreeMap::new(),
+            drafts: HashMap::new(),
             instants: Notices::default(),
             client: None,
             messages: VecDeque::new(),

@@ -1,6 +1,6 @@
 //! The figures about expiry that the upkeep thread keeps for INFO.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
@@ -15,7 +15,7 @@ pub struct ActiveExpiry {
     /// Estimated share of the keys with an expiry that have expired but are not removed yet, in millionths.
     stale_millionths: AtomicU64,
     /// Average time to live of the keys with an expiry, milliseconds, by database. Moving averages of samples.
-    ttls: Mutex<BTreeMap<Db, i64>>,
+    ttls: Mutex<HashMap<Db, i64>>,
 }
 
 impl ActiveExpiry {
