@@ -327,13 +327,13 @@ impl<'a> KeyView<'a> {
     fn look(&mut self, db: Db, key: &[u8], touch: bool) -> Option<&'a Record> {
         let slot = self.slot_of(key);
         // SAFETY: the slot is held, and no mutable reference into it is alive.
-        let entry = unsafe { self.space.data(slot) }.table(db)?.find(self.hash_of(key), key)?;
+        let mut entry = unsafe { self.space.data(slot) }.table(db)?.find(self.hash_of(key), key)?;
         if self.scope.expiry != Expiry::Ignore && self.is_due(entry) {
             self.expire_now(db, key);
             return None;
         }
-        if entry.field_expiry().is_some() && !self.look_after_fields(db, key) {
-            return None;
+        if entry.field_expiry().is_some() {
+            entry = self.look_after_fields(db, key)?;
         }
         if touch {
             let access = self.scope.access.after_read(entry.access(), self.scope.now, &mut self.scope.rng.borrow_mut());

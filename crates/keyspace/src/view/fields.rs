@@ -8,29 +8,33 @@
 //! first ([`KeyView::settle_fields`]), and a hash without a visible field is removed as a whole.
 
 use super::{EntryMut, Expiry, KeyView, Notice};
-use crate::entry::ValueMut;
+use crate::entry::{Record, ValueMut};
 use crate::space::Db;
 use quorate_values::{Hash, ValueRef};
 
 /// Most fields removed per lookup.
 const MOST: usize = 256;
 
-impl KeyView<'_> {
-    /// Removes or hides the expired fields of a hash, as [`Expiry`] says; false if no field is left to see.
+impl<'a> KeyView<'a> {
+    /// Removes or hides the expired fields of a hash, as [`Expiry`] says; `None` if no field is left to see.
+    ///
+    /// The change ends each earlier reference into the slot. So this returns a new one, which is valid as that of `look` is.
     #[cold]
-    pub(super) fn look_after_fields(&mut self, db: Db, key: &[u8]) -> bool {
+    pub(super) fn look_after_fields(&mut self, db: Db, key: &[u8]) -> Option<&'a Record> {
         self.expire_fields(db, key);
         let until = (self.scope.expiry != Expiry::Ignore).then_some(self.scope.now);
-        let Some(hash) = self.hash_at(db, key) else { return false };
+        let hash = self.hash_at(db, key)?;
         hash.hide_due(until);
         if !hash.is_empty() {
-            return true;
+            // SAFETY: the slot is held, and no mutable reference into it is alive.
+            let data = unsafe { self.space.data(self.slot_of(key)) };
+            return data.table(db)?.find(self.hash_of(key), key);
         }
         let count = hash.len_of_all();
         if self.may_expire(key) {
             self.note_expired_fields(db, key, count, Vec::new());
         }
-        false
+        None
     }
 
     fn hash_at(&self, db: Db, key: &[u8]) -> Option<&Hash> {
@@ -72,7 +76,7 @@ impl KeyView<'_> {
         self.before_change(slot, db, hash, key);
         let space = self.space;
         let counters = self.counters;
-        // SAFETY: the slot is held, and no other reference into it is alive.
+        // SAFETY: the slot is held. Other references into it borrow the view, except that of `look`, which is not used again.
         let data = unsafe { space.data_mut(slot) };
         let Some(entry) = data.table_mut(db).get_mut(hash, key) else { return 0 };
         let mut entry = EntryMut::new(entry, space, counters, slot, db);

@@ -37,11 +37,12 @@ use std::time::Instant;
 
 use parking_lot::{Mutex, RwLock};
 use quorate_commands::CommandError;
+use quorate_keyspace::Exclusive;
 use quorate_scripting::{
     Call, Engine, Flags, Functions, Held, Host, LibraryError, LoadError, Options, Outcome, ScriptId,
 };
 
-use crate::data::clients::sessions::StillBusy;
+use crate::data::clients::sessions::{Everyone, SessionMut, StillBusy};
 use crate::data::memory::{Memory, Meter};
 use crate::data::push::trackers::Trackers;
 use crate::data::scripts::cache::{Cache, Retention, Usage};
@@ -106,7 +107,7 @@ impl Scripts {
 
     /// Bytes that become free when the current scripts and functions end.
     pub fn passing_bytes(&self) -> u64 {
-        self.runs.lock().iter().map(|run| run.going.load(Ordering::Relaxed).max(run.passing()) as u64).sum()
+        self.runs.lock().iter().map(|run| run.going.load(Ordering::Acquire).max(run.passing()) as u64).sum()
     }
 
     /// The error for a client that has to wait for a busy script.
@@ -133,7 +134,18 @@ impl Scripts {
 
     /// Returns a guard if a script is busy. While the guard lives, the script stays busy.
     pub fn while_busy(&self) -> Option<StillBusy> {
-        StillBusy::of(&self.busy)
+        // SAFETY: only `Busy` changes the number, and it lives within the run of its script.
+        unsafe { StillBusy::of(&self.busy) }
+    }
+
+    /// All sessions, for a command with exclusive access, which may be part of a busy script.
+    pub fn everyone<'s, 'b>(
+        &'s self,
+        own: &'s mut SessionMut<'_>,
+        exclusive: &'s mut Exclusive<'b>,
+    ) -> Everyone<'s, 'b> {
+        // SAFETY: `while_busy` passes the same lock.
+        unsafe { own.everyone(exclusive, &self.busy) }
     }
 
     /// Ends all running scripts once they are overdue, even those that have written, because the server shuts down.
@@ -465,7 +477,8 @@ impl Interpreter {
             meter.tell(memory);
             memory.sample(trackers);
         }
-        self.run.going.store(0, Ordering::Relaxed);
+        // Publishes the lower figure of used memory. With the old one, another thread would evict keys.
+        self.run.going.store(0, Ordering::Release);
         self.run.vm_bytes.store(self.engine.vm_memory() as u64, Ordering::Relaxed);
         let functions = self.functions.as_ref().map_or(0, Functions::vm_memory);
         self.run.function_vm_bytes.store(functions as u64, Ordering::Relaxed);

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use parking_lot::{ArcRwLockReadGuard, RawRwLock, RwLock};
+use parking_lot::{ArcRwLockReadGuard, RawRwLock, RwLock, RwLockWriteGuard};
 use quorate_keyspace::{Exclusive, Locker, Member};
 
 use crate::data::clients::client::{Client, ClientId, Session};
@@ -115,9 +115,19 @@ impl<'a> SessionMut<'a> {
         SessionMut { cell: self.cell, session: self.session }
     }
 
-    /// All sessions, including this one.
-    pub fn everyone<'s, 'b>(&'s mut self, exclusive: &'s mut Exclusive<'b>) -> Everyone<'s, 'b> {
-        Everyone { exclusive, own: Some(Loan::of(self.reborrow())) }
+    /// All sessions, including this one. A command of a busy script first waits until no quiet thread uses one.
+    ///
+    /// # Safety
+    /// `busy` is the one that the network threads pass to [`StillBusy::of`].
+    pub unsafe fn everyone<'s, 'b>(
+        &'s mut self,
+        exclusive: &'s mut Exclusive<'b>,
+        busy: &'s RwLock<usize>,
+    ) -> Everyone<'s, 'b> {
+        // With exclusive access, only a script of this thread can be busy.
+        let is_busy = *busy.read_recursive() > 0;
+        let guard = if is_busy { Some(busy.write()) } else { None };
+        Everyone { exclusive, own: Some(Loan::of(self.reborrow())), _busy: guard }
     }
 
     /// The sessions of the other clients of the same network thread.
@@ -151,13 +161,15 @@ pub struct Everyone<'a, 'b> {
     exclusive: &'a mut Exclusive<'b>,
     /// The session of the client whose command asks.
     own: Option<Loan<'a>>,
+    /// Excludes each [`StillBusy`].
+    _busy: Option<RwLockWriteGuard<'a, usize>>,
 }
 
 impl<'b> Everyone<'_, 'b> {
     /// Waits for exclusive access and runs `work`. The calling thread uses no session: if it did, it would be active
     /// itself, and wait for itself.
     pub fn run<R>(member: &mut Member, work: impl FnOnce(&mut Everyone<'_, '_>) -> R) -> R {
-        member.exclusively(|exclusive| work(&mut Everyone { exclusive, own: None }))
+        member.exclusively(|exclusive| work(&mut Everyone { exclusive, own: None, _busy: None }))
     }
 
     /// The proof of exclusive access.
@@ -180,8 +192,8 @@ impl<'b> Everyone<'_, 'b> {
             Some(own) if std::ptr::eq(own.session.cell, cell) => own.session.reborrow(),
             _ => {
                 assert!(!cell.owner.is_private(), "another thread uses this session without exclusive access");
-                // SAFETY: all other threads are quiet, so none of them uses a session. This thread uses only sessions
-                // that were lent, and the one that borrows this token.
+                // SAFETY: all other threads are quiet and have no `StillBusy`, so none of them uses a session. This thread
+                // uses only sessions that were lent, and the one that borrows this token.
                 unsafe { cell.get_unlent() }
             }
         };
@@ -216,8 +228,9 @@ pub struct StillBusy {
 }
 
 impl StillBusy {
-    /// `busy` is the number of busy scripts.
-    pub fn of(busy: &Arc<RwLock<usize>>) -> Option<StillBusy> {
+    /// # Safety
+    /// `busy` is the number of this server's busy scripts. The thread of each one is active or has exclusive access.
+    pub unsafe fn of(busy: &Arc<RwLock<usize>>) -> Option<StillBusy> {
         // Don't queue behind a waiting writer: the thread of the busy script also serves its clients this way.
         let busy = busy.read_arc_recursive();
         (*busy > 0).then(|| StillBusy { _busy: busy })
@@ -307,9 +320,8 @@ impl Presence {
 
     /// Lets a quiet thread use its sessions for as long as a script is busy, or until it becomes active.
     ///
-    /// This is sound because no other thread uses them meanwhile. While a script is busy, no thread has exclusive
-    /// access except perhaps the script's own, and the commands of a busy script use no session but its client's. The
-    /// script stays busy for as long as `busy` lives.
+    /// The script stays busy for as long as `busy` lives, so no thread but its own can have exclusive access. That one
+    /// reaches other sessions only through [`SessionMut::everyone`], which waits for the end of `busy`.
     pub fn stay_quiet_holding(&mut self, busy: StillBusy) {
         assert!(self.active_owner == Owner::NONE, "an active thread needs no busy script");
         self.busy_script = Some(busy);
@@ -330,8 +342,9 @@ impl Presence {
         work: impl FnOnce(&mut Everyone<'_, '_>) -> R,
     ) -> Option<R> {
         self.leave();
-        let result =
-            self.member.exclusively_and_stay_unless(gives_up, |exclusive| work(&mut Everyone { exclusive, own: None }));
+        let result = self.member.exclusively_and_stay_unless(gives_up, |exclusive| {
+            work(&mut Everyone { exclusive, own: None, _busy: None })
+        });
         self.active_owner = if result.is_some() { self.owner } else { Owner::NONE };
         result
     }

@@ -339,7 +339,7 @@ impl<'b> Cx<'_, 'b> {
     /// # Panics
     /// If the command's specification lacks `Flags::EXCLUSIVE`.
     pub fn everyone(&mut self) -> Everyone<'_, 'b> {
-        self.session.everyone(self.access.exclusive())
+        self.data.scripts.everyone(&mut self.session, self.access.exclusive())
     }
 
     /// Runs `work` with the output back in the session, for commands that measure a client's memory.
