@@ -4,7 +4,7 @@
 //! one look. It tries refused files again at each look, because time alone can make them the better ones.
 
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::{Duration, SystemTime};
@@ -21,6 +21,8 @@ const LOOK_PERIOD: Duration = Duration::from_secs(1);
 /// Changes whenever a file is written, replaced, or gets other permissions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Stamp {
+    /// The folder at the end of all symbolic links.
+    folder: PathBuf,
     inode: u64,
     bytes: u64,
     modified: Option<SystemTime>,
@@ -32,6 +34,7 @@ struct Stamp {
 fn stamp(path: &Path) -> Option<Stamp> {
     let file = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
     Some(Stamp {
+        folder: path.canonicalize().ok()?.parent()?.to_owned(),
         inode: file.ino(),
         bytes: file.len(),
         modified: file.modified().ok(),
@@ -42,6 +45,12 @@ fn stamp(path: &Path) -> Option<Stamp> {
 
 fn stamps(recipe: &Recipe) -> Vec<Option<Stamp>> {
     files::paths(&recipe.settings).iter().map(|path| stamp(path)).collect()
+}
+
+/// Whether links now lead to another folder for all files. Kubernetes renews a Secret in this way, and no operator is there to
+/// confirm a doubtful change. Each pod that starts has the new files, so the running ones must follow.
+fn is_new_folder(old: &[Option<Stamp>], new: &[Option<Stamp>]) -> bool {
+    old.iter().zip(new).all(|pair| matches!(pair, (Some(old), Some(new)) if old.folder != new.folder))
 }
 
 #[derive(Debug)]
@@ -117,8 +126,9 @@ impl Reloader {
             state.refusal = None;
             return false;
         }
+        let is_ordered = is_new_folder(&state.stamps_in_use, &seen);
         drop(state);
-        let successor = self.successor(now);
+        let successor = self.successor(now, is_ordered);
         if stamps(&self.recipe) != seen {
             return false;
         }
@@ -134,15 +144,15 @@ impl Reloader {
         state.refusal.is_none()
     }
 
-    fn successor(&self, now: Timestamp) -> Result<Loaded, String> {
+    fn successor(&self, now: Timestamp, is_ordered: bool) -> Result<Loaded, String> {
         let new = self.recipe.load().map_err(|error| format!("{error}. Repair the files before the next restart"))?;
         let old = self.in_use();
         if let Some(fault) = new.new_fault(&old, now) {
             return Err(fault);
         }
         match new.doubt(&old, now) {
-            Some(doubt) => Err(format!("{doubt}. If the files are right, restart this process")),
-            None => Ok(new),
+            Some(doubt) if !is_ordered => Err(format!("{doubt}. If the files are right, restart this process")),
+            _ => Ok(new),
         }
     }
 }

@@ -232,6 +232,32 @@ fn a_doubtful_change_waits_for_an_order_or_for_the_expiry() {
 }
 
 #[test]
+fn a_renewed_secret_of_kubernetes_may_have_a_new_ca_but_no_fault() {
+    let [old, new] = [2400, 2400].map(Pair::root);
+    let mounted = Folder(tempfile::tempdir().unwrap());
+    let link = |name: &str, target: &std::path::Path| {
+        let next = mounted.0.path().join("next");
+        std::os::unix::fs::symlink(target, &next).unwrap();
+        std::fs::rename(next, mounted.0.path().join(name)).unwrap();
+    };
+    for name in ["node.crt", "node.key", "ca.crt"] {
+        link(name, format!("..data/{name}").as_ref());
+    }
+    let first = Folder::with(&old.node(), &[&old]);
+    link("..data", first.0.path());
+    let running = mounted.server(PEERS);
+
+    let faulty = Folder::with(&new.node(), &[&old]);
+    link("..data", faulty.0.path());
+    assert_refuses(&running, "no CA in");
+
+    let renewed = Folder::with(&new.node(), &[&new]);
+    link("..data", renewed.0.path());
+    assert!(reloads(running.outgoing()));
+    met(&running, renewed.server(PEERS).outgoing()).unwrap();
+}
+
+#[test]
 fn a_client_replaces_its_expired_certificate_but_takes_no_foreign_or_early_one() {
     let root = Pair::root(2400);
     let server = Folder::with(&root.node(), &[&root]).server("");
