@@ -39,6 +39,9 @@ pub(crate) fn of_server(pod: &Pod) -> Result<String> {
             line("cluster-vote", &[if options.no_volume { "primary" } else { "always" }]),
             line("cluster-node-timeout", &[SILENCE]),
             line("cluster-announce-hostname", &[&pod.host()]),
+            // Behind the sidecar of a service mesh, each connection seems to come from a loopback address.
+            line("cluster-announce-ip", &[&pod.ip.to_string()]),
+            line("replica-announce-ip", &[&pod.ip.to_string()]),
         ]);
     } else {
         lines.push(line("replica-announce-ip", &[&pod.host()]));

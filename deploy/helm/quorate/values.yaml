@@ -61,6 +61,9 @@ separateBy: zone
 joins: ""
 nodeSelector: {}
 tolerations: []
+# For all pods of the release. They can't replace the labels by which the chart finds its pods.
+podLabels: {}
+podAnnotations: {}
 
 networkPolicy:
   enabled: true

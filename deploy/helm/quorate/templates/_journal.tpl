@@ -19,8 +19,7 @@ spec:
   selector:
     matchLabels: {{- include "quorate.podLabels" . | nindent 6 }}
   template:
-    metadata:
-      labels: {{- include "quorate.podLabels" . | nindent 8 }}
+    metadata: {{- include "quorate.podMetadata" . | nindent 6 }}
     spec:
       {{- include "quorate.pod" (dict "root" .root "component" .component "user" 999) | nindent 6 }}
       {{- with $own.serviceAccount }}

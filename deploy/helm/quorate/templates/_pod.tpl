@@ -43,6 +43,34 @@ topologySpreadConstraints:
   {{- end }}
 {{- end }}
 
+{{/* The labels and annotations of a pod. Call it with `root`, `component`, and perhaps `files`, whose change replaces the pod. */}}
+{{- define "quorate.podMetadata" -}}
+{{- $labels := dict -}}
+{{- $annotations := dict -}}
+{{- if has .component (list "server" "sentinel") -}}
+{{- $annotations = dict "prometheus.io/scrape" "true" "prometheus.io/port" "9121" -}}
+{{- end -}}
+{{- /* `--set` gives numbers and booleans, but Kubernetes takes only strings. */ -}}
+{{- range $name, $value := .root.Values.podLabels -}}
+{{- $_ := set $labels $name (kindIs "string" $value | ternary $value (toJson $value)) -}}
+{{- end -}}
+{{- range $name, $value := .root.Values.podAnnotations -}}
+{{- $_ := set $annotations $name (kindIs "string" $value | ternary $value (toJson $value)) -}}
+{{- end -}}
+{{- with .files -}}
+{{- $_ := set $annotations "checksum/files" (sha256sum .) -}}
+{{- end -}}
+{{- /* A sidecar that never ends would keep the Job, and so the upgrade, from ending. */ -}}
+{{- if eq .component "scale" -}}
+{{- $_ := set $labels "sidecar.istio.io/inject" "false" -}}
+{{- $_ := set $annotations "linkerd.io/inject" "disabled" -}}
+{{- end -}}
+labels: {{- include "quorate.podLabels" . | fromYaml | mergeOverwrite $labels | toYaml | nindent 2 }}
+{{- with $annotations }}
+annotations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
 {{/* `--set zone=1` gives a number. */}}
 {{- define "quorate.zone" -}}
 {{- if kindIs "string" .Values.zone }}{{ .Values.zone }}{{ else if not (kindIs "invalid" .Values.zone) }}{{ int64 .Values.zone }}{{ end }}

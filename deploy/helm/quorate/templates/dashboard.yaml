@@ -16,8 +16,7 @@ spec:
   selector:
     matchLabels: {{- include "quorate.podLabels" (dict "root" . "component" "dashboard") | nindent 6 }}
   template:
-    metadata:
-      labels: {{- include "quorate.podLabels" (dict "root" . "component" "dashboard") | nindent 8 }}
+    metadata: {{- include "quorate.podMetadata" (dict "root" . "component" "dashboard") | nindent 6 }}
     spec:
       {{- include "quorate.pod" (dict "root" . "component" "dashboard" "user" 999) | nindent 6 }}
       containers:

@@ -10,10 +10,7 @@ spec:
   selector:
     matchLabels: {{- include "quorate.podLabels" (dict "root" . "component" "router") | nindent 6 }}
   template:
-    metadata:
-      labels: {{- include "quorate.podLabels" (dict "root" . "component" "router") | nindent 8 }}
-      annotations:
-        checksum/files: {{ .Files.Get "files/haproxy.cfg" | sha256sum }}
+    metadata: {{- include "quorate.podMetadata" (dict "root" . "component" "router" "files" (.Files.Get "files/haproxy.cfg")) | nindent 6 }}
     spec:
       {{- include "quorate.pod" (dict "root" . "component" "router" "user" 99) | nindent 6 }}
       containers:

@@ -35,8 +35,7 @@ metadata: { name: {{ $name }}, annotations: {{ merge (dict "helm.sh/hook-weight"
 spec:
   backoffLimit: 3
   template:
-    metadata:
-      labels: {{- include "quorate.podLabels" (dict "root" . "component" "scale") | nindent 8 }}
+    metadata: {{- include "quorate.podMetadata" (dict "root" . "component" "scale") | nindent 6 }}
     spec:
       {{- include "quorate.pod" (dict "root" . "component" "scale" "user" 999) | nindent 6 }}
       restartPolicy: Never

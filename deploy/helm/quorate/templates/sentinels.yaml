@@ -15,12 +15,7 @@ spec:
   selector:
     matchLabels: {{- include "quorate.podLabels" (dict "root" . "component" "sentinel") | nindent 6 }}
   template:
-    metadata:
-      labels: {{- include "quorate.podLabels" (dict "root" . "component" "sentinel") | nindent 8 }}
-      annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "9121"
-        checksum/files: {{ include "quorate.sentinelConf" . | sha256sum }}
+    metadata: {{- include "quorate.podMetadata" (dict "root" . "component" "sentinel" "files" (include "quorate.sentinelConf" .)) | nindent 6 }}
     spec:
       {{- include "quorate.pod" (dict "root" . "component" "sentinel" "user" 999) | nindent 6 }}
       terminationGracePeriodSeconds: {{ include "quorate.grace" . }}

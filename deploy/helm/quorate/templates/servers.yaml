@@ -13,12 +13,7 @@ spec:
   selector:
     matchLabels: {{- include "quorate.podLabels" (dict "root" . "component" "server") | nindent 6 }}
   template:
-    metadata:
-      labels: {{- include "quorate.podLabels" (dict "root" . "component" "server") | nindent 8 }}
-      annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "9121"
-        checksum/files: {{ include "quorate.serverConf" . | sha256sum }}
+    metadata: {{- include "quorate.podMetadata" (dict "root" . "component" "server" "files" (include "quorate.serverConf" .)) | nindent 6 }}
     spec:
       {{- include "quorate.pod" (dict "root" . "component" "server" "user" 999) | nindent 6 }}
       terminationGracePeriodSeconds: {{ include "quorate.grace" . }}

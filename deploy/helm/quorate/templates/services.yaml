@@ -41,6 +41,11 @@ spec:
   ports:
     - { name: redis, port: 6379 }
     - { name: metrics, port: 9121 }
+    # A service mesh encrypts only the ports that a Service names.
+    - { name: tcp-plain, port: 6400 }
+    {{- if eq $mode "cluster" }}
+    - { name: tcp-bus, port: 16379 }
+    {{- end }}
 {{- if eq $mode "replication" }}
 ---
 # Replicas connect here. The address stays when the primary restarts, so they don't wait for the caches of DNS.
