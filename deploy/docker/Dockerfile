@@ -7,13 +7,12 @@ ARG TARGETARCH
 ARG QUORATE_COMMIT
 WORKDIR /src
 COPY . .
-# The build runs on this machine's processor, also for another one: emulation would take hours. On arm64, kernels use pages of 4 to
-# 64 KiB, and jemalloc has to know the largest.
+# The build runs on this machine's processor, also for another one: emulation would take hours.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target,sharing=locked <<END
 set -eu
 case "$TARGETARCH" in
     amd64) cpu=x86_64 package=x86-64 ;;
-    arm64) cpu=aarch64 package=aarch64; export JEMALLOC_SYS_WITH_LG_PAGE=16 ;;
+    arm64) cpu=aarch64 package=aarch64 ;;
     *) echo "There is no build for $TARGETARCH, only for amd64 and arm64." >&2; exit 1 ;;
 esac
 if ! command -v "$cpu-linux-gnu-g++"; then
@@ -40,9 +39,9 @@ COPY deploy/docker/entrypoint.sh /usr/local/bin/entrypoint.sh
 VOLUME /data
 WORKDIR /data
 USER quorate
-EXPOSE 6379 16379 26379 7379 7400 9121
+EXPOSE 6379 6380 16379 16380 26379 7379 7400 9121
 STOPSIGNAL SIGTERM
-# Tests this process alone: a fault of another node must not restart it.
-HEALTHCHECK --interval=5s --timeout=3s --start-period=30s CMD ["sh", "-c", "quorate status --live --quiet 127.0.0.1:${PORT:-6379}"]
+# Tests this process alone: a fault of another node must not restart it. A host's folder of `quorate init` names its own address.
+HEALTHCHECK --interval=5s --timeout=3s --start-period=30s CMD ["sh", "-c", "[ -z $PORT ] && [ -f quorate.conf ] && own=quorate.conf; exec quorate status --live --quiet ${own:-127.0.0.1:${PORT:-6379}}"]
 ENTRYPOINT ["entrypoint.sh"]
 CMD ["redis-server", "--protected-mode", "no"]

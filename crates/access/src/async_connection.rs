@@ -9,7 +9,7 @@ use quorate_topology::{Address, Fault, OBSERVER};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::failure::fault;
+use crate::failure::{SPEAKS_TLS, fault};
 use crate::maybe_tls::MaybeTlsStream;
 
 /// The maximum length of a reply, in bytes; the connection fails if a server sends more.
@@ -137,7 +137,7 @@ impl AsyncConnection {
             return Fault::Foreign("it speaks HTTP".to_owned());
         }
         match rest.first() {
-            Some(0x15 | 0x16) => Fault::Foreign("it speaks TLS; try --tls".to_owned()),
+            Some(0x15 | 0x16) => Fault::Foreign(SPEAKS_TLS.to_owned()),
             _ => Fault::Foreign("it does not speak RESP".to_owned()),
         }
     }

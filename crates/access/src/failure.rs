@@ -13,6 +13,9 @@ const NAME_THE_CA: &str = "Name the deployment's folder, or its CA with --cacert
 #[error("{0}")]
 pub struct LastingError(pub String);
 
+pub(crate) const SPEAKS_TLS: &str = "it speaks TLS; try --tls";
+const TLS_FAILED: &str = "TLS failed";
+
 /// The error for an error reply. `event` names the server and the request, and `variable` should hold the password.
 pub fn refusal(event: &str, error: &str, variable: &str) -> anyhow::Error {
     // A server repeats the arguments of a command that it lacks, and they may be passwords.
@@ -40,16 +43,21 @@ pub(crate) fn fault(error: &io::Error) -> Fault {
         ErrorKind::TimedOut | ErrorKind::WouldBlock => Fault::Silent,
         ErrorKind::UnexpectedEof => Fault::Closed,
         ErrorKind::InvalidData if has_unknown_issuer(error) => {
-            Fault::Other(format!("TLS failed: {error}. {NAME_THE_CA}"))
+            Fault::Other(format!("{TLS_FAILED}: {error}. {NAME_THE_CA}"))
         }
         ErrorKind::InvalidData if error.to_string().contains("corrupt message") => {
-            Fault::Other("TLS failed, because this port has none. Use redis://, or leave out --tls".to_owned())
+            Fault::Other(format!("{TLS_FAILED}, because this port has none. Use redis://, or leave out --tls"))
         }
-        ErrorKind::InvalidData => Fault::Foreign(format!("TLS failed: {error}")),
+        ErrorKind::InvalidData => Fault::Foreign(format!("{TLS_FAILED}: {error}")),
         // Errors of the resolver have no kind of their own.
         _ if error.raw_os_error().is_none() => Fault::Unresolved,
         _ => Fault::Other(error.to_string()),
     }
+}
+
+/// Whether the other process has answered, but its TLS and ours don't agree.
+pub fn is_tls_mismatch(fault: &Fault) -> bool {
+    matches!(fault, Fault::Foreign(text) | Fault::Other(text) if text == SPEAKS_TLS || text.starts_with(TLS_FAILED))
 }
 
 fn has_unknown_issuer(error: &io::Error) -> bool {

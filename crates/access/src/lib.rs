@@ -8,6 +8,8 @@
 //!
 //! Tools with threads use a [`Connection`], and those with tasks an [`AsyncConnection`]. Both log in by the same handshake.
 
+#![forbid(unsafe_code)]
+
 mod async_connection;
 mod connection;
 pub mod discovery;
@@ -19,7 +21,7 @@ mod target;
 
 pub use async_connection::{AsyncConnection, call_once};
 pub use connection::{Closer, Connection, dial, text};
-pub use failure::{LastingError, fault_of, refusal};
+pub use failure::{LastingError, fault_of, is_tls_mismatch, refusal};
 pub use options::{LoginOptions, Variables, secret, secret_in};
 pub use quorate_client::{ANSWER_TIMEOUT, Login};
 pub use quorate_topology::Address;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_access::{Login, TARGET_HELP, Target, call_once};
+use quorate_access::{Login, TARGET_HELP, Target, call_once, is_tls_mismatch};
 use quorate_topology::{Address, Explorer, HealthVerdict, Problem, Topology};
 
 use crate::init::FEWEST_HOSTS;
@@ -108,13 +108,14 @@ fn absent_hosts(target: &Target, topology: &Topology) -> Vec<Problem> {
     target.addresses.iter().filter(|address| topology.node(address).is_none()).map(warning).collect()
 }
 
-/// Sends a PING to each process, without a login. Also a process that wants a password or loads its dataset is alive.
+/// Sends a PING to each process, without a login. Also a process that wants a password or TLS, or loads its dataset is alive.
 async fn probe(nodes: &[Address], login: Login, is_quiet: bool) -> u8 {
     let login = login.anonymous();
     let mut status = 0;
     for node in nodes {
         let said = match call_once(node, &login, &["PING"]).await {
             Ok(_) => "answers".to_owned(),
+            Err(fault) if is_tls_mismatch(&fault) => format!("answers, but {fault}"),
             Err(fault) => {
                 status = UNKNOWN;
                 format!("does not answer: {fault}")

@@ -8,6 +8,8 @@
 //!
 //! `api` reads Kubernetes into a `roster`, `peer` talks to servers and Sentinels, and `volume` keeps the files in `/data`.
 
+#![forbid(unsafe_code)]
+
 // Replaces `println!` and its relatives by macros that escape control characters.
 #[macro_use]
 extern crate quorate_stdx;
@@ -79,10 +81,10 @@ pub fn command() -> clap::Command {
     Line::command()
 }
 
-/// Runs `quorate pod` with the arguments that follow it.
-pub fn run(words: &[OsString]) -> ExitCode {
+/// Runs `quorate pod` with the arguments that follow it. It calls `before_exec` just before it becomes a server or a Sentinel.
+pub fn run(words: &[OsString], before_exec: fn()) -> ExitCode {
     let line: Line = quorate_grammar::parse("quorate pod", words);
-    match perform(line.command, &words[1..]) {
+    match perform(line.command, &words[1..], before_exec) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("quorate pod: {error:#}");
@@ -91,9 +93,9 @@ pub fn run(words: &[OsString]) -> ExitCode {
     }
 }
 
-fn perform(command: Command, arguments: &[OsString]) -> Result<()> {
+fn perform(command: Command, arguments: &[OsString], before_exec: fn()) -> Result<()> {
     match command {
-        Command::Start(options) => start::run(&Pod::new(options)?, arguments),
+        Command::Start(options) => start::run(&Pod::new(options)?, arguments, before_exec),
         Command::Stop(options) => stop::run(Pod::new(options)?),
         Command::Restore(options) => restore::run(&Pod::new(options)?),
         Command::Scale { name, replicas } => api::Api::of_this_pod()?.scale(&name, replicas),

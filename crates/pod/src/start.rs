@@ -31,8 +31,8 @@ const SENTINEL_PATIENCE: Duration = Duration::from_secs(10);
 const PIPE: usize = 4096;
 
 /// Returns only with an error. `arguments` are those of this command.
-pub(crate) fn run(pod: &Pod, arguments: &[OsString]) -> Result<()> {
-    // The first process of a container ignores signals without a handler, and Kubernetes would wait for the whole grace period.
+pub(crate) fn run(pod: &Pod, arguments: &[OsString], before_exec: fn()) -> Result<()> {
+    // A pod that is stopped while it waits has not failed.
     signal_hook::flag::register_conditional_shutdown(signal_hook::consts::SIGTERM, 0, Arc::new(true.into()))?;
     let volume = Volume::of_this_pod();
     let mut log = Log::default();
@@ -62,6 +62,7 @@ pub(crate) fn run(pod: &Pod, arguments: &[OsString]) -> Result<()> {
     let (input, mut output) = std::io::pipe()?;
     output.write_all(text.as_bytes())?;
     drop(output);
+    before_exec();
     Err(command.arg("-").stdin(input).exec()).context("can't start the process")
 }
 

@@ -12,7 +12,7 @@ use quorate::migration::ThisServer;
 use quorate_server::os::allocator;
 use quorate_server::os::allocator::Jemalloc;
 use quorate_server::os::clock::unix_now;
-use quorate_server::os::{huge_pages, log};
+use quorate_server::os::{first_process, huge_pages, log};
 use quorate_server::persist;
 use quorate_server::program::start;
 use quorate_stdx::printable;
@@ -62,11 +62,14 @@ static BEFORE_THE_ALLOCATOR: extern "C" fn() = huge_pages::postpone;
 const OUTPUT_CLOSED: u8 = 141;
 
 fn main() -> ExitCode {
+    first_process::end_at_stop_signals();
     quorate_values::set_page_size(allocator::page_size());
     quorate::assemble_server();
     let arguments: Vec<Vec<u8>> = std::env::args_os().map(std::os::unix::ffi::OsStringExt::into_vec).collect();
     let invocation = command_line::read(&arguments);
-    if !matches!(invocation, Invocation::Server(_) | Invocation::Proxy(_)) {
+    if matches!(invocation, Invocation::Server(_) | Invocation::Proxy(_)) {
+        first_process::ignore_orphans();
+    } else {
         // The processes that it starts would inherit the setting.
         huge_pages::allow(true);
     }
@@ -102,7 +105,7 @@ fn run(invocation: Invocation) -> ExitCode {
         Invocation::Migrate(words) => quorate_operator::migration::run(&words, &ThisServer),
         Invocation::Backup(words) => quorate_link::backup::run(&words),
         Invocation::Link(words) => quorate_link::link::run(&words),
-        Invocation::Pod(words) => quorate_pod::run(&words),
+        Invocation::Pod(words) => quorate_pod::run(&words, first_process::hold_stop_signals),
         Invocation::View(command, words) => quorate_console::run(&command, &words),
         Invocation::Manual(folder) => match quorate::manual::write_pages(&folder) {
             Ok(()) => ExitCode::SUCCESS,

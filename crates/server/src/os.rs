@@ -4,6 +4,7 @@ pub mod allocator;
 pub mod clock;
 pub mod descriptors;
 pub mod dial;
+pub mod first_process;
 pub mod group;
 pub mod huge_pages;
 pub mod link;

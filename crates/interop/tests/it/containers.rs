@@ -5,14 +5,17 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use quorate_interop::local::Local;
-use quorate_interop::{Make, Ran, Server, await_that, binary, free_port, peers, quorate, repository, tool};
+use quorate_interop::{
+    Make, Process, Ran, Server, await_that, binary, free_port, localhost, peers, quorate, repository, signal, tool,
+    try_ask,
+};
 
 fn deploy(path: &str) -> PathBuf {
     repository("deploy").join(path).canonicalize().unwrap()
 }
 
 /// A shell in a folder that stands for the container: it has the image's programs, and receives the data.
-fn shell(folder: &Path) -> Command {
+pub(crate) fn shell(folder: &Path) -> Command {
     for name in ["quorate", "redis-server"] {
         // The link may be there already.
         let _ = symlink(binary(), folder.join(name));
@@ -59,26 +62,77 @@ fn a_container_with_a_deployment_lasts_until_it_is_stopped() {
     crate::local::require_end_by_signal(&local, &mut run, "-TERM");
 }
 
-#[test]
-fn the_health_check_tests_only_its_own_process() {
+/// Prepares the health check of a container with this volume.
+pub(crate) fn health_check(folder: &Path) -> Command {
     let file = std::fs::read_to_string(deploy("docker/Dockerfile")).unwrap();
     let line = file.lines().find(|line| line.starts_with("HEALTHCHECK")).unwrap();
     let words: Vec<String> = serde_json::from_str(line.split_once(" CMD ").unwrap().1).unwrap();
     let [sh, option, script] = &words[..] else { panic!("{words:?}") };
     assert_eq!((sh.as_str(), option.as_str()), ("sh", "-c"));
+    let mut check = shell(folder);
+    check.args([option, script]).env_remove("PORT");
+    check
+}
+
+#[test]
+fn the_health_check_tests_only_its_own_process() {
     let place = tempfile::tempdir().unwrap();
-    let is_healthy = |port: u16| {
-        let mut check = shell(place.path());
-        check.args([option, script]).env("PORT", port.to_string()).status().unwrap().success()
-    };
+    let is_healthy = |port: u16| health_check(place.path()).env("PORT", port.to_string()).status().unwrap().success();
     // The primary of this replica is gone.
     let server = Server::configured(Make::Ours, &format!("replicaof 127.0.0.1 {}", free_port()));
     assert!(is_healthy(server.port()));
     assert!(server.call(&["CONFIG", "SET", "requirepass", "secret"]).is_some());
     assert!(is_healthy(server.port()), "a password must not make it unhealthy");
+    Ran::of(quorate("init shop --hosts db1 db2 db3").current_dir(place.path())).must();
+    let files = place.path().join("shop/db1").display().to_string();
+    let tls_port = free_port();
+    let tls = format!("tls-cert-file {files}/node.crt tls-key-file {files}/node.key tls-ca-cert-file {files}/ca.crt");
+    assert_eq!(server.ask(&format!("AUTH secret; CONFIG SET {tls} tls-port {tls_port}")), "OK; OK");
+    assert!(is_healthy(tls_port), "TLS must not make it unhealthy");
     server.signal("-STOP");
     assert!(!is_healthy(server.port()), "it hangs");
     assert!(!is_healthy(free_port()), "there is no process");
+}
+
+/// The children of a process, with those that it has not reaped.
+fn children(pid: u32) -> Vec<u32> {
+    let listed = Ran::of(Command::new("ps").args(["-o", "pid=", "--ppid", &pid.to_string()])).out;
+    listed.split_whitespace().map(|child| child.parse().unwrap()).collect()
+}
+
+/// Runs a script as the first process of a namespace, until it has become `quorate`. Returns its parent, and its ID outside.
+fn first_process(folder: &Path, script: &str) -> (Process, u32) {
+    let mut unshare = shell(folder);
+    unshare.args(["-c", "exec unshare --pid --kill-child sh -c \"$0\"", script]);
+    let parent = Process::start(unshare.stdin(Stdio::piped()));
+    let is_waiting = |pid: &u32| std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap().contains("(quorate) S");
+    await_that("the program waits", || children(parent.id()).iter().any(is_waiting));
+    let pid = children(parent.id())[0];
+    (parent, pid)
+}
+
+#[test]
+fn the_first_process_ends_at_a_signal_before_it_has_read_its_configuration() {
+    let place = tempfile::tempdir().unwrap();
+    for (name, status) in [("-TERM", 143), ("-INT", 130)] {
+        let (mut parent, pid) = first_process(place.path(), "exec quorate server -");
+        signal(pid, name);
+        assert_eq!(parent.await_end(), Some(status));
+    }
+}
+
+#[test]
+fn a_server_as_the_first_process_reaps_orphans_and_saves_at_a_signal() {
+    let place = tempfile::tempdir().unwrap();
+    let port = free_port();
+    let (mut parent, pid) =
+        first_process(place.path(), &format!("tail -f /dev/null & exec quorate server --port {port}"));
+    await_that("the server takes a write", || try_ask(localhost(port), "SET a 1") == "OK");
+    signal(children(pid)[0], "-KILL");
+    await_that("the orphan is reaped", || children(pid).is_empty());
+    signal(pid, "-TERM");
+    assert_eq!(parent.await_end(), Some(0));
+    assert!(place.path().join("dump.rdb").exists());
 }
 
 #[test]
@@ -114,19 +168,19 @@ fn the_build_step_chooses_the_tools_for_each_processor() {
     let place = tempfile::tempdir().unwrap();
     for name in ["apt-get", "rustup", "cargo", "x86_64-linux-gnu-strip", "aarch64-linux-gnu-strip"] {
         let program = place.path().join(name);
-        std::fs::write(&program, format!("#!/bin/sh\necho \"{name} $* page=$JEMALLOC_SYS_WITH_LG_PAGE\"\n")).unwrap();
+        std::fs::write(&program, format!("#!/bin/sh\necho \"{name} $* \"\n")).unwrap();
         std::fs::set_permissions(program, std::fs::Permissions::from_mode(0o755)).unwrap();
     }
     let build = |processor: &str| {
         let mut shell = Command::new("/bin/sh");
         Ran::of(shell.args(["-c", script]).env_clear().env("PATH", place.path()).env("TARGETARCH", processor))
     };
-    for (processor, cpu, package, page) in [("amd64", "x86_64", "x86-64", ""), ("arm64", "aarch64", "aarch64", "16")] {
+    for (processor, cpu, package) in [("amd64", "x86_64", "x86-64"), ("arm64", "aarch64", "aarch64")] {
         let calls = build(processor).must();
         for call in [
             format!(" g++-{package}-linux-gnu "),
             format!("rustup target add {cpu}-unknown-linux-gnu "),
-            format!("--profile dist --locked -p quorate --target {cpu}-unknown-linux-gnu page={page}\n"),
+            format!("--profile dist --locked -p quorate --target {cpu}-unknown-linux-gnu "),
             format!("{cpu}-linux-gnu-strip -o /quorate target/{cpu}-unknown-linux-gnu/dist/quorate "),
         ] {
             assert!(calls.contains(&call), "{call}: {calls}");
