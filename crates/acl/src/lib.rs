@@ -11,6 +11,8 @@
 //! which ACL LIST shows. The bits follow from the rules, but not the rules from the bits: `+@all -@dangerous` must also
 //! hold for commands that a later version adds.
 
+#![forbid(unsafe_code)]
+
 mod absent;
 mod catalog;
 mod file;

@@ -4,6 +4,8 @@
 //! processes and perform these steps, and they don't compile while a kind has no test. `topology::recovery` plans the steps after an
 //! outage, which depend on all servers.
 
+#![forbid(unsafe_code)]
+
 mod step;
 
 use std::fmt;

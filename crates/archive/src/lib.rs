@@ -2,6 +2,8 @@
 //!
 //! An object has a name such as `format` or `0001-ab/000-001.qj`, and is read and written whole. All calls block.
 
+#![forbid(unsafe_code)]
+
 mod credentials;
 mod folder;
 mod s3;

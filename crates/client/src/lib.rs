@@ -4,6 +4,8 @@
 //! neither reconnects nor retries. Only a caller that knows how often each request was sent can tell whether a write
 //! was lost.
 
+#![forbid(unsafe_code)]
+
 mod login;
 pub mod step_down;
 

@@ -39,6 +39,8 @@
 //! 6. While [`Cluster::holds_writes`] is true, no write of a client begins. After [`Cluster::writable_until`], none begins
 //!    before [`Input::Replication`]. Writes go on with [`Output::ReleaseWrites`].
 
+#![forbid(unsafe_code)]
+
 mod address;
 mod balance;
 mod bus;

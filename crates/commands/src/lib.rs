@@ -3,6 +3,8 @@
 //! Each group of commands has a directory, and each family a file. `table.rs` is the list. Commands are synchronous and
 //! depend only on their [`Exec`]: they know no socket, thread, role or cluster.
 
+#![forbid(unsafe_code)]
+
 mod args;
 mod bitmap;
 mod block;

@@ -5,6 +5,8 @@
 //! REWRITE), `page` (the generated documentation). This crate does not know the server. [`Apply`] names the work that a
 //! change needs; the server does it.
 
+#![forbid(unsafe_code)]
+
 mod change;
 mod choice;
 mod command_line;

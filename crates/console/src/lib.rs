@@ -6,6 +6,8 @@
 //!
 //! Every text from a server passes through `plain` before it reaches a terminal. In the page it is data, never markup.
 
+#![forbid(unsafe_code)]
+
 // Replaces `println!` and its relatives by macros that escape control characters.
 #[macro_use]
 extern crate quorate_stdx;

@@ -4,6 +4,8 @@
 //! (REPLICAOF, INFO, WAIT, SET, MGET, SENTINEL). So it shows the same as an operator would see, for any server that speaks the
 //! protocol (`--binary redis-server`).
 
+#![forbid(unsafe_code)]
+
 mod cluster;
 mod interrupt;
 mod lane;

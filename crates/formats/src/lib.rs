@@ -12,6 +12,8 @@
 //! Input is untrusted. No input makes this crate panic. A length in the input reserves no memory before enough bytes
 //! have arrived to make it plausible.
 
+#![forbid(unsafe_code)]
+
 pub mod aof;
 mod crc64;
 pub mod dump;

@@ -1,6 +1,8 @@
 //! The rules that the command lines of all tools share: units, targets, and the exit status for wrong arguments. docs/conventions.md states
 //! them for users.
 
+#![forbid(unsafe_code)]
+
 mod targets;
 mod units;
 

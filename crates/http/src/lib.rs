@@ -2,6 +2,8 @@
 //!
 //! Probes share these ports with everybody, so no other connection may make a new one wait.
 
+#![forbid(unsafe_code)]
+
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::io;

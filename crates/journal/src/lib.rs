@@ -11,6 +11,8 @@
 //! [`Identity`] decides which servers continue a journal, [`Playback`] when a standby may give up its keys, and [`Tenant`] which
 //! backup has a location. [`picture`] finds the primaries, [`occupancy`] the link of a target, and [`restoration`] the steps of a restore.
 
+#![forbid(unsafe_code)]
+
 mod backoff;
 mod batch;
 mod clock;

@@ -5,6 +5,8 @@
 //!                                   └─► link ─► other link's spool ───┘
 //! ```
 
+#![forbid(unsafe_code)]
+
 // Replaces `println!` and its relatives by macros that escape control characters.
 #[macro_use]
 extern crate quorate_stdx;

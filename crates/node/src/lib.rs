@@ -15,6 +15,8 @@
 //!
 //! There are two drivers: `control/` in the server, with threads and sockets, and the simulated world (crate `world`).
 
+#![forbid(unsafe_code)]
+
 pub mod cluster;
 pub mod leadership;
 mod planted;

@@ -8,6 +8,8 @@
 //! `upgrade`, `backup` and `import` work on whole nodes and their data. `balance` shows and limits the balance that the nodes keep by
 //! themselves. `resharder` lets other programs move slots with their own display and confirmation.
 
+#![forbid(unsafe_code)]
+
 // Replaces `println!` and its relatives by macros that escape control characters.
 #[macro_use]
 extern crate quorate_stdx;

@@ -20,6 +20,8 @@
 //! 2. Requests to a node are executed there in the order of sending, unless the connection breaks in between.
 //! 3. Each request is answered at most once, either with the node's answer or with the reason why there is none.
 
+#![forbid(unsafe_code)]
+
 pub mod command;
 mod driver;
 mod lock;

@@ -32,6 +32,8 @@
 //! 4. After `Fed`, hand in [`Input::Wrote`] before each input for which [`Input::needs_writes`] holds.
 //! 5. Outputs about the role, the log and the pause of writes take effect before the next output is performed.
 
+#![forbid(unsafe_code)]
+
 mod acceptance;
 mod backlog;
 pub mod clock;

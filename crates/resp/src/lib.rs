@@ -3,6 +3,8 @@
 //! Only this crate knows how the protocol's versions differ on the wire
 //! (<https://redis.io/docs/latest/develop/reference/protocol-spec/>). It works on byte buffers and knows no socket.
 
+#![forbid(unsafe_code)]
+
 mod framing;
 mod inline;
 mod lent;

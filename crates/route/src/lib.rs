@@ -10,6 +10,8 @@
 //!
 //! A *proxy* is a gateway outside of the cluster. `layout.rs` tells it the primaries, and `path.rs` the way to each.
 
+#![forbid(unsafe_code)]
+
 mod cursor;
 mod destination;
 mod drain;

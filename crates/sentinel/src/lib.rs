@@ -22,6 +22,8 @@
 //! 3. Hand in the replies of a connection in the order of its requests, each with the tag of its request. Report a lost
 //!    connection once, and then nothing more about it.
 
+#![forbid(unsafe_code)]
+
 mod address;
 mod candidates;
 mod choice;

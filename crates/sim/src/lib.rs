@@ -3,6 +3,8 @@
 //! A simulator owns the present time, a seeded generator and a [`Queue`] of events. It takes the next event, hands it to a
 //! machine, and turns the outputs into later events. Times are in microseconds, and hosts are numbered from 0.
 
+#![forbid(unsafe_code)]
+
 mod disk;
 mod faults;
 mod network;

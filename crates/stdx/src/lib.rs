@@ -6,6 +6,8 @@
 //! This crate imports no other crate of Quorate. It reads no clock and no source of randomness: time and seeds are
 //! arguments. So everything that is built on it can be replayed.
 
+#![forbid(unsafe_code)]
+
 mod addr;
 pub mod codec;
 pub mod copy;

@@ -90,6 +90,8 @@
 //! | `timers.rs` | all durations |
 //! | `planted.rs` | a bug for each rule, with the schedule that shows it |
 
+#![forbid(unsafe_code)]
+
 mod answers;
 mod candidate;
 mod codec;

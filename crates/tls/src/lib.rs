@@ -9,6 +9,8 @@
 //! This crate opens no socket. It reads the clock only for certificates, cached sessions and timeouts that the caller
 //! sets. The caller decides which thread reads and writes, and how long a handshake may take.
 
+#![forbid(unsafe_code)]
+
 mod blocking;
 mod certificate;
 mod check;

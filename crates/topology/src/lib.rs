@@ -14,6 +14,8 @@
 //! Text from a server may be false, long or unprintable. Invalid parts are left out, and the number of nodes is limited. Callers
 //! must escape each text for the medium that shows it.
 
+#![forbid(unsafe_code)]
+
 mod activity;
 mod address;
 mod cluster;

@@ -19,6 +19,8 @@
 //!
 //! The machines know neither keys nor commands. They reach their node through [`Host`].
 
+#![forbid(unsafe_code)]
+
 mod coordinator;
 mod host;
 mod ledger;

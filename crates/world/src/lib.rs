@@ -19,6 +19,8 @@
 //! | `keys.rs` | datasets, and the writes that must survive |
 //! | `history.rs` | checks that the replies to reads and writes are strictly serializable |
 //! | `elections.rs` | checks the votes of Sentinels, and records the steps of their failovers |
+
+#![forbid(unsafe_code)]
 #![cfg(test)]
 
 mod copies;

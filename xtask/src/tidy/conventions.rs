@@ -1,5 +1,5 @@
 //! Checks Rust sources: each file begins with a description, modules have meaningful names, no work is left undone, and tests wait
-//! for a condition instead of sleeping.
+//! for a condition instead of sleeping. A crate without unsafe code forbids it.
 
 use syn::Item;
 
@@ -22,6 +22,7 @@ const SLEEPERS: &[(&str, &str)] = &[
 pub(super) fn check(sources: &Sources<'_>, found: &mut Findings) {
     for source in &sources.0 {
         check_source(source, found);
+        check_unsafe(source, sources, found);
     }
     for &(path, _) in SLEEPERS {
         if sources.0.iter().any(|source| source.path == path && sleeps(source).next().is_none()) {
@@ -56,6 +57,17 @@ fn check_source(source: &Source<'_>, found: &mut Findings) {
         for line in sleeps(source) {
             found.push(path, line, "a test sleeps; wait for a condition instead");
         }
+    }
+}
+
+fn check_unsafe(root: &Source<'_>, sources: &Sources<'_>, found: &mut Findings) {
+    const FORBID: &str = "#![forbid(unsafe_code)]";
+    let Some(folder) = root.path.strip_suffix("lib.rs").filter(|folder| folder.starts_with("crates/")) else { return };
+    // clippy demands this comment at each unsafe block.
+    let has_unsafe =
+        sources.0.iter().any(|source| source.path.starts_with(folder) && source.text.contains("// SAFETY:"));
+    if !has_unsafe && !root.text.contains(FORBID) {
+        found.push(root.path, 1, format!("this crate needs no unsafe code; add {FORBID}"));
     }
 }
 
@@ -95,6 +107,13 @@ mod tests {
     fn a_file_begins_with_its_story() {
         assert!(places("a/src/b.rs", "//! Story.\n").is_empty());
         assert_eq!(places("a/src/b.rs", "// Not a story.\n"), ["a/src/b.rs:1"]);
+    }
+
+    #[test]
+    fn a_crate_without_unsafe_code_forbids_it() {
+        assert_eq!(places("crates/a/src/lib.rs", "//! x\n"), ["crates/a/src/lib.rs:1"]);
+        assert!(places("crates/a/src/lib.rs", "//! x\n#![forbid(unsafe_code)]\n").is_empty());
+        assert!(places("crates/a/src/lib.rs", "//! x\n// SAFETY: y\nunsafe impl Send for A {}\n").is_empty());
     }
 
     #[test]
