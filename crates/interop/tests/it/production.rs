@@ -2,9 +2,11 @@
 
 mod addresses;
 mod applications;
+mod architectures;
 mod careless;
 mod certificates;
 pub(crate) mod clones;
+mod compose;
 mod copies;
 mod exactly_once;
 mod folder;
@@ -24,6 +26,7 @@ mod verdicts;
 mod withdrawal;
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -76,12 +79,16 @@ impl Shop {
 
     /// Moves a host's folder to another place, and starts its server.
     fn start(&mut self, host: u8) {
+        self.start_build(host, &binary());
+    }
+
+    fn start_build(&mut self, host: u8, program: &OsStr) {
         let home = self.path(&format!("host{host}"));
         if !home.exists() {
             std::fs::rename(self.path(&format!("shop/#.{host}")), &home).unwrap();
         }
         let log = std::fs::File::options().append(true).create(true).open(home.join("log")).unwrap();
-        let mut command = Command::new(binary());
+        let mut command = Command::new(program);
         command.arg("server").arg(home.join("quorate.conf")).args(["--network-threads", self.network_threads]);
         self.servers.insert(host, Process::start(command.stdout(log)));
     }

@@ -1,0 +1,46 @@
+# The store of `quorate init` in three containers, with a proxy at 127.0.0.1:6379 and the dashboard at http://127.0.0.1:7379
+#   docker compose -f deploy/docker/store.yml up --build --detach
+#   docker compose -f deploy/docker/store.yml exec proxy cat /setup/shop/password
+name: quorate-store
+x-quorate: &quorate
+  image: quorate
+  entrypoint: ["sh", "-ec"]
+  # The service `init` builds the image.
+  pull_policy: never
+  restart: unless-stopped
+  volumes: ["setup:/setup:ro"]
+  depends_on: { init: { condition: service_completed_successfully } }
+x-host: &host
+  <<: *quorate
+  # A primary hands over before it stops.
+  stop_grace_period: 5m
+  command:
+    - |
+      if [ ! -f quorate.conf ]; then
+        own="/setup/shop/$$(hostname)"
+        cp "$$own"/*.crt "$$own/node.key" .
+        cp "$$own/quorate.conf" new.conf
+        mv new.conf quorate.conf
+      fi
+      exec quorate server quorate.conf
+services:
+  init:
+    image: quorate
+    build: { context: ../.., dockerfile: deploy/docker/Dockerfile }
+    entrypoint: ["sh", "-ec"]
+    command: ["[ -d shop ] || quorate init shop --hosts db1 db2 db3"]
+    healthcheck: { disable: true }
+    volumes: ["setup:/data"]
+  db1: { <<: *host, hostname: db1, volumes: ["setup:/setup:ro", "db1:/data"] }
+  db2: { <<: *host, hostname: db2, volumes: ["setup:/setup:ro", "db2:/data"] }
+  db3: { <<: *host, hostname: db3, volumes: ["setup:/setup:ro", "db3:/data"] }
+  proxy:
+    <<: *quorate
+    command: ["exec quorate proxy /setup/shop/application --listen 0.0.0.0:6379 --allow-remote-clients"]
+    ports: ["127.0.0.1:6379:6379"]
+  dashboard:
+    <<: *quorate
+    command: ["exec quorate dashboard --watch /setup/shop --listen 0.0.0.0:7379"]
+    healthcheck: { disable: true }
+    ports: ["127.0.0.1:7379:7379"]
+volumes: { setup: , db1: , db2: , db3: }
