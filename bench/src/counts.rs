@@ -75,8 +75,8 @@ struct Comparison {
 /// Runs `bench counts ARGS`.
 pub(super) fn run(args: &[String]) -> Result<()> {
     let options = Options::parse_from(args);
-    // xtask has built the server beside this program.
-    let server = std::env::current_exe()?.with_file_name("quorate");
+    // xtask has built the server.
+    let server = workspace::built("release", "quorate")?;
     if options.write {
         return write(server);
     }

@@ -2,20 +2,22 @@
 # Packages a binary for Debian: deploy/debian/build.sh [BINARY] [FOLDER]
 # `cargo xtask package` builds the binary and its software bill of materials (SBOM), and then calls this script.
 # SBOM and LICENSES name files to add. COMPRESSION is a compression type of dpkg-deb (default: xz).
+# For another processor, ARCHITECTURE is its name in Debian, STRIP its strip, and NATIVE the same program for this machine.
 set -eu
 root=$(cd "$(dirname "$0")/../.." && pwd)
 binary=${1:-$root/target/dist/quorate}
 out=${2:-$root/target/debian}
 [ -x "$binary" ] || { echo "$binary is missing; run cargo build --profile dist -p quorate" >&2; exit 1; }
-version=$("$binary" --version | sed -n 's/.* quorate=\([^ ]*\).*/\1/p')
-arch=$(dpkg --print-architecture)
+native=${NATIVE:-$binary}
+version=$("$native" --version | sed -n 's/.* quorate=\([^ ]*\).*/\1/p')
+arch=${ARCHITECTURE:-$(dpkg --print-architecture)}
 tree=$(mktemp -d)
 trap 'rm -rf "$tree"' EXIT
 chmod 755 "$tree"
 
 install -Dm755 "$binary" "$tree/usr/bin/quorate"
 # The symbols and line tables are four fifths of the file.
-strip "$tree/usr/bin/quorate"
+"${STRIP:-strip}" "$tree/usr/bin/quorate"
 for unit in "$root"/deploy/systemd/*.service; do
     install -Dm644 "$unit" "$tree/lib/systemd/system/$(basename "$unit")"
 done
@@ -33,11 +35,11 @@ fi
 # The binary writes its own manual pages and completions.
 install -d "$tree/usr/share/man/man1" "$tree/usr/share/bash-completion/completions" \
     "$tree/usr/share/zsh/vendor-completions" "$tree/usr/share/fish/vendor_completions.d"
-"$binary" manual "$tree/usr/share/man/man1"
+"$native" manual "$tree/usr/share/man/man1"
 gzip -9n "$tree/usr/share/man/man1/"*.1
-"$binary" completions bash > "$tree/usr/share/bash-completion/completions/quorate"
-"$binary" completions zsh > "$tree/usr/share/zsh/vendor-completions/_quorate"
-"$binary" completions fish > "$tree/usr/share/fish/vendor_completions.d/quorate.fish"
+"$native" completions bash > "$tree/usr/share/bash-completion/completions/quorate"
+"$native" completions zsh > "$tree/usr/share/zsh/vendor-completions/_quorate"
+"$native" completions fish > "$tree/usr/share/fish/vendor_completions.d/quorate.fish"
 install -d "$tree/DEBIAN"
 for script in postinst prerm postrm; do
     install -m755 "$root/deploy/debian/$script" "$tree/DEBIAN/$script"

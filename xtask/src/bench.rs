@@ -10,10 +10,10 @@ use crate::workspace;
 
 /// Passes the options on to the benchmark, which explains them.
 pub(crate) fn run(words: &[String]) -> Result<ExitCode> {
-    // Instructions are counted in the build of the outside tests, and don't depend on the benchmark's speed.
+    // Instructions are counted in the ordinary build, and don't depend on the benchmark's speed.
     let mut bench = if words.first().is_some_and(|word| word == "counts") {
-        workspace::succeed(build::programs().envs(build::SETTINGS))?;
-        let mut counts = Command::new(build::program("quorate-bench")?);
+        build::programs("release")?;
+        let mut counts = Command::new(build::benchmark()?);
         counts.envs(build::SETTINGS);
         counts
     } else {
@@ -27,6 +27,6 @@ pub(crate) fn optimized() -> Result<Command> {
     let mut cargo = workspace::cargo();
     cargo.current_dir(std::env::current_dir()?).args(["run", "--quiet", "--manifest-path"]);
     cargo.arg(workspace::root().join("bench/Cargo.toml"));
-    cargo.args(["--config", "profile.dev.package.quorate-bench.opt-level=3", "--"]);
+    cargo.args(["--release", "--config", "profile.release.package.quorate-bench.opt-level=3", "--"]);
     Ok(cargo)
 }

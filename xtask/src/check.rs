@@ -26,9 +26,8 @@ pub(crate) fn run() -> Result<ExitCode> {
         tally.add(rules.join().expect("the checks of the sources don't panic"));
         tally
     });
-    all.add(Tally::of_step("build", steps::build_programs));
+    all.add(Tally::of_step("build", || steps::build_programs("dev")));
     if !all.is_broken {
-        // The unit tests come last, because their build can replace the optimized server.
         all.add(Tally::of_step("outside", run_quick_outside_tests));
         all.add(Tally::of_step("test", run_unit_tests));
     }

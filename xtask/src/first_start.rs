@@ -5,8 +5,9 @@
 //! | `readme` | runs the commands of README's first screen in a clean clone, word for word |
 //! | `git` | runs the manual's `cargo install` with the URL of this repository |
 //! | `debian` | builds the Debian package, and unpacks it. A test of `cargo xtask ci` covers `dpkg --install` |
+//! | `release` | checks and unpacks the archive and the package that `cargo xtask release` has written |
 //!
-//! The last two then run the first screen with the installed program, in an empty folder. Each way checks what the dashboard
+//! The last three then run the first screen with the installed program, in an empty folder. Each way checks what the dashboard
 //! shows, and that the key survives the kill. The first two download and compile everything, and see only commits. The ports of
 //! `quorate up` must be free.
 
@@ -44,6 +45,8 @@ enum Way {
     Git,
     /// The Debian package
     Debian,
+    /// The archive and the package in target/packages
+    Release,
 }
 
 /// README's command for the tests.
@@ -70,6 +73,7 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
         Way::Readme => user.follow_readme(&source, options.ci)?,
         Way::Git => user.try_installed(&user.install_from_git(&source)?)?,
         Way::Debian => user.try_installed(&user.unpack_package(options.binary.as_deref())?)?,
+        Way::Release => user.try_release()?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -177,10 +181,21 @@ impl NewUser {
         Ok(self.home.join("package/usr/bin/quorate"))
     }
 
+    fn try_release(&self) -> Result<()> {
+        let version = env!("CARGO_PKG_VERSION");
+        let processor = "$(dpkg --print-architecture)";
+        let files = workspace::scratch("packages")?;
+        self.run("sha256sum --check SHA256SUMS", &files)?;
+        self.run(&format!("tar -xf quorate-{version}-linux-{processor}.tar.gz --strip-components=1 -C ~"), &files)?;
+        self.try_installed(&self.home.join("bin/quorate"))?;
+        self.run(&format!("dpkg-deb --extract quorate_{version}_{processor}.deb ~/package"), &files)?;
+        self.try_installed(&self.home.join("package/usr/bin/quorate"))
+    }
+
     /// Runs the first screen with an installed program, far from any checkout.
     fn try_installed(&self, program: &Path) -> Result<()> {
         let folder = self.home.join("empty");
-        fs::create_dir(&folder).context("can't create a folder")?;
+        fs::create_dir_all(&folder).context("can't create a folder")?;
         let readme = read(&root().join("README.md"))?;
         let lines = first_screen(&readme).into_iter().filter(|line| *line != CHECKS);
         self.play(&lines.map(|line| with_program(line, program)).collect::<Vec<_>>(), &folder, program)
@@ -260,12 +275,9 @@ mod tests {
     fn the_first_build_compiles_no_debug_information_of_c_code_and_no_unused_allocator() {
         let config: toml::Table = fs::read_to_string(root().join(".cargo/config.toml")).unwrap().parse().unwrap();
         let manual = fs::read_to_string(root().join("docs/install.md")).unwrap();
-        let manual = install_command(&manual).unwrap();
+        assert_eq!(install_command(&manual), Some("cargo install --locked --git URL quorate"));
         for (name, value) in [("CFLAGS", "-g0"), ("CXXFLAGS", "-g0"), ("MAKEFLAGS", "C_OBJS= CPP_OBJS= C_SYMS=")] {
             assert_eq!(config["env"][name].as_str(), Some(value), "{name}");
-            let is_told =
-                [format!("{name}={value} "), format!("{name}='{value}' ")].iter().any(|it| manual.contains(it));
-            assert!(is_told, "docs/install.md does not pass {name} to an installation without a clone");
         }
     }
 

@@ -15,7 +15,14 @@ pub(crate) fn run(tool: &str, words: &[String], server: fn() -> Result<PathBuf>)
     cargo.current_dir(std::env::current_dir()?).args(["run", "--quiet", "--manifest-path"]);
     cargo.arg(workspace::root().join("crates/interop/Cargo.toml"));
     // The tests build `interop` without optimization, but a tool makes more load and checks longer histories.
-    cargo.args(["--config", "profile.dev.package.quorate-interop.opt-level=1", "--bin", "harness", "--"]);
+    cargo.args([
+        "--release",
+        "--config",
+        "profile.release.package.quorate-interop.opt-level=1",
+        "--bin",
+        "harness",
+        "--",
+    ]);
     cargo.arg(tool).args(words);
     // The other tools use `--server` for a server of another project.
     let replaces_build =
@@ -34,7 +41,7 @@ pub(crate) fn name_server(command: &mut Command, build: fn() -> Result<PathBuf>)
     Ok(())
 }
 
-/// Builds the server as for the tests. Returns the path of its binary.
-pub(crate) fn quick_server() -> Result<PathBuf> {
-    workspace::server("dev")
+/// Builds the server as users do. Returns the path of its binary.
+pub(crate) fn ordinary_server() -> Result<PathBuf> {
+    workspace::server("release")
 }

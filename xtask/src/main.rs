@@ -3,6 +3,10 @@
 //! Each command is a module with its options, and does its work on the repository that it was built in. Nothing here is
 //! part of the product, and no crate of the product depends on it.
 
+#![forbid(unsafe_code)]
+
+mod architecture;
+mod arm64;
 mod bench;
 mod check;
 mod ci;
@@ -19,6 +23,7 @@ mod package;
 mod peers;
 mod pgo;
 mod process;
+mod release;
 mod sbom;
 mod simulations;
 mod tidy;
@@ -64,6 +69,8 @@ enum Command {
     #[command(disable_help_flag = true)]
     Days(Rest),
     Package(package::Options),
+    Release(release::Options),
+    Arm64(arm64::Options),
     Pgo(pgo::Options),
     Sbom(sbom::Options),
     /// Check that memory and latency stay flat under mixed load (options: cargo xtask soak --help)
@@ -100,14 +107,16 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Peers(options) => peers::run(&options),
         Command::Tidy => Ok(tidy::run()?.conclude()),
         Command::Compat(options) => compat::run(&options),
-        Command::Differential(rest) => interop::run("differential", &rest.words, interop::quick_server),
-        Command::Faults(rest) => interop::run("faults", &rest.words, interop::quick_server),
+        Command::Differential(rest) => interop::run("differential", &rest.words, interop::ordinary_server),
+        Command::Faults(rest) => interop::run("faults", &rest.words, interop::ordinary_server),
         Command::Cluster(what) => cluster::run(&what),
         Command::FirstStart(options) => first_start::run(&options),
         Command::Fuzz(options) => fuzz::run(&options),
-        Command::Jepsen(rest) => interop::run("jepsen", &rest.words, interop::quick_server),
-        Command::Days(rest) => interop::run("days", &rest.words, interop::quick_server),
+        Command::Jepsen(rest) => interop::run("jepsen", &rest.words, interop::ordinary_server),
+        Command::Days(rest) => interop::run("days", &rest.words, interop::ordinary_server),
         Command::Package(options) => package::run(&options),
+        Command::Release(options) => release::run(&options),
+        Command::Arm64(options) => arm64::run(&options),
         Command::Pgo(options) => pgo::run(&options),
         Command::Sbom(options) => sbom::run(&options),
         Command::Soak(rest) => interop::run("soak", &rest.words, workspace::tuned_server),

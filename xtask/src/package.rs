@@ -4,7 +4,7 @@
 //! `deploy/debian/build.sh` and dpkg-deb build the package. Every Debian system has dpkg-deb, so no crate is needed that builds
 //! packages itself.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
@@ -33,7 +33,12 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
         Some(out) => out.clone(),
         None => workspace::scratch("debian")?,
     };
+    exit_code_of(&mut command(&binary, &out)?)
+}
+
+/// The command that writes the package of a binary to the folder `out`.
+pub(crate) fn command(binary: &Path, out: &Path) -> Result<Command> {
     let mut build = Command::new(root().join("deploy/debian/build.sh"));
     build.arg(binary).arg(out).env("SBOM", sbom::write(None)?).env("LICENSES", sbom::write_licences()?);
-    exit_code_of(&mut build)
+    Ok(build)
 }

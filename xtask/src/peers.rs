@@ -4,7 +4,7 @@
 //! | --- | --- | --- |
 //! | apt | Debian's Redis 7.0.15, Tcl, HAProxy, valgrind, Chromium, promtool, systemd-nspawn | the system |
 //! | debootstrap | a minimal Debian with systemd | `target/peers/debian` |
-//! | micromamba | newer servers, Kubernetes, Helm, SeaweedFS, cargo-deny, oxlint | `target/peers/<environment>` |
+//! | micromamba | newer servers, Kubernetes, Helm, SeaweedFS, cargo-deny, oxlint, actionlint | `target/peers/<environment>` |
 //! | pip | client libraries, Prometheus' parser, PyYAML, the schemas of Kubernetes, Ruff | `target/peers/py` |
 //! | npm | client libraries, axe-core, the schemas of the Prometheus Operator | `target/peers/node` |
 //!
@@ -44,7 +44,11 @@ const ENVIRONMENTS: &[(&str, Manager, Packages)] = &[
     ("valkey-9.1", Conda, &[("valkey-server", "9.1.0")]),
     ("kubernetes", Conda, &[("etcd", "3.4.16"), ("kubernetes-client", "1.34.3"), ("kubernetes-server", "1.34.3")]),
     ("seaweedfs", Conda, &[("seaweedfs", "4.18")]),
-    ("tools", Conda, &[("cargo-deny", "0.19.0"), ("kubernetes-helm", "4.1.3"), ("oxlint", "1.2.0")]),
+    (
+        "tools",
+        Conda,
+        &[("actionlint", "1.7.12"), ("cargo-deny", "0.19.0"), ("kubernetes-helm", "4.1.3"), ("oxlint", "1.2.0")],
+    ),
     ("debian", Debootstrap, &[]),
     ("py", Pip, PYTHON),
     ("node", Npm, NODE),
@@ -286,7 +290,7 @@ fn pinned(packages: Packages, sign: &str) -> Vec<String> {
     packages.iter().map(|(name, version)| format!("{name}{sign}{version}")).collect()
 }
 
-fn install_packages(packages: &[&str]) -> Result<()> {
+pub(crate) fn install_packages(packages: &[&str]) -> Result<()> {
     if packages.is_empty() {
         return Ok(());
     }

@@ -83,6 +83,7 @@ mod tests {
         let manifest: toml::Table =
             std::fs::read_to_string(workspace::root().join("Cargo.toml")).unwrap().parse().unwrap();
         let packages = |profile: &str| manifest["profile"][profile]["package"].as_table().unwrap();
+        assert!(!packages("release").contains_key("*"), "a new dependency must be optimized unless it is named");
         for (name, settings) in packages("release") {
             for (key, best) in [("opt-level", 3), ("codegen-units", 1)] {
                 let tuned = packages(TUNED).get(name).and_then(|tuned| tuned.get(key)).or(settings.get(key));

@@ -11,11 +11,11 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use toml::Table;
 
+use crate::architecture::{AMD64, ARM64};
 use crate::workspace::{self, cargo, output, root};
 
 /// The package that the document describes.
 const PRODUCT: &str = "quorate";
-const PLATFORM: &str = "x86_64-unknown-linux-gnu";
 /// The first letters of files with licence texts, in capitals.
 const LICENCES: &[&str] = &["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTICE", "UNLICENSE"];
 /// The ends of files that may begin like these, but contain code.
@@ -50,8 +50,12 @@ pub(crate) fn write(out: Option<PathBuf>) -> Result<PathBuf> {
 
 /// The output of `cargo metadata` with all dependencies.
 fn resolved() -> Result<Value> {
-    let arguments = ["metadata", "--format-version", "1", "--locked", "--filter-platform", PLATFORM];
-    serde_json::from_str(&output(cargo().args(arguments))?).context("can't read the output of cargo metadata")
+    let mut metadata = cargo();
+    metadata.args(["metadata", "--format-version", "1", "--locked"]);
+    for architecture in [AMD64, ARM64] {
+        metadata.args(["--filter-platform", &architecture.target()]);
+    }
+    serde_json::from_str(&output(&mut metadata)?).context("can't read the output of cargo metadata")
 }
 
 /// Writes the licence texts of all libraries in the binary. Returns the path of the file.

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::SystemTime;
 
-const REMEDY: &str = "run cargo build -p quorate, or name a binary in QUORATE_BINARY";
+const REMEDY: &str = "run cargo build --release, or name a binary in QUORATE_BINARY";
 
-/// The binary under test: `QUORATE_BINARY`, or the last build in the same profile.
+/// The binary under test: `QUORATE_BINARY`, or the build with `--release` if it is up to date, or else that in the same profile.
 ///
 /// # Panics
 /// If it was not built, or a source has changed since.
@@ -20,7 +20,12 @@ fn last_build() -> PathBuf {
     // A tool is beside the server's binary, and a test is in `deps/` below it.
     let program = std::env::current_exe().expect("a program has a path");
     let folder = program.ancestors().skip(1).find(|folder| !folder.ends_with("deps"));
-    let built = folder.expect("a program is in a folder").join("quorate");
+    let folder = folder.expect("a program is in a folder");
+    let optimized = folder.with_file_name("release").join("quorate");
+    if optimized.is_file() && newer_source(&optimized).is_none() {
+        return optimized;
+    }
+    let built = folder.join("quorate");
     assert!(built.is_file(), "{} is missing; {REMEDY}", built.display());
     if let Some(source) = newer_source(&built) {
         panic!("{} is older than {}; {REMEDY}", built.display(), source.display());

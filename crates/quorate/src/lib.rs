@@ -14,7 +14,7 @@ use quorate_server::executable::{self, Executable};
 /// The commit from which this program was compiled, with `-modified` if the sources differed from it, or `unknown`. See `build.rs`.
 const COMMIT: &str = env!("QUORATE_COMMIT");
 
-/// The profile of the build. Only `dist` is tuned for production.
+/// The profile of the build: `dev`, `release` or `dist`.
 const PROFILE: &str = env!("QUORATE_PROFILE");
 
 /// Passes in the parts that the server's layers can't import. Call it before any other function of the server.

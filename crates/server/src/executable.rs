@@ -14,7 +14,7 @@ pub type StepDownFn = fn(means: &StepDown<'_>, tell: &dyn Fn(&str)) -> Result<()
 pub struct Executable {
     /// The commit from which the program was compiled, with `-modified` if the sources differed from it, or `unknown`.
     pub commit: &'static str,
-    /// The profile of the build. Only `dist` is tuned for production.
+    /// The profile of the build: `dev`, `release` or `dist`.
     pub profile: &'static str,
     /// Starts the dashboard of this process if it is configured.
     pub start_dashboard: fn(&Config) -> Result<()>,

@@ -1,11 +1,11 @@
 //! The builds of the checks, and their lints.
 //!
-//! There are two builds. `cargo test` makes one with the profile `test`, which compiles quickly. The outside tests put the server
-//! under load, so they get an optimized one with the profile `dev`. Both share the dependencies.
+//! There are two builds. `cargo test` makes one with the profile `test`, which compiles quickly. The outside tests belong to it, but
+//! their server has the profile `release`, which users build.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -13,8 +13,7 @@ use serde_json::Value;
 use super::tally::Tally;
 use crate::workspace::{self, cargo};
 
-/// The environment of CI's builds. They are not incremental, so they need no small units and no link-time optimization of these.
-/// That saves a third of the time. Instructions can be compared only between builds with these settings.
+/// The environment of CI's builds. It makes the profile `dev` equal to `test`, so that nothing is compiled for both.
 pub(crate) const SETTINGS: [(&str, &str); 3] =
     [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1"), ("CARGO_PROFILE_DEV_DEBUG", "false")];
 
@@ -25,19 +24,20 @@ pub(crate) struct UnitTests {
     pub(crate) program: PathBuf,
 }
 
-/// The path of a program in the build.
-pub(crate) fn program(name: &str) -> Result<PathBuf> {
-    workspace::built("dev", name)
+pub(crate) fn server() -> Result<PathBuf> {
+    workspace::built("release", "quorate")
 }
 
-/// The command that builds the optimized programs, and the tests that see them from outside.
-pub(crate) fn programs() -> Command {
-    let mut command = cargo();
-    command.args(["build", "--workspace", "--test", "it"]);
-    for name in ["quorate", "quorate-bench", "harness"] {
-        command.args(["--bin", name]);
-    }
-    command
+pub(crate) fn benchmark() -> Result<PathBuf> {
+    workspace::built("dev", "quorate-bench")
+}
+
+/// Builds the server with a profile, and the programs that test it from outside.
+pub(crate) fn programs(profile: &str) -> Result<()> {
+    let mut tests = cargo();
+    tests.args(["build", "--workspace", "--profile", "test", "--test", "it", "--bin", "quorate-bench"]);
+    workspace::succeed(cargo().args(["build", "--profile", profile, "--bin", "quorate"]))?;
+    workspace::succeed(&mut tests)
 }
 
 /// Builds the unit tests of one package, or with `None` all that `cargo test` runs.

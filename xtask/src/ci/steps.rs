@@ -38,12 +38,12 @@ pub(crate) const STEPS: &[Step] = &[
     step("peers", Lane::Side, &[], provide_peers),
     step("lint", Lane::Side, &["peers"], lint_scripts),
     step("deny", Lane::Side, &["peers"], check_licences),
-    step("build", Lane::Main, &[], build_programs),
+    step("build", Lane::Main, &[], || build_programs("release")),
     step("models", Lane::Idle, &[], check_models),
     step("clippy", Lane::Idle, &["build"], build::lint),
     step("simulations", Lane::Idle, &["build"], simulations::play_for_commit),
     step("outside", Lane::Main, &["peers", "build"], run_outside_tests),
-    step("compat", Lane::Main, &["peers", "build"], || compat::run_quick(build::program("quorate")?)),
+    step("compat", Lane::Main, &["peers", "build"], || compat::run_quick(build::server()?)),
     step("instructions", Lane::Main, &["peers", "build"], compare_instructions),
     step("redlock", Lane::Main, &["peers"], run_locks_on_redis),
     step("tools", Lane::Main, &["peers"], run_tests_of_tools),
@@ -82,6 +82,7 @@ fn provide_peers() -> Result<Tally> {
 fn lint_scripts() -> Result<Tally> {
     let mut tally = checked_by_peer("py/bin/ruff", &["check", "--no-cache", "--config", ".config/ruff.toml"])?;
     tally.add(checked_by_peer("tools/bin/oxlint", &["--deny-warnings", "crates"])?);
+    tally.add(checked_by_peer("tools/bin/actionlint", &[".github/workflows/release.yml"])?);
     Ok(tally)
 }
 
@@ -90,17 +91,17 @@ fn check_licences() -> Result<Tally> {
     checked_by_peer("tools/bin/cargo-deny", &["check", "--allow", "duplicate", "licenses", "bans", "sources"])
 }
 
-pub(crate) fn build_programs() -> Result<Tally> {
-    workspace::succeed(&mut build::programs())?;
+pub(crate) fn build_programs(profile: &str) -> Result<Tally> {
+    build::programs(profile)?;
     if has_nextest() {
-        Suite::outside()?.record(&["--cargo-profile", "dev", "--test", "it"])?;
+        Suite::outside()?.record(&["--test", "it"])?;
     }
     Ok(Tally::default())
 }
 
 fn run_outside_tests() -> Result<Tally> {
     if !has_nextest() {
-        return run_libtest("outside", cargo().args(["test", "--workspace", "--profile", "dev", "--test", "it"]));
+        return run_libtest("outside", cargo().args(["test", "--workspace", "--test", "it"]));
     }
     Suite::outside()?.run("outside", "all()")
 }
@@ -129,7 +130,7 @@ fn check_models() -> Result<Tally> {
 
 /// Compares the instructions per request with those in the repository.
 fn compare_instructions() -> Result<Tally> {
-    let mut counts = Command::new(build::program("quorate-bench")?);
+    let mut counts = Command::new(build::benchmark()?);
     let ended =
         counts.arg("counts").stderr(std::process::Stdio::inherit()).output().context("can't start the benchmark")?;
     let text = String::from_utf8_lossy(&ended.stdout);

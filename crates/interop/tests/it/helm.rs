@@ -274,3 +274,30 @@ fn alerts_find_a_dead_pod_of_any_release_and_keep_releases_apart() {
         alerts::check_series(&lines, firing, false).unwrap_or_else(|report| panic!("{lines:?}: {report}"));
     }
 }
+
+#[test]
+fn all_pods_take_labels_and_annotations_as_text_and_keep_those_of_the_chart() {
+    let own = r"podLabels.team=7,podLabels.app\.kubernetes\.io/name=other,podAnnotations.inject=false,podAnnotations.note=a: #b";
+    for example in ["haproxy.yaml", "standby.yaml"] {
+        let file = chart::folder().join("ci").join(example);
+        let Some(documents) = manifests("db", &["--values", file.to_str().unwrap(), "--set", own]) else { return };
+        assert!(pods(&documents).count() >= 3, "{example}");
+        for pod in pods(&documents) {
+            assert!(chooses(&json!({ "team": "7", "app.kubernetes.io/name": "quorate" }), pod), "{pod}");
+            assert_eq!(pod["metadata"]["annotations"]["inject"], "false", "{pod}");
+            assert_eq!(pod["metadata"]["annotations"]["note"], "a: #b", "{pod}");
+        }
+    }
+}
+
+#[test]
+fn the_command_of_the_manual_starts_a_store() {
+    let page = std::fs::read_to_string(quorate_interop::repository("docs/install.md")).unwrap();
+    let command =
+        page.lines().find_map(|line| line.strip_prefix("    helm install quorate deploy/helm/quorate ")).unwrap();
+    let options = Vec::from_iter(command.split(' ').filter(|word| *word != "--wait"));
+    let Some(documents) = manifests("quorate", &options) else { return };
+    let settings = named(&documents, "ConfigMap", "quorate-settings").unwrap();
+    assert!(settings["data"]["server.conf"].as_str().unwrap().contains("profile store"), "{settings}");
+    assert_eq!(named(&documents, "StatefulSet", "quorate").unwrap()["spec"]["replicas"], 3);
+}

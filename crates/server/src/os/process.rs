@@ -44,9 +44,8 @@ pub fn greet() {
         usize::BITS,
         std::process::id()
     ));
-    let profile = crate::executable::get().profile;
-    if profile != "dist" {
-        log::notice(&format!("This build has the profile {profile}. For production and benchmarks, use one with dist"));
+    if crate::executable::get().profile == "dev" {
+        log::notice("This build is not optimized. For production and benchmarks, build with --release");
     }
 }
 
