@@ -6,16 +6,22 @@
 mod avx2;
 
 /// Calls a function of `avx2.rs` if the processor can run it. Otherwise the result says that no byte was done.
+#[cfg(target_arch = "x86_64")]
 macro_rules! with_avx2 {
     ($name:ident($($argument:expr),*)) => {
-        'done: {
-            #[cfg(target_arch = "x86_64")]
-            if std::is_x86_feature_detected!("avx2") {
-                // SAFETY: the processor has the instructions, as was just checked.
-                break 'done unsafe { avx2::$name($($argument),*) };
-            }
+        if std::is_x86_feature_detected!("avx2") {
+            // SAFETY: the processor has the instructions, as was just checked.
+            unsafe { avx2::$name($($argument),*) }
+        } else {
             Default::default()
         }
+    };
+}
+
+#[cfg(not(target_arch = "x86_64"))]
+macro_rules! with_avx2 {
+    ($($call:tt)*) => {
+        Default::default()
     };
 }
 
