@@ -55,7 +55,7 @@ pub struct Lineage {
     written: Written,
     /// The copy also has a part of a transaction, so it is no state of any branch.
     is_damaged: bool,
-    term_record: Option<TermRecord>,
+    term_record: Option<Box<TermRecord>>,
 }
 
 /// How our copy stands to another one.

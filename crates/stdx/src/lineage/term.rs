@@ -32,12 +32,12 @@ impl fmt::Display for TermRecord {
 
 impl Lineage {
     pub fn record_term(&mut self, record: TermRecord) {
-        self.term_record = Some(record);
+        self.term_record = Some(Box::new(record));
     }
 
     /// The last record, unless the copy has writes of a later branch, or was cut before the recorded one.
     pub fn term_record(&self) -> Option<TermRecord> {
-        self.term_record.filter(|record| self.ends_in(record.branch))
+        self.term_record.as_deref().copied().filter(|record| self.ends_in(record.branch))
     }
 
     /// Whether the copy has reached this branch, and has no write of a later one.
