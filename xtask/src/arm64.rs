@@ -14,6 +14,9 @@ use crate::workspace::{self, output, succeed};
 use crate::{interop, peers};
 
 const EMULATOR: &str = "qemu-aarch64-static";
+/// A processor that is common in clouds. With its default one and pages of 64 KiB, QEMU 7.2 raises a false fault in the last page of the
+/// dynamic loader.
+const PROCESSOR: &str = "neoverse-n1";
 /// These crates compute with floats, vectors, checksums or raw memory.
 const TESTED: [&str; 5] = ["values", "keyspace", "formats", "commands", "scripting"];
 /// The sizes of a page that kernels for arm64 use, bytes.
@@ -43,7 +46,7 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
         let mut tests = workspace::cargo();
         tests.args(["test", "--package", "quorate-interop", "--test", "it", "production::architectures::"]);
         tests.env("QUORATE_OTHER_BINARY", &script).env("QUORATE_EMULATED", &binary);
-        tests.env("QEMU_PAGESIZE", page.to_string());
+        tests.env("QEMU_PAGESIZE", page.to_string()).env("QEMU_CPU", PROCESSOR);
         interop::name_server(&mut tests, interop::ordinary_server)?;
         succeed(&mut tests)?;
     }
@@ -70,7 +73,7 @@ fn is_installed(package: &str) -> bool {
 fn run_unit_tests() -> Result<()> {
     let mut tests = ARM64.cargo()?;
     tests.args(["test", "--quiet", "--lib", "--no-fail-fast"]);
-    tests.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER", EMULATOR);
+    tests.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER", EMULATOR).env("QEMU_CPU", PROCESSOR);
     for name in TESTED {
         tests.args(["--package", &format!("quorate-{name}")]);
     }
