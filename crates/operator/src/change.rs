@@ -376,7 +376,11 @@ fn removal_ends_majority(answering: usize, voters: usize) -> bool {
 /// `del-node` of a node that is lost for good.
 fn remove_dead(cluster: &mut ClusterView, id: NodeId, options: &Options) -> Result<()> {
     let lacks_link = |member: &Member| member.unlinked.contains(&id) || member.suspected.contains(&id);
-    if !cluster.members.iter().filter(|member| member.known.contains(&id)).all(lacks_link) {
+    let is_unlinked =
+        |cluster: &ClusterView| cluster.members.iter().filter(|member| member.known.contains(&id)).all(lacks_link);
+    // Redis shows a link for the moment of each attempt to connect, so one look is not enough.
+    cluster.await_suspicion(id, is_unlinked)?;
+    if !is_unlinked(cluster) {
         cluster.ensure_down(id)?;
     }
     if cluster.lost().contains_key(&id) {

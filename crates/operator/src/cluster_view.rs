@@ -260,16 +260,23 @@ impl ClusterView {
         at(&|place| Some(place) == own)
     }
 
+    /// Waits until the members without a link to a node suspect it, or until the view `suffices` without that.
+    pub(crate) fn await_suspicion(&mut self, id: NodeId, suffices: impl Fn(&ClusterView) -> bool) -> Result<()> {
+        let will_suspect = |member: &Member| member.unlinked.contains(&id) && !member.suspected.contains(&id);
+        let is_settled = |cluster: &ClusterView| suffices(cluster) || !cluster.members.iter().any(will_suspect);
+        if !is_settled(self) {
+            crate::terminal::await_that(&format!("cluster-node-timeout to pass for {id}"), || {
+                self.refresh()?;
+                Ok(is_settled(self))
+            })?;
+        }
+        Ok(())
+    }
+
     /// Fails if a member still reaches a node that we don't.
     pub(crate) fn ensure_down(&mut self, id: NodeId) -> Result<()> {
         // A crashed primary without a complete replica is suspected only after the node timeout.
-        let will_suspect = |member: &Member| member.unlinked.contains(&id) && !member.suspected.contains(&id);
-        if self.members.iter().any(will_suspect) {
-            crate::terminal::await_that(&format!("cluster-node-timeout to pass for {id}"), || {
-                self.refresh()?;
-                Ok(!self.members.iter().any(will_suspect))
-            })?;
-        }
+        self.await_suspicion(id, |_| false)?;
         match self.members.iter().find(|member| member.known.contains(&id) && !member.suspected.contains(&id)) {
             Some(member) => bail!(
                 "{} still reaches {id}, but this command doesn't; if that node has just failed, wait for \
