@@ -1,6 +1,6 @@
 //! Records the instructions that a server executes for the requests of a case, with callgrind.
 //!
-//! Only the busiest thread counts, apart from that of the upkeep. One client sends a batch, waits for its replies, and
+//! Only the busiest thread that serves requests counts. One client sends a batch, waits for its replies, and
 //! sends the next one. So every turn of the thread serves one batch, on any machine.
 
 use std::collections::BTreeMap;
@@ -17,8 +17,8 @@ use super::load::Load;
 use super::server::{Affinity, Kind, Launch, Launcher, Server};
 use super::transport::Endpoint;
 
-/// Only Quorate's thread for timed work runs this function. On a slow machine, that thread outdoes the one that serves the requests.
-const UPKEEP: &str = "Upkeep::run";
+/// Only Quorate's network threads run functions of this type. On a slow machine, a thread for timed work outdoes them.
+const WORKER: &str = "network::worker::Worker";
 
 /// Number of requests of a fill. There are few, because the server runs at about a fiftieth of its speed.
 const FILL: u64 = 2000;
@@ -97,7 +97,7 @@ impl Recorder {
             let total = text.lines().rev().find_map(|line| line.strip_prefix("totals: ")?.trim().parse::<u64>().ok());
             if let Some(total) = total
                 && total > highest_total
-                && !text.contains(UPKEEP)
+                && (self.server.kind != Kind::Quorate || text.contains(WORKER))
             {
                 highest_total = total;
                 busiest = text;
