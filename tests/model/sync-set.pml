@@ -1,5 +1,5 @@
 /*
- * A model of the sync set's rules (crates/syncset/src/lib.rs) for spin. check.sh runs it, and docs/testing.md says what it covers.
+ * A model of the sync set's rules (crates/syncset/src/lib.rs) for spin. check.sh runs it, and docs/internals/testing.md says what it covers.
  *
  * The model follows one write. It may be made at any moment, so it stands for each write of a longer history. Any step may be
  * delayed for ever, so the network needs no faults of its own. Proposals reach each voter by a step of their own, in any order. An

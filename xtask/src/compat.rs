@@ -56,7 +56,7 @@ pub(crate) struct Options {
     /// Record the tests that passed as the new baseline of the files that ran
     #[arg(long, requires = "real")]
     record: bool,
-    /// Write docs/compat.md; with --cluster, docs/compat-cluster.md
+    /// Write docs/internals/compat.md; with --cluster, docs/internals/compat-cluster.md
     #[arg(long, conflicts_with_all = ["files", "quick", "real"])]
     write_docs: bool,
     /// Number of files that run at the same time

@@ -1,4 +1,4 @@
-//! The rules that the command lines of all tools share: units, targets, and the exit status for wrong arguments. docs/conventions.md states
+//! The rules that the command lines of all tools share: units, targets, and the exit status for wrong arguments. docs/targets.md states
 //! them for users.
 
 #![forbid(unsafe_code)]

@@ -1,5 +1,5 @@
 //! `cargo xtask days`: plays deployments and the steps of their operators, which are drawn from a seed.
-//! docs/days.md is the manual.
+//! docs/internals/days.md is the manual.
 //!
 //! | file | job |
 //! | --- | --- |

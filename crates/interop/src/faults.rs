@@ -1,4 +1,4 @@
-//! `cargo xtask faults`: measures what clients see of single faults. docs/faults.md is the manual.
+//! `cargo xtask faults`: measures what clients see of single faults. docs/internals/faults.md is the manual.
 //!
 //! `suite.rs` plays the faults in `cases.rs` with the clients of `written.rs`, and `table.rs` prints the results.
 //! `pauses.rs` does the same for a deployment with a profile, and `load.rs` takes its processor time.

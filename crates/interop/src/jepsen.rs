@@ -5,7 +5,7 @@
 //! which reach the primary through `link.rs`, and move units between accounts in `transfer.rs`.
 //! `nemesis.rs` causes the faults. `history.rs` stores the results of all
 //! requests. `serializable.rs` and `second_opinion.rs` judge them, and know nothing about the servers.
-//! docs/jepsen.md is the manual.
+//! docs/internals/jepsen.md is the manual.
 
 mod history;
 mod link;

@@ -31,7 +31,7 @@ const fn step(name: &'static str, lane: Lane, needs: &'static [&'static str], ru
     Step { name, lane, needs, run }
 }
 
-/// docs/testing.md describes them.
+/// docs/internals/testing.md describes them.
 pub(crate) const STEPS: &[Step] = &[
     step("fmt", Lane::Side, &[], check_format),
     step("tidy", Lane::Side, &[], tidy::run),

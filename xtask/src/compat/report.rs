@@ -1,4 +1,4 @@
-//! Shows the scores: as a table in the terminal, and as pages below `docs/`.
+//! Shows the scores: as a table in the terminal, and as pages below `docs/internals/`.
 
 use std::fmt::Write;
 use std::fs;
@@ -82,45 +82,45 @@ fn indented(text: &str) -> String {
     text.lines().map(|line| format!("    {line}")).collect::<Vec<_>>().join("\n")
 }
 
-/// Writes `docs/compat.md`, or `docs/compat-cluster.md` for the files of the cluster.
+/// Writes `docs/internals/compat.md`, or `docs/internals/compat-cluster.md` for the files of the cluster.
 pub(super) fn write_docs(rows: &[Row], exempt: &[Exemption], is_cluster: bool) -> Result<()> {
-    let docs = workspace::root().join("docs");
-    let differences = fs::read_to_string(docs.join("differences.md")).unwrap_or_default();
+    let docs = workspace::root().join("docs/internals");
+    let explanations = fs::read_to_string(docs.join("testing.md")).unwrap_or_default();
     let exempt: Vec<Exemption> =
         exempt.iter().filter(|exemption| rows.iter().any(|row| row.file == exemption.file)).cloned().collect();
     let (name, page) = match is_cluster {
-        true => ("compat-cluster.md", cluster_page(rows, &exempt, &differences)),
-        false => ("compat.md", page(rows, &exempt, &differences)),
+        true => ("compat-cluster.md", cluster_page(rows, &exempt, &explanations)),
+        false => ("compat.md", page(rows, &exempt, &explanations)),
     };
-    fs::write(docs.join(name), page).with_context(|| format!("can't write docs/{name}"))
+    fs::write(docs.join(name), page).with_context(|| format!("can't write docs/internals/{name}"))
 }
 
 /// `exempt` has the reasons why tests are not applicable.
-fn page(rows: &[Row], exempt: &[Exemption], differences: &str) -> String {
+fn page(rows: &[Row], exempt: &[Exemption], explanations: &str) -> String {
     let mut out = String::from(
         "# The test suite of Redis 7.0.15, run against this server\n\n\
          `cargo xtask compat --write-docs` writes this page. For each file of Redis' own suite, it counts the tests\n\
          that Redis 7.0.15 itself passes. If a file does not run to its end, all of its tests count as failed.\n\n",
     );
-    write_results(&mut out, rows, exempt, differences);
+    write_results(&mut out, rows, exempt, explanations);
     out.push_str(&conditions());
     out
 }
 
-fn cluster_page(rows: &[Row], exempt: &[Exemption], differences: &str) -> String {
+fn cluster_page(rows: &[Row], exempt: &[Exemption], explanations: &str) -> String {
     let mut out = String::from(
         "# The cluster tests of Redis 7.0.15, run against this server\n\n\
          `cargo xtask compat --cluster --write-docs` writes this page. [The page about all other tests](compat.md)\n\
          explains the figures. The tests use redis-cli and redis-benchmark from Debian's packages and our servers.\n\n",
     );
-    write_results(&mut out, rows, exempt, differences);
+    write_results(&mut out, rows, exempt, explanations);
     out.push_str("\n## Changes to the suite\n\n");
     out.extend(CHANGES.iter().filter(|change| change.file.contains("cluster/")).map(change_bullet));
     out
 }
 
 /// Writes the table, the failing tests, and the reasons why others are not applicable.
-fn write_results(out: &mut String, rows: &[Row], exempt: &[Exemption], differences: &str) {
+fn write_results(out: &mut String, rows: &[Row], exempt: &[Exemption], explanations: &str) {
     let _ = writeln!(out, "**{}.**\n", total_line(rows));
     out.push_str("| file | passed | failed | not applicable | Redis passes |\n|---|--:|--:|--:|--:|\n");
     for Row { file, score, .. } in rows {
@@ -139,8 +139,8 @@ fn write_results(out: &mut String, rows: &[Row], exempt: &[Exemption], differenc
         }
         for Failed { test, .. } in &row.score.failed {
             let name = test.replace('\n', " ");
-            match explanation(differences, &name) {
-                Some(anchor) => _ = writeln!(out, "- `{name}`: [explained](differences.md#{anchor})"),
+            match explanation(explanations, &name) {
+                Some(anchor) => _ = writeln!(out, "- `{name}`: [explained](testing.md#{anchor})"),
                 None => _ = writeln!(out, "- `{name}`"),
             }
         }
@@ -223,16 +223,16 @@ mod tests {
     #[test]
     fn the_page_counts_and_links_each_failure_to_its_explanation() {
         let rows = [row("unit/a", 3, &["SET `x`", "SCAN order"]), row("unit/b", 2, &[])];
-        let differences = "# Differences\n\n## How SCAN walks\n\nThe test `SCAN order` fails because of it.\n";
+        let explanations = "# Differences\n\n## How SCAN walks\n\nThe test `SCAN order` fails because of it.\n";
         let exemption =
             Exemption { file: "unit/a".to_owned(), tests: vec!["FORK *".to_owned()], reason: "no fork".to_owned() };
-        let page = page(&rows, &[exemption], differences);
+        let page = page(&rows, &[exemption], explanations);
         assert!(
             page.contains("**5 of 7 applicable tests passed (71.4 %), 2 not applicable, 0 of 2 files aborted.**"),
             "{page}"
         );
         assert!(page.contains("| unit/a | 3 | 2 | 1 | 6 |"), "{page}");
-        assert!(page.contains("- `SCAN order`: [explained](differences.md#how-scan-walks)\n"), "{page}");
+        assert!(page.contains("- `SCAN order`: [explained](testing.md#how-scan-walks)\n"), "{page}");
         assert!(page.contains("- `SET `x``\n") && page.contains("- unit/a: no fork (`FORK *`)\n"), "{page}");
     }
 

@@ -33,7 +33,7 @@ pub(super) struct Directive {
 
 const CHILDLESS: &str = "This test is not applicable: it would wait forever for the end of a child process.";
 
-/// docs/compat.md lists these directives.
+/// docs/internals/compat.md lists these directives.
 pub(super) const DIRECTIVES: &[Directive] = &[
     Directive {
         name: "set-max-listpack-entries",
@@ -62,7 +62,7 @@ pub(super) struct Change {
     pub(super) why: &'static str,
 }
 
-/// docs/compat.md and docs/compat-cluster.md list these changes.
+/// docs/internals/compat.md and docs/internals/compat-cluster.md list these changes.
 pub(super) const CHANGES: &[Change] = &[
     Change {
         file: "tests/unit/introspection.tcl",
@@ -431,7 +431,7 @@ fn write_program(path: &Path, script: &str) -> Result<()> {
     Ok(fs::set_permissions(path, fs::Permissions::from_mode(0o755))?)
 }
 
-/// docs/compat.md contains this text.
+/// docs/internals/compat.md contains this text.
 pub(super) const STANDSTILL: &str = "`kill -SIGSTOP` returns only when all threads of the server have stopped. On a \
     busy machine, the kernel stops them up to 17 ms after the signal. But the tests expect that the server does \
     nothing after the signal.";
@@ -458,7 +458,7 @@ fn wrapper(binary: &Path, mode: &str) -> String {
 const GIVE_ID: &str = "grep -q '^sentinel myid' \"$1\" ||\n  \
     printf 'sentinel myid %s\\n' \"$(od -An -N20 -tx1 /dev/urandom | tr -d ' \\n')\" >> \"$1\"\n";
 
-/// docs/compat.md contains this text.
+/// docs/internals/compat.md contains this text.
 pub(super) const NEWCOMERS: &str = "Every Sentinel has an ID in its configuration file when it starts. Without one, \
     our Sentinels take part in no election until all others have reported to them, because they may have lost their \
     disk with a vote on it.";

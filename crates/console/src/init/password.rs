@@ -109,7 +109,7 @@ async fn connect(folder: &Path, plan: &Plan, port: u16) -> Result<AsyncConnectio
         match AsyncConnection::connect(&Address { host: host.name().into(), port }, &options).await {
             Ok(connection) => return Ok(connection.with_limit(CHANGE_TIMEOUT)),
             Err(fault @ Fault::Denied(_)) => faults.push(format!(
-                "{}: {fault} (is {PASSWORD} in the folder the present one? See production.md)",
+                "{}: {fault} (is {PASSWORD} in the folder the present one? See passwords.md)",
                 host.name()
             )),
             Err(fault) => faults.push(format!("{}: {fault}", host.name())),

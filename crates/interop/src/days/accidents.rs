@@ -55,7 +55,7 @@ impl Site {
         self.deployment.cause(&fault)?;
         self.wait_out(if step.is_quick() { 2 * MOMENT } else { 2 * NODE_TIMEOUT })?;
         self.deployment.mend()?;
-        // cookbook.md: after repeated failures, the next automatic rewrite comes only after a minute or more.
+        // persistence.md: after repeated failures, the next automatic rewrite comes only after a minute or more.
         let has_failed = self.deployment.info(host, "INFO persistence").get("aof_last_bgrewrite_status") == Some("err");
         // A store needs nothing but room.
         if has_failed && !self.model.topology.has_profile() {
@@ -174,7 +174,7 @@ impl Site {
         if self.deployment.role(host) != Role::Separate && self.model.topology.discovery() != Discovery::Configured {
             let address = self.deployment.address(host).to_string();
             let name = self.deployment.name(host);
-            // observe.md: only other Sentinels remember a dead one.
+            // alerts.md: only other Sentinels remember a dead one.
             let only =
                 if self.deployment.sentinels() == [host] { self.deployment.endpoint(host) } else { String::new() };
             let entries = format!("{} {only}", self.entry(host));

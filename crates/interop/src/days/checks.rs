@@ -99,7 +99,7 @@ impl Site {
         self.wait("the deployment is whole", Site::check_whole)
     }
 
-    /// cookbook.md: a Sentinel of Redis that names another primary with the same epoch never changes its mind.
+    /// alerts.md: a Sentinel of Redis that names another primary with the same epoch never changes its mind.
     fn reset_epoch(&mut self, sentinel: usize) -> Done {
         self.stop(&[sentinel])?;
         self.edit(sentinel, "sentinel config-epoch", &format!("{NAME} 0"))?;

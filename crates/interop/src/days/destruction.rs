@@ -66,7 +66,7 @@ impl Site {
         self.deployment.servers().into_iter().filter(|host| !self.destroyed().contains(host)).collect()
     }
 
-    /// maintenance.md: a host that has lost its disk only has to be started.
+    /// hosts.md: a host that has lost its disk only has to be started.
     pub(super) fn replace_destroyed(&mut self) -> Done {
         self.destroy_now()?;
         let hosts = self.destroyed().to_vec();

@@ -155,7 +155,7 @@ impl Site {
     /// durable.md: a primary needs its replica before it can take writes. Otherwise the slots may come first.
     pub(super) fn add_shard(&mut self, step: Step) -> Done {
         if self.model.topology.has_profile() {
-            // production.md: three further hosts become a shard.
+            // hosts.md: three further hosts become a shard.
             for _ in 0..self.model.copies() {
                 self.add_replica(0)?;
             }

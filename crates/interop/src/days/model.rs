@@ -274,9 +274,9 @@ impl Model {
                 || self.has(IdleTimeout)
                 || action == Handover
                     && (self.topology.discovery() == Discovery::Sentinels || self.has_foreign_servers()),
-            // maintenance.md: only clients with the user of replication are relayed.
+            // protocols/handover.md: only clients with the user of replication are relayed.
             may_refuse: !self.topology.is_cluster() && (self.has(Users) || self.has_foreign_servers()),
-            // differences/commands.md: only Quorate notices the cursor of another process.
+            // differences.md: only Quorate notices the cursor of another process.
             may_break_scans: self.has_foreign_servers(),
         }
     }

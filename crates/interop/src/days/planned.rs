@@ -149,7 +149,7 @@ impl Site {
         let new = Program::Quorate(self.builds.server.clone());
         self.model.apply(Step { action: super::Action::Upgrade, pick: 0, accident: None });
         let keeps = |role: Role| self.model.topology == Topology::RedisSentinel && role == Role::Sentinel;
-        // upgrade.md: the Sentinels come first.
+        // maintenance.md: the Sentinels come first.
         let (sentinels, others) = self.sentinels_and_others();
         let hosts = sentinels.into_iter().chain(others).filter(|host| !keeps(self.deployment.role(*host))).collect();
         self.roll(hosts, &|site, host| {
@@ -249,7 +249,7 @@ impl Site {
         Ok(())
     }
 
-    /// production.md: the requests of `quorate password`. No file is edited, so each later start relies on the shared settings.
+    /// passwords.md: the requests of `quorate password`. No file is edited, so each later start relies on the shared settings.
     fn change_shared_password(&mut self, new: String) -> Done {
         self.order_all(&format!("ACL SETUSER default resetpass >{} >{new}", self.password))?;
         self.password.clone_from(&new);

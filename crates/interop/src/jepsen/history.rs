@@ -1,6 +1,6 @@
 //! The history of a run: the transactions of all clients, with their times and results.
 //!
-//! [`json`] writes it as a JSON array of Jepsen's operations, which other checkers can read. docs/jepsen.md describes
+//! [`json`] writes it as a JSON array of Jepsen's operations, which other checkers can read. docs/internals/jepsen.md describes
 //! the format.
 
 use std::fmt;

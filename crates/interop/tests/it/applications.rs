@@ -1,4 +1,5 @@
-//! Runs all code of docs/applications.md while the primary is killed. All libraries share one deployment for each strategy.
+//! Runs all code of docs/applications.md and docs/howto/locks.md while the primary is killed.
+//! All libraries share one deployment for each strategy.
 //!
 //! Each client counts with the page's script, and fails if a write is lost or done twice. With locks, it fails if two clients work
 //! at once. `applications.py` and `applications.js` run the page's code. They get a file that tells them to end, the ports, and:
@@ -27,14 +28,15 @@ use quorate_interop::peers::{BackgroundWriter, node, python};
 use quorate_interop::{Talk, Traffic, await_that, connect, fake, items, localhost, shown, try_ask};
 use redis::{ConnectionLike, RedisResult};
 
-const PAGE: &str = include_str!("../../../../docs/applications.md");
+const PAGES: &str =
+    concat!(include_str!("../../../../docs/applications.md"), include_str!("../../../../docs/howto/locks.md"));
 /// All counters have this hash tag, so one primary has them.
 const TAG: &str = "{orders}";
 const BETWEEN_STEPS: Duration = Duration::from_millis(20);
 
 /// The first block of code after a heading.
 fn code(heading: &str) -> &'static str {
-    let (_, section) = PAGE.split_once(&format!("# {heading}\n")).unwrap_or_else(|| panic!("no heading {heading}"));
+    let (_, section) = PAGES.split_once(&format!("# {heading}\n")).unwrap_or_else(|| panic!("no heading {heading}"));
     section.split("```").nth(1).unwrap().split_once('\n').unwrap().1
 }
 
@@ -276,8 +278,8 @@ fn the_page_has_no_code_but_that_which_runs_here() {
     }
     let headings = ["primary", "locks"].into_iter().flat_map(scripts).flat_map(|(_, headings)| headings);
     let run: Vec<&str> = headings.chain(&in_rust.map(|(heading, _)| heading)).map(|heading| code(heading)).collect();
-    for block in PAGE.split("```").skip(1).step_by(2) {
-        let (_, block) = block.split_once('\n').unwrap();
-        assert!(block == once() || run.contains(&block), "no test runs this code:\n{block}");
+    for block in PAGES.split("```").skip(1).step_by(2) {
+        let (language, block) = block.split_once('\n').unwrap();
+        assert!(language == "text" || block == once() || run.contains(&block), "no test runs this code:\n{block}");
     }
 }

@@ -159,14 +159,20 @@ fn verify_units(root: &Path) {
 }
 
 #[test]
-fn every_page_of_docs_is_in_the_book() {
+fn every_page_of_docs_is_in_a_table_of_contents() {
     let docs = repository("docs");
     let summary = std::fs::read_to_string(docs.join("SUMMARY.md")).unwrap();
+    let for_developers = std::fs::read_to_string(docs.join("internals/README.md")).unwrap();
     let found = must(Command::new("find").arg(docs).args(["-name", "*.md", "-printf", "%P\\n"]));
-    let found = Vec::from_iter(found.lines().filter(|page| *page != "SUMMARY.md"));
+    let found = Vec::from_iter(found.lines().filter(|page| !["SUMMARY.md", "internals/README.md"].contains(page)));
     assert!(found.len() > 15, "{found:?}");
     for page in found {
-        assert!(summary.contains(&format!("({page})")), "docs/SUMMARY.md leaves {page} out");
+        match page.strip_prefix("internals/") {
+            Some(page) => {
+                assert!(for_developers.contains(&format!("({page})")), "docs/internals/README.md leaves {page} out")
+            }
+            None => assert!(summary.contains(&format!("({page})")), "docs/SUMMARY.md leaves {page} out"),
+        }
     }
 }
 
@@ -176,16 +182,17 @@ fn every_alert_says_what_to_do_about_it() {
     let rules = all["prometheus/alerts.yml"][0]["groups"][0]["rules"].as_array().unwrap();
     assert!(rules.len() > 10, "{rules:?}");
     let guide = std::fs::read_to_string(repository("docs/alerts.md")).unwrap();
+    let lists = guide.lines().filter_map(|line| line.strip_prefix("Alerts: "));
+    let told = Vec::from_iter(lists.flat_map(|list| list.split(", ")).map(|name| name.trim_matches('`')));
     for rule in rules {
         let name = rule["alert"].as_str().unwrap();
         for part in ["expr", "for", "labels/severity", "annotations/summary", "annotations/description"] {
             let value = rule.pointer(&format!("/{part}")).unwrap_or(&Value::Null);
             assert!(value.as_str().is_some_and(|text| !text.is_empty()), "{name} has no {part}");
         }
-        assert!(guide.contains(&format!("\n## {name}\n")), "docs/alerts.md has no section {name}");
+        assert!(told.contains(&name), "docs/alerts.md has no section for {name}");
     }
-    let told = guide.lines().filter(|line| line.starts_with("## ")).count();
-    assert_eq!(told, rules.len(), "docs/alerts.md has sections for alerts that do not exist");
+    assert_eq!(told.len(), rules.len(), "docs/alerts.md has sections for alerts that do not exist");
     assert!(all["docker/compose.yml"][0]["services"].as_object().unwrap().len() == 7);
     assert_eq!(all["prometheus/prometheus.yml"][0]["rule_files"][0], "alerts.yml");
 }

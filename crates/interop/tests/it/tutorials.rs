@@ -1,5 +1,5 @@
-//! Runs the tutorials and the page about backups as they are written: every line that begins with `$`, in one shell that stops at
-//! the first error.
+//! Runs the tutorials and the page about RDB files as they are written: every indented line that begins with `$`, in one shell that
+//! stops at the first error. A command must print the lines that the page shows directly below it.
 
 use std::process::Command;
 
@@ -15,17 +15,45 @@ fn read(page: &str) -> Option<String> {
     is_redis_installed().then(|| std::fs::read_to_string(repository("docs").join(page)).unwrap())
 }
 
-/// The commands of a page. Lines that begin with `>` continue a command.
-fn commands(text: &str) -> Vec<String> {
-    let mut commands: Vec<String> = Vec::new();
-    for line in text.lines().filter(|line| line.starts_with("    ")).map(str::trim_start) {
-        if let Some(command) = line.strip_prefix("$ ") {
-            commands.push(command.to_owned());
-        } else if let (Some(more), Some(command)) = (line.strip_prefix("> "), commands.last_mut()) {
-            *command += &format!("\n{more}");
+struct Step {
+    command: String,
+    output: Vec<String>,
+}
+
+impl Step {
+    /// Only a command that the page marks with "after a moment" is repeated until its output is right.
+    fn script(&self) -> String {
+        if self.output.is_empty() {
+            return self.command.clone();
+        }
+        // The pages show replies as a terminal does.
+        let command = self.command.replace("redis-cli ", "redis-cli --no-raw ");
+        let output = self.output.join("\n");
+        let is_right = format!("[ \"$(set +e; {{ {command}\n}} | tr -d '\\r')\" = '{output}' ]");
+        match command.ends_with("# after a moment") {
+            true => format!("until {is_right}; do sleep 0.1; done"),
+            false => is_right,
         }
     }
-    commands
+}
+
+/// Lines that begin with `>` continue a command.
+fn steps(text: &str) -> Vec<Step> {
+    let mut steps: Vec<Step> = Vec::new();
+    let blocks = text.split("\n\n").filter(|block| block.starts_with("    ") && block.trim_start().starts_with("$ "));
+    for line in blocks.flat_map(str::lines).map(str::trim_start) {
+        if let Some(command) = line.strip_prefix("$ ") {
+            steps.push(Step { command: command.to_owned(), output: Vec::new() });
+            continue;
+        }
+        let step = steps.last_mut().unwrap();
+        match line.strip_prefix("> ") {
+            Some(more) => step.command += &format!("\n{more}"),
+            None => step.output.push(line.to_owned()),
+        }
+    }
+    assert!(steps.iter().any(|step| !step.output.is_empty()), "the page shows no output:\n{text}");
+    steps
 }
 
 /// Runs the commands of a page, and `check` after each of them. Returns the folder in which they ran, and their output. No server
@@ -35,17 +63,14 @@ fn follow(text: &str, check: &str) -> (Local, Ran) {
     std::os::unix::fs::symlink(binary(), local.place().join("quorate")).unwrap();
     let base = local.ports.base;
     let mut script = "set -ex\n".to_owned();
-    for mut command in commands(text) {
+    for step in steps(text) {
+        let mut command = step.script();
         for number in 0..10 {
             for (from, to) in [(FIRST + number, base + number), (FIRST + 1000 + number, base + 1000 + number)] {
                 command = command.replace(&from.to_string(), &to.to_string());
             }
         }
-        // A line with `test $?` expects an error, which must not end the shell.
-        script += &match command.contains("; test $?") {
-            true => format!("set +e; {command} || exit 1; set -e\n{check}\n"),
-            false => format!("{command}\n{check}\n"),
-        };
+        script += &format!("{command}\n{check}\n");
     }
     let path = format!("{}:{}", local.place().display(), std::env::var("PATH").unwrap());
     let mut command = Command::new("timeout");
@@ -62,8 +87,8 @@ fn follow(text: &str, check: &str) -> (Local, Ran) {
 /// They mostly wait, and each has its own ports.
 #[test]
 fn the_tutorials_work_as_they_are_written() {
-    let pages = ["cluster", "plain", "sentinel", "redlock", "durable", "replication"];
-    let texts = pages.iter().map_while(|page| read(&format!("tutorials/{page}.md")));
+    let pages = ["cluster", "sentinels", "replicas", "locks"];
+    let texts = pages.iter().map_while(|page| read(&format!("howto/{page}.md")));
     in_parallel(3, texts.collect(), |text| follow(&text, ":").1.must());
 }
 
@@ -82,8 +107,7 @@ fn backups_are_restored_with_and_without_an_append_only_file_and_never_lost() {
     let forgotten = of_server.replace(" --appendonly no", "");
     assert_ne!(forgotten, of_server);
     let (local, ran) = follow(&forgotten, UNCHANGED);
-    // The shell traces both ends of a pipe at once, word by word.
-    assert!(!ran.is_ok() && ran.errors.lines().rev().take(2).any(|line| line.contains("hello")), "{ran}");
+    assert!(!ran.is_ok() && ran.errors.lines().next_back().is_some_and(|line| line.contains("hello")), "{ran}");
     let read = |name: &str| std::fs::read(local.place().join(name)).unwrap();
     assert_eq!(read("db/dump.rdb.unloaded-1"), read("backup/dump.rdb"));
 }

@@ -8,7 +8,7 @@ use crate::manual;
 const INTRODUCTION: &str = "# The command line
 
 `quorate` is one program with these commands. `quorate COMMAND --help` prints the same texts, from which this page is generated.
-`quorate --version` prints the version and the commit. All commands share [their units, JSON and exit statuses](conventions.md).
+`quorate --version` prints the version and the commit. All commands share [their units, JSON and exit statuses](targets.md).
 
 ";
 

@@ -12,7 +12,7 @@ const INTRODUCTION: &str = "# Every command
 
 A server has the commands of Redis 7.2, and most of those of Redis 8.8 and Valkey 9.1. [Some differ on purpose](differences.md).
 Brackets mark optional arguments, and `<a | b>` a choice. FAILOVER also has the forms
-[HOLD and CANCEL](maintenance.md#the-handover).
+[HOLD and CANCEL](protocols/handover.md#the-steps).
 
 This page is generated from the texts that COMMAND DOCS and the HELP subcommands return.
 ";

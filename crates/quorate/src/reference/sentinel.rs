@@ -6,7 +6,7 @@ use super::{head, row};
 
 const INTRODUCTION: &str = "# Directives of Sentinels
 
-These lines of a Sentinel's file begin with the word `sentinel`. [Sentinels on three hosts](howto/sentinels.md) shows a whole file.
+These lines of a Sentinel's file begin with the word `sentinel`. [The guide to Sentinels](howto/sentinels.md) shows a whole file.
 
 A Sentinel also reads [the directives of a server](configuration.md) for its addresses, TLS, log, users, metrics and dashboard. Its
 `port` is 26379 by default, and `protected-mode` is off.

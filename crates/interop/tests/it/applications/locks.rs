@@ -1,4 +1,4 @@
-//! The code for quorate-redlock in docs/applications.md, word for word.
+//! The code for quorate-redlock in docs/howto/locks.md, word for word.
 
 use std::error::Error;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Runs the commands of maintenance.md, backup.md and standby.md in a shell, without any variable. The names of hosts, the bucket and
-//! the time are replaced. `page.rs` runs production.md, and with it the restart by systemd.
+//! Runs the commands of the guide's pages on operation in a shell, without any variable. The names of hosts, the bucket and the time
+//! are replaced. `page.rs` runs those that need systemd or further hosts, and those of passwords.md.
 
 use std::process::{Command, Stdio};
 
@@ -7,9 +7,13 @@ use quorate_interop::{Make, Process, Ran, Server, await_that, binary, is_redis_i
 
 use super::{Shop, three_hosts};
 
-/// The indented lines of a page outside of its samples of output, without their comments.
-fn commands(page: &str) -> Vec<String> {
-    let text = std::fs::read_to_string(repository(&format!("docs/{page}.md"))).unwrap();
+/// The indented lines of `PAGE` or `PAGE#Heading` outside of its samples of output, without their comments.
+pub(super) fn commands(place: &str) -> Vec<String> {
+    let read = |page: &str| std::fs::read_to_string(repository(&format!("docs/{page}.md"))).unwrap();
+    let text = match place.split_once('#') {
+        Some((page, heading)) => read(page).split("\n## ").find(|text| text.starts_with(heading)).unwrap().to_owned(),
+        None => read(place),
+    };
     let mut commands = Vec::new();
     // The text of a numbered list is indented by up to four spaces.
     let mut indent = "    ";
@@ -22,6 +26,7 @@ fn commands(page: &str) -> Vec<String> {
             commands.push(command.split(" # ").next().unwrap().trim().to_owned());
         }
     }
+    assert!(!commands.is_empty(), "{place} has no commands");
     commands
 }
 
@@ -62,7 +67,8 @@ pub(super) fn set_aside(shop: &Shop, folder: &str) -> &'static str {
 
 #[test]
 fn no_command_needs_a_variable_an_option_for_tls_or_the_own_port() {
-    for line in ["production", "maintenance", "backup", "standby"].into_iter().flat_map(commands) {
+    for line in ["production", "maintenance", "hosts", "passwords", "backup", "standby"].into_iter().flat_map(commands)
+    {
         assert!(!["export", "--tls", "--cacert", "6380"].iter().any(|word| line.contains(word)), "{line}");
     }
 }
@@ -73,7 +79,8 @@ fn each_command_for_maintenance_works() {
     shop.init("--add #.6");
     shop.start(6);
     await_output(&shop, "quorate status shop", "4 nodes");
-    for line in commands("maintenance").iter().filter(|line| line.contains("shop") && !line.starts_with("sudo ")) {
+    let lines = ["maintenance", "hosts"].into_iter().flat_map(commands);
+    for line in lines.filter(|line| !line.contains(" --add ") && !line.starts_with("sudo ")) {
         let line = line.replace("db1", "#.1").replace("db6", "#.6");
         await_output(&shop, &format!("timeout 50 sh -c '{line}'"), "");
     }
@@ -88,7 +95,7 @@ fn roles_are_stored_after_a_handover_without_a_cluster() {
     let primary = Server::configured(Make::Ours, "");
     let replica = primary.replica("");
     await_that("the replica is linked", || replica.is_linked());
-    for line in commands("maintenance").iter().filter(|line| !line.contains("shop")) {
+    for line in commands("howto/replicas#Change the primary") {
         let line = line.replace("10.0.0.1:6379", &primary.address().to_string());
         let line = line.replace("-h 10.0.0.1", &format!("-p {}", primary.port()));
         let line = line.replace("-h 10.0.0.2", &format!("-p {}", replica.port()));

@@ -1,11 +1,11 @@
-//! Runs each command of docs/production.md. The three hosts are containers with systemd and the Debian package, each with a network
-//! namespace and a disk of its own.
+//! Runs each command of docs/production.md, and then the guide's changes to that store. The three hosts are containers with systemd
+//! and the Debian package, each with a network namespace and a disk of its own.
 
 use std::process::{Command, Stdio};
 
 use quorate_interop::faults::{Disk, Lan, are_possible};
 use quorate_interop::systemd::Container;
-use quorate_interop::{Process, Ran, await_that, binary, build_package, is_redis_installed, peers, repository};
+use quorate_interop::{Process, Ran, await_that, binary, build_package, is_redis_installed, peers};
 
 /// The hosts db1 to db6 come before it.
 const OPERATOR: usize = 6;
@@ -138,8 +138,18 @@ fn lose_power_and_a_disk(site: &mut Site, installation: &[&str]) {
 fn each_command_of_the_page_works_and_the_hosts_return_from_a_power_failure_with_all_writes() {
     let can_run = are_possible() && is_redis_installed() && peers::has_program("dpkg-deb");
     let Some(mut site) = can_run.then(Site::create).flatten() else { return };
-    let page = std::fs::read_to_string(repository("docs/production.md")).unwrap();
-    let lines = Vec::from_iter(page.lines().filter_map(|line| line.strip_prefix("    ")));
+    let places = [
+        "production",
+        "passwords#Change the password",
+        "passwords#Change settings and users",
+        "hosts#Add hosts",
+        "passwords#Renew the certificates",
+        "maintenance#Restart a server",
+    ];
+    let commands = Vec::from_iter(places.into_iter().flat_map(super::guides::commands));
+    // `guides.rs` runs the commands that only wait or watch.
+    let is_watching = |line: &str| line.starts_with("until ") || line.contains(" balance ");
+    let lines = Vec::from_iter(commands.iter().map(String::as_str).filter(|line| !is_watching(line)));
     let installation =
         Vec::from_iter(lines.iter().copied().filter(|line| line.starts_with("sudo ") && !line.contains(" restart ")));
     let start = lines.iter().find(|line| line.starts_with("quorate server ")).unwrap();

@@ -142,7 +142,7 @@ impl Runbook {
         self.end_of(host).is_some() && !self.steps.contains(&Step::Start(host))
     }
 
-    /// Includes the waits in the table of docs/differences.md.
+    /// Includes the waits in the table of docs/differences-operation.md.
     pub(super) fn tolerance(&self) -> Duration {
         let mut tolerance = TOLERANCE;
         if self.stays_away(COPIES + 2) {

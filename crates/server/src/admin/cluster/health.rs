@@ -61,7 +61,7 @@ pub(crate) fn fields(server: &Server, node: &Node, mut field: impl FnMut(&str, S
     field("cluster_directives", COMMON.map(pair).join(","));
 }
 
-/// docs/monitoring.md explains these fields.
+/// docs/alerts.md explains these fields.
 fn reach_fields(server: &Server, field: &mut impl FnMut(&str, String)) {
     if let Some(takeover) = reach::takeover(server) {
         field("cluster_can_take_over", u8::from(takeover.is_ok()).to_string());
