@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use quorate_stdx::{Machine, Mono, Now, Rng};
+use quorate_stdx::{CopyEnd, Machine, Mono, Now, Rng};
 
 use crate::balance::driver::Balance;
 use crate::bus::links::{Counts, Inbound};
@@ -718,7 +718,7 @@ impl Cluster {
             self.status.offset = 0;
         }
         let offset = self.status.offset;
-        self.myself_mut().offset = offset;
+        self.myself_mut().offset = CopyEnd::new(offset);
         self.note_syncs(status.syncs);
         self.note_data_plane_rest(status.rests_for);
         if status.is_busy {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use quorate_stdx::{Holding, Lineage, Mono, Now, Offset, ReplId};
+use quorate_stdx::{CopyEnd, Holding, Lineage, Mono, Now, ReplId};
 
 use crate::bus::packet::{Extension, Gossip, Identity};
 use crate::last_write::LastWrite;
@@ -143,7 +143,7 @@ pub(crate) struct Node {
     pub(crate) role: Role,
     pub(crate) slots: Slots,
     pub(crate) config_epoch: Epoch,
-    pub(crate) offset: u64,
+    pub(crate) offset: CopyEnd,
     /// `None` unless the node announces it; see `restart`.
     pub(crate) lineage: Option<Box<Lineage>>,
     /// `None` unless the node announces it.
@@ -234,9 +234,9 @@ pub(crate) struct Outgoing {
 impl NodeId {
     /// The copy of a node that announces this offset in the stream of this primary. The bus names no replication id, so a replica
     /// announces 0 until it has its primary's history.
-    pub(crate) fn stream_up_to(self, offset: u64) -> Holding<'static> {
+    pub(crate) fn stream_up_to(self, offset: CopyEnd) -> Holding<'static> {
         let stream = ReplId::parse(&self.digits()).expect("both IDs have 40 hexadecimal digits");
-        Holding::at(stream, Offset(offset))
+        Holding::at(stream, offset)
     }
 }
 
@@ -358,7 +358,7 @@ impl Node {
     }
 
     /// Whether a replica that announces this offset has all that this primary has announced.
-    pub(crate) fn is_covered_by(&self, offset: u64) -> bool {
+    pub(crate) fn is_covered_by(&self, offset: CopyEnd) -> bool {
         self.id.stream_up_to(offset).order(&self.id.stream_up_to(self.offset)).covers()
     }
 

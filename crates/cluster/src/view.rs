@@ -1,6 +1,6 @@
 //! The data that CLUSTER NODES, SLOTS, SHARDS, LINKS and INFO show.
 
-use quorate_stdx::Now;
+use quorate_stdx::{CopyEnd, Now};
 
 use crate::cluster::Cluster;
 use crate::id::LinkId;
@@ -53,7 +53,7 @@ pub struct View {
     pub primary: Option<NodeId>,
     pub slots: Slots,
     /// Replication offset, in bytes; 0 for a replica without data.
-    pub offset: u64,
+    pub offset: CopyEnd,
     pub health: Health,
     pub shard: ShardId,
 }
@@ -61,7 +61,7 @@ pub struct View {
 impl View {
     /// Whether it is a replica without data, or in a full sync: until that ends, it reports offset 0.
     pub fn is_loading(&self) -> bool {
-        self.is_replica && self.offset == 0
+        self.is_replica && self.offset.is_zero()
     }
 }
 

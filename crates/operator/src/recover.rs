@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, bail};
 use quorate_access::Login;
 use quorate_client::Reply;
 use quorate_cluster::{NodeId, Slots};
-use quorate_stdx::Order;
+use quorate_stdx::{CopyEnd, Order, RedisRank};
 use quorate_topology::Info;
 use quorate_topology::recovery::Copy;
 use serde::Serialize;
@@ -61,7 +61,7 @@ struct Survivor {
 struct Progress {
     /// It has received data from this primary since its own start, so its offset is certain to belong to them.
     is_certain: bool,
-    offset: u64,
+    offset: RedisRank,
 }
 
 #[derive(Debug, Serialize)]
@@ -230,7 +230,7 @@ impl Survivor {
             copy: Copy::read(&info),
             progress: Progress {
                 is_certain: number("slave_repl_offset").is_some_and(|offset| offset > 0),
-                offset: number("master_repl_offset").unwrap_or(0),
+                offset: CopyEnd::new(number("master_repl_offset").unwrap_or(0)).redis_rank(),
             },
         })
     }
@@ -371,7 +371,7 @@ mod tests {
             keys: 9,
             age: primary.map(|_| 12),
             copy: Copy::default(),
-            progress: Progress { is_certain, offset },
+            progress: Progress { is_certain, offset: CopyEnd::new(offset).redis_rank() },
         }
     }
 
@@ -398,15 +398,16 @@ mod tests {
 
     #[test]
     fn a_restarted_replica_takes_over_if_its_lineage_has_more_writes() {
-        let written = |node: Survivor| {
+        let written = |id, is_certain, offset| {
+let node = survivor(id, Some("a"), 0, (is_certain, offset));
             let mut lineage = quorate_stdx::Lineage::default();
-            let end = quorate_stdx::Offset(node.progress.offset);
+            let end = quorate_stdx::Offset(offset);
             lineage.begin(quorate_stdx::ReplId::parse(&[b'a'; 40]).unwrap(), quorate_stdx::Offset(0));
             lineage.advance(end, end);
             Survivor { copy: Copy::read(&Info::of(&format!("lineage:{lineage}"))), ..node }
         };
-        let nodes = [survivor("restarted", Some("a"), 0, (false, 700)), survivor("behind", Some("a"), 0, (true, 400))];
-        assert_eq!(best_replica(&nodes.map(written), "a").unwrap().id, "restarted");
+        let nodes = [written("restarted", false, 700), written("behind", true, 400)];
+        assert_eq!(best_replica(&nodes, "a").unwrap().id, "restarted");
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use quorate_stdx::{CopyEnd};
 use anyhow::{Context as _, Result, bail};
 use quorate_access::{Connection, Login};
 use quorate_cluster::NodeId;
@@ -132,7 +133,7 @@ fn heir(cluster: &mut ClusterView, primary: NodeId) -> Result<NodeId> {
     let mut best = None;
     for id in replicas {
         let info = cluster.node(id)?.node.info("INFO replication")?;
-        let offset = info.number("slave_repl_offset");
+        let offset = CopyEnd::new(info.number("slave_repl_offset")).redis_rank();
         if info.is_linked() && best.is_none_or(|(most, _)| offset > most) {
             best = Some((offset, id));
         }

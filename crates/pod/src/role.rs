@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use quorate_stdx::{Lineage, Order};
+use quorate_stdx::{CopyEnd, Lineage, Order};
 
 use crate::pod::MAJORITY;
 
@@ -98,7 +98,8 @@ pub(crate) fn of_first(stored: Option<&Role>, others: impl FnOnce() -> Vec<Other
     };
     // Of copies that have diverged, any may lead: the others set their own writes aside.
     let best = copies().max_by_key(|&(ip, is_primary, lineage)| {
-        (!copies().any(|(.., other)| other.order(lineage) == Order::Ahead), is_primary, lineage.end(), ip)
+        let is_behind = copies().any(|(.., other)| other.order(lineage) == Order::Ahead);
+(!is_behind, is_primary, CopyEnd::from(lineage.end()).redis_rank(), ip)
     });
     best.map_or(Start::As(Role::Primary), |(ip, ..)| Start::Restore(ip))
 }

@@ -60,7 +60,7 @@ impl Primary {
         } else {
             Content::Other
         };
-        let durable = Durable { is_member: info.is_member, settled: info.settled.min(info.log_end) };
+        let durable = Durable { is_member: info.is_member, settled: info.settled };
         Candidate {
             addr: &server.node.addr,
             is_down: server.node.down.is_some(),

@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use quorate_stdx::{Holding, Order, ReplId};
+use quorate_stdx::{CopyEnd, Holding, Order, RedisRank, ReplId};
 
 use crate::address::Addr;
 use crate::planted::Planted;
@@ -30,8 +30,8 @@ pub(crate) struct Candidate<'a> {
     pub(crate) content: Content,
     pub(crate) has_bad_disk: bool,
     /// The offset for Redis' rule.
-    pub(crate) offset: u64,
-    pub(crate) log_end: u64,
+    pub(crate) offset: CopyEnd,
+    pub(crate) log_end: CopyEnd,
     /// `None` without `sync-replication`.
     pub(crate) durable: Option<Durable>,
     pub(crate) run_id: Option<ReplId>,
@@ -70,7 +70,7 @@ pub(crate) struct Durable {
     /// As far as it knows, it is a member and has lost nothing.
     pub(crate) is_member: bool,
     /// The offset up to which it has writes that it knows to be acknowledged.
-    pub(crate) settled: u64,
+    pub(crate) settled: CopyEnd,
 }
 
 /// The maximum ages and other conditions with which a replica can be chosen.
@@ -113,14 +113,15 @@ fn disqualified(candidate: &Candidate<'_>, limits: &Limits) -> Option<&'static s
 /// The reason why a promotion would destroy the data of another replica. It holds even if that one can't be promoted.
 fn destroys(candidate: &Candidate<'_>, rival: &Candidate<'_>, limits: &Limits) -> Option<&'static str> {
     // With acknowledged writes behind it, an empty dataset is the right one.
-    let is_blank = candidate.content == Content::Blank && candidate.settled() == 0;
+    let is_blank = candidate.content == Content::Blank && candidate.settled().is_zero();
     let keeps_keys = matches!(rival.content, Content::Loading | Content::Kept);
     let has_dataset = rival.proof >= Proof::Related;
+    let has_acknowledged_more = !rival.is_detached() && rival.settled().passes(candidate.log_end, rival.order(candidate));
     if is_blank && keeps_keys && (rival.priority > 0 || has_dataset) {
         Some("it is empty, and another replica has keys or is loading")
     } else if candidate.proof == Proof::Foreign && has_dataset && rival.content != Content::Blank {
         Some("it has another dataset, and another replica has the primary's")
-    } else if !limits.is_primary_up && rival.extends(candidate) && rival.settled() > candidate.log_end {
+    } else if !limits.is_primary_up && has_acknowledged_more {
         Some("it lacks acknowledged writes that another replica has")
     } else {
         None
@@ -129,8 +130,9 @@ fn destroys(candidate: &Candidate<'_>, rival: &Candidate<'_>, limits: &Limits) -
 
 /// Whether a candidate may have left the primary's history, while its rival has stayed with the primary.
 fn is_astray(candidate: &Candidate<'_>, rival: &Candidate<'_>) -> bool {
+    let order = candidate.order(rival);
     // An unfinished failover has promoted the best replica.
-    let had_more = candidate.order(rival) == Order::Ahead && candidate.offset > rival.offset;
+    let had_more = order == Order::Ahead && candidate.offset.passes(rival.offset, order);
     candidate.proof < Proof::Prefix && rival.proof >= Proof::Linked && !had_more
 }
 
@@ -139,7 +141,8 @@ fn is_outsider(candidate: &Candidate<'_>, rival: &Candidate<'_>) -> bool {
     match (candidate.durable, rival.durable) {
         (None, Some(theirs)) => theirs.is_member && rival.proof >= Proof::Linked,
         (Some(own), Some(_)) => {
-            let has_more = rival.order(candidate) == Order::Ahead || rival.log_end > candidate.log_end;
+            let order = rival.order(candidate);
+let has_more = order == Order::Ahead || rival.log_end.passes(candidate.log_end, order);
             !own.is_member && rival.extends(candidate) && has_more
         }
         (_, None) => false,
@@ -203,10 +206,10 @@ pub(crate) fn best<'a>(all: &[Candidate<'a>], limits: &Limits) -> Option<&'a Add
 struct Rank {
     has_bad_disk: bool,
     priority: u32,
-    offset: Reverse<u64>,
+    offset: Reverse<RedisRank>,
     leads: bool,
     /// Our replicas report the offset 0 until they have synced.
-    log_end: Reverse<u64>,
+    log_end: Reverse<RedisRank>,
     /// Only very old servers have no run id.
     lacks_run_id: bool,
     run_id: Option<ReplId>,
@@ -221,8 +224,8 @@ impl Candidate<'_> {
         }
         if Planted::IgnoresOffsets.is(planted) {
             self.holding = Holding::default();
-            self.offset = 0;
-            self.log_end = 0;
+            self.offset = CopyEnd::ZERO;
+            self.log_end = CopyEnd::ZERO;
         }
         if Planted::IgnoresPriorities.is(planted) {
             self.priority = self.priority.min(1);
@@ -243,17 +246,17 @@ impl Candidate<'_> {
         !self.is_detached() && self.order(other).covers()
     }
 
-    fn settled(&self) -> u64 {
-        self.durable.map_or(0, |durable| durable.settled)
+    fn settled(&self) -> CopyEnd {
+        self.durable.map_or(CopyEnd::ZERO, |durable| durable.settled)
     }
 
     fn rank(&self) -> Rank {
         Rank {
             has_bad_disk: self.has_bad_disk,
             priority: self.priority,
-            offset: Reverse(self.offset),
+            offset: Reverse(self.offset.redis_rank()),
             leads: self.leads,
-            log_end: Reverse(self.log_end),
+            log_end: Reverse(self.log_end.redis_rank()),
             lacks_run_id: self.run_id.is_none(),
             run_id: self.run_id,
         }
@@ -263,8 +266,6 @@ impl Candidate<'_> {
 #[cfg(test)]
 mod tests {
     use std::sync::LazyLock;
-
-    use quorate_stdx::Offset;
 
     use super::*;
 
@@ -283,6 +284,7 @@ mod tests {
     }
 
     fn candidate(port: usize, priority: u32, offset: u64) -> Candidate<'static> {
+let offset = CopyEnd::new(offset);
         Candidate {
             addr: &ADDRS[port],
             is_down: false,
@@ -292,7 +294,7 @@ mod tests {
             cut_off: Duration::ZERO,
             priority,
             leads: false,
-            holding: Holding::at(id(7), Offset(offset)),
+            holding: Holding::at(id(7), offset),
             proof: Proof::Prefix,
             content: Content::Other,
             has_bad_disk: false,
@@ -361,7 +363,7 @@ mod tests {
     #[test]
     fn the_own_writes_of_a_detached_replica_do_not_count() {
         let detached =
-            |priority| Candidate { leads: true, proof: Proof::Related, offset: 50, ..candidate(1, priority, 1000) };
+            |priority| Candidate { leads: true, proof: Proof::Related, offset: CopyEnd::new(50), ..candidate(1, priority, 1000) };
         let linked = |offset| Candidate { proof: Proof::Linked, ..candidate(2, 100, offset) };
         assert_eq!(chosen(&[detached(10), linked(50)]), Some(2));
         assert_eq!(chosen(&[detached(100), candidate(2, 100, 50)]), Some(2));
@@ -370,7 +372,7 @@ mod tests {
 
     #[test]
     fn a_priority_counts_only_among_replicas_that_the_sync_set_admits() {
-        let durable = |is_member, settled, rest| Candidate { durable: Some(Durable { is_member, settled }), ..rest };
+        let durable = |is_member, settled, rest| Candidate { durable: Some(Durable { is_member, settled: CopyEnd::new(settled) }), ..rest };
         let member = Candidate { proof: Proof::Complete, ..durable(true, 7, candidate(1, 100, 9)) };
         let chosen = |other| chosen(&[member.clone(), other]);
         assert_eq!(chosen(durable(true, 6, candidate(2, 10, 6))), Some(1));
@@ -382,7 +384,7 @@ mod tests {
 
     #[test]
     fn the_order_of_copies_comes_before_the_reported_offsets() {
-        let restarted = Candidate { offset: 0, ..candidate(2, 100, 9) };
+        let restarted = Candidate { offset: CopyEnd::ZERO, ..candidate(2, 100, 9) };
         assert_eq!(chosen(&[candidate(1, 100, 5), restarted]), Some(2));
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_stdx::{Holding, Lineage, Offset, ReplId, Term};
+use quorate_stdx::{CopyEnd, Holding, Lineage, ReplId, Term};
 
 use crate::address::Addr;
 use crate::timers::INFO_TIME_STEP;
@@ -23,12 +23,12 @@ pub struct Info {
     /// The replication id of its data. `None` for servers before 4.0.
     pub history: Option<ReplId>,
     /// Bytes of the replication stream that it has written as a primary, or applied as a replica.
-    pub offset: u64,
+    pub offset: CopyEnd,
     /// The end of its own replication log in bytes. Before the first sync, a replica reports the end of its earlier
     /// history.
-    pub log_end: u64,
-    /// With `sync-replication`, clients may have seen all writes before this offset. Otherwise 0.
-    pub settled: u64,
+    pub log_end: CopyEnd,
+    /// With `sync-replication`, clients may have seen all writes of its log before this offset. Otherwise 0.
+    pub settled: CopyEnd,
     /// Whether it supports leases (`TENURE`).
     pub has_lease: bool,
     /// Whether it loads its data. Then its offsets and its replication id are not final.
@@ -58,7 +58,7 @@ impl Info {
     pub(crate) fn holding(&self) -> Holding<'_> {
         let holding = Holding::of(self.lineage.as_ref());
         match (self.shard, self.log_term) {
-            (Some(shard), Some(number @ 1..)) => holding.written_in(Term { shard, number }, Offset(self.log_end)),
+            (Some(shard), Some(number @ 1..)) => holding.written_in(Term { shard, number }, self.log_end),
             _ => holding,
         }
     }
@@ -155,6 +155,8 @@ struct Fields<'a> {
     priority: Option<u32>,
     unannounced: bool,
     replica_offset: u64,
+    log_end: u64,
+    settled: u64,
     replicas: Vec<Addr>,
 }
 
@@ -192,8 +194,8 @@ impl<'a> Fields<'a> {
             b"replica_announced" => self.unannounced = value == b"0",
             b"slave_repl_offset" => self.replica_offset = number(value)?,
             b"master_replid" => info.history = ReplId::parse(value),
-            b"sync_repl_committed_offset" => info.settled = number(value)?,
-            b"master_repl_offset" => info.log_end = number(value)?,
+            b"sync_repl_committed_offset" => self.settled = number(value)?,
+            b"master_repl_offset" => self.log_end = number(value)?,
             [b's', b'l', b'a', b'v', b'e', digits @ ..]
                 if !digits.is_empty() && digits.iter().all(u8::is_ascii_digit) =>
             {
@@ -225,8 +227,8 @@ impl<'a> Fields<'a> {
             }),
             _ => return Err(InfoError::Role),
         };
-        let offset = if matches!(role, Role::Primary { .. }) { self.info.log_end } else { self.replica_offset };
-        Ok(Info { role, offset, lineage, ..self.info })
+        let offset = if matches!(role, Role::Primary { .. }) { self.log_end } else { self.replica_offset };
+        Ok(Info { role, offset: CopyEnd::new(offset), log_end: CopyEnd::new(self.log_end), settled: CopyEnd::new(self.settled.min(self.log_end)), lineage, ..self.info })
     }
 }
 
@@ -275,7 +277,7 @@ mod tests {
         let info = parse(text.as_bytes()).unwrap();
         let replicas = vec![Addr::new("10.0.0.2", 6380), Addr::new("10.0.0.3", 6381)];
         assert_eq!(info.role, Role::Primary { replicas });
-        assert_eq!((info.offset, info.run_id), (77, ReplId::parse(ID.as_bytes())));
+        assert_eq!((info.offset, info.run_id), (CopyEnd::new(77), ReplId::parse(ID.as_bytes())));
     }
 
     #[test]
@@ -299,7 +301,8 @@ mod tests {
         assert_eq!(parse(text), Ok(expected));
         let busy = parse(b"loading:1\nrole:master\nmaster_failover_state:waiting-for-sync\n");
         assert!(busy.is_ok_and(|info| info.is_loading && info.is_failing_over));
-        assert!(parse(b"role:master\nsync_repl_committed_offset:7\n").is_ok_and(|info| info.settled == 7));
+        let durable = parse(b"role:master\nmaster_repl_offset:9\nsync_repl_committed_offset:7\n").unwrap();
+assert_eq!(durable.settled, CopyEnd::new(7));
         assert!(parse(b"role:master\ntenure:unwatched\n").is_ok_and(|info| info.has_lease));
     }
 

@@ -10,7 +10,7 @@ mod server;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use quorate_stdx::{Lineage, Mono, ReplId};
+use quorate_stdx::{CopyEnd, Lineage, Mono, ReplId};
 
 pub(crate) use self::server::{Reconfiguration, Server};
 use crate::address::Addr;
@@ -532,7 +532,7 @@ impl Primary {
             server.follows_since = now;
         }
         if restarted {
-            server.replica_offset = 0;
+            server.replica_offset = CopyEnd::ZERO;
         }
         if let Role::Replica(following) = &info.role {
             server.priority = following.priority;
@@ -591,7 +591,7 @@ impl Primary {
         let mut old = std::mem::replace(&mut self.server, promoted);
         old.was_primary = true;
         old.priority = old.following().map_or(DEFAULT_PRIORITY, |following| following.priority);
-        old.replica_offset = 0;
+        old.replica_offset = CopyEnd::ZERO;
         for server in [&mut old, &mut self.server] {
             server.rebooted = None;
             server.emptied = None;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_stdx::{Mono, ReplId};
+use quorate_stdx::{CopyEnd, Mono, ReplId};
 
 use crate::address::Addr;
 use crate::core::Core;
@@ -316,7 +316,7 @@ fn of_replica(core: &Core, primary: &Primary, server: &Server) -> Fields {
         ("master-host", of.host),
         ("master-port", of.port.to_string()),
         ("slave-priority", following.map_or(100, |following| following.priority).to_string()),
-        ("slave-repl-offset", server.info.as_ref().map_or(0, |info| info.offset).to_string()),
+        ("slave-repl-offset", server.info.as_ref().map_or(CopyEnd::ZERO, |info| info.offset).to_string()),
         ("replica-announced", u8::from(following.is_none_or(|following| following.is_announced)).to_string()),
     ]);
     fields

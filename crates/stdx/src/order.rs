@@ -41,6 +41,61 @@ pub struct Term {
     pub number: u64,
 }
 
+/// The offset that a server reports for its copy, in bytes.
+///
+/// Two copies may be of different histories, so it has no `<`. A [`Holding`] joins it with its history.
+///
+/// ```compile_fail,E0369
+/// use quorate_stdx::CopyEnd;
+/// let is_behind = CopyEnd::new(1) < CopyEnd::new(2);
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct CopyEnd(Offset);
+
+/// Redis' rule: the greater offset wins, whatever its history. This is a guess, and proves no write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct RedisRank(Offset);
+
+impl CopyEnd {
+    pub const ZERO: CopyEnd = CopyEnd::new(0);
+
+    pub const fn new(bytes: u64) -> CopyEnd {
+        CopyEnd(Offset(bytes))
+    }
+
+    pub fn is_zero(self) -> bool {
+        self == CopyEnd::ZERO
+    }
+
+    /// The integer for a reply to a client.
+    pub fn for_reply(self) -> i64 {
+        let CopyEnd(Offset(bytes)) = self;
+        i64::try_from(bytes).unwrap_or(i64::MAX)
+    }
+
+    /// Ranks the copies among which the order names no winner.
+    pub fn redis_rank(self) -> RedisRank {
+        RedisRank(self.0)
+    }
+
+    /// Whether this copy's log goes beyond the end of another. That needs the proof that it extends the other one.
+    pub fn passes(self, other: CopyEnd, order: Order) -> bool {
+        order.covers() && self.0 > other.0
+    }
+}
+
+impl From<Offset> for CopyEnd {
+    fn from(end: Offset) -> CopyEnd {
+        CopyEnd(end)
+    }
+}
+
+impl std::fmt::Display for CopyEnd {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
 /// The known facts about the data of one server. The default knows none.
 ///
 /// It takes an offset only together with its history, gives none back, and has no `<`. So offsets of different histories can't meet.
@@ -64,7 +119,8 @@ impl<'a> Holding<'a> {
     }
 
     /// A copy of which only the replication id and the offset are known. Each byte counts as a write.
-    pub fn at(history: ReplId, end: Offset) -> Holding<'a> {
+    pub fn at(history: ReplId, end: impl Into<CopyEnd>) -> Holding<'a> {
+        let CopyEnd(end) = end.into();
         if history == ReplId::NONE {
             return Holding::default();
         }
@@ -72,14 +128,15 @@ impl<'a> Holding<'a> {
     }
 
     /// A copy of which only the term and the offset are known. See [`Holding::written_in`].
-    pub fn of_log(term: Term, end: Offset) -> Holding<'a> {
+    pub fn of_log(term: Term, end: impl Into<CopyEnd>) -> Holding<'a> {
         Holding::default().written_in(term, end)
     }
 
     /// Adds that the copy is the log of this term's leader up to `end`. To outrank an earlier term, it must have all that this
     /// leader had at its election.
     #[must_use]
-    pub fn written_in(self, term: Term, end: Offset) -> Holding<'a> {
+    pub fn written_in(self, term: Term, end: impl Into<CopyEnd>) -> Holding<'a> {
+        let CopyEnd(end) = end.into();
         Holding { log: Some(Log { term, end }), ..self }
     }
 

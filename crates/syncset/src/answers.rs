@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_stdx::{Holding, Offset, Order, ReplId, Term};
+use quorate_stdx::{CopyEnd, Holding, Offset, Order, ReplId, Term};
 
 use crate::{Addr, Data, Membership, MembershipNumber, Replica, Report};
 
@@ -177,12 +177,12 @@ impl Answers {
         // A candidacy renames the history. No later leader than that of `base` has written, if a majority votes for `base`.
         let is_of_last_leader = |data: &Data| data.provenance.is_some_and(|provenance| provenance.term == base.term);
         let is_prefix = |data: Data| {
-            let mut ours = Holding::at(own_data.at.history, own_data.at.end);
-            let mut theirs = Holding::at(data.at.history, data.at.end);
+            let mut ours = own_data.holding();
+            let mut theirs = data.holding();
             if is_of_last_leader(own_data) && is_of_last_leader(&data) {
                 let term = Term { shard: base.shard, number: base.term };
-                ours = ours.written_in(term, own_data.at.end);
-                theirs = theirs.written_in(term, data.at.end);
+                ours = ours.written_in(term, own_data.end);
+                theirs = theirs.written_in(term, data.end);
             }
             data.is_complete && ours.order(&theirs).covers()
         };
@@ -238,14 +238,14 @@ impl Answers {
 
     /// The end of a server's data that may have been acknowledged. Outside of the sync set, a server may have writes of a
     /// deposed leader, which don't count. Neither do writes of no known leader at a server that knows the last one.
-    fn counted_end(&self, id: ReplId, data: &Data) -> Offset {
+    fn counted_end(&self, id: ReplId, data: &Data) -> CopyEnd {
         let holding_term = self.holding_membership().map_or(0, |holding| holding.term);
         let last_term = self.memberships.keys().last().map(|number| number.term);
         let knows_last_leader = self.by_voter.get(&id).map(|answer| answer.stored_number.term) == last_term;
         match data.provenance {
             Some(provenance) if data.has_foreign_tail() && knows_last_leader => provenance.committed,
             Some(provenance) if provenance.term < holding_term && !self.is_member(id) => provenance.committed,
-            _ => data.at.end,
+            _ => data.end,
         }
     }
 
@@ -280,7 +280,7 @@ impl Answers {
         let term = Term { shard: last.shard, number: last.term };
         let counted = |(id, data): (ReplId, &Data)| Holding::of_log(term, self.counted_end(id, data));
         let whole = |(id, data): (ReplId, &Data)| {
-            if self.is_member(id) { Holding::of_log(term, data.at.end) } else { counted((id, data)) }
+            if self.is_member(id) { Holding::of_log(term, data.end) } else { counted((id, data)) }
         };
         match counted(one).order(&counted(other)) {
             // All members may have a foreign tail, after a time without `sync-replication`. The longest wins, as in Redis.
@@ -293,7 +293,10 @@ impl Answers {
     pub(crate) fn know_committed_beyond(&self, end: Offset) -> bool {
         let Some(holding) = self.holding_membership() else { return false };
         let mut provenances = self.by_voter.values().filter_map(|answer| answer.data?.provenance);
-        provenances.any(|provenance| provenance.term >= holding.term && provenance.committed > end)
+        // Committed data of later leaders continue this log.
+        let term = Term { shard: holding.shard, number: holding.term };
+        let is_beyond = |committed| Holding::of_log(term, committed).order(&Holding::of_log(term, end)) == Order::Ahead;
+        provenances.any(|provenance| provenance.term >= holding.term && is_beyond(provenance.committed))
     }
 
     /// The addresses of the voters that count and have not answered.
@@ -348,7 +351,7 @@ pub(crate) mod tests {
     }
 
     fn lost(end: u64) -> Option<Data> {
-        Some(Data { at: Position { history: id('1'), end: Offset(end) }, is_complete: false, provenance: None })
+        Some(Data { history: id('1'), end: CopyEnd::new(end), is_complete: false, provenance: None })
     }
 
     /// `a` has proposed to remove `b`, and nobody else has heard of it.
@@ -407,7 +410,7 @@ pub(crate) mod tests {
             answers.add(id('b'), &addr('b'), 1, Some(&membership((1, 5), 'a', "ab", "abc")), Some(theirs));
             answers.server_with_more_data(id('a'), &lost(own_end).unwrap(), |_| true).is_some()
         };
-        let unknown = Some(Provenance { term: 0, committed: Offset(0) });
+        let unknown = Some(Provenance { term: 0, committed: CopyEnd::new(0) });
         assert!(
             outdoes(Data { provenance: unknown, ..lost(20).unwrap() }, 10),
             "a snapshot from before its last election"
@@ -447,7 +450,7 @@ pub(crate) mod tests {
         for (term, committed, is_richer) in [(3, 0, true), (2, 7, false), (2, 8, true)] {
             let mut answers = Answers::default();
             let alone = membership((3, 5), 'a', "a", "ab");
-            let provenance = Some(Provenance { term, committed: Offset(committed) });
+            let provenance = Some(Provenance { term, committed: CopyEnd::new(committed) });
             answers.add(id('a'), &addr('a'), 3, Some(&alone), None);
             answers.add(id('b'), &addr('b'), 3, Some(&alone), lost(100).map(|data| Data { provenance, ..data }));
             assert_eq!(

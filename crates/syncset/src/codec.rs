@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display, Write};
 use std::time::Duration;
 
-use quorate_stdx::{Mono, Offset, ReplId};
+use quorate_stdx::{CopyEnd, Mono, Offset, ReplId};
 
 use crate::membership::is_valid;
 use crate::{
@@ -266,7 +266,7 @@ impl Line {
     }
 
     fn data(&mut self, data: &Data) -> &mut Line {
-        self.word(completeness(data.is_complete)).position(&data.at);
+        self.word(completeness(data.is_complete)).word(data.history).word(data.end);
         match data.provenance {
             Some(provenance) => self.word(provenance.term).word(provenance.committed),
             None => self,
@@ -377,10 +377,10 @@ impl<'a> Words<'a> {
         let mut provenance = None;
         if self.has_more() {
             let term = self.bounded_number("term")?;
-            let committed = Offset(self.number("offset")?);
+            let committed = CopyEnd::new(self.number("offset")?);
             provenance = Some(Provenance { term, committed });
         }
-        Ok(Some(Data { at, is_complete, provenance }))
+        Ok(Some(Data { history: at.history, end: at.end.into(), is_complete, provenance }))
     }
 
     /// The number of members or voters.
@@ -486,8 +486,8 @@ mod tests {
         }
 
         fn data(&mut self) -> Data {
-            let provenance = self.maybe(|dice| Provenance { term: dice.below(9), committed: dice.position().end });
-            Data { at: self.position(), is_complete: self.below(2) == 0, provenance }
+            let provenance = self.maybe(|dice| Provenance { term: dice.below(9), committed: dice.position().end.into() });
+            Data { history: self.id(), end: CopyEnd::new(self.0.next_u64()), is_complete: self.below(2) == 0, provenance }
         }
 
         fn request(&mut self) -> Request {

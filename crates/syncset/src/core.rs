@@ -217,7 +217,7 @@ impl Core {
             return Data::with_foreign_tail(fork, at.end);
         }
         let provenance = self.voter.saved().source.map(|source| self.provenance(at, source));
-        Data { at, is_complete: self.has_complete_data(), provenance }
+        Data { history: at.history, end: at.end.into(), is_complete: self.has_complete_data(), provenance }
     }
 
     /// The offset at which our log has left that of its last leader, if it has got writes elsewhere. A log without that leader's
@@ -245,7 +245,7 @@ impl Core {
         } else {
             NO_TERM
         };
-        Provenance { term, committed: source.committed.end.min(at.end) }
+        Provenance { term, committed: source.committed.end.min(at.end).into() }
     }
 
     /// Whether loaded data have writes of no leader that we know, as after a copy of the log has run elsewhere.

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use quorate_stdx::{Mono, Offset, ReplId};
+use quorate_stdx::{Holding, Mono, Offset, ReplId};
 
 use crate::core::{Basis, Core};
 use crate::leader::Leader;
 use crate::planted::Planted;
 use crate::survey::Survey;
 use crate::timers::{LONGEST_CIRCLE, LONGEST_DETOUR};
-use crate::{Addr, Closed, Membership, Output, Position, Reply, Request, Verdict};
+use crate::{Data, Addr, Closed, Membership, Output, Position, Reply, Request, Verdict};
 
 /// The part of this server in a shard of which it gets a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,8 +56,7 @@ impl Part {
 /// answer says how much it has. A deposed one doesn't know what its successor has committed.
 #[derive(Debug, Default)]
 pub(crate) struct Follower {
-    /// The end of the leader's data.
-    leader_position: Option<Position>,
+    leader_data: Option<Data>,
     leader_term: u64,
     /// Since when this server, the last leader, has followed its own replica.
     in_circle_since: Option<Mono>,
@@ -84,7 +83,7 @@ impl Follower {
             && data.is_complete
             && !data.is_claim()
         {
-            self.leader_position = Some(data.at);
+            self.leader_data = Some(*data);
             self.leader_term = membership.term;
         }
     }
@@ -184,9 +183,9 @@ impl Follower {
             core.record_term();
             return;
         }
-        match self.leader_position {
-            Some(leader_position) if leader_position.history == at.history => {
-                if at.end >= leader_position.end {
+        match self.leader_data {
+            Some(leader_data) if leader_data.history == at.history => {
+                if Holding::at(at.history, at.end).order(&leader_data.holding()).covers() {
                     // A complete log must never be stored with the term of an earlier one.
                     if !core.has_complete_data() {
                         core.set_source(self.leader_term, Position { history: at.history, end: Offset(0) });
@@ -215,8 +214,8 @@ fn ask_leader(core: &mut Core) {
 /// It asks the replicas themselves. Their acknowledgements in the stream may take a second while nothing is written.
 #[derive(Debug, Default)]
 pub(crate) struct Founder {
-    /// The ends of their data, from their answers.
-    replica_positions: BTreeMap<ReplId, Position>,
+    /// From their answers.
+    replica_data: BTreeMap<ReplId, Data>,
 }
 
 impl Founder {
@@ -229,7 +228,7 @@ impl Founder {
     pub(crate) fn on_replied(&mut self, core: &mut Core, now: Mono, reply: &Reply) -> Option<Box<Leader>> {
         let Verdict::Known { data: Some(data), .. } = &reply.verdict else { return None };
         let replica = core.replica(reply.by)?;
-        self.replica_positions.insert(replica.id, data.at);
+        self.replica_data.insert(replica.id, *data);
         self.found_if_ready(core, now)
     }
 
@@ -237,7 +236,7 @@ impl Founder {
         if core.bugs.has(Planted::FoundsAlone) {
             return Some(Leader::founded_alone(core, now));
         }
-        self.replica_positions.retain(|id, _| core.replica(*id).is_some());
+        self.replica_data.retain(|id, _| core.replica(*id).is_some());
         if let Some(leader) = self.found_if_ready(core, now) {
             return Some(leader);
         }
@@ -252,9 +251,10 @@ impl Founder {
 
     fn found_if_ready(&self, core: &mut Core, now: Mono) -> Option<Box<Leader>> {
         let own_position = core.report.at?;
-        let has_all_data = |at: &Position| at.history == own_position.history && at.end >= own_position.end;
+        let ours = Holding::at(own_position.history, own_position.end);
+let has_all_data = |data: &Data| data.history == own_position.history && data.holding().order(&ours).covers();
         let mut online = core.report.replicas.iter().filter(|replica| replica.is_online);
-        let first = online.find(|replica| self.replica_positions.get(&replica.id).is_some_and(has_all_data))?;
+        let first = online.find(|replica| self.replica_data.get(&replica.id).is_some_and(has_all_data))?;
         let voters = BTreeMap::from([(first.id, first.addr.clone())]);
         Some(Leader::founded(core, now, voters))
     }

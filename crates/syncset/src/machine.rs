@@ -1,6 +1,6 @@
 //! The machine: it hands each input to the role that this server has, and to its voter.
 
-use quorate_stdx::{Lineage, Machine, Mono, Now, Offset, ReplId};
+use quorate_stdx::{CopyEnd, Lineage, Machine, Mono, Now, ReplId};
 
 use crate::candidate::Candidate;
 use crate::core::{Basis, Core};
@@ -222,8 +222,7 @@ impl SyncSet {
         }
         let reply = if request.is_question() && self.core.has_left(request.shard()) {
             // Without this answer, the others would wait for data that this server has given up.
-            let at = Position { history: ReplId::NONE, end: Offset(0) };
-            let no_data = Data { at, is_complete: false, provenance: None };
+            let no_data = Data { history: ReplId::NONE, end: CopyEnd::ZERO, is_complete: false, provenance: None };
             let (reply, _) = self.core.voter.handle(now, &request, Some(no_data));
             reply
         } else {

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use quorate_stdx::{Mono, Offset, ReplId};
+use quorate_stdx::{CopyEnd, Holding, Mono, Offset, ReplId};
 
 use crate::machine::NO_TERM;
 use crate::{Membership, MembershipNumber, PROMISE};
 
-/// The end of a server's data.
+/// A place in one replication stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Position {
     /// The replication id.
@@ -18,7 +18,9 @@ pub struct Position {
 /// The data of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Data {
-    pub at: Position,
+    /// The replication id.
+    pub history: ReplId,
+    pub end: CopyEnd,
     /// Whether it has lost nothing that it acknowledged (rule 7).
     pub is_complete: bool,
     /// Only in the answer to [`Request::Compare`], and only if the server has heard a leader of its data.
@@ -28,28 +30,32 @@ pub struct Data {
 impl Data {
     /// The claim of a server that still loads its files, and so may have any length.
     pub(crate) const LOADING: Data = Data {
-        at: Position { history: ReplId::NONE, end: Offset(i64::MAX as u64) },
+        history: ReplId::NONE, end: CopyEnd::new(i64::MAX as u64),
         is_complete: true,
         provenance: None,
     };
 
+    pub(crate) fn holding(&self) -> Holding<'static> {
+        Holding::at(self.history, self.end)
+    }
+
     /// A claim has a length, but no history. So it can stop a candidate (rule 13), and no release takes it for a proof.
     pub(crate) fn into_claim(self) -> Data {
-        Data { at: Position { history: ReplId::NONE, end: self.at.end }, ..self }
+        Data { history: ReplId::NONE, ..self }
     }
 
     /// A log whose writes after `fork` are of no known leader. It names no history, and earlier releases see only its length.
     pub(crate) fn with_foreign_tail(fork: Offset, end: Offset) -> Data {
-        let provenance = Some(Provenance { term: NO_TERM, committed: fork });
-        Data { at: Position { history: ReplId::NONE, end }, is_complete: false, provenance }
+        let provenance = Some(Provenance { term: NO_TERM, committed: fork.into() });
+        Data { history: ReplId::NONE, end: end.into(), is_complete: false, provenance }
     }
 
     pub(crate) fn has_foreign_tail(&self) -> bool {
-        !self.is_complete && self.at.history == ReplId::NONE
+        !self.is_complete && self.history == ReplId::NONE
     }
 
     pub(crate) fn is_claim(&self) -> bool {
-        self.is_complete && self.at.history == ReplId::NONE
+        self.is_complete && self.history == ReplId::NONE
     }
 }
 
@@ -61,7 +67,7 @@ pub struct Provenance {
     /// votes, it is the last term that may be so.
     pub term: u64,
     /// The data up to here are committed.
-    pub committed: Offset,
+    pub committed: CopyEnd,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

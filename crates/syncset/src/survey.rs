@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_stdx::{Mono, Offset, ReplId};
+use quorate_stdx::{Mono, ReplId};
 
 use crate::answers::Answers;
 use crate::candidate::ANY_TERM;
@@ -75,7 +75,7 @@ impl Survey {
         // Only an answer to `Compare` has a provenance. An answer to `Ask` arrives here too, and must not erase it.
         if let Some(data) = &mut data
             && let Some(earlier) = self.answers.get(from).and_then(|answer| answer.data)
-            && earlier.at.history == data.at.history
+            && earlier.history == data.history
         {
             data.provenance = data.provenance.or(earlier.provenance);
         }
@@ -133,7 +133,7 @@ impl Survey {
         let Some(primary) = self.answer_of_primary(core) else { return false };
         let is_primary_new = primary.membership.is_none();
         let mut all_data = self.answers.values().filter_map(|answer| answer.data);
-        let are_data_left = all_data.any(|data| data.is_complete || data.at.end > Offset(0));
+        let are_data_left = all_data.any(|data| data.is_complete || !data.end.is_zero());
         if !is_primary_new || are_data_left {
             return false;
         }

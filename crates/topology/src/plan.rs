@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use quorate_stdx::Order;
+use quorate_stdx::{CopyEnd, Order};
 
 use crate::address::Address;
 use crate::cluster::{Member, SLOTS};
@@ -154,7 +154,7 @@ impl Topology {
         let replicas = || self.live().filter(|(_, facts)| facts.primary().is_some_and(is_it));
         let is_behind = |facts: &Facts| replicas().any(|(_, rival)| facts.copy.order(&rival.copy) == Order::Behind);
         // Where the order names no winner, the offset decides, as in Redis.
-        let best = replicas().max_by_key(|(_, facts)| (!is_behind(facts), facts.offset));
+        let best = replicas().max_by_key(|(_, facts)| (!is_behind(facts), CopyEnd::new(facts.offset).redis_rank()));
         let (best, _) = best.ok_or("no replica of this node answers")?;
         match node.live() {
             None if best.part() == Some(Part::ClusterNode) => self.plan_promotion(&best.address),

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use quorate_stdx::{Holding, Lineage, Offset, Order, ReplId, Term};
+use quorate_stdx::{CopyEnd, Holding, Lineage, Order, RedisRank, ReplId, Term};
 
 use crate::address::Address;
 use crate::info::Info;
@@ -23,7 +23,7 @@ pub struct Copy {
     sets_aside: bool,
     keys: u64,
     /// The end of its log.
-    end: u64,
+    end: CopyEnd,
     follows: Option<Address>,
     is_linked: bool,
     /// It doesn't follow its primary, because that would replace its data.
@@ -56,7 +56,7 @@ impl Copy {
             knows_rejoin: info.get("lineage").is_some(),
             sets_aside: info.flag("set_aside_enabled"),
             keys: info.keys(),
-            end: info.number("master_repl_offset"),
+            end: CopyEnd::new(info.number("master_repl_offset")),
             follows: info.primary(),
             is_linked: info.is_linked(),
             keeps_data: info.get("master_link_error").is_some_and(keeps),
@@ -105,11 +105,16 @@ impl Copy {
         Holding::of(&self.lineage).order(&Holding::of(&other.lineage))
     }
 
+    /// Decides where [`Copy::order`] names no winner.
+    pub fn redis_rank(&self) -> RedisRank {
+        self.end.redis_rank()
+    }
+
     fn holding_with_term(&self) -> Holding<'_> {
         let holding = Holding::of(&self.lineage);
         let shard = self.shard.as_ref().and_then(|shard| ReplId::parse(shard.as_bytes()));
         match (shard, self.log_term) {
-            (Some(shard), Some(number @ 1..)) => holding.written_in(Term { shard, number }, Offset(self.end)),
+            (Some(shard), Some(number @ 1..)) => holding.written_in(Term { shard, number }, self.end),
             _ => holding,
         }
     }
@@ -425,12 +430,12 @@ fn leader<'a>(group: &[&'a Server], watch: Option<&Watch>) -> Option<&'a Server>
     let best = rivals.iter().copied().filter(|server| !rivals.iter().any(|other| other.copy.outranks(&server.copy)));
     let best: Vec<&Server> = best.collect();
     // Where the order names no winner, the offset decides, as in Redis. An empty copy replaces none with keys.
-    let longest = best.iter().max_by_key(|server| (server.copy.keys > 0, server.copy.end, is_primary(server)))?;
+    let longest = best.iter().max_by_key(|server| (server.copy.keys > 0, server.copy.redis_rank(), is_primary(server)))?;
     let equals = best.iter().filter(|server| server.copy.order(&longest.copy) == Order::Equal);
     let chosen = equals.max_by_key(|server| (is_primary(server), server.copy.is_open())).unwrap_or(longest);
     let shard = chosen.copy.shard.as_ref();
     let members = best.iter().copied().filter(|server| shard.is_some() && server.copy.shard.as_ref() == shard);
-    let rank = |server: &&Server| (server.copy.is_open(), server.copy.is_complete, server.copy.end, is_primary(server));
+    let rank = |server: &&Server| (server.copy.is_open(), server.copy.is_complete, server.copy.redis_rank(), is_primary(server));
     members.max_by_key(rank).or(Some(*chosen))
 }
 

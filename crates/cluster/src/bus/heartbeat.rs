@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_stdx::{Mono, Now, UnixMs};
+use quorate_stdx::{CopyEnd, Mono, Now, UnixMs};
 
 use crate::bus::packet::{Body, Extension, Gossip, Header, Heartbeat, Packet};
 use crate::cluster::Cluster;
@@ -238,7 +238,7 @@ impl Cluster {
         }
         let node = self.node_mut(sender);
         node.heard = now;
-        node.offset = header.offset;
+        node.offset = CopyEnd::new(header.offset);
         // This comes before the answer to the packet, so that the answer can contain all extensions that the node understands.
         let is_news = header.knows_extensions && !node.knows_extensions();
         node.told = node.told.and_if(header.knows_extensions, NodeFlags::EXTENSIONS);
@@ -362,7 +362,7 @@ impl Cluster {
         node.handshake_since = None;
         node.address = address;
         node.config_epoch = if header.primary.is_none() { header.config_epoch } else { crate::Epoch(0) };
-        node.offset = header.offset;
+        node.offset = CopyEnd::new(header.offset);
         node.heard = self.now.mono;
         self.banned.remove(&header.sender);
         self.current_epoch = self.current_epoch.max(header.current_epoch);

@@ -9,7 +9,7 @@
 //! Such a replica suspects its primary, and its gossip says so. Each voter that has seen the crash, too, then joins in. Otherwise all
 //! wait for the node timeout as Redis does, and a restart passes unnoticed. With `sync-replication`, the sync set has the proof.
 
-use quorate_stdx::Mono;
+use quorate_stdx::{CopyEnd, Mono};
 
 use crate::NodeId;
 use crate::bus::packet::Heartbeat;
@@ -75,7 +75,7 @@ impl Cluster {
 
     /// Whether this replica has all that its crashed primary is known to have written.
     pub(crate) fn is_complete(&self, primary: &Node) -> bool {
-        matches!(self.stream, Stream::Ended { .. }) && self.has_history() && primary.is_covered_by(self.status.offset)
+        matches!(self.stream, Stream::Ended { .. }) && self.has_history() && primary.is_covered_by(CopyEnd::new(self.status.offset))
     }
 
     /// Suspects a node if its process has ended, and this node needs no word of a replica.
@@ -131,7 +131,7 @@ mod tests {
         let shard = |number: u64, slot| primary(number, number, Slots::of_range(slot, slot));
         let mut cluster = started(config, vec![shard(2, 0), shard(3, 1), shard(third_primary, 2), replica]);
         cluster.node_mut(id(2)).pong_received = Some(NOW);
-        cluster.node_mut(id(2)).offset = 100;
+        cluster.node_mut(id(2)).offset = CopyEnd::new(100);
         cluster.status.has_data = true;
         cluster.status.linked_at = Some(NOW.mono);
         cluster
@@ -177,7 +177,7 @@ mod tests {
         cluster.on_connection_refused(id(2));
         for offset in [99, 100] {
             assert!(cluster.nodes[id(2)].is_fine());
-            cluster.node_mut(id(4)).offset = offset;
+            cluster.node_mut(id(4)).offset = CopyEnd::new(offset);
             cluster.note_successor(id(4), id(2));
         }
         assert!(!cluster.nodes[id(2)].is_fine());

@@ -28,7 +28,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_stdx::{Mono, Order};
+use quorate_stdx::{CopyEnd, Mono, Order};
 
 use crate::bus::packet::{Body, Header};
 use crate::cluster::Cluster;
@@ -288,7 +288,7 @@ impl Cluster {
     ///
     /// A stuck replica comes behind all others, because the offsets that they last reported may be old. So does one with a bad disk.
     fn rank(&self, primary: NodeId) -> usize {
-        let ours = primary.stream_up_to(self.status.offset);
+        let ours = primary.stream_up_to(CopyEnd::new(self.status.offset));
         let is_ahead = |rival: &Node| match primary.stream_up_to(rival.offset).order(&ours) {
             Order::Equal => rival.id < self.me,
             order => order == Order::Ahead,
@@ -461,7 +461,7 @@ impl Cluster {
         if has_voted_for_rival && !votes_twice {
             return Err("can't vote about this master so soon again");
         }
-        let offered = primary_id.stream_up_to(header.offset);
+        let offered = primary_id.stream_up_to(CopyEnd::new(header.offset));
         let is_rival_with_data = |replica: &Node| {
             replica.id != candidate && primary_id.stream_up_to(replica.offset).order(&offered) == Order::Ahead
         };

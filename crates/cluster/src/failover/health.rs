@@ -100,7 +100,7 @@ impl Cluster {
         let has_waited = self.now.mono.since(stopped_since) >= self.config.own_fault_patience();
         // A replica without a link may be too old to take over. But the one that takes over ends its link.
         let had_follower = self.status.followers.count > 0 || self.health_check.gives_up_for_disk;
-        let is_successor = |node: &Node| node.is_fine() && node.offset > 0 && !node.has_bad_disk();
+        let is_successor = |node: &Node| node.is_fine() && !node.offset.is_zero() && !node.has_bad_disk();
         has_waited && self.myself().leads_shard() && had_follower && self.able_replicas(self.me).any(is_successor)
     }
 

@@ -97,7 +97,7 @@ impl Cluster {
             return false;
         }
         let is_other_copy =
-            |node: &Node| node.id != self.me && node.is_fine() && (node.offset > 0 || node.is_preparing());
+            |node: &Node| node.id != self.me && node.is_fine() && (!node.offset.is_zero() || node.is_preparing());
         let is_last_copy = !self.replicas(primary.id).any(is_other_copy);
         let has = |place: Place| match place {
             Place::Nowhere => is_last_copy,

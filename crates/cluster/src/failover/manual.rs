@@ -11,7 +11,7 @@
 //! With FORCE, the replica skips the first three steps, because its primary can't answer. With TAKEOVER, it asks for no votes at
 //! all. Both nodes give up after a while, and the primary allows writes again.
 
-use quorate_stdx::Mono;
+use quorate_stdx::{CopyEnd, Mono};
 
 use crate::NodeId;
 use crate::bus::packet::{Body, Heartbeat};
@@ -136,7 +136,7 @@ impl Cluster {
 
     pub(crate) fn on_writes_paused(&mut self, offset: u64) {
         self.status.offset = offset;
-        self.myself_mut().offset = offset;
+        self.myself_mut().offset = CopyEnd::new(offset);
         if let Manual::Yielding { to, are_writes_paused, .. } = &mut self.manual {
             *are_writes_paused = true;
             let to = *to;

@@ -26,7 +26,7 @@
 //! DIFFERS: from Redis, where the primary leads with whatever it has, and its replicas copy that. With `sync-replication`, the sync
 //! set judges the copies of nodes that have data.
 
-use quorate_stdx::{Lineage, Mono, Order};
+use quorate_stdx::{CopyEnd, Lineage, Mono, Order};
 
 use crate::NodeId;
 use crate::address::Address;
@@ -81,7 +81,7 @@ impl Restart {
 struct Offer<'a> {
     by: NodeId,
     /// 0 for a replica that would not stand, or whose data are of another history than its primary's.
-    offset: u64,
+    offset: CopyEnd,
     lineage: Option<&'a Lineage>,
 }
 
@@ -94,7 +94,7 @@ impl Offer<'_> {
 /// Whether a replica has all writes of its restarted primary, and more.
 fn has_lost_writes(primary: Offer<'_>, replica: Offer<'_>) -> bool {
     match (primary.lineage, replica.lineage) {
-        (Some(of_primary), Some(of_replica)) if replica.offset > 0 => of_replica.order(of_primary) == Order::Ahead,
+        (Some(of_primary), Some(of_replica)) if !replica.offset.is_zero() => of_replica.order(of_primary) == Order::Ahead,
         // Redis and earlier releases announce only offsets.
         _ => primary.by.stream_up_to(replica.offset).order(&primary.by.stream_up_to(primary.offset)) == Order::Ahead,
     }
@@ -136,7 +136,7 @@ impl Cluster {
         let has_lineage = is_compared && self.status.has_data && !self.status.is_loading && !self.config.is_durable;
         Offer {
             by: self.me,
-            offset: self.status.offset,
+            offset: CopyEnd::new(self.status.offset),
             lineage: if has_lineage { self.restart.lineage.as_ref() } else { None },
         }
     }
@@ -194,7 +194,7 @@ impl Cluster {
     /// `waits_until` is the end of the limited waits.
     fn must_yield_to(&self, replica: &Node, waits_until: Mono) -> bool {
         let is_ahead = has_lost_writes(self.own_offer(), Offer::of(replica))
-            || (replica.offset == 0 && self.may_be_last_copy(replica));
+            || (replica.offset.is_zero() && self.may_be_last_copy(replica));
         let is_worth_waiting = self.now.mono < waits_until || self.may_be_last_copy(replica);
         self.has_told_data(replica, waits_until) && is_ahead && is_worth_waiting
     }
@@ -318,7 +318,7 @@ impl Cluster {
         let now = self.now.mono;
         let uptime = now.since(self.state.started);
         let has_primary_less_data =
-            !primary.is_preparing() && (primary.offset == 0 || has_lost_writes(Offer::of(primary), self.own_offer()));
+            !primary.is_preparing() && (primary.offset.is_zero() || has_lost_writes(Offer::of(primary), self.own_offer()));
         let has_resigned =
             has_primary_less_data && primary.resigned_at.is_some_and(|at| now.since(at) < RESIGNATION_VALIDITY);
         let stays_away = !primary.is_heard() && uptime >= self.config.restart_wait();
@@ -390,7 +390,7 @@ mod tests {
         let node = cluster.node_mut(id(2));
         node.counts_all_voters = Some(true);
         node.has_saved_keys = true;
-        node.offset = 900;
+        node.offset = CopyEnd::new(900);
         node.lineage = Some(Box::new(lineage(&[(b'a', 900)])));
         cluster.restart.lineage = Some(lineage(&[(b'a', 50), (b'b', 60)]));
         assert_eq!(cluster.standing_after_restart(), Standing::Leads);

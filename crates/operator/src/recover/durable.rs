@@ -27,14 +27,12 @@ fn waiting(cluster: &mut ClusterView) -> Result<Vec<Waiting>> {
         id: NodeId,
         primary: Option<NodeId>,
         copy: Copy,
-        offset: Option<u64>,
         waits: bool,
     }
 
     let mut states = Vec::new();
     for member in &mut cluster.members {
         let info = member.node.info("INFO")?;
-        let offset = info.parsed::<u64>("master_repl_offset");
         let has_reason = matches!(
             info.get("sync_repl_wait_reason"),
             Some("no_majority" | "incomplete" | "needs_replica" | "deposed")
@@ -44,7 +42,6 @@ fn waiting(cluster: &mut ClusterView) -> Result<Vec<Waiting>> {
             id: member.id(),
             primary: member.reported.primary,
             copy: Copy::read(&info),
-            offset,
             waits,
         });
     }
@@ -52,7 +49,7 @@ fn waiting(cluster: &mut ClusterView) -> Result<Vec<Waiting>> {
     for node in states.iter().filter(|node| node.waits) {
         let outranks = |one: &State, other: &State| match one.copy.order(&other.copy) {
             // Without evidence, the offset decides, as in Redis.
-            Order::Unknown => one.offset > other.offset,
+            Order::Unknown => one.copy.redis_rank() > other.copy.redis_rank(),
             order => order == Order::Ahead,
         };
         let mut best = node;

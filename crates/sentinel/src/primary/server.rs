@@ -1,6 +1,6 @@
 //! What a Sentinel knows about one monitored server.
 
-use quorate_stdx::{Lineage, Mono, ReplId};
+use quorate_stdx::{CopyEnd, Lineage, Mono, ReplId};
 
 use crate::address::Addr;
 use crate::core::Core;
@@ -32,7 +32,7 @@ pub(crate) struct Server {
     pub(crate) emptied: Option<Mono>,
     /// The priority and the offset in its last INFO as a replica. As in Redis, they stay while it leads beside the primary.
     pub(crate) priority: u32,
-    pub(crate) replica_offset: u64,
+    pub(crate) replica_offset: CopyEnd,
     /// Only an operator has named it. It gets no order before its INFO shows that it belongs here.
     pub(crate) is_unverified: bool,
     /// Its progress in following the promoted replica.
@@ -81,7 +81,7 @@ impl Server {
             rebooted: None,
             emptied: None,
             priority: DEFAULT_PRIORITY,
-            replica_offset: 0,
+            replica_offset: CopyEnd::ZERO,
             is_unverified: false,
             reconfiguration: Reconfiguration::No,
             corrected: None,

@@ -3,7 +3,7 @@
 //! Each complete member has all committed writes, unless its disk was cut or has gone back in time. So the best log of two such
 //! members has them in any case. Its further writes may never have been acknowledged, but no server can know that.
 
-use quorate_stdx::{Holding, Mono, Order, Term};
+use quorate_stdx::{CopyEnd, Holding, Mono, Order, Term};
 
 use super::{ANY_TERM, Candidate, fitness};
 use crate::answers::Log;
@@ -57,19 +57,19 @@ impl Log<'_> {
     /// Whether rule 9 would prefer it to ours for its length, although it is not known to be from any leader.
     fn wins_only_by_length(&self, core: &Core) -> bool {
         let has_no_source = source_term(&self.data).is_none() && !self.data.has_foreign_tail();
-        self.is_of_member && has_no_source && self.data.at.end > core.data_end()
+        self.is_of_member && has_no_source && self.data.end.redis_rank() > CopyEnd::from(core.data_end()).redis_rank()
     }
 
     /// Whether it may have committed writes that ours lacks. The tail of a deposed leader has none, however long it is.
     fn outranks(&self, core: &Core, base: &Membership) -> bool {
         let own = core.own_data();
         let own_term = Term { shard: base.shard, number: source_term(&own).unwrap_or(NO_TERM) };
-        self.holding(core, base).order(&Holding::of_log(own_term, own.at.end)) == Order::Ahead
+        self.holding(core, base).order(&Holding::of_log(own_term, own.end)) == Order::Ahead
     }
 
     fn holding(&self, core: &Core, base: &Membership) -> Holding<'static> {
         match self.counted_term(core, base) {
-            Some(number) => Holding::of_log(Term { shard: base.shard, number }, self.data.at.end),
+            Some(number) => Holding::of_log(Term { shard: base.shard, number }, self.data.end),
             None => Holding::default(),
         }
     }
@@ -79,7 +79,7 @@ impl Log<'_> {
     /// A later term counts only for a complete member with a branch that we lack. Any other log may have been cut, so it gets our term.
     fn counted_term(&self, core: &Core, base: &Membership) -> Option<u64> {
         let ours = source_term(&core.own_data()).unwrap_or(NO_TERM);
-        let history = self.data.at.history;
+        let history = self.data.history;
         let may_be_later = self.may_lead() && !core.report.lineage.contains(history);
         if let Some(source) = core.voter.saved().source
             && source.committed.history == history

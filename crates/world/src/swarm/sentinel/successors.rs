@@ -13,6 +13,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_stdx::{RedisRank};
 use quorate_replication::Config;
 use quorate_sentinel::info::{self, Info, Role};
 use quorate_sim::End;
@@ -66,7 +67,7 @@ impl Rival {
 struct Winner {
     host: usize,
     priority: u32,
-    offset: u64,
+    offset: RedisRank,
 }
 
 impl Successors {
@@ -125,7 +126,7 @@ impl Successors {
                 failover.winner = Some(Winner {
                     host: winner,
                     priority: priority_of(world, winner),
-                    offset: info_of(world, winner).log_end,
+                    offset: info_of(world, winner).log_end.redis_rank(),
                 });
             }
             Step::Obeyed { server } => {
@@ -162,7 +163,7 @@ impl Successors {
             let has_more = offered.len() > kept.len();
             let is_primary = rival.host == failover.primary;
             let has_streamed = self.sources.get(&rival.host) == Some(&failover.primary);
-            let is_further = rival.info.offset > winner.offset;
+            let is_further = rival.info.offset.redis_rank() > winner.offset;
             let is_provable = rival.info.states_lineage && !kept.is_empty() && rival.writes.covers(&winners_writes);
             let is_preferred =
                 rival.priority < winner.priority || (rival.priority == winner.priority && (is_further || is_provable));
