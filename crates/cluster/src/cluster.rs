@@ -601,6 +601,7 @@ impl Machine for Cluster {
             Input::Replication(status) => self.on_replication(status),
             Input::Lineage(lineage) => self.restart.lineage = Some(lineage),
             Input::Wrote { lineage, saves } => self.on_wrote(&lineage, saves),
+            Input::Stopping => self.on_stopping(),
             Input::SlotStates(states) => self.on_slot_states(states),
             Input::Occupied(slots) => self.on_occupied(&slots),
             Input::WritesPaused { offset } => self.on_writes_paused(offset),

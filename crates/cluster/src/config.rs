@@ -59,6 +59,8 @@ pub struct Config {
     pub requires_second_copy: bool,
     /// `sync-accept-loss`: a replica with old data or none may replace a primary that stays away.
     pub accepts_loss: bool,
+    /// `cluster-crash-evidence`: see `failover/crash.rs` and `failover/restart.rs`.
+    pub crash_evidence: bool,
     /// `cluster-quick-failover`: with durable writes, a silent primary is suspected long before the node timeout.
     pub quick_failover: bool,
     pub vote_policy: VotePolicy,
@@ -166,6 +168,7 @@ impl Default for Config {
             is_durable: false,
             requires_second_copy: false,
             accepts_loss: false,
+            crash_evidence: true,
             quick_failover: false,
             vote_policy: VotePolicy::Primary,
             balance: None,

@@ -55,6 +55,8 @@ pub enum Input {
         /// The settings ask for snapshots or for an append-only file.
         saves: bool,
     },
+    /// This process ends on request. The others must give it the node timeout to return as the primary.
+    Stopping,
     /// Slot states from the primary's replication stream.
     SlotStates(SlotStates),
     /// The answer to [`Output::FindOccupied`]: the slots in which we hold keys.

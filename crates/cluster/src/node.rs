@@ -159,6 +159,8 @@ pub(crate) struct Node {
     pub(crate) reported: Mono,
     /// The process of the node is gone: it closed the link, and its port refuses connections.
     pub(crate) is_gone: bool,
+    /// The number of its last process that has announced its own end.
+    pub(crate) stopped_run: Option<u32>,
     /// Number of working replicas, when they were last counted.
     pub(crate) replicas: usize,
     /// The node should have a replica: it had one before, or got its slots when the cluster had replicas.

@@ -26,6 +26,7 @@ pub mod readiness;
 pub mod replication;
 pub mod service;
 mod state;
+pub mod stop;
 pub mod sync_set;
 mod timers;
 

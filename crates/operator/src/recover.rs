@@ -399,7 +399,7 @@ mod tests {
     #[test]
     fn a_restarted_replica_takes_over_if_its_lineage_has_more_writes() {
         let written = |id, is_certain, offset| {
-let node = survivor(id, Some("a"), 0, (is_certain, offset));
+            let node = survivor(id, Some("a"), 0, (is_certain, offset));
             let mut lineage = quorate_stdx::Lineage::default();
             let end = quorate_stdx::Offset(offset);
             lineage.begin(quorate_stdx::ReplId::parse(&[b'a'; 40]).unwrap(), quorate_stdx::Offset(0));

@@ -5,10 +5,10 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use quorate_stdx::{CopyEnd};
 use anyhow::{Context as _, Result, bail};
 use quorate_access::{Connection, Login};
 use quorate_cluster::NodeId;
+use quorate_stdx::CopyEnd;
 
 use crate::Options;
 use crate::change::failover;

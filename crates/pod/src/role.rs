@@ -99,7 +99,7 @@ pub(crate) fn of_first(stored: Option<&Role>, others: impl FnOnce() -> Vec<Other
     // Of copies that have diverged, any may lead: the others set their own writes aside.
     let best = copies().max_by_key(|&(ip, is_primary, lineage)| {
         let is_behind = copies().any(|(.., other)| other.order(lineage) == Order::Ahead);
-(!is_behind, is_primary, CopyEnd::from(lineage.end()).redis_rank(), ip)
+        (!is_behind, is_primary, CopyEnd::from(lineage.end()).redis_rank(), ip)
     });
     best.map_or(Start::As(Role::Primary), |(ip, ..)| Start::Restore(ip))
 }

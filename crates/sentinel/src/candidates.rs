@@ -107,6 +107,10 @@ impl Primary {
     fn proof_by_link(&self, core: &Core, server: &Server) -> Option<Proof> {
         let info = server.info.as_ref()?;
         let following = server.following()?;
+        // A link that has brought no write proves nothing against the keys of another replica.
+        if info.is_blank() && !info.is_member && self.reachable_replicas().any(Server::has_keys) {
+            return None;
+        }
         let seen = self.latest_lineage();
         // A replica may know the primary by another address.
         let has_its_id = info.history.is_some() && info.history == seen.and_then(Lineage::latest);
@@ -129,7 +133,7 @@ impl Primary {
             },
             None => true,
         };
-        Some(if has_ended && has_all { Proof::Complete } else { Proof::Linked })
+        Some(if has_ended && has_all && !self.server.was_stopped() { Proof::Complete } else { Proof::Linked })
     }
 
     pub(crate) fn proof_by_lineage(&self, server: &Server) -> Proof {
@@ -156,6 +160,7 @@ impl Primary {
             cut_off: self.watch.down_after * 10 + down_for,
             needs_good_disk: has_bad_disk && still_answers,
             needs_complete: false,
+            compares_copies: self.watch.compares_copies,
             is_primary_up: self.server.node.down.is_none() && self.reachable_replicas().any(Server::is_linked),
         }
     }

@@ -49,7 +49,7 @@ pub(crate) enum Proof {
     Prefix,
     /// It still had its link at the primary's last answer, as far as it knows.
     Linked,
-    /// It has all that the primary was last seen to have, and has read its link to the end after the primary's last answer.
+    /// It has all that the crashed primary was last seen to have, and has read its link to the end after the last answer.
     Complete,
 }
 
@@ -83,6 +83,8 @@ pub(crate) struct Limits {
     pub(crate) needs_good_disk: bool,
     /// Redis would still wait for the primary.
     pub(crate) needs_complete: bool,
+    /// `compare-copies`
+    pub(crate) compares_copies: bool,
     /// While the primary writes, the reports of its replicas are of different moments.
     pub(crate) is_primary_up: bool,
 }
@@ -116,7 +118,8 @@ fn destroys(candidate: &Candidate<'_>, rival: &Candidate<'_>, limits: &Limits) -
     let is_blank = candidate.content == Content::Blank && candidate.settled().is_zero();
     let keeps_keys = matches!(rival.content, Content::Loading | Content::Kept);
     let has_dataset = rival.proof >= Proof::Related;
-    let has_acknowledged_more = !rival.is_detached() && rival.settled().passes(candidate.log_end, rival.order(candidate));
+    let has_acknowledged_more =
+        !rival.is_detached() && rival.settled().passes(candidate.log_end, rival.order(candidate));
     if is_blank && keeps_keys && (rival.priority > 0 || has_dataset) {
         Some("it is empty, and another replica has keys or is loading")
     } else if candidate.proof == Proof::Foreign && has_dataset && rival.content != Content::Blank {
@@ -142,7 +145,7 @@ fn is_outsider(candidate: &Candidate<'_>, rival: &Candidate<'_>) -> bool {
         (None, Some(theirs)) => theirs.is_member && rival.proof >= Proof::Linked,
         (Some(own), Some(_)) => {
             let order = rival.order(candidate);
-let has_more = order == Order::Ahead || rival.log_end.passes(candidate.log_end, order);
+            let has_more = order == Order::Ahead || rival.log_end.passes(candidate.log_end, order);
             !own.is_member && rival.extends(candidate) && has_more
         }
         (_, None) => false,
@@ -156,14 +159,17 @@ fn is_behind(candidate: &Candidate<'_>, rival: &Candidate<'_>) -> bool {
 
 /// For each candidate, the reason why it can't be chosen; `None` if it can.
 pub(crate) fn refusals(all: &[Candidate<'_>], limits: &Limits) -> Vec<Option<&'static str>> {
+    let compares = limits.compares_copies || all.iter().any(|candidate| candidate.durable.is_some());
     let mut refusals = Vec::new();
     for candidate in all {
         let mut reachable = all.iter().filter(|rival| rival.is_connected && !rival.is_down);
-        let harm = reachable.find_map(|rival| destroys(candidate, rival, limits));
+        let harm = if compares { reachable.find_map(|rival| destroys(candidate, rival, limits)) } else { None };
         refusals.push(disqualified(candidate, limits).or(harm));
     }
-    exclude(all, &mut refusals, is_astray, "it has left the primary's history, and another replica has not");
-    if !limits.is_primary_up {
+    if compares {
+        exclude(all, &mut refusals, is_astray, "it has left the primary's history, and another replica has not");
+    }
+    if compares && !limits.is_primary_up {
         exclude(all, &mut refusals, is_outsider, "the sync set would admit another replica");
         exclude(all, &mut refusals, is_behind, "another replica has all its writes, and more");
     }
@@ -275,6 +281,7 @@ mod tests {
         cut_off: Duration::from_secs(300),
         needs_good_disk: false,
         needs_complete: false,
+        compares_copies: true,
         is_primary_up: false,
     };
     static ADDRS: LazyLock<[Addr; 3]> = LazyLock::new(|| [0, 1, 2].map(|port| Addr::new("h", port)));
@@ -284,7 +291,7 @@ mod tests {
     }
 
     fn candidate(port: usize, priority: u32, offset: u64) -> Candidate<'static> {
-let offset = CopyEnd::new(offset);
+        let offset = CopyEnd::new(offset);
         Candidate {
             addr: &ADDRS[port],
             is_down: false,
@@ -357,13 +364,19 @@ let offset = CopyEnd::new(offset);
         assert_eq!(chosen(Candidate { proof: Proof::None, ..candidate(2, 100, 5) }), Some(1));
         assert_eq!(chosen(Candidate { cut_off: Duration::from_secs(301), ..candidate(2, 100, 5) }), None);
         assert_eq!(chosen(candidate(2, 0, 5)), None);
+        let as_redis = Limits { compares_copies: false, ..LIMITS };
+        assert_eq!(best(&[foreign.clone(), candidate(2, 100, 5)], &as_redis), Some(&ADDRS[1]));
         assert_eq!(chosen(Candidate { is_down: true, ..candidate(2, 100, 5) }), Some(1));
     }
 
     #[test]
     fn the_own_writes_of_a_detached_replica_do_not_count() {
-        let detached =
-            |priority| Candidate { leads: true, proof: Proof::Related, offset: CopyEnd::new(50), ..candidate(1, priority, 1000) };
+        let detached = |priority| Candidate {
+            leads: true,
+            proof: Proof::Related,
+            offset: CopyEnd::new(50),
+            ..candidate(1, priority, 1000)
+        };
         let linked = |offset| Candidate { proof: Proof::Linked, ..candidate(2, 100, offset) };
         assert_eq!(chosen(&[detached(10), linked(50)]), Some(2));
         assert_eq!(chosen(&[detached(100), candidate(2, 100, 50)]), Some(2));
@@ -372,7 +385,10 @@ let offset = CopyEnd::new(offset);
 
     #[test]
     fn a_priority_counts_only_among_replicas_that_the_sync_set_admits() {
-        let durable = |is_member, settled, rest| Candidate { durable: Some(Durable { is_member, settled: CopyEnd::new(settled) }), ..rest };
+        let durable = |is_member, settled, rest| Candidate {
+            durable: Some(Durable { is_member, settled: CopyEnd::new(settled) }),
+            ..rest
+        };
         let member = Candidate { proof: Proof::Complete, ..durable(true, 7, candidate(1, 100, 9)) };
         let chosen = |other| chosen(&[member.clone(), other]);
         assert_eq!(chosen(durable(true, 6, candidate(2, 10, 6))), Some(1));

@@ -79,6 +79,9 @@ pub static TABLE: &[Directive] = &[
     primary(&["crash-evidence"], SWITCH, "yes")
         .means("A server is down at once if it closes its connection and refuses a new one.")
         .ours(),
+    primary(&["compare-copies"], SWITCH, "yes")
+        .means("A replica with other data or none gives way to one with the data. With durable writes, it always does.")
+        .ours(),
     primary(&["failover-timeout"], at_least(1, "milliseconds"), "180000")
         .means("The time that a failover has to promote a replica, and then to let the other replicas follow."),
     primary(&["parallel-syncs"], at_least(1, "replicas"), "1")

@@ -292,7 +292,8 @@ impl Primary {
             self.abort(core, "-failover-abort-no-good-slave");
             return;
         };
-        self.chosen_copy = if is_own_choice { self.replicas[&best].lineage().cloned() } else { None };
+        self.chosen_copy =
+            if is_own_choice && limits.compares_copies { self.replicas[&best].lineage().cloned() } else { None };
         self.announce_replica(core, Level::Warning, "+selected-slave", &best);
         self.announce_replica(core, Level::Notice, "+failover-state-send-slaveof-noone", &best);
         self.failover = Failover::Promoting { epoch, replica: best, since: core.mono() };

@@ -56,6 +56,16 @@ pub enum HelloError {
     Name,
 }
 
+/// The last message of a primary that ends on request, and keeps its role. Other Sentinels ignore it, because it is no hello.
+pub fn farewell(run_id: ReplId) -> String {
+    format!("stopping {run_id}")
+}
+
+/// The run id in a [`farewell`]; `None` for any other message.
+pub fn parse_farewell(text: &[u8]) -> Option<ReplId> {
+    ReplId::parse(text.strip_prefix(b"stopping ")?)
+}
+
 /// Parses a message.
 ///
 /// # Errors

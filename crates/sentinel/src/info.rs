@@ -228,7 +228,14 @@ impl<'a> Fields<'a> {
             _ => return Err(InfoError::Role),
         };
         let offset = if matches!(role, Role::Primary { .. }) { self.log_end } else { self.replica_offset };
-        Ok(Info { role, offset: CopyEnd::new(offset), log_end: CopyEnd::new(self.log_end), settled: CopyEnd::new(self.settled.min(self.log_end)), lineage, ..self.info })
+        Ok(Info {
+            role,
+            offset: CopyEnd::new(offset),
+            log_end: CopyEnd::new(self.log_end),
+            settled: CopyEnd::new(self.settled.min(self.log_end)),
+            lineage,
+            ..self.info
+        })
     }
 }
 
@@ -302,7 +309,7 @@ mod tests {
         let busy = parse(b"loading:1\nrole:master\nmaster_failover_state:waiting-for-sync\n");
         assert!(busy.is_ok_and(|info| info.is_loading && info.is_failing_over));
         let durable = parse(b"role:master\nmaster_repl_offset:9\nsync_repl_committed_offset:7\n").unwrap();
-assert_eq!(durable.settled, CopyEnd::new(7));
+        assert_eq!(durable.settled, CopyEnd::new(7));
         assert!(parse(b"role:master\ntenure:unwatched\n").is_ok_and(|info| info.has_lease));
     }
 

@@ -63,6 +63,8 @@ pub enum Input {
         conn: Option<ConnId>,
         hello: Hello,
     },
+    /// A [farewell](crate::hello::farewell) has arrived on a server's channel.
+    Stopping { conn: ConnId, run_id: ReplId },
     /// A request for a handover has arrived on a server's channel.
     Requested { conn: ConnId, request: crate::handover::Request },
     /// Another Sentinel asks whether a primary is down. If it names a candidate, it also asks for a vote.
@@ -393,6 +395,7 @@ impl Sentinel {
                 self.with(conn, |core, primary, node| primary.on_answer(core, node, tag, answer))
             }
             Input::Heard { conn, hello } => self.on_hello(conn, &hello),
+            Input::Stopping { conn, run_id } => self.with(conn, |_, primary, _| primary.server.on_farewell(run_id)),
             Input::Requested { conn, request } => self.with(conn, |core, primary, node| {
                 // A replica repeats the message, perhaps much later.
                 if primary.server.node.id == node {

@@ -285,6 +285,7 @@ pub fn set_watch(watch: &mut Watch, directive: &str, value: impl AsRef<[u8]>) ->
                 _ => return Err(NotSet::Invalid),
             };
         }
+        "compare-copies" => watch.compares_copies = yes_no(value).ok_or(NotSet::Invalid)?,
         "crash-evidence" => watch.crash_evidence = yes_no(value).ok_or(NotSet::Invalid)?,
         _ => return Err(NotSet::Unknown),
     }
@@ -359,6 +360,7 @@ impl SavedPrimary {
             ("master-reboot-down-after-period", millis(watch.reboot_down_after, Duration::ZERO)),
             ("webhook", watch.webhook.clone()),
             ("webhook-level", level.map(str::to_owned)),
+            ("compare-copies", (!watch.compares_copies).then(|| "no".to_owned())),
             ("crash-evidence", (!watch.crash_evidence).then(|| "no".to_owned())),
         ] {
             if let Some(value) = value {

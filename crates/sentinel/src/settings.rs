@@ -65,6 +65,8 @@ pub struct Watch {
     /// `crash-evidence`: treat a link like one that was silent for `down-after-milliseconds`, if it closes and the
     /// server refuses new connections.
     pub crash_evidence: bool,
+    /// `compare-copies`: the order of copies comes before Redis' rule in the choice of a replica.
+    pub compares_copies: bool,
     /// `rename-command`: the servers' names for commands. The key is the original name in capitals.
     pub renames: BTreeMap<String, String>,
 }
@@ -84,6 +86,7 @@ impl Watch {
             webhook_level: Level::Warning,
             reboot_down_after: Duration::ZERO,
             crash_evidence: true,
+            compares_copies: true,
             renames: BTreeMap::new(),
         }
     }

@@ -486,8 +486,14 @@ mod tests {
         }
 
         fn data(&mut self) -> Data {
-            let provenance = self.maybe(|dice| Provenance { term: dice.below(9), committed: dice.position().end.into() });
-            Data { history: self.id(), end: CopyEnd::new(self.0.next_u64()), is_complete: self.below(2) == 0, provenance }
+            let provenance =
+                self.maybe(|dice| Provenance { term: dice.below(9), committed: dice.position().end.into() });
+            Data {
+                history: self.id(),
+                end: CopyEnd::new(self.0.next_u64()),
+                is_complete: self.below(2) == 0,
+                provenance,
+            }
         }
 
         fn request(&mut self) -> Request {

@@ -9,7 +9,7 @@ use crate::leader::Leader;
 use crate::planted::Planted;
 use crate::survey::Survey;
 use crate::timers::{LONGEST_CIRCLE, LONGEST_DETOUR};
-use crate::{Data, Addr, Closed, Membership, Output, Position, Reply, Request, Verdict};
+use crate::{Addr, Closed, Data, Membership, Output, Position, Reply, Request, Verdict};
 
 /// The part of this server in a shard of which it gets a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -252,7 +252,7 @@ impl Founder {
     fn found_if_ready(&self, core: &mut Core, now: Mono) -> Option<Box<Leader>> {
         let own_position = core.report.at?;
         let ours = Holding::at(own_position.history, own_position.end);
-let has_all_data = |data: &Data| data.history == own_position.history && data.holding().order(&ours).covers();
+        let has_all_data = |data: &Data| data.history == own_position.history && data.holding().order(&ours).covers();
         let mut online = core.report.replicas.iter().filter(|replica| replica.is_online);
         let first = online.find(|replica| self.replica_data.get(&replica.id).is_some_and(has_all_data))?;
         let voters = BTreeMap::from([(first.id, first.addr.clone())]);

@@ -10,7 +10,7 @@ use crate::membership::is_valid;
 use crate::planted::Planted;
 use crate::survey::Prospect;
 use crate::{
-    Addr, Closed, Config, Data, Input, Membership, Output, Position, Reply, Report, Request, RequestId, Saved, Timer,
+    Addr, Closed, Config, Data, Input, Membership, Output, Reply, Report, Request, RequestId, Saved, Timer,
     Verdict, View, VoterView,
 };
 

@@ -29,11 +29,8 @@ pub struct Data {
 
 impl Data {
     /// The claim of a server that still loads its files, and so may have any length.
-    pub(crate) const LOADING: Data = Data {
-        history: ReplId::NONE, end: CopyEnd::new(i64::MAX as u64),
-        is_complete: true,
-        provenance: None,
-    };
+    pub(crate) const LOADING: Data =
+        Data { history: ReplId::NONE, end: CopyEnd::new(i64::MAX as u64), is_complete: true, provenance: None };
 
     pub(crate) fn holding(&self) -> Holding<'static> {
         Holding::at(self.history, self.end)

@@ -430,12 +430,15 @@ fn leader<'a>(group: &[&'a Server], watch: Option<&Watch>) -> Option<&'a Server>
     let best = rivals.iter().copied().filter(|server| !rivals.iter().any(|other| other.copy.outranks(&server.copy)));
     let best: Vec<&Server> = best.collect();
     // Where the order names no winner, the offset decides, as in Redis. An empty copy replaces none with keys.
-    let longest = best.iter().max_by_key(|server| (server.copy.keys > 0, server.copy.redis_rank(), is_primary(server)))?;
+    let longest =
+        best.iter().max_by_key(|server| (server.copy.keys > 0, server.copy.redis_rank(), is_primary(server)))?;
     let equals = best.iter().filter(|server| server.copy.order(&longest.copy) == Order::Equal);
     let chosen = equals.max_by_key(|server| (is_primary(server), server.copy.is_open())).unwrap_or(longest);
     let shard = chosen.copy.shard.as_ref();
     let members = best.iter().copied().filter(|server| shard.is_some() && server.copy.shard.as_ref() == shard);
-    let rank = |server: &&Server| (server.copy.is_open(), server.copy.is_complete, server.copy.redis_rank(), is_primary(server));
+    let rank = |server: &&Server| {
+        (server.copy.is_open(), server.copy.is_complete, server.copy.redis_rank(), is_primary(server))
+    };
     members.max_by_key(rank).or(Some(*chosen))
 }
 

@@ -77,8 +77,9 @@ pub(super) const CHANGES: &[Change] = &[
     Change {
         file: "tests/instances.tcl",
         text: "        puts $cfg \"logfile log.txt\"\n",
-        instead: "        puts $cfg \"logfile log.txt\"\n        puts $cfg \"shutdown-handover-timeout 0\"\n",
-        why: "The tests of Sentinel and Cluster use SIGTERM to play a crash. Our primary would hand over first.",
+        instead: "        puts $cfg \"logfile log.txt\"\n        puts $cfg \"shutdown-handover-timeout 0\"\n        \
+                  puts $cfg \"shutdown-on-sigterm failover\"\n",
+        why: "The tests of Sentinel and Cluster use SIGTERM to play a crash. Our primary would hand over, or announce its stop.",
     },
     Change {
         file: "tests/sentinel/tests/00-base.tcl",

@@ -109,6 +109,9 @@ impl Cluster {
             names.extend(me.client.extensions());
         }
         names.extend(self.lineage_for(to));
+        if self.restart.is_stopping && to.identity.is_some() {
+            names.push(Extension::Stopping);
+        }
         names
     }
 
@@ -390,6 +393,7 @@ impl Cluster {
                 Extension::HumanName(name) => human_name = Some(name),
                 Extension::Shard(id) => shard = Some(*id),
                 Extension::Lineage(told) => lineage = Some(told),
+                Extension::Stopping => self.node_mut(sender).stopped_run = header.identity.and_then(|it| it.run),
                 Extension::ClientIpv4(ip) => client.ipv4 = Some(*ip),
                 Extension::ClientIpv6(ip) => client.ipv6 = Some(*ip),
                 Extension::ClientPort(port) => client.port = *port,

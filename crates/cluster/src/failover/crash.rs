@@ -8,6 +8,8 @@
 //!
 //! Such a replica suspects its primary, and its gossip says so. Each voter that has seen the crash, too, then joins in. Otherwise all
 //! wait for the node timeout as Redis does, and a restart passes unnoticed. With `sync-replication`, the sync set has the proof.
+//!
+//! A primary that is stopped on request says so first. Its end is no crash, and all wait for the node timeout.
 
 use quorate_stdx::{CopyEnd, Mono};
 
@@ -39,6 +41,19 @@ impl Cluster {
         if !self.config.is_durable && node.is_fine() && !node.is_late && self.myself().is_voter() {
             self.send_heartbeats(Heartbeat::Ping, |node| node.primary() == Some(id) && node.ping_sent.is_none());
         }
+    }
+
+    pub(crate) fn on_stopping(&mut self) {
+        let me = self.me;
+        self.restart.is_stopping = true;
+        self.tell(|node| node.primary() == Some(me) || node.is_voter());
+    }
+
+    /// Whether the process of a primary has ended without notice.
+    fn has_crashed(&self, primary: &Node) -> bool {
+        let run = primary.identity.and_then(|identity| identity.run);
+        let was_stopped = run.is_some() && run == primary.stopped_run;
+        self.config.crash_evidence && primary.is_gone && !was_stopped
     }
 
     /// The driver has reported the state of the data.
@@ -75,7 +90,8 @@ impl Cluster {
 
     /// Whether this replica has all that its crashed primary is known to have written.
     pub(crate) fn is_complete(&self, primary: &Node) -> bool {
-        matches!(self.stream, Stream::Ended { .. }) && self.has_history() && primary.is_covered_by(CopyEnd::new(self.status.offset))
+        let has_ended_in_crash = self.has_crashed(primary) && matches!(self.stream, Stream::Ended { .. });
+        has_ended_in_crash && self.has_history() && primary.is_covered_by(CopyEnd::new(self.status.offset))
     }
 
     /// Suspects a node if its process has ended, and this node needs no word of a replica.
@@ -101,7 +117,7 @@ impl Cluster {
         let replica = &self.nodes[replica];
         let primary = &self.nodes[primary];
         let can_replace = replica.may_stand() && primary.is_covered_by(replica.offset);
-        if !self.config.is_durable && primary.is_gone && primary.is_fine() && can_replace {
+        if !self.config.is_durable && self.has_crashed(primary) && primary.is_fine() && can_replace {
             self.suspect_ended_process(primary.id);
         }
     }

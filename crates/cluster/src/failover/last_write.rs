@@ -1,6 +1,6 @@
 //! Lets a former primary return when its successor has failed, too, and no write depends on that successor.
 //!
-//! A primary hands over at SIGTERM, and a crashed one is replaced at once. So it restarts as a replica where one of Redis would still
+//! A cache hands over at SIGTERM, and a crashed primary is replaced at once. So it restarts as a replica where one of Redis would still
 //! be the primary. A restarted replica doesn't know what it has missed, but the voters can tell it:
 //!
 //! 1. An elected primary names its [`LastWrite`] in each heartbeat, and takes that back when it has written again.

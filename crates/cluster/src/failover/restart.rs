@@ -41,6 +41,8 @@ use crate::timers::{KEYS_LINGER, RESIGNATION_VALIDITY, WRITABLE_DELAY};
 pub(crate) struct Restart {
     /// This node has not heard from every primary with slots since its restart.
     pub(crate) is_starting: bool,
+    /// This primary ends on request, and keeps its role.
+    pub(crate) is_stopping: bool,
     /// This node announces that it saves keys of its shard to disk.
     pub(crate) has_saved_keys: bool,
     /// When that was last true.
@@ -94,7 +96,9 @@ impl Offer<'_> {
 /// Whether a replica has all writes of its restarted primary, and more.
 fn has_lost_writes(primary: Offer<'_>, replica: Offer<'_>) -> bool {
     match (primary.lineage, replica.lineage) {
-        (Some(of_primary), Some(of_replica)) if !replica.offset.is_zero() => of_replica.order(of_primary) == Order::Ahead,
+        (Some(of_primary), Some(of_replica)) if !replica.offset.is_zero() => {
+            of_replica.order(of_primary) == Order::Ahead
+        }
         // Redis and earlier releases announce only offsets.
         _ => primary.by.stream_up_to(replica.offset).order(&primary.by.stream_up_to(primary.offset)) == Order::Ahead,
     }
@@ -153,7 +157,7 @@ impl Cluster {
 
     pub(crate) fn standing_after_restart(&self) -> Standing {
         let Some(waits_until) = self.restart.compares_until else { return Standing::Leads };
-        if !self.myself().leads_shard() {
+        if !self.myself().leads_shard() || !self.config.crash_evidence {
             return Standing::Leads;
         }
         if self.status.is_loading && self.replicas(self.me).next().is_some() {
@@ -317,8 +321,8 @@ impl Cluster {
         }
         let now = self.now.mono;
         let uptime = now.since(self.state.started);
-        let has_primary_less_data =
-            !primary.is_preparing() && (primary.offset.is_zero() || has_lost_writes(Offer::of(primary), self.own_offer()));
+        let has_primary_less_data = !primary.is_preparing()
+            && (primary.offset.is_zero() || has_lost_writes(Offer::of(primary), self.own_offer()));
         let has_resigned =
             has_primary_less_data && primary.resigned_at.is_some_and(|at| now.since(at) < RESIGNATION_VALIDITY);
         let stays_away = !primary.is_heard() && uptime >= self.config.restart_wait();
@@ -396,6 +400,9 @@ mod tests {
         assert_eq!(cluster.standing_after_restart(), Standing::Leads);
         cluster.restart.lineage = Some(lineage(&[(b'a', 60)]));
         assert_eq!(cluster.standing_after_restart(), Standing::Yields(id(2)));
+        cluster.config.crash_evidence = false;
+        assert_eq!(cluster.standing_after_restart(), Standing::Leads);
+        cluster.config.crash_evidence = true;
         cluster.now.mono = cluster.new_comparison_deadline();
         assert_eq!(cluster.standing_after_restart(), Standing::Leads);
     }

@@ -269,6 +269,11 @@ directives! {
     pub vote: Vote = Vote::Primary,
         choice("cluster-vote").ours();
 
+    /// Replace a primary before the node timeout if it has crashed, or has restarted with less data than a replica.
+    /// `sync-replication` always does.
+    pub crash_evidence: bool = true,
+        switch("cluster-crash-evidence").ours();
+
     /// Replace a silent primary within a fraction of a second, without the node timeout. It needs `sync-replication`.
     pub quick_failover: bool = false,
         switch("cluster-quick-failover").ours();

@@ -38,8 +38,7 @@ directives! {
         .is(Flags::MANY)
         .takes("`default`, or some of `save` `nosave` `now` `force` `safe` `failover`");
 
-    /// The options of SHUTDOWN with which SIGTERM stops the server. `failover` hands over even without Sentinels or a
-    /// cluster.
+    /// The options of SHUTDOWN with which SIGTERM stops the server. With `failover`, every primary hands over first.
     pub on_sigterm: ShutdownOptions = ShutdownOptions::default(),
         special(
             "shutdown-on-sigterm",
@@ -61,7 +60,7 @@ pub struct ShutdownOptions {
     pub force: bool,
     /// `safe` of Valkey: a primary that owns slots refuses SHUTDOWN. It never refuses a signal, since SIGKILL would follow.
     pub safe: bool,
-    /// A replica takes over first, also if neither a cluster nor Quorate's Sentinels coordinate that.
+    /// A replica takes over first.
     pub failover: bool,
 }
 

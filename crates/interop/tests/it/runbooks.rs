@@ -9,7 +9,7 @@ mod site;
 use std::time::{Duration, Instant};
 
 use quorate_interop::{Make, await_that, setting};
-use script::Runbook;
+use script::{Runbook, Step, Strategy};
 use site::Site;
 
 /// A measurement ends after this time.
@@ -42,6 +42,18 @@ fn time_until(began: Instant, mut holds: impl FnMut() -> bool) -> Duration {
         await_that("the client tries again", || asked.elapsed() >= RETRY);
     }
     began.elapsed().min(LIMIT)
+}
+
+#[test]
+fn a_stopped_primary_with_files_returns_as_the_primary() {
+    use Step::*;
+    for (strategy, persistence) in [(Strategy::Sentinels, "appendonly yes"), (Strategy::Cluster, "save 3600 1")] {
+        let steps = vec![Write, Stop(0), Pause(Duration::from_secs(1)), TryWrite, Stop(1), Stop(2), Start(0)];
+        let runbook = Runbook { strategy, persistence, steps };
+        let (outcome, _site) = play(&runbook, Make::Ours);
+        assert_eq!(outcome.lost, 0, "{strategy:?}");
+        quorate_interop::assert_in_time!(outcome.down < script::FAILURE_TIMEOUT, "{strategy:?} waits for a timeout");
+    }
 }
 
 #[test]

@@ -55,7 +55,8 @@ fn a_primary_that_its_sentinel_has_removed_restarts_without_a_wait() {
 
 #[test]
 fn servers_that_restart_in_their_old_roles_lose_no_write() {
-    let mut deployment = Deployment::start_with(&[Ours; 2], "appendonly yes", &[Ours], "").unwrap();
+    let lines = "appendonly yes\nshutdown-on-sigterm failover";
+    let mut deployment = Deployment::start_with(&[Ours; 2], lines, &[Ours], "").unwrap();
     let files = Vec::from_iter(deployment.servers.iter().map(|server| std::fs::read(server.file()).unwrap()));
     deployment.servers[0].await_info("tenure", "confirmed");
     assert!(deployment.servers[0].shut_down());

@@ -38,12 +38,7 @@ fn waiting(cluster: &mut ClusterView) -> Result<Vec<Waiting>> {
             Some("no_majority" | "incomplete" | "needs_replica" | "deposed")
         );
         let waits = has_reason && !member.reported.slots.is_empty();
-        states.push(State {
-            id: member.id(),
-            primary: member.reported.primary,
-            copy: Copy::read(&info),
-            waits,
-        });
+        states.push(State { id: member.id(), primary: member.reported.primary, copy: Copy::read(&info), waits });
     }
     let mut waiting = Vec::new();
     for node in states.iter().filter(|node| node.waits) {

@@ -22,6 +22,8 @@ pub(crate) struct Server {
     /// The time at which it began to follow its current primary.
     pub(crate) follows_since: Mono,
     pub(crate) script_killed: bool,
+    /// The run id of its last process that has announced its own end.
+    stopped_run: Option<ReplId>,
     /// Whether it was the primary before a failover, and has not reported the role of a replica since.
     pub(crate) was_primary: bool,
     /// The time at which this former primary was first seen in the role of a primary again.
@@ -76,6 +78,7 @@ impl Server {
             role_since: now,
             follows_since: now,
             script_killed: false,
+            stopped_run: None,
             was_primary: false,
             leads_since: None,
             rebooted: None,
@@ -87,6 +90,17 @@ impl Server {
             corrected: None,
             missed_switch: false,
         }
+    }
+
+    pub(crate) fn on_farewell(&mut self, run_id: ReplId) {
+        if self.run_id == Some(run_id) {
+            self.stopped_run = Some(run_id);
+        }
+    }
+
+    /// Whether its process has ended on request. As in Redis, it then has `down-after-milliseconds` to return.
+    pub(crate) fn was_stopped(&self) -> bool {
+        self.run_id.is_some() && self.run_id == self.stopped_run
     }
 
     /// Its INFO, if that is not older than `since`.

@@ -100,7 +100,8 @@ impl Acceptor {
                 }
             }
             left_waiting = listeners.lock().has_unaccepted();
-            if shutdown::step(&server) == shutdown::Step::End {
+            if let shutdown::Step::End(options) = shutdown::step(&server) {
+                shutdown::announce_stop(&server, options);
                 listeners.lock().close();
                 server.relay.see_off();
                 // A primary would take writes meanwhile, after its replicas and its files have caught up.

@@ -140,6 +140,8 @@ impl Observers {
                 self.serve(id);
             }
         }
+        // The farewell to the Sentinels may have come after the last turn.
+        self.take_mail();
     }
 
     fn watch_disk(&mut self) {

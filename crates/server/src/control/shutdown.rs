@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use quorate_config::{Saving, ShutdownOptions};
+use quorate_config::{Config, Saving, ShutdownOptions};
 use quorate_replication::PeerView;
 use quorate_stdx::UnixMs;
 
@@ -25,14 +25,14 @@ use crate::os::log;
 use crate::os::process;
 use crate::persist::aof::Phase;
 
-pub use handover::options_of_sigterm;
+pub use handover::{announce_stop, options_of_sigterm};
 use state::{Handover, Shutdown};
 
 /// The next step of the main thread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     GoOn,
-    End,
+    End(ShutdownOptions),
 }
 
 /// Maximum wait for the first base of an append-only file. If it isn't complete by then, the shutdown fails.
@@ -137,7 +137,7 @@ pub fn step(server: &Arc<Server>) -> Step {
         return Step::GoOn;
     }
     if !saves(server, shutdown.options) {
-        return Step::End;
+        return Step::End(shutdown.options);
     }
     log::notice("Saving the final RDB snapshot before exiting.");
     process::notify("STATUS=Saving the final RDB snapshot");
@@ -192,13 +192,16 @@ fn may_leave_append_only_file(server: &Server, force: bool) -> bool {
 
 /// Whether the dataset must be saved.
 fn saves(server: &Server, options: ShutdownOptions) -> bool {
-    let wanted = match options.save {
+    // A partly loaded dataset must not replace its own file.
+    wants_snapshot(&server.config.load(), options) && server.published().loading == Loading::No
+}
+
+fn wants_snapshot(config: &Config, options: ShutdownOptions) -> bool {
+    match options.save {
         Saving::Always => true,
         Saving::Never => false,
-        Saving::IfConfigured => !server.config.load().snapshots.save.is_empty(),
-    };
-    // A partly loaded dataset must not replace its own file.
-    wanted && server.published().loading == Loading::No
+        Saving::IfConfigured => !config.snapshots.save.is_empty(),
+    }
 }
 
 /// Saves the dataset, and returns whether this succeeded. Then all clients are paused, because later writes would be
@@ -222,12 +225,12 @@ fn saved(server: &Arc<Server>, mut shutdown: Shutdown) -> Step {
     let saving = shutdown.saving.take();
     if saving.is_some_and(|saving| saving.join().unwrap_or(false)) {
         crate::data::lock_quarantine::leave_proof(&server.config.load(), &crate::persist::path(&server.config.load()));
-        return Step::End;
+        return Step::End(shutdown.options);
     }
     log::warning("Error trying to save the DB, can't exit.");
     if shutdown.options.force {
         log::warning("Ignoring errors: the shutdown is forced.");
-        return Step::End;
+        return Step::End(shutdown.options);
     }
     process::notify("STATUS=Error trying to save the DB, can't exit");
     give_up(server, shutdown);

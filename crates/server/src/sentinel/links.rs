@@ -127,6 +127,9 @@ impl Peer {
             if let Some(request) = quorate_sentinel::handover::Request::parse(text) {
                 return Some(Input::Requested { conn, request });
             }
+            if let Some(run_id) = hello::parse_farewell(text) {
+                return Some(Input::Stopping { conn, run_id });
+            }
             return match hello::parse(text) {
                 Ok(hello) => Some(Input::Heard { conn: Some(conn), hello }),
                 Err(error) => {

@@ -39,6 +39,7 @@ const OF_PRIMARIES: [(&str, &str); 9] = [
     ("webhook", "http://127.0.0.1/x"),
     ("webhook-level", "notice"),
     ("crash-evidence", "no"),
+    ("compare-copies", "no"),
 ];
 
 fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {

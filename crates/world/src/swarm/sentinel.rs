@@ -488,6 +488,7 @@ fn a_sentinel_that_has_missed_a_change_chooses_no_worse_than_redis() {
         (Scenario::LostData, 27_000_229, "the replica with the keys has not refused the empty primary yet"),
         (Scenario::ServerFaults, 1133, "only some replicas follow the primary through two restarts"),
         (Scenario::ServerFaults, 7906, "a replica restarts, syncs and loses its link"),
+        (Scenario::ServerFaults, 85_000_190, "only the replicas without keys were linked to the emptied primary"),
     ] {
         assert_eq!(scenario.play(seed, None, false).0, Ok(()), "{story}");
     }

@@ -29,6 +29,7 @@ const ACCEPTOR_STATE: u16 = 0x5102;
 const ABSENT_VOTERS: u16 = 0x5103;
 const LINEAGE: u16 = 0x5104;
 const LAST_WRITE: u16 = 0x5105;
+const STOPPING: u16 = 0x5106;
 const CLOCKS: u16 = 0x5110;
 
 /// Size of the length, the type and two unused bytes.
@@ -70,6 +71,8 @@ pub enum Extension {
     Lineage(Box<Lineage>),
     /// That of the sender, or of the receiver's failed primary.
     LastWrite(LastWrite),
+    /// The sender's process ends on request, so its end is no crash.
+    Stopping,
     /// The wall clock of the sender, and the time by which it expires keys if it has that from its cluster.
     Clocks {
         wall: UnixMs,
@@ -116,6 +119,7 @@ impl Extension {
             ABSENT_VOTERS => AbsentVoters::parse(until_zero(value)?).map(Extension::AbsentVoters),
             LINEAGE => Lineage::parse(until_zero(value)?).map(Box::new).map(Extension::Lineage),
             LAST_WRITE => LastWrite::parse(until_zero(value)?).map(Extension::LastWrite),
+            STOPPING => Some(Extension::Stopping),
             CLOCKS => {
                 let mut times = value.as_chunks::<8>().0.iter().map(|bytes| UnixMs(i64::from_be_bytes(*bytes)));
                 Some(Extension::Clocks { wall: times.next()?, time: times.next() })
@@ -134,6 +138,7 @@ impl Extension {
             Extension::ClientTlsPort(port) => (CLIENT_TLS_PORT, port.to_be_bytes().to_vec()),
             Extension::Lineage(lineage) => (LINEAGE, terminated(&lineage.to_string())),
             Extension::LastWrite(last_write) => (LAST_WRITE, terminated(&last_write.to_string())),
+            Extension::Stopping => (STOPPING, vec![0]),
             Extension::Zone(zone) => (ZONE, terminated(zone)),
             Extension::AbsentVoters(absent) => (ABSENT_VOTERS, terminated(&absent.to_word())),
             Extension::AcceptorState(acceptor_state) => (ACCEPTOR_STATE, terminated(&acceptor_state.to_word())),

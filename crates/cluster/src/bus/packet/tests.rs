@@ -67,6 +67,7 @@ fn samples() -> Vec<Packet> {
         Extension::ClientPort(7002),
         Extension::ClientTlsPort(7003),
         Extension::Lineage(Box::default()),
+        Extension::Stopping,
         Extension::Zone("eu-1b".into()),
         Extension::Clocks { wall: quorate_stdx::UnixMs(7), time: Some(quorate_stdx::UnixMs(5)) },
         Extension::AcceptorState(acceptor_state),

@@ -25,6 +25,8 @@ pub(super) enum Strategy {
 pub(super) enum Step {
     /// Writes one key at the first primary.
     Write,
+    /// Writes one key if any server leads.
+    TryWrite,
     Stop(usize),
     Kill(usize),
     Start(usize),
@@ -88,6 +90,9 @@ impl Runbook {
         let mut repairs = Vec::new();
         while let Some(host) = take_any(rng, &mut running) {
             self.steps.push(if rng.below(4) == 0 { Step::Kill(host) } else { Step::Stop(host) });
+            if self.steps.last() == Some(&Step::Stop(0)) && self.persistence != NO_FILES {
+                self.steps.extend([Step::Pause(Duration::from_secs(1)), Step::TryWrite]);
+            }
             let stays_away = (1..COPIES).contains(&host) && !restores && rng.below(3) == 0;
             if !stays_away {
                 repairs.push(Step::Start(host));
@@ -142,6 +147,14 @@ impl Runbook {
         self.end_of(host).is_some() && !self.steps.contains(&Step::Start(host))
     }
 
+    /// Whether Quorate plays with the directives that switch early failovers off. A crashed primary and a cache are replaced
+    /// before Redis' timeout on purpose, so the loss of their successor is a second failure that Redis doesn't have.
+    pub(super) fn forbids_early_failover(&self) -> bool {
+        let is_replaced_early = self.steps.contains(&Step::Kill(0)) || self.persistence == NO_FILES;
+        let is_lost_successor = |host| self.stays_away(host) && self.end_of(host) > self.end_of(0);
+        self.strategy != Strategy::Replicas && is_replaced_early && (1..COPIES).any(is_lost_successor)
+    }
+
     /// Includes the waits in the table of docs/differences-operation.md.
     pub(super) fn tolerance(&self) -> Duration {
         let mut tolerance = TOLERANCE;
@@ -151,10 +164,6 @@ impl Runbook {
         let may_be_empty = self.strategy == Strategy::Sentinels && self.persistence == NO_FILES;
         if may_be_empty && (1..COPIES).any(|host| self.stays_away(host)) {
             tolerance += SENTINEL_WAIT;
-        }
-        let is_lost_successor = |host| self.stays_away(host) && self.end_of(host) > self.end_of(0);
-        if self.strategy != Strategy::Replicas && (1..COPIES).any(is_lost_successor) {
-            tolerance += FAILURE_TIMEOUT;
         }
         tolerance
     }

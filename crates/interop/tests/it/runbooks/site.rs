@@ -19,14 +19,14 @@ pub(super) struct Site {
     key_count: usize,
 }
 
-fn form_cluster(make: Make, runbook: &Runbook) -> Vec<Server> {
+fn form_cluster(make: Make, runbook: &Runbook, of_servers: &str) -> Vec<Server> {
     let start = |_| {
         let bus = free_port();
         let timeout = FAILURE_TIMEOUT.as_millis();
         let lines = format!("cluster-enabled yes\ncluster-port {bus}\ncluster-node-timeout {timeout}");
         // A replica that moves to another shard would leave the runbook.
         let replication = "cluster-allow-replica-migration no\nrepl-diskless-sync-delay 0";
-        (Server::configured(make, &format!("{lines}\n{replication}\n{}", runbook.persistence)), bus)
+        (Server::configured(make, &format!("{lines}\n{replication}\n{of_servers}")), bus)
     };
     let mut hosts = cluster::join((0..runbook.host_count()).map(start).collect(), &cluster::EVEN);
     hosts[1..].rotate_left(2);
@@ -41,15 +41,20 @@ fn form_cluster(make: Make, runbook: &Runbook) -> Vec<Server> {
 
 impl Site {
     pub(super) fn start(make: Make, runbook: &Runbook) -> Site {
+        let mut of_servers = runbook.persistence.to_owned();
+        let mut of_sentinels = format!("sentinel down-after-milliseconds {NAME} {}", FAILURE_TIMEOUT.as_millis());
+        if make == Make::Ours && runbook.forbids_early_failover() {
+            of_servers += "\ncluster-crash-evidence no\nshutdown-handover-timeout 0";
+            of_sentinels += &format!("\nsentinel crash-evidence {NAME} no");
+        }
         let mut node_ids = Vec::new();
         let mut hosts;
         if runbook.strategy == Strategy::Cluster {
-            hosts = form_cluster(make, runbook);
+            hosts = form_cluster(make, runbook, &of_servers);
             node_ids.extend(hosts.iter().map(Server::id));
         } else {
             let sentinels = vec![make; runbook.host_count() - COPIES];
-            let lines = format!("sentinel down-after-milliseconds {NAME} {}", FAILURE_TIMEOUT.as_millis());
-            let deployment = Deployment::start_with(&[make; COPIES], runbook.persistence, &sentinels, &lines).unwrap();
+            let deployment = Deployment::start_with(&[make; COPIES], &of_servers, &sentinels, &of_sentinels).unwrap();
             hosts = deployment.servers;
             hosts.extend(deployment.sentinels);
         }
@@ -61,6 +66,11 @@ impl Site {
         let dump = hosts[0].directory().join("dump.rdb");
         match step {
             Step::Write => self.write(),
+            Step::TryWrite => {
+                let request = format!("SET {TAG}{} 1", self.key_count);
+                let is_acknowledged = self.copies().any(|copy| copy.try_ask(&request) == "OK");
+                self.key_count += usize::from(is_acknowledged);
+            }
             Step::Stop(host) => {
                 // Redis refuses to stop while it writes its first append-only file.
                 await_that("the file is written", || hosts[host].info("aof_rewrite_in_progress") != "1");

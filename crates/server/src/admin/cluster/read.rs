@@ -285,6 +285,6 @@ fn write_member(reply: &mut ReplyWriter<'_>, routing: &Routing, view: &View, rea
         reply.field(name).bulk(value.as_bytes());
     }
     reply.field("role").bulk(if view.is_replica { b"replica" } else { b"master" });
-    reply.field("replication-offset").int(view.offset as i64);
+    reply.field("replication-offset").int(view.offset.for_reply());
     reply.field("health").bulk(health.as_bytes());
 }

@@ -151,6 +151,8 @@ impl Bus {
             self.drop_the_slow();
             self.perform();
         }
+        // The notice of the stop may have come after the last turn.
+        self.perform();
     }
 
     /// Closes links whose TLS handshake has taken longer than its timeout.

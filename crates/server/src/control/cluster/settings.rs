@@ -31,6 +31,7 @@ pub(super) fn of(config: &Config) -> Settings {
         is_durable: config.replication.sync,
         requires_second_copy: config.replication.sync && config.replication.requires_second_copy,
         accepts_loss: config.replication.sync && config.replication.accepts_loss,
+        crash_evidence: cluster.crash_evidence || config.replication.sync,
         quick_failover: cluster.quick_failover,
         vote_policy: match cluster.vote {
             Vote::Primary => VotePolicy::Primary,

@@ -3,8 +3,7 @@
 //! The thread reaches this server over a socket pair, so no port, certificate, user or limit of clients is in its way. It
 //! reaches the others as replication does.
 //!
-//! SIGTERM hands over by itself only if a cluster or Sentinels coordinate the failover. Without them, this server would
-//! start again as a second primary, with the configuration that it had before.
+//! [`Stop`] decides whether SIGTERM hands over by itself.
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -16,7 +15,9 @@ use quorate_client::Login;
 use quorate_client::step_down::StepDown;
 use quorate_cluster::SLOTS;
 use quorate_config::{Config, Secret, ShutdownOptions, Text};
+use quorate_node::stop::Stop;
 use quorate_replication::lease::Standing;
+use quorate_sentinel::hello;
 
 use super::state::{Handover, Task};
 use crate::control::server::Server;
@@ -34,7 +35,30 @@ const FAREWELL: Duration = Duration::from_secs(1);
 /// The options of a shutdown by SIGTERM, from `shutdown-on-sigterm` and the state of this server.
 pub fn options_of_sigterm(server: &Server) -> ShutdownOptions {
     let configured = server.config.load().shutdown.on_sigterm;
-    ShutdownOptions { failover: configured.failover || is_coordinated(server), ..configured }
+    ShutdownOptions { failover: stop_of(server, configured).fails_over_at_sigterm(), ..configured }
+}
+
+fn stop_of(server: &Server, options: ShutdownOptions) -> Stop {
+    let config = server.config.load();
+    Stop {
+        is_durable: server.sync_set.is_some() || config.has_profile(),
+        keeps_data: config.append_only.enabled || super::wants_snapshot(&config, options),
+        is_coordinated: is_coordinated(server),
+        wants_failover: options.failover,
+        may_hand_over: !config.shutdown.handover_timeout.is_zero(),
+    }
+}
+
+/// Tells the cluster or the Sentinels if this primary keeps its role. The shutdown must be past its last chance to fail.
+pub fn announce_stop(server: &Server, options: ShutdownOptions) {
+    if server.published().role != Role::Primary || !stop_of(server, options).keeps_role() {
+        return;
+    }
+    if let Some(node) = server.node() {
+        node.submit(server, quorate_cluster::Input::Stopping);
+    } else if is_coordinated(server) {
+        server.pubsub.publish(server, hello::CHANNEL.as_bytes(), hello::farewell(server.run_id).as_bytes());
+    }
 }
 
 /// Whether others know about a failover of this primary, and keep it from leading when it starts again.
@@ -116,7 +140,7 @@ fn run(server: &Server, config: &Config, is_called_off: &AtomicBool) {
         servers: servers.into_iter().flatten().collect(),
         tls: tls.map(|tls| tls.outgoing().clone()),
         within: config.shutdown.handover_timeout,
-        needs_coordinator: !config.shutdown.on_sigterm.failover && is_coordinated(server),
+        needs_coordinator: is_coordinated(server),
         is_called_off,
     };
     match (executable::get().step_down)(&means, &|line| log::notice(&format!("Handover: {line}"))) {

@@ -14,7 +14,7 @@ use quorate_commands::split::Shards;
 use quorate_commands::{Args, Group, Special, Split};
 use quorate_keyspace::{Db, Place, Slot};
 use quorate_resp::{Protocol, Request, Requests};
-use quorate_route::{AclUser, Batch, End, Malformed, Message, Profile, Recorder, Stop, Topic};
+use quorate_route::{AclUser, Batch, End, FullDisk, Malformed, Message, Profile, Recorder, Stop, Topic};
 use quorate_stdx::Offset;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Peer, Session, Socket};
@@ -457,7 +457,7 @@ fn stop_before_gates(
     if published.held && command.spec.special != Special::Info && data.commit_point.refusal(data).is_some() {
         return Some(Stop::Wait);
     }
-    if published.disk_room == DiskRoom::Full && !is_repeatable(command) && expects_successor(data, published) {
+    if published.disk_room == DiskRoom::Full && !is_repeatable(command) && full_disk(data, published).holds_writes() {
         return Some(Stop::Wait);
     }
     if session.transaction.is_some()
@@ -475,11 +475,14 @@ fn stop_before_gates(
     None
 }
 
-/// Whether a replica may be about to replace this primary, whose disk is full. If none does, clients get the true reason in time.
 #[cold]
-fn expects_successor(data: &Data, published: &Published) -> bool {
+fn full_disk(data: &Data, published: &Published) -> FullDisk {
     let config = data.config.load();
-    config.has_profile() && data.mono().since(published.disk_room_since) < config.plain.wait_limit / 2
+    FullDisk {
+        has_profile: config.has_profile(),
+        full_for: data.mono().since(published.disk_room_since),
+        wait_limit: config.plain.wait_limit,
+    }
 }
 
 /// The stop for a reply that the routing has given because the slot moves key by key.

@@ -64,7 +64,8 @@ pub fn check(user: &User, command: &Command, args: Args<'_>) -> Result<(), Denie
 #[cold]
 fn check_hello(user: &User, command: &Command, args: Args<'_>) -> Result<(), Denied> {
     let is_publish = table().catalog().name(CommandId(command.index)) == "publish";
-    if !is_publish || args.get(2).is_none_or(|text| hello::parse(text).is_err()) {
+    let steers_sentinels = |text: &[u8]| hello::parse(text).is_ok() || hello::parse_farewell(text).is_some();
+    if !is_publish || !args.get(2).is_some_and(steers_sentinels) {
         return Ok(());
     }
     let may_run = |name| {

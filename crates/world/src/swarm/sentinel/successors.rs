@@ -13,10 +13,10 @@
 
 use std::collections::BTreeMap;
 
-use quorate_stdx::{RedisRank};
 use quorate_replication::Config;
 use quorate_sentinel::info::{self, Info, Role};
 use quorate_sim::End;
+use quorate_stdx::RedisRank;
 
 use crate::elections::{Elections, Step};
 use crate::env::Purpose;
