@@ -107,8 +107,9 @@ impl Primary {
     fn proof_by_link(&self, core: &Core, server: &Server) -> Option<Proof> {
         let info = server.info.as_ref()?;
         let following = server.following()?;
-        // A link that has brought no write proves nothing against the keys of another replica.
-        if info.is_blank() && !info.is_member && self.reachable_replicas().any(Server::has_keys) {
+        // The primary may have restarted empty. Then a link to it proves nothing against the keys of another replica.
+        let shows_writes = if info.states_lineage { !info.is_blank() } else { info.has_keys };
+        if !shows_writes && !info.is_member && self.reachable_replicas().any(Server::has_keys) {
             return None;
         }
         let seen = self.latest_lineage();

@@ -304,7 +304,8 @@ mod tests {
         let role = Role::Replica(following);
         let history = ReplId::parse(ID.as_bytes());
         let lineage = Lineage::of_file(None, history.map(|id| (id, quorate_stdx::Offset(12))), false).into();
-        let expected = Info { role, history, offset: 9, log_end: 12, lineage, ..Info::default() };
+        let expected =
+            Info { role, history, offset: CopyEnd::new(9), log_end: CopyEnd::new(12), lineage, ..Info::default() };
         assert_eq!(parse(text), Ok(expected));
         let busy = parse(b"loading:1\nrole:master\nmaster_failover_state:waiting-for-sync\n");
         assert!(busy.is_ok_and(|info| info.is_loading && info.is_failing_over));

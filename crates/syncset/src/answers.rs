@@ -325,7 +325,7 @@ impl Answers {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::{Position, Provenance};
+    use crate::Provenance;
 
     pub(crate) fn id(name: char) -> ReplId {
         ReplId::parse(name.to_string().repeat(40).as_bytes()).unwrap()

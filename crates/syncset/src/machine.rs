@@ -10,8 +10,8 @@ use crate::membership::is_valid;
 use crate::planted::Planted;
 use crate::survey::Prospect;
 use crate::{
-    Addr, Closed, Config, Data, Input, Membership, Output, Reply, Report, Request, RequestId, Saved, Timer,
-    Verdict, View, VoterView,
+    Addr, Closed, Config, Data, Input, Membership, Output, Reply, Report, Request, RequestId, Saved, Timer, Verdict,
+    View, VoterView,
 };
 
 /// Later questions are answered without the state of our data.

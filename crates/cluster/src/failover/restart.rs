@@ -327,11 +327,14 @@ impl Cluster {
             has_primary_less_data && primary.resigned_at.is_some_and(|at| now.since(at) < RESIGNATION_VALIDITY);
         let stays_away = !primary.is_heard() && uptime >= self.config.restart_wait();
         let needs_successor = has_resigned || (stays_away && self.have_most_voters_restarted());
+        // Redis would serve the primary's data by now, so an absent rival gets no more time than that primary gives it.
+        let has_waited = matches!(primary.health, Health::Failed { since } if now.since(since) >= WRITABLE_DELAY);
+        let is_overdue = has_resigned && has_waited && !primary.offset.is_zero();
         let may_have_more_data = |rival: &Node| {
             if rival.is_heard() {
                 rival.is_fine() && rival.is_preparing()
             } else {
-                rival.id != self.me && uptime < self.config.node_timeout
+                rival.id != self.me && uptime < self.config.node_timeout && !is_overdue
             }
         };
         needs_successor && !self.replicas(primary.id).any(may_have_more_data)

@@ -38,6 +38,8 @@ const FIRST_LINK: usize = 1024;
 /// Bytes to read from one link before the others have their turn.
 const PORTION: usize = 256 << 10;
 const LONGEST_SLEEP: Duration = Duration::from_secs(1);
+/// A disk that hangs delays the exit by this time.
+const LAST_WRITE_WAIT: Duration = Duration::from_secs(2);
 
 pub struct Bus {
     server: Arc<Server>,
@@ -151,8 +153,21 @@ impl Bus {
             self.drop_the_slow();
             self.perform();
         }
-        // The notice of the stop may have come after the last turn.
-        self.perform();
+        self.send_last_packets();
+    }
+
+    /// The notice of a stop may have come after the last turn, and may wait for nodes.conf.
+    fn send_last_packets(&mut self) {
+        let deadline = Instant::now() + LAST_WRITE_WAIT;
+        loop {
+            let node = Bus::node(&self.server);
+            let is_saved = node.persisted.load(Ordering::Acquire) >= node.inner.lock().part.last_barrier();
+            self.perform();
+            if is_saved || Instant::now() >= deadline {
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     /// Closes links whose TLS handshake has taken longer than its timeout.
