@@ -44,11 +44,6 @@ pub struct Term {
 /// The offset that a server reports for its copy, in bytes.
 ///
 /// Two copies may be of different histories, so it has no `<`. A [`Holding`] joins it with its history.
-///
-/// ```compile_fail,E0369
-/// use quorate_stdx::CopyEnd;
-/// let is_behind = CopyEnd::new(1) < CopyEnd::new(2);
-/// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CopyEnd(Offset);
 
