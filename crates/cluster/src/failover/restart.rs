@@ -325,7 +325,7 @@ impl Cluster {
             && (primary.offset.is_zero() || has_lost_writes(Offer::of(primary), self.own_offer()));
         let has_resigned =
             has_primary_less_data && primary.resigned_at.is_some_and(|at| now.since(at) < RESIGNATION_VALIDITY);
-        let stays_away = !primary.is_heard() && uptime >= self.config.restart_wait();
+        let stays_away = self.config.crash_evidence && !primary.is_heard() && uptime >= self.config.restart_wait();
         let needs_successor = has_resigned || (stays_away && self.have_most_voters_restarted());
         // Redis would serve the primary's data by now, so an absent rival gets no more time than that primary gives it.
         let has_waited = matches!(primary.health, Health::Failed { since } if now.since(since) >= WRITABLE_DELAY);
