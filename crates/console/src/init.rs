@@ -12,6 +12,7 @@ mod host;
 pub(crate) mod password;
 mod standby;
 mod upkeep;
+mod users;
 
 use std::path::{Path, PathBuf};
 
@@ -238,7 +239,14 @@ fn renew(folder: &Path) -> Result<String> {
     }
     all.finish()?;
     for (host, identity) in &renewed {
-        upkeep::set_identity(folder, host, identity)?;
+        upkeep::set_identity(folder, host.name(), identity)?;
+    }
+    if let Some(name) = upkeep::link_name(folder)? {
+        let identity = match renewed.into_iter().find(|(host, _)| **host == name) {
+            Some((_, of_host)) => of_host,
+            None => authority.issue(&name, &plan.aliases)?,
+        };
+        upkeep::set_identity(folder, standby::LINK, &identity)?;
     }
     upkeep::update_for_clients(folder, &plan)?;
     let mut text = format!(

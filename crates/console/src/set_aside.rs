@@ -1,6 +1,7 @@
 //! `quorate set-aside`: lists, shows, replays and removes the writes that a replica saved before its dataset was replaced.
 
 mod content;
+mod replaced;
 mod replay;
 
 use std::io::Write as _;

@@ -5,7 +5,7 @@
 //!
 //! 1. Its own past includes that write.
 //! 2. It has got the slot by a migration, from a server whose past included that write.
-//! 3. Another primary of its cluster has that write, and has given the slot away. Redis and migrations key by key leave no other trace.
+//! 3. Another primary of its cluster has that write, and has given the slot away in a manner that leaves no such trace, as Redis does.
 
 use quorate_stdx::{Holding, Lineage, Offset, Order, ReplId, Slots, wire};
 
@@ -66,6 +66,8 @@ pub struct Candidate {
     pub process: Option<ReplId>,
     /// The other primaries of its cluster.
     pub neighbours: Vec<Primary>,
+    /// The migrations of whole slots that they have taken part in. Each has left a proof at its target.
+    pub migrations: Vec<Inheritance>,
 }
 
 /// The slots that a candidate doesn't continue.
@@ -140,9 +142,11 @@ impl Shard {
                 unproven = unproven.without(&inheritance.slots);
             }
         }
+        let later_migrations = candidate.migrations.iter().filter(|moved| self.last_write.is_in(&[moved.end]));
+        let moved_whole: Slots = later_migrations.map(|moved| &moved.slots).sum();
         for neighbour in &candidate.neighbours {
             if self.last_write.is_in(&neighbour.branches) {
-                unproven = unproven.intersection(&neighbour.slots);
+                unproven = unproven.intersection(&neighbour.slots.union(&moved_whole));
             }
         }
         unproven
@@ -158,6 +162,11 @@ pub struct Identity {
 wire!(struct Identity { shards });
 
 impl Identity {
+    /// For data of which nothing is known. No server continues them.
+    pub fn unknown() -> Identity {
+        Identity { shards: vec![Shard { slots: Slots::all(), last_write: LastWrite::default() }] }
+    }
+
     pub(crate) fn add(&mut self, slots: Slots, last_write: LastWrite) {
         self.shards.push(Shard { slots, last_write });
     }
@@ -214,6 +223,21 @@ mod tests {
                 Candidate { primary: primary(0, 4, mark(b'b', 99)), inherited, neighbours, ..Candidate::default() };
             assert_eq!(identity.find_break(&candidate).map_or(0, |found| found.slots.len()), broken_count);
         }
+    }
+
+    #[test]
+    fn a_shard_that_has_lost_the_proof_of_its_migration_has_lost_the_keys() {
+        let mut identity = Identity::default();
+        identity.add(Slots::of_range(0, 9), LastWrite::before(mark(b'a', 50), None, None));
+        let mut candidate = Candidate {
+            primary: primary(0, 4, mark(b'b', 99)),
+            neighbours: vec![primary(5, 9, mark(b'a', 70))],
+            migrations: vec![Inheritance { end: mark(b'a', 60), slots: Slots::of_range(0, 4) }],
+            ..Candidate::default()
+        };
+        assert!(identity.find_break(&candidate).is_some());
+        candidate.inherited = candidate.migrations.clone();
+        assert_eq!(identity.find_break(&candidate), None);
     }
 
     #[test]

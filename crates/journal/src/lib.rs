@@ -6,7 +6,7 @@
 //!
 //! The [`Recorder`] merges the replication streams of all shards into numbered batches, which know slots but no shards. A batch is
 //! *whole* if the data after it are a consistent state of the source. A target logs each batch together with its [`Position`], so
-//! each write is applied once. [`Site`] decides which of two linked sites accepts writes.
+//! each write is applied once. [`Site`] decides which of two linked sites accepts writes, and [`SiteRecord`] which process acts for a site.
 //!
 //! [`Identity`] decides which servers continue a journal, [`Playback`] when a standby may give up its keys, and [`Tenant`] which
 //! backup has a location. [`picture`] finds the primaries, [`occupancy`] the link of a target, and [`restoration`] the steps of a restore.
@@ -31,6 +31,7 @@ pub mod restoration;
 #[cfg(test)]
 mod sim;
 mod site;
+mod site_record;
 mod timers;
 
 pub use backoff::CopyBackoff;
@@ -42,3 +43,4 @@ pub use playback::{Alignment, Holdings, Playback};
 pub use record::{Details, LogState, PollReply, Position, PromotionAge, Record, Registration, Service};
 pub use recorder::{Answer, Batch, Checkpoint, Event, OnBreak, Op, Place, Promotion, Recorder, Snapshot, StreamId};
 pub use site::{Origin, Role, Site};
+pub use site_record::{Holder, SiteRecord};

@@ -36,6 +36,10 @@ pub(crate) enum Mistake {
     SwitchInAnyTerm,
     /// A link believes its folder, although its servers know a later term.
     OldFolder,
+    /// Servers obey a link process that another one has replaced.
+    AnyHolder,
+    /// A link with an empty folder tells a decision that only some shards have.
+    UnfinishedRecord,
     /// A backup goes on writing without renewing its lease.
     EndlessLease,
     /// A backup waits only one term, even if the lease is renewed meanwhile.
@@ -48,8 +52,8 @@ pub(crate) enum Mistake {
     NoDoubt,
     /// The address of a primary is forgotten when no replica names it.
     ForgottenPrimary,
-    /// A replica that was detached from a running primary may replace it.
-    DetachedHeir,
+    /// Any server with the primary's past may replace it.
+    AnyHeir,
     /// A link writes beside another one that runs.
     BesideRival,
     /// A link replaces keys that it has not written.

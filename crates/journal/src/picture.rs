@@ -1,5 +1,8 @@
 //! Decides from the answers of all servers which of them are the primaries, and which addresses still matter.
 //!
+//! A cluster or the Sentinels name the primary. Without them, only an *heir* replaces it: a server that was its replica for as long as
+//! it was seen to lead, or one that such a server follows. Any other may have taken the writes of a test, so the operator must name it.
+//!
 //! `A` is an address. `D` is the rest of an answer, which only the driver reads.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,21 +87,13 @@ struct Node<A, D> {
     failure: Option<String>,
     /// When a server last named this address, or it was last taken for the primary.
     last_mentioned_at: Mono,
-    detachment: Option<Detachment>,
-}
-
-/// Outside of a cluster, a replica has become a primary. That is a failover, or the start of a copy for another purpose.
-struct Detachment {
-    /// The process that was the primary then.
-    from_run_id: String,
-    noticed_at: Mono,
-    /// That process has gone on as a primary afterwards.
-    is_confirmed: bool,
+    /// The chosen primary is one itself. After a start, so are the addresses that the operator has named.
+    is_heir: bool,
 }
 
 impl<A, D> Node<A, D> {
     fn new(now: Mono) -> Self {
-        Node { seen: None, failure: None, last_mentioned_at: now, detachment: None }
+        Node { seen: None, failure: None, last_mentioned_at: now, is_heir: false }
     }
 
     fn fresh_sighting(&self, now: Mono) -> Option<&Arc<Sighting<A, D>>> {
@@ -134,7 +129,11 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
     pub fn new(now: Mono, remembered: Remembered<A>) -> Self {
         let Remembered { seeds, addresses, member_ids, chosen_address, histories } = remembered;
         let addresses = addresses.into_iter().take(MAX_ADDRESSES).chain(seeds.clone());
-        let nodes = addresses.map(|address| (address, Node::new(now))).collect();
+        let mut nodes = BTreeMap::new();
+        for address in addresses {
+            let is_heir = seeds.contains(&address) || chosen_address.as_ref() == Some(&address);
+            nodes.insert(address, Node { is_heir, ..Node::new(now) });
+        }
         Picture {
             seeds,
             nodes,
@@ -194,11 +193,8 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
         let node = self.nodes.entry(address.clone()).or_insert_with(|| Node::new(now));
         node.failure = answer.as_ref().err().cloned();
         let Ok(seen) = answer else { return Vec::new() };
-        if let Some(earlier) = node.seen.replace(Arc::clone(&seen))
-            && seen.cluster.is_none()
-        {
-            self.track_detachments(now, address, &earlier, &seen);
-        }
+        node.seen = Some(Arc::clone(&seen));
+        self.update_heirs(&seen);
         if !seen.is_primary() {
             self.doubted_run_ids.remove(&seen.run_id);
         }
@@ -221,51 +217,47 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
         new_addresses
     }
 
-    fn track_detachments(&mut self, now: Mono, address: &A, earlier: &Sighting<A, D>, seen: &Sighting<A, D>) {
-        let is_replica = matches!(seen.duty, Duty::Replica { .. });
-        // Another replica may have told us first.
-        let has_replica = self.fresh_sightings(now).any(|other| other.named_primary() == Some(address));
-        let is_promoted = matches!(earlier.duty, Duty::Replica { .. })
-            && seen.is_primary()
-            && self.chosen_address.as_ref() != Some(address);
-        let is_former_primary = self.chosen_address.as_ref() == Some(address);
-        let has_turned = is_replica && (is_former_primary || earlier.named_primary() != seen.named_primary());
-        // A stranger may be chosen for a moment when the primary loses its last replica.
-        let followed = earlier.named_primary().and_then(|primary| self.nodes.get(primary)?.seen.as_ref());
-        let followed = followed.filter(|primary| primary.is_primary() && primary.history == earlier.history);
-        let followed_run_id = followed.map(|primary| &primary.run_id).or(self.chosen_run_id.as_ref()).cloned();
-        for (at, node) in &mut self.nodes {
-            // A failover shows in the other servers, which begin to follow the new primary.
-            let has_its_history = node.seen.as_ref().is_some_and(|other| other.history == seen.history);
-            let is_followed = (has_turned && seen.named_primary() == Some(at))
-                || (is_former_primary && is_replica && has_its_history);
-            if is_followed || (at == address && is_replica) {
-                node.detachment = None;
-            } else if at == address
-                && is_promoted
-                && !has_replica
-                && let Some(from_run_id) = followed_run_id.clone()
-            {
-                node.detachment = Some(Detachment { from_run_id, noticed_at: now, is_confirmed: false });
-            } else if let Some(detachment) = &mut node.detachment
-                && detachment.from_run_id == seen.run_id
-            {
-                detachment.is_confirmed |= seen.is_primary() && seen.asked_at > detachment.noticed_at;
+    /// Takes the newest answer.
+    fn update_heirs(&mut self, newest: &Sighting<A, D>) {
+        let still_leads = self.chosen_run_id.as_ref() == Some(&newest.run_id) && self.leads(newest);
+        for node in self.nodes.values_mut() {
+            let Some(seen) = &node.seen else { continue };
+            let has_same_past = |end: &Mark| newest.branches.iter().any(|other| other.history == end.history);
+            if matches!(seen.duty, Duty::Replica { .. }) {
+                node.is_heir |= self.histories.last() == Some(&seen.history);
+            } else if still_leads && seen.asked_at <= newest.asked_at && seen.branches.iter().any(has_same_past) {
+                node.is_heir = seen.run_id == newest.run_id;
             }
         }
     }
 
-    /// Whether a primary has left ours while that one went on. Its writes may be those of a test, so only its name among the seeds
-    /// lets it take over.
-    fn is_detached(&self, now: Mono, address: &A) -> bool {
-        let Some(detachment) = self.nodes.get(address).and_then(|node| node.detachment.as_ref()) else { return false };
-        if self.doubted_run_ids.contains(&detachment.from_run_id) || Mistake::DetachedHeir.is_planted() {
-            return false;
+    fn leads(&self, seen: &Sighting<A, D>) -> bool {
+        seen.is_primary() && !seen.is_held && !self.doubted_run_ids.contains(&seen.run_id)
+    }
+
+    fn is_chosen(&self, seen: &Sighting<A, D>) -> bool {
+        match &self.chosen_run_id {
+            Some(run_id) => *run_id == seen.run_id,
+            None => self.chosen_address.as_ref() == Some(&seen.address),
         }
-        let still_leads = self
-            .fresh_sightings(now)
-            .any(|seen| seen.run_id == detachment.from_run_id && seen.is_primary() && !seen.is_held);
-        still_leads || (detachment.is_confirmed && !self.seeds.contains(address))
+    }
+
+    /// Whether a server that nobody names may be the primary.
+    fn may_lead(&self, now: Mono, claimant: &Sighting<A, D>) -> bool {
+        let Some(chosen_address) = &self.chosen_address else { return true };
+        if *chosen_address == claimant.address || self.is_chosen(claimant) || Mistake::AnyHeir.is_planted() {
+            return true;
+        }
+        let is_unasked =
+            self.nodes.get(chosen_address).is_some_and(|node| node.seen.is_none() && node.failure.is_none());
+        let is_vacant = !is_unasked && !self.fresh_sightings(now).any(|seen| self.is_chosen(seen) && self.leads(seen));
+        let mut heirs = self.nodes.values().filter(|node| node.is_heir).filter_map(|node| node.fresh_sighting(now));
+        heirs.any(|heir| match &heir.duty {
+            Duty::Replica { primary } => {
+                primary.as_ref() == Some(&claimant.address) || heir.history == claimant.history
+            }
+            _ => is_vacant && heir.run_id == claimant.run_id,
+        })
     }
 
     /// Another deployment may get any address that was ours.
@@ -353,7 +345,7 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
             let named = self.nodes.get(primary).and_then(|node| node.fresh_sighting(now));
             claimants.retain(|seen| named.is_some_and(|named| named.run_id == seen.run_id));
         } else {
-            claimants.retain(|seen| !self.is_detached(now, &seen.address));
+            claimants.retain(|seen| self.may_lead(now, seen));
         }
         // A primary that waits for the confirmation of Sentinels may be a former one.
         claimants.retain(|seen| !seen.is_held);
@@ -363,21 +355,21 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
             rivals.flat_map(|rival| &rival.branches).any(|branch| branch.includes(end))
         };
         // Where the order names no winner, the offset decides, as in Redis.
-        let best = claimants.iter().cloned().max_by_key(|seen| {
-            let is_chosen = self.chosen_run_id.as_ref() == Some(&seen.run_id);
-            (seen.has_replicas, is_chosen, !is_continued(seen), seen.offset)
-        })?;
+        let best = claimants
+            .iter()
+            .cloned()
+            .max_by_key(|seen| (seen.has_replicas, self.is_chosen(seen), !is_continued(seen), seen.offset))?;
         // No server names a primary without replicas. A stranger may outrank it for a moment, and it must still be known then.
         if let Some(node) = self.nodes.get_mut(&best.address)
             && !Mistake::ForgottenPrimary.is_planted()
         {
             node.last_mentioned_at = now;
+            node.is_heir = true;
         }
         self.chosen_run_id = Some(best.run_id.clone());
         self.chosen_address = Some(best.address.clone());
-        if !self.histories.contains(&best.history) {
-            self.histories.push(best.history);
-        }
+        self.histories.retain(|history| *history != best.history);
+        self.histories.push(best.history);
         if self.histories.len() > MAX_HISTORIES {
             self.histories.remove(0);
         }
@@ -398,9 +390,10 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
         let may_have = |seen: &Arc<Sighting<A, D>>| seen.is_primary() && !seen.slots.intersection(slots).is_empty();
         let mut owners = self.nodes.values().filter(|node| node.seen.as_ref().is_none_or(may_have));
         let failure = owners.find_map(|node| node.failure.clone())?;
-        let mut detached =
-            self.nodes.iter().filter(|(_, node)| node.detachment.as_ref().is_some_and(|it| it.is_confirmed));
-        match detached.next() {
+        let is_in_doubt = |node: &Node<A, D>| {
+            !node.is_heir && node.failure.is_none() && node.seen.as_ref().is_some_and(|seen| seen.is_primary())
+        };
+        match self.nodes.iter().find(|(_, node)| !self.knows_cluster() && is_in_doubt(node)) {
             Some((address, _)) => {
                 Some(format!("{failure}. If {address} has replaced it, restart this command with that address"))
             }

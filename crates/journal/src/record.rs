@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use quorate_stdx::codec::Wire;
 use quorate_stdx::{Offset, ReplId, Slots, wire};
 
-use crate::Inheritance;
+use crate::{Holder, Inheritance, Role, SiteRecord};
 
 /// Begins the text of a record. The number is the version of its form.
 const TEXT_PREFIX: &[u8] = b"quorate-journal-1 ";
@@ -111,6 +111,8 @@ pub enum Record {
     Inherit { inheritance: Inheritance },
     /// A standby begins or ends a copy. Meanwhile it lacks keys, and refuses reads.
     Loading { is_loading: bool },
+    /// `None` forgets the role that this link has stored.
+    Site { name: String, record: Option<SiteRecord> },
 }
 
 wire!(enum Record {
@@ -121,6 +123,7 @@ wire!(enum Record {
     5 => Register { name, registration },
     6 => Inherit { inheritance },
     7 => Loading { is_loading },
+    8 => Site { name, record },
 });
 
 impl Record {
@@ -148,6 +151,8 @@ pub struct LogState {
     pub owns: Slots,
     positions: BTreeMap<Position, Slots>,
     pub registered: BTreeMap<String, Registration>,
+    /// By the names of their links. A migration has its own.
+    pub sites: BTreeMap<String, SiteRecord>,
     /// The oldest first.
     pub inherited: Vec<Inheritance>,
     pub is_loading: bool,
@@ -175,8 +180,18 @@ impl LogState {
                 }
                 true
             }
-            Record::Register { name, registration: None } => self.registered.remove(name).is_some(),
+            Record::Register { name, registration: None } => {
+                let had_site = self.sites.remove(name).is_some();
+                self.registered.remove(name).is_some() || had_site
+            }
+            Record::Site { name, record: None } => self.sites.remove(name).is_some(),
+            Record::Site { name, record: Some(new) } => {
+                let old = self.sites.insert(name.clone(), new.clone());
+                old.as_ref() != Some(new)
+            }
             Record::Register { name, registration: Some(new) } => {
+                // Only a link of an earlier release begins a term without its record.
+                self.sites.retain(|known, record| known != name || record.site.term >= new.term);
                 let old = self.registered.insert(name.clone(), new.clone());
                 old.as_ref() != Some(new)
             }
@@ -213,6 +228,24 @@ impl LogState {
         self.registered.get(name).is_some_and(|link| link.term < term)
     }
 
+    /// Whether this process of the link `name` may change positions and keys.
+    pub fn admits(&self, name: &str, holder: Holder) -> bool {
+        self.sites.get(name).is_none_or(|record| record.admits(holder))
+    }
+
+    /// Whether the link `name` has reached a later term than `term`.
+    pub fn outdates(&self, name: &str, term: u64) -> bool {
+        self.sites.get(name).is_some_and(|record| record.site.term > term)
+    }
+
+    /// Whether the other site has the writes. A request that names no holder can't open slots then.
+    pub fn has_yielded(&self) -> bool {
+        self.sites.iter().any(|(name, record)| {
+            let takes_writes = matches!(record.site.role, Role::Source | Role::Closing | Role::Opening);
+            !takes_writes && !record.is_migration && self.registered.contains_key(name)
+        })
+    }
+
     pub fn has_positions(&self) -> bool {
         !self.positions.is_empty()
     }
@@ -239,6 +272,9 @@ impl LogState {
         }
         for (name, registration) in &self.registered {
             records.push(Record::Register { name: name.clone(), registration: Some(registration.clone()) });
+        }
+        for (name, record) in &self.sites {
+            records.push(Record::Site { name: name.clone(), record: Some(record.clone()) });
         }
         for inheritance in &self.inherited {
             records.push(Record::Inherit { inheritance: inheritance.clone() });

@@ -253,7 +253,9 @@ impl Recorder {
         if let Some(stream) = self.streams.get_mut(&id) {
             for event in events {
                 if let Some(Op::Owns(kept)) = event.ops.front() {
-                    self.identity.release(&stream.saved.followed_slots.without(kept));
+                    // Slots that move key by key bring their next owner no proof.
+                    let with_proof = stream.pending_gifts().union(&self.given_slots.slots());
+                    self.identity.release(&stream.saved.followed_slots.without(kept).without(&with_proof));
                 }
                 stream.push(event);
             }
@@ -303,10 +305,10 @@ impl Recorder {
         let Some(Stream { saved, service, .. }) = self.streams.get_mut(&id) else { return };
         if *service != answer.service {
             *service = answer.service;
+        }
+        if !answer.logs_owned_slots && !saved.followed_slots.are_in(&service.serves) {
             // The shard gives these slots away itself, so their next owner needs no proof.
             self.identity.release(&saved.followed_slots.without(&service.serves));
-        }
-        if !answer.logs_owned_slots {
             saved.followed_slots = saved.followed_slots.intersection(&service.serves);
         }
         let mut first_asked_at = answer.asked_at;

@@ -87,8 +87,9 @@ impl World {
         }
         let place = Place { history: shard.history, offset: shard.end(), db: 0 };
         let others = self.source.shards.iter().filter(|other| other.is_up && other.history != shard.history);
-        let neighbours = others.map(|other| other.as_primary()).collect();
+        let neighbours = others.clone().map(|other| other.as_primary()).collect();
         let candidate = Candidate {
+            migrations: others.flat_map(|other| other.inherited.clone()).collect(),
             primary: shard.as_primary(),
             inherited: shard.inherited.clone(),
             leaving_slots: shard.owns.without(&shard.service.serves),

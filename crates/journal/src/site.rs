@@ -1,6 +1,6 @@
 //! Decides which of two linked sites accepts writes.
 //!
-//! Each link stores its [`Site`] before it acts on it, and keeps telling it to the other link. The next state follows from the two
+//! Each link stores its [`Site`] in its servers before it acts on it, and keeps telling it to the other link. The next state follows from the two
 //! states alone. So a lost message or a restart only delays a step.
 //!
 //! ```text
@@ -156,10 +156,10 @@ impl Site {
         self.role == Role::Fenced && peer.role == Role::Source
     }
 
-    /// The state after a start, given the newest entry of this link at its servers. Its folder may be from an earlier term.
+    /// The state after a start at servers without a record of the site, given their newest entry of this link.
     #[must_use]
     pub fn after_start(self, registration: &Registration, are_servers_open: bool) -> Site {
-        if self.pair_id == 0 || registration.term <= self.term || Mistake::OldFolder.is_planted() {
+        if self.pair_id == 0 || registration.term <= self.term {
             return self;
         }
         let role = match (registration.kind.as_str(), are_servers_open) {
@@ -170,7 +170,7 @@ impl Site {
         Site { term: registration.term, role, origin: NO_ORIGIN, ..self }
     }
 
-    /// The state of a source whose servers were fenced. If its link has lost its folder, no meeting ends its term.
+    /// The state of a source whose servers were fenced. If it has begun another pair, no meeting ends its term.
     #[must_use]
     pub fn after_fence(self, peer: &Site) -> Site {
         let is_replaced = peer.pair_id != self.pair_id && peer.role.writes_journal() && peer.term > self.term;
@@ -186,6 +186,14 @@ impl Site {
     pub fn yielding(self, term: u64) -> Site {
         let is_current = self.term == term || Mistake::SwitchInAnyTerm.is_planted();
         if self.role == Role::Source && is_current { Site { role: Role::Closing, ..self } } else { self }
+    }
+
+    /// The state after the operator has given up this site's data; `None` if the role doesn't allow that.
+    pub fn rejoined(self, peer: Option<&Site>) -> Option<Site> {
+        // A source that has begun anew has another pair, which this site joins.
+        let new_source = peer.filter(|peer| peer.pair_id != self.pair_id && peer.role.writes_journal());
+        let next = Site { role: Role::Standby, ..*new_source.unwrap_or(&self) };
+        matches!(self.role, Role::Standby | Role::Fenced).then_some(next)
     }
 
     /// The state after a forced promotion; `None` if the role allows none. A standby has played its journal up to `batch`.

@@ -223,6 +223,16 @@ impl Deployment {
         })
     }
 
+    /// Asks the primaries anew.
+    pub(crate) fn count_keys(&self) -> Result<u64> {
+        let mut count = 0_u64;
+        for primary in self.primaries_of_all_slots()? {
+            let info = Info::read(&self.connect(&primary, SILENCE_LIMIT)?.call(&["INFO", "keyspace"])?);
+            count = count.saturating_add(info.keys());
+        }
+        Ok(count)
+    }
+
     /// The answers of the Sentinels that we reach.
     pub(crate) fn sentinels(&self) -> Vec<Arc<Facts>> {
         let picture = self.picture.lock();
@@ -258,6 +268,10 @@ impl Deployment {
     pub(crate) fn report_health(&self, safe_until: UnixMs, problem: Option<&str>) {
         let problem = with_certificate_warning(problem, self.login.tls.as_ref());
         *self.health.lock() = Some(Health { safe_until, problem: problem.unwrap_or_default() });
+    }
+
+    pub(crate) fn stop_reporting(&self) {
+        *self.health.lock() = None;
     }
 
     /// Makes the shards expect our reports, as far as they don't.

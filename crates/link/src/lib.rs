@@ -15,7 +15,6 @@ pub mod backup;
 mod connection;
 mod deployment;
 pub mod frame;
-mod gate;
 pub mod link;
 mod player;
 mod process;

@@ -5,14 +5,18 @@
 
 mod admission;
 mod channel;
+mod disk;
 mod fence;
 mod folder;
 pub mod forecast;
+mod gates;
 mod late_catalog;
 mod message;
 mod orders;
 mod peer;
 mod readiness;
+mod registry;
+mod replaced;
 mod roles;
 mod serve;
 mod set_aside;
@@ -23,11 +27,10 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use clap::{CommandFactory as _, Parser};
 use quorate_access::{TARGET_HELP, Target};
-use quorate_journal::Role;
-use quorate_journal::readiness::{Findings, Outline};
+use quorate_journal::readiness::Findings;
 use quorate_stdx::codec::Wire as _;
 use quorate_tls::Encryption;
 use quorate_topology::Address;
@@ -37,7 +40,6 @@ use self::channel::Security;
 use self::message::{Order, Report};
 pub(crate) use self::state::STATE_FILE;
 use crate::connection::ServerOptions;
-use crate::gate;
 use crate::player::catalog::KeptUsers;
 use crate::units::{self, shown_size, shown_time};
 
@@ -81,9 +83,18 @@ enum Line {
         #[command(flatten)]
         link: Remote,
     },
-    /// Make a fenced site the standby, or let a standby go on after a break; its data are replaced by a new copy
+    /// Make a fenced site the standby, or let a standby go on after a break; its data are saved, and replaced by a new copy
     #[command(after_help = "Examples:\n  quorate link rejoin east:7400")]
-    Rejoin(Remote),
+    Rejoin {
+        /// Don't ask.
+        #[arg(long)]
+        yes: bool,
+        /// Don't save the keys of this site first.
+        #[arg(long)]
+        discard: bool,
+        #[command(flatten)]
+        link: Remote,
+    },
     /// Compare the keys, functions and users of both sides while they run
     #[command(after_help = "Examples:\n  quorate link verify west:7400")]
     Verify {
@@ -118,6 +129,9 @@ struct ChannelOptions {
     /// File with the secret, in place of QUORATE_LINK_SECRET.
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
+    /// From the folder of a link: the servers on whose hosts it may run.
+    #[arg(long, hide = true, value_delimiter = ',')]
+    beside: Vec<String>,
     #[command(flatten)]
     encryption: Encryption,
 }
@@ -141,19 +155,22 @@ struct Switch {
 struct Serve {
     #[arg(value_name = "TARGET", help = TARGET_HELP)]
     servers: Target,
-    /// Folder for the role and the journal.
+    /// Folder for the journal, and for writes that are set aside.
     #[arg(long, value_name = "FOLDER")]
     dir: PathBuf,
     /// The link of the other site.
     #[arg(long, value_name = "HOST:PORT", value_parser = units::address, required_unless_present = "from")]
     peer: Option<Address>,
-    /// Begin as the standby, which must be empty. Later starts take the role from --dir.
+    /// From the folder of a link: the other link may run on any host of its site.
+    #[arg(long, hide = true)]
+    peer_may_move: bool,
+    /// Begin as the standby, which must be empty. Later starts take the role from the servers.
     #[arg(long)]
     standby: bool,
     /// Listen here for the other link and for commands.
     #[arg(long, value_name = "HOST:PORT", default_value = "0.0.0.0:7400", value_parser = units::address)]
     listen: Address,
-    /// Pause recording while this much waits for the standby.
+    /// Pause recording while this much waits for the standby, or when the disk gets short.
     #[arg(long, value_name = "SIZE", default_value = "10gb", value_parser = units::spool_size)]
     max_journal: u64,
     /// Follow a source that has lost its data, without waiting for quorate link rejoin. Give it to both links.
@@ -228,10 +245,17 @@ pub fn run(words: &[OsString]) -> ExitCode {
             Remote { address: to.or(address).context("name a link")?, channel }.tell(order)
         }
         Line::Promote { yes, partial, link } => {
-            gate::pass(&losses_of_promotion(&link)?, "Promote this site?", yes)?;
+            gates::before_promotion(&link)?.pass("Promote this site?", yes)?;
             link.tell(Order::Promote { partial })
         }
-        Line::Rejoin(link) => link.tell(Order::Rejoin),
+        Line::Rejoin { yes, discard, link } => {
+            let Some(gate) = gates::before_rejoin(&link, discard)? else {
+                println!("This site is the standby already, and has no problem.");
+                return Ok(());
+            };
+            gate.pass("Replace the data of this site?", yes)?;
+            link.tell(if discard { Order::RejoinUnsaved } else { Order::Rejoin })
+        }
         Line::Verify { json: true, link } => verify_as_json(&link),
         Line::Verify { json: false, link } => link.tell(Order::Verify),
         Line::End { open, link } => link.tell(Order::End { open }),
@@ -243,7 +267,7 @@ impl Remote {
         let incoming = None;
         let security =
             Security::new(self.channel.secret_file.as_deref(), self.channel.encryption.outgoing()?, incoming)?;
-        security.dial(&self.address)?.order(order)
+        security.dial(&self.address, &self.channel.beside)?.order(order)
     }
 
     fn tell(&self, order: Order) -> Result<()> {
@@ -299,23 +323,4 @@ fn verify_as_json(link: &Remote) -> Result<()> {
     };
     println!("{}", json!({ "verified": result.is_ok(), "report": Vec::from_iter(report.lines().map(str::trim)) }));
     result.map(drop)
-}
-
-fn losses_of_promotion(link: &Remote) -> Result<Vec<String>> {
-    let report = link.report()?;
-    ensure!(report.site.role != Role::Source, "nothing was changed: this site is the source already");
-    let mut losses =
-        vec![format!("The other site is {}. It accepts writes until it hears of the promotion.", report.other_side)];
-    if matches!(report.site.role, Role::Fencing { .. } | Role::Fenced) {
-        losses.push(
-            "This site is fenced, and lacks all writes that the other one has taken since its promotion.".to_owned(),
-        );
-    } else if let Some(time) = report.whole_at {
-        losses.push(format!("Its writes after {} may be missing here.", shown_time(time)));
-    }
-    // A link of version 0.2.0 has no outline.
-    if let Some(outline) = link.ask(Order::Outline).ok().and_then(|reply| Outline::decode(&reply)) {
-        losses.extend(outline.primaries.iter().filter_map(gate::lack_of_memory));
-    }
-    Ok(losses)
 }

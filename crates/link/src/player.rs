@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use quorate_access::Connection;
 use quorate_client::Reply;
 use quorate_journal::occupancy::{Occupancy, Verdict};
-use quorate_journal::{Batch, Entry, Position};
+use quorate_journal::{Batch, Entry, Holder, Position};
 use quorate_stdx::Slots;
 use quorate_stdx::codec::Wire;
 use quorate_topology::{Info, part};
@@ -58,11 +58,17 @@ pub(crate) struct Player {
     target: Arc<Deployment>,
     /// They have all slots. Empty after an error.
     shards: Vec<Shard>,
+    holder: Option<Holder>,
 }
 
 impl Player {
     pub(crate) fn new(target: &Arc<Deployment>) -> Player {
-        Player { target: Arc::clone(target), shards: Vec::new() }
+        Player { target: Arc::clone(target), shards: Vec::new(), holder: None }
+    }
+
+    /// The servers refuse this player when another process has taken charge of its link.
+    pub(crate) fn for_holder(target: &Arc<Deployment>, holder: Holder) -> Player {
+        Player { holder: Some(holder), ..Player::new(target) }
     }
 
     /// Asks the target for the positions again.
@@ -280,11 +286,17 @@ impl Player {
         let mut shards = std::mem::take(&mut self.shards);
         let word_of =
             |position: Option<Position>| position.map_or(open_word.to_owned(), |position| position.to_string());
+        let holder = self.holder.map(|holder| holder.encode());
         for Step { shard, from, to, entries } in &steps {
             let from_word = word_of(*from);
             let to_word = word_of(*to);
             let slots = shards[*shard].slots_at(*from).encode();
             let mut words = vec![b"JOURNAL".as_slice(), b"APPLY", &slots, from_word.as_bytes(), to_word.as_bytes()];
+            if let Some(holder) = &holder
+                && shards[*shard].primary.keeps_sites
+            {
+                words.extend([b"AS", self.target.name.as_bytes(), holder]);
+            }
             // No server has a lower `proto-max-bulk-len`.
             words.extend(entries.chunks(Batch::USUAL_BYTES));
             shards[*shard].connection.send(&words)?;

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::fs::{DirBuilder, File};
-use std::io::{IsTerminal as _, Write as _};
+use std::io::Write as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::process::ExitCode;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, anyhow};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::timing::{SILENCE_LIMIT, now};
@@ -23,18 +23,6 @@ pub(crate) fn run<L: clap::Parser>(name: &str, words: &[OsString], perform: fn(L
     let Err(error) = perform(quorate_grammar::parse(name, words)) else { return ExitCode::SUCCESS };
     eprintln!("{name}: {error:#}");
     ExitCode::FAILURE
-}
-
-/// Fails unless the operator agrees.
-pub(crate) fn confirm(question: &str) -> Result<()> {
-    let input = std::io::stdin();
-    let mut answer = String::new();
-    eprint!("{question} (yes/no) ");
-    input.read_line(&mut answer)?;
-    let hint = if input.is_terminal() { "" } else { ". --yes skips the question" };
-    let answer = answer.trim().to_lowercase();
-    ensure!(answer == "y" || answer == "yes", "nothing was changed{hint}");
-    Ok(())
 }
 
 /// A closed or full log must not end a backup.

@@ -10,16 +10,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use crossbeam_channel::Sender;
 use parking_lot::{Condvar, Mutex};
-use quorate_journal::{Identity, OnBreak, Registration};
+use quorate_journal::{Identity, OnBreak, Position, Recorder, Registration};
 use quorate_stdx::Mono;
+use quorate_stdx::codec::Wire as _;
 
 pub(crate) use self::decoder::{can_replay, keys_of, slot_of};
 use self::driver::{Driver, Input, Job};
+pub(crate) use self::follower::read_line;
 pub(crate) use self::poller::read_catalog;
 use crate::deployment::{Deployment, Facts};
+use crate::frame::{BatchId, Frame};
 use crate::process::spawn;
 use crate::spool::Spool;
 use crate::timing::{LastingError, now};
@@ -69,6 +72,16 @@ struct Shared {
     changed: Condvar,
     is_stopping: AtomicBool,
     on_break: Mutex<OnBreak>,
+}
+
+/// Stores a base behind the batch `after`. The next recording then copies only servers that continue `identity`.
+pub(crate) fn store_base(source: &Deployment, spool: &Spool, after: BatchId, identity: Identity) -> Result<()> {
+    let mut recorder = Recorder::new(identity, OnBreak::Wait);
+    recorder.start_over(source.now().context("no server answers")?);
+    let base = recorder.take_batches().pop().expect("a recorder starts over with a base");
+    let batch = after.number.checked_add(1).context("the other link names an invalid batch")?;
+    let frame = Frame::new(Position { journal: spool.journal, batch }, after.checksum, base.header, &base.entries)?;
+    spool.append(&[frame], base.checkpoint.unwrap_or_default().encode())
 }
 
 /// It ends when it is dropped.

@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -49,7 +50,7 @@ pub(crate) struct Index {
     /// Their numbers have no gaps.
     batches: VecDeque<StoredBatch>,
     pub(crate) total_bytes: u64,
-    /// That of the last batch; empty for batches that another site has recorded.
+    /// That of the last batch; at a standby only its identity, or empty.
     pub(crate) checkpoint: Vec<u8>,
     /// The number of the last base that this process has seen; 0 if there is none.
     pub(crate) last_base: u64,
@@ -151,7 +152,7 @@ impl Index {
 pub(crate) struct Spool {
     pub(crate) journal: u64,
     /// The bytes at which a recorder stops.
-    pub(crate) max_bytes: u64,
+    max_bytes: AtomicU64,
     folder: PathBuf,
     index: Mutex<Index>,
     version: Mutex<u64>,
@@ -187,6 +188,7 @@ impl Spool {
 
     fn unloaded(parent: &Path, journal: u64, max_bytes: u64) -> Spool {
         let folder = parent.join(format!("journal-{journal:016x}"));
+        let max_bytes = AtomicU64::new(max_bytes);
         Spool { journal, max_bytes, folder, index: Mutex::default(), version: Mutex::new(0), changed: Condvar::new() }
     }
 
@@ -249,7 +251,7 @@ impl Spool {
     /// Fails unless the disk has room to begin a copy of about this size.
     pub(crate) fn require_disk_space(&self, copy_bytes: u64) -> Result<()> {
         let Ok(disk) = rustix::fs::statvfs(&self.folder) else { return Ok(()) };
-        let needed = copy_bytes.min(self.max_bytes).min(MIN_FREE_BYTES);
+        let needed = copy_bytes.min(self.max_bytes()).min(MIN_FREE_BYTES);
         // Some network file systems state no size.
         let has_room = disk.f_blocks == 0 || disk.f_bavail.saturating_mul(disk.f_frsize) >= needed;
         let why =
@@ -258,13 +260,21 @@ impl Spool {
         Ok(())
     }
 
+    pub(crate) fn max_bytes(&self) -> u64 {
+        self.max_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_max_bytes(&self, bytes: u64) {
+        self.max_bytes.store(bytes, Ordering::Relaxed);
+    }
+
     /// Whether so much waits that a paused recording would not go on.
     pub(crate) fn is_nearly_full(&self) -> bool {
-        self.index().removable_bytes() > self.max_bytes / 4 * 3
+        self.index().removable_bytes() > self.max_bytes() / 4 * 3
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.index().removable_bytes() > self.max_bytes
+        self.index().removable_bytes() > self.max_bytes()
     }
 
     pub(crate) fn index(&self) -> MutexGuard<'_, Index> {
@@ -279,7 +289,7 @@ impl Spool {
             ensure!(first.header.kind == Kind::Base, "batch {} doesn't continue the journal", first.position.batch);
             self.clear(&mut index)?;
         }
-        let max_file_bytes = FILE_BYTES.min(self.max_bytes / MIN_FILES);
+        let max_file_bytes = FILE_BYTES.min(self.max_bytes() / MIN_FILES);
         let (file, file_offset) = match index.batches.back() {
             Some(last) if last.end_byte < max_file_bytes => (last.file, last.end_byte),
             _ => (first.position.batch, 0),
@@ -419,6 +429,10 @@ impl Spool {
             index.catalog_batches.retain(|batch| *batch > last_dropped);
         }
         Ok(())
+    }
+
+    pub(crate) fn remove_batches(&self) -> Result<()> {
+        self.clear(&mut self.index())
     }
 
     fn clear(&self, index: &mut Index) -> Result<()> {

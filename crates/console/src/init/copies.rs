@@ -15,7 +15,7 @@ use quorate_stdx::{Offset, Slots, file};
 
 use super::folder::{Access, create, read};
 use super::host::Host;
-use super::random_word;
+use super::{random_word, users};
 
 /// The server gives the data a new lineage when it finds this file.
 const NEW_DATASET: &str = "new-dataset";
@@ -75,6 +75,7 @@ pub(super) fn choose(paths: &[PathBuf], hosts: usize) -> Result<Vec<Source>> {
 pub(super) fn write(site: &Path, hosts: &[Host], sources: &[Source]) -> Result<()> {
     let ids = Vec::from_iter(hosts.iter().map(|_| random_word()));
     let cluster = format!("{:016x}", rand::random::<u64>().max(1));
+    let settings = users::settings_from(&sources[0].path)?;
     for (own, host) in hosts.iter().enumerate() {
         let mut text = String::new();
         for (index, id) in ids.iter().enumerate() {
@@ -96,6 +97,9 @@ pub(super) fn write(site: &Path, hosts: &[Host], sources: &[Source]) -> Result<(
                 text += &format!(" dirty {dirty}");
             }
         }
+        if let Some(settings) = &settings {
+            create(&folder.join(users::SHARED_SETTINGS), settings, Access::Owner)?;
+        }
         create(&folder.join("nodes.conf"), &format!("{text}\n"), Access::All)?;
         file::sync_folder(&folder)?;
     }
@@ -107,7 +111,7 @@ pub(super) fn summary(hosts: &[Host], sources: &[Source]) -> String {
     for (host, source) in hosts.iter().zip(sources) {
         text += &format!("{} has the data of {}.\n", host.name(), source.path.display());
     }
-    text + "The copied directories are unchanged. Their users and settings are not taken over.\n\
+    text + "The copied directories are unchanged. Their users are taken over, except default, but not their settings.\n\
             When the store is healthy, delete nodes.conf, new-dataset and appendonlydir from the host folders that you keep as spares.\n\
             Otherwise a host that has lost its disk would return with the first data.\n"
 }

@@ -35,6 +35,12 @@ pub(super) fn remove(folder: &Path, hosts: &[Host]) -> Result<String> {
             text += &format!("The folder of {} is now {}. You may delete it.\n", host.name(), aside.display());
         }
     }
+    let link = folder.join(super::standby::LINK);
+    if link.exists() {
+        let link = crate::text::shell_path(&link);
+        text +=
+            &format!("If the link ran there, copy its folder to another host, and run: quorate link serve {link}\n");
+    }
     Ok(text)
 }
 

@@ -12,13 +12,15 @@ use super::certificates::Identity;
 use super::folder::{Access, read, replace};
 use super::host::{self, Host};
 use super::standby::{self, LINK, LINK_SETTINGS};
-use super::{CONFIG, HOSTS, PASSWORD, Plan, application, haproxy};
+use super::{CONFIG, HOSTS, PASSWORD, Plan, application, haproxy, users};
 
 /// Files that only a server or a link writes.
-const SIGNS_OF_USE: [&str; 4] = ["sync-set.conf", "group-clock.conf", "shared-settings.conf", "data"];
+const SIGNS_OF_USE: [&str; 3] = ["sync-set.conf", "group-clock.conf", "data"];
 
 fn is_in_use(folder: &Path) -> bool {
-    SIGNS_OF_USE.iter().any(|name| folder.join(name).exists())
+    let settings = folder.join(users::SHARED_SETTINGS);
+    let has_own_settings = settings.exists() && !read(&settings).is_ok_and(|text| text.starts_with(users::UNUSED_MARK));
+    has_own_settings || SIGNS_OF_USE.iter().any(|name| folder.join(name).exists())
 }
 
 pub(super) fn set_password(folder: &Path, hosts: &[Host], password: &str) -> Result<()> {
@@ -55,27 +57,31 @@ pub(super) fn update_for_clients(folder: &Path, plan: &Plan) -> Result<()> {
     haproxy::update(folder, plan)
 }
 
-/// Also the link gets the certificate, if it runs on this host.
-pub(super) fn set_identity(folder: &Path, host: &Host, identity: &Identity) -> Result<()> {
-    let mut places = vec![folder.join(host.name())];
-    if link_settings(folder)?.is_some_and(|settings| settings["address"] == standby::link_address(host)) {
-        places.push(folder.join(LINK));
+/// The host whose name the link has in its certificate, wherever it runs. `None` without a link.
+pub(super) fn link_name(folder: &Path) -> Result<Option<Host>> {
+    let Some(settings) = link_settings(folder)? else { return Ok(None) };
+    let address = settings["address"].as_str().and_then(quorate_topology::Address::parse);
+    Ok(address.and_then(|address| Host::parse(&address.host).ok()))
+}
+
+/// `name` is that of a host's folder, or of the link's.
+pub(super) fn set_identity(folder: &Path, name: &str, identity: &Identity) -> Result<()> {
+    let place = folder.join(name);
+    if !place.join("node.crt").exists() {
+        return Ok(());
     }
     let authority = read(&folder.join("ca.crt"))?;
-    for place in places.iter().filter(|place| place.join("node.crt").exists()) {
-        let trusted = place.join("ca.crt");
-        if !read(&trusted).is_ok_and(|trusted| trusted.contains(authority.trim())) {
-            // A running process changes its CA in steps, together with all others.
-            if is_in_use(place) {
-                eprintln!("{} has another ca.crt, and keeps its certificate. See tls.md", place.display());
-                continue;
-            }
-            replace(&trusted, &authority, Access::All)?;
+    let trusted = place.join("ca.crt");
+    if !read(&trusted).is_ok_and(|trusted| trusted.contains(authority.trim())) {
+        // A running process changes its CA in steps, together with all others.
+        if is_in_use(&place) {
+            eprintln!("{} has another ca.crt, and keeps its certificate. See tls.md", place.display());
+            return Ok(());
         }
-        replace(&place.join("node.key"), &identity.key, Access::Owner)?;
-        replace(&place.join("node.crt"), &identity.certificate, Access::All)?;
+        replace(&trusted, &authority, Access::All)?;
     }
-    Ok(())
+    replace(&place.join("node.key"), &identity.key, Access::Owner)?;
+    replace(&place.join("node.crt"), &identity.certificate, Access::All)
 }
 
 fn link_settings(folder: &Path) -> Result<Option<Value>> {

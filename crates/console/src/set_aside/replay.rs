@@ -7,10 +7,12 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail};
 use clap::{Args, ValueHint};
-use quorate_access::{Target, discovery};
+use quorate_access::{Gate, Target, discovery};
 use quorate_client::{Client, Reply};
+use quorate_topology::Info;
 
 use super::content::{self, Words, Write};
+use super::replaced::Replaced;
 use crate::options::NodeOptions;
 use crate::text::counted;
 
@@ -42,7 +44,7 @@ pub(super) struct Options {
     /// Also replace existing keys and libraries by those of a snapshot, and run a tail's FLUSHALL, FLUSHDB, SWAPDB and FUNCTION FLUSH
     #[arg(long)]
     replace: bool,
-    /// Replay the snapshot of a link, although it brings back keys that were deleted since
+    /// Don't ask, although the replay may bring back deleted keys, cause evictions, or change keys that can't be saved
     #[arg(long)]
     yes: bool,
     /// Skip the first NUM writes, to continue a replay that has stopped
@@ -71,14 +73,7 @@ pub(super) fn run(options: &Options) -> Result<u8> {
     if total <= options.skip {
         bail!("the file has {}, so there is nothing to replay", counted(total, "write"));
     }
-    // The promoted site has had most of these keys, so it has probably deleted those that it lacks.
-    let is_of_link = options.file.file_name().is_some_and(|name| name.to_string_lossy().contains("-link-"));
-    if is_snapshot && is_of_link && !options.yes && !options.replace {
-        bail!(
-            "nothing was changed: the file has all keys of the old site, and would bring back those that were deleted since. \
-             Load it into a spare server and copy the keys that you need, or add --yes"
-        );
-    }
+    pass_gate(options, total, is_snapshot)?;
     let mut client = connect(options).with_context(|| format!("can't use {}", options.server))?;
     let mut done = 0;
     let mut counts = Counts::default();
@@ -104,6 +99,64 @@ pub(super) fn run(options: &Options) -> Result<u8> {
     }
     result.with_context(|| format!("stopped at write {}. Continue with --skip {done}", done + 1))?;
     Ok(u8::from(failed > 0))
+}
+
+fn pass_gate(options: &Options, write_count: u64, is_snapshot: bool) -> Result<()> {
+    const QUESTION: &str = "Replay the file?";
+    let mut client = connect(options).with_context(|| format!("can't use {}", options.server))?;
+    let info = Info::read(&client.call(&["INFO"])?);
+    let file_bytes = options.file.metadata()?.len();
+    let mut gate = Gate::default();
+    gate.show(format!("file    {} in {}", counted(write_count, "write"), crate::text::bytes(file_bytes)));
+    // The user may lack the right to INFO.
+    if info.get("used_memory").is_some() {
+        gate.show(format!(
+            "target  {} in {}",
+            counted(info.keys(), "key"),
+            crate::text::bytes(info.number("used_memory"))
+        ));
+    }
+    // Without evictions, a full target only stops the replay.
+    if !info.says("maxmemory_policy", "noeviction") {
+        let used = info.number("used_memory").saturating_sub(info.number("mem_not_counted_for_evict"));
+        gate.check_memory(
+            "The target",
+            used.saturating_add(file_bytes),
+            info.parsed("maxmemory").filter(|max| *max > 0),
+        );
+    }
+    // The promoted site has had most of these keys, so it has probably deleted those that it lacks.
+    let is_of_link = options.file.file_name().is_some_and(|name| name.to_string_lossy().contains("-link-"));
+    if is_snapshot && is_of_link && !options.replace {
+        gate.add_loss(
+            "The file has all keys of a site, and would bring back those that were deleted since. \
+             Rather load it into a spare server, and copy the keys that you need.",
+        );
+    }
+    gate.pass(QUESTION, options.yes)?;
+    if is_snapshot && !options.replace {
+        return Ok(());
+    }
+    let mut gate = Gate::default();
+    match save_present_values(options, &mut client) {
+        Ok(Replaced { key_count: 0, .. }) => {}
+        Ok(Replaced { key_count, path, .. }) => {
+            gate.show(format!("Saved the present values of {} in {}", counted(key_count, "key"), path.display()));
+        }
+        Err(error) => gate.add_loss(format!("The replay may overwrite newer values, which can't be saved: {error:#}")),
+    }
+    gate.pass(QUESTION, options.yes)
+}
+
+fn save_present_values(options: &Options, client: &mut Client) -> Result<Replaced> {
+    let mut replaced = Replaced::beside(&options.file)?;
+    let mut number = 0;
+    content::read(&options.file, |db, write| {
+        number += 1;
+        if number > options.skip { replaced.add(client, db, &commands(write, options.replace)) } else { Ok(()) }
+    })?;
+    replaced.finish()?;
+    Ok(replaced)
 }
 
 fn connect(options: &Options) -> Result<Client> {

@@ -138,7 +138,7 @@ impl Site {
             return Err(Violation { oracle: Oracle::Standby, text });
         }
         self.has_needed_operator = true;
-        let line = self.link_line("rejoin", STANDBY_LINK);
+        let line = self.link_line("rejoin --yes", STANDBY_LINK);
         self.note(self.tool_line(&line));
         // A link may be killed just now. Then it asks again.
         self.run_tool(&line).map(drop)

@@ -48,7 +48,7 @@ fn the_tail_of_an_old_primary_is_set_aside_and_replayed_in_its_databases() {
             refused.require(1, text);
         }
         let said = tool(&format!("set-aside replay {file} {address}")).must();
-        assert!(said.starts_with("Applied 3 writes; 1 left out, 0 failed"), "{said}");
+        assert!(said.contains("Applied 3 writes; 1 left out, 0 failed"), "{said}");
         assert_eq!(new.ask("SELECT 3; MGET shared a; SELECT 4; GET b; SELECT 5; GET c"), "OK; [2 1]; OK; 2; OK; 3");
 
         assert_eq!(tool(&format!("set-aside remove {file} {}", old.file().display())).code, Some(1));
@@ -85,10 +85,13 @@ fn a_foreign_dataset_is_set_aside_whole_and_its_replay_overwrites_nothing() {
     let address = theirs.address();
     tool(&format!("status {address}")).require(1, "has set aside 1 snapshot");
     let said = tool(&format!("set-aside replay {file} {address}")).said();
-    assert!(said.starts_with("Applied 2 writes; 1 left out"), "{said}");
+    assert!(said.contains("Applied 2 writes; 1 left out"), "{said}");
     assert_eq!(theirs.ask("GET both; SELECT 2; LRANGE list 0 -1; PERSIST brief"), "new; OK; [a b]; 1");
-    tool(&format!("set-aside replay --replace {file} {address}"));
+    let said = tool(&format!("set-aside replay --replace {file} {address}")).said();
     assert_eq!(theirs.ask("GET both"), "old");
+    let saved = said.lines().find(|line| line.starts_with("Saved")).unwrap().rsplit(' ').next().unwrap();
+    tool(&format!("set-aside replay {saved} {address}")).must();
+    assert_eq!(theirs.ask("GET both"), "new");
 }
 
 #[test]

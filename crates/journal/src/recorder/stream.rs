@@ -80,7 +80,11 @@ impl Op {
                 Record::Owns { slots } => Op::Owns(slots),
                 Record::Give { transfer, slots } => Op::Give(transfer.into(), slots),
                 Record::Take { transfer, slots } => Op::Take(transfer.into(), slots),
-                Record::Reach { .. } | Record::Register { .. } | Record::Inherit { .. } | Record::Loading { .. } => {
+                Record::Reach { .. }
+                | Record::Register { .. }
+                | Record::Inherit { .. }
+                | Record::Loading { .. }
+                | Record::Site { .. } => {
                     return None;
                 }
             },
@@ -276,6 +280,11 @@ impl Stream {
 
     pub(super) fn has_pending_ops(&self) -> bool {
         self.events.iter().any(|event| !event.ops.is_empty())
+    }
+
+    /// The slots of each `Give` that is not journaled yet.
+    pub(super) fn pending_gifts(&self) -> Slots {
+        self.records.iter().filter_map(|(_, op)| if let Op::Give(_, slots) = op { Some(slots) } else { None }).sum()
     }
 
     pub(super) fn follows_no_slots(&self) -> bool {

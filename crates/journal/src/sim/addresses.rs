@@ -116,13 +116,19 @@ impl World {
         Ok(())
     }
 
-    /// A replica serves tests for a while. Meanwhile the primary is away for a moment.
+    /// A replica serves tests for a while. Meanwhile the primary is away for a moment, and the backup may be down or restart.
     fn detach(&mut self, address: u64) -> Result<(), String> {
         let server = self.servers.get_mut(&address).unwrap();
         server.part = Part::Detached;
         server.branches.push(new_branch(&mut self.rng));
-        self.run_second()?;
-        self.run_second()?;
+        let is_watched = self.rng.below(3) > 0;
+        if is_watched {
+            self.run_second()?;
+            self.run_second()?;
+        }
+        if !is_watched || self.rng.below(2) == 0 {
+            self.picture = Picture::new(self.now, self.picture.remembered());
+        }
         let primary = self.servers.remove(&self.primary).unwrap();
         self.run_second()?;
         self.servers.insert(self.primary, primary);
@@ -232,7 +238,7 @@ fn a_backup_finds_its_primary_among_strangers() {
 #[test]
 fn the_picture_needs_each_of_its_rules() {
     use Mistake::*;
-    for mistake in [AnyMember, AnyEpoch, NoDoubt, ForgottenPrimary, DetachedHeir] {
+    for mistake in [AnyMember, AnyEpoch, NoDoubt, ForgottenPrimary, AnyHeir] {
         assert_caught(mistake, 2000, "wrong server", play);
     }
 }

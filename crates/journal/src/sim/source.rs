@@ -266,6 +266,8 @@ impl Source {
             Step::Import(slot, is_on) => _ = set(&mut shard.service.imports, slot, is_on),
             Step::Hold(slot) => _ = shard.service.serves.remove(slot),
             Step::SendPast(slot, to) => {
+                let end = Mark { history: shard.history, offset: shard.end() };
+                shard.inherited.push(Inheritance { end, slots: Slots::of_range(slot, slot) });
                 let earlier = shard.inherited.iter().filter(|it| it.slots.has(slot)).map(|it| it.end);
                 for end in Vec::from_iter(earlier.chain(shard.as_primary().branches)) {
                     let inherited = &mut self.shards[to].inherited;

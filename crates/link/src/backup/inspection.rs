@@ -1,5 +1,7 @@
 //! `quorate backup list` and `check`.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context as _, Result, ensure};
 use quorate_archive::Archive;
 use quorate_stdx::UnixMs;
@@ -36,14 +38,31 @@ pub(super) fn restorable_periods(journals: &[Journal], breaks: &[Break]) -> Vec<
     ranges
 }
 
+/// In Unix ms, the oldest first. The name of an object has only its last flush, so the newest such objects are read.
+fn flush_times(archive: &Archive, journals: &[Journal]) -> Vec<i64> {
+    let mut times = BTreeSet::new();
+    for journal in journals.iter().rev() {
+        for part in journal.intact_parts().iter().rev() {
+            let Some(last) = part.last_flush_at else { continue };
+            times.insert(last.0);
+            // `check` reports an object that can't be read.
+            if times.len() < MAX_SHOWN_FLUSHES
+                && let Ok(Some(object)) = archive.get(&path(journal.id, part))
+            {
+                let headers = Frame::parse_object(&object).unwrap_or_default().into_iter().map(|frame| frame.header);
+                times.extend(headers.filter(|header| !header.flushed_slots.is_empty()).map(|header| header.time.0));
+            }
+        }
+    }
+    Vec::from_iter(times)
+}
+
 pub(super) fn list(archive: &Archive, as_json: bool) -> Result<()> {
     let journals = Journal::usable(archive)?;
     let breaks = Break::all(archive)?;
     let ranges = restorable_periods(&journals, &breaks);
     let bytes = journals.iter().map(|journal| journal.bytes).sum();
-    let parts = journals.iter().flat_map(Journal::intact_parts);
-    let mut flushes = Vec::from_iter(parts.filter_map(|part| part.last_flush_at).map(|time| time.0));
-    flushes.sort_unstable();
+    let mut flushes = flush_times(archive, &journals);
     let marks = Break::stored(archive)?;
     flushes.retain(|time| marks.iter().all(|found| found.at.0 != *time));
     let closed = Vec::from_iter(journals.iter().flat_map(Journal::closed_periods));
@@ -159,4 +178,28 @@ pub(super) fn check(archive: &Archive, as_json: bool) -> Result<()> {
         );
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_journal::{Header, Position};
+    use quorate_stdx::Slots;
+    use quorate_stdx::codec::Wire as _;
+
+    use super::*;
+    use crate::backup::listing::Part;
+    use crate::frame::MAGIC;
+
+    #[test]
+    fn each_flush_of_an_object_is_listed() {
+        let folder = tempfile::tempdir().unwrap();
+        let archive = Archive::open(folder.path().to_str().unwrap()).unwrap();
+        let frames = [1, 2].map(|batch| {
+            let header = Header { time: UnixMs(batch as i64), flushed_slots: Slots::all(), ..Header::default() };
+            Frame::new(Position { journal: 1, batch }, 0, header, b"").unwrap()
+        });
+        let object = [MAGIC, &frames[0].encode(), &frames[1].encode()].concat();
+        archive.put(&path(1, Part::of(&frames).unwrap()), &object).unwrap();
+        assert_eq!(flush_times(&archive, &Journal::all(&archive).unwrap()), [1, 2]);
+    }
 }

@@ -5,7 +5,7 @@ use std::io::IsTerminal as _;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use quorate_access::Variables;
+use quorate_access::{Gate, Variables};
 use quorate_archive::Archive;
 use quorate_journal::restoration::{DONE_BATCH, Start, Step, Wish, next_step};
 use quorate_journal::{Batch, Position};
@@ -20,9 +20,7 @@ use super::upload::is_gap;
 use super::{Restore, resumption};
 use crate::deployment::Deployment;
 use crate::frame::Frame;
-use crate::gate;
 use crate::player::{KeyCount, Player};
-use crate::process::confirm;
 use crate::timing::{HEARTBEAT, LastingError, PATIENCE, now, retry};
 use crate::units::{shown_size, shown_time};
 
@@ -84,8 +82,8 @@ pub(super) fn run(options: &Restore) -> Result<()> {
     while !is_complete {
         is_complete = retry(PATIENCE, &mut step).context("the restore is not complete. The same command resumes it")?;
     }
-    let evictions = retry(PATIENCE, || evictions(&target))?;
-    gate::pass(&evictions, "Open the target?", options.yes)
+    retry(PATIENCE, || gate_before_opening(&target))?
+        .pass("Open the target?", options.yes)
         .context("the target stays read-only, and the same command resumes")?;
     // A restore needs no right to write, and a mark that stays ends after a day.
     let _ = archive.delete(&pin);
@@ -143,8 +141,11 @@ fn announce(archive: &Archive, journals: &[Journal], plan: &Plan, options: &Rest
         println!("Would restore the state of {time}: {}", shown_size(plan.entry_bytes));
         println!("  {} keys of a full copy, and {} later writes", plan.copied_keys, plan.later_writes);
         println!("  {} function libraries, and {} users", catalog.functions.len(), catalog.users.len());
-    } else if (!breaks.is_empty() || !unseen.is_empty()) && !options.yes && std::io::stdin().is_terminal() {
-        confirm(&format!("Restore the state of {time}?"))?;
+    } else if (!breaks.is_empty() || !unseen.is_empty()) && std::io::stdin().is_terminal() {
+        // The target is empty, so a script loses nothing by a wrong instant.
+        let mut gate = Gate::default();
+        gate.add_loss("An earlier instant may have keys that this one lacks.");
+        gate.pass(&format!("Restore the state of {time}?"), options.yes)?;
     }
     Ok(())
 }
@@ -225,16 +226,18 @@ fn prepare<'j>(
     )
 }
 
-fn evictions(target: &Deployment) -> Result<Vec<String>> {
-    let mut texts = Vec::new();
+/// A closed server keeps all keys, whatever its `maxmemory` is.
+fn gate_before_opening(target: &Deployment) -> Result<Gate> {
+    let mut gate = Gate::default();
     for primary in target.primaries_of_all_slots()? {
-        if !primary.info.says("maxmemory_policy", "noeviction")
-            && let Some(text) = gate::lack_of_memory(&target.memory_of(&primary)?)
-        {
-            texts.push(text);
+        let memory = target.memory_of(&primary)?;
+        if !primary.info.says("maxmemory_policy", "noeviction") {
+            gate.check_memory(&memory.address, memory.used_bytes, memory.max_bytes);
+        } else if memory.max_bytes.is_some_and(|max| memory.used_bytes > max) {
+            gate.show(format!("{} is full, and refuses new data until you raise its maxmemory.", memory.address));
         }
     }
-    Ok(texts)
+    Ok(gate)
 }
 
 fn open(target: &Deployment, player: &mut Player, journal: u64) -> Result<()> {

@@ -107,7 +107,7 @@ impl Upload {
 
     /// A small spool must not fill up before its upload, nor wait long for room during it.
     fn object_bytes(&self) -> u64 {
-        OBJECT_BYTES.min(self.spool.max_bytes / 4)
+        OBJECT_BYTES.min(self.spool.max_bytes() / 4)
     }
 
     /// Uploads if that is due. The error is [`LastingError`] if the spool doesn't continue the archive's journal.

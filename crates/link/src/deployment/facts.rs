@@ -24,6 +24,8 @@ pub(crate) struct Facts {
     pub(super) clock: SourceClock,
     /// False for Redis, Valkey and our earlier releases.
     pub(crate) has_journal_command: bool,
+    /// Whether it has JOURNAL SITE, which came after version 0.3.0.
+    pub(crate) keeps_sites: bool,
     pub(crate) is_primary: bool,
     /// All slots outside of a cluster. In a cluster, its own without those that move key by key.
     pub(crate) slots: Slots,
@@ -128,8 +130,13 @@ impl Facts {
 
     /// Whether the backup or link with this name has just reported to it.
     pub(crate) fn has_recent_report_of(&self, name: &str) -> bool {
-        let journals = Journal::list(&self.info);
-        journals.iter().any(|journal| journal.name == name && journal.lag.is_some() && journal.silence < SILENCE_LIMIT)
+        self.silence_of(name).is_some_and(|silence| silence < SILENCE_LIMIT)
+    }
+
+    /// The time between the last report under this name and this answer.
+    pub(crate) fn silence_of(&self, name: &str) -> Option<Duration> {
+        let mut journals = Journal::list(&self.info).into_iter();
+        journals.find(|journal| journal.name == name && journal.lag.is_some()).map(|journal| journal.silence)
     }
 }
 
@@ -162,6 +169,7 @@ pub(super) struct Report {
 pub(super) struct Observer {
     connection: Connection,
     has_journal_command: bool,
+    keeps_sites: bool,
 }
 
 impl Observer {
@@ -170,10 +178,11 @@ impl Observer {
         let info = connection.info("INFO")?;
         let is_quorate_server = info.get("quorate_version").is_some() && info.get("sentinel_masters").is_none();
         if !is_quorate_server {
-            return Ok(Observer { connection, has_journal_command: false });
+            return Ok(Observer { connection, has_journal_command: false, keeps_sites: false });
         }
         let help = connection.call_if_known(&["JOURNAL", "HELP"])?;
-        Ok(Observer { connection, has_journal_command: help.is_some() })
+        let keeps_sites = help.iter().flat_map(|help| help.items()).any(|line| text(line).contains("SITES"));
+        Ok(Observer { connection, has_journal_command: help.is_some(), keeps_sites })
     }
 
     /// Also delivers the lag and the problem of `name`. `clock` is the best guess so far.
@@ -218,6 +227,7 @@ impl Observer {
             address: connection.address.clone(),
             run_id: info.get("run_id").map_or_else(|| connection.address.to_string(), str::to_owned),
             has_journal_command: self.has_journal_command,
+            keeps_sites: self.keeps_sites,
             is_primary: info.is_primary() && !info.flag("loading"),
             slots: cluster.as_ref().map_or_else(Slots::all, own_slots),
             plain_address: discovery::plain_address(&connection.address.host, &info, login),

@@ -3,6 +3,7 @@
 //! Each end sends a greeting with a random number. The secret and both greetings give one key for each direction. Every message has an
 //! HMAC of its count and its bytes, so none can be changed or repeated. Only TLS hides them.
 
+use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
@@ -15,7 +16,8 @@ use quorate_tls::{Connection, Contexts, Outgoing};
 use quorate_topology::Address;
 
 use super::message::{Message, Order};
-use crate::timing::{DAY, GRACE, PATIENCE, SILENCE_LIMIT};
+use crate::process::spawn;
+use crate::timing::{DAY, GRACE, HEARTBEAT, PATIENCE, SILENCE_LIMIT};
 
 /// The number is the version of the messages.
 const GREETING: &[u8] = b"QUORATE-LINK 1\r\n";
@@ -81,21 +83,52 @@ impl Security {
         })
     }
 
-    pub(super) fn dial(&self, address: &Address) -> Result<Channel> {
+    /// If no link answers at `address`, it may have moved to the host of one of `servers`. It keeps its port and its certificate.
+    pub(super) fn dial(&self, address: &Address, servers: &[String]) -> Result<Channel> {
+        let mut hosts = BTreeSet::from_iter(servers.iter().filter_map(|it| Address::parse(it)).map(|it| it.host));
+        hosts.remove(&address.host);
+        if hosts.is_empty() {
+            return self.open(dial(address, SILENCE_LIMIT)?, address);
+        }
+        let (sender, sockets) = crossbeam_channel::unbounded();
+        let connect = |host: String| {
+            let sender = sender.clone();
+            let place = Address { host, port: address.port };
+            spawn(move || _ = sender.send((dial(&place, SILENCE_LIMIT), place)));
+        };
+        connect(address.host.clone());
+        let mut result = Err(anyhow!("can't connect to {address}"));
+        if let Ok((socket, _)) = sockets.recv_timeout(HEARTBEAT / 4) {
+            result = socket.and_then(|socket| self.open(socket, address));
+        }
+        if result.is_ok() {
+            return result;
+        }
+        for host in hosts {
+            connect(host);
+        }
+        drop(sender);
+        for (socket, place) in sockets {
+            match socket.and_then(|socket| self.open(socket, address)) {
+                Ok(channel) => return Ok(channel),
+                Err(error) if place == *address => result = Err(error),
+                Err(_) => {}
+            }
+        }
+        result
+    }
+
+    fn open(&self, socket: TcpStream, address: &Address) -> Result<Channel> {
         let tls = self.outgoing.clone().map(|tls| tls.named(&address.host));
-        let connection = Connection::over(dial(address, SILENCE_LIMIT)?, tls.as_ref(), SILENCE_LIMIT).map_err(
-            |error| match error.kind() {
-                ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => {
-                    anyhow!(
-                        "TLS with {address} fails, because it has closed the connection. Check that it runs, with TLS"
-                    )
-                }
-                _ => anyhow!(error).context(format!("TLS with {address} fails. Check its certificate and the CA")),
-            },
-        )?;
-        let mut channel = self
-            .greet(connection, End::Dialler)
-            .with_context(|| format!("{address} doesn't answer as a link. Check the port, and TLS"))?;
+        let connection = Connection::over(socket, tls.as_ref(), SILENCE_LIMIT).map_err(|error| match error.kind() {
+            ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => {
+                anyhow!("TLS with {address} fails, because it has closed the connection. Check that it runs, with TLS")
+            }
+            _ => anyhow!(error).context(format!("TLS with {address} fails. Check its certificate and the CA")),
+        })?;
+        let mut channel = self.greet(connection, End::Dialler).with_context(|| {
+            format!("{address} doesn't answer as a link. Check the port, TLS, and the log of the link")
+        })?;
         let proven = channel.write_proof().and_then(|()| channel.read_proof());
         proven.map_err(|_| anyhow!("the link at {address} has another {SECRET_VARIABLE}"))?;
         channel.connection.set_timeout(GRACE)?;
@@ -148,6 +181,8 @@ impl Channel {
     pub(super) fn order(&mut self, order: Order) -> Result<Vec<u8>> {
         self.connection.set_timeout(match order {
             Order::Status | Order::Readiness | Order::Outline | Order::AcceptBreaks | Order::Name => GRACE,
+            Order::Identity => GRACE,
+            Order::Contents { .. } => SILENCE_LIMIT,
             Order::Cut => PATIENCE,
             _ => DAY,
         })?;
@@ -157,6 +192,10 @@ impl Channel {
             Message::Reply { bytes, .. } => bail!("{}", String::from_utf8_lossy(&bytes)),
             _ => bail!("the link has sent no reply"),
         }
+    }
+
+    pub(super) fn expect_heartbeats(&mut self) -> Result<()> {
+        Ok(self.connection.set_timeout(SILENCE_LIMIT)?)
     }
 
     /// The next order may take a while.

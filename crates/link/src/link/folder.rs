@@ -34,7 +34,7 @@ pub(super) fn expand(words: &[OsString]) -> Result<Vec<OsString>> {
     words[at] = setting("address")?.into();
     if words[0] == "serve" {
         words[at] = setting("servers")?.into();
-        options.extend(["--listen", setting("listen")?, "--peer", setting("peer")?]);
+        options.extend(["--listen", setting("listen")?, "--peer", setting("peer")?, "--peer-may-move"]);
         files.extend([("--dir", "data"), ("--password-file", "password")]);
         if setting("first_role")? == "standby" {
             options.push("--standby");
@@ -42,6 +42,8 @@ pub(super) fn expand(words: &[OsString]) -> Result<Vec<OsString>> {
         if has_tls {
             files.extend([("--link-cert", "node.crt"), ("--link-key", "node.key"), ("--link-cacert", "ca.crt")]);
         }
+    } else {
+        options.extend(["--beside", setting("servers")?]);
     }
     let mut options = Vec::from_iter(options.into_iter().map(OsString::from));
     for (option, name) in files {

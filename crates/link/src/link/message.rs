@@ -1,6 +1,6 @@
 //! The messages between two links, and between a command and a link.
 
-use quorate_journal::Site;
+use quorate_journal::{Identity, Site};
 use quorate_stdx::{UnixMs, wire};
 
 use crate::frame::{BatchId, Frame};
@@ -12,6 +12,11 @@ pub(super) enum Message {
     Batches {
         frames: Vec<Frame>,
     },
+    /// With the history that the source has recorded up to them, or further. Only a link that answers [`Order::Identity`] gets it.
+    BatchesOf {
+        frames: Vec<Frame>,
+        identity: Identity,
+    },
     Order {
         order: Order,
     },
@@ -22,7 +27,13 @@ pub(super) enum Message {
     },
 }
 
-wire!(enum Message { 1 => Standing { standing }, 2 => Batches { frames }, 3 => Order { order }, 4 => Reply { is_done, bytes } });
+wire!(enum Message {
+    1 => Standing { standing },
+    2 => Batches { frames },
+    3 => Order { order },
+    4 => Reply { is_done, bytes },
+    5 => BatchesOf { frames, identity },
+});
 
 /// All that a link tells the other one.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,6 +82,7 @@ pub(super) enum Order {
         partial: bool,
     },
     Rejoin,
+    RejoinUnsaved,
     Verify,
     End {
         open: bool,
@@ -91,6 +103,11 @@ pub(super) enum Order {
     Outline,
     /// Asks for the name under which the servers know the link.
     Name,
+    /// Asks a standby for the history of its data.
+    Identity,
+    Contents {
+        of_other_side: bool,
+    },
     /// The others are the questions of `verify` to the source. This one asks for the number of a batch with all writes up to now.
     Cut,
     Catalog,
@@ -128,6 +145,9 @@ wire!(enum Order {
     14 => Readiness {},
     15 => Outline {},
     16 => Name {},
+    17 => Identity {},
+    18 => Contents { of_other_side },
+    19 => RejoinUnsaved {},
 });
 
 /// The reply to [`Order::Status`].
@@ -143,3 +163,13 @@ pub(super) struct Report {
 }
 
 wire!(struct Report { site, other_side, whole_at, lag_ms, copied_shards, journal_bytes, problem });
+
+/// The reply to [`Order::Contents`]: the sums over all primaries.
+pub(super) struct Contents {
+    pub(super) keys: u64,
+    pub(super) used_bytes: u64,
+    /// `None` without a limit.
+    pub(super) max_bytes: Option<u64>,
+}
+
+wire!(struct Contents { keys, used_bytes, max_bytes });

@@ -13,14 +13,16 @@ use super::message::{Message, Order};
 use super::roles::Request;
 use super::state::{Link, State};
 use super::verify::{self, Reader};
-use super::{peer, readiness};
+use super::{gates, peer, readiness};
 use crate::player::Player;
 use crate::timing::{GRACE, HEARTBEAT, PATIENCE};
 
 const UNFORCED: bool = false;
 const NEEDS_BOTH_ERROR: &str = "a switch needs both links. If the other site is lost, use quorate link promote";
 
-pub(super) fn serve(link: &Link, mut channel: Channel, mut message: Message, requests: &Sender<Request>) -> Result<()> {
+/// The other link may go on with its standings.
+pub(super) fn serve(link: &Link, mut channel: Channel, requests: &Sender<Request>) -> Result<()> {
+    let mut message = channel.receive()?;
     let mut reader = Reader::new(link.source());
     while let Message::Order { order } = message {
         let state = link.state();
@@ -33,6 +35,8 @@ pub(super) fn serve(link: &Link, mut channel: Channel, mut message: Message, req
         let result = match (&order, &link.options.peer) {
             (Order::Status, _) => Ok(link.report().encode()),
             (Order::Name, _) => Ok(link.local.name.clone().into_bytes()),
+            (Order::Identity, _) => Ok(link.standby_identity().encode()),
+            (&Order::Contents { of_other_side }, _) => gates::contents(link, of_other_side),
             (Order::Readiness, _) => Ok(readiness::findings(link).encode()),
             (Order::Outline, _) => readiness::own_outline(link).map(|outline| outline.encode()),
             (Order::AcceptBreaks, _) => {
@@ -54,7 +58,7 @@ pub(super) fn serve(link: &Link, mut channel: Channel, mut message: Message, req
             }
             (Order::SwitchHere { .. }, _) => confirm_source(link).map(Vec::from),
             (Order::Promote { .. }, _) => order_opening(link, requests, order).map(Vec::from),
-            (Order::Rejoin, _) => rejoin(link, requests).map(Vec::from),
+            (Order::Rejoin | Order::RejoinUnsaved, _) => rejoin(link, requests, order).map(Vec::from),
             (Order::End { .. }, _) => ask_worker(link, requests, order).map(Vec::from),
             (Order::Verify, _) => {
                 verify::run(link).map(|text| Vec::from(text + &readiness::lines(&readiness::findings(link))))
@@ -66,7 +70,10 @@ pub(super) fn serve(link: &Link, mut channel: Channel, mut message: Message, req
         channel.reply(result)?;
         message = channel.receive()?;
     }
-    Ok(())
+    match message {
+        Message::Standing { standing } if link.options.peer.is_some() => peer::receive(link, channel, standing),
+        _ => Ok(()),
+    }
 }
 
 /// Passes the order to switch on to the link of the source.
@@ -96,8 +103,8 @@ fn end_migration(link: &Link, requests: &Sender<Request>, is_forced: bool) -> Re
 }
 
 /// The recording waits at a break, so the link that runs it must hear the operator's word, too.
-fn rejoin(link: &Link, requests: &Sender<Request>) -> Result<String> {
-    let text = ask_worker(link, requests, Order::Rejoin)?;
+fn rejoin(link: &Link, requests: &Sender<Request>, order: Order) -> Result<String> {
+    let text = ask_worker(link, requests, order)?;
     let Some(source) = &link.options.peer else {
         peer::accept_breaks(link);
         return Ok(text);
@@ -131,7 +138,8 @@ fn is_standby_ready(link: &Link, state: &State, is_forced: bool) -> bool {
     let Some(standby) = state.connected_standby() else { return false };
     let is_healthy = (is_forced || standby.problem.is_none()) && state.problems.connection.is_none();
     let is_recent = standby.progress.whole_at.is_some_and(|time| link.local.age(time) < HEARTBEAT / 2 * 3);
-    is_healthy && is_recent && standby.progress.last_played.is_some()
+    let has_last_base = standby.progress.last_played >= Some(state.spool.index().last_base);
+    is_healthy && is_recent && has_last_base && !standby.is_ahead_of(&state.spool)
 }
 
 /// Hands the writes to the standby of `term`, or waits for such a switch that has begun.

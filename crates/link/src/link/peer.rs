@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use quorate_journal::{Batch, Position, Role};
+use quorate_journal::{Batch, Checkpoint, Identity, Position, Role};
+use quorate_stdx::codec::Wire;
+use quorate_topology::Address;
 
 use super::channel::Channel;
 use super::fence;
 use super::message::{Message, Order, Servers, Standing};
-use super::state::{Link, State};
+use super::state::{Charge, Link, State};
 use crate::frame::{BatchId, Frame};
 use crate::recording::Recording;
 use crate::spool::Spool;
@@ -18,8 +20,12 @@ use crate::timing::{HEARTBEAT, RETRY_PAUSE, SILENCE_LIMIT, pause};
 pub(super) fn keep_sending(link: &Link) {
     let Some(address) = &link.options.peer else { return };
     loop {
-        let ended = match link.dial(address) {
-            Ok(channel) => send(link, channel).context("the connection to the other link has ended"),
+        // A clone must tell nothing. But a link whose servers are down may still have batches for the one that calls it.
+        if !link.await_until(HEARTBEAT, |state| state.charge == Charge::Held || state.incoming_connections > 0) {
+            continue;
+        }
+        let ended = match ask_for_identity(link, address) {
+            Ok(answer) => send(link, answer).context("the connection to the other link has ended"),
             Err(error) => Err(error.context("the other link can't be reached")),
         };
         link.change_state(|state| state.problems.connection = ended.err().map(|error| format!("{error:#}")));
@@ -30,7 +36,27 @@ pub(super) fn keep_sending(link: &Link) {
     }
 }
 
-fn send(link: &Link, mut channel: Channel) -> Result<()> {
+/// The other link's reply to [`Order::Identity`], and a connection that can go on.
+pub(super) struct Answer {
+    channel: Channel,
+    /// False for version 0.3.0, which closes the connection at an unknown message.
+    keeps_identity: bool,
+    pub(super) identity: Option<Identity>,
+}
+
+pub(super) fn ask_for_identity(link: &Link, address: &Address) -> Result<Answer> {
+    // The first failure may also be a restart.
+    for _ in 0..2 {
+        let mut channel = link.dial(address)?;
+        if let Ok(reply) = channel.order(Order::Identity) {
+            return Ok(Answer { channel, keeps_identity: true, identity: Wire::decode(&reply).flatten() });
+        }
+    }
+    Ok(Answer { channel: link.dial(address)?, keeps_identity: false, identity: None })
+}
+
+fn send(link: &Link, answer: Answer) -> Result<()> {
+    let Answer { mut channel, keeps_identity, .. } = answer;
     link.change_state(|state| state.problems.connection = None);
     let mut told_standing: Option<Standing> = None;
     let mut told_at = Instant::now();
@@ -43,6 +69,7 @@ fn send(link: &Link, mut channel: Channel) -> Result<()> {
         let version = spool.version();
         let last_synced = spool.sync()?;
         let state = link.state();
+        state.require_no_other_holder()?;
         // A new role may have brought another spool during the sync, and the standing must not mix the two.
         let is_spool_replaced = !Arc::ptr_eq(&spool, &state.spool);
         if is_spool_replaced {
@@ -68,10 +95,9 @@ fn send(link: &Link, mut channel: Channel) -> Result<()> {
             told_at = Instant::now();
         }
         let mut frames = Vec::new();
-        if let Some(standby) = standby {
+        if let Some(standby) = standby.filter(|standby| !standby.is_ahead_of(&spool)) {
             let after = send_after(&spool, &standby, last_sent);
-            let may_replace = link.options.source_is_cache || !standby.is_ahead_of(&spool);
-            if may_replace && let Some(recording) = recording {
+            if let Some(recording) = recording {
                 request_base_if_needed(&recording, &spool, &standby, after);
             }
             if let Some(after) = after {
@@ -81,7 +107,11 @@ fn send(link: &Link, mut channel: Channel) -> Result<()> {
         match frames.last() {
             Some(last) => {
                 last_sent = Some(Position { journal: spool.journal, batch: last.position.batch });
-                channel.send(&Message::Batches { frames })?;
+                let checkpoint = if keeps_identity { Checkpoint::decode(&spool.index().checkpoint) } else { None };
+                channel.send(&match checkpoint {
+                    Some(Checkpoint { identity, .. }) => Message::BatchesOf { frames, identity },
+                    None => Message::Batches { frames },
+                })?;
             }
             None => spool.await_change(version, HEARTBEAT / 2),
         }
@@ -122,20 +152,16 @@ impl Standing {
         has_other_batch || self.highest_batch() > index.last_number()
     }
 
-    fn highest_batch(&self) -> u64 {
+    pub(super) fn highest_batch(&self) -> u64 {
         self.last_stored.number.max(self.progress.wants_base_after.unwrap_or(0))
     }
 }
 
 /// Lets the recording at this link go on, although the standby loses data by that.
 pub(super) fn accept_breaks(link: &Link) {
-    let state = link.state();
-    let Some(recording) = state.recording.clone() else { return };
-    let ahead_until = state.connected_standby().filter(|it| it.is_ahead_of(&state.spool)).map(Standing::highest_batch);
-    drop(state);
-    recording.accept_breaks();
-    if let Some(after) = ahead_until {
-        recording.request_base(after);
+    let recording = link.state().recording.clone();
+    if let Some(recording) = recording {
+        recording.accept_breaks();
     }
 }
 
@@ -169,6 +195,7 @@ fn standby_resumes_after(spool: &Spool, standby: &Standing) -> Option<u64> {
 
 pub(super) fn receive(link: &Link, mut channel: Channel, first: Standing) -> Result<()> {
     ensure!(first.servers.link_name != link.local.name, "--peer names this link itself");
+    channel.expect_heartbeats()?;
     let mut checked_against = String::new();
     require_peer(link, &first, &mut checked_against)?;
     link.change_state(|state| {
@@ -184,7 +211,7 @@ pub(super) fn receive(link: &Link, mut channel: Channel, first: Standing) -> Res
 ///
 /// `checked_against` is the name of the known peer at the last check of this connection.
 fn require_peer(link: &Link, caller: &Standing, checked_against: &mut String) -> Result<()> {
-    let known_name = link.state().other_link_name.clone();
+    let known_name = link.state().other_servers.link_name.clone();
     let is_checked = std::mem::replace(checked_against, known_name.clone()) == known_name;
     if is_checked || known_name == caller.servers.link_name {
         return Ok(());
@@ -208,23 +235,26 @@ fn keep_receiving(link: &Link, channel: &mut Channel, mut checked_against: Strin
     loop {
         let message = channel.receive()?;
         link.require_network()?;
+        link.state().require_no_other_holder()?;
         match message {
             Message::Standing { standing } => {
                 require_peer(link, &standing, &mut checked_against)?;
                 link.change_state(|state| state.peer = Some(standing));
             }
-            Message::Batches { frames } => store_batches(link, frames)?,
+            Message::Batches { frames } => store_batches(link, frames, Vec::new())?,
+            Message::BatchesOf { frames, identity } => store_batches(link, frames, identity.encode())?,
             _ => bail!("the other link has sent an order"),
         }
     }
 }
 
 /// An error ends the connection, and the source goes on from the batch that we name next.
-fn store_batches(link: &Link, mut frames: Vec<Frame>) -> Result<()> {
+fn store_batches(link: &Link, mut frames: Vec<Frame>, identity: Vec<u8>) -> Result<()> {
     // The source waits while this thread reads nothing.
     let has_room = link.await_until(HEARTBEAT * 2, |state| !state.spool.is_full());
     if !has_room {
-        let why = "the journal of the standby has reached --max-journal, so it takes no more writes";
+        let why =
+            "the journal of the standby has reached --max-journal or its share of the disk, so it takes no more writes";
         link.state().problems.spool = Some(why.to_owned());
         bail!(why);
     }
@@ -234,8 +264,7 @@ fn store_batches(link: &Link, mut frames: Vec<Frame>) -> Result<()> {
     let last_stored = state.spool.index().last_number();
     let is_standby = state.site.role == Role::Standby;
     frames.retain(|frame| is_standby && frame.position.journal == journal && frame.position.batch > last_stored);
-    let no_checkpoint = Vec::new();
-    let stored = state.spool.append(&frames, no_checkpoint);
+    let stored = state.spool.append(&frames, identity);
     state.problems.spool = stored.as_ref().err().map(|error| format!("{error:#}"));
     stored
 }

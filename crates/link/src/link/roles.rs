@@ -3,6 +3,7 @@
 //! Each step looks at the servers, and does what is missing. So a step can fail at any point, and a restart needs no code of its own.
 
 mod changes;
+mod charge;
 mod late_writes;
 mod standby;
 
@@ -12,20 +13,23 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use crossbeam_channel::{Receiver, Sender};
-use quorate_journal::{Identity, OnBreak, Origin, Position, Registration, Role, Site};
+use quorate_journal::{Identity, OnBreak, Origin, Position, Registration, Role, Site, SiteRecord};
 use quorate_topology::Journal;
 
 use self::late_writes::LateWrites;
 use self::standby::Standby;
 pub(super) use self::standby::require_no_rival;
+use super::disk::Disk;
 use super::late_catalog::LateCatalog;
-use super::message::{Order, Progress};
+use super::message::{Order, Progress, Standing};
+use super::registry::Registry;
 use super::state::{Link, STATE_FILE, Saved};
-use super::{fence, set_aside};
+use super::{fence, peer, set_aside};
 use crate::deployment::Facts;
+use crate::frame::BatchId;
 use crate::player::Player;
 use crate::process::{create_folder, log, spawn};
-use crate::recording::{Options, Recording};
+use crate::recording::{Options, Recording, store_base};
 use crate::spool::Spool;
 use crate::timing::{CLOSING_LIMIT, GRACE, HEARTBEAT, LastingError, RETRY_PAUSE, SILENCE_LIMIT, pause, retry};
 
@@ -43,8 +47,16 @@ pub(super) struct Worker {
     checked_at: Option<Instant>,
     fence_thread: Option<JoinHandle<()>>,
     late_writes: LateWrites,
-    /// Whether the stored role was compared with the servers' since the start.
-    is_role_confirmed: bool,
+    registry: Registry,
+    /// A random number that tells this process from all others.
+    process: u64,
+    /// The last record that this process has tried to store; `None` unless it is in charge.
+    held: Option<SiteRecord>,
+    renewed_at: Option<Instant>,
+    /// A later report at the servers is from another process.
+    waiting_since: Instant,
+    /// When another process may last have been in charge.
+    occupied_at: Instant,
     /// At a source: the batch whose catalog is in `saved`.
     saved_catalog_batch: Option<u64>,
 }
@@ -60,13 +72,18 @@ impl Worker {
         let player = Player::new(&link.local);
         Worker {
             player,
+            registry: Registry::new(&link.local),
             link,
             saved,
             standby: Standby::default(),
             checked_at: None,
             fence_thread: None,
             late_writes: LateWrites::default(),
-            is_role_confirmed: false,
+            process: rand::random(),
+            held: None,
+            renewed_at: None,
+            waiting_since: Instant::now(),
+            occupied_at: Instant::now(),
             saved_catalog_batch: None,
         }
     }
@@ -103,7 +120,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Only a new start repairs a deleted `--dir`. It must find the role there, which may differ from the first one.
+    /// Only a new start repairs a deleted `--dir`. Servers of earlier releases could not tell it the role.
     fn require_folder(&self, spool: &Spool) -> Result<()> {
         let folder = &self.link.options.dir;
         if !folder.join(STATE_FILE).exists() {
@@ -152,6 +169,14 @@ impl Worker {
 
     /// Stores the next state, and only then shows it to others.
     fn enter_state(&mut self, site: Site) -> Result<()> {
+        let record = retry(SILENCE_LIMIT, || self.store_site(site))?;
+        self.follow_record(&record)
+    }
+
+    /// Takes the state that the servers have stored.
+    fn follow_record(&mut self, record: &SiteRecord) -> Result<()> {
+        let site = record.site;
+        let has_changed = site != self.saved.site;
         let link = Arc::clone(&self.link);
         let mut spool = self.spool();
         let journal = Saved { site, ..self.saved.clone() }.journal_id();
@@ -161,62 +186,93 @@ impl Worker {
         }
         self.save(|saved| {
             saved.site = site;
+            saved.holder = record.holder;
+            saved.serial = record.serial;
             if is_new_journal {
                 saved.catalog = None;
             }
         })?;
-        log(format_args!("This site is now: {}, in term {}", site.role.name(), site.term));
-        let mut ended_recording = None;
+        if has_changed {
+            log(format_args!("This site is now: {}, in term {}", site.role.name(), site.term));
+        }
+        if is_new_journal || matches!(site.role, Role::Fencing { .. }) {
+            self.stop_recording();
+        }
         link.change_state(|state| {
             state.site = site;
             state.spool = spool;
             state.progress = Progress::default();
             state.problems.role_work = None;
             state.problems.spool = None;
-            let ends_recording = is_new_journal || matches!(site.role, Role::Fencing { .. });
-            if ends_recording && let Some(recording) = state.recording.take() {
-                state.copied_shards += recording.status().copied_shards;
-                ended_recording = Some(recording);
+            if is_new_journal {
+                state.stored_identity = None;
             }
         });
-        // The stop waits for a thread, so it runs outside of the lock.
-        if let Some(recording) = ended_recording {
-            recording.stop();
-        }
         self.standby = Standby::default();
         self.saved_catalog_batch = None;
         self.checked_at = None;
         Ok(())
     }
 
-    fn step(&mut self) -> Result<()> {
-        let state = self.link.state();
-        let peer = state.peer.clone();
-        let last_played = state.progress.last_played;
-        drop(state);
-        if let Some(peer) = peer {
-            let next = self.saved.site.after_meeting(&peer.site, last_played);
-            if self.saved.site.pair_id == 0 && next.pair_id != 0 {
-                self.require_nothing_to_lose(&next)?;
-            }
-            if next != self.saved.site {
-                return self.enter_state(next);
-            }
-            // A link that has lost its folder has another pair and name, but its servers are the same.
-            let has_same_servers =
-                peer.servers.addresses.iter().any(|it| self.saved.other_servers.addresses.contains(it));
-            let is_other_site =
-                peer.site.pair_id == next.pair_id || (has_same_servers && peer.site.role.writes_journal());
-            if is_other_site && peer.servers != self.saved.other_servers {
-                self.save(|saved| saved.other_servers = peer.servers)?;
-                self.link.state().other_link_name.clone_from(&self.saved.other_servers.link_name);
-            }
+    fn stop_recording(&self) {
+        let Some(recording) = self.link.state().recording.take() else { return };
+        self.link.state().copied_shards += recording.status().copied_shards;
+        recording.stop();
+    }
+
+    /// Takes the last word of the other link. Returns the state that follows from it.
+    fn meet(&mut self, peer: Standing) -> Result<Site> {
+        let site = self.saved.site;
+        let last_played = self.link.state().progress.last_played;
+        // A new copy may follow the last batch of a switch.
+        let last_whole = last_played.filter(|batch| self.spool().index().is_past_copies(*batch));
+        let mut next = site.after_meeting(&peer.site, last_whole);
+        if site.pair_id == 0 && next.pair_id != 0 {
+            self.require_nothing_to_lose(&next)?;
         }
-        if let Err(error) = self.confirm_role() {
+        if let Some(joined) = next.rejoined(Some(&peer.site))
+            && joined.pair_id != next.pair_id
+            && self.link.local.count_keys()? == 0
+        {
+            next = joined;
+        }
+        // A site that has lost its record and its folder has another pair and name, but its servers are the same.
+        let has_same_servers = peer.servers.addresses.iter().any(|it| self.saved.other_servers.addresses.contains(it));
+        let is_other_site = peer.site.pair_id == next.pair_id || (has_same_servers && peer.site.role.writes_journal());
+        if is_other_site && peer.servers != self.saved.other_servers {
+            self.save(|saved| saved.other_servers = peer.servers)?;
+            self.link.state().other_servers = self.saved.other_servers.clone();
+            self.renewed_at = None;
+        }
+        Ok(next)
+    }
+
+    /// A new role needs all shards, but each primary that answers must stop its writes at once.
+    fn fence_own_site(&self, term: u64) {
+        let local = &self.link.local;
+        for primary in local.primaries() {
+            let _ = fence::close(&local.login, &primary.address, &local.name, term);
+        }
+    }
+
+    fn step(&mut self) -> Result<()> {
+        let peer = self.link.state().peer.clone();
+        if let Some(peer) = &peer
+            && peer.site.outdates(&self.saved.site)
+        {
+            self.fence_own_site(peer.site.term);
+        }
+        if let Err(error) = self.require_own_servers().and_then(|()| self.take_charge()) {
             self.fence_other_site();
             return Err(error);
         }
-        self.require_own_servers()?;
+        if let Some(peer) = peer {
+            let next = self.meet(peer)?;
+            if next != self.saved.site {
+                return self.enter_state(next);
+            }
+        }
+        self.renew_record_if_due()?;
         if self.saved.site.role == Role::Standby {
             self.require_sole_writer()?;
         }
@@ -231,25 +287,6 @@ impl Worker {
         };
         let checked = self.repair_if_due();
         worked.and(checked)
-    }
-
-    /// Keeps a folder from an old snapshot from opening the servers, or from writing to them.
-    fn confirm_role(&mut self) -> Result<()> {
-        let site = self.saved.site;
-        if self.is_role_confirmed || self.saved.is_migration || matches!(site.role, Role::Fencing { .. }) {
-            return Ok(());
-        }
-        let primaries = self.link.local.primaries_of_all_slots()?;
-        let are_open = primaries.iter().all(|primary| !primary.info.flag("journal_read_only"));
-        let newest =
-            primaries.iter().filter_map(|primary| primary.registration.as_ref()).max_by_key(|entry| entry.term);
-        let next = newest.map_or(site, |registration| site.after_start(registration, are_open));
-        if next != site {
-            log("Warning: --dir is from an earlier term than the servers, so this link takes its role from them");
-            self.enter_state(next)?;
-        }
-        self.is_role_confirmed = true;
-        Ok(())
     }
 
     /// Repairs what a failover or a restart of a server may have undone.
@@ -349,10 +386,16 @@ impl Worker {
     fn work_as_source(&mut self) -> Result<()> {
         let spool = self.spool();
         let standby = self.link.state().connected_standby().cloned();
-        if standby.is_some() || spool.index().last_number() > 0 {
+        let is_empty = spool.index().last_number() == 0;
+        if let Some(standby) = &standby
+            && (is_empty || standby.is_ahead_of(&spool))
+        {
+            return self.begin_journal(standby);
+        }
+        if !is_empty {
             self.ensure_recording();
         }
-        let Some(standby) = standby else { return Ok(()) };
+        let Some(standby) = standby else { return self.give_way() };
         let catalog_batch = standby.progress.last_played.and_then(|played| spool.index().last_catalog_until(played));
         if let Some(batch) = catalog_batch
             && catalog_batch != self.saved_catalog_batch
@@ -362,9 +405,41 @@ impl Worker {
             self.saved_catalog_batch = catalog_batch;
         }
         // A promotion may leave batches unplayed, which must then be set aside here. But they must not block a large copy.
-        let is_full = spool.index().total_bytes > spool.max_bytes / 2;
+        let is_full = spool.index().total_bytes > spool.max_bytes() / 2;
         let first_kept = if is_full { standby.last_stored.number } else { standby.progress.last_played.unwrap_or(0) };
         spool.trim_before(first_kept)
+    }
+
+    /// Begins with a base behind the standby's last batch. Its copy must come from servers that continue the standby's data.
+    fn begin_journal(&mut self, standby: &Standing) -> Result<()> {
+        let Progress { last_played, wants_base_after, .. } = standby.progress;
+        let knows_positions = last_played.or(wants_base_after).is_some() || standby.last_stored.number > 0;
+        let Some(address) = &self.link.options.peer else { return Ok(()) };
+        if !knows_positions {
+            return Ok(());
+        }
+        let mut after = BatchId { number: standby.highest_batch(), ..standby.last_stored };
+        let identity = match peer::ask_for_identity(&self.link, address)?.identity {
+            Some(identity) => identity,
+            None if after.number == 0 => Identity::default(),
+            None => Identity::unknown(),
+        };
+        if let Role::Closed { last_batch } = self.saved.site.role {
+            after.number = after.number.max(last_batch);
+        }
+        self.stop_recording();
+        self.saved_catalog_batch = None;
+        store_base(&self.link.local, &self.spool(), after, identity)
+    }
+
+    /// Drops the batches for an absent standby if the server needs their room. The standby then gets a new copy.
+    fn give_way(&self) -> Result<()> {
+        let spool = self.spool();
+        if spool.is_full() && Disk::measure(&self.link).is_some_and(|disk| disk.is_short()) {
+            log("The disk is nearly full, so the journal drops its batches. The standby will need a new copy");
+            spool.trim_before(spool.sync()?.number)?;
+        }
+        Ok(())
     }
 
     fn close_site(&mut self) -> Result<()> {
@@ -407,7 +482,8 @@ impl Worker {
         let start = Position { journal: site.journal_id(site.term), batch: 0 };
         self.player.move_closed_slots(start)?;
         self.player.await_replicas()?;
-        if site.origin == Origin::Switch {
+        // An earlier process may have opened slots. Their writes then need a copy.
+        if site.origin == Origin::Switch && !self.player.positions()?.contains(&None) {
             self.ensure_recording().await_cut(GRACE)?;
             self.spool().sync()?;
         }
@@ -416,18 +492,26 @@ impl Worker {
     }
 
     fn set_aside(&mut self, after: u64) -> Result<()> {
-        // Each primary is closed by itself, because other shards may be gone.
-        let local = &self.link.local;
-        let term = self.saved.site.term;
-        for primary in local.primaries() {
-            let _ = fence::close(&local.login, &primary.address, &local.name, term);
-        }
+        self.fence_own_site(self.saved.site.term);
         self.player.refresh_positions()?;
         self.player.shift_positions(|_| Some(Position::VOID))?;
+        self.copy_if_batches_are_lost(after)?;
         let last = self.ensure_recording().await_cut(GRACE)?;
         let catalog = self.late_catalog(after)?;
         set_aside::write(&self.spool(), after, last, &self.link.options.dir, set_aside::Deletions::OfClients, catalog)?;
         self.take_role(Role::Fenced)
+    }
+
+    /// Without the batches behind `after`, only a copy of all keys has the late writes.
+    fn copy_if_batches_are_lost(&self, after: u64) -> Result<()> {
+        let spool = self.spool();
+        let index = spool.index();
+        if index.has_all_after(after) || index.last_base > index.number_before_first().max(after) {
+            return Ok(());
+        }
+        let last = BatchId { number: index.last_number().max(after), ..index.last_id() };
+        drop(index);
+        store_base(&self.link.local, &spool, last, Identity::default())
     }
 
     /// For a standby that was promoted at this batch. If its functions and users are unknown, all count as late.

@@ -1,7 +1,9 @@
 //! `quorate link serve`: the start of a link, and its threads.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::net::TcpListener;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -11,14 +13,16 @@ use crossbeam_channel::Sender;
 use parking_lot::{Condvar, Mutex};
 use quorate_access::{LoginOptions, Variables, secret_in};
 use quorate_config::{ClientAuthentication, Text, Tls};
-use quorate_journal::{Position, Role, Site};
+use quorate_journal::{Holder, Position, Role, Site};
 use quorate_tls::{Contexts, Encryption};
 use quorate_topology::part;
 
-use super::channel::{Channel, Security};
-use super::message::{Message, Progress, Servers};
+use super::channel::Security;
+use super::disk::Disk;
+use super::message::{Progress, Servers};
+use super::registry::{Memo, Registry};
 use super::roles::{Request, Worker, require_no_rival};
-use super::state::{Link, Problems, Saved, State};
+use super::state::{Charge, Link, Problems, Saved, State};
 use super::{Serve, admission, orders, peer, readiness};
 use crate::connection::with_certificate_warning;
 use crate::deployment::Deployment;
@@ -34,7 +38,8 @@ pub(super) fn run(options: Serve) -> Result<()> {
     let security = load_security(&options)?;
     let folder = options.dir.clone();
     let listen = &options.listen;
-    let _lock = lock_folder(&folder)?;
+    let lock = lock_folder(&folder)?;
+    let lock_id = lock_id(&lock)?;
     let stop = stop_flag()?;
     let loaded = Saved::load(&folder)?;
     let mut saved = loaded.clone().unwrap_or_else(|| first_state(&options));
@@ -47,30 +52,43 @@ pub(super) fn run(options: Serve) -> Result<()> {
     );
     let listener = TcpListener::bind((&*listen.host, listen.port))
         .with_context(|| format!("can't listen at {listen}; see --listen"))?;
-    let local = watch_local(&options, &saved.link_name)?;
+    let mut local = watch_local(&options, &saved.link_name)?;
     let foreign = watch_foreign(&options, &saved.link_name)?;
-    // A first start shows mistakes at once. A later one must outlast an outage.
+    // A start with an empty folder shows mistakes at once. Any other must outlast an outage.
     if loaded.is_none() {
-        if !saved.is_migration {
-            saved.site = inherited_site(&local, saved.site)?;
+        match &foreign {
+            Some(foreign) => prepare_servers(&local, Some(foreign), saved.site.role)?,
+            None => find_role(&local, &mut saved)?,
         }
-        prepare_servers(&local, foreign.as_deref(), saved.site.role)?;
         saved.store(&folder)?;
+        if local.name != saved.link_name {
+            local = watch_local(&options, &saved.link_name)?;
+        }
     }
     log(format_args!("Listening at {listen} as the {}, in term {}", saved.site.role.name(), saved.site.term));
     let spool = Spool::open(&folder, saved.journal_id(), options.max_journal)?;
     let state = State {
+        charge: Charge::Wanted,
+        stored_identity: None,
         site: saved.site,
         spool,
         recording: None,
         progress: Progress::default(),
         problems: Problems::default(),
         peer: None,
-        other_link_name: saved.other_servers.link_name.clone(),
+        other_servers: saved.other_servers.clone(),
         incoming_connections: 0,
         copied_shards: 0,
     };
-    let link = Arc::new(Link { options, security, local, foreign, state: Mutex::new(state), changed: Condvar::new() });
+    let link = Arc::new(Link {
+        options,
+        security,
+        lock_id,
+        local,
+        foreign,
+        state: Mutex::new(state),
+        changed: Condvar::new(),
+    });
     let (requests, receiver) = crossbeam_channel::unbounded();
     let listening = Arc::clone(&link);
     let sending = Arc::clone(&link);
@@ -101,10 +119,59 @@ fn keep_reporting(link: &Link, stop: &AtomicBool, worker: &JoinHandle<()>) {
         let blocker = link.state().problems.blocker.as_ref().map(|text| format!("a switch is blocked: {text}"));
         let problem =
             with_certificate_warning(report.problem.as_deref().or(blocker.as_deref()), link.security.outgoing.as_ref());
-        link.local.report_health(safe_until, problem.as_deref());
-        link.source().report_health(safe_until, problem.as_deref());
+        let is_in_charge = link.state().charge == Charge::Held;
+        for servers in [&link.local, link.source()] {
+            if is_in_charge {
+                servers.report_health(safe_until, problem.as_deref());
+            } else {
+                servers.stop_reporting();
+            }
+        }
+        limit_journal(link);
         problem_log.note(report.problem);
     }
+}
+
+fn limit_journal(link: &Link) {
+    let spool = Arc::clone(&link.state().spool);
+    let used = spool.index().total_bytes;
+    if let Some(disk) = Disk::measure(link) {
+        spool.set_max_bytes(link.options.max_journal.min(disk.share(used)));
+    }
+}
+
+fn lock_id(lock: &File) -> Result<u64> {
+    let file = lock.metadata()?;
+    let Ok(boot) = quorate_stdx::file::read_text("/proc/sys/kernel/random/boot_id".as_ref()) else {
+        return Ok(rand::random());
+    };
+    Ok(xxhash_rust::xxh3::xxh3_64(&[&boot[..], &file.dev().to_le_bytes(), &file.ino().to_le_bytes()].concat()))
+}
+
+/// For an empty folder. `--standby` counts only until the site has met the other one, so that a wrong first start can be repeated.
+fn find_role(local: &Arc<Deployment>, saved: &mut Saved) -> Result<()> {
+    local.await_primaries()?;
+    let mut registry = Registry::new(local);
+    let stored = retry(GRACE, || registry.read())?.into_iter().rfind(|record| !record.is_migration);
+    let Some(stored) = stored else {
+        saved.site = inherited_site(local, saved.site)?;
+        return prepare_servers(local, None, saved.site.role);
+    };
+    let other_servers = Memo::of(&stored).other_servers;
+    let is_new = stored.site.term <= 1 && other_servers.link_name.is_empty();
+    if is_new && stored.site.role != saved.site.role {
+        retry(GRACE, || {
+            let runs = local.primaries().iter().any(|primary| primary.has_recent_report_of(&stored.link_name));
+            ensure!(!runs, "another link serves these servers, as the {}. Stop it first", stored.site.role.name());
+            Ok(())
+        })?;
+        prepare_servers(local, None, saved.site.role)?;
+        return local.forget(&stored.link_name).map(drop);
+    }
+    saved.site = stored.tentative_site();
+    saved.link_name = stored.link_name;
+    saved.other_servers = other_servers;
+    Ok(())
 }
 
 fn first_state(options: &Serve) -> Saved {
@@ -126,10 +193,12 @@ fn first_state(options: &Serve) -> Saved {
         other_servers: Servers::default(),
         catalog: None,
         source_users: BTreeSet::new(),
+        holder: Holder::default(),
+        serial: 0,
     }
 }
 
-/// Servers that take writes under an earlier link stay a source in its term, although that link's folder is lost.
+/// Servers that take writes under a link of version 0.3.0 have no record. They stay a source in its term.
 fn inherited_site(local: &Deployment, first: Site) -> Result<Site> {
     let primaries = local.await_primaries()?;
     let entries = primaries.iter().flat_map(|primary| primary.info.numbered("journal"));
@@ -226,6 +295,7 @@ fn accept(link: &Arc<Link>, listener: &TcpListener, requests: &Sender<Request>) 
     let strangers = Arc::new(());
     for socket in listener.incoming() {
         let socket = match socket {
+            Ok(_) if link.state().charge == Charge::Waiting => continue,
             Ok(socket) if Arc::strong_count(&strangers) <= MAX_STRANGERS => socket,
             refused => {
                 drop(refused);
@@ -241,15 +311,13 @@ fn accept(link: &Arc<Link>, listener: &TcpListener, requests: &Sender<Request>) 
             drop(stranger);
             // The other end reports why its connection has failed.
             if let Ok(channel) = channel {
-                let _ = answer(&link, channel, &requests);
+                link.change_state(|state| {
+                    if state.charge == Charge::Vacant {
+                        state.charge = Charge::Wanted;
+                    }
+                });
+                let _ = orders::serve(&link, channel, &requests);
             }
         });
-    }
-}
-
-fn answer(link: &Link, mut channel: Channel, requests: &Sender<Request>) -> Result<()> {
-    match channel.receive()? {
-        Message::Standing { standing } if link.options.peer.is_some() => peer::receive(link, channel, standing),
-        first => orders::serve(link, channel, first, requests),
     }
 }

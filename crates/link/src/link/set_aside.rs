@@ -88,9 +88,7 @@ pub(super) fn write(
     let last_dropped = spool.index().number_before_first();
     create_folder(&folder)?;
     if after < last_dropped {
-        log(
-            "The journal no longer has the first writes that the other site lacks. Take a backup of these servers before a rejoin",
-        );
+        log("The journal no longer has the first writes that the other site lacks");
         after = last_dropped;
     }
     let time = spool.index().get(after + 1).map_or(now().unix, |batch| batch.time);
@@ -121,6 +119,17 @@ pub(super) fn snapshot_warning(parent: &Path) -> &'static str {
     }
     ". Warning: an .rdb file there has all keys, because the single writes are unknown. A replay would bring deleted keys back, so \
      load it into a spare server, and copy the keys that you need"
+}
+
+pub(super) fn snapshot_writer(file: File) -> rdb::Writer<File> {
+    let preamble = rdb::Preamble {
+        redis_version: "7.2.0",
+        created: now().unix,
+        used_memory: 0,
+        replication: None,
+        aof_base: false,
+    };
+    rdb::Writer::new(file, Default::default(), &preamble)
 }
 
 impl Files {
@@ -211,18 +220,11 @@ impl Files {
             self.end_snapshot()?;
         }
         let Entry::Write { slot, db, request } = *entry else { return Ok(()) };
-        let preamble = rdb::Preamble {
-            redis_version: "7.2.0",
-            created: now().unix,
-            used_memory: 0,
-            replication: None,
-            aof_base: false,
-        };
         let mut snapshot = match self.snapshot.take() {
             Some(snapshot) => snapshot,
             None => {
                 let file = self.create_file("rdb")?;
-                Output { writer: rdb::Writer::new(file, Default::default(), &preamble), selected_db: None }
+                Output { writer: snapshot_writer(file), selected_db: None }
             }
         };
         let writer = &mut snapshot.writer;

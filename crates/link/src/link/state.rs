@@ -1,4 +1,4 @@
-//! The state that the threads of a link share, and the part of it that survives a restart.
+//! The state that the threads of a link share, and the part of it that `--dir` caches.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Write as _};
@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use quorate_journal::{Catalog, Role, Site};
+use quorate_journal::{Catalog, Holder, Identity, Role, Site};
+use quorate_stdx::UnixMs;
 use quorate_stdx::codec::Wire;
-use quorate_stdx::{UnixMs, wire};
 use quorate_topology::Address;
 
 use super::Serve;
@@ -20,12 +20,15 @@ use super::message::{Progress, Report, Servers, Standing};
 use crate::deployment::Deployment;
 use crate::frame::{MAGIC, seal, strip_magic, unseal};
 use crate::player::catalog::users;
-use crate::recording::{BREAK_REMEDY, Recording};
+use crate::recording::Recording;
 use crate::spool::Spool;
 use crate::timing::GRACE;
 
 /// The file in `--dir`.
 pub(crate) const STATE_FILE: &str = "link-state";
+
+pub(super) const WAITING_TEXT: &str = "another process is the link of this site, so this one changes nothing. It takes over if that one \
+                                       ends, and the other site or a command calls it";
 
 #[derive(Clone, PartialEq)]
 pub(super) struct Saved {
@@ -40,9 +43,10 @@ pub(super) struct Saved {
     pub(super) catalog: Option<Catalog>,
     /// All users that the source has had.
     pub(super) source_users: BTreeSet<Vec<u8>>,
+    /// Those of the record that has had `site`.
+    pub(super) holder: Holder,
+    pub(super) serial: u64,
 }
-
-wire!(struct Saved { site, link_name, is_migration, is_ended, other_servers, catalog, source_users });
 
 impl Saved {
     pub(super) fn load(folder: &Path) -> Result<Option<Saved>> {
@@ -58,12 +62,40 @@ impl Saved {
 
     fn parse(bytes: &[u8]) -> Result<Saved> {
         let mut rest = strip_magic(bytes)?;
-        unseal(&mut rest).and_then(|(payload, _)| Saved::decode(payload)).context("it is damaged")
+        let mut saved = unseal(&mut rest).and_then(|(mut part, _)| Saved::take(&mut part)).context("it is damaged")?;
+        if let Some((holder, serial)) = unseal(&mut rest).and_then(|(part, _)| Wire::decode(part)) {
+            saved.holder = holder;
+            saved.serial = serial;
+        }
+        Ok(saved)
+    }
+
+    /// Reads the first part of the file, which is all that version 0.3.0 reads and writes.
+    fn take(input: &mut &[u8]) -> Option<Saved> {
+        Some(Saved {
+            site: Wire::take(input)?,
+            link_name: Wire::take(input)?,
+            is_migration: Wire::take(input)?,
+            is_ended: Wire::take(input)?,
+            other_servers: Wire::take(input)?,
+            catalog: Wire::take(input)?,
+            source_users: Wire::take(input)?,
+            holder: Holder::default(),
+            serial: 0,
+        })
     }
 
     pub(super) fn store(&self, folder: &Path) -> Result<()> {
+        let mut part = self.site.encode();
+        self.link_name.put(&mut part);
+        self.is_migration.put(&mut part);
+        self.is_ended.put(&mut part);
+        self.other_servers.put(&mut part);
+        self.catalog.put(&mut part);
+        self.source_users.put(&mut part);
         let mut bytes = MAGIC.to_vec();
-        seal(&self.encode(), &mut bytes);
+        seal(&part, &mut bytes);
+        seal(&(self.holder, self.serial).encode(), &mut bytes);
         replace_file(folder, &bytes).with_context(|| format!("can't write {}", folder.join(STATE_FILE).display()))
     }
 
@@ -98,7 +130,20 @@ fn replace_file(folder: &Path, bytes: &[u8]) -> std::io::Result<()> {
     quorate_stdx::file::sync_folder(folder)
 }
 
+/// Whether this process acts for its site.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Charge {
+    /// It takes charge when the servers answer, unless they hear from another process.
+    Wanted,
+    Held,
+    /// Another process has it. This one answers no call, so that callers find the other.
+    Waiting,
+    /// That process has fallen silent, and this one waits for a call.
+    Vacant,
+}
+
 pub(super) struct State {
+    pub(super) charge: Charge,
     pub(super) site: Site,
     pub(super) spool: Arc<Spool>,
     pub(super) recording: Option<Arc<Recording>>,
@@ -107,7 +152,9 @@ pub(super) struct State {
     /// The last word of the other link.
     pub(super) peer: Option<Standing>,
     /// That in [`Saved::other_servers`].
-    pub(super) other_link_name: String,
+    pub(super) other_servers: Servers,
+    /// That in the record with which this process has taken charge, while the journal is the same.
+    pub(super) stored_identity: Option<Identity>,
     pub(super) incoming_connections: usize,
     /// The shards that earlier recordings have copied.
     pub(super) copied_shards: u64,
@@ -129,6 +176,11 @@ pub(super) struct Problems {
 }
 
 impl State {
+    pub(super) fn require_no_other_holder(&self) -> Result<()> {
+        ensure!(self.charge != Charge::Waiting, WAITING_TEXT);
+        Ok(())
+    }
+
     pub(super) fn connected_peer(&self) -> Option<&Standing> {
         if self.incoming_connections > 0 { self.peer.as_ref() } else { None }
     }
@@ -141,9 +193,8 @@ impl State {
     /// The problem that begins at this site.
     pub(super) fn own_problem(&self) -> Option<String> {
         if self.connected_standby().is_some_and(|standby| standby.is_ahead_of(&self.spool)) {
-            return Some(format!(
-                "the journal of the source's link was lost, or set back to an older state. {BREAK_REMEDY}"
-            ));
+            let text = "the source's link has lost its journal, and begins a new copy";
+            return Some(self.problems.role_work.clone().unwrap_or(text.to_owned()));
         }
         let recorded = self.recording.as_ref().and_then(|recording| recording.status().problem);
         self.problems.role_work.clone().or(self.problems.spool.clone()).or(recorded)
@@ -153,6 +204,8 @@ impl State {
 pub(super) struct Link {
     pub(super) options: Serve,
     pub(super) security: Security,
+    /// The same in all processes that lock this `--dir` on this machine until it reboots.
+    pub(super) lock_id: u64,
     pub(super) local: Arc<Deployment>,
     /// The deployment of `--from`.
     pub(super) foreign: Option<Arc<Deployment>>,
@@ -173,7 +226,19 @@ impl Link {
 
     pub(super) fn dial(&self, other: &Address) -> Result<Channel> {
         self.require_network()?;
-        self.security.dial(other)
+        let servers =
+            if self.options.peer_may_move { self.state().other_servers.addresses.clone() } else { Vec::new() };
+        self.security.dial(other, &servers)
+    }
+
+    /// The history that a source must continue before its copy replaces the data here; `None` if it is unknown.
+    pub(super) fn standby_identity(&self) -> Option<Identity> {
+        let state = self.state();
+        if state.site.role != Role::Standby || self.foreign.is_some() {
+            return None;
+        }
+        let index = state.spool.index();
+        if index.last_number() == 0 { state.stored_identity.clone() } else { Identity::decode(&index.checkpoint) }
     }
 
     /// The deployment that is recorded here.
@@ -296,11 +361,11 @@ fn problem_between_sites(state: &State, peer: Option<&Standing>) -> Option<Strin
             "both links have begun as a source. Start one with --standby, an empty --dir and empty servers"
         }
         Some(other) if other.pair_id != site.pair_id && other.pair_id != 0 && site.pair_id != 0 => {
-            "the source's link has begun anew, so the standby keeps its data. If that link has a wrong --dir, correct it. Otherwise \
+            "the source has begun anew, so the standby keeps its data. If its link has the wrong servers, correct that. Otherwise \
              quorate link rejoin at the standby replaces the data"
         }
         Some(other) if other.role == Role::Standby && site.role == Role::Standby => {
-            "both links are standbys. Promote one, or start it without --standby"
+            "both links are standbys. Promote one"
         }
         Some(_) => broken?,
     };

@@ -183,7 +183,8 @@ impl Driver {
     }
 
     fn full_spool_text(&self) -> String {
-        format!("the journal has reached --max-journal ({}), so recording pauses", shown_size(self.job.spool.max_bytes))
+        let size = shown_size(self.job.spool.max_bytes());
+        format!("the journal has reached --max-journal or its share of the disk ({size}), so recording pauses")
     }
 
     fn until_next_copy(&self) -> Duration {

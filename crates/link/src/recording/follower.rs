@@ -9,7 +9,7 @@ use crossbeam_channel::{Receiver, Sender};
 use quorate_access::{Closer, refusal};
 use quorate_formats::rdb::{self, Item, ReadOptions, Sanitize};
 use quorate_journal::{
-    Answer, Batch, Candidate, Details, Event, Mark, Op, Place, Primary, Record, Registration, Snapshot,
+    Answer, Batch, Candidate, Details, Event, Inheritance, Mark, Op, Place, Primary, Record, Registration, Snapshot,
 };
 use quorate_resp::encode_request;
 use quorate_stdx::codec::Wire as _;
@@ -22,7 +22,7 @@ use super::poller::{Poller, Question};
 use crate::connection::bytes;
 use crate::deployment::{Deployment, Facts, branches_in};
 use crate::process::spawn;
-use crate::timing::{HEARTBEAT, LastingError, PATIENCE, POLL_INTERVAL, pause};
+use crate::timing::{HEARTBEAT, LastingError, PATIENCE, POLL_INTERVAL, SILENCE_LIMIT, pause};
 
 /// Bytes to read at a time.
 const READ_BYTES: usize = 256 << 10;
@@ -81,9 +81,12 @@ impl Follower {
         let probe = Poller::connect(&self.source, &self.primary, &self.tell)?.probe()?;
         let mut connection = self.source.connect(&self.primary, PATIENCE)?;
         (self.tell)(News::Connected(connection.closer()?))?;
-        let Details { leaving_slots, inherited, renamed } = self.read_details(&mut connection)?;
+        let Details { leaving_slots, inherited, renamed } = Follower::read_details(&self.primary, &mut connection)?;
         let mut candidate =
             Candidate { leaving_slots, inherited, ..self.identify(&mut connection, probe.service.serves)? };
+        if place.is_none() {
+            candidate.migrations = self.read_migrations()?;
+        }
         let (admit, admitted) = crossbeam_channel::bounded(1);
         (self.tell)(News::Candidate(Box::new(candidate.clone()), admit))?;
         admitted.recv()?;
@@ -123,8 +126,19 @@ impl Follower {
         self.follow_stream(input, decoder).with_context(|| format!("the stream of {address} has ended"))
     }
 
-    fn read_details(&self, connection: &mut quorate_access::Connection) -> Result<Details> {
-        if !self.primary.has_journal_command {
+    fn read_migrations(&self) -> Result<Vec<Inheritance>> {
+        let mut migrations = Vec::new();
+        for other in self.source.primaries() {
+            if self.primary.has_journal_command && other.run_id != self.primary.run_id && !other.slots.is_empty() {
+                let mut connection = self.source.connect(&other, SILENCE_LIMIT)?;
+                migrations.extend(Follower::read_details(&other, &mut connection)?.inherited);
+            }
+        }
+        Ok(migrations)
+    }
+
+    fn read_details(primary: &Facts, connection: &mut quorate_access::Connection) -> Result<Details> {
+        if !primary.has_journal_command {
             return Ok(Details::default());
         }
         let reply = connection.ask(&["JOURNAL", "POLL", "DETAILS"])?;
@@ -280,7 +294,7 @@ fn snapshot_error(error: rdb::Error) -> anyhow::Error {
 }
 
 /// Skips the empty lines with which a primary shows that it is alive.
-fn read_line(input: &mut impl BufRead) -> Result<String> {
+pub(crate) fn read_line(input: &mut impl BufRead) -> Result<String> {
     let mut line = String::new();
     while line.trim().is_empty() {
         line.clear();

@@ -7,12 +7,13 @@ use std::time::Duration;
 use quorate_commands::Arity::{AtLeast, Exactly};
 use quorate_commands::Group::Server;
 use quorate_commands::{Args, Arity, CommandError, Flags, Origin, Outcome};
-use quorate_journal::{Details, PollReply, PromotionAge, Record, Registration};
+use quorate_journal::{Details, PollReply, PromotionAge, Record, Registration, SiteRecord};
 use quorate_stdx::codec::Wire as _;
 
 use crate::admin::declaration::{ANY_STATE, Declaration, command, container, help};
 use crate::data::clients::client::Kind;
 use crate::data::journal::Report;
+use crate::data::published::disk_room::DISK_FULL;
 use crate::data::request::call::Cx;
 use crate::data::request::call::functions::ServerRun;
 use crate::data::table::table;
@@ -21,8 +22,11 @@ use crate::data::table::table;
 const MOST_NAMES: usize = 64;
 /// Most bytes of a name, and most characters of a problem.
 const LONGEST_TEXT: usize = 1000;
+/// Most bytes of a record, apart from its memo. A set of slots has the most.
+const LONGEST_RECORD: u64 = 33 << 10;
 
 const NO_PRIMARY: CommandError = CommandError::text("TRYAGAIN This server is no primary now");
+const REPLACED: CommandError = CommandError::text("REPLACED A later process of this link serves the site");
 
 const LOOKS: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::NO_MULTI);
 const LOGS: Flags = LOOKS.and(Flags::EXCLUSIVE).and(Flags::MAY_REPLICATE);
@@ -52,6 +56,8 @@ static SUBCOMMANDS: &[Declaration] = &[
     writing("release", Exactly(2), apply::release).about("7.2.0", "Lets clients write to this shard of a standby."),
     command(Server, "report", Exactly(5), LOOKS.and(ANY_STATE), report)
         .about("7.2.0", "Tells this server the lag of a backup or a link."),
+    command(Server, "site", Exactly(3), LOGS, site).about("7.2.0", "Stores the role of this site for a link."),
+    command(Server, "sites", Exactly(2), LOOKS, sites).about("7.2.0", "Returns the roles that links have stored."),
 ];
 
 /// Follows a record from our primary, or from the source of a slot migration.
@@ -76,10 +82,44 @@ fn require_lead(cx: &Cx<'_, '_>) -> Outcome {
     if cx.local.published.leads() { Ok(()) } else { Err(NO_PRIMARY) }
 }
 
-/// As [`require_lead`], and writes must not be paused.
+/// As [`require_lead`], writes must not be paused, and the log must have room for a record.
 fn require_writable(cx: &Cx<'_, '_>) -> Outcome {
     require_lead(cx)?;
-    if cx.local.published.is_paused(true) { Err(NO_PRIMARY) } else { Ok(()) }
+    if cx.local.published.is_paused(true) {
+        return Err(NO_PRIMARY);
+    }
+    require_room(cx, LONGEST_RECORD)
+}
+
+fn require_room(cx: &Cx<'_, '_>, bytes: u64) -> Outcome {
+    if !cx.data.admits_own_record(bytes) {
+        return Err(DISK_FULL);
+    }
+    Ok(())
+}
+
+/// SITE record
+fn site(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    require_writable(cx)?;
+    require_room(cx, LONGEST_RECORD + args.at(2).len() as u64)?;
+    let record = SiteRecord::decode(args.at(2)).ok_or(CommandError::Syntax)?;
+    let name = word(record.link_name.as_bytes())?;
+    let mut journal = cx.data.journal.lock();
+    match journal.logged.sites.get(&name) {
+        Some(stored) if !stored.gives_way_to(&record) => return Err(REPLACED),
+        None if journal.logged.sites.len() >= MOST_NAMES => {
+            return Err(CommandError::text("ERR 64 links have stored a role. Remove one with JOURNAL FORGET"));
+        }
+        _ => journal.log(&cx.data.replog, &Record::Site { name, record: Some(record) }),
+    }
+    drop(journal);
+    cx.ok()
+}
+
+fn sites(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
+    require_lead(cx)?;
+    let records = Vec::from_iter(cx.data.journal.lock().logged.sites.values().cloned());
+    cx.bulk(&records.encode())
 }
 
 /// With `sync-replication`, the reply waits until the offset is committed. So a journal has no write that can be lost.
@@ -153,6 +193,9 @@ fn register(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         None => None,
     };
     let mut journal = cx.data.journal.lock();
+    if registration.as_ref().is_some_and(|new| journal.logged.outdates(&name, new.term)) {
+        return Err(REPLACED);
+    }
     let is_known = journal.logged.registered.contains_key(&name);
     let is_new = registration.is_some() && !is_known;
     if is_new && journal.logged.registered.len() >= MOST_NAMES {
@@ -186,6 +229,6 @@ static HELP: &[&str] = &[
     "    Let clients write to this primary of a standby or of an unfinished restore, with the data that it has.",
     "FORGET <name>",
     "    Stop expecting the backup or link that INFO REPLICATION shows under this name.",
-    "APPLY, FENCE, FUNCTIONS, LOADING, POLL, POSITIONS, REGISTER, REPORT",
+    "APPLY, FENCE, FUNCTIONS, LOADING, POLL, POSITIONS, REGISTER, REPORT, SITE, SITES",
     "    Used by quorate backup and quorate link.",
 ];

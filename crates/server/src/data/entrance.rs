@@ -54,6 +54,11 @@ impl Data {
         is_open && has_room && !published.handover
     }
 
+    /// Whether a rare record of `bytes` fits. It may use the reserve, so that a full site can still be backed up or left.
+    pub fn admits_own_record(&self, bytes: u64) -> bool {
+        self.published().disk_room == DiskRoom::Ample || self.fits_on_disk(bytes)
+    }
+
     /// Whether the log may grow by `bytes`. The answer counts only while the published room is not ample.
     pub fn fits_on_disk(&self, bytes: u64) -> bool {
         self.disk.end_mark(&self.replog) + bytes <= self.disk.room_mark.load(Ordering::Relaxed)

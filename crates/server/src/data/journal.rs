@@ -158,6 +158,7 @@ impl State {
         log::warning("The dataset is from this server's time as a standby, and lacks all later writes");
         self.logged.follow(&Record::Reach { slots: Slots::all(), position: None });
         self.logged.registered.retain(|_, registration| registration.kind != "standby");
+        self.logged.sites.clear();
     }
 
     pub fn is_recorded(&self) -> bool {

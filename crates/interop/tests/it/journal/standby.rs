@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use quorate_interop::delay::Network;
-use quorate_interop::{Talk as _, await_data, await_that, free_port, is_measurement, pause, side_by_side};
+use quorate_interop::{Talk as _, await_data, await_that, free_port, is_measurement, pause, side_by_side, signal};
 use serde_json::Value;
 
 use super::bank::Layout::Spread;
@@ -65,6 +65,11 @@ impl Pair {
             source.is_some() && both.iter().all(|it| it["problem"].is_null() && it["time_ms"].as_i64() > Some(asked))
         });
         source.unwrap()
+    }
+
+    fn lose_folder(&mut self, at: usize) {
+        self.links[at].kill();
+        std::fs::remove_dir_all(self.tools.path(&format!("site-{at}"))).unwrap();
     }
 
     /// The number of shards that the links have copied since their first start.
@@ -284,26 +289,47 @@ fn a_fenced_site_counts_as_down_and_loses_its_late_users_when_it_rejoins() {
 #[test]
 fn a_link_without_its_folder_replaces_only_keys_of_its_own_source() {
     let mut pair = Pair::of([1, 1], Duration::ZERO);
-    let lose_folder = |pair: &mut Pair, at: usize| {
-        pair.links[at].kill();
-        std::fs::remove_dir_all(pair.tools.path(&format!("site-{at}"))).unwrap();
-    };
+    pair.sites[0].node(0).order("SAVE");
     pair.sites[0].connect(0).order("SET last copy");
     pair.await_source();
-    lose_folder(&mut pair, 1);
+    pair.lose_folder(1);
     pair.links[1].restart();
     pair.await_source();
 
     for at in 0..2 {
-        lose_folder(&mut pair, at);
+        pair.lose_folder(at);
     }
-    pair.sites[0].connect(0).order("FLUSHALL");
+    // Its snapshot has the record of the site, but not the key.
+    pair.sites[0].restart_with_databases(16);
     for link in &mut pair.links {
         link.restart();
     }
-    await_that("the standby refuses", || pair.status(1)["problem"].to_string().contains("keys of another source"));
-    assert!(pair.tools.must(&format!("{} --yes --partial", pair.line("promote", 1))).contains("can't fence it"));
+    await_that("the standby refuses", || pair.status(1)["problem"].to_string().contains("lacks writes"));
+    pair.tools.must(&format!("{} --yes --partial", pair.line("promote", 1)));
     assert_eq!(pair.sites[1].connect(0).ask("GET last; SET next 1"), "copy; OK");
+}
+
+#[test]
+fn a_cloned_link_waits_and_a_replaced_one_opens_nothing() {
+    let pair = Pair::of([1, 1], Duration::ZERO);
+    let [east, west] = [0, 1].map(|at| pair.sites[at].node(0));
+    std::fs::create_dir(pair.tools.path("clone")).unwrap();
+    std::fs::copy(pair.tools.path("site-0/link-state"), pair.tools.path("clone/link-state")).unwrap();
+    let own = format!("127.0.0.1:{}", free_port());
+    let clone = pair.tools.start(&format!(
+        "link serve {} --dir clone --listen {own} --peer {}",
+        east.address(),
+        pair.addresses[1]
+    ));
+    await_that("the clone waits", || clone.log().contains("another process is the link"));
+    pair.tools.must(&pair.line("switch --to", 1));
+
+    signal(pair.links[0].pid(), "-STOP");
+    await_that("the clone takes over", || pair.tools.json(&format!("link status {own}"))["role"] == "standby");
+    signal(pair.links[0].pid(), "-CONT");
+    await_that("the first link gives up", || pair.links[0].log().contains("has taken charge"));
+    assert!(east.ask("INCR invoice").starts_with("READONLY"));
+    assert_eq!(west.ask("INCR invoice"), "1");
 }
 
 #[test]
@@ -343,7 +369,10 @@ fn a_standby_keeps_its_keys_at_a_break_and_stays_closed_after_a_restart() {
         pair.status(1)["problem"].to_string().contains("rejoin follows the source")
     });
     assert_eq!(pair.sites[0].node(0).figure("sync_full"), 0);
-    pair.tools.must(&pair.line("rejoin", 1));
+    pair.tools.run(&pair.line("rejoin", 1)).require(1, "only copy");
+    pair.tools.must(&pair.line("rejoin --yes", 1));
+    let saved = &pair.tools.files("site-1/replaced")[0];
+    assert!(pair.tools.must(&format!("set-aside show {}", saved.display())).contains(r#"key "old""#));
     await_data("the standby follows", || pair.sites[1].node(0).ask("MGET old new") == "[nil 1]");
 
     pair.links[1].kill();
@@ -450,8 +479,6 @@ fn a_link_with_an_old_or_empty_folder_takes_its_role_from_its_servers() {
 
     std::fs::remove_dir_all(pair.tools.path("site-1")).unwrap();
     pair.links[1].restart();
-    await_that("the standby asks", || pair.status(0)["problem"].to_string().contains("begun anew"));
-    pair.tools.must(&pair.line("rejoin", 0));
     assert_eq!(pair.await_source(), 1);
     assert_eq!(pair.sites[0].node(0).ask("GET a"), "1");
 }
@@ -464,18 +491,23 @@ fn forget_link(server: &quorate_interop::Server) {
 
 #[test]
 fn a_promotion_fences_a_site_whose_link_has_lost_its_folder() {
+    side_by_side([false, true], promote_after_loss_of_folder);
+}
+
+fn promote_after_loss_of_folder(loses_record: bool) {
     let mut pair = Pair::of([1, 1], Duration::ZERO);
-    pair.links[0].kill();
-    forget_link(pair.sites[0].node(0));
+    pair.lose_folder(0);
+    if loses_record {
+        forget_link(pair.sites[0].node(0));
+    }
     pair.sites[0].node(0).order("SET late 1");
-    std::fs::remove_dir_all(pair.tools.path("site-0")).unwrap();
-    pair.links[0].restart();
     pair.tools.must(&format!("{} --yes", pair.line("promote", 1)));
+    pair.links[0].restart();
     await_that("the late key is set aside", || pair.status(0)["problem"].to_string().contains("has all keys"));
     pair.tools.run(&format!("{} --yes", pair.line("promote", 0))).require(1, "To return without a loss");
     let snapshot = &pair.tools.files("site-0/set-aside")[0];
     let replay = format!("set-aside replay {} {}", snapshot.display(), pair.sites[1].address());
-    pair.tools.run(&replay).require_refusal("deleted since");
+    pair.tools.run(&replay).require(1, "deleted since");
     assert!(pair.tools.must(&format!("{replay} --yes")).contains("Applied 1 write"));
     assert!(pair.sites[0].node(0).ask("SET split 1").starts_with("READONLY"));
     pair.tools.must(&pair.line("rejoin", 0));

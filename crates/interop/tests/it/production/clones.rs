@@ -168,6 +168,8 @@ fn a_copy_of_a_standby_takes_writes_and_expects_no_link_also_after_a_restart() {
     original.ask("JOURNAL REGISTER west standby 1; JOURNAL FENCE west 2");
     assert_eq!(original.info("journal_read_only"), "1");
     original.kill();
+    let settings = "user app \"on nopass +get\" 1 1 applied\nuser default off 2 1 applied\n";
+    std::fs::write(original.directory().join("shared-settings.conf"), settings).unwrap();
     let mut shop = Shop::new(87);
     shop.init(&format!("--hosts #.1 #.2 #.3 --from {}", original.directory().display()));
     for _ in 0..2 {
@@ -176,6 +178,7 @@ fn a_copy_of_a_standby_takes_writes_and_expects_no_link_also_after_a_restart() {
             shop.start(host);
         }
         shop.await_reply(1, "set order paid get", "paid");
+        assert!(shop.ask(2, 6380, "acl users").contains("app"));
         assert!(!shop.ask(1, 6380, "info replication").contains("journal0"));
     }
 }

@@ -4,8 +4,9 @@ use quorate_interop::{Process, await_data, await_that, binary, is_redis_installe
 
 use super::Shop;
 
-fn start_link(shop: &Shop, site: &str) -> Process {
-    Process::start(quorate(&format!("link serve {site}/link")).current_dir(shop.place.path()))
+fn start_link(shop: &Shop, site: &str, host: u8) -> Process {
+    let line = format!("link serve {site}/link --listen {}.{host}:7400", shop.network);
+    Process::start(quorate(&line).current_dir(shop.place.path()))
 }
 
 #[track_caller]
@@ -18,7 +19,7 @@ fn await_readiness(shop: &Shop) {
 }
 
 #[test]
-fn two_sites_switch_switch_back_and_survive_a_power_failure_and_the_loss_of_one() {
+fn two_sites_lose_the_hosts_of_their_links_switch_switch_back_and_survive_a_power_failure_and_the_loss_of_one() {
     if !is_redis_installed() {
         return;
     }
@@ -36,9 +37,25 @@ fn two_sites_switch_switch_back_and_survive_a_power_failure_and_the_loss_of_one(
     };
     write(&shop, 1, "first");
     await_that("the second site is up", || shop.ask(4, 6379, "del none") == "0");
-    let east_link = start_link(&shop, "shop");
-    let _west_link = start_link(&shop, "west");
-    for (site, new, old) in [("west", 4, 1), ("shop", 1, 4)] {
+    let first_links = [start_link(&shop, "shop", 1), start_link(&shop, "west", 4)];
+    await_readiness(&shop);
+    for site in ["shop", "west"] {
+        await_that("the site can lose a host", || {
+            shop.run(binary(), &format!("status {site}")).said().contains("sync set of 3")
+        });
+    }
+
+    drop(first_links);
+    for (site, host) in [("shop", 1), ("west", 4)] {
+        shop.servers.remove(&host);
+        std::fs::remove_dir_all(shop.path(&format!("host{host}"))).unwrap();
+        std::fs::remove_dir_all(shop.path(&format!("{site}/link/data"))).unwrap();
+    }
+    write(&shop, 2, "unlinked");
+    await_that("the standby has a primary", || shop.ask(5, 6379, "del none").starts_with("READONLY"));
+    let east_link = start_link(&shop, "shop", 2);
+    let _west_link = start_link(&shop, "west", 6);
+    for (site, new, old) in [("west", 5, 2), ("shop", 2, 5)] {
         await_readiness(&shop);
         let switch = format!("link switch --to {site}/link");
         await_that("the switch succeeds", || shop.run(binary(), &switch).is_ok());
@@ -48,22 +65,22 @@ fn two_sites_switch_switch_back_and_survive_a_power_failure_and_the_loss_of_one(
     }
 
     shop.servers.retain(|host, _| *host > 3);
-    for host in 1..=3 {
+    for host in 2..=3 {
         shop.start(host);
     }
-    write(&shop, 1, "restarted");
-    await_data("the standby goes on without an operator", || shop.ask(4, 6379, "get restarted") == "1");
+    write(&shop, 2, "restarted");
+    await_data("the standby goes on without an operator", || shop.ask(5, 6379, "get restarted") == "1");
 
     drop(east_link);
     shop.servers.retain(|host, _| *host > 3);
     shop.run(binary(), "link promote west/link --yes").must();
-    write(&shop, 4, "promoted");
-    for host in 1..=3 {
+    write(&shop, 5, "promoted");
+    for host in 2..=3 {
         shop.start(host);
     }
-    await_that("the old servers are fenced", || shop.ask(1, 6379, "del none").starts_with("READONLY"));
-    let _east_link = start_link(&shop, "shop");
+    await_that("the old servers are fenced", || shop.ask(2, 6379, "del none").starts_with("READONLY"));
+    let _east_link = start_link(&shop, "shop", 3);
     await_that("the old site rejoins", || shop.run(binary(), "link rejoin shop/link").is_ok());
     await_readiness(&shop);
-    assert!(shop.run(binary(), "link verify shop/link").must().contains("No differences: 5 keys"));
+    assert!(shop.run(binary(), "link verify shop/link").must().contains("No differences: 6 keys"));
 }

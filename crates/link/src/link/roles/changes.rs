@@ -7,14 +7,14 @@ use quorate_stdx::codec::Wire as _;
 
 use super::{LateWrites, Worker, require_no_rival};
 use crate::link::message::Order;
-use crate::link::set_aside;
 use crate::link::verify::Reader;
+use crate::link::{replaced, set_aside};
 use crate::spool::Spool;
 use crate::timing::{GRACE, LastingError, SILENCE_LIMIT, retry};
 use crate::units::shown_time;
 
-const NOT_WHOLE_ERROR: &str =
-    "the standby has no consistent state: its copy is not complete. --partial opens it with the keys that it has";
+const NOT_WHOLE_ERROR: &str = "the standby has no consistent state for certain: its copy is not complete, or its link has lost the journal. \
+     --partial opens it with the keys that it has";
 const OUTDATED_ERROR: &str = "nothing was changed: the other site runs, and this one lacks all writes since its promotion. To return \
                               without a loss, run quorate link rejoin, and then switch. To give these writes up, stop the other link first";
 
@@ -29,9 +29,12 @@ enum Until {
 impl Worker {
     /// Returns the text for the operator.
     pub(super) fn obey(&mut self, order: &Order) -> Result<String> {
-        retry(GRACE, || self.confirm_role()).context("nothing was changed")?;
+        retry(GRACE, || self.take_charge()).context("nothing was changed")?;
         let role = self.saved.site.role;
         self.require_own_servers().context("nothing was changed")?;
+        // This process may have slept while another one took charge.
+        self.renewed_at = None;
+        self.renew_record_if_due().context("nothing was changed")?;
         match (order, role) {
             (&Order::SwitchHere { is_forced }, Role::Standby) if self.saved.is_migration => {
                 self.catch_up_with_old_servers(is_forced).context("nothing was changed")?;
@@ -47,11 +50,7 @@ impl Worker {
             }
             (Order::Promote { partial: false }, _) => self.promote(Until::LastWhole),
             (Order::Promote { partial: true }, _) => self.promote(Until::LastReceived),
-            (Order::Rejoin, Role::Fenced | Role::Standby) => self.rejoin(),
-            (Order::Rejoin, Role::Fencing { batch, .. }) => {
-                retry(GRACE, || self.set_aside(batch))?;
-                self.rejoin()
-            }
+            (Order::Rejoin | Order::RejoinUnsaved, _) => self.rejoin(order),
             (Order::End { open }, _) => self.end(*open),
             _ => bail!("nothing was changed: the role of this site is {}", role.name()),
         }
@@ -81,7 +80,8 @@ impl Worker {
         let mut step = || {
             let Some(last_played) = self.align_positions(&spool)? else {
                 ensure!(until == Until::LastReceived, LastingError(NOT_WHOLE_ERROR.to_owned()));
-                return Ok(Some(0));
+                let lowest = self.player.lowest_position()?.filter(|at| at.journal == spool.journal);
+                return Ok(Some(lowest.map_or(0, |at| at.batch)));
             };
             let end = self.last_to_play(&spool, last_played, until)?;
             let last = *goal_batch.get_or_insert(end);
@@ -147,12 +147,25 @@ impl Worker {
         Ok(text)
     }
 
-    fn rejoin(&mut self) -> Result<String> {
+    fn rejoin(&mut self, order: &Order) -> Result<String> {
+        if let Role::Fencing { batch, .. } = self.saved.site.role {
+            retry(GRACE, || self.set_aside(batch))?;
+        }
         let site = self.saved.site;
         let peer = self.link.state().peer.as_ref().map(|peer| peer.site);
-        // A source that has begun anew has another pair, which this site joins.
-        let new_source = peer.filter(|peer| peer.pair_id != site.pair_id && peer.role.writes_journal());
-        let next = Site { role: Role::Standby, ..new_source.unwrap_or(site) };
+        let refusal = || format!("nothing was changed: the role of this site is {}", site.role.name());
+        let next = site.rejoined(peer.as_ref()).with_context(refusal)?;
+        let mut text =
+            "This site is the standby, and takes the data of the source. quorate link status shows when it has them."
+                .to_owned();
+        retry(GRACE, || self.player.refresh_positions()).context("nothing was changed")?;
+        if matches!(order, Order::Rejoin)
+            && let Some(folder) =
+                replaced::save(&self.link).context("nothing was changed; --discard goes on without saving")?
+        {
+            text +=
+                &format!("\nIts earlier keys are in {}. Delete them when you no longer need them.", folder.display());
+        }
         retry(GRACE, || {
             require_no_rival(&self.link.local)?;
             self.player.refresh_positions()?;
@@ -160,8 +173,7 @@ impl Worker {
             if self.is_journal_set_back()? {
                 self.player.move_closed_slots(Position::VOID)?;
             }
-            // Servers that expect this link count as its own.
-            self.link.local.register(&next.registration())
+            Ok(())
         })?;
         // The users of a fenced site have come from its own time as the source, so the new source decides about them.
         if site.role == Role::Fenced {
@@ -169,17 +181,17 @@ impl Worker {
             self.save(|saved| saved.note_users(&catalog))?;
         }
         self.enter_state(next)?;
-        // The last answers of the servers may still have the term of the old pair.
-        self.is_role_confirmed = true;
+        // Servers that expect this link count as its own.
+        retry(GRACE, || self.link.local.register(&next.registration()))?;
         self.standby.last_accepted = self.spool().index().last_number();
         self.standby.playback.on_consent();
-        Ok("This site is the standby, and takes the data of the source. quorate link status shows when it has them."
-            .to_owned())
+        Ok(text)
     }
 
     /// Waits until the standby's link has stored all writes up to now.
     fn deliver_last_writes(&mut self) -> Result<()> {
         ensure!(self.link.state().connected_standby().is_some(), "its link is not connected");
+        ensure!(self.link.state().recording.is_some(), "this link has no journal yet");
         let last = self.ensure_recording().await_cut(GRACE)?;
         let has_arrived = self
             .link
@@ -257,10 +269,7 @@ impl Worker {
             text += " The servers refuse writes. To open them, send JOURNAL RELEASE to each primary, at the port that \
                      quorate status shows.";
         }
-        let recording = link.state().recording.take();
-        if let Some(recording) = recording {
-            recording.stop();
-        }
+        self.stop_recording();
         link.local.forget(&self.saved.link_name)?;
         if let Some(foreign) = &link.foreign
             && foreign.primaries_of_all_slots().is_ok()

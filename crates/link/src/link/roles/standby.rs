@@ -19,8 +19,8 @@ const HAS_WRITES_ERROR: &str =
     "a shard of the standby is open, and has keys. quorate link rejoin replaces them with a new copy";
 const HAS_OTHER_KEYS_ERROR: &str = "this link has an empty --dir, and the standby has keys of another source, so it keeps them. \
                               quorate link promote --partial uses them, and quorate link rejoin replaces them";
-const NO_ROOM_ERROR: &str = "the next consistent state doesn't fit into --max-journal, so the standby keeps its data. Raise that \
-                             limit at the standby, or give the data up there with quorate link rejoin";
+const NO_ROOM_ERROR: &str = "the next consistent state doesn't fit into --max-journal or onto the disk, so the standby keeps its data. \
+                             Make room at the standby, or give the data up there with quorate link rejoin";
 
 #[derive(Default)]
 pub(super) struct Standby {
@@ -89,9 +89,13 @@ impl Worker {
         let whole_at = index.last_whole_until(last_played).map(|whole| whole.time);
         let replay_ms = REPLAY_WINDOW.as_millis() as i64;
         let before_replay = whole_at.map_or(0, |time| index.last_number_before(time + -replay_ms));
-        let is_full = index.total_bytes > spool.max_bytes / 2;
+        let is_full = index.total_bytes > spool.max_bytes() / 2;
         let first_kept = if is_full { last_played } else { before_replay };
         drop(index);
+        if whole_at.is_some() && self.link.state().progress.whole_at.is_none() {
+            // The servers must know the history of their data before the standby counts as complete.
+            self.store_site(self.saved.site)?;
+        }
         // The thread that waits for room wakes with the progress.
         spool.trim_before(first_kept)?;
         self.publish_progress(Progress { last_played: Some(last_played), whole_at, wants_base_after: None });

@@ -2,13 +2,13 @@
 //! keeps both or neither.
 
 use quorate_commands::{Args, CommandError, Origin, Outcome, Readers};
-use quorate_journal::{Entry, Position, Record};
+use quorate_journal::{Entry, Holder, Position, Record, Role};
 use quorate_keyspace::{Db, Expiry, Scope, Slot};
 use quorate_resp::{Protocol, Requests};
 use quorate_stdx::Slots;
 use quorate_stdx::codec::Wire as _;
 
-use super::{require_writable, term, word};
+use super::{REPLACED, require_writable, term, word};
 use crate::admin::cluster::remove_keys;
 use crate::data::journal;
 use crate::data::request::call::{Cx, End, Job, gather, gather_effects, gather_notices, log_total_effects, run_data};
@@ -19,14 +19,20 @@ use crate::data::waiters;
 
 const CHANGED: CommandError = CommandError::text("TRYAGAIN The slots have another owner or position");
 
-/// APPLY slots from to [entries ...]
+/// APPLY slots from to [AS name holder] [entries ...]
 ///
 /// Changes nothing unless all slots are at `from`. Both are positions or OPEN. `from` may also be EMPTY: open and without keys.
 pub(super) fn apply(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let slots = Slots::decode(args.at(2)).ok_or(CommandError::Syntax)?;
     let from = position_argument(args, 3)?;
     let to = position_argument(args, 4)?;
-    let bytes = args.from(5).concat();
+    let first_entry = check_holder(cx, args, to)?;
+    // Batches without writes come each second, and would use up the disk's reserve.
+    let is_batch = to.is_some_and(|to| to.batch > 0);
+    if is_batch && let Some(refusal) = cx.local.published.disk_room.refusal() {
+        return Err(refusal);
+    }
+    let bytes = args.from(first_entry).concat();
     let entries = Entry::parse_all(&bytes).ok_or(CommandError::Syntax)?;
     check(cx, &slots, from, &entries)?;
     let mut view = cx.access.exclusive().view(cx.scope);
@@ -46,6 +52,16 @@ pub(super) fn apply(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     cx.ok()
 }
 
+/// Returns the index of the entries. None of them begins like the word AS.
+fn check_holder(cx: &Cx<'_, '_>, args: Args<'_>, to: Option<Position>) -> Result<usize, CommandError> {
+    let journal = cx.data.journal.lock();
+    if args.len() < 8 || !args.is(5, "as") {
+        return if to.is_none() && journal.logged.has_yielded() { Err(REPLACED) } else { Ok(5) };
+    }
+    let holder = Holder::decode(args.at(7)).ok_or(CommandError::Syntax)?;
+    if journal.logged.admits(&word(args.at(6))?, holder) { Ok(8) } else { Err(REPLACED) }
+}
+
 /// `None` for OPEN and EMPTY.
 fn position_argument(args: Args<'_>, at: usize) -> Result<Option<Position>, CommandError> {
     if args.is(at, "open") || args.is(at, "empty") {
@@ -57,6 +73,13 @@ fn position_argument(args: Args<'_>, at: usize) -> Result<Option<Position>, Comm
 
 pub(super) fn release(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     require_writable(cx)?;
+    let mut journal = cx.data.journal.lock();
+    for (name, record) in journal.logged.sites.clone() {
+        if record.site.role != Role::Source {
+            journal.log(&cx.data.replog, &Record::Site { name, record: None });
+        }
+    }
+    drop(journal);
     log_position(cx, Slots::all(), None);
     cx.ok()
 }

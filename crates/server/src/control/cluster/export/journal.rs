@@ -17,6 +17,10 @@ pub(super) fn give(data: &Storage, member: &mut Member, id: TransferId, slots: &
     let mut journal = data.journal.lock();
     if published.leads() && !published.handover {
         journal.log(&data.replog, &Record::Give { transfer, slots: slots.clone() });
+        // The target may lose its proof together with the keys. A recorder then learns here that there was one.
+        if let Some(&end) = branches.last().filter(|_| journal.is_recorded()) {
+            journal.log(&data.replog, &Record::Inherit { inheritance: Inheritance { end, slots: slots.clone() } });
+        }
     }
     // Open slots are sent too: the target may have positions from a time when it owned them.
     for (position, slots) in journal.logged.positions_of(slots) {

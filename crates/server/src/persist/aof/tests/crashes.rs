@@ -135,6 +135,6 @@ fn the_server_appends_nothing_before_the_file_is_open_and_writes_nothing_without
     assert!(server.admits_own_write(1));
     for room in [DiskRoom::Scarce, DiskRoom::Full, DiskRoom::ReplicasFull] {
         server.publish(|next| next.disk_room = room);
-        assert!(!server.admits_own_write(1), "{room:?}");
+        assert!(!server.admits_own_write(1) && !server.admits_own_record(1), "{room:?}");
     }
 }
