@@ -359,7 +359,7 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
             .iter()
             .cloned()
             .max_by_key(|seen| (seen.has_replicas, self.is_chosen(seen), !is_continued(seen), seen.offset))?;
-        // No server names a primary without replicas. A stranger may outrank it for a moment, and it must still be known then.
+        // No server names a primary without replicas. A stranger may replace it for a moment, and it must still be known then.
         if let Some(node) = self.nodes.get_mut(&best.address)
             && !Mistake::ForgottenPrimary.is_planted()
         {

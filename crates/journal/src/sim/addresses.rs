@@ -104,6 +104,7 @@ impl World {
         let stranger = Server { id: id.clone(), part: Part::Stranger, branches: vec![new_branch(&mut self.rng)] };
         match (self.servers.get(&address).map(|server| server.part), self.rng.below(4)) {
             (Some(Part::Primary), 0) => self.picture = Picture::new(self.now, self.picture.remembered()),
+            (Some(Part::Primary), 1) if self.shape == Shape::Replicas => return self.interrupt_primary(),
             (Some(Part::Primary), _) => {}
             (Some(Part::Replica), 0 | 1) => self.fail_over(address, stranger),
             (Some(Part::Replica), 2) if self.shape == Shape::Replicas && address != SEED_ADDRESS => {
@@ -129,10 +130,15 @@ impl World {
         if !is_watched || self.rng.below(2) == 0 {
             self.picture = Picture::new(self.now, self.picture.remembered());
         }
+        self.interrupt_primary()?;
+        self.servers.remove(&address);
+        Ok(())
+    }
+
+    fn interrupt_primary(&mut self) -> Result<(), String> {
         let primary = self.servers.remove(&self.primary).unwrap();
         self.run_second()?;
         self.servers.insert(self.primary, primary);
-        self.servers.remove(&address);
         Ok(())
     }
 

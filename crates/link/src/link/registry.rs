@@ -20,13 +20,15 @@ use crate::timing::SILENCE_LIMIT;
 pub(super) struct Memo {
     /// Stands for the lock of the holder's folder. A process that has this lock knows that the holder has ended.
     pub(super) lock_id: u64,
+    /// Whether the other link or a command has reached the holder. Nobody calls a clone.
+    pub(super) was_called: bool,
     pub(super) other_servers: Servers,
     pub(super) source_users: BTreeSet<Vec<u8>>,
     /// At a standby: the history of its data, as of the last second.
     pub(super) identity: Option<Identity>,
 }
 
-wire!(struct Memo { lock_id, other_servers, source_users, identity });
+wire!(struct Memo { lock_id, was_called, other_servers, source_users, identity });
 
 impl Memo {
     pub(super) fn of(record: &SiteRecord) -> Memo {

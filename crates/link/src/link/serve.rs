@@ -69,6 +69,7 @@ pub(super) fn run(options: Serve) -> Result<()> {
     let spool = Spool::open(&folder, saved.journal_id(), options.max_journal)?;
     let state = State {
         charge: Charge::Wanted,
+        was_called: false,
         stored_identity: None,
         site: saved.site,
         spool,
@@ -311,11 +312,7 @@ fn accept(link: &Arc<Link>, listener: &TcpListener, requests: &Sender<Request>) 
             drop(stranger);
             // The other end reports why its connection has failed.
             if let Ok(channel) = channel {
-                link.change_state(|state| {
-                    if state.charge == Charge::Vacant {
-                        state.charge = Charge::Wanted;
-                    }
-                });
+                link.state().was_called = true;
                 let _ = orders::serve(&link, channel, &requests);
             }
         });

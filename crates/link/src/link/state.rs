@@ -138,12 +138,14 @@ pub(super) enum Charge {
     Held,
     /// Another process has it. This one answers no call, so that callers find the other.
     Waiting,
-    /// That process has fallen silent, and this one waits for a call.
+    /// That process has fallen silent, or was never called. This one waits for a call.
     Vacant,
 }
 
 pub(super) struct State {
     pub(super) charge: Charge,
+    /// Whether a caller has proven the secret since this process last had to wait.
+    pub(super) was_called: bool,
     pub(super) site: Site,
     pub(super) spool: Arc<Spool>,
     pub(super) recording: Option<Arc<Recording>>,

@@ -311,7 +311,9 @@ fn a_link_without_its_folder_replaces_only_keys_of_its_own_source() {
 
 #[test]
 fn a_cloned_link_waits_and_a_replaced_one_opens_nothing() {
-    let pair = Pair::of([1, 1], Duration::ZERO);
+    let mut pair = Pair::of([1, 1], Duration::ZERO);
+    pair.links[0].kill();
+    await_that("the link is gone", || pair.status(1)["other"].to_string().contains("not connected"));
     let [east, west] = [0, 1].map(|at| pair.sites[at].node(0));
     std::fs::create_dir(pair.tools.path("clone")).unwrap();
     std::fs::copy(pair.tools.path("site-0/link-state"), pair.tools.path("clone/link-state")).unwrap();
@@ -321,7 +323,10 @@ fn a_cloned_link_waits_and_a_replaced_one_opens_nothing() {
         east.address(),
         pair.addresses[1]
     ));
+    await_that("the clone is in charge", || pair.status(1)["other"].to_string().contains("source"));
+    pair.links[0].restart();
     await_that("the clone waits", || clone.log().contains("another process is the link"));
+    pair.await_source();
     pair.tools.must(&pair.line("switch --to", 1));
 
     signal(pair.links[0].pid(), "-STOP");

@@ -32,7 +32,8 @@ impl Worker {
         let site = if stored.is_some() { self.saved.site } else { self.site_by_registration()? };
         let cached = self.record_of(site);
         let mut record = cached.claimed_by(self.process, stored.as_ref());
-        let memo = Memo { lock_id: self.link.lock_id, ..Memo::of(&record) };
+        let was_called = self.link.state().was_called;
+        let memo = Memo { lock_id: self.link.lock_id, was_called, ..Memo::of(&record) };
         record.memo = memo.encode();
         if let Some(stored) = &stored
             && ![cached.holder.process, self.process].contains(&stored.holder.process)
@@ -72,19 +73,24 @@ impl Worker {
 
     /// A process that has met a running holder may be a clone. So it also waits until the other link or an operator calls it.
     fn require_vacancy(&mut self, stored: Option<&SiteRecord>) -> Result<()> {
-        let is_of_other = stored.is_some_and(|stored| Memo::of(stored).lock_id != self.link.lock_id);
+        let memo = stored.map(Memo::of);
+        let is_of_other = memo.as_ref().is_some_and(|memo| memo.lock_id != self.link.lock_id);
+        let was_holder_called = memo.is_some_and(|memo| memo.was_called);
         let name = &self.saved.link_name;
         let servers = self.link.local.servers();
         let reports = servers.iter().filter_map(|server| server.asked_at.checked_sub(server.silence_of(name)?));
         let reported_at = reports.max().filter(|at| is_of_other && at.elapsed() < SILENCE_LIMIT);
         let mut state = self.link.state();
+        state.was_called |= was_holder_called && !is_of_other;
         if reported_at.is_some_and(|at| at > self.waiting_since) {
-            state.charge = Charge::Waiting;
+            state.charge = if was_holder_called { Charge::Waiting } else { Charge::Vacant };
+            state.was_called &= !was_holder_called;
             self.occupied_at = Instant::now();
         } else if state.charge == Charge::Waiting && self.occupied_at.elapsed() > SILENCE_LIMIT {
             state.charge = Charge::Vacant;
         }
         match state.charge {
+            Charge::Vacant if state.was_called => Ok(()),
             Charge::Waiting | Charge::Vacant => bail!(LastingError(WAITING_TEXT.to_owned())),
             _ if reported_at.is_some() => bail!("the previous process of this link may still run"),
             _ => Ok(()),
@@ -106,8 +112,10 @@ impl Worker {
     fn record_of(&self, site: Site) -> SiteRecord {
         let saved = &self.saved;
         let is_same_journal = site.journal_id(site.term) == saved.journal_id();
+        let was_called = self.link.state().was_called;
         let memo = Memo {
             lock_id: self.link.lock_id,
+            was_called,
             other_servers: saved.other_servers.clone(),
             source_users: saved.source_users.clone(),
             identity: if is_same_journal { self.link.standby_identity() } else { None },
@@ -154,7 +162,10 @@ impl Worker {
             Ok(Written::Refused) => {
                 log("Another process has taken charge of this site");
                 self.held = None;
-                self.link.change_state(|state| state.charge = Charge::Waiting);
+                self.link.change_state(|state| {
+                    state.charge = Charge::Waiting;
+                    state.was_called = false;
+                });
                 self.stop_recording();
                 self.waiting_since = Instant::now();
                 self.occupied_at = Instant::now();
