@@ -159,6 +159,11 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
         !self.member_ids.is_empty()
     }
 
+    /// Also counts those that no longer answer.
+    pub fn knows_sentinel(&self) -> bool {
+        self.nodes.values().any(|node| node.seen.as_ref().is_some_and(|seen| seen.is_sentinel()))
+    }
+
     pub fn set_doubted(&mut self, run_id: &str, is_doubted: bool) {
         if is_doubted && !Mistake::NoDoubt.is_planted() {
             self.doubted_run_ids.insert(run_id.to_owned());

@@ -1,7 +1,7 @@
 //! Decides which of two linked sites accepts writes.
 //!
-//! Each link stores its [`Site`] in its servers before it acts on it, and keeps telling it to the other link. The next state follows from the two
-//! states alone. So a lost message or a restart only delays a step.
+//! Each link stores its [`Site`] in its servers before it acts on it, and keeps telling it to the other link. The next state follows
+//! from the two states alone. So a lost message or a restart only delays a step.
 //!
 //! ```text
 //! switch:    east  Source ─► Closing ─► Closed ─────────────────────► Standby

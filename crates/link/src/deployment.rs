@@ -244,7 +244,10 @@ impl Deployment {
     pub(crate) fn confirm_primaries(&self) -> Result<()> {
         let since = Instant::now();
         retry(GRACE, || {
-            if let Some(late) = self.sentinels().iter().find(|sentinel| sentinel.asked_at < since) {
+            let sentinels = self.sentinels();
+            let why = "no Sentinel confirms the primary. Start one, or restart the link with the primary's address";
+            ensure!(!sentinels.is_empty() || !self.picture.lock().knows_sentinel(), LastingError(why.to_owned()));
+            if let Some(late) = sentinels.iter().find(|sentinel| sentinel.asked_at < since) {
                 self.refresh_topology_soon();
                 bail!("the Sentinel {} doesn't answer", late.address);
             }

@@ -132,6 +132,7 @@ pub(super) const LAYERS: &[Layer] = &[
             "quorate-access",
             "quorate-advice",
             "quorate-client",
+            "quorate-config",
             "quorate-formats",
             "quorate-grammar",
             "quorate-http",

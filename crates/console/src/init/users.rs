@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context as _, Result, anyhow};
 use quorate_config::shared::{Effect, SharedSettings, Subject};
 use quorate_stdx::UnixMs;
 
-use super::CONFIG;
-use super::folder::read;
-
+const CONFIG: &str = "quorate.conf";
 pub(super) const SHARED_SETTINGS: &str = "shared-settings.conf";
 /// The first line of that file until a server has written it.
 pub(super) const UNUSED_MARK: &str = "# The users of the original, from quorate init --from.\n";
@@ -57,5 +55,9 @@ fn read_own_users(directory: &Path, file: &str, users: &mut BTreeMap<Vec<u8>, Ve
 }
 
 fn read_if_present(path: &Path) -> Result<String> {
-    if path.is_file() { read(path) } else { Ok(String::new()) }
+    if !path.is_file() {
+        return Ok(String::new());
+    }
+    let text = quorate_stdx::file::read_text(path).with_context(|| format!("can't read {}", path.display()))?;
+    Ok(String::from_utf8_lossy(&text).into_owned())
 }

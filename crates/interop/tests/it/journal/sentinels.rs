@@ -51,3 +51,23 @@ fn a_switch_in_the_middle_of_a_failover_has_the_last_write_of_the_new_primary() 
     await_that("the switch succeeds", || tools.run(&format!("link switch --to {at}")).is_ok());
     assert_eq!(target.ask("GET order"), "paid");
 }
+
+#[test]
+fn no_earlier_answer_of_a_sentinel_is_enough_for_a_switch() {
+    let Some(Deployment { servers: _servers, sentinels }) = Deployment::start(&[Make::Ours; 2], &[Make::Ours], "")
+    else {
+        return;
+    };
+    let tools = Tools::new();
+    let target = Server::start(&[]);
+    let at = format!("127.0.0.1:{}", free_port());
+    let _link = tools.start(&format!(
+        "link serve {} --dir link --listen {at} --from {}",
+        target.address(),
+        sentinels[0].address()
+    ));
+    await_that("the link follows", || tools.run(&format!("link status {at}")).is_ok());
+    sentinels[0].signal("-STOP");
+    tools.run(&format!("link switch --to {at}")).require(1, "no Sentinel confirms");
+    sentinels[0].signal("-CONT");
+}

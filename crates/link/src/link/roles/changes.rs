@@ -13,8 +13,8 @@ use crate::spool::Spool;
 use crate::timing::{GRACE, LastingError, SILENCE_LIMIT, retry};
 use crate::units::shown_time;
 
-const NOT_WHOLE_ERROR: &str = "the standby has no consistent state for certain: its copy is not complete, or its link has lost the journal. \
-     --partial opens it with the keys that it has";
+const NOT_WHOLE_ERROR: &str = "the standby has no consistent state for certain: its copy is not complete, or its link has lost \
+     the journal. --partial opens it with the keys that it has";
 const OUTDATED_ERROR: &str = "nothing was changed: the other site runs, and this one lacks all writes since its promotion. To return \
                               without a loss, run quorate link rejoin, and then switch. To give these writes up, stop the other link first";
 
@@ -58,7 +58,10 @@ impl Worker {
 
     fn catch_up_with_old_servers(&mut self, is_forced: bool) -> Result<()> {
         retry(GRACE, || self.require_sole_writer())?;
-        self.link.source().confirm_primaries()?;
+        let confirmed = self.link.source().confirm_primaries();
+        if !is_forced {
+            confirmed?;
+        }
         self.late_writes = LateWrites::before_switch(self.link.source());
         let last = self.ensure_recording().await_cut(GRACE)?;
         // The operator may have just removed its cause.
