@@ -196,6 +196,20 @@ impl Site {
         matches!(self.role, Role::Standby | Role::Fenced).then_some(next)
     }
 
+    /// The state in which a site without keys follows a source of another pair; `None` if it doesn't.
+    pub fn joining_empty(self, peer: &Site) -> Option<Site> {
+        // A rebuilt site begins with its first role, although the other one has taken the writes since.
+        let is_rebuilt = self.role == Role::Source && self.term == 1 && peer.term > 1;
+        let site = if is_rebuilt { Site { role: Role::Standby, ..self } } else { self };
+        site.rejoined(Some(peer)).filter(|next| next.pair_id != self.pair_id)
+    }
+
+    /// The state of a source whose servers the other site has fenced, although the links have not met since.
+    #[must_use]
+    pub fn fenced_unheard(self) -> Site {
+        Site { term: self.term + 1, role: Role::Fenced, ..self }
+    }
+
     /// The state after a forced promotion; `None` if the role allows none. A standby has played its journal up to `batch`.
     pub fn promoted(self, batch: u64) -> Option<Site> {
         let origin = match self.role {

@@ -41,8 +41,13 @@ pub(super) fn run(options: &Restore) -> Result<()> {
     let wish = Wish { at: options.at, is_before_flush: options.before_flush };
     let ids = Vec::from_iter(journals.iter().map(|journal| journal.id));
     let chosen_end = match wish.start(&ids, &positions, &resumption::recall(&target)) {
+        Start::Refuse if target.primaries().iter().any(|primary| primary.is_closed_by_link()) => {
+            bail!(
+                "the target is a standby or a fenced site. Restore at the site that takes the writes, or into a new deployment"
+            )
+        }
         Start::Refuse => bail!(
-            "the target is a standby, or has a part of another backup. To reuse it, send JOURNAL RELEASE and FLUSHALL to each primary"
+            "the target was a standby, or has a part of another backup. To reuse it, send JOURNAL RELEASE and FLUSHALL to each primary"
         ),
         Start::Open { journal } => {
             println!("An earlier restore had all data already.");

@@ -8,7 +8,7 @@ use quorate_stdx::codec::Wire as _;
 
 use super::Remote;
 use super::message::{Contents, Order, Report};
-use super::state::Link;
+use super::state::{FENCED_SOURCE_TEXT, Link};
 use crate::deployment::Deployment;
 use crate::units::{shown_size, shown_time};
 
@@ -50,11 +50,13 @@ fn show_sides(gate: &mut Gate, link: &Remote, report: &Report) -> [Option<Conten
 
 pub(super) fn before_promotion(link: &Remote) -> Result<Gate> {
     let report = link.report()?;
-    ensure!(report.site.role != Role::Source, "nothing was changed: this site is the source already");
+    let is_fenced = matches!(report.site.role, Role::Fencing { .. } | Role::Fenced)
+        || report.problem.as_deref() == Some(FENCED_SOURCE_TEXT);
+    ensure!(report.site.role != Role::Source || is_fenced, "nothing was changed: this site is the source already");
     let mut gate = Gate::default();
     show_sides(&mut gate, link, &report);
     gate.add_loss("The other site accepts writes until it hears of the promotion.");
-    if matches!(report.site.role, Role::Fencing { .. } | Role::Fenced) {
+    if is_fenced {
         gate.add_loss("This site is fenced, and lacks all writes that the other one has taken since its promotion.");
     } else if let Some(time) = report.whole_at {
         gate.add_loss(format!("Its writes after {} may be missing here.", shown_time(time)));

@@ -23,7 +23,7 @@ use super::disk::Disk;
 use super::late_catalog::LateCatalog;
 use super::message::{Order, Progress, Standing};
 use super::registry::Registry;
-use super::state::{Link, STATE_FILE, Saved};
+use super::state::{FENCED_SOURCE_TEXT, Link, STATE_FILE, Saved};
 use super::{fence, peer, set_aside};
 use crate::deployment::Facts;
 use crate::frame::BatchId;
@@ -230,8 +230,7 @@ impl Worker {
         if site.pair_id == 0 && next.pair_id != 0 {
             self.require_nothing_to_lose(&next)?;
         }
-        if let Some(joined) = next.rejoined(Some(&peer.site))
-            && joined.pair_id != next.pair_id
+        if let Some(joined) = next.joining_empty(&peer.site)
             && self.link.local.count_keys()? == 0
         {
             next = joined;
@@ -333,8 +332,7 @@ impl Worker {
         if is_fenced && next != site {
             return self.enter_state(next);
         }
-        let why = "the other site was promoted, and has fenced these servers. Connect the links again";
-        ensure!(!is_fenced, LastingError(why.to_owned()));
+        ensure!(!is_fenced, LastingError(FENCED_SOURCE_TEXT.to_owned()));
         Ok(())
     }
 

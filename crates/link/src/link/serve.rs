@@ -47,7 +47,7 @@ pub(super) fn run(options: Serve) -> Result<()> {
     let is_ours = is_same_task && (loaded.is_some() || Spool::list(&folder)?.is_empty());
     ensure!(
         is_ours && !saved.is_ended,
-        "{} belongs to a link that has ended, or to another task. Use an empty --dir",
+        "{} belongs to a link that has ended, or to another task. Use an empty --dir, or move that folder away",
         folder.display()
     );
     let listener = TcpListener::bind((&*listen.host, listen.port))

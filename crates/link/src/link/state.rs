@@ -1,5 +1,6 @@
 //! The state that the threads of a link share, and the part of it that `--dir` caches.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -27,6 +28,8 @@ use crate::timing::GRACE;
 /// The file in `--dir`.
 pub(crate) const STATE_FILE: &str = "link-state";
 
+pub(super) const FENCED_SOURCE_TEXT: &str = "the other site was promoted, and has fenced these servers. Connect the links again. If \
+                                             that site is lost, run quorate link promote here";
 pub(super) const WAITING_TEXT: &str = "another process is the link of this site, so this one changes nothing. It takes over if that one \
                                        ends, and the other site or a command calls it";
 
@@ -360,15 +363,17 @@ fn problem_between_sites(state: &State, peer: Option<&Standing>) -> Option<Strin
         None => broken
             .unwrap_or("the other link doesn't connect to this one. Check that it runs, its --peer, and the network"),
         Some(other) if other.role.writes_journal() && site.role.writes_journal() && other.pair_id != site.pair_id => {
-            "both links have begun as a source. Start one with --standby, an empty --dir and empty servers"
+            "both links have begun as a source. Start that of the standby with --standby, an empty --dir and empty servers"
         }
         Some(other) if other.pair_id != site.pair_id && other.pair_id != 0 && site.pair_id != 0 => {
             "the source has begun anew, so the standby keeps its data. If its link has the wrong servers, correct that. Otherwise \
              quorate link rejoin at the standby replaces the data"
         }
-        Some(other) if other.role == Role::Standby && site.role == Role::Standby => {
-            "both links are standbys. Promote one"
-        }
+        Some(other) if other.role == Role::Standby && site.role == Role::Standby => match site.term.cmp(&other.term) {
+            Ordering::Greater => "both links are standbys. Promote this site, which has the later term",
+            Ordering::Less => "both links are standbys. Promote the other site, which has the later term",
+            Ordering::Equal => "both links are standbys. Promote one",
+        },
         Some(_) => broken?,
     };
     Some(text.to_owned())

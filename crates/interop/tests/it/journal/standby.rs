@@ -551,3 +551,22 @@ fn a_replaced_site_that_returns_is_fenced_and_not_taken_for_the_peer() {
     heir.node(0).order("SET next 1");
     await_data("the standby goes on", || pair.sites[1].node(0).ask("GET next") == "1");
 }
+
+#[test]
+fn a_fenced_site_is_promoted_when_the_other_one_is_lost_too_and_a_rebuilt_one_follows() {
+    let mut pair = Pair::of([1, 1], Duration::ZERO);
+    pair.links[0].kill();
+    pair.tools.must(&pair.line("promote --yes", 1));
+    pair.sites[0].node(0).await_info("journal_read_only", "1");
+    pair.lose_folder(1);
+    pair.links[0].restart();
+    await_that("the link finds the fence", || pair.status(0)["problem"].to_string().contains("promote here"));
+    assert!(pair.tools.must(&pair.line("promote --yes", 0)).contains("lacks all writes"));
+    pair.sites[0].node(0).order("SET a 1");
+
+    let rebuilt = Site::start(1, 0);
+    let [east, west] = pair.addresses;
+    let _link =
+        pair.tools.start(&format!("link serve {} --dir site-1 --listen {west} --peer {east}", rebuilt.address()));
+    await_data("the rebuilt site follows", || rebuilt.node(0).ask("GET a") == "1");
+}

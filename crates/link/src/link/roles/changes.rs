@@ -118,7 +118,10 @@ impl Worker {
     }
 
     fn promote(&mut self, until: Until) -> Result<String> {
-        let site = self.saved.site;
+        let mut site = self.saved.site;
+        if site.role == Role::Source && self.player.positions()?.contains(&Some(Position::VOID)) {
+            site = site.fenced_unheard();
+        }
         let peer = self.link.state().connected_peer().map(|peer| peer.site);
         ensure!(!peer.is_some_and(|peer| site.is_replaced_by(&peer)), OUTDATED_ERROR);
         let batch = if site.role == Role::Standby { self.catch_up(until).context("nothing was changed")? } else { 0 };

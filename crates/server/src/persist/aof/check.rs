@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
-use quorate_formats::aof::{Annotation, Error, Item, Manifest, Reader};
+use quorate_formats::aof::{Annotation, Audit, Error, Item, Manifest, Reader, Rest};
 use quorate_formats::rdb;
 use quorate_stdx::UnixMs;
 
@@ -149,6 +149,16 @@ impl Check<'_> {
         if let Some(complaint) = &found.complaint {
             writeln!(self.out, "{}", complaint.replace("{name}", name))?;
         }
+        if begin == 0
+            && found.complaint.is_none()
+            && let Some(at) = find_wrong_checksum(path, size)?
+        {
+            // A cut here would hide from the server that it has lost writes.
+            let remedy = "A server with sync-replication cuts it there at its start, and gets the rest from its peers.";
+            return Ok(Verdict::Invalid(format!(
+                "AOF {name} is not valid: the write at byte {at} has a wrong checksum. {remedy}"
+            )));
+        }
         let upto = found.valid;
         let line = found.lines + 1;
         let diff = size - found.valid;
@@ -214,6 +224,17 @@ impl Check<'_> {
         }
         Ok(Verdict::Cut(format!("Successfully truncated AOF {name} to timestamp {moment}")))
     }
+}
+
+/// A last write without its checksum is no damage.
+fn find_wrong_checksum(path: &Path, size: u64) -> io::Result<Option<u64>> {
+    let mut file = BufReader::new(File::open(path)?);
+    let mut audit = Audit::default();
+    let Some(at) = audit.find_flaw((&mut file).take(size), size)? else { return Ok(None) };
+    let mut rest = Rest::default();
+    file.seek(SeekFrom::Start(at))?;
+    rest.add(file.take(size - at), at)?;
+    Ok((!audit.is_torn(&rest)).then_some(at))
 }
 
 /// The result of reading a file's requests.
