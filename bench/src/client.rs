@@ -29,7 +29,6 @@ impl Client {
     /// One field of `INFO section`; empty if the server does not have it.
     pub(super) fn info(&mut self, section: &str, field: &str) -> Result<String> {
         let text = self.call(&["INFO", section])?;
-        let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-        Ok(value.unwrap_or_default().trim().to_owned())
+        Ok(quorate_stdx::info::field(&text, field).unwrap_or_default().to_owned())
     }
 }

@@ -2,14 +2,15 @@
 //!
 //! A process is known by its run ID, so no address counts for a node before that node has answered there.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Error, Result, anyhow, bail};
 use quorate_client::{Login, Reply};
-use quorate_topology::{Address, Channels, Cluster, Fault, Info, Question, Watched, part};
+use quorate_topology::{Address, Channels, Cluster, Fault, Info, Question, part};
+pub use quorate_topology::{Hello, Neighbours};
 
 use crate::connection::Connection;
 use crate::failure::fault_of;
@@ -19,6 +20,8 @@ use crate::target::{OWN_PORT, PLAIN_PORT, Target};
 const HEAD_START: Duration = Duration::from_millis(250);
 /// The longest wait for the hello of a Sentinel. Each sends one every 2 s.
 const HELLO_WAIT: Duration = Duration::from_millis(4500);
+/// The number of nodes that are visited at the same time.
+const AT_ONCE: usize = 16;
 /// The ports of a profile for the cluster bus and for metrics.
 const MUTE_PORTS: [u16; 2] = [16380, 9121];
 
@@ -205,36 +208,22 @@ impl Entry {
     }
 }
 
-/// The other nodes as one server or Sentinel sees them.
-#[derive(Default)]
-pub struct Neighbours {
-    pub cluster: Option<Cluster>,
-    /// The primaries of a Sentinel. `None` for a server.
-    pub watched: Option<Vec<Watched>>,
-    /// The servers with data that it names.
-    pub servers: Vec<Address>,
+/// Asks the node with this INFO for the others.
+pub fn neighbours(connection: &mut Connection, info: &Info) -> Result<Neighbours> {
+    let answer = Neighbours::question(info).map(|question| connection.call(&question.words())).transpose()?;
+    Ok(Neighbours::read(info, &answer.unwrap_or(Reply::Null)))
 }
 
-impl Neighbours {
-    /// Asks the node with this INFO.
-    pub fn ask(connection: &mut Connection, info: &Info) -> Result<Neighbours> {
-        let mut found = Neighbours::default();
-        if info.get("sentinel_masters").is_some() {
-            let watched = Watched::list(&connection.call(&["SENTINEL", "MASTERS"])?);
-            found.servers.extend(watched.iter().map(|group| group.primary.clone()));
-            found.watched = Some(watched);
-        } else if info.flag("cluster_enabled") {
-            let cluster = read_cluster(connection)?;
-            let members = cluster.members.iter().filter(|member| !member.has("handshake"));
-            found.servers.extend(members.filter_map(|member| member.address.clone()));
-            found.cluster = Some(cluster);
-        } else {
-            found.servers.extend(info.primary());
-            let address_of = |replica| Address::of(part(replica, "ip")?, part(replica, "port")?);
-            found.servers.extend(info.numbered("slave").filter_map(|(_, replica)| address_of(replica)));
-        }
-        Ok(found)
+/// Visits several nodes at a time, so that a host that is gone delays only its group. The results have the order of `nodes`.
+pub fn visit_all<N: Sync, T: Send>(nodes: &[N], visit: impl Fn(&N) -> T + Sync) -> Vec<T> {
+    let mut results = Vec::new();
+    for group in nodes.chunks(AT_ONCE) {
+        std::thread::scope(|scope| {
+            let begun = Vec::from_iter(group.iter().map(|node| scope.spawn(|| visit(node))));
+            results.extend(begun.into_iter().map(|thread| thread.join().expect("a visit returns its errors")));
+        });
     }
+    results
 }
 
 pub fn read_cluster(connection: &mut Connection) -> Result<Cluster> {
@@ -262,13 +251,14 @@ impl Survey {
     pub fn take(first: Connection, login: &Login) -> Result<Survey> {
         let mut survey = Survey::default();
         let mut tried = BTreeSet::from([first.peer.into()]);
-        let mut queue = VecDeque::from(survey.visit(first)?);
-        while let Some(address) = queue.pop_front() {
-            let is_new = tried.insert(address.clone());
-            if is_new {
-                match Connection::open(&address, login).and_then(|node| survey.visit(node)) {
-                    Ok(others) => queue.extend(others),
-                    Err(error) => survey.unreachable.push((address, error)),
+        let mut named = BTreeSet::from_iter(survey.visit(first)?);
+        while !named.is_empty() {
+            let new = Vec::from_iter(named.difference(&tried).cloned());
+            tried.append(&mut named);
+            for (address, opened) in new.iter().zip(visit_all(&new, |address| Connection::open(address, login))) {
+                match opened.and_then(|node| survey.visit(node)) {
+                    Ok(others) => named.extend(others),
+                    Err(error) => survey.unreachable.push((address.clone(), error)),
                 }
             }
         }
@@ -283,7 +273,7 @@ impl Survey {
         if !is_new {
             return Ok(Vec::new());
         }
-        let Neighbours { cluster, watched, mut servers } = Neighbours::ask(&mut node, &info)?;
+        let Neighbours { cluster, watched, mut servers } = neighbours(&mut node, &info)?;
         let own = cluster.as_ref().and_then(|cluster| cluster.myself()?.address.as_ref());
         servers.retain(|address| Some(address) != own);
         if watched.is_none() {
@@ -293,42 +283,19 @@ impl Survey {
     }
 }
 
-/// The message by which a Sentinel introduces itself at the servers that it watches.
-#[derive(Debug, Clone)]
-pub struct Hello {
-    pub sentinel: Address,
-    /// The name of the primary.
-    pub name: String,
-    pub primary: Address,
-}
-
-impl Hello {
-    /// Waits for one at a server. Returns `None` at once if no Sentinel listens there.
-    pub fn hear(mut server: Connection) -> Result<Option<Hello>> {
-        let listeners = server.call(&Question::Listeners.words())?;
-        if listeners.items().last().and_then(Reply::integer).unwrap_or(0) == 0 {
-            return Ok(None);
-        }
-        server.call(&Channels::Hellos.words())?;
-        let deadline = Instant::now() + HELLO_WAIT;
-        while let Some(left) = deadline.checked_duration_since(Instant::now()) {
-            let message = server.client.receive_within(left)?;
-            if let Some(hello) = message.and_then(|message| Hello::parse(&message.items().last()?.text())) {
-                return Ok(Some(hello));
-            }
-        }
-        Ok(None)
+/// Waits for the hello of a Sentinel at a server. Returns `None` at once if no Sentinel listens there.
+pub fn hear_hello(mut server: Connection) -> Result<Option<Hello>> {
+    let listeners = server.call(&Question::Listeners.words())?;
+    if listeners.items().last().and_then(Reply::integer).unwrap_or(0) == 0 {
+        return Ok(None);
     }
-
-    fn parse(payload: &str) -> Option<Hello> {
-        let [host, port, _id, _epoch, name, primary_host, primary_port, ..] = Vec::from_iter(payload.split(','))[..]
-        else {
-            return None;
-        };
-        Some(Hello {
-            sentinel: Address::of(host, port)?,
-            name: name.to_owned(),
-            primary: Address::of(primary_host, primary_port)?,
-        })
+    server.call(&Channels::Hellos.words())?;
+    let deadline = Instant::now() + HELLO_WAIT;
+    while let Some(left) = deadline.checked_duration_since(Instant::now()) {
+        let message = server.client.receive_within(left)?;
+        if let Some(hello) = message.and_then(|message| Hello::parse(&message.items().last()?.text())) {
+            return Ok(Some(hello));
+        }
     }
+    Ok(None)
 }

@@ -24,10 +24,10 @@ pub use async_connection::{AsyncConnection, call_once};
 pub use connection::{Closer, Connection, dial, text};
 pub use failure::{LastingError, fault_of, is_tls_mismatch, refusal};
 pub use gate::{Gate, REPLACED_FOLDER};
-pub use options::{LoginOptions, Variables, secret, secret_in};
+pub use options::{LoginOptions, Variables, password_in, passwords_in, secret, secret_in};
 pub use quorate_client::{ANSWER_TIMEOUT, Login};
 pub use quorate_topology::Address;
-pub use target::{ADDRESSES, TARGET_HELP, Target, percent_decoded, port_of_host};
+pub use target::{ADDRESSES, InitFile, TARGET_HELP, TRIAL_LIST, Target, percent_decoded, port_of_host};
 
 /// The way forward if a source refuses a command that a link needs.
 pub const ONE_TIME_COPY: &str =

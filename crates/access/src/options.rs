@@ -141,3 +141,18 @@ impl LoginOptions {
         words
     }
 }
+
+/// The first line of a password file, without the blanks at its end.
+pub fn password_in(path: &Path) -> Result<String> {
+    let password = secret_in(path)?.trim_end().to_owned();
+    anyhow::ensure!(!password.is_empty(), "the first line of {} is empty; write the password there", path.display());
+    Ok(password)
+}
+
+/// The passwords to try for that file. An earlier release may have set one that ends in blanks.
+pub fn passwords_in(path: &Path) -> Result<Vec<String>> {
+    let line = secret_in(path)?;
+    let mut passwords = vec![line.trim_end().to_owned(), line];
+    passwords.dedup();
+    Ok(passwords)
+}

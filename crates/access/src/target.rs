@@ -1,6 +1,7 @@
 //! The argument by which a command names a deployment.
 
 mod files;
+mod init_file;
 mod url;
 
 use std::fmt;
@@ -11,11 +12,12 @@ use anyhow::{Context as _, Result, ensure};
 use quorate_tls::Encryption;
 use quorate_topology::Address;
 
-pub use files::{ADDRESSES, port_of_host};
+pub use files::{ADDRESSES, TRIAL_LIST, port_of_host};
+pub use init_file::InitFile;
 pub use url::percent_decoded;
 
 /// The help text of an argument that is a [`Target`].
-pub const TARGET_HELP: &str = "The deployment: a folder of quorate init, a host's folder or config file, a redis:// or rediss:// URL, \
+pub const TARGET_HELP: &str = "The deployment: a folder of quorate init or up, a host's folder or config file, a redis:// or rediss:// URL, \
                                or HOST:PORT of any of its nodes, with commas or spaces.";
 
 /// The ports of a node with a profile.

@@ -5,6 +5,7 @@ mod member;
 use std::time::Duration;
 
 use quorate_advice::Advice;
+use quorate_stdx::Mono;
 
 use crate::{Epoch, NodeId, Slots, TransferId};
 
@@ -64,6 +65,9 @@ pub enum Event {
     ElectionStarted(Epoch),
     #[error("Failover election won: I'm the new master. configEpoch set to {0} after successful failover")]
     ElectionWon(Epoch),
+    /// `since` is the first sign that the old primary took no writes; `None` if this node has not seen that begin.
+    #[error("This node takes over from node {from}, {cause}")]
+    TookOver { from: NodeId, cause: &'static str, since: Option<Mono> },
     #[error("Currently unable to failover: Failover attempt expired.")]
     ElectionExpired,
     #[error("Failover auth granted to {to} for epoch {epoch}")]
@@ -155,7 +159,7 @@ impl Event {
             Event::Failed(_) | Event::FailedSays { .. } | Event::ProcessGone(_) => Level::Notice,
             Event::ExportBegins { .. } | Event::ImportBegins { .. } | Event::TransferEnded { .. } => Level::Notice,
             Event::ClearedReplica(_) | Event::ClearedReturned(_) | Event::HandshakeDone(_) => Level::Notice,
-            Event::Balance(_) => Level::Notice,
+            Event::Balance(_) | Event::TookOver { .. } => Level::Notice,
             _ => Level::Warning,
         }
     }

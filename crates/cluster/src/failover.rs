@@ -1,5 +1,6 @@
 //! Detects failed nodes, and decides which replica takes over.
 
+mod cause;
 pub(crate) mod crash;
 pub(crate) mod data_port;
 pub(crate) mod election;

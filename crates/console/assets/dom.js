@@ -61,6 +61,12 @@ export function span(seconds) {
 
 export const clock = (ms) => new Date(ms).toLocaleTimeString("en-GB", { hour12: false });
 
+// The time of an event, with its day unless that is today.
+export function dated(ms) {
+  const day = (date) => date.toLocaleDateString("en-GB", { day: "numeric", month: "short" });
+  return new Date(ms).toDateString() === new Date().toDateString() ? clock(ms) : `${clock(ms)} ${day(new Date(ms))}`;
+}
+
 // A time that may be days ago.
 export const moment = (ms) => new Date(ms).toLocaleString("en-GB", { weekday: "short", hour: "2-digit", minute: "2-digit", hour12: false });
 

@@ -1,6 +1,6 @@
 // The parts with text: problems, running actions, the table of nodes, the timeline, one node, and the steps of a failover.
 
-import { by, bytes, clock, counted, duration, h, label, number, percent, role, shorten, show, span, tone } from "./dom.js";
+import { by, bytes, clock, counted, dated, duration, h, label, number, percent, role, shorten, show, span, tone } from "./dom.js";
 
 const SHOWN = 5;
 
@@ -178,8 +178,8 @@ export function timeline(state, short, all, toggle, open, choose) {
       ? h("div", { class: "what" }, h("span", { class: "summary" }, shorten(story.summary, short)), h("button", { class: "link-button explain", type: "button", onclick: () => open(story.number) }, "Explain"))
       : h("div", { class: "what" }, who, " ", shorten(line.text, short), line.count > 1 && h("span", { class: "count" }, `  ×${line.count}`));
     return h("li", { class: `event ${line.tone} ${story ? "story" : ""}`, "data-kind": line.kind },
-      h("time", { datetime: new Date(line.at).toISOString() }, clock(line.at)), h("span", { class: "bead", "aria-hidden": "true" }), what);
-  }) : h("li", { class: "empty" }, "No events since the dashboard was started."));
+      h("time", { datetime: new Date(line.at).toISOString() }, dated(line.at)), h("span", { class: "bead", "aria-hidden": "true" }), what);
+  }) : h("li", { class: "empty" }, "No events yet."));
 }
 
 export function drawer(node, state, act, close) {

@@ -1,6 +1,6 @@
 // The first screen of a cluster with one shard: the answers that an operator wants first, and a card for each host.
 
-import { by, bytes, clock, h, shorten, show, span, tone } from "./dom.js";
+import { by, bytes, clock, dated, h, shorten, show, span, tone } from "./dom.js";
 
 export function draw(state, short, chosen, choose) {
   const shard = state.shard;
@@ -44,7 +44,7 @@ function leader(state, shard, short) {
   if (state.verdict === "down") return { ...answer, tone: "bad", word, why: "Writes may fail; see the problems." };
   const sentences = [primary.sync_members ? `Sync set of ${primary.sync_members}.` : "Writes wait for no replica."];
   const failover = state.stories.at(-1);
-  if (failover?.to === primary.address) sentences.push(`Took over from ${short(failover.from)} at ${clock(failover.at)}.`);
+  if (failover?.to === primary.address) sentences.push(`Took over from ${short(failover.from)} at ${dated(failover.at)}.`);
   return { ...answer, tone: "plain", word, why: sentences.join(" ") };
 }
 

@@ -115,7 +115,8 @@ pub fn start(address: SocketAddr, node: SocketAddr, password: Option<String>) ->
 }
 
 /// Serves the page forever.
-async fn serve(listener: TcpListener, mut watch: Watch, gate: gate::Gate) {
+async fn serve(listener: TcpListener, watch: Watch, gate: gate::Gate) {
+    let mut watch = watch.with_records();
     let login = watch.login().clone();
     let (board, mut requests) = Board::new();
     let may_act = gate.token.is_some();
@@ -138,7 +139,7 @@ async fn serve(listener: TcpListener, mut watch: Watch, gate: gate::Gate) {
                 () = jobs.progress() => {}
                 () = tokio::time::sleep_until(due) => {}
             }
-            let newest = watch.explorer().events().back().map_or(0, |event| event.number);
+            let newest = watch.explorer().event_count();
             let has_news = newest != last_event || jobs.has_news();
             let age = published.elapsed();
             // A client that has started a job must find it in the next state.

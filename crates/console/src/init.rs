@@ -10,13 +10,15 @@ mod folder;
 mod haproxy;
 mod host;
 pub(crate) mod password;
+mod snapshot;
 mod standby;
 mod upkeep;
 mod users;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
+use quorate_access::{InitFile, password_in};
 use serde_json::{Value, json};
 
 use self::certificates::{Authority, Identity};
@@ -44,6 +46,7 @@ const PASSWORD: &str = "password";
                   quorate init shop --add db4 db5 db6       three more hosts make a second shard\n  \
                   quorate init shop --remove db2            db2 is gone for good\n  \
                   quorate init shop --renew                 new certificates for all hosts\n  \
+                  quorate init shop --hosts db1 db2 db3 --from dump.rdb\n  \
                   quorate init staging --hosts st1 st2 st3 --from copy-of-db1"
 )]
 pub(crate) struct Options {
@@ -79,7 +82,7 @@ pub(crate) struct Options {
     /// Write a standby of the deployment in this folder, with its profile, CA and password, and a link for each site.
     #[arg(long, value_name = "FOLDER", conflicts_with_all = ["add", "remove", "renew", "no_tls", "profile"])]
     standby_of: Option<PathBuf>,
-    /// Begin with the data in these copies of servers' directories, at least one for each shard. They are only read.
+    /// Begin with the data in a dump.rdb, or in these copies of servers' directories, at least one for each shard. They are only read.
     #[arg(long, value_name = "DIRECTORY", num_args = 1.., conflicts_with_all = ["add", "remove", "renew", "standby_of", "profile"])]
     from: Vec<PathBuf>,
 }
@@ -321,23 +324,29 @@ impl Plan {
             "{} belongs to one host; name the folder of the whole deployment, which has {PLAN}",
             folder.display()
         );
-        let text = read(&folder.join(PLAN)).context("quorate init has not written this folder; begin with --hosts")?;
-        let password = read(&folder.join(PASSWORD))?;
-        let hosts = read(&folder.join(HOSTS))?;
-        let parse = |stored: Value| {
-            let aliases = stored["aliases"].as_array()?.iter().map(|alias| Host::parse(alias.as_str()?).ok());
-            Some(Plan {
-                profile: stored["profile"].as_str()?.to_owned(),
-                secret: stored["secret"].as_str()?.to_owned(),
-                password: password.trim_end_matches(['\r', '\n']).to_owned(),
-                aliases: aliases.collect::<Option<_>>()?,
-                seeds: hosts.split_whitespace().map(|host| Host::parse(host).ok()).collect::<Option<_>>()?,
-                has_tls: stored["tls"].as_bool()?,
-                sentinel_name: stored["sentinel_name"].as_str().map(str::to_owned),
-            })
-        };
-        let plan = serde_json::from_str(&text).ok().and_then(parse).filter(|plan| !plan.seeds.is_empty());
-        plan.with_context(|| format!("can't parse {PLAN} or {HOSTS} in {}", folder.display()))
+        ensure!(
+            !matches!(folder.join(PLAN).try_exists(), Ok(false)),
+            "{} has no {PLAN}, so quorate init has not written it; begin with --hosts",
+            folder.display()
+        );
+        let stored = InitFile::read(&folder.join(PLAN))?;
+        let text = |value: &Value| value.as_str().map(str::to_owned);
+        let hosts = |value: &Value| value.as_array()?.iter().map(|host| Host::parse(host.as_str()?).ok()).collect();
+        let optional_text = |value: &Value| if value.is_null() { Some(None) } else { text(value).map(Some) };
+        let profile = |value: &Value| text(value).filter(|name| name == "store" || name == "cache");
+        let list = folder.join(HOSTS);
+        let seed =
+            |name| Host::parse(name).map_err(|why| anyhow::anyhow!("can't use '{name}' in {}: {why}", list.display()));
+        let names = read(&list)?;
+        Ok(Plan {
+            profile: stored.field("profile", "\"store\" or \"cache\"", profile)?,
+            secret: stored.field("secret", "the hosts' cluster-secret in quotes", text)?,
+            password: password_in(&folder.join(PASSWORD))?,
+            aliases: stored.field("aliases", "a list of host names, or []", hosts)?,
+            seeds: names.split_whitespace().map(seed).collect::<Result<_>>()?,
+            has_tls: stored.has_tls()?,
+            sentinel_name: stored.field("sentinel_name", "a name in quotes", optional_text)?,
+        })
     }
 
     fn write_host(

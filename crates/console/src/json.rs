@@ -12,6 +12,7 @@ pub(crate) fn topology(topology: &Topology, health: &Health) -> Value {
         |warning: &Problem| json!({ "node": warning.node.as_ref().map(Address::to_string), "text": warning.text });
     json!({
         "verdict": verdict(health.verdict),
+        "experience": topology.experience(health),
         "warnings": health.warnings.iter().map(warning).collect::<Vec<_>>(),
         "problems": health.problems.iter().map(|problem| json!({
             "verdict": verdict(problem.verdict),

@@ -1,4 +1,4 @@
-//! The views of a deployment for operators: `quorate status`, `top` and `dashboard`. Also `quorate init`, `password` and `handover`, and
+//! The views of a deployment for operators: `quorate status`, `doctor`, `events`, `top` and `dashboard`. Also `quorate init`, `password` and `handover`, and
 //! `up`, `down` and `chaos` for local deployments.
 //!
 //! All of them see a deployment from outside, as `quorate-topology` explores it. They know nothing of our server, so they work with
@@ -14,6 +14,8 @@ extern crate quorate_stdx;
 
 mod cli;
 mod dashboard;
+mod doctor;
+mod events;
 mod handover;
 mod history;
 mod init;
@@ -48,8 +50,21 @@ const FAILURE: u8 = 1;
 struct WrongArguments(String);
 
 /// The subcommands of `quorate` that this crate implements.
-pub const COMMANDS: &[&str] =
-    &["chaos", "cli", "dashboard", "down", "handover", "init", "password", "set-aside", "status", "top", "up"];
+pub const COMMANDS: &[&str] = &[
+    "chaos",
+    "cli",
+    "dashboard",
+    "doctor",
+    "down",
+    "events",
+    "handover",
+    "init",
+    "password",
+    "set-aside",
+    "status",
+    "top",
+    "up",
+];
 
 /// The command line of each of [`COMMANDS`].
 pub fn commands() -> Vec<clap::Command> {
@@ -57,7 +72,9 @@ pub fn commands() -> Vec<clap::Command> {
         local::Chaos::command(),
         cli::Options::command(),
         dashboard::Options::command(),
+        doctor::Options::command(),
         local::Down::command(),
+        events::Options::command(),
         handover::Options::command(),
         init::Options::command(),
         init::password::Options::command(),
@@ -74,6 +91,8 @@ pub fn run(command: &str, words: &[OsString]) -> ExitCode {
         "dashboard" => perform("quorate dashboard", words, FAILURE, dashboard::show),
         "chaos" => perform("quorate chaos", words, FAILURE, local::play),
         "cli" => perform("quorate cli", words, FAILURE, cli::run),
+        "doctor" => perform("quorate doctor", words, status::UNKNOWN, doctor::run),
+        "events" => perform("quorate events", words, status::UNKNOWN, events::show),
         "down" => perform("quorate down", words, FAILURE, local::down),
         "handover" => perform("quorate handover", words, FAILURE, handover::hand_over),
         "init" => perform("quorate init", words, FAILURE, init::run),

@@ -37,7 +37,7 @@ pub(crate) struct DeploymentFolder {
 #[command(
     name = "quorate down",
     about = "Stop a deployment that quorate up started",
-    after_help = "Examples:\n  quorate down            stops the processes and keeps their data\n  \
+    after_help = "Examples:\n  quorate down            stops the processes and keeps their data for the next quorate up\n  \
                   quorate down --delete   also deletes the folder with all data"
 )]
 pub(crate) struct Down {

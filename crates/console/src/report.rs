@@ -54,7 +54,10 @@ pub(crate) fn report(topology: &Topology, health: &Health) -> String {
     };
     add(&mut text, "backups and links", topology.journals().into_iter().map(row).collect());
     let row = |problem: &Problem| {
-        vec![plain(&problem.node.as_ref().map(|node| topology.label(node)).unwrap_or_default()), plain(&problem.text)]
+        vec![
+            plain(&problem.node.as_ref().map(|node| topology.label(node)).unwrap_or_default()),
+            plain(&topology.with_names(&problem.text)),
+        ]
     };
     let judged = |problem: &Problem| [vec![json::verdict(problem.verdict).to_owned()], row(problem)].concat();
     add(&mut text, "problems", health.problems.iter().map(judged).collect());
@@ -86,11 +89,15 @@ pub(crate) fn conclusion(topology: &Topology, health: &Health) -> String {
         Some(_) => format!("{nodes}, read-only"),
         None => nodes,
     };
-    match (health.verdict, health.problems.len()) {
+    let verdict = match (health.verdict, health.problems.len()) {
         (HealthVerdict::Healthy, _) if !health.warnings.is_empty() => format!("healthy: {nodes}, with warnings"),
         (HealthVerdict::Healthy, _) => format!("healthy: {nodes}, nothing is wrong"),
         (verdict, 1) => format!("{}: {nodes}, one problem", json::verdict(verdict)),
         (verdict, count) => format!("{}: {nodes}, {count} problems", json::verdict(verdict)),
+    };
+    match topology.experience(health) {
+        Some(experience) => format!("{verdict}. {experience}"),
+        None => verdict,
     }
 }
 
@@ -100,7 +107,7 @@ fn section(title: &str, rows: &[Vec<String>]) -> String {
 }
 
 /// Adds a section, unless it is empty.
-fn add(text: &mut String, title: &str, rows: Vec<Vec<String>>) {
+pub(crate) fn add(text: &mut String, title: &str, rows: Vec<Vec<String>>) {
     if !rows.is_empty() {
         *text += &section(title, &rows);
     }
@@ -183,13 +190,13 @@ pub(crate) fn ranges(slots: &[SlotRange]) -> String {
     }
 }
 
-/// Describes the sync set of a primary. Without two answers of the server, the delay is the average since its start.
+/// Describes the sync set of a primary.
 pub(crate) fn sync_set(facts: &Facts) -> Option<String> {
     let mut text = format!("sync set of {}", facts.sync_members?);
     if facts.sync_lagging > 0 {
         text += &format!(", {} lagging", facts.sync_lagging);
     }
-    if let Some(micros) = facts.recent.unwrap_or(facts.totals.work).reply_delay() {
+    if let Some(micros) = facts.recent.map_or(facts.reply_delay, |work| work.reply_delay()) {
         text += &format!(", replies wait {:.1} ms", micros as f64 / 1000.0);
     }
     Some(text)

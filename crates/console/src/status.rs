@@ -1,9 +1,7 @@
 //! `quorate status`: explores a deployment once, prints its state, and reports its health as exit status.
 
-use std::time::Duration;
-
 use quorate_access::{Login, TARGET_HELP, Target, call_once, is_tls_mismatch};
-use quorate_topology::{Address, Explorer, HealthVerdict, Problem, Topology};
+use quorate_topology::{Address, HealthVerdict, Problem, Topology};
 
 use crate::init::FEWEST_HOSTS;
 use crate::local::RosterFolder;
@@ -12,8 +10,6 @@ use crate::report;
 use crate::watch::Watch;
 use crate::{json, text};
 
-/// The time limit is this many times the limit of an answer, plus 5 s.
-const ROUNDS: u32 = 6;
 /// The exit status if the state is unknown.
 pub(crate) const UNKNOWN: u8 = 3;
 
@@ -63,10 +59,8 @@ pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
         let target = target.one_node().unwrap_or(target);
         return Ok(probe(&target.addresses, login, options.quiet).await);
     }
-    let timeout = login.limit * ROUNDS + Duration::from_secs(5);
     let mut watch = Watch::following(&target, roster, login);
-    let explored = watch.until("exploring the deployment", Explorer::is_settled);
-    let is_whole = tokio::time::timeout(timeout, explored).await.is_ok();
+    let is_whole = watch.explore().await;
     let topology = watch.explorer().topology();
     let mut health = if options.nodes_only { topology.health_of_nodes() } else { topology.health() };
     let access = options.access.login.words(&target);

@@ -54,8 +54,20 @@ pub(crate) fn span(seconds: u64) -> String {
 
 /// The local time of day.
 pub(crate) fn clock(at: UnixMs) -> String {
+    local(at, "%T")
+}
+
+pub(crate) fn day(at: UnixMs) -> String {
+    local(at, "%F")
+}
+
+pub(crate) fn dated(at: UnixMs) -> String {
+    local(at, "%F %T")
+}
+
+fn local(at: UnixMs, format: &str) -> String {
     let at = jiff::Timestamp::from_millisecond(at.0).unwrap_or_default();
-    at.to_zoned_datetime(jiff::tz::TimeZone::system()).strftime("%H:%M:%S").to_string()
+    at.to_zoned_datetime(jiff::tz::TimeZone::system()).strftime(format).to_string()
 }
 
 /// Aligns rows as a table. Each column is as wide as its longest cell; spaces at the end of a line are cut.

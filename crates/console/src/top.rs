@@ -75,7 +75,7 @@ pub(crate) struct Options {
 pub(crate) async fn show(options: Options) -> Result<u8> {
     let (target, roster) = options.folder.locate(&options.nodes)?;
     ensure!(terminal::is_terminal(), "standard input and output must be a terminal; use quorate status instead");
-    let mut watch = Watch::following(&target, roster, options.access.login(&target)?);
+    let mut watch = Watch::following(&target, roster, options.access.login(&target)?).with_records();
     let mut history = History::default();
     let mut ui = UiState::new(options.sort);
     let mut ended =

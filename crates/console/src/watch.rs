@@ -14,6 +14,8 @@ use tokio::task::JoinSet;
 
 use crate::local::Roster;
 
+/// An exploration may take this many times the limit of an answer, plus 5 s.
+const ROUNDS: u32 = 6;
 /// The delay before a task listens to a node again.
 const RESUBSCRIBE_PAUSE: Duration = Duration::from_millis(500);
 
@@ -67,6 +69,28 @@ impl Watch {
         watch.roster = roster.map(|roster| (roster, Instant::now()));
         watch.read_roster();
         watch
+    }
+
+    /// For a view that shows events.
+    pub(crate) fn with_records(mut self) -> Watch {
+        self.explorer.handle(self.now(), Input::ReadRecords);
+        self
+    }
+
+    /// Asks each node once. Returns false if the time has not sufficed.
+    pub(crate) async fn explore(&mut self) -> bool {
+        let limit = self.login.limit * ROUNDS + Duration::from_secs(5);
+        tokio::time::timeout(limit, self.until("exploring the deployment", Explorer::is_settled)).await.is_ok()
+    }
+
+    /// The servers with data that have answered. An error names the reasons if there is none.
+    pub(crate) fn servers(&self) -> anyhow::Result<Vec<Address>> {
+        let topology = self.explorer.topology();
+        let servers = topology.live().filter(|(_, facts)| facts.holds_data());
+        let servers = Vec::from_iter(servers.map(|(node, _)| node.address.clone()));
+        let faults = topology.nodes.values().filter_map(|node| Some(format!("{}: {}", node.address, node.fault()?)));
+        anyhow::ensure!(!servers.is_empty(), "no server answers. {}", Vec::from_iter(faults).join("; "));
+        Ok(servers)
     }
 
     pub(crate) fn name(&mut self, names: BTreeMap<Address, String>) {

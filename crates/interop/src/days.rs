@@ -38,6 +38,7 @@ mod shared_faults;
 mod shrink;
 mod site;
 mod survival;
+mod timeline;
 
 pub use command::Options;
 pub use day::{Action, Day, Setting, Step};

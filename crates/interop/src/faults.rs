@@ -15,6 +15,7 @@ use std::time::Duration;
 use clap::builder::PossibleValuesParser;
 
 pub use self::cases::{CLUSTER_CASES, Case, SENTINEL_CASES};
+pub use self::load::Load;
 pub use self::pauses::{Failure, Pause, Trial};
 pub use self::suite::{Row, WriteCounts};
 use self::table::{growth_table, table};

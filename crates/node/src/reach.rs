@@ -68,6 +68,8 @@ pub struct Contact {
     failure: Option<Failure>,
     /// The last one that the node has told. Only nodes with a Sentinel port ask for it.
     pub offer: Option<Offer>,
+    /// Of the last TCP handshake, in microseconds. The kernels answer it, however busy the processes are.
+    pub handshake_micros: u32,
 }
 
 impl Contact {

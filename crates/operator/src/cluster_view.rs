@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -15,8 +14,6 @@ use crate::terminal::await_within;
 
 /// How long to wait until all nodes know of a change; gossip takes a few seconds.
 pub(crate) const GOSSIP_WAIT: Duration = Duration::from_secs(20);
-/// How many nodes are contacted at the same time. A host that is gone delays only its group.
-const AT_ONCE: usize = 16;
 /// The beginning of an ID is not taken for a host name if it has this many digits.
 const LONG_ID: usize = 6;
 
@@ -138,16 +135,10 @@ impl ClusterView {
         let (first, lines) = Member::connect(entry, login)?;
         let mut cluster = ClusterView { entry, members: vec![first], unreachable: Vec::new(), login: login.clone() };
         let others: Vec<SavedNode> = lines.into_iter().filter(|line| !line.flags.any(NodeFlags::MYSELF)).collect();
-        for group in others.chunks(AT_ONCE) {
-            let reached: Vec<_> = thread::scope(|scope| {
-                let begun: Vec<_> = group.iter().map(|line| scope.spawn(move || Member::reach(line, login))).collect();
-                begun.into_iter().map(|attempt| attempt.join().expect("it returns its errors")).collect()
-            });
-            for attempt in reached {
-                match attempt {
-                    Ok(member) => cluster.members.push(member),
-                    Err(gone) => cluster.unreachable.push(gone),
-                }
+        for attempt in discovery::visit_all(&others, |line| Member::reach(line, login)) {
+            match attempt {
+                Ok(member) => cluster.members.push(member),
+                Err(gone) => cluster.unreachable.push(gone),
             }
         }
         cluster.members.sort_by_key(|member| member.address);

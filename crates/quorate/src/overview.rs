@@ -15,7 +15,7 @@ struct Task {
 const TASKS: [Task; 7] = [
     Task { title: "Set up", commands: &["init", "server", "sentinel"] },
     Task { title: "Try on this machine", commands: &["up", "chaos", "down", "demo"] },
-    Task { title: "Watch", commands: &["status", "top", "dashboard"] },
+    Task { title: "Watch", commands: &["status", "doctor", "events", "top", "dashboard"] },
     Task { title: "Use", commands: &["proxy", "cli", "lock"] },
     Task { title: "Maintain", commands: &["password", "handover", "cluster"] },
     Task { title: "Back up, keep a standby, migrate", commands: &["backup", "link", "migrate"] },

@@ -312,7 +312,7 @@ impl Origin {
     /// zero only means something if there is no such file.
     pub fn parse(info: &[u8]) -> Origin {
         let info = String::from_utf8_lossy(info);
-        let text = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim);
+        let text = |name: &str| quorate_stdx::info::field(&info, name);
         let field = |name: &str| text(name)?.parse::<u64>().ok();
         let started = match (field("rdb_last_load_keys_loaded"), field("aof_enabled")) {
             (Some(0), Some(0)) => Started::Empty,

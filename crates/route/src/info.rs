@@ -1,5 +1,7 @@
 //! The text of INFO on the plain port: that of a standalone primary without replicas, which has the data of all shards.
 
+use quorate_stdx::info::{self, Line};
+
 /// The sections that describe the gateway. The others describe the primaries.
 const OWN_SECTIONS: [&str; 8] =
     ["server", "clients", "replication", "cpu", "modules", "cluster", "gateway", "spanning"];
@@ -47,13 +49,11 @@ struct Section<'t> {
 
 fn parse(text: &str) -> Vec<Section<'_>> {
     let mut sections: Vec<Section<'_>> = Vec::new();
-    for line in text.lines() {
-        if let Some(title) = line.strip_prefix("# ") {
-            sections.push(Section { title, fields: Vec::new() });
-        } else if let Some((name, value)) = line.split_once(':')
-            && let Some(section) = sections.last_mut()
-        {
-            section.fields.push((name, value.to_owned()));
+    for line in info::lines(text) {
+        match (line, sections.last_mut()) {
+            (Line::Section { title }, _) => sections.push(Section { title, fields: Vec::new() }),
+            (Line::Field { name, value }, Some(section)) => section.fields.push((name, value.to_owned())),
+            (Line::Field { .. }, None) => {}
         }
     }
     sections

@@ -132,13 +132,12 @@ pub fn parse(text: &[u8]) -> Result<Info, InfoError> {
     if text.len() > LENGTH_MAX {
         return Err(InfoError::TooLong);
     }
+    let text = String::from_utf8_lossy(text);
     let mut read = Fields::default();
-    for line in text.split(|&byte| byte == b'\n') {
-        let line = line.strip_suffix(b"\r").unwrap_or(line);
-        let Some(colon) = line.iter().position(|&byte| byte == b':') else { continue };
-        read.field(&line[..colon], &line[colon + 1..])?;
+    for (name, value) in quorate_stdx::info::fields(&text) {
+        read.field(name.as_bytes(), value.as_bytes())?;
     }
-    read.finish(Lineage::of_info_text(&String::from_utf8_lossy(text)))
+    read.finish(Lineage::of_info_text(&text))
 }
 
 /// The fields so far. Those beside `info` mean something only when the role is known.

@@ -9,6 +9,7 @@ mod config_file;
 pub mod connection;
 pub mod debug;
 mod declaration;
+mod event_log;
 pub mod flush;
 pub mod function;
 pub mod gateway;
@@ -49,6 +50,7 @@ pub fn table() -> Vec<Entry> {
         command::modules::COMMANDS,
         config::COMMANDS,
         debug::COMMANDS,
+        event_log::COMMANDS,
         persistence::COMMANDS,
         flush::COMMANDS,
         function::COMMANDS,

@@ -11,6 +11,7 @@ pub mod apply;
 pub mod certificates;
 pub mod cluster;
 pub mod drivers;
+pub mod events;
 pub mod heartbeat;
 pub mod observers;
 pub mod presence;

@@ -3,6 +3,7 @@
 pub mod clients;
 pub mod drivers;
 pub mod entrance;
+pub mod events;
 pub mod forward;
 pub mod grants;
 pub mod heartbeat;

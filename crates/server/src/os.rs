@@ -11,6 +11,7 @@ pub mod link;
 pub mod log;
 pub mod mappings;
 pub mod partition;
+pub mod pressure;
 pub mod process;
 pub mod socket;
 pub mod ticks;

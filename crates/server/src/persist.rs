@@ -16,6 +16,7 @@
 pub mod aof;
 pub mod boot;
 pub mod check;
+pub mod events;
 pub mod file;
 pub mod leftovers;
 pub mod load;

@@ -13,6 +13,7 @@ pub mod codec;
 pub mod copy;
 pub mod file;
 mod id;
+pub mod info;
 mod lineage;
 mod machine;
 mod order;

@@ -15,8 +15,8 @@ const BUCKETS: usize = 24;
 const SHORTEST_RATE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Commands that are no work for clients. Nodes and observers send them: to move slots, to replicate, and to watch each other.
-const OVERHEAD: &str = "asking auth client cluster command config function gateway hello info journal latency migrate ping psync \
-                        pubsub readonly replconf restore restore-asking role select slowlog sync syncset";
+const OVERHEAD: &str = "asking auth client cluster command config eventlog function gateway hello hotkeys info journal latency \
+                        migrate ping psync pubsub readonly replconf restore restore-asking role select slowlog sync syncset";
 
 /// Commands that a replica gets from its primary. They are work for clients of the primary.
 const REPLICATED: &str = "append bitfield bitop blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin copy decr decrby del \
@@ -28,6 +28,13 @@ const REPLICATED: &str = "append bitfield bitop blmove blmpop blpop brpop brpopl
                           sort spop spublish srem sunionstore swapdb unlink xack xackdel xadd xautoclaim xclaim xdel xdelex xgroup \
                           xreadgroup xsetid xtrim zadd zdiffstore zincrby zinterstore zmpop zpopmax zpopmin zrangestore zrem \
                           zremrangebylex zremrangebyrank zremrangebyscore zunionstore";
+
+/// `command` is a name in lower case, such as `get` or `client|list`.
+pub fn is_work_for_clients(command: &str, is_replica: bool) -> bool {
+    let name = command.split('|').next().unwrap_or_default();
+    let is_in = |list: &str| list.split(' ').any(|other| other == name);
+    !(is_in(OVERHEAD) || is_replica && is_in(REPLICATED))
+}
 
 /// Numbers of commands by their duration. Bucket `n` has those that took at most 2^n µs, but more than half of that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -41,10 +48,7 @@ impl Durations {
         reply.pairs().next()?;
         let mut durations = Durations::default();
         for (name, fields) in reply.pairs() {
-            let name = name.text();
-            let name = name.split('|').next().unwrap_or_default();
-            let is_in = |list: &str| list.split(' ').any(|other| other == name);
-            if is_in(OVERHEAD) || is_replica && is_in(REPLICATED) {
+            if !is_work_for_clients(&name.text(), is_replica) {
                 continue;
             }
             let Some(histogram) = fields.field("histogram_usec") else { continue };

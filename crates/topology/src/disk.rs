@@ -1,6 +1,36 @@
 //! The problems of a server's disk space and of its append-only files, from INFO.
 
+use std::time::Duration;
+
+use crate::address::Address;
 use crate::info::Info;
+use crate::node::Topology;
+
+pub(crate) const FULL: &str = "its disk is full. Free space, or enlarge the disk";
+pub(crate) const HANGS: &str = "its disk hangs. Repair the disk, or move this server to another one";
+
+/// Even a spinning disk is faster than this.
+pub const SLOW_FSYNC: Duration = Duration::from_millis(25);
+/// From this time on, a disk is also slow if that of another host is several times as fast.
+const NOTABLE_FSYNC: Duration = Duration::from_millis(8);
+const TIMES_SLOWER: u32 = 4;
+
+impl Topology {
+    /// The finding and its advice, if this node's own recent fsyncs were slow.
+    pub fn slow_disk(&self, address: &Address) -> Option<String> {
+        let time = self.facts_of(address)?.fsync?;
+        let (best, host) = self.live().filter_map(|(node, facts)| Some((facts.fsync?, &node.address))).min()?;
+        let stands_out = time >= NOTABLE_FSYNC && time / TIMES_SLOWER >= best;
+        if !stands_out && time < SLOW_FSYNC {
+            return None;
+        }
+        let mut text = format!("its disk is slow: an fsync takes {} ms", time.as_millis());
+        if stands_out {
+            text += &format!(", against {:.1} ms at {host}", best.as_secs_f64() * 1e3);
+        }
+        Some(text + ". Check the volume's limits and its other users, or move to a faster disk")
+    }
+}
 
 pub(crate) fn warning(info: &Info) -> Option<String> {
     if info.says("aof_follows_data", "0") && !info.flag("aof_enabled") {
@@ -30,7 +60,7 @@ pub(crate) fn fsync_warning(info: &Info) -> Option<String> {
 pub(crate) fn complaints(info: &Info) -> Vec<String> {
     let mut complaints = Vec::new();
     if info.flag("disk_full") {
-        complaints.push("its disk is full. Free space, or enlarge the disk".to_owned());
+        complaints.push(FULL.to_owned());
     }
     if let Some(problem) = info.get("aof_problem") {
         complaints.push(format!("its files no longer follow its data: {problem}"));

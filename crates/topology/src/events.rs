@@ -1,4 +1,5 @@
 //! Derives events from the differences between two answers of a node, and from the announcements of Sentinels.
+//! The differences count only for nodes whose own record can't be read, such as those of Redis.
 
 use quorate_stdx::UnixMs;
 
@@ -6,6 +7,7 @@ use crate::address::Address;
 use crate::cluster::{Cluster, Member};
 use crate::facts::{Facts, Planned, Role};
 use crate::node::{Fault, Node, State, Topology};
+use crate::record::{RecordId, RecordKind};
 
 /// The importance of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,6 +59,8 @@ pub enum EventKind {
     Switched,
     /// A Sentinel has published a message on this channel.
     Announced(String),
+    /// A server has recorded an event that no other kind describes.
+    Recorded(RecordKind),
 }
 
 /// A change in the deployment.
@@ -66,6 +70,8 @@ pub struct Event {
     pub number: u64,
     /// The time at which the change was noticed.
     pub at: UnixMs,
+    /// `None` unless a server has recorded the event.
+    pub record: Option<RecordId>,
     pub kind: EventKind,
     pub tone: Tone,
     /// The node that changed, or that reported the event.
@@ -101,7 +107,16 @@ impl Event {
 
 /// An event of this node. It gets its number and its time when the explorer records it.
 pub(crate) fn draft(node: &Address, kind: EventKind, tone: Tone, text: impl Into<String>) -> Event {
-    Event { number: 0, at: UnixMs(0), kind, tone, node: node.clone(), others: Vec::new(), text: text.into() }
+    Event {
+        number: 0,
+        at: UnixMs(0),
+        record: None,
+        kind,
+        tone,
+        node: node.clone(),
+        others: Vec::new(),
+        text: text.into(),
+    }
 }
 
 /// The events between two states of a node.
@@ -143,6 +158,8 @@ fn description(facts: &Facts) -> String {
 
 fn of_role(node: &Address, before: &Facts, facts: &Facts, was_down: bool, events: &mut Vec<Event>) {
     match (&before.role, &facts.role) {
+        // A cluster's replica may call itself a primary while it loads its data.
+        (_, Role::Primary) if facts.myself().is_some_and(|own| own.primary.is_some()) => {}
         (Role::Replica { of, .. }, Role::Primary) => {
             let event =
                 draft(node, EventKind::Promoted, Tone::Warning, format!("has become a primary; it followed {of}"));

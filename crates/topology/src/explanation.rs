@@ -33,6 +33,9 @@ impl Failover {
     }
 
     fn cause(&self) -> String {
+        if let Some(text) = self.as_recorded() {
+            return format!("{text}.");
+        }
         let from = &self.from;
         match self.lost() {
             Some((_, Fault::Refused)) => format!("{from} refused connections."),
@@ -112,13 +115,16 @@ impl Failover {
     }
 
     fn replicas(&self) -> Option<Stage> {
-        let is_it = |event: &Event| event.kind == EventKind::Follows && event.others.contains(&self.to);
+        let is_it = |event: &Event| {
+            event.kind == EventKind::Follows && event.node != self.from && event.others.contains(&self.to)
+        };
         let (count, at) = self.nodes(is_it)?;
         Some((at, format!("{} followed the new primary", counted(count, "other replica"))))
     }
 
     fn return_of_old(&self) -> Option<Stage> {
-        let is_it = |event: &&Event| event.kind == EventKind::Demoted && event.node == self.from;
+        let is_it =
+            |event: &&Event| matches!(event.kind, EventKind::Demoted | EventKind::Follows) && event.node == self.from;
         let back = self.events.iter().find(is_it)?;
         Some((back.at, format!("{} was a replica of the new primary", self.from)))
     }

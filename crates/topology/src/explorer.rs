@@ -10,6 +10,7 @@
 //! The driver answers each `Ask` with exactly one `Answered`, `Failed` or `Redirected`, within a time limit.
 
 mod identity;
+mod records;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -24,7 +25,7 @@ use crate::facts::{Answers, Facts, Part};
 use crate::failover::{Failover, Failovers};
 use crate::node::{Fault, Node, State, Topology};
 use crate::question::{Channels, Question};
-use crate::sentinel::introduced;
+use crate::sentinel;
 
 /// The maximum number of nodes to explore.
 const MOST_NODES: usize = 1000;
@@ -62,6 +63,8 @@ pub enum Input {
     Resolved(String, Vec<String>),
     /// The seeds come from a file, which may list hosts that are no members.
     SeedsAreListed,
+    /// Read the events that servers have recorded, instead of inferring them.
+    ReadRecords,
     /// The user has removed this node from the deployment.
     Removed(Address),
     /// All names of nodes.
@@ -103,6 +106,7 @@ struct Track {
     /// Whether the server refuses to tell the durations of its commands. It counts each refusal as an error, so it is asked once.
     hides_durations: bool,
     meter: Meter,
+    bookmark: records::Bookmark,
     is_listened_to: bool,
     /// The time since which the node neither answers nor is reported by others.
     unnamed: Option<UnixMs>,
@@ -125,6 +129,8 @@ pub struct Explorer {
     tracks: BTreeMap<Address, Track>,
     outputs: VecDeque<Output>,
     events: VecDeque<Event>,
+    event_count: u64,
+    reads_records: bool,
     failovers: Failovers,
     hello: Hello,
     /// Whether nodes were left out because there are too many.
@@ -155,6 +161,11 @@ impl Explorer {
     /// The latest events, oldest first.
     pub fn events(&self) -> &VecDeque<Event> {
         &self.events
+    }
+
+    /// The number of all events so far.
+    pub fn event_count(&self) -> u64 {
+        self.event_count
     }
 
     /// The latest failovers, oldest first.
@@ -191,6 +202,7 @@ impl Explorer {
             last: Vec::new(),
             hides_durations: false,
             meter: Meter::default(),
+            bookmark: records::Bookmark::default(),
             is_listened_to: false,
             unnamed: None,
         };
@@ -228,8 +240,11 @@ impl Explorer {
         track.hides_durations |= matches!(track.answers.get(&Question::Durations), Some(Reply::Error(_)));
         let mut wanted = Facts::wanted(&track.answers);
         wanted.retain(|question| *question != Question::Durations || !track.hides_durations);
-        let missing: Vec<Question> =
-            wanted.iter().filter(|question| !track.answers.contains_key(question)).cloned().collect();
+        let mut missing = wanted.clone();
+        if self.reads_records {
+            missing.extend(track.bookmark.next_question(&track.answers));
+        }
+        missing.retain(|question| !track.answers.contains_key(question));
         if !missing.is_empty() {
             track.turn = Turn::Asked(missing.clone());
             self.outputs.push_back(Output::Ask(address.clone(), missing));
@@ -288,6 +303,7 @@ impl Explorer {
             self.outputs.push_back(Output::Listen(address.clone(), channels));
         }
         self.set_state(now, address, State::Up, Some(facts));
+        self.take_records(address);
     }
 
     /// Another address at which the same process answers.
@@ -311,6 +327,9 @@ impl Explorer {
         self.topology.aliases.retain(|_, to| to != gone);
         self.outputs.push_back(Output::Leave(gone.clone()));
         self.topology.aliases.insert(gone.clone(), kept.clone());
+        for event in self.events.iter_mut().filter(|event| event.record.is_some() && event.node == *gone) {
+            event.node = kept.clone();
+        }
         if let Some(node) = self.topology.nodes.get_mut(kept) {
             node.is_seed |= was_seed;
         }
@@ -341,8 +360,10 @@ impl Explorer {
     fn set_state(&mut self, now: Now, address: &Address, state: State, facts: Option<Facts>) {
         let before = &self.topology.nodes[address];
         let after = Node { address: address.clone(), state, facts, is_seed: before.is_seed };
-        for draft in events::of_node(&self.topology, before, &after) {
-            self.record(now, draft);
+        if !self.tracks.get(address).is_some_and(|track| track.bookmark.is_readable) {
+            for draft in events::of_node(&self.topology, before, &after) {
+                self.record(now, draft);
+            }
         }
         let is_news = after.state != self.topology.nodes[address].state || (after.is_seed && after.fault().is_some());
         self.topology.nodes.insert(address.clone(), after);
@@ -352,12 +373,17 @@ impl Explorer {
         }
     }
 
-    fn record(&mut self, now: Now, draft: Event) {
-        let number = self.events.back().map_or(1, |last| last.number + 1);
-        let mut event = Event { number, at: now.unix, ..draft };
+    fn numbered(&mut self, mut event: Event) -> Event {
+        self.event_count += 1;
+        event.number = self.event_count;
         for address in event.others.iter_mut().chain([&mut event.node]) {
             *address = self.topology.known_as(address).clone();
         }
+        event
+    }
+
+    fn record(&mut self, now: Now, draft: Event) {
+        let event = self.numbered(Event { at: now.unix, ..draft });
         self.failovers.take(&event, &self.events);
         if self.events.len() == EVENTS {
             self.events.pop_front();
@@ -368,8 +394,8 @@ impl Explorer {
     fn on_heard(&mut self, now: Now, address: &Address, channel: &str, payload: &str) {
         let is_sentinel = self.topology.nodes.get(address).and_then(Node::part) == Some(Part::Sentinel);
         if !is_sentinel {
-            if let Some(sentinel) = introduced(payload) {
-                self.meet(now, &sentinel, false);
+            if let Some(hello) = sentinel::Hello::parse(payload) {
+                self.meet(now, &hello.sentinel, false);
             }
             return;
         }
@@ -446,6 +472,7 @@ impl Machine for Explorer {
             Input::Redirected(from, to) => self.on_redirected(now, &from, &to),
             Input::Resolved(host, ips) => _ = self.resolved.insert(host, ips),
             Input::SeedsAreListed => self.are_seeds_listed = true,
+            Input::ReadRecords => self.reads_records = true,
         }
         if matches!(self.hello, Hello::Until(until) if until <= now.mono) {
             self.hello = Hello::Over;

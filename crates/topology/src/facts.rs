@@ -1,6 +1,7 @@
 //! The self-description of a node, read from its answers.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quorate_resp::Reply;
 
@@ -9,6 +10,7 @@ use crate::address::Address;
 use crate::cluster::{Cluster, MOST_TEXTS, Member};
 use crate::info::{Info, part};
 use crate::journal::{Journal, ReadOnly};
+use crate::neighbours::{self, Neighbours};
 use crate::question::Question;
 use crate::reach::Reach;
 use crate::recovery::Copy;
@@ -164,6 +166,16 @@ pub struct Facts {
     pub sync_set: Vec<Address>,
     /// The members of the sync set that are silent, so that writes wait for them.
     pub sync_lagging: u64,
+    /// The mean wait of replies for the sync set in the last second, in microseconds.
+    pub reply_delay: Option<u64>,
+    /// The present time of an fsync. `None` unless writes wait for it.
+    pub fsync: Option<Duration>,
+    /// It is at `maxclients`, or its plain port can't serve.
+    pub turns_clients_away: bool,
+    /// It is at `maxmemory`, and evicts nothing.
+    pub is_out_of_memory: bool,
+    /// Why its sync set holds writes back, or would after one more failure. It is among the complaints, too.
+    pub sync_obstacle: Option<String>,
     /// It runs with `sync-replication`.
     pub is_durable: bool,
     pub copy: Copy,
@@ -178,6 +190,8 @@ pub struct Facts {
     /// The cluster as this node sees it. None outside of a cluster.
     pub cluster: Option<Cluster>,
 }
+
+pub(crate) const LOADS: &str = "is loading its dataset";
 
 /// The answers of one round.
 pub(crate) type Answers = BTreeMap<Question, Reply>;
@@ -218,6 +232,11 @@ impl Facts {
             sync_lagging: info.number("sync_repl_lagging_members"),
             sync_members: info.get("sync_repl_members").map(|_| info.number("sync_repl_members")),
             sync_set: sync_set(&info),
+            reply_delay: info.parsed("sync_repl_recent_wait_usec").filter(|micros| *micros > 0),
+            fsync: info.parsed("aof_recent_fsync_usec").map(Duration::from_micros),
+            turns_clients_away: info.flag("maxclients_reached") || info.get("plain_obstacle").is_some(),
+            is_out_of_memory: is_out_of_memory(&info),
+            sync_obstacle: info.get("sync_repl_obstacle").map(str::to_owned),
             copy: Copy::read(&info),
             reach: Reach::of(&info),
             journals: Journal::list(&info),
@@ -241,14 +260,14 @@ impl Facts {
         if ["rdb_last_bgsave_status", "aof_last_write_status"].iter().any(has_failed) {
             wanted.push(Question::Ping);
         }
+        wanted.extend(Neighbours::question(&info));
         match part_of(&info) {
             None => {}
             Some(Part::Server) => wanted.extend([Question::Listeners, Question::Durations]),
             Some(Part::ClusterNode) => {
-                wanted.extend([Question::ClusterNodes, Question::ClusterInfo, Question::Durations]);
+                wanted.extend([Question::ClusterInfo, Question::Durations]);
             }
             Some(Part::Sentinel) => {
-                wanted.push(Question::SentinelMasters);
                 let masters = answers.get(&Question::SentinelMasters).map(Watched::list).unwrap_or_default();
                 let is_ours = make(&info) == Make::Quorate;
                 for Watched { name, .. } in masters.into_iter().take(LONGEST_LIST) {
@@ -286,14 +305,9 @@ impl Facts {
 
     /// The addresses of all other nodes that this one reports.
     pub fn named(&self) -> Vec<&Address> {
-        let mut named: Vec<&Address> = self.replicas.iter().map(|replica| &replica.address).collect();
-        named.extend(self.primary());
-        for watched in &self.watched {
-            named.push(&watched.primary);
-            named.extend(watched.replicas.iter().chain(&watched.sentinels).map(|peer| &peer.address));
-        }
-        let members = self.cluster.iter().flat_map(|cluster| &cluster.members);
-        named.extend(members.filter(|member| !member.has("handshake")).filter_map(|member| member.address.as_ref()));
+        let mut named = Vec::from_iter(neighbours::of_server(self.primary(), &self.replicas));
+        named.extend(neighbours::of_sentinel(&self.watched));
+        named.extend(self.cluster.iter().flat_map(neighbours::of_cluster));
         named
     }
 
@@ -320,7 +334,7 @@ impl Facts {
     }
 }
 
-fn part_of(info: &Info) -> Option<Part> {
+pub(crate) fn part_of(info: &Info) -> Option<Part> {
     match info.get("redis_mode").or(info.get("server_mode")) {
         Some("sentinel") => Some(Part::Sentinel),
         Some("cluster") => Some(Part::ClusterNode),
@@ -388,6 +402,13 @@ fn load(info: &Info) -> Load {
     }
 }
 
+fn is_out_of_memory(info: &Info) -> bool {
+    let counted = info.number("used_memory").saturating_sub(info.number("mem_not_counted_for_evict"));
+    let most = info.number("maxmemory");
+    // The buffers of clients come and go, so a full server stays a little below its limit at times.
+    most > 0 && counted >= most - most / 50 && info.says("maxmemory_policy", "noeviction")
+}
+
 fn sync_set(info: &Info) -> Vec<Address> {
     let members = info.numbered("sync_repl_member").take(LONGEST_LIST);
     members.filter_map(|(_, value)| Address::of(part(value, "ip")?, part(value, "port")?)).collect()
@@ -430,7 +451,7 @@ fn warnings(info: &Info) -> Vec<String> {
 fn complaints(info: &Info) -> Vec<String> {
     let mut complaints = Vec::new();
     if info.flag("loading") {
-        complaints.push("is loading its dataset".to_owned());
+        complaints.push(LOADS.to_owned());
     }
     for (field, what) in [
         ("rdb_last_bgsave_status", "its last snapshot failed"),
@@ -447,7 +468,7 @@ fn complaints(info: &Info) -> Vec<String> {
     }
     complaints.extend(crate::disk::complaints(info));
     if info.get("disk_status").is_some_and(|status| status != "ok") {
-        complaints.push("its disk hangs. Repair the disk, or move this server to another one".to_owned());
+        complaints.push(crate::disk::HANGS.to_owned());
     }
     let used = info.number("used_memory");
     let most = info.number("maxmemory");

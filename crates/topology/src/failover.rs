@@ -10,6 +10,7 @@ use quorate_stdx::UnixMs;
 use crate::address::Address;
 use crate::events::{Event, EventKind};
 use crate::node::Fault;
+use crate::record::RecordKind;
 
 /// Events up to this time before a promotion belong to it, in milliseconds.
 const BEFORE: i64 = 60_000;
@@ -85,7 +86,11 @@ impl Failover {
 
     /// Whether the old primary was at work after this event, so that everything before belongs to another failure.
     fn ends_earlier_trouble(&self, event: &Event) -> bool {
-        matches!(event.kind, EventKind::Back | EventKind::Promoted) && event.node == self.from
+        match event.kind {
+            EventKind::Back | EventKind::Promoted => event.node == self.from,
+            EventKind::Recovered => event.record.is_some() && event.others.contains(&self.from),
+            _ => false,
+        }
     }
 
     /// Whether the event is a sign that the old primary has failed, or that it is being replaced.
@@ -116,7 +121,13 @@ impl Failover {
 
     fn concerns(&self, event: &Event) -> bool {
         let is_ours = |address: &Address| *address == self.from || *address == self.to;
-        is_ours(&event.node) || event.others.iter().any(is_ours)
+        // Views fold the steps of a failover away, and these events are news of their own.
+        let stands_alone = match event.kind {
+            EventKind::Restarted => event.record.is_some(),
+            EventKind::Recorded(kind) => !matches!(kind, RecordKind::Pause | RecordKind::SyncSet),
+            _ => false,
+        };
+        !stands_alone && (is_ours(&event.node) || event.others.iter().any(is_ours))
     }
 
     /// The time at which the old primary stopped answering, and the reason. None if it still answered as a replica.
@@ -128,8 +139,20 @@ impl Failover {
         })
     }
 
+    /// The cause and the pause in the words of the new primary. `None` if the failover is inferred.
+    pub(crate) fn as_recorded(&self) -> Option<String> {
+        let mut own = self.events.iter().skip_while(|event| event.number != self.number);
+        let promotion = own.next().filter(|event| event.record.is_some())?;
+        let pause = own.find(|event| event.kind == EventKind::Recorded(RecordKind::Pause) && event.node == self.to);
+        let pause = pause.map(|event| format!(", and {}", event.text)).unwrap_or_default();
+        Some(format!("{} {}{pause}", self.to, promotion.text))
+    }
+
     /// The failover in one sentence.
     pub fn summary(&self) -> String {
+        if let Some(text) = self.as_recorded() {
+            return text;
+        }
         let from = &self.from;
         let to = &self.to;
         let took = self.elapsed(self.at).unwrap_or_else(|| "less than 0.1 s".to_owned());

@@ -137,27 +137,6 @@ pub fn tls_address(shards: &Reply, id: &str) -> Option<Address> {
     Address::of(&node.field("ip")?.text(), &node.field("tls-port")?.text())
 }
 
-/// A Sentinel, as its hello describes it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Hello {
-    pub from: Address,
-    pub id: String,
-    /// The name under which it watches the primary.
-    pub name: String,
-    /// The epoch of the failover that has chosen its primary.
-    pub config_epoch: u64,
-}
-
-impl Hello {
-    /// Reads `ip,port,runid,epoch,name,primary ip,primary port,primary epoch`.
-    pub fn read(payload: &str) -> Option<Hello> {
-        let [host, port, id, _, name, _, _, epoch] = payload.split(',').collect::<Vec<_>>()[..] else { return None };
-        let id = id.to_owned();
-        let name = name.to_owned();
-        Some(Hello { from: Address::of(host, port)?, id, name, config_epoch: epoch.parse().ok()? })
-    }
-}
-
 /// The message on the channel of hellos that asks a Sentinel of Quorate to replace the primary with this run ID. Without
 /// a `sentinel`, it only asks all of them for a hello. `handover.rs` of `quorate-sentinel` reads it.
 pub fn request(sentinel: Option<&str>, run_id: &str, timeout: Duration) -> String {
@@ -278,8 +257,8 @@ mod tests {
 
     #[test]
     fn a_request_is_no_hello() {
-        let hello = Hello::read("10.0.0.1,26379,abc,7,m,h,6379,5").unwrap();
-        assert_eq!((hello.from.port, hello.name.as_str(), hello.config_epoch), (26379, "m", 5));
-        assert_eq!(Hello::read(&request(Some("abc"), "def", Duration::ZERO)), None);
+        let hello = crate::Hello::parse("10.0.0.1,26379,abc,7,m,h,6379,5").unwrap();
+        assert_eq!((hello.sentinel.port, hello.name.as_str(), hello.config_epoch), (26379, "m", 5));
+        assert_eq!(crate::Hello::parse(&request(Some("abc"), "def", Duration::ZERO)), None);
     }
 }

@@ -8,10 +8,12 @@ use quorate_advice::Advice;
 
 use self::HealthVerdict::{Degraded, Down, Healthy, Unreachable};
 use crate::address::Address;
+use crate::causes::{CauseKind, Findings};
 use crate::cluster::{Cluster, SLOTS};
 use crate::facts::{Attached, Facts, Make, Part, Role};
 use crate::groups::{Group, Shard};
 use crate::node::{Fault, Node, State, Topology};
+use crate::reach::{LACKS_WRITES, OUTSIDE};
 use crate::recovery;
 use crate::sentinel::Watched;
 
@@ -64,23 +66,6 @@ pub struct Health {
     pub warnings: Vec<Problem>,
 }
 
-#[derive(Default)]
-pub(crate) struct Findings(BTreeSet<Problem>);
-
-impl Findings {
-    pub(crate) fn add(&mut self, verdict: HealthVerdict, node: Option<&Address>, text: impl Into<String>) {
-        self.0.insert(Problem { verdict, node: node.cloned(), text: text.into() });
-    }
-
-    fn into_health(self) -> Health {
-        let (warnings, mut problems): (Vec<Problem>, Vec<Problem>) =
-            self.0.into_iter().partition(|problem| problem.verdict == Healthy);
-        problems.sort_by(|a, b| b.verdict.cmp(&a.verdict).then_with(|| a.cmp(b)));
-        let verdict = problems.first().map_or(Healthy, |worst| worst.verdict);
-        Health { verdict, problems, warnings }
-    }
-}
-
 impl Topology {
     /// Finds the problems of the deployment, with those of its backups and links.
     pub fn health(&self) -> Health {
@@ -102,7 +87,7 @@ impl Topology {
     }
 
     fn judge_nodes(&self) -> Findings {
-        let mut found = Findings::default();
+        let mut found = Findings::of(self);
         for node in self.nodes.values() {
             self.judge_node(node, &mut found);
         }
@@ -118,8 +103,10 @@ impl Topology {
             }
         }
         // Another problem explains more, and a node that is away would count as a copy.
-        if found.0.iter().all(|problem| problem.verdict == Healthy) {
-            found.0.extend(groups.iter().filter_map(|group| self.danger(group)));
+        if found.is_healthy() {
+            for danger in groups.iter().filter_map(|group| self.danger(group)) {
+                found.add(danger.verdict, danger.node.as_ref(), danger.text);
+            }
         }
         if self.live().next().is_none() {
             let text = if self.nodes.is_empty() { "there is no node to ask" } else { "no node answered" };
@@ -131,19 +118,17 @@ impl Topology {
     fn judge_node(&self, node: &Node, found: &mut Findings) {
         let address = Some(&node.address);
         match &node.state {
-            State::Unknown | State::Up => {}
             State::Down { fault: Fault::Denied(said), .. } => {
                 let is_login = said.starts_with("NOAUTH") || said.starts_with("WRONGPASS");
                 let remedy = if is_login { " Set the password in QUORATE_AUTH or REDISCLI_AUTH" } else { "" };
                 found.add(Degraded, address, format!("access denied: {said}{remedy}"));
             }
             State::Down { fault: fault @ Fault::Foreign(_), .. } => found.add(Degraded, address, fault.to_string()),
-            State::Down { fault, .. } => found.add(Degraded, address, format!("does not answer: {fault}")),
+            // Each other fault is a cause.
+            State::Unknown | State::Up | State::Down { .. } => {}
         }
         let Some(facts) = node.live() else { return };
-        for complaint in &facts.complaints {
-            found.add(Degraded, address, complaint.as_str());
-        }
+        found.add_complaints(self, &node.address, facts);
         for warning in &facts.warnings {
             found.add(Healthy, address, warning.as_str());
         }
@@ -161,7 +146,9 @@ impl Topology {
                 false if *down_for == 0 => format!("has no link to its primary {of}"),
                 false => format!("has had no link to its primary {of} for {down_for} s"),
             };
-            found.add(Degraded, address, text);
+            if !found.explains(&node.address) {
+                found.add_effect(self.known_as(of), Degraded, &node.address, text);
+            }
         }
         let primary = facts.primary().and_then(|primary| self.facts_of(primary));
         if facts.is_durable && primary.is_some_and(|primary| !primary.is_durable) {
@@ -180,7 +167,13 @@ impl Topology {
                 found.add(Degraded, address, "is in no cluster. If you have removed it, stop its process");
             } else if !cluster.is_ok {
                 let verdict = if self.works_without(cluster) { Degraded } else { Down };
-                found.add(verdict, address, "says that the cluster is down");
+                let failed = cluster.members.iter().filter(|member| member.has("fail") && !member.slots.is_empty());
+                let mut suspects =
+                    [&node.address].into_iter().chain(failed.filter_map(|member| member.address.as_ref()));
+                match suspects.find(|suspect| found.explains(suspect)) {
+                    Some(suspect) => found.add_effect(suspect, verdict, &node.address, "the cluster is down"),
+                    None => found.add(verdict, address, "says that the cluster is down"),
+                }
             }
             judge_view(self, &node.address, cluster, found);
         }
@@ -204,6 +197,17 @@ impl Topology {
         let is_durable = |replica: &&Attached| self.facts_of(&replica.address).is_some_and(|it| it.is_durable);
         let replicas = facts.replicas.iter().filter(is_durable).count() as u64;
         if let Some(members) = facts.sync_members.filter(|members| (2..=replicas).contains(members)) {
+            let all = facts.replicas.iter().filter(is_durable).map(|replica| self.known_as(&replica.address));
+            let outside = Vec::from_iter(all.filter(|replica| !self.waits_for(facts, replica)));
+            for replica in &outside {
+                found.mention(replica, Degraded, OUTSIDE);
+            }
+            let is_reported = |replica: &&Address| {
+                found.kind_of(replica).is_some() || self.obstacle_of(replica) == Some(LACKS_WRITES)
+            };
+            if !outside.is_empty() && outside.iter().all(is_reported) {
+                return;
+            }
             let text = format!(
                 "waits for only {} of its {replicas} durable replicas; the rest are outside of its sync set",
                 members - 1
@@ -216,10 +220,13 @@ impl Topology {
     fn judge_watched(&self, node: &Node, watched: &Watched, found: &mut Findings) {
         let address = Some(&node.address);
         let name = &watched.name;
-        if watched.has("o_down") {
+        let primary = self.known_as(&watched.primary);
+        if watched.has("o_down") && found.explains(primary) {
+            found.mention(primary, Down, "a quorum of Sentinels finds it down");
+        } else if watched.has("o_down") {
             found.add(Down, address, format!("finds {name} down, and a quorum of Sentinels agrees"));
         } else if watched.has("s_down") {
-            found.add(Degraded, address, format!("finds {name} down"));
+            found.add_effect(primary, Degraded, &node.address, format!("finds {name} down"));
         }
         if watched.has("failover_in_progress") {
             found.add(Degraded, address, format!("a failover of {name} is under way"));
@@ -244,7 +251,7 @@ impl Topology {
         let what = name.unwrap_or("this replication group");
         match node.live() {
             None if node.state == State::Unknown || node.denies_access() => {}
-            None => found.add(Down, Some(top), format!("{what} takes no writes: its primary does not answer")),
+            None => found.add_effect(top, Down, top, format!("{what} takes no writes: its primary does not answer")),
             // A replica outside of a cluster may follow one of its nodes, which is judged there.
             Some(facts) if facts.primary().and_then(|of| self.node(of)?.part()) == Some(Part::ClusterNode) => {}
             Some(facts) if !facts.is_primary() => {
@@ -258,7 +265,7 @@ impl Topology {
                 found.add(Down, Some(top), text);
             }
             Some(Facts { refusal: Some(refusal), .. }) => {
-                found.add(Down, Some(top), format!("{what} takes no writes: its primary {refusal}"));
+                found.add_effect(top, Down, top, format!("{what} takes no writes: its primary {refusal}"));
             }
             Some(_) => {}
         }
@@ -353,25 +360,52 @@ impl Topology {
             let node = primary.and_then(|primary| self.nodes.get(primary));
             let is_live = node.is_none_or(|node| node.fault().is_none() || node.denies_access());
             let slots: u32 = shard.slots.iter().map(|range| range.count()).sum();
+            let mut stops_writes = |why: &str| {
+                let text = format!("{slots} slots take no writes: their owner {why}");
+                match primary {
+                    Some(primary) => found.add_effect(primary, Down, primary, text),
+                    None => found.add(Down, None, text),
+                }
+            };
             if shard.has_failed || !is_live {
-                found.add(Down, primary, format!("{slots} slots take no writes: their owner does not answer"));
+                stops_writes("does not answer");
             }
             if let Some(refusal) = node.and_then(|node| node.live()?.refusal) {
-                found.add(Down, primary, format!("{slots} slots take no writes: their owner {refusal}"));
+                stops_writes(&refusal.to_string());
             }
             let live = |address: &&Address| self.nodes.get(*address).is_some_and(|node| node.live().is_some());
             if shard.replicas.is_empty() {
                 found.add(Degraded, primary, NO_REPLICA);
+            } else if shard.replicas.iter().all(|replica| found.explains(replica)) {
+                for replica in &shard.replicas {
+                    found.mention(replica, Degraded, "its shard has no working replica");
+                }
             } else if shard.replicas.iter().filter(live).count() == 0 {
                 found.add(Degraded, primary, "no replica of it answers");
             } else if self.lacks_successor(shard) {
-                found.add(Degraded, primary, "none of its replicas could take over, so its loss would stop writes");
+                let absent = self
+                    .nodes
+                    .keys()
+                    .find(|node| matches!(found.kind_of(node), Some(CauseKind::Absent | CauseKind::CutOff)));
+                let lacks_votes = shard.replicas.iter().any(|replica| self.obstacle_of(replica) == Some("cut_off"));
+                match absent {
+                    Some(absent) if lacks_votes => {
+                        found.mention(absent, Degraded, "one more failure could stop writes")
+                    }
+                    _ => found.add(
+                        Degraded,
+                        primary,
+                        "none of its replicas could take over, so its loss would stop writes",
+                    ),
+                }
             }
         }
         judge_members(&views, found);
         judge_differences(&views, found);
         if views.iter().all(|(_, view)| view.moving.is_empty()) {
-            judge_owners(&Vec::from_iter(views.into_iter().filter(|(_, view)| !self.is_outsider(view))), found);
+            let is_current =
+                |(node, view): &(&Node, &Cluster)| !self.is_outsider(view) && !found.explains(&node.address);
+            judge_owners(&Vec::from_iter(views.into_iter().filter(is_current)), found);
         }
     }
 }
@@ -474,6 +508,7 @@ fn judge_view(topology: &Topology, address: &Address, cluster: &Cluster, found: 
     for text in &cluster.warnings {
         found.add(Healthy, Some(address), text.as_str());
     }
+    let is_alone = matches!(found.kind_of(address), Some(CauseKind::CutOff | CauseKind::NoMajority));
     for member in &cluster.members {
         let name = member.address.as_ref().map_or_else(|| member.id.clone(), Address::to_string);
         if member.has("fail") && member.address.is_none() {
@@ -486,6 +521,8 @@ fn judge_view(topology: &Topology, address: &Address, cluster: &Cluster, found: 
             };
             let text = format!("node {name} has failed, and has no address. {remedy}");
             found.add(Degraded, None, text);
+        } else if is_alone || member.address.as_ref().is_some_and(|other| found.explains(topology.known_as(other))) {
+            continue;
         } else if member.has("fail") {
             found.add(Degraded, member.address.as_ref(), "has failed according to the cluster");
         } else if member.has("fail?") {

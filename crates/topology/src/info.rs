@@ -1,8 +1,9 @@
-//! Reads the text of INFO: lines of `name:value` in sections.
+//! A reply to INFO, with its fields as values.
 
 use std::str::FromStr;
 
 use quorate_resp::Reply;
+pub use quorate_stdx::info::part;
 
 use crate::address::Address;
 
@@ -28,11 +29,11 @@ impl Info {
 
     /// All fields in their original order.
     pub fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.text.lines().filter_map(|line| line.trim_end().split_once(':'))
+        quorate_stdx::info::fields(&self.text)
     }
 
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.fields().find(|(field, _)| *field == name).map(|(_, value)| value)
+        quorate_stdx::info::field(&self.text, name)
     }
 
     /// None if the field is missing, or is no value of this type.
@@ -82,11 +83,6 @@ impl Info {
     pub fn keys(&self) -> u64 {
         self.numbered("db").filter_map(|(_, value)| part(value, "keys")?.parse().ok()).fold(0, u64::saturating_add)
     }
-}
-
-/// A part of a value such as `ip=127.0.0.1,port=1,lag=0`. The part ends at the next comma.
-pub fn part<'a>(value: &'a str, name: &str) -> Option<&'a str> {
-    value.split(',').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@
 
 mod activity;
 mod address;
+mod causes;
 mod cluster;
 mod disk;
 mod effect;
@@ -31,10 +32,12 @@ pub mod handover;
 mod health;
 mod info;
 mod journal;
+mod neighbours;
 mod node;
 mod plan;
 mod question;
 mod reach;
+mod record;
 pub mod recovery;
 mod refusal;
 #[cfg(test)]
@@ -42,9 +45,10 @@ mod sample;
 mod sentinel;
 mod survival;
 
-pub use activity::{Durations, Totals, Work};
+pub use activity::{Durations, Totals, Work, is_work_for_clients};
 pub use address::Address;
 pub use cluster::{Balance, Cluster, Member, OpenSlot, SlotRange};
+pub use disk::SLOW_FSYNC;
 pub use effect::{Change, Effect, NEWCOMER};
 pub use events::{Event, EventKind, Tone};
 pub use explorer::{Explorer, Input, Output, Timer};
@@ -54,10 +58,12 @@ pub use groups::{Branch, Group, Shard};
 pub use health::{Health, HealthVerdict, Problem};
 pub use info::{Info, part};
 pub use journal::{Journal, JournalKind, ReadOnly};
+pub use neighbours::Neighbours;
 pub use node::{Fault, Node, State, Topology};
 pub use plan::{Action, Plan, PlanStep, SlotMoves};
 pub use question::{Channels, OBSERVER, Question};
 pub use reach::{PeerReach, Reach};
+pub use record::{Record, RecordId, RecordKind, with_names};
 pub use refusal::Refusal;
-pub use sentinel::{Watched, WatchedPeer};
+pub use sentinel::{Hello, Watched, WatchedPeer};
 pub use survival::Survival;

@@ -145,6 +145,18 @@ impl Topology {
         self.names.get(address).map_or_else(|| address.to_string(), |name| format!("{name} {address}"))
     }
 
+    /// The name of a node, or else its address.
+    pub fn name(&self, address: &Address) -> String {
+        self.names.get(self.known_as(address)).cloned().unwrap_or_else(|| address.to_string())
+    }
+
+    /// Replaces the addresses in a text by names. The commands at its end need their addresses.
+    pub fn with_names(&self, text: &str) -> String {
+        let first_command = [" run ", " send "].into_iter().filter_map(|verb| text.find(verb)).min();
+        let (prose, commands) = text.split_at(first_command.unwrap_or(text.len()));
+        crate::with_names(prose, |word| self.names.get(self.known_as(&Address::parse(word)?)).cloned()) + commands
+    }
+
     /// The replication lag of a replica, as its primary reports it: bytes of the replication stream, and seconds since the last
     /// acknowledgement. None if one of the two doesn't answer.
     pub fn lag(&self, replica: &Address) -> Option<(u64, u64)> {

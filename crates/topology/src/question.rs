@@ -14,6 +14,8 @@ pub enum Question {
     Listeners,
     /// The numbers of commands by their duration. Servers before Redis 7 don't know this command.
     Durations,
+    /// The recorded events behind the one with this number.
+    Records(String),
     /// The nodes of the cluster, as this node sees them.
     ClusterNodes,
     /// The state of the cluster.
@@ -36,6 +38,7 @@ impl Question {
         match self {
             Question::Info => vec!["INFO"],
             Question::Ping => vec!["PING"],
+            Question::Records(after) => vec!["EVENTLOG", after],
             Question::Listeners => vec!["PUBSUB", "NUMSUB", HELLO],
             Question::Durations => vec!["LATENCY", "HISTOGRAM"],
             Question::ClusterNodes => vec!["CLUSTER", "NODES"],

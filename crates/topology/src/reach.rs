@@ -3,15 +3,17 @@
 //! counts as no failure.
 
 use crate::address::Address;
+use crate::causes::{CauseKind, Findings};
 use crate::facts::{Facts, LONGEST_LIST, Role};
 use crate::groups::Shard;
-use crate::health::Findings;
 use crate::health::HealthVerdict::{Degraded, Healthy};
 use crate::info::{Info, part};
 use crate::node::Topology;
 
 /// The obstacle that `survival` explains.
 const TOO_FEW_VOTERS: &str = "too_few_voters";
+pub(crate) const LACKS_WRITES: &str = "lacks_writes";
+pub(crate) const OUTSIDE: &str = "it is outside of the sync set";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Reach {
@@ -49,6 +51,11 @@ impl Reach {
 }
 
 impl PeerReach {
+    /// Whether its packets get lost. A wrong certificate or secret gives another error.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.bus == Some(false) && ["no answer in time", "no route"].contains(&self.error.as_str())
+    }
+
     /// `ip=10.0.0.2,port=6380,bus=up,data=down,error=connection refused`
     fn read(value: &str) -> Option<PeerReach> {
         let answers = |port| part(value, port).filter(|state| *state != "untried").map(|state| state == "up");
@@ -68,9 +75,14 @@ impl Topology {
     }
 
     pub(crate) fn judge_reach(&self, address: &Address, facts: &Facts, found: &mut Findings) {
-        let mut complain = |text: String| found.add(Degraded, Some(address), text);
-        // A peer that doesn't answer us either has a problem of its own in the list.
-        let answers_us = |peer: &Address| self.node(peer).is_none_or(|node| node.live().is_some());
+        let is_cut_off = |node: &Address| found.kind_of(self.known_as(node)) == Some(CauseKind::CutOff);
+        if is_cut_off(address) {
+            return;
+        }
+        let mut complaints = Vec::new();
+        let mut complain = |text: String| complaints.push(text);
+        // A peer that doesn't answer us either, or is cut off from all, has a problem of its own in the list.
+        let answers_us = |peer: &Address| self.node(peer).is_none_or(|node| node.live().is_some()) && !is_cut_off(peer);
         for PeerReach { address: peer, bus, data, error } in &facts.reach.peers {
             if !answers_us(peer) {
                 continue;
@@ -90,14 +102,22 @@ impl Topology {
         if let Some(primary) = facts.reach.unreached_primary.as_ref().filter(|primary| answers_us(primary)) {
             complain(format!("its plain port does not reach the primary {primary}. Send its clients to another host"));
         }
+        for text in complaints {
+            found.add(Degraded, Some(address), text);
+        }
         let is_linked = matches!(facts.role, Role::Replica { is_linked: true, .. });
         let (verdict, reason) = match facts.reach.obstacle.as_deref() {
             None | Some(TOO_FEW_VOTERS) => return,
             Some("forbidden") => (Healthy, "it has cluster-replica-no-failover yes"),
+            Some(_) if found.explains(address) => return,
+            Some("cut_off") if facts.reach.peers.iter().any(|peer| found.explains(self.known_as(&peer.address))) => {
+                return;
+            }
             Some("cut_off") => (Degraded, "without its primary, it reaches no majority of the voters"),
             // The missing link explains more.
             Some(_) if !is_linked => return,
-            Some("lacks_writes") => (Degraded, "it is outside of the sync set"),
+            Some(LACKS_WRITES) if found.kind_of(address).is_some() => return found.mention(address, Degraded, OUTSIDE),
+            Some(LACKS_WRITES) => (Degraded, OUTSIDE),
             Some(other) => (Degraded, other),
         };
         found.add(verdict, Some(address), format!("could not take over: {reason}"));

@@ -86,10 +86,33 @@ pub(crate) fn number_of(entry: &Reply, name: &str) -> u64 {
     entry.field(name).and_then(|value| value.text().parse().ok()).unwrap_or(0)
 }
 
-/// The address of the Sentinel that sent a hello: `ip,port,runid,epoch,name,primary ip,primary port,primary epoch`.
-pub(crate) fn introduced(payload: &str) -> Option<Address> {
-    let mut words = payload.split(',');
-    Address::of(words.next()?, words.next()?)
+/// The message by which a Sentinel introduces itself at the servers that it watches.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Hello {
+    pub sentinel: Address,
+    pub id: String,
+    /// The name of the primary.
+    pub name: String,
+    pub primary: Address,
+    /// The epoch of the failover that has chosen this primary.
+    pub config_epoch: u64,
+}
+
+impl Hello {
+    pub fn parse(payload: &str) -> Option<Hello> {
+        let [host, port, id, _epoch, name, primary_host, primary_port, config_epoch] =
+            Vec::from_iter(payload.split(','))[..]
+        else {
+            return None;
+        };
+        Some(Hello {
+            sentinel: Address::of(host, port)?,
+            id: id.to_owned(),
+            name: name.to_owned(),
+            config_epoch: config_epoch.parse().ok()?,
+            primary: Address::of(primary_host, primary_port)?,
+        })
+    }
 }
 
 #[cfg(test)]

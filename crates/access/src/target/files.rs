@@ -12,13 +12,15 @@ use quorate_stdx::file;
 use quorate_tls::Encryption;
 use quorate_topology::Address;
 
-use super::{OWN_PORT, Target};
-use crate::options::secret_in;
+use super::{InitFile, OWN_PORT, Target};
+use crate::options::passwords_in;
 
 const PLAN: &str = "init.json";
 const CONFIG: &str = "quorate.conf";
 /// The file that marks the folder for an application's host. It has a URL for the own port of each host.
 pub const ADDRESSES: &str = "addresses";
+/// The list of processes in a folder of `quorate up`.
+pub const TRIAL_LIST: &str = "nodes.json";
 
 pub(super) fn read(path: &Path) -> Result<Target> {
     let mut target = if is_listed_host(path) {
@@ -27,6 +29,8 @@ pub(super) fn read(path: &Path) -> Result<Target> {
         of_config(path)?
     } else if path.join(PLAN).exists() {
         of_deployment(path)?
+    } else if path.join(TRIAL_LIST).exists() {
+        of_trial(&path.join(TRIAL_LIST))?
     } else if path.join(ADDRESSES).exists() && !path.join(CONFIG).exists() {
         of_application(path)?
     } else {
@@ -91,14 +95,29 @@ fn of_deployment(folder: &Path) -> Result<Target> {
         let port = port_of_host(&folder.join(&host));
         target.addresses.push(Address { host, port });
     }
-    target.passwords.push(secret_in(&folder.join("password"))?);
-    let path = folder.join(PLAN);
-    let plan = file::read_text(&path).with_context(|| format!("can't read {}", path.display()))?;
-    let plan: serde_json::Value =
-        serde_json::from_slice(&plan).with_context(|| format!("can't parse {}", path.display()))?;
-    if plan["tls"] == true {
+    target.passwords = passwords_in(&folder.join("password"))?;
+    if InitFile::read(&folder.join(PLAN))?.has_tls()? {
         target.encryption = Encryption { tls: true, cacert: Some(folder.join("ca.crt")), ..Encryption::default() };
     }
+    Ok(target)
+}
+
+fn of_trial(list: &Path) -> Result<Target> {
+    let text = file::read_text(list).with_context(|| format!("can't read {}", list.display()))?;
+    let processes: Vec<serde_json::Value> =
+        serde_json::from_slice(&text).with_context(|| format!("can't parse {}", list.display()))?;
+    let mut target = Target::default();
+    // Only nodes have a source address.
+    for node in processes.iter().filter(|process| process["source"].is_string()) {
+        target.addresses.extend(Address::of("127.0.0.1", &node["port"].to_string()));
+        let words = Vec::from_iter(node["argv"].as_array().into_iter().flatten().filter_map(|word| word.as_str()));
+        if let Some([_, password]) = words.windows(2).rfind(|pair| pair[0].eq_ignore_ascii_case("--requirepass"))
+            && !password.is_empty()
+        {
+            target.passwords = vec![(*password).to_owned()];
+        }
+    }
+    ensure!(!target.addresses.is_empty(), "{} lists no node; run quorate down --delete", list.display());
     Ok(target)
 }
 
@@ -114,7 +133,7 @@ fn of_application(folder: &Path) -> Result<Target> {
     if target.encryption.tls {
         target.encryption.cacert = Some(folder.join("ca.crt"));
     }
-    target.passwords.push(secret_in(&folder.join("password"))?);
+    target.passwords = passwords_in(&folder.join("password"))?;
     Ok(target)
 }
 
@@ -146,7 +165,7 @@ fn of_config(path: &Path) -> Result<Target> {
     }
     // The folder of a host that has left gets no new passwords.
     if let Some(deployment) = folder.parent().filter(|above| path.ends_with(CONFIG) && above.join(PLAN).exists()) {
-        target.passwords.extend(secret_in(&deployment.join("password")).ok());
+        target.passwords.extend(passwords_in(&deployment.join("password")).unwrap_or_default());
     }
     let directory = config.general.directory.as_ref().map_or(Path::new(""), Text::as_path);
     target.passwords.extend(shared_password(directory));

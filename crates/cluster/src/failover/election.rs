@@ -384,6 +384,7 @@ impl Cluster {
         let needed_votes = if self.config.has(Planted::WinsWithOneVote) { 1 } else { self.majority() };
         if vote_count >= needed_votes {
             self.announce(Event::ElectionWon(epoch));
+            self.announce_takeover();
             let me = self.myself_mut();
             me.config_epoch = me.config_epoch.max(epoch);
             self.restart.is_newly_elected = !self.config.is_durable;

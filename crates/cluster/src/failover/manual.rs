@@ -188,6 +188,7 @@ impl Cluster {
     /// CLUSTER FAILOVER TAKEOVER.
     pub(crate) fn take_over_by_force(&mut self) {
         self.announce(Event::ManualAccepted("Taking over the master (user request)."));
+        self.announce_takeover();
         self.bump_epoch();
         self.replace_primary();
     }

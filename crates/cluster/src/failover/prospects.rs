@@ -37,6 +37,8 @@ pub struct PeerView {
     pub has_slots: bool,
     /// A majority of the voters misses it.
     pub has_failed: bool,
+    /// Of recent pings on the bus. Zero before the second answer.
+    pub round_trip: std::time::Duration,
 }
 
 impl Cluster {
@@ -78,6 +80,7 @@ impl Cluster {
             is_voter: node.is_voter(),
             has_slots: node.leads_shard(),
             has_failed: node.is_failed(),
+            round_trip: node.round_trip(),
         };
         self.nodes.iter().filter(|node| node.id != self.me && !node.is_in_handshake()).map(view).collect()
     }

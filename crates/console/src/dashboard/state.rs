@@ -98,6 +98,7 @@ fn kind(kind: &EventKind) -> &'static str {
         EventKind::State => "state",
         EventKind::Switched => "switched",
         EventKind::Announced(_) => "announced",
+        EventKind::Recorded(kind) => kind.word(),
     }
 }
 

@@ -17,7 +17,8 @@ use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use quorate_resp::Reply;
-use quorate_topology::handover::{self, FailoverState, HELLO, Hello, SentinelView, ServerState};
+use quorate_topology::Hello;
+use quorate_topology::handover::{self, FailoverState, HELLO, SentinelView, ServerState};
 use quorate_topology::{Address, Attached};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -146,7 +147,7 @@ impl<'a> Handover<'a> {
     async fn find(&self, hellos: &[Hello], run_id: &str) -> Found<'a> {
         let logins = self.routes.sentinels;
         let ask = async |hello: &Hello| -> Result<Option<Sentinel<'a>>, Failure> {
-            let mut peer = Peer::at(hello.from.clone(), logins);
+            let mut peer = Peer::at(hello.sentinel.clone(), logins);
             let view = SentinelView::read(&peer.ask(&["SENTINEL", "MASTER", &hello.name]).await?);
             // In TILT mode, a Sentinel accepts the order and waits for up to 30 s. The login may lack the right to INFO.
             let info = peer.ask(&["INFO", "sentinel"]).await;
@@ -192,7 +193,7 @@ impl<'a> Handover<'a> {
     /// Sentinels that don't answer soon are left out.
     async fn remembered_as_primary(&self, hellos: &[Hello], candidates: &[Address]) -> Option<Address> {
         let ask = async |hello: &Hello| {
-            let mut peer = Peer::at(hello.from.clone(), self.routes.sentinels);
+            let mut peer = Peer::at(hello.sentinel.clone(), self.routes.sentinels);
             let replicas = timeout(REACTION_WAIT, peer.ask(&["SENTINEL", "SLAVES", &hello.name])).await.ok()?.ok()?;
             handover::remembered_as_primary(&replicas, candidates)
         };
@@ -224,12 +225,12 @@ impl<'a> Handover<'a> {
     }
 
     async fn ask_by_message(&mut self, sentinel: &Hello, run_id: &str) -> Result<()> {
-        (self.tell)(&format!("{}: a request for a failover, on the channel {HELLO}", sentinel.from));
+        (self.tell)(&format!("{}: a request for a failover, on the channel {HELLO}", sentinel.sentinel));
         self.hold = Hold::Requested;
         self.publish(Some(&sentinel.id), run_id).await;
         let until = Instant::now() + REACTION_WAIT;
         while !self.follow_failover().await? && Instant::now() < until {
-            self.wait_for(format!("the FAILOVER of {}", sentinel.from), LOOK_PAUSE).await;
+            self.wait_for(format!("the FAILOVER of {}", sentinel.sentinel), LOOK_PAUSE).await;
         }
         self.hold = Hold::None;
         Ok(())
@@ -330,7 +331,7 @@ impl Sentinel<'_> {
 async fn listen(mut listener: Peer<'_>, heard: &Heard) -> Infallible {
     loop {
         while let Some(message) = listener.receive().await {
-            let Some(hello) = message_of(message).and_then(|(_, payload)| Hello::read(&payload)) else { continue };
+            let Some(hello) = message_of(message).and_then(|(_, payload)| Hello::parse(&payload)) else { continue };
             let mut heard = heard.borrow_mut();
             if heard.len() < SENTINELS_MAX || heard.contains_key(&hello.id) {
                 heard.insert(hello.id.clone(), hello);

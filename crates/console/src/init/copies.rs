@@ -43,6 +43,10 @@ struct Shard {
 
 /// Returns one directory for each shard: the one with the longest log under the latest primary.
 pub(super) fn choose(paths: &[PathBuf], hosts: usize) -> Result<Vec<Source>> {
+    ensure!(
+        paths.len() == 1 || !paths.iter().any(|path| path.is_file()),
+        "a snapshot must be the only source; add further keys with quorate cluster import"
+    );
     let mut sources = Vec::new();
     for path in paths {
         sources.push(Source::open(path).with_context(|| format!("can't use {}", path.display()))?);
@@ -111,13 +115,18 @@ pub(super) fn summary(hosts: &[Host], sources: &[Source]) -> String {
     for (host, source) in hosts.iter().zip(sources) {
         text += &format!("{} has the data of {}.\n", host.name(), source.path.display());
     }
-    text + "The copied directories are unchanged. Their users are taken over, except default, but not their settings.\n\
+    text + "The sources are unchanged. Their users are taken over, except default, but not their settings.\n\
             When the store is healthy, delete nodes.conf, new-dataset and appendonlydir from the host folders that you keep as spares.\n\
             Otherwise a host that has lost its disk would return with the first data.\n"
 }
 
 impl Source {
     fn open(path: &Path) -> Result<Source> {
+        if path.is_file() {
+            super::snapshot::check(path)?;
+            let shard = Shard { slots: Slots::all(), epoch: 0, is_replica: false, cluster: None, dirty: None };
+            return Ok(Source { path: path.to_owned(), shard, end: None, _locks: Vec::new() });
+        }
         let mut locks = Vec::new();
         let mut shard = None;
         // `cluster-config-file` may have any name.
@@ -138,7 +147,9 @@ impl Source {
             Some(shard) => shard,
             None => {
                 let votes = read(&path.join("sync-set.conf"));
-                Shard::of_member(&votes.context("it is no directory of a node, or of a server with sync-replication")?)
+                Shard::of_member(&votes.context(
+                    "it is no directory of a node, or of a server with sync-replication. For Redis, name its dump.rdb",
+                )?)
             }
         };
         Ok(Source { path: path.to_owned(), shard, end: end_of_log(path), _locks: locks })
@@ -146,8 +157,9 @@ impl Source {
 
     /// Copies the append-only file. Without one, the snapshot becomes its base.
     fn copy_data(&self, host_folder: &Path) -> Result<()> {
-        let manifests = manifests_in(&self.path)?;
-        let snapshots = files_ending_in(&self.path, "rdb")?;
+        let is_snapshot = self.path.is_file();
+        let manifests = if is_snapshot { Vec::new() } else { manifests_in(&self.path)? };
+        let snapshots = if is_snapshot { vec![self.path.clone()] } else { files_ending_in(&self.path, "rdb")? };
         let (mut manifest, beside) = match (&manifests[..], &snapshots[..]) {
             ([path], _) => (Manifest::parse(&file::read_text(path)?)?, path),
             ([], [path]) => (Manifest::of_old_file(path.file_name().unwrap_or_default().as_encoded_bytes()), path),

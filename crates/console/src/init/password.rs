@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use quorate_access::{AsyncConnection, Login};
+use quorate_access::{AsyncConnection, Login, password_in, passwords_in};
 use quorate_stdx::file;
 use quorate_topology::{Address, Fault};
 
-use super::folder::{Access, create, read};
+use super::folder::{Access, create};
 use super::{PASSWORD, Plan, random_word, upkeep};
 use crate::text::shell_path;
 
@@ -63,7 +63,7 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
     if !next.exists() {
         create(&next, &format!("{}\n", wanted.clone().unwrap_or_else(random_word)), Access::Owner)?;
     }
-    let new = read(&next)?.trim_end_matches(['\r', '\n']).to_owned();
+    let new = password_in(&next)?;
     ensure!(
         wanted.is_none_or(|wanted| wanted == new),
         "a change to another password is not complete; finish it without --stdin"
@@ -94,14 +94,14 @@ fn from_stdin() -> Result<String> {
     let line = std::io::stdin().lock().lines().next().transpose().context("can't read standard input")?;
     let password = line.as_deref().unwrap_or_default().trim_start_matches('\u{feff}');
     ensure!(!password.trim().is_empty(), "standard input has no password");
-    Ok(password.to_owned())
+    Ok(password.trim_end().to_owned())
 }
 
 /// Logs in at the first host that answers.
 async fn connect(folder: &Path, plan: &Plan, port: u16) -> Result<AsyncConnection> {
     let cacert = plan.has_tls.then(|| folder.join("ca.crt"));
     let encryption = quorate_tls::Encryption { cacert, ..Default::default() };
-    let passwords = vec![plan.password.clone()];
+    let passwords = passwords_in(&folder.join(PASSWORD))?;
     let tls = encryption.outgoing()?;
     let options = Login { passwords, tls, ..Login::default() };
     let mut faults = Vec::new();

@@ -25,6 +25,9 @@ const START_POLL: Duration = Duration::from_millis(50);
 const SLOTS: usize = 16384;
 /// The port of the cluster bus is the port of the node plus this.
 pub(super) const BUS: u16 = 10_000;
+/// Behind a proxy, each node has a plain port of its own, this much above its port.
+const PLAIN: u16 = 1000;
+const PROXY: &str = "proxy";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -122,7 +125,7 @@ pub struct Deployment {
     pub(super) folder: Folder,
     /// `cluster-secret` of all nodes.
     secret: String,
-    /// The `plain-port` that the first servers share, if they are still to be started.
+    /// The one address of a new deployment. A cluster has a proxy there, and other servers share it as their `plain-port`.
     pub(super) plain_port: Option<u16>,
 }
 
@@ -183,7 +186,14 @@ impl Deployment {
             // No two servers on one machine can have these defaults.
             lines += "plain-port 0\nmetrics-port 0\n";
         }
-        lines.extend(self.plain_port.map(|port| format!("plain-port {port}\nplain-port-shared yes\n")));
+        if self.proxy_port().is_some() {
+            let port = first + index + PLAIN;
+            TcpListener::bind(("127.0.0.1", port))
+                .with_context(|| format!("can't listen at port {port}, which a server needs; choose another --port"))?;
+            lines += &format!("plain-port {port}\n");
+        } else if let Some(port) = self.plain_port {
+            lines += &format!("plain-port {port}\nplain-port-shared yes\n");
+        }
         match strategy {
             Strategy::Cluster => {
                 lines += "cluster-enabled yes\ncluster-announce-ip 127.0.0.1\n";
@@ -261,13 +271,49 @@ impl Deployment {
         (is_well, report::report(&topology, &topology.health()))
     }
 
+    fn proxy_port(&self) -> Option<u16> {
+        match self.folder.find(PROXY) {
+            Ok(proxy) => Some(proxy.port),
+            // The proxy needs a login.
+            Err(_)
+                if self.plan.strategy == Strategy::Cluster && !directives::may_define_users(&self.plan.directives) =>
+            {
+                self.plain_port
+            }
+            Err(_) => None,
+        }
+    }
+
+    /// Returns the port at which the healthy deployment looks like one server, and starts its proxy if that is due. The kernel would
+    /// also hand the clients of a shared port to a node that hangs.
+    pub(super) async fn serve_one_address(&mut self, within: Duration) -> Result<Option<u16>> {
+        let Some(port) = self.proxy_port() else {
+            let (_, topology) = self.explore(within, Explorer::is_settled).await;
+            return Ok(topology.live().map(|(_, facts)| facts.plain_ports[0]).find(|port| *port > 0));
+        };
+        if self.folder.find(PROXY).is_err() {
+            let argv = vec![
+                own_program()?,
+                PROXY.to_owned(),
+                self.folder.path.display().to_string(),
+                format!("--listen={}", here(port)),
+            ];
+            self.folder.start(PROXY, port, argv, None)?;
+        }
+        ask(&self.folder, port, &["PING"]).await?;
+        Ok(Some(port))
+    }
+
     /// Starts the dashboard, if the plan has one. Returns a line that says where it is.
     pub async fn serve_dashboard(&mut self) -> Result<Option<String>> {
-        let Some(port) = self.plan.dashboard else { return Ok(None) };
+        let resumed = self.folder.find("dashboard").ok().map(|process| process.port);
+        let Some(port) = resumed.or(self.plan.dashboard) else { return Ok(None) };
         let folder = format!("--dir={}", self.folder.path.display());
         let listen = format!("--listen=127.0.0.1:{port}");
         let argv = [&own_program()?, "dashboard", "--actions", &folder, &listen].map(str::to_owned);
-        self.folder.start("dashboard", port, argv.to_vec(), None)?;
+        if resumed.is_none() {
+            self.folder.start("dashboard", port, argv.to_vec(), None)?;
+        }
         let deadline = Instant::now() + START_TIMEOUT;
         while tokio::net::TcpStream::connect(("127.0.0.1", port)).await.is_err() {
             ensure!(Instant::now() < deadline, "the dashboard at port {port} does not answer; see its log");

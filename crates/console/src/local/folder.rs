@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::sites;
 
-const LIST: &str = "nodes.json";
+const LIST: &str = quorate_access::TRIAL_LIST;
 /// How long a process may take to end after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -32,6 +32,11 @@ pub(crate) struct Roster {
 impl RosterFolder {
     /// The nodes to ask first, and the local deployment if there is one. `given` has the targets on the command line.
     pub(crate) fn locate(&self, given: &[Target]) -> Result<(Target, Option<Roster>)> {
+        if let [Target { path: Some(path), .. }] = given
+            && Folder::exists(path)
+        {
+            return RosterFolder { dir: Some(path.clone()) }.locate(&[]);
+        }
         let target = Target::join(given).map_err(|error| WrongArguments(error.to_string()))?;
         let path = self.dir.as_deref().unwrap_or(Path::new(FOLDER));
         let folder = match Folder::open(path) {

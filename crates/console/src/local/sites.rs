@@ -48,8 +48,11 @@ pub(super) fn create(first: Plan, path: &Path) -> Result<Vec<Deployment>> {
     Ok(vec![Deployment::create(first, path)?, Deployment::create(second, &path.join(NAMES[1]))?])
 }
 
-/// Opens both sites. None unless an earlier start has got as far as their links.
+/// Opens each site of an earlier start. Two sites count only if it has got as far as their links.
 pub(super) fn open(path: &Path) -> Option<Vec<Deployment>> {
+    if let [only] = &paths(path)[..] {
+        return Deployment::open(only).ok().map(|site| vec![site]);
+    }
     let open = |path: &PathBuf| Deployment::open(path).ok().filter(|site| site.folder.find(LINK).is_ok());
     Some(Vec::from_iter(paths(path).iter().filter_map(open))).filter(|sites| sites.len() == NAMES.len())
 }

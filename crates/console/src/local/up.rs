@@ -28,7 +28,7 @@ const OTHER_PORTS: std::ops::Range<u16> = 6390..6400;
     args_conflicts_with_subcommands = true,
     subcommand_negates_reqs = true,
     disable_help_subcommand = true,
-    about = "Start a deployment on this machine and leave it running",
+    about = "Start or resume a deployment on this machine, and leave it running",
     after_help = "Examples:\n  quorate up                           three nodes with profile store, as in production\n  \
                   quorate up --dashboard               then open http://127.0.0.1:7379\n  \
                   quorate up cluster --self-forming    the nodes form the cluster, and balance it\n  \
@@ -96,12 +96,14 @@ pub(crate) async fn up(mut options: Up) -> Result<u8> {
     let is_usual_port_taken = !resumes && options.plain_port.is_none() && is_taken(USUAL_PORT);
     let mut all = earlier.map_or_else(|| create(&mut options), Ok)?;
     ensure!(
-        options.strategy.is_none_or(|strategy| strategy == all[0].plan.strategy),
+        options.strategy.is_none_or(|strategy| strategy == all[0].plan.strategy)
+            && usize::from(options.sites) <= all.len(),
         "{} has another kind of deployment; set another --dir or run quorate down --delete",
         options.folder.dir.display()
     );
     let start = async {
         match &mut all[..] {
+            [deployment] if resumes => resume(&options, deployment).await,
             [deployment] => launch(&options, deployment).await,
             both if resumes => resume_sites(&options, both).await,
             both => launch_sites(&options, both).await,
@@ -225,6 +227,21 @@ async fn launch(options: &Up, deployment: &mut Deployment) -> Result<()> {
         println!("Forming a cluster of {} nodes", deployment.plan.nodes);
     }
     deployment.launch().await?;
+    present(options, deployment).await
+}
+
+async fn resume(options: &Up, deployment: &mut Deployment) -> Result<()> {
+    println!(
+        "Resuming the deployment in {}, with its data and the options of its first start",
+        options.folder.dir.display()
+    );
+    deployment.plan.dashboard = options.dashboard;
+    chaos::heal_all(&mut deployment.folder).await?;
+    present(options, deployment).await
+}
+
+/// Waits until the deployment is healthy, and prints the ways to use it.
+async fn present(options: &Up, deployment: &mut Deployment) -> Result<()> {
     let (is_healthy, state) = deployment.await_health(options.within).await;
     print!("{state}");
     ensure!(
@@ -235,8 +252,8 @@ async fn launch(options: &Up, deployment: &mut Deployment) -> Result<()> {
     if let Some(line) = deployment.serve_dashboard().await? {
         println!("\n{line}");
     }
-    match deployment.plain_port {
-        Some(port) if options.strategy.is_none() => {
+    match deployment.serve_one_address(options.within).await? {
+        Some(port) if super::directives::has_profile(&deployment.plan.directives) => {
             let option = if port == 6379 { String::new() } else { format!(" -p {port}") };
             let login =
                 if super::directives::password(&deployment.plan.directives).is_some() { " --askpass" } else { "" };
@@ -292,7 +309,7 @@ async fn present_sites(options: &Up, both: &mut [Deployment]) -> Result<()> {
         let (_, topology) = site.explore(options.within, Explorer::is_settled).await;
         print!("\n{}: {}", sites::NAMES[index], crate::report::report(&topology, &topology.health()));
         println!("\n{}", how_to_connect(&site.plan));
-        if let Some(port) = topology.live().map(|(_, facts)| facts.plain_ports[0]).find(|port| *port > 0) {
+        if let Some(port) = site.serve_one_address(options.within).await? {
             println!("As one server, for any client: redis://127.0.0.1:{port}");
         }
         if let Some(line) = site.serve_dashboard().await? {

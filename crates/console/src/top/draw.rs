@@ -16,7 +16,7 @@ use super::ui_state::{Page, Sort, UiState};
 use crate::history::History;
 use crate::json;
 use crate::report::{conclusion, ranges, sync_set};
-use crate::text::{bytes, clock, counted, plain, span, thousands};
+use crate::text::{bytes, clock, counted, dated, day, plain, span, thousands};
 
 /// The data to show.
 pub(super) struct Scene<'a> {
@@ -45,7 +45,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, ui: &mut UiState, scene: &Scene<'_>) {
             let lines = node_lines(scene, &address, &events);
             draw_text(frame, body, ui, &plain(&scene.explorer.topology().label(&address)), lines);
         }
-        Page::Events => draw_events(frame, body, ui, &events),
+        Page::Events => draw_events(frame, body, ui, scene, &events),
         Page::Failover(number) => {
             let failover = scene.explorer.failovers().find(|failover| failover.number == number);
             let lines = failover
@@ -149,7 +149,7 @@ fn draw_nodes(frame: &mut Frame<'_>, area: Rect, ui: &mut UiState, scene: &Scene
     }
     let charts = if area.width < ROOM_FOR_CHARTS { 0 } else { area.width / 3 };
     let [left, right] = Layout::horizontal([Constraint::Min(1), Constraint::Length(charts)]).areas(rest);
-    let lines: Vec<Line<'_>> = events.iter().take(usize::from(below)).map(|event| event_line(event)).collect();
+    let lines: Vec<Line<'_>> = events.iter().take(usize::from(below)).map(|event| event_line(scene, event)).collect();
     frame.render_widget(Paragraph::new(lines).block(Block::new().borders(Borders::TOP).title("events")), left);
     if charts > 0 {
         let [ops, lag] = Layout::vertical([Constraint::Fill(1), Constraint::Fill(1)]).areas(right);
@@ -252,21 +252,22 @@ fn node_row<'a>(topology: &Topology, address: &Address, depth: usize, columns: &
     TableRow::new(cells).style(style)
 }
 
-/// The text of an event, behind the address of its node.
-fn told(event: &Event) -> String {
-    plain(&format!("{} {}", event.node, event.text))
+/// The text of an event, behind the name of its node.
+fn told(scene: &Scene<'_>, event: &Event) -> String {
+    plain(&scene.explorer.topology().with_names(&format!("{} {}", event.node, event.text)))
 }
 
-fn event_line(event: &Event) -> Line<'static> {
-    Line::from(vec![Span::raw(clock(event.at)).dim(), Span::raw(" "), Span::raw(told(event)).fg(tone(event.tone))])
+fn event_line(scene: &Scene<'_>, event: &Event) -> Line<'static> {
+    let time = if day(event.at) == day(scene.now) { clock(event.at) } else { dated(event.at) };
+    Line::from(vec![Span::raw(time).dim(), Span::raw(" "), Span::raw(told(scene, event)).fg(tone(event.tone))])
 }
 
-fn draw_events(frame: &mut Frame<'_>, area: Rect, ui: &mut UiState, events: &[&Event]) {
+fn draw_events(frame: &mut Frame<'_>, area: Rect, ui: &mut UiState, scene: &Scene<'_>, events: &[&Event]) {
     if !ui.event.is_some_and(|event| ui.events.contains(&event)) {
         ui.event = ui.events.first().copied();
     }
     let lines = events.iter().map(|event| {
-        let mut line = event_line(event);
+        let mut line = event_line(scene, event);
         if ui.failovers.contains(&event.number) {
             line.push_span(Span::raw("  [Enter explains]").cyan());
         }
@@ -310,7 +311,7 @@ fn node_lines(scene: &Scene<'_>, address: &Address, events: &[&Event]) -> Vec<Li
     }
     let own = events.iter().filter(|event| event.node == *address || event.others.contains(address));
     lines.extend([Line::default(), Line::from("Events").bold()]);
-    lines.extend(own.take(100).map(|event| event_line(event)));
+    lines.extend(own.take(100).map(|event| event_line(scene, event)));
     lines
 }
 
@@ -371,12 +372,13 @@ fn said_lines(topology: &Topology, address: &Address, facts: &Facts, lines: &mut
 }
 
 fn failover_lines(scene: &Scene<'_>, failover: &Failover) -> Vec<Line<'static>> {
-    let mut lines = vec![Line::from(plain(&failover.summary())).bold(), Line::default()];
+    let named = |text: &str| plain(&scene.explorer.topology().with_names(text));
+    let mut lines = vec![Line::from(named(&failover.summary())).bold(), Line::default()];
     let sentences = failover.sentences(scene.explorer.topology());
-    lines.extend(sentences.iter().map(|sentence| Line::from(plain(sentence))).chain([Line::default()]));
+    lines.extend(sentences.iter().map(|sentence| Line::from(named(sentence))).chain([Line::default()]));
     for event in &failover.events {
         let after = (event.at - failover.began()) as f64 / 1000.0;
-        lines.push(Line::from(vec![Span::raw(format!("{after:+9.3} s  ")).dim(), Span::raw(told(event))]));
+        lines.push(Line::from(vec![Span::raw(format!("{after:+9.3} s  ")).dim(), Span::raw(told(scene, event))]));
     }
     let mut explained = scene.explorer.topology().live().flat_map(|(node, facts)| {
         let is_about = |address: &Address| *address == failover.from || *address == failover.to;

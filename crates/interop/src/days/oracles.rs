@@ -30,6 +30,8 @@ pub enum Oracle {
     Copies,
     /// `quorate status` tells the truth.
     Status,
+    /// `quorate events` has each failover and each restart, and no other.
+    Events,
     /// While `quorate status` reports health, writes go on without any one machine.
     Survival,
     /// During a shared or partial fault, a store serves the requests that the fault leaves possible.

@@ -93,13 +93,13 @@ pub fn play(day: &Day, builds: &Builds, folder: &Path) -> Result<Outcome, String
         failure.is_none()
     };
     let plan = Plan::of(day);
-    let done = begin(&mut site, plan);
+    let done = begin(&mut site, plan).and_then(|()| site.judge_events());
     let mut goes_on = conclude(&mut site, None, done);
     let set_up = site.deployment.hosts.lan.journal.script().len();
     for (index, step) in day.steps.iter().copied().enumerate() {
         if goes_on {
             site.note(format!("\n# step {}: {step}", index + 1));
-            let done = take(&mut site, step, day);
+            let done = take(&mut site, step, day).and_then(|()| site.judge_events());
             goes_on = conclude(&mut site, Some((index, step)), done);
             steps = index + 1;
         }

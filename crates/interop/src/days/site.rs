@@ -17,6 +17,7 @@ use super::directives::{ADMIN, Process, SENTINEL_PASSWORD};
 use super::model::{Model, spare_hosts};
 use super::oracles::{Oracle, Violation};
 use super::services::Services;
+use super::timeline::Timeline;
 use crate::certificates::{Authority, local_names};
 use crate::harness::Topology;
 use crate::harness::deployment::{Deployment, Layout, Program, Role};
@@ -57,6 +58,7 @@ pub(super) struct Interruption {
 pub(super) struct Site {
     pub(super) clients: Clients,
     pub(super) services: Services,
+    pub(super) timeline: Timeline,
     /// The servers of the second site.
     pub(super) standby: Option<Directory>,
     /// Whether a step so far may have started a server without most of its keys.
@@ -107,6 +109,7 @@ impl Site {
         let mut site = Site {
             clients: Clients::default(),
             services: Services::new(),
+            timeline: Timeline::default(),
             standby: None,
             may_have_shrunk: false,
             deployment: Deployment::create(layout)?,
@@ -458,7 +461,7 @@ impl Site {
         let _ = child.kill();
         let code = child.wait().map_err(failed)?.code();
         let output = fs::read_to_string(path).map_err(failed)?;
-        if !line.starts_with("status") || code != Some(0) {
+        if !(line.starts_with("status") || line.starts_with("events")) || code != Some(0) {
             self.deployment.hosts.append_log("tools", &format!("$ quorate {line}\n{output}"))?;
         }
         slept.map(|()| (code, output))

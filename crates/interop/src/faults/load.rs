@@ -12,7 +12,7 @@ const QUOTA: u32 = 10_000;
 
 /// Dropping it ends the busy processes, and removes the cgroups.
 #[derive(Default)]
-pub(super) struct Load {
+pub struct Load {
     spinners: Vec<Process>,
     /// Each with the server in it.
     groups: Vec<(PathBuf, u32)>,
@@ -51,7 +51,10 @@ impl Load {
     }
 
     /// The busy process in each cgroup uses the quota up, so the server stands still for most of each period.
-    pub(super) fn limit(servers: &[u32]) -> Result<Load, String> {
+    ///
+    /// # Errors
+    /// This process may not create cgroups.
+    pub fn limit(servers: &[u32]) -> Result<Load, String> {
         let mut load = Load::default();
         let (parent, is_first_version) = own_cgroup()?;
         for server in servers {

@@ -66,9 +66,10 @@ fn a_failover_under_sentinels_is_explained_in_a_few_sentences() {
         let is_told = |text: &str| sentences.iter().any(|sentence| sentence.contains(text));
         is_told("all three Sentinels sent clients") && is_told("one other replica followed")
     });
-    // The dashboard may have waited for an answer at that moment.
-    let causes = ["refused connections.", "closed its connections."].map(|cause| format!("127.0.0.1:{old} {cause}"));
-    assert!(causes.contains(&sentences[0]), "{sentences:#?}");
+    assert!(
+        sentences[0].contains(&format!("took over from 127.0.0.1:{old}, by order of a Sentinel")),
+        "{sentences:#?}"
+    );
     assert!(sentences[1].ends_with("Sentinels agreed that it was down."), "{sentences:#?}");
     assert!(sentences.len() <= 8, "{sentences:#?}");
 

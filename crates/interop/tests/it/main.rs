@@ -42,8 +42,10 @@ mod demo;
 mod descriptors;
 mod differential;
 mod disks;
+
 mod durability;
 mod durable;
+mod events;
 mod eviction;
 mod expiry;
 mod files;

@@ -89,7 +89,7 @@ fn tell_the_truth_about_a_cluster(make: Make) {
         (code == 2 || code == 1) && has_problem(seen, &address, "does not answer: connection refused")
     });
     await_facts(&nodes[4], "its replica has taken over", |code, seen| {
-        code == 1 && has_problem(seen, &address, "has failed according to the cluster")
+        code == 1 && has_problem(seen, &address, "does not answer")
     });
     for node in &nodes {
         // Our nodes pass a FORGET on, so this one may know no such node any more.

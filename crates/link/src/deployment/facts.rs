@@ -207,7 +207,7 @@ impl Observer {
         {
             connection.ask(&["JOURNAL", "REPORT", name, &lag.as_millis().to_string(), &problem])?;
         }
-        let Neighbours { cluster, watched, servers: mut known_addresses } = Neighbours::ask(connection, &info)?;
+        let Neighbours { cluster, watched, servers: mut known_addresses } = discovery::neighbours(connection, &info)?;
         let mut watched = watched.map(|all| choose(all, master_name, &connection.address)).transpose()?;
         if let Some(group) = &mut watched {
             // During a failover, this reply names the new primary before the list of all primaries does.

@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyhow::Result;
 use parking_lot::Mutex;
 use quorate_access::Connection;
-use quorate_access::discovery::Hello;
+use quorate_access::discovery::hear_hello;
 use quorate_topology::Address;
 
 use super::{Deployment, Facts};
@@ -79,7 +79,7 @@ impl Deployment {
     }
 
     fn meet_sentinel(self: &Arc<Self>, server: &Address) -> Result<()> {
-        let Some(hello) = Hello::hear(Connection::open(server, &self.login)?)? else { return Ok(()) };
+        let Some(hello) = hear_hello(Connection::open(server, &self.login)?)? else { return Ok(()) };
         // Behind a NAT, the Sentinels' addresses would leave us without any primary.
         Connection::open(&hello.primary, &self.login)?;
         Connection::open(&hello.sentinel, &self.login)?.call(&["SENTINEL", "MASTERS"])?;

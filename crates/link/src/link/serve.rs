@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 use anyhow::{Context as _, Result, ensure};
 use crossbeam_channel::Sender;
 use parking_lot::{Condvar, Mutex};
-use quorate_access::{LoginOptions, Variables, secret_in};
+use quorate_access::{LoginOptions, Variables, passwords_in};
 use quorate_config::{ClientAuthentication, Text, Tls};
 use quorate_journal::{Holder, Position, Role, Site};
 use quorate_tls::{Contexts, Encryption};
@@ -267,10 +267,10 @@ fn load_security(options: &Serve) -> Result<Security> {
 fn watch_local(options: &Serve, name: &str) -> Result<Arc<Deployment>> {
     let mut login = options.access.login(&options.servers, Variables::TARGET)?;
     if let Some(file) = &options.password_file {
-        login.passwords = vec![secret_in(file)?];
+        login.passwords = passwords_in(file)?;
         let file = file.clone();
         // A pipe can be read only once.
-        let read = move || if file.is_file() { Vec::from_iter(secret_in(&file).ok()) } else { Vec::new() };
+        let read = move || if file.is_file() { passwords_in(&file).unwrap_or_default() } else { Vec::new() };
         login.read_passwords = Some(Arc::new(read));
     }
     let file = options.dir.join("servers");

@@ -65,14 +65,14 @@ fn list_if_known(node: &mut Connection, words: &[&str]) -> Result<Vec<Reply>> {
 
 /// The commands that clients have called since the server's start or CONFIG RESETSTAT, and that the target lacks.
 fn commands(node: &mut Connection, target: &dyn Target) -> Found {
-    let finding = |line: &str| {
-        let (name, rest) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
-        let calls = rest.split(',').next()?;
+    let finding = |(field, value): (&str, &str)| {
+        let name = field.strip_prefix("cmdstat_")?;
+        let calls = quorate_topology::part(value, "calls")?;
         let is_lacking = calls != "0" && !name.eq_ignore_ascii_case(INDEXES) && !target.has_command(name);
         let name = name.to_uppercase().replace('|', " ");
         is_lacking.then(|| (Severity::Blocker, format!("Quorate lacks {name}, which was called {calls} times")))
     };
-    Ok(node.say("INFO commandstats")?.lines().filter_map(finding).collect())
+    Ok(node.info("INFO commandstats")?.fields().filter_map(finding).collect())
 }
 
 fn directives(node: &mut Connection, target: &dyn Target) -> Found {

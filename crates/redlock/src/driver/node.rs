@@ -347,6 +347,5 @@ fn without_primary(faults: Vec<Fault>) -> Fault {
 /// A field of an INFO reply.
 fn field(info: &Value, name: &str) -> Option<String> {
     let text = wire::text(info)?;
-    let mut fields = text.lines().filter_map(|line| line.split_once(':'));
-    fields.find(|(key, _)| *key == name).map(|(_, value)| value.trim().to_owned())
+    quorate_stdx::info::field(&text, name).map(str::to_owned)
 }

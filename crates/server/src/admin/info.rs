@@ -5,6 +5,7 @@
 
 mod commands;
 mod gateway;
+mod host;
 mod lines;
 mod memory;
 mod parts;
@@ -147,6 +148,9 @@ fn write(lines: &mut Lines, subject: &Subject<'_>, asked: &[&[u8]]) {
         if is_asked_for(name, by_default, asked) {
             write(lines, subject);
         }
+    }
+    if asked.iter().any(|name| name.eq_ignore_ascii_case(b"host")) {
+        host::host(lines, subject);
     }
 }
 

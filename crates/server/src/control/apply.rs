@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use quorate_config::{Apply, Change, ChangeError, Config};
 
-use crate::control::certificates;
 use crate::control::server::Server;
+use crate::control::{certificates, events};
 use crate::data::network::listen::ListenerSet;
 use crate::data::published::Role;
 use crate::os::log;
@@ -36,6 +36,7 @@ pub fn apply(server: &Server, change: &Change) -> Result<(), ChangeError> {
         }
     }
     server.configure(change);
+    events::on_change(server, &old, change);
     Ok(())
 }
 

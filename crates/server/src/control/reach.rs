@@ -8,6 +8,7 @@ mod service;
 use std::collections::HashSet;
 use std::io::{self, ErrorKind};
 use std::net::TcpStream;
+use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -22,7 +23,7 @@ use quorate_syncset::Addr;
 use crate::control::server::Server;
 use crate::data::forward::login::{Credentials, Secrets};
 use crate::data::forward::topology::{address_of, followed};
-use crate::os::{dial, log};
+use crate::os::{dial, log, pressure};
 
 /// More bytes than a jumbo frame holds. A network with a wrong MTU carries only small packets.
 const PADDING: &[u8] = &[b'.'; 9216];
@@ -150,6 +151,10 @@ fn try_port(server: &Arc<Server>, address: &Address, shard_peer: Option<NodeId>)
     };
     match dial::connect(&server.config.load_full(), &address.host, address.port, PROBE_TIMEOUT) {
         Ok(stream) => {
+            let path = pressure::tcp_path(stream.as_fd());
+            if let Some(contact) = server.contacts.lock().get_mut(address) {
+                contact.handshake_micros = path.round_trip_micros;
+            }
             let result = try_logins(server, address, stream);
             report(result.as_ref().err().and_then(|failure| failure.kind.fault_after_connection()));
             result

@@ -18,6 +18,7 @@ use quorate_stdx::{Mono, Now, ReplId};
 
 use crate::control::acceptor::state::AcceptorHandle;
 use crate::control::cluster::state::Node;
+use crate::control::events::state::Recorder;
 use crate::control::relay::state::Relay;
 use crate::control::replication::lease::LeaseDriver;
 use crate::control::replication::settings;
@@ -58,6 +59,7 @@ pub struct Server {
     pub sync_set: Option<SyncSetThread>,
     /// Votes in the sync sets of other servers while `sync_set` is `None`.
     pub witness: Witness,
+    pub recorder: Recorder,
 }
 
 impl Server {
@@ -108,6 +110,7 @@ impl Server {
             shutdown: Mutex::default(),
             contacts: Mutex::default(),
             relay: Relay::default(),
+            recorder: Recorder::default(),
             lease,
             sync_set,
             witness: Witness::new(sync_set::FILE.into()),

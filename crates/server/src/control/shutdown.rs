@@ -156,6 +156,7 @@ pub(super) fn exit_in_script(server: &Server) {
     log::warning("Exiting in the middle of a script. Its writes are discarded");
     server.replicas.flush(&server.replog);
     server.acceptor.close_listeners();
+    crate::control::events::on_stop(server);
     process::remove_pid_file();
     log::warning("Redis is now ready to exit, bye bye...");
     std::process::exit(0);

@@ -9,7 +9,7 @@
 //! [`quorate_node::sync_set`] joins the machine to the others.
 
 pub mod driver;
-mod events;
+pub(super) mod events;
 mod file;
 mod host;
 mod proof;

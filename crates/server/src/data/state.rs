@@ -13,12 +13,14 @@ use quorate_replication::clock::{Facts, GroupClock};
 use quorate_replog::ReplicationLog;
 use quorate_route::LogPosition;
 use quorate_stdx::{Mono, Now, Offset, ReplId, Rng};
+use quorate_topology::{Address, Record, RecordId, RecordKind};
 
 use crate::data::clients::client::{ClientId, Peer, Socket};
 use crate::data::clients::handoff::{OBSERVERS, UpstreamHandle};
 use crate::data::clients::registry::Registry;
 use crate::data::drivers::Drivers;
 use crate::data::entrance::Entrance;
+use crate::data::events::{self, Events};
 use crate::data::grants::Grants;
 use crate::data::heartbeat::Heartbeats;
 use crate::data::idle::IdleBackoff;
@@ -80,6 +82,7 @@ pub struct Data {
     pub acl_log: Mutex<quorate_acl::Log>,
     /// The data of LATENCY.
     pub latency: Latency,
+    pub events: Events,
     /// Clients that wait for keys, for example in BLPOP.
     pub waiters: Waiters,
     /// Clients that hold copies of keys (CLIENT TRACKING).
@@ -169,6 +172,7 @@ impl Data {
             slow_log: SlowLog::default(),
             acl_log: Mutex::default(),
             latency: Latency::default(),
+            events: Events::default(),
             waiters: Waiters::default(),
             trackers: Trackers::default(),
             maintenance: Maintenance::default(),
@@ -293,6 +297,23 @@ impl Data {
 
     pub fn published(&self) -> Arc<Published> {
         self.published.load_full()
+    }
+
+    /// Records an event. `text` is a sentence about this server without its subject, and must hold no secret.
+    pub fn record(&self, kind: RecordKind, text: &str) {
+        let other = None;
+        self.record_about(kind, other, text);
+    }
+
+    /// The same for an event that concerns another node.
+    pub fn record_about(&self, kind: RecordKind, other: Option<Address>, text: &str) {
+        let id = RecordId { number: 0, process: self.process_tag() };
+        self.events.add(Record { at: self.now().unix, id, kind, other, text: Record::fitted(&self.named(text)) });
+    }
+
+    /// The text with the names of hosts instead of the IDs and addresses of nodes.
+    pub fn named(&self, text: &str) -> String {
+        self.published().cluster.as_ref().map_or_else(|| text.to_owned(), |routing| events::named(&routing.map, text))
     }
 
     /// A number that differs between processes.

@@ -9,6 +9,7 @@ pub mod progress;
 pub mod secrets;
 pub mod slot_load;
 pub mod slowlog;
+pub mod sync_times;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};

@@ -45,7 +45,7 @@ pub fn prepare(storage: &Storage) -> Result<Option<Source>, String> {
         // This also happens without files: no client may write before the append-only file is open.
         storage.begin_loading(files.as_ref().map_or(0, |files| files.bytes), Loading::Blocking);
         if files.is_none() {
-            keep_unloaded(&path(&storage.config.load()))?;
+            keep_unloaded(&storage.config.load())?;
         }
         return Ok(files.map(Source::AppendOnly));
     }
@@ -61,7 +61,8 @@ pub fn prepare(storage: &Storage) -> Result<Option<Source>, String> {
 }
 
 /// Keeps an RDB file that the server does not load, because the next save replaces it. The log says how to load it.
-fn keep_unloaded(path: &Path) -> Result<(), String> {
+fn keep_unloaded(config: &quorate_config::Config) -> Result<(), String> {
+    let path = &path(config);
     if !path.is_file() {
         return Ok(());
     }
@@ -73,10 +74,15 @@ fn keep_unloaded(path: &Path) -> Result<(), String> {
         )
     })?;
     let name = kept.display();
+    let advice = if config.has_profile() {
+        // The hosts of a store can't take data in one by one.
+        Advice::MakeOwnDeployment { folder: std::path::absolute(&kept).unwrap_or_default().display().to_string() }
+    } else {
+        Advice::LoadKeptSnapshot { name: name.to_string() }
+    };
     log::warning(&format!(
         "The dataset is empty, because there is no append-only file yet. With 'appendonly yes', the server does not \
-         load the RDB file ('dbfilename'). It is kept as {name}. {}",
-        Advice::LoadKeptSnapshot { name: name.to_string() }
+         load the RDB file ('dbfilename'). It is kept as {name}. {advice}"
     ));
     Ok(())
 }

@@ -15,7 +15,7 @@ use crate::control::acceptor::Acceptor;
 use crate::control::reach::{self, readiness};
 use crate::control::server::Server;
 use crate::control::shared_settings::Stored;
-use crate::control::{cluster, drivers, presence, replication};
+use crate::control::{cluster, drivers, events, presence, replication};
 use crate::data::clients::handoff::OBSERVERS;
 use crate::data::clients::sessions::Everyone;
 use crate::data::mail::Mail;
@@ -183,6 +183,7 @@ fn serve_in_place(options: &Options, config: Config, mut besides: Besides) -> an
     let bus = cluster::open(&server, seed)?;
     let mut acceptor = Acceptor::open(&server)?;
     process::write_pid_file(&server.config.load());
+    events::start(&server);
     server.shared.restore(&server, besides.shared);
     let (mut threads, only_poll) = start_workers(&server.data, threads, seed)?;
     threads.push(crate::data::upkeep::start(&server.data, !seed).context("can't start the upkeep thread")?);
@@ -223,6 +224,7 @@ fn serve_in_place(options: &Options, config: Config, mut besides: Besides) -> an
     if let Some(set) = &server.sync_set {
         set.on_stopped(&server);
     }
+    events::on_stop(&server);
     Ok(())
 }
 

@@ -116,6 +116,6 @@ impl Lineage {
 
     /// Like [`Lineage::of_info`], for the text of INFO.
     pub fn of_info_text(text: &str) -> Option<Lineage> {
-        Lineage::of_info(text.lines().filter_map(|line| line.split_once(':')))
+        Lineage::of_info(crate::info::fields(text))
     }
 }

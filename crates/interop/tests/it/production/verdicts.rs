@@ -19,10 +19,9 @@ fn with_one_of_three_hosts_down_no_other_may_stop() {
     let [_, _, lost] = shop.roles();
     shop.kill(lost);
     await_that("a handover says that the vote is needed", || run(&shop, "quorate handover shop").code == Some(2));
-    await_that("the advised command retires the voter", || {
+    await_that("the dead host is one problem, with the advice of the guide", || {
         let status = run(&shop, "quorate status shop").out;
-        let advice = status.lines().find(|line| line.contains("SYNCSET RETIRE"));
-        advice.is_some_and(|line| run(&shop, line.split_once(", run ").unwrap().1).out == "OK\n")
+        status.contains("one problem") && status.contains("Start it. If it is lost for good, add a new host")
     });
 }
 

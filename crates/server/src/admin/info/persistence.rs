@@ -74,6 +74,11 @@ pub(super) fn persistence(lines: &mut Lines, Subject { server, .. }: &Subject<'_
         lines.field("aof_buffer_length", aof.buffered);
         lines.flag("aof_pending_bio_fsync", aof.is_syncing);
         lines.field("aof_delayed_fsync", aof.delayed);
+        if let Some(time) = server.disk.watch.sync_times.recent(server.mono())
+            && waits_for_disk(&server.config.load())
+        {
+            lines.field("aof_recent_fsync_usec", time.as_micros());
+        }
     }
     disk_space(lines, server, &aof);
     files(lines, server, &aof);

@@ -1,5 +1,7 @@
 //! INFO replication, from the state of the replication machine.
 
+use std::sync::atomic::Ordering;
+
 use quorate_config::Config;
 use quorate_journal::Registration;
 use quorate_replication::lease::Standing;
@@ -121,6 +123,7 @@ fn sync_set(lines: &mut Lines, server: &Server, set: &SyncSetThread) {
     lines.field("sync_repl_waiting_clients", server.sum(|stats| stats.gauges.held.get()));
     lines.field("sync_repl_waits", server.sum(|stats| stats.replica_waits.get()));
     lines.field("sync_repl_wait_usec", server.sum(|stats| stats.replica_wait_micros.get()));
+    lines.field("sync_repl_recent_wait_usec", server.recorder.recent_wait.load(Ordering::Relaxed));
     let waits = CommitWaits::text(|bucket| server.sum(|stats| stats.commit_waits.0[bucket].get()));
     lines.field("sync_repl_commands_by_wait_usec", waits);
 }

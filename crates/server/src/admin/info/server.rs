@@ -100,6 +100,7 @@ pub(super) fn server(lines: &mut Lines, &Subject { server, ref config, now: mome
         Trust::Member => "group",
         Trust::Waiting | Trust::Guessing => "unconfirmed",
     };
+    lines.field("last_event", server.events.last_number());
     lines.word("clock_source", trust);
     lines.field("clock_skew_ms", server.ttl_clock.skew(moment));
     if !config.general.availability_zone.is_empty() {

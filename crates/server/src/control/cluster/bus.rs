@@ -13,7 +13,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token, Waker};
 use quorate_cluster::packet::{self, Packet};
-use quorate_cluster::{CloseReason, ExportNews, Input, Level, LinkId, NodeId, NodesConf, Output, TransferId};
+use quorate_cluster::{CloseReason, ExportNews, Input, LinkId, NodeId, NodesConf, Output, TransferId};
 use quorate_replication::primary;
 use quorate_stdx::{Machine as _, Offset};
 
@@ -248,11 +248,7 @@ impl Bus {
             }
             Output::MeasureLoad(measure, grouped) => load::report(&self.server, &mut self.rates, measure, grouped),
             Output::EndExport { id } => drop(self.exports.remove(&id)),
-            Output::Announce(event) => match event.level() {
-                Level::Verbose => log::verbose(&event.to_string()),
-                Level::Notice => log::notice(&event.to_string()),
-                Level::Warning => log::warning(&event.to_string()),
-            },
+            Output::Announce(event) => crate::control::events::on_cluster(&self.server, &event),
             other => unreachable!("{other:?} is for a thread that is alone"),
         }
     }

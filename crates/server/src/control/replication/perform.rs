@@ -12,6 +12,7 @@ use quorate_replication::{Event, FullReason, Input, Output, PeerEvent, PeerId, R
 use super::link::Go;
 use super::state::{Inner, Wait};
 use super::upstream;
+use crate::control::events;
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
 use crate::data::clients::sessions::Everyone;
@@ -69,6 +70,7 @@ impl Inner {
             Output::Role(role) => {
                 // The stream of a new primary must meet only committed data.
                 everyone.expect("a change of role has exclusive access").exclusive().drop_drafts();
+                events::on_role(server, &role);
                 self.publish_role(server, &role);
                 seal_grants(server);
             }
@@ -320,6 +322,7 @@ fn note_streaming(server: &Server) {
 }
 
 fn announce(server: &Server, event: &Event) {
+    events::on_replication(server, event);
     let counts = &server.control.counts;
     match event {
         Event::Peer(PeerEvent::Continues { .. }) => {
@@ -334,8 +337,8 @@ fn announce(server: &Server, event: &Event) {
         _ => {}
     }
     match event.level() {
-        quorate_replication::Level::Notice => log::notice(&event.to_string()),
-        quorate_replication::Level::Warning => log::warning(&event.to_string()),
+        quorate_replication::Level::Notice => log::notice(&events::log_line(server, event)),
+        quorate_replication::Level::Warning => log::warning(&events::log_line(server, event)),
     }
 }
 

@@ -1,13 +1,15 @@
-//! The events of the sync set as lines of the log.
+//! The events of the sync set as lines of the log, and in the server's record.
 
 use quorate_syncset::{Addr, Closed, Event};
+use quorate_topology::RecordKind;
 
 use crate::data::state::Data;
 use crate::os::log;
 
 /// Writes an event to the log. An obstacle that an operator must remove also goes into the errors for clients.
 pub(super) fn announce(data: &Data, event: &Event) {
-    let name = |addr: &Addr| format!("{}:{}", addr.host, addr.port);
+    record(data, event);
+    let name = |addr: &Addr| data.named(&addr.to_string());
     let explain = |text: String| {
         log::warning(&text);
         data.commit_point.leadership().explain(&text);
@@ -54,4 +56,17 @@ pub fn reason(why: Closed) -> &'static str {
         Closed::AwaitsPromises => "the previous leader's lease has not expired yet",
         Closed::Deposed => "another server leads this shard",
     }
+}
+
+fn record(data: &Data, event: &Event) {
+    let text = match event {
+        Event::Founded { .. } => "formed the sync set with its first replica".to_owned(),
+        Event::Joined { replica } => format!("added {replica} to the sync set"),
+        Event::Removed { replica, .. } => format!("removed {replica} from the sync set, because it was silent"),
+        Event::Retired { voter } => format!("retired the voter {voter}"),
+        Event::Alone => "began to acknowledge writes with one copy".to_owned(),
+        Event::AcceptedLoss => "went on without the data of silent members".to_owned(),
+        _ => return,
+    };
+    data.record(RecordKind::SyncSet, &text);
 }

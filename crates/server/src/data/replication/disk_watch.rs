@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use quorate_stdx::Mono;
 
 use crate::data::stats::progress::LOOKED_AWAY;
+use crate::data::stats::sync_times::SyncTimes;
 
 /// A call that takes this long hangs. After each call of a slow disk, a Sentinel has this time for a good PING, and it asks once a
 /// second.
@@ -42,6 +43,7 @@ pub struct DiskWatch {
     begun_calls: [AtomicU64; CALLS.len()],
     ended_calls: [AtomicU64; CALLS.len()],
     seen: Mutex<Seen>,
+    pub sync_times: SyncTimes,
 }
 
 #[derive(Default)]

@@ -127,6 +127,10 @@ impl Link {
         self.is_online() && !self.is_recorder
     }
 
+    pub fn tcp_path(&self) -> crate::os::pressure::TcpPath {
+        crate::os::pressure::tcp_path(std::os::fd::AsFd::as_fd(&self.socket))
+    }
+
     /// Whether the socket is closed or the link was given up.
     pub fn is_broken(&self) -> bool {
         self.broken.load(Ordering::Relaxed)

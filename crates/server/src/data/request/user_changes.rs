@@ -4,10 +4,12 @@
 //! flag that says whether any check is necessary. So a request of an unrestricted user costs one look at the session.
 //! The thread that changes users has exclusive access, and updates every session before another thread continues.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use quorate_acl::{User, Users};
 use quorate_commands::Args;
+use quorate_topology::RecordKind;
 
 use crate::data::clients::client::{Client, ClientId, Closing, Session};
 use crate::data::clients::sessions::Everyone;
@@ -22,9 +24,20 @@ use crate::data::table::table;
 /// This closes all clients whose user no longer exists, and those with a subscription that their user may no longer have.
 /// On the plain port, the same holds for a blocked request.
 pub fn put_in_force(data: &Data, everyone: &mut Everyone<'_, '_>, own: ClientId, users: Users) {
+    record_changes(data, &data.published().users, &users);
     let users = Arc::new(users);
     data.publish(|published| published.users = Arc::clone(&users));
     bring_up_to_date(data, everyone, own);
+}
+
+/// The names stay out, as in the slow log: a mistyped command may have a password in their place.
+fn record_changes(data: &Data, before: &Users, after: &Users) {
+    let text = match after.len().cmp(&before.len()) {
+        Ordering::Greater => "added a user",
+        Ordering::Less => "deleted a user",
+        Ordering::Equal => "set the passwords or rights of a user",
+    };
+    data.record(RecordKind::Setting, text);
 }
 
 /// Updates every session to the users in force; see [`put_in_force`].

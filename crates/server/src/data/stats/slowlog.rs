@@ -19,10 +19,11 @@ const LONGEST_ARGUMENT: usize = 128;
 
 /// The questions that the dashboard and `quorate top` repeat. From their connections, they would displace all other entries.
 /// None of them touches data, so no client can hide its work behind that name.
-const QUESTIONS: [&str; 9] = [
+const QUESTIONS: [&str; 10] = [
     "client|list",
     "cluster|info",
     "cluster|nodes",
+    "eventlog",
     "hello",
     "info",
     "latency|histogram",

@@ -157,8 +157,10 @@ impl Aof {
         self.syncing_since.store(storage.mono().0.max(1), Ordering::Release);
         let was_damaged = self.is_damaged();
         drop(writer);
+        let begun_at = storage.mono();
         let result =
             unsynced.files.iter().try_for_each(|file| self.marks.watch.during(DiskCall::Sync, || file.sync_data()));
+        self.marks.watch.sync_times.note(begun_at, storage.mono());
         self.syncing_since.store(0, Ordering::Release);
         match result {
             Ok(()) => {

@@ -1,0 +1,103 @@
+//! Plants the causes of slowness, and requires that `quorate doctor` names each first, with its host.
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use quorate_interop::cluster::lone;
+use quorate_interop::delay::distant;
+use quorate_interop::faults::{Load, SlowDisk};
+use quorate_interop::{Nodes, Process, Server, Traffic, await_that, binary, free_port, localhost, tool, try_ask};
+use serde_json::Value;
+
+use super::Shop;
+
+/// The first cause, as `KIND at HOST: TEXT`.
+fn first_cause(target: &impl Display) -> String {
+    let ran = tool(&format!("doctor {target} --json --duration 1s"));
+    let report: Value = serde_json::from_str(&ran.out).unwrap_or_default();
+    let [kind, node, text] = ["kind", "node", "text"].map(|field| report["causes"][0][field].as_str().unwrap_or("?"));
+    println!("{}", ran.said());
+    if ran.is_ok() { "none".to_owned() } else { format!("{kind} at {node}: {text}") }
+}
+
+/// Repeats the requests, in which `#` is a new number each time, until the first cause has all these parts.
+#[track_caller]
+fn await_cause(target: impl Display, entrance: SocketAddr, requests: &str, parts: &[&str]) {
+    let client = |_, traffic: &Traffic| {
+        while traffic.goes_on() {
+            try_ask(entrance, &requests.replace('#', &traffic.steps().to_string()));
+            traffic.step();
+            std::thread::park_timeout(Duration::from_millis(20));
+        }
+    };
+    Traffic::during(1, client, |_| {
+        await_that(&format!("the first cause has {parts:?}"), || {
+            let cause = first_cause(&target);
+            parts.iter().all(|part| cause.contains(part))
+        });
+    });
+}
+
+#[test]
+fn a_healthy_store_has_no_cause_and_a_slow_disk_and_a_throttled_cpu_are_named_with_their_host() {
+    let mut shop = Shop::new(89);
+    shop.init("--hosts #.1 #.2 #.3 --no-tls");
+    let disk = SlowDisk::default();
+    shop.start(1);
+    shop.start(2);
+    let mut third = Command::new("env");
+    third.args(disk.prefix()).arg(binary()).arg("server").arg(shop.path("shop/#.3/quorate.conf"));
+    shop.servers.insert(3, Process::start(third.stdout(Stdio::null())));
+    await_that("the store is healthy", || shop.run(binary(), "status shop").is_ok());
+    let work = String::from_iter((0..10).map(|key| format!("; SET key:{key}:# value; GET key:{key}:#")));
+    let work = format!("AUTH {}{work}", shop.password());
+    let entrance = format!("{}.1:6379", shop.network).parse().unwrap();
+    let names =
+        |cause: &str| await_cause(shop.path("shop").display(), entrance, &work, &[&cause.replace('#', &shop.network)]);
+    names("none");
+
+    disk.delay(Duration::from_millis(60));
+    names("disk at #.3:6380");
+    await_that("the status names it", || shop.run(binary(), "status shop").out.contains(".3:6380  its disk is slow"));
+    disk.delay(Duration::ZERO);
+
+    match Load::limit(&[shop.servers[&2].id()]) {
+        Ok(_limit) => names("throttled-cpu at #.2:6380"),
+        Err(why) => println!("no CPU limit is possible here: {why}"),
+    }
+}
+
+/// Each cause ranks above the earlier ones, which may remain.
+#[test]
+fn the_causes_in_the_work_of_applications_are_named() {
+    let server = Server::start(&["--slowlog-log-slower-than", "-1", "--enable-debug-command", "yes"]);
+    let names = |requests: &str, parts: &[&str]| await_cause(server.address(), server.address(), requests, parts);
+    names(&["INCR visits; INCR visits; GET other:#"; 20].join("; "), &["hot-key", "\"visits\""]);
+    server.order("SELECT 3; SETRANGE film 9000000 x");
+    names("GET a", &["large-key", "\"film\" in database 3"]);
+    server.order("CONFIG SET maxmemory 8mb maxmemory-policy allkeys-lru");
+    names("SETRANGE page:# 500000 x", &["eviction"]);
+    server.order("CONFIG SET maxmemory-policy noeviction");
+    names("SETRANGE more:# 500000 x", &["full-memory"]);
+    server.order("CONFIG SET maxmemory 0 slowlog-log-slower-than 10000");
+    names("CLIENT SETNAME reports; DEBUG SLEEP 0.05", &["slow-command", "DEBUG", "reports at 127.0.0.1"]);
+}
+
+#[test]
+fn requests_that_span_shards_and_a_slow_network_are_named() {
+    let cluster = Nodes::cluster(2, 0, &[]);
+    let host = cluster.node(0).address();
+    await_cause(host, cluster.plain_address(0), "MSET a # b #", &[&format!("spanning at {host}")]);
+
+    let [(near, _), (far, bus)] = [(); 2].map(|()| {
+        let own = free_port();
+        let bus = distant(localhost(own), Duration::from_millis(15)).port().to_string();
+        let options = format!("--cluster-port {own} --cluster-announce-bus-port {bus} --cluster-node-timeout 2000");
+        (lone(&Vec::from_iter(options.split(' '))), bus)
+    });
+    near.order(&format!("CLUSTER MEET 127.0.0.1 {} {bus}", far.port()));
+    let ends = [&near, &far].map(|node| node.address().to_string());
+    await_cause(&ends[0], near.address(), "PING", &["network at", &ends[0], &ends[1]]);
+}

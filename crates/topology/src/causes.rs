@@ -1,0 +1,240 @@
+//! Reduces the findings about a deployment to their causes. A dead host makes each other node complain, but it is one problem.
+//!
+//! Each finding names the nodes whose state would explain it. If one of them has a cause, the finding only raises that cause's verdict.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_advice::{Advice, THIS_SERVER};
+
+use crate::address::Address;
+use crate::disk;
+use crate::facts::{Facts, LOADS, Role};
+use crate::health::HealthVerdict::{self, Degraded, Down, Healthy};
+use crate::health::{Health, Problem};
+use crate::node::{Fault, Node, Topology};
+
+/// The beginning of a node's own complaint about a lost majority.
+const NO_MAJORITY: &str = "reaches only ";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CauseKind {
+    Absent,
+    CutOff,
+    NoMajority,
+    /// It loads its data, its disk is full or hangs, or the cluster has given it up.
+    Unable,
+    /// This explains only a place outside of the sync set.
+    SlowDisk,
+}
+
+struct Cause {
+    kind: CauseKind,
+    verdict: HealthVerdict,
+    /// The first sentence is the finding, and the rest is the advice.
+    text: String,
+    /// The consequences that the operator must know.
+    effects: BTreeSet<String>,
+}
+
+#[derive(Default)]
+pub(crate) struct Findings {
+    causes: BTreeMap<Address, Cause>,
+    others: BTreeSet<Problem>,
+}
+
+impl Findings {
+    /// Begins with the cause of each node that has one.
+    pub(crate) fn of(topology: &Topology) -> Findings {
+        let mut found = Findings::default();
+        for node in topology.nodes.values() {
+            if let Some((kind, text)) = topology.cause_of(node) {
+                let verdict = if kind == CauseKind::SlowDisk { Healthy } else { Degraded };
+                found.causes.insert(node.address.clone(), Cause { kind, verdict, text, effects: BTreeSet::new() });
+            }
+        }
+        found
+    }
+
+    pub(crate) fn add(&mut self, verdict: HealthVerdict, node: Option<&Address>, text: impl Into<String>) {
+        self.others.insert(Problem { verdict, node: node.cloned(), text: text.into() });
+    }
+
+    pub(crate) fn kind_of(&self, node: &Address) -> Option<CauseKind> {
+        self.causes.get(node).map(|cause| cause.kind)
+    }
+
+    /// Whether the node has a cause for which it can't do its work.
+    pub(crate) fn explains(&self, node: &Address) -> bool {
+        self.kind_of(node).is_some_and(|kind| kind != CauseKind::SlowDisk)
+    }
+
+    /// Adds a finding, unless the cause of `suspect` explains it. That cause mentions it if it stops writes.
+    pub(crate) fn add_effect(
+        &mut self,
+        suspect: &Address,
+        verdict: HealthVerdict,
+        node: &Address,
+        text: impl Into<String>,
+    ) {
+        if !self.explains(suspect) {
+            self.add(verdict, Some(node), text);
+        } else if verdict == Down {
+            self.mention(suspect, verdict, &text.into());
+        }
+    }
+
+    /// Adds a consequence to the cause of a node.
+    pub(crate) fn mention(&mut self, node: &Address, verdict: HealthVerdict, effect: &str) {
+        if let Some(cause) = self.causes.get_mut(node) {
+            cause.verdict = cause.verdict.max(verdict);
+            cause.effects.insert(effect.to_owned());
+        }
+    }
+
+    /// Adds those of a node's own complaints that no cause explains.
+    pub(crate) fn add_complaints(&mut self, topology: &Topology, node: &Address, facts: &Facts) {
+        let is_alone = matches!(self.kind_of(node), Some(CauseKind::CutOff | CauseKind::NoMajority));
+        let misses_explained_voter = silent_voter(facts)
+            .is_some_and(|voter| self.explains(topology.known_as(&voter)) || topology.has_failed(facts));
+        for text in &facts.complaints {
+            let is_cause = self.causes.get(node).is_some_and(|cause| cause.text == *text);
+            let is_explained = if Some(text) == facts.sync_obstacle.as_ref() {
+                is_alone || misses_explained_voter
+            } else {
+                self.explains(node) && text.starts_with(NO_MAJORITY)
+            };
+            if !is_cause && !is_explained {
+                self.add(Degraded, Some(node), text);
+            }
+        }
+    }
+
+    pub(crate) fn is_healthy(&self) -> bool {
+        let of_causes = self.causes.values().map(|cause| cause.verdict);
+        self.others.iter().map(|problem| problem.verdict).chain(of_causes).all(|verdict| verdict == Healthy)
+    }
+
+    pub(crate) fn into_health(mut self) -> Health {
+        for (node, cause) in std::mem::take(&mut self.causes) {
+            let (finding, advice) = cause.text.split_at(cause.text.find(". ").unwrap_or(cause.text.len()));
+            let effects = String::from_iter(cause.effects.iter().map(|effect| format!("; {effect}")));
+            self.add(cause.verdict, Some(&node), format!("{finding}{effects}{advice}"));
+        }
+        let (warnings, mut problems): (Vec<Problem>, Vec<Problem>) =
+            self.others.into_iter().partition(|problem| problem.verdict == Healthy);
+        problems.sort_by(|a, b| b.verdict.cmp(&a.verdict).then_with(|| a.cmp(b)));
+        let verdict = problems.first().map_or(Healthy, |worst| worst.verdict);
+        Health { verdict, problems, warnings }
+    }
+}
+
+/// The voter that a primary misses. Released servers name it only in this text.
+fn silent_voter(facts: &Facts) -> Option<Address> {
+    let (voter, _) = facts.sync_obstacle.as_ref()?.strip_prefix("its voter ")?.split_once(" is silent")?;
+    Address::parse(voter)
+}
+
+impl Topology {
+    fn cause_of(&self, node: &Node) -> Option<(CauseKind, String)> {
+        if let Some(fault) = node.fault() {
+            let step = match fault {
+                Fault::Denied(_) | Fault::Foreign(_) => return None,
+                Fault::Refused => ". Start it",
+                Fault::Closed | Fault::Silent | Fault::Unresolved => ". Check its host, its process and the network",
+                // The text has its own advice.
+                Fault::Other(text) if text.contains(". ") => "",
+                Fault::Other(_) => ". Check its host and the network",
+            };
+            let last_resort = if step.is_empty() { None } else { self.way_to_replace(&node.address) };
+            let last_resort = last_resort.map(|text| format!(". {text}")).unwrap_or_default();
+            return Some((CauseKind::Absent, format!("does not answer: {fault}{step}{last_resort}")));
+        }
+        let facts = node.live()?;
+        if self.is_cut_off(facts) {
+            return Some((
+                CauseKind::CutOff,
+                "is cut off from the other nodes. Check its network and the firewalls".to_owned(),
+            ));
+        }
+        if let Some(text) = facts.complaints.iter().find(|text| text.starts_with(NO_MAJORITY))
+            && !self.has_failed(facts)
+        {
+            return Some((CauseKind::NoMajority, text.clone()));
+        }
+        if let Some(text) =
+            facts.complaints.iter().find(|text| [LOADS, disk::FULL, disk::HANGS].contains(&text.as_str()))
+        {
+            return Some((CauseKind::Unable, text.clone()));
+        }
+        if self.has_failed(facts) {
+            let text = "has failed according to the cluster, although it answers here. If that lasts, check its network and its log";
+            return Some((CauseKind::Unable, text.to_owned()));
+        }
+        self.slow_disk(&node.address).map(|text| (CauseKind::SlowDisk, text))
+    }
+
+    /// Whether no packet of this node reaches the others, although several of them answer us.
+    fn is_cut_off(&self, facts: &Facts) -> bool {
+        let living = Vec::from_iter(facts.reach.peers.iter().filter(|peer| self.facts_of(&peer.address).is_some()));
+        // A node without a profile tries no ports, so only the votes tell.
+        let is_in_minority =
+            self.has_failed(facts) && facts.complaints.iter().any(|text| text.starts_with(NO_MAJORITY));
+        (living.len() >= 2 || is_in_minority) && living.iter().all(|peer| peer.is_silent())
+    }
+
+    /// Whether a working cluster counts this node as failed.
+    fn has_failed(&self, facts: &Facts) -> bool {
+        let Some(own) = facts.myself() else { return false };
+        self.views().any(|(_, view)| view.is_ok && view.member(&own.id).is_some_and(|entry| entry.has("fail")))
+    }
+
+    /// `None` while the others can't go on without this node. They have advice of their own then.
+    fn way_to_replace(&self, absent: &Address) -> Option<String> {
+        let is_it = |address: &Address| self.known_as(address) == absent;
+        if self.views().any(|(_, view)| view.has_profile) {
+            let mut members = self.views().filter(|(_, view)| view.is_ok).flat_map(|(_, view)| &view.members);
+            let is_spare = members.any(|member| member.slots.is_empty() && member.address.as_ref().is_some_and(is_it));
+            return is_spare
+                .then(|| "If it is lost for good, add a new host; the cluster then forgets this one".to_owned());
+        }
+        let (primary, voter) =
+            self.live().find_map(|(node, facts)| Some((node, silent_voter(facts).filter(is_it)?)))?;
+        let advice = Advice::RetireVoter { voter: format!("{}:{}", voter.host, voter.port) };
+        Some(advice.to_string().replace(THIS_SERVER, &primary.address.to_string()))
+    }
+
+    /// The effect of the deployment's state on applications. `None` if it is unknown, or if nothing is wrong.
+    pub fn experience(&self, health: &Health) -> Option<&'static str> {
+        let any = |is_so: fn(&Facts) -> bool| self.live().any(|(_, facts)| is_so(facts));
+        let is_known = any(Facts::is_primary) && !self.nodes.values().any(Node::denies_access);
+        if health.verdict == Down {
+            Some("Writes fail or wait")
+        } else if !is_known || self.read_only().is_some() {
+            None
+        } else if any(|facts| facts.is_primary() && facts.is_out_of_memory) {
+            Some("Writes that need memory fail")
+        } else if self.live().any(|(_, facts)| self.fails_its_clients(facts)) {
+            Some("Not every host serves applications")
+        } else if self.live().any(|(node, facts)| self.delays_writes(&node.address, facts)) {
+            Some("Writes are slow")
+        } else {
+            (health.verdict == Degraded).then_some("Reads and writes work")
+        }
+    }
+
+    fn fails_its_clients(&self, facts: &Facts) -> bool {
+        facts.turns_clients_away || facts.reach.unreached_primary.is_some() || self.has_failed(facts)
+    }
+
+    fn delays_writes(&self, node: &Address, facts: &Facts) -> bool {
+        let is_awaited = match &facts.role {
+            Role::Replica { of, .. } => self.facts_of(of).is_some_and(|primary| self.waits_for(primary, node)),
+            Role::Primary | Role::Sentinel => true,
+        };
+        is_awaited && self.slow_disk(node).is_some()
+    }
+
+    pub(crate) fn waits_for(&self, primary: &Facts, replica: &Address) -> bool {
+        primary.sync_set.iter().any(|member| self.known_as(member) == replica)
+    }
+}
