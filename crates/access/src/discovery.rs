@@ -37,6 +37,11 @@ pub fn enter(target: &Target, login: &Login) -> Result<Entry> {
     enter_by(target, login, open_node)
 }
 
+/// Like [`enter`], for a command that acts on the very node that the user has named. A proxy stands for none.
+pub fn enter_one(target: &Target, login: &Login) -> Result<Entry> {
+    enter_by(&target.require_one_node()?, login, open_named_node)
+}
+
 /// Like [`enter`], but stays at the port that the target names if that answers.
 pub fn enter_as_named(target: &Target, login: &Login) -> Result<Entry> {
     enter_by(target, login, open_any_port)
@@ -132,8 +137,32 @@ fn open_any_port(address: &Address, login: &Login) -> Result<Connection> {
     Err(error)
 }
 
-/// Connects to a node's own port. A plain port hides the roles and the other nodes.
+/// Connects to a node's own port. A plain port hides the roles and the other nodes. A proxy leads to any of its hosts.
 pub fn open_node(address: &Address, login: &Login) -> Result<Connection> {
+    let (connection, info) = open_with_info(address, login)?;
+    let mut hosts = hosts_of_proxy(&info);
+    if hosts.is_empty() {
+        return go_to_own_port(address, connection, &info, login);
+    }
+    // The loopback addresses of another machine mean other servers here.
+    hosts.retain(|host| connection.peer.ip().is_loopback() || !ips_of(&host.host).iter().any(IpAddr::is_loopback));
+    first_to_answer(&Target::at(hosts), login, open_named_node)
+        .map_err(|error| anyhow!("{address} is a proxy, and {error}. Name the deployment's folder"))
+}
+
+fn open_named_node(address: &Address, login: &Login) -> Result<Connection> {
+    let (connection, info) = open_with_info(address, login)?;
+    if !hosts_of_proxy(&info).is_empty() {
+        bail!("{address} is a proxy; name one of its hosts");
+    }
+    go_to_own_port(address, connection, &info, login)
+}
+
+fn hosts_of_proxy(info: &Info) -> Vec<Address> {
+    info.numbered("proxy_seed").filter_map(|(_, seed)| Address::of(part(seed, "ip")?, part(seed, "port")?)).collect()
+}
+
+fn open_with_info(address: &Address, login: &Login) -> Result<(Connection, Info)> {
     let mut connection = open_any_port(address, login)?;
     // A plain port answers this section even while no primary does.
     let reply = connection.ask(&["INFO", "server"])?;
@@ -141,10 +170,13 @@ pub fn open_node(address: &Address, login: &Login) -> Result<Connection> {
         // The server closes the connection now, so no later request would tell why.
         connection.require_success(reply.clone())?;
     }
-    let info = Info::read(&reply);
+    Ok((connection, Info::read(&reply)))
+}
+
+fn go_to_own_port(address: &Address, mut connection: Connection, info: &Info, login: &Login) -> Result<Connection> {
     // The Sentinel port of a store is no Sentinel, and names only plain ports.
     if let Some(port) = info.get("quorate_node_port") {
-        return open_same(&info, Address::of(&address.host, port), login);
+        return open_same(info, Address::of(&address.host, port), login);
     }
     let [plain, encrypted] = ["listener0", "listener2"].map(|name| info.get(name).and_then(|it| part(it, "port")));
     let is_own_port = [plain, encrypted].contains(&info.get("tcp_port")) || plain.or(encrypted).is_none();
@@ -154,13 +186,13 @@ pub fn open_node(address: &Address, login: &Login) -> Result<Connection> {
     let Some(port) = (if login.tls.is_some() { encrypted } else { plain }) else {
         bail!("{address} is a plain port, and the node's own port differs in its use of TLS. Name that port");
     };
-    let mut failure = match open_same(&info, Address::of(&address.host, port), login) {
+    let mut failure = match open_same(info, Address::of(&address.host, port), login) {
         Ok(own) => return Ok(own),
         Err(error) => error,
     };
     // The name may stand for several hosts, or for a load balancer.
     if let Some(local) = local_address(&mut connection).filter(|local| local.host != address.host) {
-        match open_same(&info, Address::of(&local.host, port), login) {
+        match open_same(info, Address::of(&local.host, port), login) {
             Ok(own) => return Ok(own),
             Err(error) => failure = error,
         }

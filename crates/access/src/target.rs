@@ -17,8 +17,8 @@ pub use init_file::InitFile;
 pub use url::percent_decoded;
 
 /// The help text of an argument that is a [`Target`].
-pub const TARGET_HELP: &str = "The deployment: a folder of quorate init or up, a host's folder or config file, a redis:// or rediss:// URL, \
-                               or HOST:PORT of any of its nodes, with commas or spaces.";
+pub const TARGET_HELP: &str = "The deployment: a folder of quorate init or up, a host's folder or config file, a redis:// or rediss:// \
+                               URL, or HOST:PORT of any of its nodes, with commas or spaces.";
 
 /// The ports of a node with a profile.
 pub(crate) const PLAIN_PORT: u16 = 6379;

@@ -85,7 +85,7 @@ pub(crate) async fn hand_over(options: Options) -> Result<u8> {
 /// The own port of the server that the user means.
 fn leaving_server(target: &Target, login: &Login) -> Result<Address> {
     if let Some(node) = target.one_node() {
-        return match discovery::enter(&node, login) {
+        return match discovery::enter_one(&node, login) {
             Ok(entry) => Ok(entry.connection.address),
             // The handover waits for a busy server, and has further logins.
             Err(error) if fault_of(&error).is_some() || error.is::<LastingError>() => Ok(node.addresses[0].clone()),

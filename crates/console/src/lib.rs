@@ -1,5 +1,5 @@
-//! The views of a deployment for operators: `quorate status`, `doctor`, `events`, `top` and `dashboard`. Also `quorate init`, `password` and `handover`, and
-//! `up`, `down` and `chaos` for local deployments.
+//! The views of a deployment for operators: `quorate status`, `doctor`, `events`, `top` and `dashboard`. Also `quorate init`, `password`
+//! and `handover`, and `up`, `down` and `chaos` for local deployments.
 //!
 //! All of them see a deployment from outside, as `quorate-topology` explores it. They know nothing of our server, so they work with
 //! Redis and Valkey too. This crate adds the terminal and the web page.

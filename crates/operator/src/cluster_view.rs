@@ -247,7 +247,7 @@ impl ClusterView {
         if !exact.is_empty() {
             return exact;
         }
-        let own = discovery::open_node(named, &self.login).ok().map(|node| node.peer);
+        let own = crate::node::locate(&Target::at(vec![named.clone()]), &self.login).ok();
         at(&|place| Some(place) == own)
     }
 

@@ -406,8 +406,8 @@ fn perform(command: Command, access: &LoginOptions, options: &Options, host: Opt
             balance::run(entry, &limits, &login, options)?;
         }
         Command::Leave { node, how } => {
-            let (entry, login) = enter(&node.require_one_node()?, access)?;
-            balance::leave(entry, &how, &login, &access.words(&node), options)?;
+            let (_, login) = enter(&node.require_one_node()?, access)?;
+            balance::leave(locate(&node, &login)?, &how, &login, &access.words(&node), options)?;
         }
         Command::Forget { node, gone } => {
             let mut cluster = read(&node)?;

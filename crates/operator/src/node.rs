@@ -21,7 +21,7 @@ pub(crate) fn enter(target: &Target, options: &LoginOptions) -> Result<(SocketAd
 
 /// The own port of the one node that the target names.
 pub(crate) fn locate(target: &Target, login: &Login) -> Result<SocketAddr> {
-    Ok(discovery::enter(&target.require_one_node()?, login)?.connection.peer)
+    Ok(discovery::enter_one(target, login)?.connection.peer)
 }
 
 /// The address in a line of CLUSTER NODES, as `host:port`.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use quorate_access::{Connection, Login};
 use quorate_resp::Reply;
-use quorate_topology::{Address, Info, OBSERVER, is_work_for_clients, part};
+use quorate_topology::{Address, Info, OBSERVER, Refusal, is_work_for_clients, part};
 
 use super::keys::KeySample;
 
@@ -92,7 +92,9 @@ impl Examination {
         if found.after.get("swapped_bytes").is_none() {
             found.gaps.push("disk, network, CPU and swap (only Quorate 0.4.0 and later report them)".to_owned());
         }
-        if found.after.is_primary() {
+        if let Some(refusal) = Refusal::of(&found.after) {
+            found.gaps.push(format!("the sizes of keys (it {refusal})"));
+        } else if found.after.is_primary() {
             let suspects = found.suspected_keys();
             if let Err(error) = found.keys.take(node, &found.after, &suspects, scan_time) {
                 found.gaps.push(format!("the sizes of keys ({error:#})"));

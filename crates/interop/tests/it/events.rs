@@ -12,6 +12,8 @@ fn a_night_is_told_by_names_after_all_hosts_have_restarted() {
     let events = || local.must("events quorate-local --since 1h");
     let await_key = || await_data("the address has the key", || try_ask(localhost(port), "GET hello") == "world");
     connect(port).order("SET hello world");
+    local.run(&format!("status 127.0.0.1:{port}")).require(0, "3 nodes");
+    local.run(&format!("cluster leave 127.0.0.1:{port} --yes")).require_refusal("is a proxy");
     let mut wanted =
         vec!["changed maxmemory-samples from '5' to '7'".to_owned(), "refuse requests with OOM".to_owned()];
     for (fault, cause) in [("kill", "whose process had ended"), ("pause", "which had stopped answering")] {

@@ -75,7 +75,7 @@ fn the_causes_in_the_work_of_applications_are_named() {
     let server = Server::start(&["--slowlog-log-slower-than", "-1", "--enable-debug-command", "yes"]);
     let names = |requests: &str, parts: &[&str]| await_cause(server.address(), server.address(), requests, parts);
     names(&["INCR visits; INCR visits; GET other:#"; 20].join("; "), &["hot-key", "\"visits\""]);
-    server.order("SELECT 3; SETRANGE film 9000000 x");
+    server.ask("SELECT 3; SETRANGE film 9000000 x");
     names("GET a", &["large-key", "\"film\" in database 3"]);
     server.order("CONFIG SET maxmemory 8mb maxmemory-policy allkeys-lru");
     names("SETRANGE page:# 500000 x", &["eviction"]);

@@ -88,6 +88,9 @@ pub(super) fn server(lines: &mut Lines, &Subject { server, ref config, now: mome
     };
     lines.section("Server");
     identity(lines, config, &process);
+    for (index, seed) in server.proxy.get().into_iter().flat_map(|proxy| &proxy.seeds).enumerate() {
+        lines.named(format!("proxy_seed{index}"), format!("ip={},port={}", seed.host, seed.port));
+    }
     let progress = server.progress();
     lines.word("data_plane", if progress.hangs(moment) { "hangs" } else { "ok" });
     lines.field("data_plane_rests_ms", progress.rests_for(moment).as_millis());
