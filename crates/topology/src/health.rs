@@ -254,6 +254,15 @@ impl Topology {
             None => found.add_effect(top, Down, top, format!("{what} takes no writes: its primary does not answer")),
             // A replica outside of a cluster may follow one of its nodes, which is judged there.
             Some(facts) if facts.primary().and_then(|of| self.node(of)?.part()) == Some(Part::ClusterNode) => {}
+            Some(Facts { role: Role::Replica { of, .. }, .. })
+                if name.is_none() && found.explains(self.known_as(of)) =>
+            {
+                found.mention(
+                    self.known_as(of),
+                    Down,
+                    "no primary takes writes until it returns, or you promote the replica with the most data",
+                );
+            }
             Some(facts) if !facts.is_primary() => {
                 let text = match (name.is_some(), facts.primary()) {
                     (true, Some(of)) => format!("is the primary of {what} for Sentinels, but follows {of}"),
@@ -375,7 +384,13 @@ impl Topology {
             }
             let live = |address: &&Address| self.nodes.get(*address).is_some_and(|node| node.live().is_some());
             if shard.replicas.is_empty() {
-                found.add(Degraded, primary, NO_REPLICA);
+                // A primary that was replaced becomes the missing replica when it returns.
+                let mut replaced =
+                    shards.iter().filter(|other| other.slots.is_empty()).filter_map(|other| other.primary.as_ref());
+                match replaced.find(|node| found.explains(node)).zip(primary) {
+                    Some((node, primary)) => found.mention(node, Degraded, &format!("{primary} {NO_REPLICA}")),
+                    None => found.add(Degraded, primary, NO_REPLICA),
+                }
             } else if shard.replicas.iter().all(|replica| found.explains(replica)) {
                 for replica in &shard.replicas {
                     found.mention(replica, Degraded, "its shard has no working replica");
