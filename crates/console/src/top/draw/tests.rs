@@ -150,7 +150,8 @@ fn a_failover_is_told_and_explained() {
     world.round();
     let mut ui = ui();
     let lines = world.seen(&mut ui, STANDARD, &[]);
-    assert!(lines[0].starts_with("down") && lines[1].contains("takes no writes"), "{lines:#?}");
+    assert!(lines[0].starts_with("down") && lines[0].contains("Writes fail or wait"), "{lines:#?}");
+    assert!(lines[1].starts_with("p.x:1 does not answer"), "{lines:#?}");
     assert!(line(&lines, " p.x:1 ").contains("down"), "{lines:#?}");
     world.answers.insert("r.x:2".to_owned(), "redis_version:7.2.4\r\nrole:master".to_owned());
     world.round();
