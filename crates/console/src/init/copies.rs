@@ -79,7 +79,7 @@ pub(super) fn choose(paths: &[PathBuf], hosts: usize) -> Result<Vec<Source>> {
 pub(super) fn write(site: &Path, hosts: &[Host], sources: &[Source]) -> Result<()> {
     let ids = Vec::from_iter(hosts.iter().map(|_| random_word()));
     let cluster = format!("{:016x}", rand::random::<u64>().max(1));
-    let settings = users::settings_from(&sources[0].path)?;
+    let settings = if sources[0].path.is_dir() { users::settings_from(&sources[0].path)? } else { None };
     for (own, host) in hosts.iter().enumerate() {
         let mut text = String::new();
         for (index, id) in ids.iter().enumerate() {
@@ -115,7 +115,7 @@ pub(super) fn summary(hosts: &[Host], sources: &[Source]) -> String {
     for (host, source) in hosts.iter().zip(sources) {
         text += &format!("{} has the data of {}.\n", host.name(), source.path.display());
     }
-    text + "The sources are unchanged. Their users are taken over, except default, but not their settings.\n\
+    text + "The sources are unchanged. The users of a directory are taken over, except default, but not its settings.\n\
             When the store is healthy, delete nodes.conf, new-dataset and appendonlydir from the host folders that you keep as spares.\n\
             Otherwise a host that has lost its disk would return with the first data.\n"
 }

@@ -77,10 +77,12 @@ fn the_causes_in_the_work_of_applications_are_named() {
     names(&["INCR visits; INCR visits; GET other:#"; 20].join("; "), &["hot-key", "\"visits\""]);
     server.ask("SELECT 3; SETRANGE film 9000000 x");
     names("GET a", &["large-key", "\"film\" in database 3"]);
-    server.order("CONFIG SET maxmemory 8mb maxmemory-policy allkeys-lru");
-    names("SETRANGE page:# 500000 x", &["eviction"]);
+    server.order("FLUSHALL SYNC");
+    let limit = server.figure("used_memory") + 500_000;
+    server.order(&format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-lru"));
+    names("SETRANGE page:# 10000 x", &["eviction"]);
     server.order("CONFIG SET maxmemory-policy noeviction");
-    names("SETRANGE more:# 500000 x", &["full-memory"]);
+    names("SETRANGE more:# 10000 x", &["full-memory"]);
     server.order("CONFIG SET maxmemory 0 slowlog-log-slower-than 10000");
     names("CLIENT SETNAME reports; DEBUG SLEEP 0.05", &["slow-command", "DEBUG", "reports at 127.0.0.1"]);
 }
