@@ -40,8 +40,7 @@ const COLD: u64 = 10;
 /// The directives for an append-only file that is synced every second, or before each reply. No server rewrites it during the run.
 pub(super) const EVERYSEC: &[&str] =
     &["--appendonly", "yes", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0"];
-pub(super) const ALWAYS: &[&str] =
-    &["--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"];
+const ALWAYS: &[&str] = &["--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"];
 
 pub(super) struct Case {
     pub(super) name: &'static str,
@@ -107,6 +106,8 @@ pub(super) enum Reply {
     Array,
     /// The replies to MULTI, this many commands, and EXEC.
     Transaction(usize),
+    /// This many replies of any kind but errors.
+    Several(usize),
 }
 
 /// One element stays in each key. Otherwise a server that pops faster would delete more keys in its round.

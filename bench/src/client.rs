@@ -1,6 +1,6 @@
 //! A blocking connection for everything but the load, with replies as text.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -13,7 +13,10 @@ pub(super) struct Client(quorate_client::Client);
 
 impl Client {
     pub(super) fn connect(port: u16) -> Result<Client> {
-        let address = (Ipv4Addr::LOCALHOST, port).into();
+        Client::connect_to((Ipv4Addr::LOCALHOST, port).into())
+    }
+
+    pub(super) fn connect_to(address: SocketAddr) -> Result<Client> {
         Ok(Client(quorate_client::Client::connect(address, SLOWEST_REPLY).context("can't connect")?))
     }
 

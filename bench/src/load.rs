@@ -34,6 +34,7 @@ const INBOX: usize = BATCH_OPERATIONS * SHARE;
 const HANGS_AFTER: Duration = Duration::from_secs(20);
 /// How long it polls for replies before its caller can do other work.
 const LONGEST_POLL: Duration = Duration::from_millis(10);
+const RARE_PERIOD: u64 = 10;
 
 pub(super) struct Load {
     epoll: OwnedFd,
@@ -43,6 +44,7 @@ pub(super) struct Load {
     connections: Vec<Connection>,
     batch: Batch,
     reply: Reply,
+    rare: Option<Rare>,
     /// Number of requests that may still be sent.
     budget: u64,
     /// Number of replies that have arrived.
@@ -58,8 +60,18 @@ pub(super) struct Load {
     nap: Timespec,
 }
 
+/// A batch that takes the place of one in [`RARE_PERIOD`].
+struct Rare {
+    batch: Batch,
+    reply: Reply,
+    /// Number of batches of both kinds so far.
+    count: u64,
+}
+
 struct Connection {
     transport: Transport,
+    /// Set while it waits for the rare batch.
+    rare_reply: Option<Reply>,
     /// Number of requests without a reply.
     outstanding: usize,
     /// The beginning of an incomplete reply.
@@ -106,12 +118,16 @@ impl Window {
 
 impl Load {
     pub(super) fn connect(endpoint: &Endpoint, clients: usize, batch: Batch, reply: Reply) -> Result<Load> {
+        Load::spread(std::slice::from_ref(endpoint), clients, batch, reply)
+    }
+
+    fn spread(endpoints: &[Endpoint], clients: usize, batch: Batch, reply: Reply) -> Result<Load> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let mut connections = Vec::with_capacity(clients);
         for token in 0..clients {
-            let transport = Transport::connect(endpoint)?;
+            let transport = Transport::connect(&endpoints[token % endpoints.len()])?;
             epoll::add(&epoll, transport.socket(), epoll::EventData::new_u64(token as u64), epoll::EventFlags::IN)?;
-            connections.push(Connection { transport, outstanding: 0, partial: Vec::new() });
+            connections.push(Connection { transport, rare_reply: None, outstanding: 0, partial: Vec::new() });
         }
         let is_plain = connections.iter().all(|connection| matches!(connection.transport, Transport::Plain(_)));
         Ok(Load {
@@ -120,6 +136,7 @@ impl Load {
             connections,
             batch,
             reply,
+            rare: None,
             budget: 0,
             answered: 0,
             misses: 0,
@@ -140,6 +157,26 @@ impl Load {
             load.exactly(clients as u64)?;
         }
         Ok(Load { batch: case.batch(keys), reply: case.reply, ..load })
+    }
+
+    /// A load with a password, for servers that share its core. Each request has system calls of its own, as with TLS.
+    pub(super) fn logged_in(
+        endpoints: &[Endpoint],
+        clients: usize,
+        password: &str,
+        batch: Batch,
+        reply: Reply,
+    ) -> Result<Load> {
+        let login = Batch::new(&format!("AUTH {password}"), 1, Walk::ascending(1));
+        let mut load = Load::spread(endpoints, clients, login, Reply::Ok)?.sleeping();
+        load.exactly(clients as u64)?;
+        Ok(Load { batch, reply, ring: None, ..load })
+    }
+
+    /// Replaces each tenth batch by this one, which has the same number of requests.
+    pub(super) fn mix_in(&mut self, batch: Batch, reply: Reply) {
+        self.ring = None;
+        self.rare = Some(Rare { batch, reply, count: 0 });
     }
 
     /// Makes it sleep while it waits for replies, for servers that share its core.
@@ -288,7 +325,17 @@ impl Load {
 
     fn send(&mut self, index: usize) -> Result<()> {
         let Some(requests) = self.begin_batch(index) else { return Ok(()) };
-        self.connections[index].transport.write_all(self.batch.next(requests), HANGS_AFTER)
+        let connection = &mut self.connections[index];
+        let mut batch = &mut self.batch;
+        connection.rare_reply = None;
+        if let Some(rare) = &mut self.rare {
+            rare.count += 1;
+            if rare.count.is_multiple_of(RARE_PERIOD) {
+                batch = &mut rare.batch;
+                connection.rare_reply = Some(rare.reply);
+            }
+        }
+        connection.transport.write_all(batch.next(requests), HANGS_AFTER)
     }
 
     /// Takes the requests of a connection's next batch from the budget. `None` if there are none, or if it waits for replies.
@@ -311,14 +358,15 @@ impl Load {
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return Ok(()),
             Err(error) => return Err(error).context("can't read replies"),
         };
+        let expected = connection.rare_reply.unwrap_or(self.reply);
         let fresh = &self.inbox[from..from + read];
         let replies = if connection.partial.is_empty() {
-            let replies = whole_replies(fresh, self.reply)?;
+            let replies = whole_replies(fresh, expected)?;
             connection.partial.extend_from_slice(&fresh[replies.end..]);
             replies
         } else {
             connection.partial.extend_from_slice(fresh);
-            let replies = whole_replies(&connection.partial, self.reply)?;
+            let replies = whole_replies(&connection.partial, expected)?;
             connection.partial.drain(..replies.end);
             replies
         };
@@ -365,9 +413,20 @@ pub(super) fn reply_len(bytes: &[u8], expected: Reply) -> Result<Option<usize>> 
         },
         Reply::Array if bytes[0] == b'*' || bytes[0] == b'_' => return Ok(nested_len(bytes, 1)),
         Reply::Transaction(commands) if bytes.starts_with(b"+OK\r") => return Ok(nested_len(bytes, commands + 2)),
+        Reply::Several(count) => return len_without_errors(bytes, count),
         _ => bail!("{expected:?} was expected, not {:?}", bytes[..line_len].escape_ascii().to_string()),
     };
     Ok((whole <= bytes.len()).then_some(whole))
+}
+
+fn len_without_errors(bytes: &[u8], count: usize) -> Result<Option<usize>> {
+    let mut end = 0;
+    for _ in 0..count {
+        let Some(len) = nested_len(&bytes[end..], 1) else { return Ok(None) };
+        ensure!(bytes[end] != b'-', "the server has replied {}", bytes[end..end + len].escape_ascii());
+        end += len;
+    }
+    Ok(Some(end))
 }
 
 /// The length of `count` replies of any kind and depth; `None` if they are incomplete.

@@ -62,7 +62,7 @@ const SCENARIOS: &[(&str, &str, Scenario)] = &[
     ("memory", "resident bytes per key and per element", memory::per_element),
     ("snapshot-memory", "extra memory of BGSAVE under full write load", memory::during_snapshot),
     ("sync-time", "duration of a full sync without load", stalls::sync_time),
-    ("store", "SETs a second of three nodes with profile store, beside two asynchronous replicas", store::throughput),
+    ("store", "requests a second of the store of quorate init, beside three servers of each peer", store::throughput),
     ("connect", "CPU time of a connection with one PING", connections::cost),
     ("commands", "CPU time of hundreds of other requests, with one client", commands::cost),
 ];

@@ -1,131 +1,179 @@
-//! Measures the safe deployment: three nodes with `profile store`, beside peers with two asynchronous replicas.
+//! Measures the store of `quorate init` as applications reach it, beside three servers of each peer.
 //!
-//! The clients use the plain port of the primary. All processes share all cores, and the deployments take turns. So the figures are
-//! throughputs, and only their ratios mean anything.
+//! All have TLS, a password and `appendfsync always`. The peers replicate asynchronously, and their clients are at the primary. With
+//! WAITAOF behind each write or pipeline, they come nearest to our guarantee. All processes share all cores, and the deployments take
+//! turns. So only the ratios mean anything.
+
+mod deployment;
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use quorate_stdx::free_port;
+use anyhow::{Context, Result};
 
-use super::cases::{self, ALWAYS, CLIENTS, EVERYSEC};
-use super::client::Client;
-use super::disturbances::follow;
+use super::cases::{Batch, CLIENTS, Reply, Walk};
 use super::load::{Bounds, Load};
 use super::options::Effort;
 use super::report::Figure;
-use super::server::{Affinity, Kind, Launch, Launcher, Server};
+use super::server::{Affinity, Kind, Launcher};
 use super::transport::Endpoint;
-use super::wait::until;
+use deployment::{Deployment, Folder};
 
-/// The numbers of clients, each with their case.
-const LOADS: [(usize, &str); 3] = [(1, "set"), (CLIENTS, "set"), (CLIENTS, "set-p16")];
-/// A replica that shares its core with the load generator may fall behind. The primary must not drop it for that.
-const LONG_TIMEOUTS: &[&str] =
-    &["--repl-diskless-sync-delay", "0", "--client-output-buffer-limit", "replica 0 0 0", "--repl-timeout", "600"];
+const GET: &str = "GET $key";
+const SET: &str = "SET $key $value";
+const LIMITER: &str = "EVAL \"local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('PEXPIRE', KEYS[1], 60000) end \
+                       return n\" 1 $numbered:limit:";
+const WAITAOF: &str = "WAITAOF 1 2 0";
+/// Nine servers must hold them.
+const MOST_KEYS: u64 = 100_000;
 
-struct Deployment {
-    /// The primary comes first.
-    servers: Vec<Server>,
-    loads: Vec<Load>,
-    /// For each load, the SETs a second in each round.
-    rates: [Vec<f64>; LOADS.len()],
+struct Workload {
+    name: &'static str,
+    clients: usize,
+    pipeline: usize,
+    request: &'static str,
+    /// Takes the place of each tenth request.
+    rare_request: Option<&'static str>,
+}
+
+const READS: Workload = Workload { name: "GET", clients: CLIENTS, pipeline: 1, request: GET, rare_request: None };
+const WORKLOADS: [Workload; 8] = [
+    Workload { name: "SET of one client", clients: 1, request: SET, ..READS },
+    Workload { name: "SET", request: SET, ..READS },
+    Workload { name: "SET in pipelines of 16", pipeline: 16, request: SET, ..READS },
+    Workload { name: "a rate limiter's script", request: LIMITER, ..READS },
+    Workload { name: "90 % GET, 10 % SET", rare_request: Some(SET), ..READS },
+    Workload { name: "GET of one client", clients: 1, ..READS },
+    READS,
+    Workload { name: "GET in pipelines of 16", pipeline: 16, ..READS },
+];
+
+#[derive(Clone, Copy, PartialEq)]
+enum Way {
+    Primary,
+    Replica,
+    Proxy,
+    /// At a peer's primary.
+    WaitAof,
+}
+
+/// The lines of the report, each with our way and that of the peers.
+const LINES: [(&str, Way, Way); 4] = [
+    ("at the primary", Way::Primary, Way::Primary),
+    ("at a replica", Way::Replica, Way::Primary),
+    ("through the proxy", Way::Proxy, Way::Primary),
+    ("at the primary; peers with WAITAOF", Way::Primary, Way::WaitAof),
+];
+
+struct Series<'d> {
+    deployment: &'d Deployment,
+    way: Way,
+    /// Requests a second in each round.
+    rates: Vec<f64>,
 }
 
 pub(super) fn throughput(launcher: &Launcher, kinds: &[Kind], effort: &Effort) -> Result<Vec<Figure>> {
     launcher.cores.move_to(Affinity::Anywhere)?;
+    let folder = Folder::write(launcher.program(Kind::Quorate)?)?;
+    let keys = effort.keys.min(MOST_KEYS);
+    let mut deployments = Vec::new();
+    for kind in kinds {
+        let deployment = Deployment::start(launcher, &folder, *kind).with_context(|| kind.name())?;
+        let fill = Batch::new(SET, 64, Walk::ascending(keys));
+        Load::logged_in(&deployment.hosts[..1], 8, &deployment.password, fill, Reply::Ok)?.exactly(keys)?;
+        deployments.push(deployment);
+    }
     let mut figures = Vec::new();
-    for (append, policy) in [(EVERYSEC, "everysec"), (ALWAYS, "always")] {
-        let start = |kind: &Kind| Deployment::start(launcher, *kind, append, effort).with_context(|| kind.name());
-        let mut deployments = kinds.iter().map(start).collect::<Result<Vec<_>>>()?;
-        for round in 0..effort.rounds as usize {
-            for turn in 0..kinds.len() {
-                deployments[(round + turn) % kinds.len()].round(effort)?;
-            }
-        }
-        for (index, (clients, case)) in LOADS.into_iter().enumerate() {
-            let mut figure = Figure::new(format!("{case} of {clients} clients, appendfsync {policy}"), "1/s");
-            for (kind, deployment) in kinds.iter().zip(&deployments) {
-                figure.push(*kind, deployment.rates[index].iter().copied());
-            }
-            figures.push(figure);
-        }
+    for workload in &WORKLOADS {
+        figures.extend(compare(&deployments, workload, effort)?);
+    }
+    if let Some(ours) = deployments.iter().find(|deployment| deployment.kind == Kind::Quorate) {
+        figures.push(primary_share(ours, effort)?);
     }
     launcher.cores.move_to(Affinity::LoadCore)?;
     Ok(figures)
 }
 
-/// Starts three nodes that form a shard. Returns them with their plain ports, the primary first.
-fn start_ours(launcher: &Launcher, directives: &[&str]) -> Result<Vec<(Server, u16)>> {
-    let ports = [(); 3].map(|()| [(); 3].map(|()| free_port()));
-    let seeds = ports.map(|[port, bus, _]| format!("127.0.0.1:{port}@{bus}")).join(" ");
-    let mut nodes = Vec::new();
-    for [port, bus, plain] in ports {
-        let own = format!(
-            "--profile store --metrics-port 0 --cluster-port {bus} --plain-port {plain} --cluster-join {seeds}"
-        );
-        let extra = Vec::from_iter(own.split(' ').chain(directives.iter().copied()));
-        let launch = Launch { port: Some(port), extra: &extra, ..Launch::of(Kind::Quorate, Affinity::Anywhere) };
-        nodes.push((launcher.start(&launch)?, plain));
-    }
-    until("the shard has three members", Duration::from_millis(50), || {
-        nodes.rotate_left(1);
-        let (first, _) = &nodes[0];
-        Ok(first.client()?.info("replication", "sync_repl_members")? == "3")
-    })?;
-    let (_, plain_port) = nodes[0];
-    let mut client = Client::connect(plain_port)?;
-    until("the shard takes writes", Duration::from_millis(50), || Ok(client.call(&["SET", "ready", "1"]).is_ok()))?;
-    Ok(nodes)
-}
-
-impl Deployment {
-    fn start(launcher: &Launcher, kind: Kind, append: &[&str], effort: &Effort) -> Result<Deployment> {
-        let directives = [append, LONG_TIMEOUTS].concat();
-        let (servers, port) = if kind == Kind::Quorate {
-            let (servers, ports): (Vec<Server>, Vec<u16>) = start_ours(launcher, &directives)?.into_iter().unzip();
-            (servers, ports[0])
-        } else {
-            let launch = Launch { extra: &directives, ..Launch::of(kind, Affinity::Anywhere) };
-            let servers = (0..3).map(|_| launcher.start(&launch)).collect::<Result<Vec<_>>>()?;
-            for replica in &servers[1..] {
-                follow(replica, &servers[0])?;
-            }
-            let port = servers[0].port;
-            (servers, port)
+fn compare(deployments: &[Deployment], workload: &Workload, effort: &Effort) -> Result<Vec<Figure>> {
+    let writes = workload.request != GET || workload.rare_request.is_some();
+    let mut all = Vec::new();
+    for deployment in deployments {
+        let ways: &[Way] = match deployment.kind {
+            Kind::Quorate => &[Way::Primary, Way::Replica, Way::Proxy],
+            _ if writes => &[Way::Primary, Way::WaitAof],
+            _ => &[Way::Primary],
         };
-        let connect = |(clients, case)| {
-            Ok(Load::of(cases::find(case)?, &Endpoint::plain(port), clients, effort.keys)?.sleeping())
-        };
-        Ok(Deployment {
-            servers,
-            loads: LOADS.into_iter().map(connect).collect::<Result<_>>()?,
-            rates: Default::default(),
-        })
+        all.extend(ways.iter().map(|&way| Series { deployment, way, rates: Vec::new() }));
     }
-
-    fn round(&mut self, effort: &Effort) -> Result<()> {
-        let bounds =
-            Bounds { warmup: effort.window.min(Duration::from_secs(2)) / 5, window: effort.window, requests: u64::MAX };
-        for (load, rates) in self.loads.iter_mut().zip(&mut self.rates) {
-            let window = load.measure(bounds, || Ok(Duration::ZERO))?;
-            rates.push(window.requests as f64 / window.elapsed.as_secs_f64());
+    for _ in 0..effort.rounds {
+        all.rotate_left(1);
+        for Series { deployment, way, rates } in &mut all {
+            let endpoints = match way {
+                Way::Primary | Way::WaitAof => &deployment.hosts[..1],
+                Way::Replica => &deployment.hosts[1..2],
+                Way::Proxy => deployment.proxy.as_slice(),
+            };
+            let mut load = connect(deployment, endpoints, workload, *way, effort)?;
+            let window = load.measure(bounds(effort), || Ok(Duration::ZERO))?;
+            rates.push((window.requests * workload.pipeline as u64) as f64 / window.elapsed.as_secs_f64());
             // Asynchronous replicas must not work in the time of the next measurement.
-            for replica in &self.servers[1..] {
-                caught_up(&self.servers[0], replica)?;
+            deployment.await_replicas()?;
+        }
+    }
+    let mut figures = Vec::new();
+    for (place, ours, theirs) in LINES.into_iter().filter(|(_, _, theirs)| writes || *theirs != Way::WaitAof) {
+        let mut figure = Figure::new(format!("{}, {place}", workload.name), "1/s");
+        for series in &all {
+            let kind = series.deployment.kind;
+            let way = if kind == Kind::Quorate { ours } else { theirs };
+            if series.way == way {
+                figure.push(kind, series.rates.iter().copied());
             }
         }
-        Ok(())
+        figures.push(figure);
     }
+    Ok(figures)
 }
 
-fn caught_up(primary: &Server, replica: &Server) -> Result<()> {
-    let mut primary = primary.client()?;
-    let mut replica = replica.client()?;
-    until("the replica has caught up", Duration::from_millis(10), || {
-        ensure!(replica.info("replication", "master_link_status")? == "up", "the replica lost its link");
-        let written: u64 = primary.info("replication", "master_repl_offset")?.parse()?;
-        let applied: u64 = replica.info("replication", "slave_repl_offset")?.parse()?;
-        Ok(applied >= written)
-    })
+/// The load counts each pipeline as one request.
+fn connect(
+    deployment: &Deployment,
+    endpoints: &[Endpoint],
+    workload: &Workload,
+    way: Way,
+    effort: &Effort,
+) -> Result<Load> {
+    let pipeline_of = |request: &str| {
+        let mut commands = vec![request; workload.pipeline];
+        if way == Way::WaitAof && request != GET {
+            commands.push(WAITAOF);
+        }
+        let keys = Walk::scattered(effort.keys.min(MOST_KEYS));
+        (Batch::new(&commands.join(" ; "), 1, keys), Reply::Several(commands.len()))
+    };
+    let (batch, reply) = pipeline_of(workload.request);
+    let mut load = Load::logged_in(endpoints, workload.clients, &deployment.password, batch, reply)?;
+    if let Some((batch, reply)) = workload.rare_request.map(pipeline_of) {
+        load.mix_in(batch, reply);
+    }
+    Ok(load)
+}
+
+fn bounds(effort: &Effort) -> Bounds {
+    Bounds { warmup: effort.window.min(Duration::from_secs(2)) / 5, window: effort.window, requests: u64::MAX }
+}
+
+fn primary_share(deployment: &Deployment, effort: &Effort) -> Result<Figure> {
+    let workload = Workload { clients: CLIENTS.next_multiple_of(deployment.hosts.len()), ..READS };
+    let mut load = connect(deployment, &deployment.hosts, &workload, Way::Primary, effort)?;
+    let mut shares = Vec::new();
+    for _ in 0..effort.rounds {
+        let before = deployment.cpu_times()?;
+        load.measure(bounds(effort), || Ok(Duration::ZERO))?;
+        let after = deployment.cpu_times()?;
+        let used = Vec::from_iter(after.into_iter().zip(before).map(|(after, before)| after.saturating_sub(before)));
+        shares.push(100.0 * used[0].div_duration_f64(used.iter().sum()));
+    }
+    let mut figure = Figure::new("the primary's part of the servers' CPU time, with GET at all hosts", "%");
+    figure.push(Kind::Quorate, shares);
+    Ok(figure)
 }

@@ -1,19 +1,21 @@
 //! The load generator's connections, with or without TLS.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::net::{Ipv4Addr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rustix::event::{PollFd, PollFlags, Timespec};
-use rustls::pki_types::ServerName;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 /// A port of a server. For a TLS port, it includes the certificate that clients trust.
 #[derive(Clone)]
 pub(super) struct Endpoint {
+    ip: IpAddr,
     pub(super) port: u16,
     trust: Option<Arc<ClientConfig>>,
 }
@@ -21,25 +23,31 @@ pub(super) struct Endpoint {
 impl Endpoint {
     /// A port without TLS.
     pub(super) fn plain(port: u16) -> Endpoint {
-        Endpoint { port, trust: None }
+        Endpoint { ip: Ipv4Addr::LOCALHOST.into(), port, trust: None }
+    }
+
+    /// A port with TLS. The file `authority` has the certificate that clients trust.
+    pub(super) fn certified(ip: IpAddr, port: u16, authority: &Path) -> Result<Endpoint> {
+        let mut trusted = RootCertStore::empty();
+        trusted.add(CertificateDer::from_pem_file(authority)?)?;
+        let trust = ClientConfig::builder().with_root_certificates(trusted).with_no_client_auth();
+        Ok(Endpoint { ip, port, trust: Some(Arc::new(trust)) })
     }
 
     /// A port with TLS. Writes the server's certificate and key into `directory`. Also returns the directives for the server, which
     /// are the same for Redis and Quorate.
     pub(super) fn encrypted(port: u16, directory: &Path) -> Result<(Endpoint, Vec<String>)> {
-        let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()])?;
+        let made = rcgen::generate_simple_self_signed(vec![Ipv4Addr::LOCALHOST.to_string()])?;
         let files = ["server.crt", "server.key"].map(|name| directory.join(name));
         std::fs::write(&files[0], made.cert.pem())?;
         std::fs::write(&files[1], made.signing_key.serialize_pem())?;
-        let mut trusted = RootCertStore::empty();
-        trusted.add(made.cert.der().clone())?;
-        let trust = ClientConfig::builder().with_root_certificates(trusted).with_no_client_auth();
+        let endpoint = Endpoint::certified(Ipv4Addr::LOCALHOST.into(), port, &files[0])?;
         let words = ["--tls-port".to_owned(), port.to_string(), "--tls-auth-clients".to_owned(), "no".to_owned()];
         let mut words = words.to_vec();
         for (directive, file) in ["--tls-cert-file", "--tls-key-file"].into_iter().zip(files) {
             words.extend([directive.to_owned(), file.display().to_string()]);
         }
-        Ok((Endpoint { port, trust: Some(Arc::new(trust)) }, words))
+        Ok((endpoint, words))
     }
 }
 
@@ -51,13 +59,13 @@ pub(super) enum Transport {
 
 impl Transport {
     pub(super) fn connect(endpoint: &Endpoint) -> Result<Transport> {
-        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, endpoint.port)).context("can't connect the load")?;
+        let mut stream = TcpStream::connect((endpoint.ip, endpoint.port)).context("can't connect the load")?;
         stream.set_nodelay(true)?;
         let Some(trust) = &endpoint.trust else {
             stream.set_nonblocking(true)?;
             return Ok(Transport::Plain(stream));
         };
-        let mut tls = ClientConnection::new(Arc::clone(trust), ServerName::try_from("localhost")?)?;
+        let mut tls = ClientConnection::new(Arc::clone(trust), ServerName::from(endpoint.ip))?;
         tls.set_buffer_limit(None);
         while tls.is_handshaking() {
             tls.complete_io(&mut stream).context("the TLS handshake failed")?;
