@@ -43,7 +43,7 @@ const COMMON: Defaults = &[
     ("save", ""),
     ("metrics-port", "9121"),
 ];
-const STORE: Defaults = &[("appendonly", "yes"), ("appendfsync", "always")];
+const STORE: Defaults = &[("appendonly", "yes"), ("appendfsync", "always"), ("plain-replica-reads", "yes")];
 const CACHE: Defaults =
     &[("maxmemory-policy", "allkeys-lru"), ("cluster-balance-evicts", "yes"), ("sync-accept-loss", "yes")];
 const UNENCRYPTED: Defaults = &[("plain-port", "6379"), ("port", "6380")];

@@ -201,6 +201,12 @@ impl<'a> KeyView<'a> {
         if let Held::Slots(SlotSet::One(slot)) = self.held { Some(slot) } else { None }
     }
 
+    /// Empty with exclusive access.
+    #[inline]
+    pub fn locked_slots(&self) -> &[Slot] {
+        if let Held::Slots(slots) = &self.held { slots.as_slice() } else { &[] }
+    }
+
     /// Whether the view covers all of `slots`.
     pub fn covers(&self, slots: &SlotSet) -> bool {
         match &self.held {

@@ -6,6 +6,7 @@
 //! A leader renews its lease while its own memberships are written. So it does while it votes for other shards as their witness:
 //! only the answers to these wait.
 
+mod ack_timer;
 mod witnesses;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -15,13 +16,14 @@ use quorate_cluster::Cluster;
 use quorate_replication::{self as replication, History};
 use quorate_stdx::{Machine as _, Mono, Now, Offset, ReplId, TermRecord};
 use quorate_syncset::{
-    Addr, BEAT, Event, HeldAnswers, IDLE_BEAT, Input, Output, Policy, Position, Replica, Reply, Report, Request,
-    RequestId, Rule, Saved, SyncSet, Verdict, View,
+    Addr, BEAT, Event, HeldAnswers, IDLE_BEAT, Input, Output, Policy, Position, ReadLease, Replica, Reply, Report,
+    Request, RequestId, Rule, Saved, SyncSet, Verdict, View,
 };
 
 use crate::leadership::Leadership;
 use crate::timers::{FORGOTTEN_FOR, RETIRED_FOR, UNUSED_AFTER};
 use crate::{LinkState, Planted, Role, State};
+pub use ack_timer::AckTimer;
 use witnesses::Witnesses;
 pub use witnesses::{Candidates, WITNESSES_MAX};
 
@@ -47,6 +49,8 @@ pub trait Host {
     fn save(&mut self, number: u64, saved: Saved);
     /// The number of the last durable state.
     fn saved(&self) -> u64;
+    /// Whether the data plane lets a member answer reads until then; see [`crate::reads::GrantedLeases`].
+    fn try_grant_reads(&mut self, until: Mono) -> bool;
     fn perform(&mut self, action: Action);
 }
 
@@ -60,6 +64,10 @@ pub struct Data {
     pub replicas: Vec<Replica>,
     /// Something has needed the lease since the last report.
     pub is_used: bool,
+    /// A client of this replica has sent a read since then.
+    pub is_read: bool,
+    /// See [`Report::fsync_time`].
+    pub fsync_time: Option<Duration>,
 }
 
 /// An action that has taken effect when [`Host::perform`] returns.
@@ -89,6 +97,10 @@ pub enum Action {
     Resume,
     /// Lead in the place of a primary that has returned with a shorter log.
     TakeOver,
+    /// Let a replica take over, because our disk is slow.
+    HandOver,
+    /// Give it to [`crate::reads::HeldLease`].
+    ReadLease(ReadLease),
     /// Give replication our new identity, which our primary must learn with the next handshake.
     Reconfigure,
     /// Requests that wait for this primary are refused from now on.
@@ -113,6 +125,8 @@ pub struct SyncSetPart {
     reported_at: Mono,
     /// When something has last needed the lease.
     lease_used_at: Mono,
+    /// When a client of this replica has last sent a read.
+    read_at: Option<Mono>,
     /// The machine waits for a report.
     owes_report: bool,
     /// The machine has got [`Input::Loaded`].
@@ -146,6 +160,7 @@ impl SyncSetPart {
             witnesses: Witnesses::default(),
             reported_at: Mono(0),
             lease_used_at: Mono(0),
+            read_at: None,
             owes_report: true,
             is_loaded: false,
             has_refused: false,
@@ -157,6 +172,11 @@ impl SyncSetPart {
 
     pub fn view(&self) -> View {
         self.machine.view()
+    }
+
+    /// Whether each node that the cluster has in our shard is a member.
+    pub fn has_all_nodes(&self, view: &View) -> bool {
+        view.has_heard_leader && view.sync.len() == self.witnesses.shard_size
     }
 
     pub fn is_loaded(&self) -> bool {
@@ -246,10 +266,13 @@ impl SyncSetPart {
     fn report(&mut self, host: &mut impl Host) {
         assert!(self.blocked_outputs.is_empty(), "a report confirms all earlier rules, so none may wait for the disk");
         self.owes_report = false;
-        let Data { history, offset, has_log, committed, mut replicas, is_used } = host.data();
+        let Data { history, offset, has_log, committed, mut replicas, is_used, is_read, fsync_time } = host.data();
         let now = host.now().mono;
         if is_used {
             self.lease_used_at = now;
+        }
+        if is_read {
+            self.read_at = Some(now);
         }
         let (applicants, outdated_members) = host.leadership(|leadership| {
             leadership.applicants.forget_old_requests(now);
@@ -268,6 +291,7 @@ impl SyncSetPart {
                     acked: Offset(0),
                     is_heard: true,
                     has_full_disk: false,
+                    ack_time: None,
                 });
             }
         }
@@ -291,6 +315,8 @@ impl SyncSetPart {
             is_linked: state.link().up,
             hands_over: state.hands_over,
             is_unused: now.since(self.lease_used_at) >= UNUSED_AFTER,
+            wants_read_lease: self.read_at.is_some_and(|at| now.since(at) < UNUSED_AFTER),
+            fsync_time,
         };
         self.take(host, Input::Report(report));
     }
@@ -318,6 +344,11 @@ impl SyncSetPart {
                 if is_report_old && committed.history == host.history() {
                     self.owes_report = true;
                 }
+            }
+            // Read leases end with ours.
+            Input::Asked { request: Request::Lease { .. }, .. } => {
+                self.lease_used_at = host.now().mono;
+                self.owes_report |= self.is_idle_leader();
             }
             // The answer waits for a report, and the next requests of that server wait for the answer.
             Input::Asked { request, .. } if request.is_question() => {
@@ -448,7 +479,15 @@ impl SyncSetPart {
                 }
                 Some(Action::Send { to, request })
             }
-            Output::Answer { by, reply } => {
+            Output::Answer { by, mut reply } => {
+                if let Verdict::Leased { length, .. } = reply.verdict
+                    && !length.is_zero()
+                {
+                    let is_granted = host.try_grant_reads(host.now().mono + length);
+                    if !is_granted {
+                        reply.verdict = Verdict::NO_LEASE;
+                    }
+                }
                 // If the other member leads, its report about committed data is for our clients, too.
                 let committed = self.committed_by_request.remove(&by);
                 if let Some(committed) = committed
@@ -466,6 +505,8 @@ impl SyncSetPart {
                 Some(Action::Rule(rule))
             }
             Output::RecordTerm(record) => Some(Action::RecordTerm(record)),
+            Output::ReadLease(lease) => Some(Action::ReadLease(lease)),
+            Output::HandOver => Some(Action::HandOver),
             Output::Lease { until } => Some(Action::Lease { until }),
             // A cluster tells each node itself which primary to follow.
             Output::Leader { .. } | Output::Resume | Output::TakeOver if host.state().is_clustered => None,

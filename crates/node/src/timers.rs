@@ -31,6 +31,10 @@ pub const LONGEST_ACK_GAP: Duration = Duration::from_secs(3);
 pub(crate) const RETIRED_FOR: Duration = Duration::from_secs(60);
 /// The same for a node that the cluster has forgotten. One that has only stood still joins the cluster again within seconds.
 pub(crate) const FORGOTTEN_FOR: Duration = Duration::from_secs(10);
+/// A primary grants no read lease for this time after it has answered an uncommitted write. A member that still lacks it then is stalled.
+pub(crate) const UNCONFIRMED_WRITER_FOR: Duration = Duration::from_secs(10);
+/// The backlog shrinks in steps of this length, and keeps one more than inquiries need.
+pub(crate) const RETENTION_STEP: Duration = Duration::from_secs(1);
 /// The lease counts as unused after this time.
 pub(crate) const UNUSED_AFTER: Duration = Duration::from_millis(500);
 /// How often to look for witnesses. In a cluster, each look goes through all nodes.

@@ -69,15 +69,8 @@ impl Request {
         self.encode_with(&[], out);
     }
 
-    /// The same for a replica whose disk is full.
-    pub fn encode_with_full_disk(&self, out: &mut Vec<u8>) {
-        match self {
-            Request::Ack { .. } => self.encode_with(&DISK_FULL, out),
-            _ => self.encode(out),
-        }
-    }
-
-    fn encode_with(&self, last_words: &[&str], out: &mut Vec<u8>) {
+    /// The same with further words, such as [`DISK_FULL`].
+    pub fn encode_with(&self, last_words: &[&str], out: &mut Vec<u8>) {
         let mut words = |words: &[&str]| {
             out.extend_from_slice(format!("*{}\r\n", words.len() + last_words.len()).as_bytes());
             for word in words.iter().chain(last_words) {

@@ -12,6 +12,7 @@
 
 mod block;
 mod buffers;
+mod last_writes;
 #[cfg(all(test, loom))]
 mod model;
 mod sync;
@@ -29,6 +30,7 @@ use quorate_stdx::Offset;
 
 use crate::block::Block;
 use crate::buffers::Buffers;
+pub use crate::last_writes::LastWrites;
 use crate::sync::{AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering};
 
 /// Size of a block in bytes. Small enough that the smallest backlog is not mostly rounding, large enough that a new
@@ -37,6 +39,17 @@ const BLOCK: usize = if cfg!(loom) { 4 } else { 16 << 10 };
 
 /// Number of blocks allocated ahead.
 const SPARE: usize = 4;
+
+/// Most bytes that one release frees. Writers wait meanwhile.
+const RELEASE_STEP: u64 = 16 << 20;
+
+/// The bytes right before the effects of a request.
+#[derive(Clone, Copy)]
+pub enum Head<'h> {
+    Data(&'h [u8]),
+    /// As in [`ReplicationLog::append_aside`].
+    Aside(&'h [u8]),
+}
 
 /// The replication log; see the module's text.
 pub struct ReplicationLog {
@@ -47,6 +60,7 @@ pub struct ReplicationLog {
     end: CachePadded<AtomicU64>,
     /// End of the log when blocks were last allocated ahead.
     provided: AtomicU64,
+    last_writes: Option<LastWrites>,
 }
 
 #[derive(Default)]
@@ -60,6 +74,8 @@ struct State {
     backlog: Option<u64>,
     /// The offset of the backlog's first byte when it was created; no earlier byte can be read.
     origin: u64,
+    /// Nobody needs the backlog before this offset.
+    released: u64,
     /// No replica may continue from before this offset, because filler stands for some earlier bytes.
     served_from: u64,
     /// The offsets from which on the stream is in another database.
@@ -165,11 +181,30 @@ impl Default for ReplicationLog {
             on: AtomicBool::new(false),
             end: CachePadded::new(AtomicU64::new(0)),
             provided: AtomicU64::new(0u64.wrapping_sub(BLOCK as u64)),
+            last_writes: None,
         }
     }
 }
 
 impl ReplicationLog {
+    /// A log that keeps [`LastWrites`]. These need the offset of each write at once, so no writer may buffer.
+    pub fn with_last_writes() -> ReplicationLog {
+        ReplicationLog { last_writes: Some(LastWrites::new()), ..ReplicationLog::default() }
+    }
+
+    /// They cover all effects. A replica notes the writes of its stream itself.
+    #[inline]
+    pub fn last_writes(&self) -> Option<&LastWrites> {
+        self.last_writes.as_ref()
+    }
+
+    #[inline]
+    fn note_write(&self, slots: &[Slot], state: &State) {
+        if let Some(last_writes) = &self.last_writes {
+            last_writes.note(slots, Offset(state.end));
+        }
+    }
+
     /// Whether the effects of commands must be appended: the log has a backlog or a reader, and the effects are not
     /// those of our primary's stream.
     #[inline]
@@ -213,9 +248,16 @@ impl ReplicationLog {
     /// behind it.
     #[inline]
     pub fn append(&self, db: Db, request: &[u8]) -> Offset {
+        self.append_in(&[], db, request)
+    }
+
+    /// The same for a request that changes only these slots, which the caller has locked. No slots stand for all.
+    #[inline]
+    pub fn append_in(&self, slots: &[Slot], db: Db, request: &[u8]) -> Offset {
         let mut state = self.lock();
         state.select(db);
         state.push(request);
+        self.note_write(slots, &state);
         self.publish(&state)
     }
 
@@ -223,23 +265,33 @@ impl ReplicationLog {
     /// `thread`, and gets its offset with the next call of [`ReplicationLog::end`] at the latest.
     #[inline]
     pub fn append_buffered(&self, thread: usize, slot: Slot, db: Db, request: &[u8]) -> Option<Offset> {
+        debug_assert!(self.last_writes.is_none(), "a buffered write has no offset yet");
         (!self.buffers.add(thread, slot, db, request)).then(|| self.append(db, request))
     }
 
     /// Appends several requests without those of other threads in between; as a transaction if there is more than one.
     /// Returns the offset behind them.
-    pub fn append_all<'r>(&self, requests: impl ExactSizeIterator<Item = (Db, &'r [u8])>) -> Offset {
-        self.append_behind(&[], requests)
+    pub fn append_all<'r>(&self, slots: &[Slot], requests: impl ExactSizeIterator<Item = (Db, &'r [u8])>) -> Offset {
+        self.append_behind(Head::Data(&[]), slots, requests)
     }
 
     /// As [`ReplicationLog::append_all`]. `head` comes right before the requests, and outside of their transaction.
-    pub fn append_behind<'r>(&self, head: &[u8], requests: impl ExactSizeIterator<Item = (Db, &'r [u8])>) -> Offset {
+    pub fn append_behind<'r>(
+        &self,
+        head: Head<'_>,
+        slots: &[Slot],
+        requests: impl ExactSizeIterator<Item = (Db, &'r [u8])>,
+    ) -> Offset {
         let mut state = self.lock();
         let transaction = requests.len() > 1;
         for (index, (db, request)) in requests.enumerate() {
             state.select(db);
-            if index == 0 && !head.is_empty() {
-                state.push(head);
+            if index == 0 {
+                match head {
+                    Head::Data([]) => {}
+                    Head::Data(bytes) => state.push(bytes),
+                    Head::Aside(bytes) => state.push_aside(bytes),
+                }
             }
             if transaction && index == 0 {
                 state.push(b"*1\r\n$5\r\nMULTI\r\n");
@@ -249,6 +301,7 @@ impl ReplicationLog {
         if transaction {
             state.push(b"*1\r\n$4\r\nEXEC\r\n");
         }
+        self.note_write(slots, &state);
         self.publish(&state)
     }
 
@@ -275,19 +328,7 @@ impl ReplicationLog {
     /// As [`ReplicationLog::append_raw`], for requests that followers of the stream need, but that change no data.
     pub fn append_aside(&self, bytes: &[u8]) -> Offset {
         let mut state = self.lock();
-        let from = Offset(state.end);
-        state.push(bytes);
-        let to = Offset(state.end);
-        if state.last_aside.end != from.0 {
-            state.last_aside.start = from.0;
-        }
-        state.last_aside.end = to.0;
-        if let Some(Notes { asides, .. }) = &mut state.notes {
-            match asides.back_mut() {
-                Some(last) if last.end == from => last.end = to,
-                _ => asides.push_back(from..to),
-            }
-        }
+        state.push_aside(bytes);
         self.publish(&state)
     }
 
@@ -357,6 +398,7 @@ impl ReplicationLog {
     pub fn set_leading(&self, leading: bool) {
         let mut state = self.lock();
         state.leading = leading;
+        self.note_write(&[], &state);
         state.db = None;
         self.switch(&state);
     }
@@ -377,6 +419,7 @@ impl ReplicationLog {
         state.served_from = at.0.saturating_sub(past.exact);
         state.databases = past.databases.into_iter().map(|(offset, db)| (offset.0, db)).collect();
         state.note_database(db);
+        self.note_write(&[], &state);
         drop(state);
         self.set_backlog(bytes);
     }
@@ -421,6 +464,14 @@ impl ReplicationLog {
         self.switch(&state);
     }
 
+    /// Frees a part of the backlog before `upto`, but not its last `kept_bytes`. Further calls free the rest.
+    pub fn release(&self, upto: Offset, kept_bytes: u64) {
+        let mut state = self.lock();
+        let limit = state.end.saturating_sub(kept_bytes).min(state.kept() + RELEASE_STEP);
+        state.released = state.released.max(upto.0.min(limit));
+        state.trim();
+    }
+
     /// The offsets that can be read for a partial resync; `None` without a backlog.
     pub fn backlog(&self) -> Option<Range<Offset>> {
         let state = self.lock();
@@ -450,6 +501,10 @@ impl ReplicationLog {
         state.end = offset.0;
         state.origin = offset.0;
         state.served_from = 0;
+        state.released = 0;
+        if let Some(last_writes) = &self.last_writes {
+            last_writes.restart_at(offset);
+        }
         state.databases = VecDeque::new();
         state.last_aside = offset.0..offset.0;
         state.db = None;
@@ -545,6 +600,22 @@ impl State {
         self.backlog.is_some() || !self.readers.is_empty()
     }
 
+    fn push_aside(&mut self, bytes: &[u8]) {
+        let from = Offset(self.end);
+        self.push(bytes);
+        let to = Offset(self.end);
+        if self.last_aside.end != from.0 {
+            self.last_aside.start = from.0;
+        }
+        self.last_aside.end = to.0;
+        if let Some(Notes { asides, .. }) = &mut self.notes {
+            match asides.back_mut() {
+                Some(last) if last.end == from => last.end = to,
+                _ => asides.push_back(from..to),
+            }
+        }
+    }
+
     fn push(&mut self, mut bytes: &[u8]) {
         self.end += bytes.len() as u64;
         if !self.is_wanted() {
@@ -570,7 +641,7 @@ impl State {
     /// further behind. Bytes that are kept for one reader are there for all.
     fn first(&self) -> u64 {
         match self.backlog {
-            Some(size) => self.end.saturating_sub(size).min(self.slowest()).max(self.origin),
+            Some(size) => self.end.saturating_sub(size).max(self.released).min(self.slowest()).max(self.origin),
             None => self.end,
         }
     }

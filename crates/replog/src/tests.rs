@@ -13,7 +13,7 @@ fn a_reader_sees_what_was_appended_with_the_database_in_front() {
     let position = replog.read_from(Offset(0)).unwrap();
     replog.append(Db(0), b"A");
     replog.append(Db(0), b"B");
-    replog.append_all([(Db(11), &b"C"[..]), (Db(11), &b"D"[..])].into_iter());
+    replog.append_all(&[], [(Db(11), &b"C"[..]), (Db(11), &b"D"[..])].into_iter());
     let expected = b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\nAB*2\r\n$6\r\nSELECT\r\n$2\r\n11\r\n*1\r\n$5\r\nMULTI\r\nCD*1\r\n$4\r\nEXEC\r\n";
     assert_eq!(read_all(&replog, &position), expected);
     assert_eq!(replog.end(), Offset(expected.len() as u64));

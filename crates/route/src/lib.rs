@@ -49,8 +49,8 @@ pub use message::{
     Reads, Span, Stop, TimeLeft, Topic, Tracking,
 };
 pub use path::{LinkState, Plan, Target};
-pub use policy::{Policy, is_about_one_node, policy_at_proxy, policy_of};
-pub use receipt::{Follows, Recorder, SEAL_TEXT, Tag, follows_record, seal_record};
+pub use policy::{Policy, is_about_one_node, is_member_read, policy_at_proxy, policy_of};
+pub use receipt::{Follows, Recorder, SEAL_TEXT, STORED_RECEIPT_MAX_BYTES, Tag, follows_record, seal_record};
 pub use search::{Finding, Inquiry, LogPosition, Verdict};
 
 /// Number of slots in a cluster.

@@ -28,6 +28,9 @@ const REPLY_MAX_BYTES: usize = 1 << 20;
 /// With more bytes of replies since its last receipt, a batch ends before its next write.
 const EARLIER_MAX_BYTES: usize = 16 << 10;
 
+/// A longer receipt carries a value that was only read. The files leave it out, so it is only in the backlogs.
+pub const STORED_RECEIPT_MAX_BYTES: usize = 4 << 10;
+
 const HAS_EFFECTS: u8 = 1;
 const LACKS_REPLY: u8 = 2;
 

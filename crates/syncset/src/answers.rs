@@ -431,6 +431,7 @@ pub(crate) mod tests {
             acked: Offset(0),
             is_heard: true,
             has_full_disk: false,
+            ack_time: None,
         };
         let own_data = lost(7).unwrap();
         let report = Report { replicas: vec![new], witnesses: vec![addr('e')], ..Report::default() };

@@ -257,7 +257,7 @@ impl Candidate {
                 self.on_refused(reply.term, membership.as_ref().map(Membership::number));
                 return None;
             }
-            Verdict::Accepted { .. } => return None,
+            Verdict::Accepted { .. } | Verdict::Leased { .. } => return None,
         }
         self.advance_election(core, now)
     }

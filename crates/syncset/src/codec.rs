@@ -77,6 +77,7 @@ impl Request {
             Request::Propose { membership, stamp, committed, promise } => {
                 line.word("propose").membership(membership).word(stamp.0).position(committed).promise(*promise)
             }
+            Request::Lease { shard, reader, stamp } => line.word("lease").word(shard).word(reader).word(stamp.0),
             Request::Resign { shard, term } => line.word("resign").word(shard).word(term),
         };
         line.0
@@ -104,6 +105,11 @@ impl Request {
                 committed: words.position()?,
                 promise: words.promise()?,
             },
+            "lease" => Request::Lease {
+                shard: words.id("shard")?,
+                reader: words.id("reader")?,
+                stamp: Mono(words.number("stamp")?),
+            },
             "resign" => Request::Resign { shard: words.id("shard")?, term: words.bounded_number("term")? },
             _ => return Err(Unreadable::Wrong("request")),
         };
@@ -128,6 +134,9 @@ impl Reply {
             Verdict::Accepted { stamp, stored, promise } => {
                 line.word("accepted").word(stamp.0).word(stored.term).word(stored.version).promise(*promise)
             }
+            Verdict::Leased { stamp, length, needs } => {
+                line.word("leased").word(stamp.0).word(length.as_micros()).position(needs)
+            }
             Verdict::Refused { membership } => line.word("refused").maybe_membership(membership.as_ref()),
         };
         line.0
@@ -149,6 +158,11 @@ impl Reply {
                     version: words.bounded_number("stored version")?,
                 },
                 promise: words.promise()?,
+            },
+            "leased" => Verdict::Leased {
+                stamp: Mono(words.number("stamp")?),
+                length: Duration::from_micros(words.number("time")?),
+                needs: words.position()?,
             },
             "refused" => Verdict::Refused { membership: words.maybe_membership()? },
             _ => return Err(Unreadable::Wrong("verdict")),
@@ -508,6 +522,7 @@ mod tests {
                     candidate: self.id(),
                     knows: MembershipNumber { term: self.below(9), version: self.below(9) },
                 },
+                2 if self.below(2) == 0 => Request::Lease { shard, reader: self.id(), stamp: Mono(self.0.next_u64()) },
                 2 => Request::Resign { shard, term },
                 _ => {
                     let stamp = Mono(self.0.next_u64());
@@ -518,7 +533,8 @@ mod tests {
         }
 
         fn reply(&mut self) -> Reply {
-            let verdict = match self.below(4) {
+            let verdict = match self.below(5) {
+                4 => Verdict::Leased { stamp: Mono(self.0.next_u64()), length: self.promise(), needs: self.position() },
                 0 => Verdict::Granted { after: Duration::from_micros(self.below(1 << 40)) },
                 1 => Verdict::Accepted {
                     stamp: Mono(self.0.next_u64()),

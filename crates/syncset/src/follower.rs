@@ -1,6 +1,7 @@
 //! The roles of servers that don't lead: the follower of a leader, and the founder of a shard.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quorate_stdx::{Holding, Mono, Offset, ReplId};
 
@@ -9,7 +10,7 @@ use crate::leader::Leader;
 use crate::planted::Planted;
 use crate::survey::Survey;
 use crate::timers::{LONGEST_CIRCLE, LONGEST_DETOUR};
-use crate::{Addr, Closed, Data, Membership, Output, Position, Reply, Request, Verdict};
+use crate::{Addr, Closed, DRIFT, Data, Membership, Output, PROMISE_MAX, Position, ReadLease, Reply, Request, Verdict};
 
 /// The part of this server in a shard of which it gets a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -181,6 +182,10 @@ impl Follower {
         }
         if core.has_confirmed_data() {
             core.record_term();
+            if core.report.wants_read_lease && core.report.is_linked {
+                let reader = core.id();
+                send_to_leader(core, |shard| Request::Lease { shard, reader, stamp: now });
+            }
             return;
         }
         match self.leader_data {
@@ -194,18 +199,28 @@ impl Follower {
                     core.set_data_complete(true);
                 }
             }
-            _ => ask_leader(core),
+            _ => send_to_leader(core, |shard| Request::Ask { shard }),
         }
     }
 }
 
-/// Asks the leader for the end of its data, unless the last known leader is this server.
-fn ask_leader(core: &mut Core) {
+/// Takes the answer to a request for a read lease (rule 14).
+pub(crate) fn take_lease(core: &mut Core, now: Mono, stamp: Mono, length: Duration, needs: Position) {
+    if stamp > now || length.is_zero() || !core.has_confirmed_data() {
+        return;
+    }
+    let start = if core.bugs.has(Planted::ReadsFromArrival) { now } else { stamp };
+    let until = start + length.min(PROMISE_MAX).mul_f64(1.0 - DRIFT);
+    core.push_output(Output::ReadLease(ReadLease { asked_at: stamp, until, needs }));
+}
+
+/// Sends a request about our shard, unless the last known leader is this server.
+fn send_to_leader(core: &mut Core, request: impl FnOnce(ReplId) -> Request) {
     if !core.is_last_known_leader()
         && let Some(membership) = core.membership()
         && let Some(to) = membership.voters.get(&membership.leader)
     {
-        core.send(to.clone(), Request::Ask { shard: membership.shard });
+        core.send(to.clone(), request(membership.shard));
     }
 }
 

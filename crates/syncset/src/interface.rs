@@ -166,6 +166,10 @@ pub struct Report {
     pub hands_over: bool,
     /// Nothing has needed the lease for a while. The driver reports at once when that ends, or when more is committed.
     pub is_unused: bool,
+    /// Clients of this replica have lately sent reads that it could answer.
+    pub wants_read_lease: bool,
+    /// The duration of an fsync since the last report, if replies wait for the disk.
+    pub fsync_time: Option<Duration>,
 }
 
 /// A replica that is connected to us.
@@ -181,6 +185,17 @@ pub struct Replica {
     pub is_heard: bool,
     /// Its disk has room only for the writes that are under way.
     pub has_full_disk: bool,
+    /// The time from a write to its acknowledgement, if one was measured since the last report.
+    pub ack_time: Option<Duration>,
+}
+
+/// Lets a member answer reads (rule 14).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReadLease {
+    pub asked_at: Mono,
+    pub until: Mono,
+    /// It counts only if the member has the log up to here.
+    pub needs: Position,
 }
 
 /// An action for the driver. It performs the actions in order.
@@ -219,6 +234,9 @@ pub enum Output {
     Resume,
     /// A primary has yielded to our longer log. A server that no Sentinel and no cluster directs becomes the primary.
     TakeOver,
+    /// Writes would be much quicker with one of the other members as the primary (rule 15).
+    HandOver,
+    ReadLease(ReadLease),
     Announce(Event),
 }
 
@@ -272,7 +290,14 @@ pub enum Event {
     /// A replica is no longer in the sync set.
     Removed {
         replica: Addr,
+        /// Zero if it has left for its slowness.
         silent_for: Duration,
+    },
+    /// A host has stayed much slower than the others (rule 15).
+    Slow {
+        host: Addr,
+        delay: Duration,
+        of_others: Duration,
     },
     Deposed {
         term: u64,

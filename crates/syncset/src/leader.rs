@@ -5,7 +5,9 @@
 
 mod changes;
 mod idle;
+mod pace;
 mod progress;
+mod readers;
 mod round_trip;
 mod second_copy;
 
@@ -21,6 +23,7 @@ use crate::{
     Addr, BEAT, Closed, DRIFT, Event, IDLE_BEAT, Membership, MembershipNumber, PROMISE, Replica, Reply, Request, Rule,
     Timer, Verdict,
 };
+use pace::Paces;
 use progress::Progress;
 use round_trip::RoundTrip;
 
@@ -42,6 +45,9 @@ pub(crate) struct Leader {
     member_progress: BTreeMap<ReplId, Progress>,
     /// Replicas whose acknowledgements count before they are members.
     joining_replicas: BTreeSet<ReplId>,
+    /// The end of each read lease. The acknowledgements of its holder count until then.
+    read_leases: BTreeMap<ReplId, Mono>,
+    paces: Paces,
     /// The last answer from each address.
     last_answers: BTreeMap<Addr, LastAnswer>,
     /// The members that were removed because of their silence.
@@ -162,6 +168,8 @@ impl Leader {
             voters: BTreeMap::new(),
             member_progress: BTreeMap::new(),
             joining_replicas: BTreeSet::new(),
+            read_leases: BTreeMap::new(),
+            paces: Paces::default(),
             last_answers: BTreeMap::new(),
             removals: BTreeMap::new(),
             round_trips: BTreeMap::new(),
@@ -267,9 +275,11 @@ impl Leader {
 
     /// Gives up the lead, and frees the voters of their promises. The rule must be closed already.
     ///
-    /// Before this leader opened its rule, promises to its predecessor may still count, so they stay.
+    /// Before this leader opened its rule, promises to its predecessor may still count, so they stay. So they do while read leases
+    /// rest on them.
     pub(crate) fn resign(&self, core: &mut Core, now: Mono) {
-        if !self.is_term_open {
+        let has_readers = self.has_readers(now) && !core.bugs.has(Planted::ResignsWithReaders);
+        if !self.is_term_open || has_readers {
             return;
         }
         let request = Request::Resign { shard: self.membership.shard, term: self.membership.term };
@@ -387,6 +397,7 @@ impl Leader {
 
     /// Draws the consequences of new promises and memberships.
     fn update_rule_and_lease(&mut self, core: &mut Core, now: Mono) {
+        self.read_leases.retain(|_, until| now < *until);
         if !self.membership_holds && self.is_stored_by_majority() {
             self.on_membership_holds(core, now);
         }
@@ -464,7 +475,10 @@ impl Leader {
                 removals.count += 1;
                 removals.last_at = now;
             }
-            let silent_for = self.member_progress.get(id).map_or(Duration::ZERO, |progress| progress.silent_for);
+            let silent_for = match self.member_progress.get(id) {
+                Some(progress) if !self.is_too_slow(core, *id) => progress.silent_for,
+                _ => Duration::ZERO,
+            };
             core.announce(Event::Removed { replica: addr.clone(), silent_for });
         }
         for id in self.membership.sync.difference(&previous.sync) {
@@ -476,7 +490,7 @@ impl Leader {
 
     // ---- acknowledgements -------------------------------------------------------------------------------
 
-    /// The replicas whose acknowledgements count (rules 1 to 3).
+    /// The replicas whose acknowledgements count (rules 1 to 3, and 14).
     pub(crate) fn counted_replicas(&self, core: &Core) -> BTreeSet<ReplId> {
         let counts_old_members = !core.bugs.has(Planted::RemovesEarly);
         let counts_new_members = !core.bugs.has(Planted::JoinsUncounted);
@@ -489,6 +503,9 @@ impl Leader {
         }
         if counts_new_members {
             replicas.extend(&self.joining_replicas);
+        }
+        if !core.bugs.has(Planted::ForgetsReaders) {
+            replicas.extend(self.read_leases.keys());
         }
         replicas.remove(&core.id());
         if core.bugs.has(Planted::ForgetsMember) {
@@ -506,6 +523,7 @@ impl Leader {
         self.removals.retain(|_, removals| now.since(removals.last_at) < FORGIVEN_AFTER);
         self.forget_absent_servers(core, now);
         self.watch_members(core, now, observed_time);
+        self.watch_paces(core, now);
         self.watch_second_copy(core, now);
         if let Some(next) = self.next_proposal(core, now) {
             self.propose(core, now, next);
@@ -562,7 +580,7 @@ impl Leader {
         let is_needed = live_count < core.kept_replicas() || (core.needs_second_copy() && !self.has_second_copy(core));
         for replica in core.report.replicas.iter().filter(|replica| replica.is_online) {
             let must_wait = !is_needed && self.is_excluded(replica.id, now);
-            if must_wait || self.retired_until.contains_key(&replica.id) {
+            if must_wait || self.is_too_slow(core, replica.id) || self.retired_until.contains_key(&replica.id) {
                 continue;
             }
             let is_member = self.membership.sync.contains(&replica.id);

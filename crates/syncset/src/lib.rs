@@ -58,6 +58,10 @@
 //! 13. *No single disk is believed.* A record may be as old as the files beside it. So until a leader has confirmed its data, a
 //!     candidate hears the other servers first, and yields to a member with a longer or later log. So does one that rests on
 //!     another member's prefix. The wait for silent servers ends, because one of them may have failed for good.
+//! 14. *A member answers reads* only with a lease from its leader, and with confirmed data. The lease counts from the request, by the
+//!     member's clock, and ends no later than the leader's own. Until then its acknowledgements count, and the leader frees no voter
+//!     of its promise.
+//! 15. *A member that stays much slower than the others* leaves the sync set until it keeps up or is needed. Such a leader hands over.
 //!
 //! Only replicas of the leader can be members. So a replica passes the leader's proposals on to its own replicas, and these
 //! follow the leader from then on.
@@ -111,8 +115,8 @@ mod voter;
 pub use codec::Unreadable;
 pub use held::HeldAnswers;
 pub use interface::{
-    Closed, Config, Event, Input, Output, Policy, Replica, Report, RequestId, Rule, Saved, Source, Timer, View, Vote,
-    VoterView,
+    Closed, Config, Event, Input, Output, Policy, ReadLease, Replica, Report, RequestId, Rule, Saved, Source, Timer,
+    View, Vote, VoterView,
 };
 pub use machine::SyncSet;
 pub use membership::{MEMBERS_MAX, Membership, MembershipNumber};

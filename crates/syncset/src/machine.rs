@@ -4,7 +4,7 @@ use quorate_stdx::{CopyEnd, Lineage, Machine, Mono, Now, ReplId};
 
 use crate::candidate::Candidate;
 use crate::core::{Basis, Core};
-use crate::follower::{Follower, Founder, Part};
+use crate::follower::{Follower, Founder, Part, take_lease};
 use crate::leader::Leader;
 use crate::membership::is_valid;
 use crate::planted::Planted;
@@ -101,7 +101,10 @@ impl SyncSet {
     pub fn is_idle(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => leader.is_idle,
-            Role::Follower(_) => self.core.has_confirmed_data() && self.core.report.is_linked,
+            Role::Follower(_) => {
+                let report = &self.core.report;
+                self.core.has_confirmed_data() && report.is_linked && !report.wants_read_lease
+            }
             Role::Founder(_) | Role::Candidate(_) => false,
         }
     }
@@ -215,6 +218,15 @@ impl SyncSet {
             self.on_proposed(now, by, &request);
             return;
         }
+        if is_about_our_shard
+            && let Request::Lease { reader, stamp, .. } = request
+            && let Role::Leader(leader) = &mut self.role
+            && let Some(verdict) = leader.lease_to(&self.core, now, reader, stamp)
+        {
+            let reply = Reply { by: self.core.id(), term: leader.membership.term, verdict };
+            self.core.push_output(Output::Answer { by, reply });
+            return;
+        }
         let is_asked_to_lead = is_about_our_shard && matches!(request, Request::Resign { term: NO_TERM, .. });
         let lacks_primary = matches!(self.role, Role::Follower(_)) && !self.core.report.is_linked;
         if is_asked_to_lead && lacks_primary && self.core.has_complete_data() {
@@ -289,6 +301,12 @@ impl SyncSet {
     }
 
     fn on_replied(&mut self, now: Mono, from: &Addr, reply: &Reply) {
+        if let Verdict::Leased { stamp, length, needs } = reply.verdict {
+            if matches!(self.role, Role::Follower(_)) {
+                take_lease(&mut self.core, now, stamp, length, needs);
+            }
+            return;
+        }
         match &mut self.role {
             Role::Candidate(candidate) => {
                 let elected = candidate.on_replied(&mut self.core, now, from, reply);

@@ -94,6 +94,8 @@ pub enum Request {
     /// The leader gives up its leadership, and with it all promises. With the term 0, a candidate asks the receiver to lead in its
     /// place (rule 13). Earlier releases ignore that.
     Resign { shard: ReplId, term: u64 },
+    /// A member asks its leader for a read lease (rule 14). `stamp` is the member's clock.
+    Lease { shard: ReplId, reader: ReplId, stamp: Mono },
 }
 
 impl Request {
@@ -102,6 +104,7 @@ impl Request {
             Request::Ask { shard }
             | Request::Compare { shard }
             | Request::Elect { shard, .. }
+            | Request::Lease { shard, .. }
             | Request::Resign { shard, .. } => *shard,
             Request::Propose { membership, .. } => membership.shard,
         }
@@ -157,9 +160,26 @@ pub enum Verdict {
         /// The length of the promise.
         promise: Duration,
     },
+    /// The leader grants a read lease.
+    Leased {
+        /// The stamp of the request, from which the lease counts.
+        stamp: Mono,
+        length: Duration,
+        /// The member must have the log up to here.
+        needs: Position,
+    },
     /// The request belongs to an earlier term, or its sender doesn't know the newest membership.
     Refused {
         /// The newest membership that the voter knows.
         membership: Option<Membership>,
     },
+}
+
+impl Verdict {
+    /// The answer to a [`Request::Lease`] that is not granted: a lease without length.
+    pub const NO_LEASE: Verdict = Verdict::Leased {
+        stamp: Mono(0),
+        length: Duration::ZERO,
+        needs: Position { history: ReplId::NONE, end: Offset(0) },
+    };
 }

@@ -69,6 +69,14 @@ pub enum Planted {
     SkipsHearing,
     /// Rule 13: the prefix of a member with an old disk lets a server lead that has missed writes.
     BelievesOtherDisk,
+    /// Rule 14: a replica gets a lease although it has missed writes outside of the sync set.
+    LeasesToAnyReplica,
+    /// Rule 14: a lease counts from its arrival. The member was frozen and removed meanwhile.
+    ReadsFromArrival,
+    /// Rule 14: a removed member no longer counts although its lease lasts.
+    ForgetsReaders,
+    /// Rule 14: a leader frees the voters while leases last. Its successor goes on without such a member.
+    ResignsWithReaders,
 }
 
 /// The planted bug of this run, if there is one.

@@ -49,6 +49,17 @@ pub(crate) const REPLACED_AFTER: Duration = Duration::from_secs(10);
 /// The same if the loss of one more voter would stop the shard.
 pub(crate) const REPLACED_URGENTLY_AFTER: Duration = ANSWER_VALIDITY;
 
+// ---- slow hosts -----------------------------------------------------------------------------------------
+
+/// The delays of the hosts are compared after each such period.
+pub(crate) const PACE_PERIOD: Duration = Duration::from_secs(1);
+/// Shorter delays count as this one. Among them, the scheduler makes the differences.
+pub(crate) const NOTABLE_DELAY: Duration = Duration::from_millis(2);
+/// A slow replica joins again when it has kept up for this time.
+pub(crate) const RECOVERED_AFTER: Duration = Duration::from_secs(5);
+/// A slow leader whose handover has failed tries again after this time.
+pub(crate) const HANDOVER_REST: Duration = Duration::from_secs(60);
+
 // ---- candidates -----------------------------------------------------------------------------------------
 
 /// A candidate begins again after this time and up to as much more.

@@ -106,6 +106,7 @@ impl Voter {
                 Decision::without_change(self.known_verdict(shard, without_provenance))
             }
             Request::Compare { .. } => Decision::without_change(self.known_verdict(shard, data)),
+            Request::Lease { .. } => Decision::without_change(Verdict::NO_LEASE),
             Request::Elect { term, candidate, knows, .. } => self.on_elect(now, shard, *term, *candidate, *knows),
             Request::Propose { membership, stamp, promise, .. } => self.on_propose(now, membership, *stamp, *promise),
             Request::Resign { term, .. } => {

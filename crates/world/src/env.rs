@@ -179,6 +179,7 @@ pub(crate) struct Env {
     pub(crate) clients: Clients,
     /// With it, half of the requests only read, and each reply is compared with all earlier ones.
     pub(crate) history: Option<History>,
+    pub(crate) registers: crate::registers::Registers,
     pub(crate) audit: Option<Audit>,
     pub(crate) elections: Option<Elections>,
     pub(crate) trace: Trace,
@@ -206,6 +207,7 @@ impl Env {
             ledger: Ledger::default(),
             clients: Clients::default(),
             history: None,
+            registers: Default::default(),
             audit: None,
             elections: None,
             trace: Trace::new(is_traced),

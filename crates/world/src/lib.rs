@@ -18,6 +18,7 @@
 //! | `folder.rs` | the settings and the files of a process |
 //! | `keys.rs` | datasets, and the writes that must survive |
 //! | `history.rs` | checks that the replies to reads and writes are strictly serializable |
+//! | `registers.rs` | checks that reads of single keys at all hosts are linearizable |
 //! | `elections.rs` | checks the votes of Sentinels, and records the steps of their failovers |
 
 #![forbid(unsafe_code)]
@@ -32,6 +33,7 @@ mod history;
 mod keys;
 mod old_disk;
 mod plain;
+mod registers;
 mod sentinel;
 mod server;
 mod swarm;
@@ -48,6 +50,7 @@ enum Bug {
     /// Both ends of a replication link guard against the fault, so it takes two bugs.
     Link(quorate_node::Planted, quorate_replication::Planted),
     Plain(plain::mistake::Mistake),
+    Reads(registers::ReadMistake),
     /// Sentinels get no lineages, so they neither compare a primary nor recognise a stranger.
     SentinelsSeeNoLineage,
     /// The plan of `quorate status` has REPLICAOF for every server.

@@ -11,6 +11,7 @@ mod exports;
 mod lineage;
 mod observers;
 mod plain_port;
+mod reads;
 mod replication;
 mod rewind;
 mod sync_set;

@@ -31,6 +31,10 @@ directives! {
     pub wait_limit: Duration = Duration::from_secs(4),
         milliseconds("plain-wait-limit", 100, 3_600_000).ours();
 
+    /// Let the replicas of a cluster with one durable shard [answer reads](protocols/durable.md#reads) on their plain ports.
+    pub replica_reads: bool = false,
+        switch("plain-replica-reads").ours();
+
     /// The order in which a pipeline takes effect in a cluster. With `key`, its shards work at the same time.
     pub order: PipelineOrder = PipelineOrder::Connection,
         choice("plain-pipeline-order").ours();

@@ -32,6 +32,8 @@ pub(super) struct Witnesses {
     nodes: BTreeMap<NodeId, Addr>,
     /// The addresses of the nodes that the cluster has forgotten since.
     forgotten_addrs: BTreeSet<Addr>,
+    /// Number of nodes in our shard at that time; 0 outside of a cluster.
+    pub(super) shard_size: usize,
 }
 
 impl Witnesses {
@@ -85,6 +87,7 @@ impl Witnesses {
                 self.forgotten_addrs.insert(addr);
             }
         }
+        self.shard_size = views.iter().filter(|node| node.shard == own_shard).count();
         views.retain(|node| node.shard != own_shard && node.health == Health::Fine);
         views.sort_by_key(|node| node.id);
         let lower_count = views.partition_point(|node| node.id < own_id);

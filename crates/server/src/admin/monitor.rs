@@ -18,7 +18,7 @@ fn monitor(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     }
     if cx.session.kind == Kind::Normal {
         cx.session.kind = Kind::Monitor;
-        cx.data.monitors.add(Listener { client: cx.client.id, worker: cx.client.worker });
+        cx.data.monitors.add(cx.data, Listener { client: cx.client.id, worker: cx.client.worker });
     }
     cx.ok()
 }

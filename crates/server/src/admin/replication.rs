@@ -25,7 +25,8 @@ use crate::data::clients::client::{Blocked, Kind};
 use crate::data::published::Role;
 use crate::data::replication::appender::BUFFERED;
 use crate::data::replication::replicas::Link;
-use crate::data::request::call::Cx;
+use crate::data::request::call::{Access, Cx};
+use crate::data::stats::member_reads::MemberReads;
 use crate::persist::aof::Phase;
 
 const ORDER: Flags =
@@ -324,12 +325,25 @@ fn replconf(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             cx.data.commit_point.on_acked(cx.server());
             let acked = primary::Input::Acked { replica: PeerId(cx.client.id.0), applied, fsynced };
             replication::submit(cx.server(), Input::Primary(acked));
+            if let Some(reads) = args.words().iter().find_map(|word| MemberReads::parse(word)) {
+                count_member_reads(cx, &reads);
+            }
         }
         // Only our primary may ask for this, and its stream is not run here.
         Ok(Replconf::AckWanted) => {}
         Err(error) => return Err(CommandError::Bytes(error.into_bytes())),
     }
     Ok(())
+}
+
+fn count_member_reads(cx: &Cx<'_, '_>, reads: &MemberReads) {
+    for calls in &reads.commands {
+        cx.local.stats.called_at_member(calls);
+    }
+    if let Access::Active(locker) = &cx.access {
+        locker.counters().hits.add(reads.hits);
+        locker.counters().misses.add(reads.misses);
+    }
 }
 
 // ---- waiting ----------------------------------------------------------------------------------------------

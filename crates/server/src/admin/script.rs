@@ -14,7 +14,7 @@ use crate::admin::reply::error;
 use crate::admin::shared_settings::require_node;
 use crate::data::request::blocked;
 use crate::data::request::call::functions::ServerRun;
-use crate::data::request::call::{Access, After, Cx, log_total_effects};
+use crate::data::request::call::{Access, After, Cx, log_total_effects, log_total_effects_in};
 use crate::data::request::gates::PRIMARY_DOWN;
 use crate::data::request::receipts;
 use crate::data::request::script_host::{Keys, Rules, ScriptHost};
@@ -270,7 +270,7 @@ fn finish(
     if let Keys::Held(view) = &mut host.keys {
         view.keep_changes();
         receipts::prepare_total(&mut host.session, host.local, reply);
-        log_total_effects(host.data, host.local);
+        log_total_effects_in(host.data, host.local, view.locked_slots());
     }
     host.reveal_held_back();
     let ScriptHost { data, local, keys, .. } = host;

@@ -17,7 +17,8 @@ use crate::data::push::monitors;
 use crate::data::push::tracking;
 use crate::data::request::blocked;
 use crate::data::request::call::{
-    After, Cx, End, Job, Local, gather_effects, log_notices, log_total_effects, run_data, write_error,
+    After, Cx, End, Job, Local, gather_effects, log_notices, log_total_effects, log_total_effects_in, run_data,
+    write_error,
 };
 use crate::data::request::guard;
 use crate::data::request::nested::run_nested;
@@ -236,7 +237,7 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
     }
     local.unmute();
     receipts::prepare_total(session, local, &cx.out[start..]);
-    log_total_effects(data, local);
+    log_total_effects_in(data, local, view.locked_slots());
     let later = blocked::serve(data, local, &mut view);
     drop(view);
     if !later.is_empty() {

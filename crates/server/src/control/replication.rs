@@ -33,6 +33,7 @@ use std::time::Duration;
 
 use quorate_keyspace::{Db, Member};
 use quorate_replication::primary::{self, Goal};
+use quorate_replication::wire::Request;
 use quorate_replication::{Answer, Input, Order, WaitId};
 use quorate_stdx::{Machine, Mono};
 
@@ -41,6 +42,7 @@ use crate::data::clients::client::ClientId;
 use crate::data::clients::sessions::Everyone;
 use crate::data::mail::Mail;
 use crate::data::replication::replicas::Replicas;
+use crate::data::stats::member_reads::MemberReads;
 use host::ServerHost;
 use state::{Inner, Wait};
 
@@ -211,9 +213,12 @@ pub fn end_wait(server: &Arc<Server>, client: ClientId, error: Option<&[u8]>) ->
     true
 }
 
-/// Tells the machine how much of the log is on our disk, so that it can answer WAITAOF.
+/// Tells the machine how much of the log is on our disk, so that it can answer WAITAOF. A member also tells its primary.
 pub fn disk_moved(server: &Arc<Server>) {
     let mut inner = server.control.inner.lock();
+    if server.commit_point.is_on() {
+        inner.acknowledge(server, &[]);
+    }
     // Read under the lock that a change of history needs, so the offset belongs to the current history.
     let Some(upto) = server.aof.durable_offset() else { return };
     inner.part.inputs.push_back(Input::Fsynced { upto });
@@ -221,6 +226,17 @@ pub fn disk_moved(server: &Arc<Server>) {
     drop(inner);
     if left == Left::NeedsExclusive {
         server.control.wake();
+    }
+}
+
+/// Tells our primary of the reads that this member has answered since the last call.
+pub fn report_reads(server: &Server) {
+    let mut reads = MemberReads::default();
+    for worker in server.workers.get().into_iter().flatten() {
+        reads.merge(std::mem::take(&mut *worker.stats.unreported_reads.lock()));
+    }
+    if !reads.commands.is_empty() {
+        server.control.inner.lock().acknowledge(server, &["capa", &reads.to_text()]);
     }
 }
 
@@ -248,6 +264,13 @@ pub fn attach(server: &Arc<Server>) {
 }
 
 impl Inner {
+    /// Does nothing unless our primary's stream flows.
+    fn acknowledge(&self, server: &Server, words: &[&str]) {
+        let Some(upstream) = self.upstream.as_ref().filter(|upstream| upstream.streams()) else { return };
+        let applied = server.commit_point.acknowledgeable_offset(server, server.replog.end());
+        upstream.acknowledge(&server.disk, &Request::Ack { applied, fsynced: server.aof.durable_offset() }, words);
+    }
+
     /// Performs outputs and submits inputs, in order, until none is left or an output must be performed with exclusive
     /// access.
     fn run(&mut self, server: &Arc<Server>, mut everyone: Option<&mut Everyone<'_, '_>>) -> Left {

@@ -4,7 +4,7 @@
 //! SHUTDOWN or a signal requests it. The main thread performs it in steps, so that it can be aborted. While replicas
 //! catch up, writes are paused and reads are answered.
 
-mod handover;
+pub mod handover;
 pub mod state;
 
 use std::sync::Arc;

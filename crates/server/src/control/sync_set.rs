@@ -21,10 +21,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use crossbeam_channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
 use quorate_advice::Advice;
 use quorate_config::Config;
@@ -69,8 +69,10 @@ pub struct SyncSetThread {
     proof: Proof,
     /// The machine knows whether the files were intact, and its file has everything that it wants stored.
     is_stored: AtomicBool,
-    sender: Sender<Input>,
-    inputs: Receiver<Input>,
+    /// A receiver of crossbeam's channels would yield its core ten times before each sleep.
+    sender: SyncSender<Input>,
+    /// The thread keeps it locked.
+    inputs: Mutex<Receiver<Input>>,
     /// Inputs that must not get lost. The thread takes them before all others.
     orders: Mutex<Vec<Input>>,
     /// The last state, for INFO and SYNCSET INFO.
@@ -99,7 +101,7 @@ impl SyncSetThread {
             return Ok(None);
         }
         let (file, saved) = VotesFile::open(Path::new(FILE), !seed)?;
-        let (sender, inputs) = bounded(QUEUE_MAX);
+        let (sender, inputs) = sync_channel(QUEUE_MAX);
         Ok(Some(SyncSetThread {
             member: file.member(),
             first_shard: saved.shard,
@@ -108,7 +110,7 @@ impl SyncSetThread {
             file: Arc::new(Mutex::new(file)),
             is_stored: AtomicBool::new(false),
             sender,
-            inputs,
+            inputs: Mutex::new(inputs),
             orders: Mutex::default(),
             view: ArcSwapOption::empty(),
             sentinels_heard_at: Mutex::default(),

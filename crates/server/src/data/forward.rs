@@ -32,6 +32,7 @@ pub mod links;
 mod listening;
 pub mod login;
 mod losses;
+mod member_reads;
 pub mod placement;
 mod proxied;
 mod proxy;

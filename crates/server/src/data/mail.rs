@@ -168,6 +168,11 @@ impl Mailbox {
         self.queue.push(mail);
     }
 
+    /// The thread will take its mail before it sleeps, so senders need not wake it.
+    pub fn promise_to_look(&self) {
+        self.woken.swap(true, Ordering::AcqRel);
+    }
+
     /// Takes the next mail. The thread must take mail until there is none: only then does new mail wake it again.
     pub fn take(&self) -> Option<Mail> {
         if let Some(mail) = self.queue.pop() {

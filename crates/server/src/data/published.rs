@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use quorate_acl::Users;
 use quorate_commands::{Args, Class, Settings, Spec};
-use quorate_config::{Config, EventClasses, Memory, Permission};
+use quorate_config::{Config, EventClasses, Memory, Permission, Policy};
 use quorate_keyspace::{AccessPolicy, Expiry, Lazy, Scope};
 use quorate_replication::clock::Trust;
 use quorate_stdx::{Mono, Rng, UnixMs};
@@ -23,6 +23,9 @@ use crate::os::ticks::nanos;
 
 /// The lowest effective `maxmemory-clients`, bytes. Below it hardly any client could stay connected.
 const CLIENT_MEMORY_MIN: u64 = 128 << 10;
+
+/// With a lower threshold in nanoseconds, the primary's slow log would miss the reads at members.
+const MEMBER_READ_NANOS: u64 = 1_000_000;
 
 /// The state that network threads need besides the data. It is replaced as a whole while all of them are quiet.
 #[derive(Clone)]
@@ -116,6 +119,8 @@ pub struct Published {
     pub is_recorded: bool,
     /// A journal records this primary outside of a cluster, and may be played into any shards.
     pub logs_by_slot: bool,
+    /// `plain-replica-reads`, unless another directive needs all reads at the primary.
+    pub spreads_reads: bool,
     /// Whether nothing at all can refuse a command of an authenticated client: `gates_open`, and outside a cluster.
     /// It is also false while HOTKEYS or `import-mode` needs a look at each request.
     pub fast_path: bool,
@@ -278,6 +283,7 @@ impl Published {
             is_standby: false,
             is_recorded: false,
             logs_by_slot: false,
+            spreads_reads: false,
             fast_path: true,
         };
         published.follow(config);
@@ -331,6 +337,10 @@ impl Published {
         self.timeout = config.network.timeout.map_or(0, |timeout| timeout.as_secs());
         self.follow_client_limits(config);
         self.imports = config.replication.import_mode;
+        let evicts = config.memory.policy != Policy::NoEviction;
+        let records_reads = self.notify.intersects(Class::KEY_MISS) || self.notable < MEMBER_READ_NANOS;
+        self.spreads_reads =
+            config.plain.replica_reads && config.cluster.enabled && !evicts && !records_reads && !self.imports;
         let counts_load = config.cluster.enabled && config.cluster.slot_stats.counts_load();
         if counts_load {
             self.slot_load.get_or_insert_default();
@@ -366,6 +376,13 @@ impl Published {
         let Some(pause) = self.pause else { return false };
         let applies = pause.all || writes;
         applies && unix_now() < pause.until
+    }
+
+    /// Whether this server's state lets members answer reads. It must hold at the member and at its primary.
+    #[inline]
+    pub fn lets_members_read(&self) -> bool {
+        let writes = false;
+        self.spreads_reads && !self.measures_keys && !self.is_standby && !self.doubts_clock() && !self.is_paused(writes)
     }
 
     /// Whether writes must wait now.

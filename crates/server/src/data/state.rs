@@ -43,6 +43,7 @@ use crate::data::push::pubsub::PubSub;
 use crate::data::push::trackers::Trackers;
 use crate::data::replication::commit_point::CommitPoint;
 use crate::data::replication::disk_marks::DiskMarks;
+use crate::data::replication::read_leases::ReadLeases;
 use crate::data::replication::replicas::Replicas;
 use crate::data::replication::stream_position::StreamPosition;
 use crate::data::scripts::Scripts;
@@ -112,6 +113,7 @@ pub struct Data {
     pub is_unconfirmed: AtomicBool,
     /// `sync-replication`: which replies may be sent.
     pub commit_point: CommitPoint,
+    pub read_leases: ReadLeases,
     /// The last observed progress of the network threads.
     progress: Mutex<Progress>,
     /// The idle backoff of the polling threads.
@@ -163,7 +165,7 @@ impl Data {
         Data {
             space: Arc::new(Keyspace::new(databases as usize)),
             is_clustered: config.cluster.enabled,
-            replog: ReplicationLog::default(),
+            replog: if commit_point.is_on() { ReplicationLog::with_last_writes() } else { ReplicationLog::default() },
             entrance: Entrance::default(),
             pubsub: PubSub::default(),
             scripts: Scripts::default(),
@@ -199,6 +201,7 @@ impl Data {
             fence: Arc::default(),
             is_unconfirmed: AtomicBool::new(false),
             commit_point,
+            read_leases: ReadLeases::default(),
             progress: Mutex::default(),
             idle: IdleBackoff::default(),
             started: Uptime::start(),
@@ -252,6 +255,7 @@ impl Data {
         }
         self.published.store(Arc::new(next));
         self.generation.fetch_add(1, Ordering::Release);
+        self.read_leases.recall_if_due(self);
         self.on_change();
     }
 

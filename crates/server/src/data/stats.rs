@@ -5,6 +5,7 @@ pub mod commit_waits;
 pub mod histogram;
 pub mod hot_keys;
 pub mod latency;
+pub mod member_reads;
 pub mod progress;
 pub mod secrets;
 pub mod slot_load;
@@ -98,6 +99,8 @@ pub struct Statistics {
     cpu_clock_read: Tally,
     pub gauges: Gauges,
     pub gateway: GatewayStats,
+    /// The reads at this member of which its primary has not heard yet.
+    pub unreported_reads: Mutex<member_reads::MemberReads>,
 }
 
 /// The figures of the plain port; docs/plain-port.md explains them. The first four are present values.
@@ -109,6 +112,7 @@ pub struct GatewayStats {
     pub links: Tally,
     pub broken_links: Tally,
     pub forwarded: Tally,
+    pub member_reads: Tally,
     pub spanning: Tally,
     pub waits: Tally,
     pub timeouts: Tally,
@@ -238,6 +242,14 @@ impl Statistics {
         self.processed.add(1);
     }
 
+    /// Counts reads that a member has answered.
+    pub fn called_at_member(&self, calls: &member_reads::Calls) {
+        let stats = &self.commands.0[calls.command.index];
+        stats.calls.add(calls.count);
+        stats.nanos.add(calls.nanos);
+        self.processed.add(calls.count);
+    }
+
     /// Counts the failure of a blocked command that was served late. Its run has been counted already.
     pub fn failed_at_last(&self, command: &Command) {
         self.commands.0[command.index].failed.add(1);
@@ -324,7 +336,8 @@ impl Statistics {
         let of_loop =
             [&self.replica_waits, &self.replica_wait_micros, &self.turns, &self.cpu_nanos, &self.command_nanos];
         let GatewayStats { broken_links, forwarded, spanning, waits, timeouts, unknown, recovered, .. } = &self.gateway;
-        let of_gateway = [broken_links, forwarded, spanning, waits, timeouts, unknown, recovered];
+        let of_gateway =
+            [broken_links, forwarded, spanning, waits, timeouts, unknown, recovered, &self.gateway.member_reads];
         let of_waits = &self.commit_waits.0;
         for tally in of_clients.into_iter().chain(of_sockets).chain(of_loop).chain(of_gateway).chain(of_waits) {
             tally.add(-tally.get());

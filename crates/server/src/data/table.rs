@@ -57,6 +57,10 @@ pub struct Command {
     pub plain: Option<DataRun>,
     /// Its reply may show data, or confirm a change.
     pub shows_data: bool,
+    /// It is a data command that only reads, and only the keys that it names, unless it asks for exclusive access.
+    pub reads_named_keys: bool,
+    /// Each member of the sync set would give the same reply; see `forward/member_reads.rs`.
+    pub is_member_read: bool,
     /// It may change the state of its connection.
     pub changes_session: bool,
     /// Its entry in the reply of COMMAND, in RESP2 and RESP3. Cluster clients ask for all of them when they connect.
@@ -279,8 +283,14 @@ fn join(spec: &'static Spec, parent: Option<&'static Spec>, count: &mut usize) -
         Runner::Data(run) if is_plain => Some(run),
         _ => None,
     };
+    let reads_named_keys = matches!(runner, Runner::Data(_))
+        && spec.flags.has(Flags::READONLY)
+        && !spec.keys.is_empty()
+        && !spec.flags.any(Flags::EXCLUSIVE.and(Flags::WALKS));
     let command = Command {
         spec,
+        reads_named_keys,
+        is_member_read: reads_named_keys && quorate_route::is_member_read(&full_name),
         name: spec.name.to_owned(),
         runner,
         index,

@@ -199,6 +199,7 @@ pub(super) static FIELDS: &[Field] = &[
     gauge("quorate_plain_guests", "Sessions that run the requests of plain clients."),
     gauge("quorate_plain_links", "Open links to other nodes, for the plain port."),
     counter("quorate_plain_broken_links_total", "Such links that were lost."),
+    counter("quorate_plain_replica_reads_total", "Reads that this replica has answered itself."),
     counter("quorate_plain_forwarded_requests_total", "Requests that a link has carried."),
     counter("quorate_plain_spanning_requests_total", "Requests that needed several shards."),
     counter("quorate_plain_delayed_requests_total", "Requests that waited for a primary."),

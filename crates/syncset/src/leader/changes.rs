@@ -142,7 +142,7 @@ impl Leader {
         self.without_voter(core, id)
     }
 
-    /// Without members that need a snapshot, and without silent ones, if enough others remain.
+    /// Without members that need a snapshot, and without silent or slow ones, if enough others remain.
     fn without_lagging_members(&self, core: &Core, now: Mono) -> Option<Membership> {
         let keeps_up = |member: &ReplId| core.is_online(*member) && !self.is_silent_member(*member);
         if core.needs_second_copy() && !self.membership.sync.iter().any(keeps_up) {
@@ -162,7 +162,8 @@ impl Leader {
         let mut sync: BTreeSet<ReplId> = current.iter().copied().filter(|member| !needs_snapshot(member)).collect();
         for member in current {
             let replica_count = sync.len() - 1;
-            if *member != core.id() && is_silent(member) && replica_count > core.kept_replicas() {
+            let delays_writes = is_silent(member) || self.is_too_slow(core, *member);
+            if *member != core.id() && delays_writes && replica_count > core.kept_replicas() {
                 sync.remove(member);
             }
         }
@@ -324,6 +325,7 @@ mod tests {
             acked: Offset(acked),
             is_heard: true,
             has_full_disk: false,
+            ack_time: None,
         }];
         core.ask_own_voter(
             now,

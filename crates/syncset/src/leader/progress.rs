@@ -84,5 +84,10 @@ impl Leader {
         let is_silent = |id: &ReplId| self.member_progress.get(id).is_some_and(Progress::is_silent);
         let may_join = |id: &ReplId| core.is_online(*id) && !is_silent(id) && !self.retired_until.contains_key(id);
         self.joining_replicas.retain(may_join);
+        for id in counted_replicas {
+            if self.is_too_slow(core, id) {
+                self.joining_replicas.remove(&id);
+            }
+        }
     }
 }

@@ -14,6 +14,7 @@ use crate::{ABSENCE, PROMISE, PROMISE_MAX, SILENCE};
 pub(super) struct RoundTrip {
     shortest: Extreme,
     longest: Extreme,
+    shortest_ever: Option<Duration>,
     /// `None` for [`PROMISE`].
     promise_length: Option<Duration>,
 }
@@ -61,6 +62,7 @@ impl RoundTrip {
     pub(super) fn add(&mut self, now: Mono, round_trip: Duration) {
         self.shortest.add(now, round_trip, DISTANCE_PERIOD, Duration::min);
         self.longest.add(now, round_trip, PAUSE_PERIOD, Duration::max);
+        self.shortest_ever = Some(self.shortest_ever.map_or(round_trip, |known| known.min(round_trip)));
         let wanted_length = promise_for(self.distance());
         // The voter stores each longer promise, so the length must not waver.
         if wanted_length > self.promise_length() || wanted_length <= self.promise_length() / 2 {
@@ -70,6 +72,11 @@ impl RoundTrip {
 
     pub(super) fn distance(&self) -> Duration {
         self.shortest.get(Duration::min)
+    }
+
+    /// The shortest distance in this term.
+    pub(super) fn least_distance(&self) -> Duration {
+        self.shortest_ever.unwrap_or_default()
     }
 
     /// The length of the promise to ask for. The promise counts from the request, so one round trip of it is lost.

@@ -16,7 +16,7 @@ impl Leader {
         was_member && replica.is_online && !is_stalled
     }
 
-    fn copies<'a>(&'a self, core: &'a Core) -> impl Iterator<Item = &'a Replica> {
+    pub(super) fn copies<'a>(&'a self, core: &'a Core) -> impl Iterator<Item = &'a Replica> {
         let members = self.membership.sync.iter().filter_map(|id| core.replica(*id));
         members.filter(|replica| self.is_copy(replica))
     }

@@ -14,15 +14,25 @@ use super::{Server, Transfer};
 use crate::env::{Env, Message};
 use crate::history::Operation;
 use crate::keys::Key;
+use crate::registers::{Migration, Reading};
 
 #[derive(Debug)]
 pub(super) enum Reply {
     /// `unseen` is a key that was promised before the request, and that the request has not found.
-    Write { key: Key, unseen: Option<Key> },
+    Write {
+        key: Key,
+        unseen: Option<Key>,
+    },
     /// All keys, for the check of [`Env::history`].
     Keys(Operation),
+    Register(Reading),
+    /// Lets the registers move to another shard.
+    Migration,
     /// The target of an export confirms the keys up to this offset of the source.
-    Import { conn: u64, upto: u64 },
+    Import {
+        conn: u64,
+        upto: u64,
+    },
 }
 
 pub(super) struct CommitPoint {
@@ -83,6 +93,12 @@ impl CommitPoint {
 
     pub(super) fn hold(&mut self, now: Mono, end: Offset, reply: Reply) {
         self.held.push_back(HeldReply { since: now, end, reply });
+    }
+
+    /// The same for a reply that overtakes those which show later writes.
+    pub(super) fn hold_in_order(&mut self, now: Mono, end: Offset, reply: Reply) {
+        let index = self.held.partition_point(|held| held.end <= end);
+        self.held.insert(index, HeldReply { since: now, end, reply });
     }
 
     pub(super) fn is_drained(&self) -> bool {
@@ -172,7 +188,15 @@ impl Server {
                 Some(Reply::Import { conn, upto }) => {
                     env.send(conn, End::Server, Message::Transfer(Box::new(Transfer::News(ExportNews::Drained(upto)))));
                 }
-                None => {}
+                Some(Reply::Register(reading)) => {
+                    if let Err(why) = env.registers.on_reply(reading) {
+                        env.fail(why);
+                    }
+                }
+                Some(Reply::Migration) if env.registers.migration == Migration::Held => {
+                    env.registers.migration = Migration::Moved
+                }
+                Some(Reply::Migration) | None => {}
             }
         }
         commit_point.held.len() < before

@@ -39,6 +39,8 @@ pub(crate) enum Entry {
     /// Also stands for a Sentinel's hello.
     Ping,
     GetAck,
+    /// Ends the read leases.
+    Recall,
     /// A receipt or a seal of the plain port, in RESP. It counts as a write.
     Record(Arc<[u8]>),
     SlotStates(Box<SlotStates>),
@@ -90,6 +92,7 @@ pub(super) struct Data {
     /// `rdb_last_load_keys_loaded`
     pub(super) loaded_keys: u64,
     pub(super) commit_point: CommitPoint,
+    pub(super) leases: super::reads::Leases,
     /// The inputs for the sync set that must not get lost.
     pub(super) orders: VecDeque<syncset::Input>,
     /// This replica acknowledges nothing, because its files don't have its data yet.
@@ -125,6 +128,7 @@ impl Data {
             run_id: ReplId::random(&mut env.dice),
             loaded_keys: 0,
             commit_point: CommitPoint::new(identity, primary.is_none(), planted!(env, Node)),
+            leases: Default::default(),
             orders: VecDeque::new(),
             withholds_acks: false,
             is_unconfirmed: lease.poll_output() == Some(lease::Output::Hold),
@@ -335,6 +339,7 @@ impl Host for Moment<'_> {
     fn tell_commit_point(&mut self, leads: bool) {
         let has_changed = self.data.state.leads() != leads;
         let end = self.data.end();
+        self.data.leases.held.end(self.now.mono);
         self.data.commit_point.on_role(leads, has_changed, end, self.now.mono);
     }
 }

@@ -53,6 +53,7 @@ pub(super) struct Peer {
     pub(super) acked: Offset,
     /// When `acked` last grew.
     pub(super) heard: Option<Mono>,
+    pub(super) ack_timer: quorate_node::sync_set::AckTimer,
 }
 
 /// The link to our primary.
@@ -158,6 +159,7 @@ impl Server {
                 let link =
                     self.replication.link_state(self.links.upstream.as_ref().is_some_and(|upstream| upstream.streams));
                 if std::mem::replace(published, link).up != link.up {
+                    self.data.leases.held.end(env.mono());
                     self.links.streamed_at = Some(env.mono());
                 }
             }
@@ -292,6 +294,7 @@ impl Server {
                 }
                 env.send(*conn, End::Server, Message::Stream(entries.to_vec()));
                 peer.sent = Some(end);
+                peer.ack_timer.on_sent(end, || env.mono());
             }
         }
     }
@@ -301,6 +304,7 @@ impl Server {
         match message {
             Some(Message::Request(Request::Ack { applied, fsynced })) => {
                 let Some(peer) = self.links.peers.get_mut(&socket.conn) else { return };
+                peer.ack_timer.on_acked(applied, || env.mono());
                 if applied > peer.acked || peer.heard.is_none() {
                     peer.acked = applied;
                     peer.heard = Some(env.mono());
@@ -387,7 +391,14 @@ impl Server {
         if let Some(machine) = self.cluster() {
             quorate_node::cluster::admit(machine, needs_all)?;
         }
-        let peer = Peer { host: socket.peer, member: introduction.member, sent: None, acked: Offset(0), heard: None };
+        let peer = Peer {
+            host: socket.peer,
+            member: introduction.member,
+            sent: None,
+            acked: Offset(0),
+            heard: None,
+            ack_timer: Default::default(),
+        };
         self.links.peers.insert(socket.conn, peer);
         self.audit_psync(env, socket.peer);
         let replica = PeerId(socket.conn);
@@ -541,6 +552,7 @@ impl Server {
                 return self.fail_to_apply(env, link, &entry);
             }
             match &entry {
+                Entry::Recall => self.data.leases.held.end(env.mono()),
                 Entry::GetAck => self.tell_replica(replica::Input::AckWanted { link }),
                 Entry::SlotStates(states) => {
                     self.tell_cluster(env, quorate_cluster::Input::SlotStates((**states).clone()))

@@ -14,7 +14,7 @@ impl Data {
         let is_simple = match entry {
             Entry::Set(key) => !self.keys.has(*key) && !self.writes.has(*key),
             Entry::Delete(_) | Entry::Remove { .. } => false,
-            Entry::Ping | Entry::GetAck | Entry::Record(_) | Entry::SlotStates(_) => true,
+            Entry::Ping | Entry::GetAck | Entry::Recall | Entry::Record(_) | Entry::SlotStates(_) => true,
         };
         if is_simple && self.log.is_some() && self.increment.len() < INCREMENT_MAX {
             self.increment.push(Undo { from: self.end(), digest: self.digest, key: entry.number() });

@@ -12,11 +12,12 @@ use quorate_node::sync_set::{self, Action, Candidates, Data, Host, SyncSetPart};
 use quorate_replication::Order;
 use quorate_sim::{End, MS};
 use quorate_stdx::{Mono, Now, Offset, ReplId};
-use quorate_syncset::{Addr, BEAT, Config, Input, Replica, Request, RequestId, Saved, SyncSet, View};
+use quorate_syncset::{Addr, BEAT, Config, Input, Position, Replica, Request, RequestId, Saved, SyncSet, View};
 
 use super::Server;
 use crate::env::{Env, Message, Purpose, Socket, host_at, planted, voter_at};
 use crate::folder::Folder;
+use crate::registers::Migration;
 
 /// A connection whose voter owes a reply for this time is closed.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -239,6 +240,11 @@ impl Turn<'_> {
             }
             Action::Lease { until } => server.data.commit_point.lease = server.data.commit_point.lease.max(until),
             Action::Committed(upto) => server.data.commit_point.advance(upto),
+            Action::ReadLease(lease) => {
+                let own = Position { history: server.data.history.id(), end: server.data.end() };
+                server.data.leases.held.on_granted(lease, own);
+            }
+            Action::HandOver => unreachable!("an fsync takes no time here"),
             Action::Follow(_) if server.data.folder.settings.is_directed => {}
             Action::Follow(order) => drop(server.order(env, order)),
             Action::RecordTerm(record) => drop(server.order(env, Order::RecordTerm(record))),
@@ -263,11 +269,11 @@ impl Host for Turn<'_> {
     }
 
     fn data(&mut self) -> Data {
-        let data = &self.server.data;
+        let data = &mut self.server.data;
         let now = self.env.mono();
         // A process that stood still has read nothing.
         let is_heard = now.since(std::mem::replace(&mut self.ports.reported_at, now)) < 2 * BEAT;
-        let replicas = self.server.links.peers.values().filter_map(|peer| {
+        let replicas = self.server.links.peers.values_mut().filter_map(|peer| {
             Some(Replica {
                 id: peer.member?,
                 addr: voter_at(peer.host),
@@ -275,13 +281,24 @@ impl Host for Turn<'_> {
                 acked: peer.acked,
                 is_heard,
                 has_full_disk: false,
+                ack_time: peer.ack_timer.take(),
             })
         });
         let offset = data.end();
         let has_log = data.log.is_some();
         let committed = data.commit_point.committed;
         let is_used = data.commit_point.is_used.take();
-        Data { history: data.history.clone(), offset, has_log, committed, replicas: replicas.collect(), is_used }
+        let is_read = std::mem::take(&mut data.leases.is_wanted);
+        Data {
+            history: data.history.clone(),
+            offset,
+            has_log,
+            committed,
+            replicas: replicas.collect(),
+            is_used,
+            is_read,
+            fsync_time: None,
+        }
     }
 
     fn history(&self) -> ReplId {
@@ -323,6 +340,11 @@ impl Host for Turn<'_> {
 
     fn saved(&self) -> u64 {
         self.ports.states - self.server.data.folder.unwritten.len() as u64
+    }
+
+    fn try_grant_reads(&mut self, until: Mono) -> bool {
+        self.env.registers.migration == Migration::None
+            && self.server.data.leases.granted.try_grant(self.env.mono(), until)
     }
 
     fn perform(&mut self, action: Action) {

@@ -5,9 +5,11 @@
 
 mod cases;
 mod old_disks;
+mod reads;
 mod scenarios;
 mod second_copy;
 mod shard;
+mod slow_hosts;
 
 use quorate_sim::{Delay, Drift, MS, Outcome, assert_all_pass, assert_caught, assert_reached, assert_replays};
 use quorate_stdx::{Rng, seeds};

@@ -70,6 +70,43 @@ fn no_command_of_the_table_answers_early_unless_the_manual_lists_it() {
 }
 
 #[test]
+fn a_read_waits_for_each_write_to_its_slots_and_for_no_other() {
+    let [primary, member, other] = shard(STUCK);
+    primary.ask("MSET kept 1 a 1 b 1 c 1 d 1 e 1");
+    assert_eq!(other.ask("GET kept"), "1");
+    let _writer = leave_unconfirmed(&primary, &member, "new");
+    let mut waiting = Vec::new();
+    let script = "EVAL \"redis.call('DEL', KEYS[1])\" 1 d";
+    for (write, key) in [
+        ("DEL a", "a"),
+        ("RENAME b moved", "moved"),
+        ("MULTI; DEL c; EXEC", "c"),
+        (script, "d"),
+        ("MOVE e 1", "e"),
+        ("SWAPDB 0 1", "kept"),
+    ] {
+        for server in [&primary, &other] {
+            assert_eq!(
+                server.ask("GET kept; MGET kept; MULTI; GET kept; EXEC"),
+                "1; [1]; OK; QUEUED; [1]",
+                "before {write}"
+            );
+        }
+        waiting.push(primary.saying(write));
+        primary.await_turns();
+        await_that("the replica has the write", || {
+            other.info("master_repl_offset") == primary.info("master_repl_offset")
+        });
+        for server in [&primary, &other] {
+            let readers = [format!("GET {key}"), format!("EXISTS kept {key}"), format!("GET {key}; GET kept")]
+                .map(|read| server.saying(&read));
+            server.await_turns();
+            assert!(readers.iter().all(|reader| reader.arrived().is_none()), "after {write}");
+        }
+    }
+}
+
+#[test]
 fn migrate_moves_a_key_that_clients_keep_writing() {
     let [primary, _replica] = shard("");
     let target = Server::configured(Make::Ours, "");

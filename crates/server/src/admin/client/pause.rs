@@ -23,6 +23,8 @@ pub(super) fn pause(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     };
     let until = unix_now().0.checked_add(timeout_millis(args, 2)?).ok_or(CommandError::TimeoutOutOfRange)?;
     cx.data.publish(|published| published.pause = Some(Pause { until: UnixMs(until), all }));
+    // Members answer reads until the recall of their leases is committed.
+    cx.session.durability.shows_data |= all && cx.data.read_leases.may_be_held(cx.data);
     cx.ok()
 }
 

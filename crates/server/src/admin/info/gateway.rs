@@ -34,6 +34,7 @@ pub(super) fn gateway(lines: &mut Lines, subject: &Subject<'_>) {
     lines.field("plain_links", sum(|stats| &stats.links));
     lines.field("plain_broken_links", sum(|stats| &stats.broken_links));
     lines.field("plain_forwarded_requests", sum(|stats| &stats.forwarded));
+    lines.field("plain_replica_reads", sum(|stats| &stats.member_reads));
     lines.field("plain_spanning_requests", sum(|stats| &stats.spanning));
     lines.field("plain_delayed_requests", sum(|stats| &stats.waits));
     lines.field("plain_timed_out_requests", sum(|stats| &stats.timeouts));

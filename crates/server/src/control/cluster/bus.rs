@@ -243,6 +243,8 @@ impl Bus {
             Output::Drain { id, upto } => self.tell_export(id, Go::Drain(Offset(upto))),
             Output::Grant { id, epoch } => self.tell_export(id, Go::Grant(epoch)),
             Output::FindSeeds => seeds::find(&self.server),
+            // The question is an entry of the log, so the next write would wait for its fsync.
+            Output::AskReplicas if self.server.replicas.acknowledge_unasked() => {}
             Output::AskReplicas => {
                 replication::submit(&self.server, quorate_replication::Input::Primary(primary::Input::AcksWanted))
             }

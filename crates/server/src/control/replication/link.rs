@@ -107,8 +107,12 @@ impl Upstream {
         if !matches!(request, Request::Ack { .. }) {
             return self.send(request);
         }
+        self.acknowledge(disk, request, &[]);
+    }
+
+    pub(super) fn acknowledge(&self, disk: &DiskMarks, ack: &Request, words: &[&str]) {
         let mut bytes = Vec::new();
-        disk.encode(request, &mut bytes);
+        disk.encode(ack, words, &mut bytes);
         self.write(&bytes);
     }
 

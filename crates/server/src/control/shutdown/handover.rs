@@ -1,4 +1,4 @@
-//! Before a primary stops, a replica takes over. This runs the code of `quorate handover` on a thread of its own.
+//! A replica takes over before a primary stops, or when its disk is slow. This runs the code of `quorate handover` on a thread of its own.
 //!
 //! The thread reaches this server over a socket pair, so no port, certificate, user or limit of clients is in its way. It
 //! reaches the others as replication does.
@@ -114,7 +114,10 @@ fn begin(server: &Arc<Server>) -> Handover {
     let is_called_off = Arc::<AtomicBool>::default();
     let server = Arc::clone(server);
     let flag = Arc::clone(&is_called_off);
-    match std::thread::Builder::new().name("handover".to_owned()).spawn(move || run(&server, &config, &flag)) {
+    match std::thread::Builder::new()
+        .name("handover".to_owned())
+        .spawn(move || run(&server, &config, &flag, "before the shutdown"))
+    {
         Ok(thread) => Handover::UnderWay(Task { thread, is_called_off }),
         Err(error) => {
             log::warning(&format!("Can't start a thread to hand over before the shutdown: {error}"));
@@ -123,7 +126,21 @@ fn begin(server: &Arc<Server>) -> Handover {
     }
 }
 
-fn run(server: &Server, config: &Config, is_called_off: &AtomicBool) {
+/// Hands over because our disk is slow, and goes on as a replica. Without a profile, clients may not follow, so the operator decides.
+pub fn leave_slow_disk(server: &Arc<Server>) {
+    let config = server.config.load_full();
+    if !config.has_profile() || config.shutdown.handover_timeout.is_zero() {
+        return;
+    }
+    log::warning("Handing over to a replica, because the disk of this server is slow");
+    let server = Arc::clone(server);
+    let work = move || run(&server, &config, &server.stopping, "from the slow disk");
+    if let Err(error) = std::thread::Builder::new().name("handover".to_owned()).spawn(work) {
+        log::warning(&format!("Can't start a thread to hand over: {error}"));
+    }
+}
+
+fn run(server: &Server, config: &Config, is_called_off: &AtomicBool, occasion: &str) {
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     let as_node = Credentials::of(config).map(|own| Login {
         user: own.user.map(text),
@@ -146,7 +163,7 @@ fn run(server: &Server, config: &Config, is_called_off: &AtomicBool) {
     match (executable::get().step_down)(&means, &|line| log::notice(&format!("Handover: {line}"))) {
         Ok(()) => {}
         Err(error) if server.published().role != Role::Primary => log::warning(&format!("Handover: {error:#}")),
-        Err(error) => log::warning(&format!("No replica has taken over before the shutdown: {error:#}")),
+        Err(error) => log::warning(&format!("No replica has taken over {occasion}: {error:#}")),
     }
 }
 

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
+use quorate_config::Profile;
+use quorate_node::retention::{LEAST_BYTES, Retention};
 use quorate_node::sync_set::SyncSetPart;
 use quorate_stdx::ReplId;
 use quorate_syncset::{Addr, Saved, SyncSet};
@@ -11,7 +13,7 @@ use quorate_syncset::{Addr, Saved, SyncSet};
 use super::host::ServerHost;
 use super::store::Store;
 use super::{SyncSetThread, UNKNOWN_HOST, policy_of};
-use crate::control::replication::settings;
+use crate::control::replication::{self, settings};
 use crate::control::server::Server;
 
 /// Starts the thread; returns `None` if `sync-replication` is off.
@@ -36,9 +38,11 @@ fn run(server: &Arc<Server>, thread: &SyncSetThread, store: Store, saved: Saved,
     let machine = SyncSet::new(settings_of(server, thread.member), saved, seed, server.now());
     let mut part = SyncSetPart::new(machine);
     let host = &mut ServerHost::new(server, thread, store);
+    let mut retention = Retention::default();
+    let inputs = thread.inputs.lock();
     while !server.stopping.load(Ordering::Acquire) {
         let now = server.mono();
-        let input = thread.inputs.recv_timeout(part.wakes_at(now).since(now));
+        let input = inputs.recv_timeout(part.wakes_at(now).since(now));
         let orders = std::mem::take(&mut *thread.orders.lock());
         for order in orders {
             part.order(host, order);
@@ -55,13 +59,29 @@ fn run(server: &Arc<Server>, thread: &SyncSetThread, store: Store, saved: Saved,
                 thread.proof.write_if_synced(server);
             }
             part.beat(host, now);
-            thread.view.store(Some(Arc::new(part.view())));
+            let view = part.view();
+            shorten_backlog(server, &mut retention, part.has_all_nodes(&view));
+            thread.view.store(Some(Arc::new(view)));
+            replication::report_reads(server);
             server.commit_point.set_idle(part.is_idle_leader());
             // A use since the report has woken nobody.
             wake_if_used(server, &mut part);
         }
     }
     thread.is_stored.store(part.is_stored(), Ordering::Release);
+}
+
+fn shorten_backlog(server: &Server, retention: &mut Retention, has_all_nodes: bool) {
+    let config = server.config.load();
+    let is_store = config.general.profile == Profile::Store && server.disk.holds_replies_back();
+    if !is_store || !has_all_nodes || server.published().is_recorded {
+        retention.on_absence();
+        return;
+    }
+    let committed = server.commit_point.committed_offset().unwrap_or_default();
+    if let Some(unneeded_end) = retention.on_all_present(server.mono(), committed, config.plain.wait_limit) {
+        server.replog.release(unneeded_end, LEAST_BYTES);
+    }
 }
 
 /// Wakes an idle leader if something has needed its lease.

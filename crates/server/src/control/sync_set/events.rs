@@ -18,6 +18,13 @@ pub(super) fn announce(data: &Data, event: &Event) {
         Event::Founded { .. } => log::notice("Writes are accepted from now on: the sync set has its first replica"),
         Event::Elected { term } => log::notice(&format!("This server leads its shard in term {term}")),
         Event::Joined { replica } => log::notice(&format!("Replica {} is in the sync set from now on", name(replica))),
+        Event::Slow { host, delay, of_others } => log::warning(&format!(
+            "{} takes {delay:.1?} for a write, and the other hosts {of_others:.1?}. Check its disk and its network",
+            name(host)
+        )),
+        Event::Removed { replica, silent_for } if silent_for.is_zero() => {
+            log::warning(&format!("Replica {} doesn't keep up. Writes no longer wait for it", name(replica)))
+        }
         Event::Removed { replica, silent_for } => log::warning(&format!(
             "Replica {} was silent for {} ms. Writes no longer wait for it",
             name(replica),
@@ -62,6 +69,12 @@ fn record(data: &Data, event: &Event) {
     let text = match event {
         Event::Founded { .. } => "formed the sync set with its first replica".to_owned(),
         Event::Joined { replica } => format!("added {replica} to the sync set"),
+        Event::Slow { host, delay, of_others } => {
+            format!("found that {host} takes {delay:.1?} for a write, and the other hosts {of_others:.1?}")
+        }
+        Event::Removed { replica, silent_for } if silent_for.is_zero() => {
+            format!("removed {replica} from the sync set, because it did not keep up")
+        }
         Event::Removed { replica, .. } => format!("removed {replica} from the sync set, because it was silent"),
         Event::Retired { voter } => format!("retired the voter {voter}"),
         Event::Alone => "began to acknowledge writes with one copy".to_owned(),

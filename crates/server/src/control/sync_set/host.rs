@@ -1,6 +1,7 @@
 //! The server as the sync set's part of the node sees it: the facts that it reads, and the effects of its actions.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_cluster::Cluster;
@@ -9,7 +10,7 @@ use quorate_node::State;
 use quorate_node::leadership::Leadership;
 use quorate_node::sync_set::{Action, Candidates, Data, Host};
 use quorate_replication::{Input, Order};
-use quorate_stdx::{Now, Offset, ReplId};
+use quorate_stdx::{Mono, Now, Offset, ReplId};
 use quorate_syncset::{Addr, Replica, Saved};
 
 use super::SyncSetThread;
@@ -75,6 +76,7 @@ impl Host for ServerHost<'_> {
                 acked: link.confirmed_offset(server.disk.holds_replies_back()),
                 is_heard: has_read(link.worker),
                 has_full_disk: link.has_full_disk(),
+                ack_time: link.take_ack_time(),
             })
         };
         let replicas = server.replicas.all().iter().filter_map(replica_of).collect();
@@ -82,7 +84,11 @@ impl Host for ServerHost<'_> {
         let committed = server.commit_point.committed_offset();
         let has_log = view.backlog.is_some();
         let is_used = server.commit_point.take_lease_use();
-        Data { history: view.history, offset: view.offset, has_log, committed, replicas, is_used }
+        let is_read = server.read_leases.take_wish();
+        let fsync_micros = server.disk.fsync_micros.swap(0, Ordering::Relaxed);
+        let has_waited = fsync_micros > 0 && server.disk.holds_replies_back();
+        let fsync_time = has_waited.then(|| Duration::from_micros(fsync_micros));
+        Data { history: view.history, offset: view.offset, has_log, committed, replicas, is_used, is_read, fsync_time }
     }
 
     fn history(&self) -> ReplId {
@@ -131,6 +137,10 @@ impl Host for ServerHost<'_> {
         self.store.saved_number()
     }
 
+    fn try_grant_reads(&mut self, until: Mono) -> bool {
+        self.server.read_leases.try_grant(self.server, until)
+    }
+
     fn perform(&mut self, action: Action) {
         let server = self.server;
         match action {
@@ -143,6 +153,8 @@ impl Host for ServerHost<'_> {
             Action::Rule(rule) => Everyone::run(&mut self.member, |_| server.commit_point.apply_rule(server, rule)),
             Action::Lease { until } => server.commit_point.extend_lease(server, until),
             Action::Committed(upto) => server.commit_point.on_primary_committed(server, upto),
+            Action::ReadLease(lease) => server.read_leases.on_granted(server, lease),
+            Action::HandOver => crate::control::shutdown::handover::leave_slow_disk(server),
             Action::Follow(order) => self.order(order),
             Action::RecordTerm(record) => self.order(Order::RecordTerm(record)),
             Action::Resume => {

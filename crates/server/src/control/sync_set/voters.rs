@@ -13,9 +13,9 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 use quorate_client::Client;
 use quorate_config::{Config, Text};
 use quorate_resp::Reply as Answer;
@@ -53,12 +53,12 @@ const VOTERS_MAX: usize = 64;
 
 pub(super) struct Voters {
     server: Arc<Server>,
-    replies: Sender<Input>,
-    links: HashMap<Addr, Sender<Request>>,
+    replies: SyncSender<Input>,
+    links: HashMap<Addr, SyncSender<Request>>,
 }
 
 impl Voters {
-    pub(super) fn new(server: &Arc<Server>, replies: Sender<Input>) -> Voters {
+    pub(super) fn new(server: &Arc<Server>, replies: SyncSender<Input>) -> Voters {
         Voters { server: Arc::clone(server), replies, links: HashMap::new() }
     }
 
@@ -74,7 +74,7 @@ impl Voters {
         if self.links.len() >= VOTERS_MAX && !self.links.contains_key(&to) {
             self.links.clear();
         }
-        let (link, requests) = bounded(QUEUE_MAX);
+        let (link, requests) = sync_channel(QUEUE_MAX);
         // The channel is empty, so there is room.
         let _ = link.try_send(request);
         let server = Arc::clone(&self.server);
@@ -130,7 +130,7 @@ impl From<io::Error> for Failure {
 }
 
 /// Sends the requests to one voter until there are none for a while.
-fn talk(server: &Server, to: &Addr, requests: &Receiver<Request>, replies: &Sender<Input>) {
+fn talk(server: &Server, to: &Addr, requests: &Receiver<Request>, replies: &SyncSender<Input>) {
     log::never_wait();
     let mut paused_until = Mono(0);
     let mut reported_error = String::new();
@@ -164,7 +164,7 @@ fn use_connection(
     to: &Addr,
     first: Request,
     requests: &Receiver<Request>,
-    replies: &Sender<Input>,
+    replies: &SyncSender<Input>,
 ) -> Result<(), Failure> {
     let mut link = connect(server, to)?;
     link.send(server, first)?;
@@ -332,6 +332,12 @@ impl Link {
                     locate(membership, self.peer_ip);
                 }
                 Ok(Some(reply))
+            }
+            // A leader of an earlier release grants no read leases.
+            Answer::Error(error)
+                if error.starts_with(UNKNOWN_REQUEST.as_bytes()) && matches!(request, Request::Lease { .. }) =>
+            {
+                Ok(None)
             }
             Answer::Error(error) if error.starts_with(UNKNOWN_REQUEST.as_bytes()) && !is_basic(&request) => {
                 self.is_first_release = true;

@@ -6,8 +6,10 @@ use quorate_stdx::{Mono, Offset};
 pub struct Durability {
     /// What its replies wait for.
     pub held: Option<Held>,
-    /// Its unsent replies may show data, or confirm a change.
+    /// Its unsent replies may show any data, or confirm a change. So they wait for the whole log.
     pub shows_data: bool,
+    /// Some of them show only writes before this offset.
+    pub shown_end: Option<Offset>,
     /// One of its unsent replies is about a change of this session.
     pub has_session_changed: bool,
     /// The output up to this value of `bytes_out` may be sent. It is kept up to date only while replies may be held back.
@@ -47,26 +49,47 @@ impl Durability {
     pub fn mark_cleared(&mut self, cleared_bytes_out: u64) {
         self.cleared_bytes_out = cleared_bytes_out;
         self.shows_data = false;
+        self.shown_end = None;
         self.earlier_replies_wait = None;
         self.has_session_changed = false;
+    }
+
+    /// Records a reply that shows no write behind `end`.
+    #[inline]
+    pub fn show_up_to(&mut self, end: Offset) {
+        self.shown_end = self.shown_end.max(Some(end));
+    }
+
+    /// The part of a log with this end for which its unsent replies wait.
+    pub fn awaited_end(&self, log_end: Offset) -> Offset {
+        match self.shown_end {
+            Some(end) if !self.shows_data && self.earlier_replies_wait.is_none() => end.min(log_end),
+            _ => log_end,
+        }
+    }
+
+    #[inline]
+    fn depends_on_data(&self) -> bool {
+        self.shows_data || self.shown_end.is_some()
     }
 
     /// Whether its unsent replies wait for replicas. `waits_by_default` is `sync-replication`.
     #[inline]
     pub fn awaits_replicas(&self, waits_by_default: bool) -> bool {
-        self.shows_data
+        self.depends_on_data()
             && (self.earlier_replies_wait == Some(true) || self.waits_for_replicas.unwrap_or(waits_by_default))
     }
 
     /// Whether its unsent replies wait for the disk with `appendfsync always`.
     pub fn awaits_disk(&self) -> bool {
-        self.shows_data || self.earlier_replies_wait.is_some() || self.waits_for_replicas.is_some()
+        self.depends_on_data() || self.earlier_replies_wait.is_some() || self.waits_for_replicas.is_some()
     }
 
     /// Chooses whether its replies wait for replicas. Earlier requests of the same pipeline are answered as before.
     pub fn choose_waits(&mut self, waits: Option<bool>, waits_by_default: bool) {
-        if self.shows_data {
+        if self.depends_on_data() {
             self.shows_data = self.awaits_replicas(waits_by_default);
+            self.shown_end = None;
             self.earlier_replies_wait = Some(self.shows_data);
         }
         self.waits_for_replicas = waits;
@@ -74,7 +97,7 @@ impl Durability {
 
     /// Lets a client of the plain port stay after a change of our role, unless it has output from before. It reads no replica's keys.
     pub fn outlast_role(&mut self, role_changes: u64) {
-        if !self.shows_data {
+        if !self.depends_on_data() {
             self.role_changes = role_changes;
         }
     }

@@ -13,7 +13,7 @@ use crate::data::clients::plain::{Outcome, Target, Task};
 use crate::data::forward::gateway::{self, Gateway};
 use crate::data::forward::links::Reach;
 use crate::data::forward::placement::{self, Placement, policy};
-use crate::data::forward::spanning;
+use crate::data::forward::{member_reads, spanning};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::request::call::Request;
@@ -57,6 +57,10 @@ impl Worker {
             && let Some(command) = self.simple_local_command(client, args, key_place)
         {
             return dispatch::resolved(&mut self.thread, client, Request { command, args, raw, place });
+        }
+        let is_answered = member_reads::try_answer(&mut self.thread, client, args, place);
+        if is_answered {
+            return Step::Done;
         }
         match gateway::with(&mut self.thread, client, |gateway| gateway.decide(args, place)) {
             None => self.request_of_guest(client, words, raw, place),

@@ -522,7 +522,7 @@ fn listen(thread: &mut Thread, client: &Client, topic: Topic, is_on: bool, names
         Topic::Commands => {
             if !guest.is_monitor {
                 guest.is_monitor = true;
-                data.monitors.add(listener);
+                data.monitors.add(data, listener);
             }
             return;
         }

@@ -227,7 +227,12 @@ pub fn make_room(data: &Data, locker: &mut Locker, caller: &mut Caller<'_>, scop
 /// would add to most of them.
 pub fn uncounted(data: &Data, maxmemory: u64) -> u64 {
     // The backlog stays, so keys make room for it. But a large one must not displace them all.
-    let log = data.replog.excess_bytes(if maxmemory == 0 { u64::MAX } else { maxmemory / 3 });
+    let mut counted_log = if maxmemory == 0 { u64::MAX } else { maxmemory / 3 };
+    if data.config.load().general.profile == quorate_config::Profile::Store {
+        // Its backlog grows when a host fails. That must not stop writes.
+        counted_log = counted_log.min(quorate_node::retention::LEAST_BYTES);
+    }
+    let log = data.replog.excess_bytes(counted_log);
     let snapshot = data.memory.snapshot.load(Ordering::Relaxed) as u64;
     let invalidations = data.memory.waited().max(data.trackers.unsent() as u64);
     let lazily_freed = data.space.reclaim().pending_bytes() as u64;
@@ -320,7 +325,7 @@ fn pass_on(data: &Data, caller: &mut Caller<'_>, db: Db, key: &[u8]) {
         let name: &[u8] = if caller.published.lazy_eviction { b"UNLINK" } else { b"DEL" };
         let mut wire = Vec::new();
         quorate_resp::encode_request(&mut wire, &[caller.published.own_removal(name), key]);
-        data.replog.append(db, &wire);
+        data.replog.append_in(&[quorate_keyspace::Slot::of(key)], db, &wire);
     }
     caller.events.note(Class::EVICTED, "evicted", db, key);
 }

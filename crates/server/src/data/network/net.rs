@@ -32,7 +32,7 @@ use crate::data::clients::handoff::UpstreamHandle;
 use crate::data::clients::reserve::Class;
 use crate::data::clients::sessions::{Neighbours, Owner, SessionMut};
 use crate::data::clients::upstream::Upstream;
-use crate::data::mail::Mail;
+use crate::data::mail::{Mail, Mailbox};
 
 use crate::data::clients::durability::Held;
 use crate::data::clients::plain::{Front, Plain};
@@ -101,8 +101,11 @@ impl Net {
     }
 
     fn take_fresh_mail(&self, data: &Data) -> Option<Mail> {
-        let workers = data.workers.get().expect("all threads are known");
-        workers[self.index].mailbox.take()
+        self.mailbox(data).take()
+    }
+
+    pub fn mailbox<'d>(&self, data: &'d Data) -> &'d Mailbox {
+        &data.workers.get().expect("all threads are known")[self.index].mailbox
     }
 
     /// Makes a client of a connection. Returns `None`, after a warning in the log, if the poll refuses its socket.

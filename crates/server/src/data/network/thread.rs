@@ -55,7 +55,7 @@ impl Thread {
         let stats = Arc::clone(&workers[index].stats);
         let presence = Presence::new(data.space.join());
         let mut local = Local::new(Arc::clone(&published), stats, index);
-        if workers.len() > 1 {
+        if workers.len() > 1 && data.replog.last_writes().is_none() {
             local.appender = Appender::buffering(index);
         }
         Thread {

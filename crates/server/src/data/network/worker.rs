@@ -90,8 +90,6 @@ pub struct Worker {
     held_clients: Vec<Arc<Client>>,
     /// Messages for other nodes of the cluster that wait for replicas, turn by turn.
     held_messages: durable::HeldMessages,
-    /// The connection to our primary, if this thread applies its stream.
-    primary_to_ack: Option<Arc<Client>>,
     /// Clients whose invalidation messages have come before the reply of their blocked request.
     clients_with_early_notes: Vec<ClientId>,
     /// When blocked clients time out, the earliest first.
@@ -139,7 +137,6 @@ impl Worker {
             clients_to_write: Vec::new(),
             held_clients: Vec::new(),
             held_messages: durable::HeldMessages::new(),
-            primary_to_ack: None,
             clients_with_early_notes: Vec::new(),
             deadlines: BTreeSet::new(),
             scratch_buffer: vec![0; LONG_READ_BYTES].into_boxed_slice(),
@@ -206,10 +203,16 @@ impl Worker {
             self.note_stall();
         }
         let role_changes = self.thread.data.commit_point.role_changes();
-        while let Some(mail) = self.thread.net.take_mail(&self.thread.data) {
-            self.deliver_mail(mail);
+        self.deliver_all_mail();
+        // An acknowledgement on one of these sockets then releases its replies in this turn, and without a system call.
+        let expects_commit = !self.held_clients.is_empty();
+        if expects_commit {
+            self.thread.net.mailbox(&self.thread.data).promise_to_look();
         }
         self.serve_sockets(events);
+        if expects_commit {
+            self.deliver_all_mail();
+        }
         if let Some(client) = self.thread.net.unfinished_primary.take() {
             self.follow_primary(&client, PeerSide::Open);
         }
@@ -304,6 +307,13 @@ impl Worker {
         self.thread.local.meter.tell_if_large(&self.thread.data.memory);
     }
 
+    #[inline]
+    fn deliver_all_mail(&mut self) {
+        while let Some(mail) = self.thread.net.take_mail(&self.thread.data) {
+            self.deliver_mail(mail);
+        }
+    }
+
     fn deliver_mail(&mut self, mail: Mail) {
         match mail {
             Mail::Adopt { socket, peer, permit, refusal, is_plain } => {
@@ -355,10 +365,7 @@ impl Worker {
             Mail::Repeat { client, request } => self.repeat_request(client, request),
             Mail::Again(waiter) => self.ask_again(&waiter),
             Mail::Observe(_) | Mail::ResetStatistics | Mail::Sealed => {}
-            Mail::Durable => {
-                self.release_held_replies();
-                self.acknowledge_durable();
-            }
+            Mail::Durable => self.release_held_replies(),
             Mail::Turn { client, turn } => self.retry_postponed(client, turn),
             Mail::Spanned { client, spanned } => self.on_spanned(client, spanned),
             Mail::Resume => self.resume_paused_clients(),

@@ -30,9 +30,10 @@ impl Monitors {
         self.any.load(Ordering::Relaxed)
     }
 
-    pub fn add(&self, listener: Listener) {
+    pub fn add(&self, data: &Data, listener: Listener) {
         self.all.lock().push(listener);
         self.any.store(true, Ordering::Relaxed);
+        data.read_leases.recall_if_due(data);
     }
 
     /// Removes a client that is gone or has ended MONITOR.

@@ -32,7 +32,7 @@ impl Appender {
         {
             log.append_buffered(thread, slot, db, request)
         } else {
-            Some(log.append(db, request))
+            Some(log.append_in(view.locked_slots(), db, request))
         };
         self.has_buffered |= end.is_none();
         self.note_append(end.unwrap_or(BUFFERED));
@@ -51,7 +51,7 @@ impl Appender {
             self.append(log, view, db, request);
             return;
         }
-        let end = log.append_all(requests);
+        let end = log.append_all(view.locked_slots(), requests);
         self.note_append(end);
     }
 

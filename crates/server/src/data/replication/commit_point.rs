@@ -185,6 +185,8 @@ impl CommitPoint {
     fn lacks_copy_only_of_heartbeats(&self, data: &Data) -> bool {
         self.lacks_copy.load(Ordering::Acquire)
             && self.committed_offset.load(Ordering::Acquire) >= data.replog.written().0
+            // The rest may be a recall.
+            && !data.read_leases.may_be_held(data)
     }
 
     /// Number of changes of our role so far.
@@ -220,13 +222,17 @@ impl CommitPoint {
         Mono(now.0.saturating_sub(self.busy_micros.load(Ordering::Relaxed)))
     }
 
+    /// Whether replies wait for a commit that this server can't make any more.
+    pub fn has_lost_role(&self, held: Held) -> bool {
+        // A promoted replica keeps its log, so its replies can wait until it has committed that.
+        let harmless_changes = if self.is_primary.load(Ordering::Acquire) { 1 } else { 0 };
+        held.commit_offset.is_some() && self.role_changes() - held.role_changes > harmless_changes
+    }
+
     /// Decides about replies that were held back.
     pub fn judge(&self, data: &Data, held: Held) -> Fate {
         if let Some(end) = held.commit_offset {
-            // A promoted replica keeps its log, so its replies can wait until it has committed that.
-            let role_changes = self.role_changes() - held.role_changes;
-            let harmless_changes = if self.is_primary.load(Ordering::Acquire) { 1 } else { 0 };
-            if role_changes > harmless_changes {
+            if self.has_lost_role(held) {
                 return Fate::Unknown;
             }
             if !self.may_show_log(data, end) {
@@ -260,7 +266,7 @@ impl CommitPoint {
 
     /// Whether the values of keys may leave the process now, apart from a reply. The caller has locked their slots.
     ///
-    /// No offset is known for a single key, so the whole log must be committed. If it is not, other writes are held back until
+    /// The whole log must be committed. If it is not, other writes are held back until
     /// `deadline`, or it never would be. Postponed requests are resumed with the next commit, and at the deadline.
     pub fn try_begin_export(&self, data: &Data, deadline: Mono) -> bool {
         // `wake_waiting` takes this lock after a commit. So it sees the flag, or this thread sees the commit.
@@ -375,6 +381,7 @@ impl CommitPoint {
 
     /// The stream of our primary has begun or ended. `is_plain` says that it flows, and that the primary lacks the directive.
     pub fn on_stream(&self, data: &Data, is_plain: bool) {
+        data.read_leases.give_up(data);
         self.follows_plain_primary.store(is_plain, Ordering::Release);
         if is_plain {
             self.wake_waiting(data);
@@ -383,6 +390,7 @@ impl CommitPoint {
 
     /// Our role has changed. The calling thread has exclusive access.
     pub fn on_role(&self, data: &Data, leads: bool) {
+        data.read_leases.give_up(data);
         self.follows_plain_primary.store(false, Ordering::Release);
         let has_led = self.is_primary.swap(leads, Ordering::AcqRel);
         let has_changed = leads != has_led;

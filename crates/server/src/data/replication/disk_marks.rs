@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::Thread;
 
 use parking_lot::Mutex;
-use quorate_replication::wire::Request;
+use quorate_replication::wire::{DISK_FULL, Request};
 use quorate_replog::ReplicationLog;
-use quorate_stdx::Mono;
+use quorate_stdx::{Mono, Offset};
 
 use super::disk_watch::{DiskState, DiskWatch};
 
@@ -32,6 +32,8 @@ pub struct DiskMarks {
     pub room_mark: AtomicU64,
     /// Whether only the reserve of the disk is left.
     pub is_full: AtomicBool,
+    /// The duration of the last write with its fsync in microseconds, until the sync set has taken it; else 0.
+    pub fsync_micros: AtomicU64,
     /// The thread that syncs the file.
     pub syncer: OnceLock<Thread>,
     pub watch: DiskWatch,
@@ -62,6 +64,14 @@ impl DiskMarks {
         replog.end().0.wrapping_add(self.mark_shift.load(Ordering::Relaxed))
     }
 
+    /// The mark of `end`, if replies that show the log up to there must still wait for the disk.
+    pub fn unsynced_mark(&self, end: Offset) -> Option<u64> {
+        let shift = self.mark_shift.load(Ordering::Relaxed);
+        // An offset from before the start of the process has no mark.
+        let durable_end = self.durable_mark().wrapping_sub(shift);
+        (self.holds_replies_back() && durable_end < end.0).then(|| end.0.wrapping_add(shift))
+    }
+
     /// The mark up to which the log is on disk.
     pub fn durable_mark(&self) -> u64 {
         self.durable_mark.load(Ordering::Acquire)
@@ -71,9 +81,9 @@ impl DiskMarks {
         self.is_full.load(Ordering::Relaxed)
     }
 
-    /// Encodes a request to our primary. Acknowledgements say whether the disk is full.
-    pub fn encode(&self, request: &Request, out: &mut Vec<u8>) {
-        if self.is_full() { request.encode_with_full_disk(out) } else { request.encode(out) }
+    /// Encodes an acknowledgement with further `words`. Its last ones say whether the disk is full.
+    pub fn encode(&self, ack: &Request, words: &[&str], out: &mut Vec<u8>) {
+        if self.is_full() { ack.encode_with(&[words, &DISK_FULL].concat(), out) } else { ack.encode_with(words, out) }
     }
 
     pub fn wake_syncer(&self) {
@@ -86,6 +96,9 @@ impl DiskMarks {
     /// wait any more.
     #[must_use = "if it returns false, the thread must send its replies itself"]
     pub fn await_durable(&self, worker: usize, mark: u64) -> bool {
+        if self.allows_replies_at(mark) {
+            return false;
+        }
         let mut waiting = self.waiting_workers.lock();
         if !waiting.contains(&worker) {
             waiting.push(worker);

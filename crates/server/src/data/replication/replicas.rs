@@ -14,12 +14,14 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use quorate_node::sync_set::AckTimer;
 use quorate_replication::Introduction;
 use quorate_stdx::{Mono, Offset, ReplId};
 use rustix::event::{PollFd, PollFlags, Timespec};
 
 use crate::data::clients::client::{Client, ClientId, Socket};
 use crate::data::stats::Traffic;
+use crate::os::clock::Uptime;
 use quorate_replog::{Position, ReplicationLog};
 
 /// Bytes to write to one replica before the next one has its turn.
@@ -63,6 +65,9 @@ pub struct Link {
     progressed_at: AtomicU64,
     /// Since when its backlog exceeds the soft limit, in microseconds of the server's clock; 0 if it doesn't.
     over_soft_limit_since: AtomicU64,
+    ack_timer: Mutex<AckTimer>,
+    /// The clock of `ack_timer`.
+    age: Uptime,
     /// Counts the bytes written to all replicas.
     traffic: Arc<Traffic>,
 }
@@ -99,6 +104,8 @@ impl Link {
             fsynced_offset: AtomicU64::new(0),
             progressed_at: AtomicU64::new(0),
             over_soft_limit_since: AtomicU64::new(0),
+            ack_timer: Mutex::default(),
+            age: Uptime::start(),
             traffic: Arc::clone(traffic),
         })
     }
@@ -230,6 +237,7 @@ impl Link {
         // Two threads may each record an offset, and then read the other's. With SeqCst on all these accesses, at least one
         // thread sees both offsets and commits the write.
         let before = self.acked_offset.fetch_max(applied.0, Ordering::SeqCst);
+        self.ack_timer.lock().on_acked(applied, || self.age.now());
         let has_grown = before < applied.0;
         if has_grown || self.progressed_at().is_none() {
             // 0 stands for never.
@@ -243,6 +251,11 @@ impl Link {
     /// Offset up to which the replica has applied the stream.
     pub fn acked_offset(&self) -> Offset {
         Offset(self.acked_offset.load(Ordering::SeqCst))
+    }
+
+    /// The time that a member has needed for a write since the last call.
+    pub fn take_ack_time(&self) -> Option<Duration> {
+        self.ack_timer.lock().take()
     }
 
     /// When the replica last acknowledged something new; `None` if it never has.
@@ -284,6 +297,9 @@ impl Link {
         let Some(position) = self.position.get() else { return };
         if !lines.is_empty() || !self.is_online() {
             return;
+        }
+        if self.member.is_some() && position.get() < end {
+            self.ack_timer.lock().on_sent(end, || self.age.now());
         }
         let mut written = 0;
         while written < TURN_BYTES && position.get() < end && !self.is_broken() {
@@ -362,6 +378,11 @@ impl Replicas {
     /// Whether a replica in a cluster runs Valkey. Ours name their node, and tools name no port.
     pub fn has_valkey(&self) -> bool {
         self.all().iter().any(|link| link.may_be_valkey)
+    }
+
+    /// Whether each replica has `sync-replication`, and so acknowledges all writes by itself.
+    pub fn acknowledge_unasked(&self) -> bool {
+        self.links.load().iter().all(|link| link.member.is_some() || link.is_recorder)
     }
 
     /// Number of links without those of recorders.

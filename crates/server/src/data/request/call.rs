@@ -10,7 +10,7 @@ mod general;
 use std::sync::Arc;
 
 use quorate_commands::{Args, Block, Class, CommandError, Effects, Event, Events, Exec, Flags, Origin, Outcome, Spec};
-use quorate_keyspace::{Db, Exclusive, Flushed, KeyView, Locker, Notice, Place, Scope, SlotSet};
+use quorate_keyspace::{Db, Exclusive, Flushed, KeyView, Locker, Notice, Place, Scope, Slot, SlotSet};
 use quorate_resp::{Lent, Protocol, ReplyWriter};
 use quorate_stdx::Now;
 
@@ -25,7 +25,7 @@ use crate::data::push::monitors;
 use crate::data::replication::appender::Appender;
 use crate::data::request::blocked;
 use crate::data::request::held_back::Trial;
-use crate::data::request::slow;
+use crate::data::request::{receipts, slow};
 use crate::data::scripts::Interpreter;
 use crate::data::state::Data;
 use crate::data::stats::{Statistics, Verdict};
@@ -492,7 +492,7 @@ pub fn log_notices(data: &Data, view: &mut KeyView<'_>, local: &mut Local) {
         if data.replog.is_on() {
             let mut wire = Vec::new();
             quorate_resp::encode_request(&mut wire, &gone.words(name, &local.published));
-            data.replog.append(gone.db, &wire);
+            data.replog.append_in(view.locked_slots(), gone.db, &wire);
         }
     }
 }
@@ -572,8 +572,13 @@ pub fn gather(local: &mut Local, db: Db, args: Args<'_>) {
 
 /// Appends the effects of a transaction or script to the replication log, as a whole.
 pub fn log_total_effects(data: &Data, local: &mut Local) {
+    log_total_effects_in(data, local, &[]);
+}
+
+/// The same if they change only these slots, which are still locked.
+pub fn log_total_effects_in(data: &Data, local: &mut Local, slots: &[Slot]) {
     if data.replog.is_on() && local.total_effects.recorded().len() > 0 {
-        let end = data.replog.append_behind(&local.receipt, local.total_effects.recorded());
+        let end = data.replog.append_behind(receipts::head(&local.receipt), slots, local.total_effects.recorded());
         local.appender.note_append(end);
     } else if !local.receipt.is_empty() && data.replog.is_on() {
         data.replog.append_aside(&local.receipt);
@@ -583,19 +588,19 @@ pub fn log_total_effects(data: &Data, local: &mut Local) {
 }
 
 /// A command that runs, with the state when it began.
-struct Began<'r> {
-    command: &'static Command,
-    args: Args<'r>,
-    origin: Origin,
-    started_at: Tick,
+pub struct Began<'r> {
+    pub command: &'static Command,
+    pub args: Args<'r>,
+    pub origin: Origin,
+    pub started_at: Tick,
     /// [`Appender::append_count`] at that time.
-    append_count: u64,
+    pub append_count: u64,
 }
 
 /// Updates the statistics, MONITOR, the slow log and keyspace events after a command. Returns its duration in
 /// nanoseconds.
 #[inline]
-fn account(data: &Arc<Data>, session: &mut Session, local: &mut Local, began: Began<'_>, verdict: Verdict) -> u64 {
+pub fn account(data: &Arc<Data>, session: &mut Session, local: &mut Local, began: Began<'_>, verdict: Verdict) -> u64 {
     let Began { command, args, origin, started_at, append_count } = began;
     let ended_at = local.ticker.now();
     local.last_command_ended_at = Some(ended_at);
@@ -647,7 +652,12 @@ pub fn call_plain(
     if !is_ordinary || !local.effects.is_none() {
         log_effects(data, &mut view, local, db, args, raw);
     }
-    session.durability.shows_data = true;
+    match data.replog.last_writes() {
+        Some(last_writes) if command.reads_named_keys => {
+            session.durability.show_up_to(last_writes.end_of(&[place.slot]))
+        }
+        _ => session.durability.shows_data = true,
+    }
     if is_ordinary {
         view.end();
     } else {

@@ -19,7 +19,7 @@ use crate::data::request::gates::{self, Asked, Gate};
 use crate::data::request::guard;
 use crate::data::request::route;
 use crate::data::request::shutdown::ends_scripts;
-use crate::data::request::stream;
+use crate::data::request::{shown, stream};
 use crate::data::state::Data;
 use crate::data::table::{Command, Runner, table};
 use crate::data::txn::intents;
@@ -88,8 +88,13 @@ pub fn resolved(thread: &mut Thread, client: &Arc<Client>, request: Request<'_>)
         return Step::Done;
     }
     if !needs_exclusive(&session, command, args) && !if_present {
+        let may_wait_less = data.replog.last_writes().is_some() && !session.durability.shows_data;
+        let shown_slots = if may_wait_less { shown::slots_of_read(&session, request) } else { None };
         let parts = Parts { data, local, scope, now: *now, net: Some(net) };
         run(parts, client, session, Access::Active(locker), request);
+        if let Some(slots) = shown_slots {
+            shown::wait_only_for(&thread.data, &mut thread.presence.session(client), &slots);
+        }
         if thread.local.after_command != After::Again {
             return Step::Done;
         }

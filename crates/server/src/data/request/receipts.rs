@@ -2,7 +2,8 @@
 
 use quorate_commands::Args;
 use quorate_keyspace::{Db, KeyView};
-use quorate_route::{Follows, Recorder};
+use quorate_replog::Head;
+use quorate_route::{Follows, Recorder, STORED_RECEIPT_MAX_BYTES};
 
 use crate::data::clients::client::Session;
 use crate::data::request::call::{Local, log_effects, log_notices};
@@ -18,6 +19,11 @@ pub struct Answered<'a> {
     /// The request as it came; `None` if it has to be encoded again.
     pub raw: Option<&'a [u8]>,
     pub reply: &'a [u8],
+}
+
+/// Keeps a long receipt out of the files.
+pub fn head(receipt: &[u8]) -> Head<'_> {
+    if receipt.len() > STORED_RECEIPT_MAX_BYTES { Head::Aside(receipt) } else { Head::Data(receipt) }
 }
 
 /// As [`log_effects`], with a receipt before the effects.
@@ -41,24 +47,18 @@ pub fn log_command(
     }
     local.stats.dirty.add(local.effects.dirty() as i64);
     recorder.write(reply, Follows::Effects, &mut local.receipt);
-    match raw {
-        Some(raw) if is_verbatim && raw.len() < KEPT_BYTES => {
-            local.receipt.extend_from_slice(raw);
-            local.appender.append(&data.replog, view, db, &local.receipt);
+    let head = head(&local.receipt);
+    let slots = view.locked_slots();
+    let end = match raw {
+        _ if !is_verbatim => data.replog.append_behind(head, slots, local.effects.recorded()),
+        Some(raw) => data.replog.append_behind(head, slots, std::iter::once((db, raw))),
+        None => {
+            let mut wire = Vec::new();
+            quorate_resp::encode_request(&mut wire, args.words());
+            data.replog.append_behind(head, slots, std::iter::once((db, &wire[..])))
         }
-        Some(raw) if is_verbatim => {
-            let end = data.replog.append_behind(&local.receipt, std::iter::once((db, raw)));
-            local.appender.note_append(end);
-        }
-        None if is_verbatim => {
-            quorate_resp::encode_request(&mut local.receipt, args.words());
-            local.appender.append(&data.replog, view, db, &local.receipt);
-        }
-        _ => {
-            let end = data.replog.append_behind(&local.receipt, local.effects.recorded());
-            local.appender.note_append(end);
-        }
-    }
+    };
+    local.appender.note_append(end);
     local.receipt.clear();
     local.receipt.shrink_to(KEPT_BYTES);
 }

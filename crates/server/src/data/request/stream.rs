@@ -18,10 +18,11 @@ use std::time::{Duration, Instant};
 use quorate_commands::Split;
 use quorate_commands::{Args, CommandError, Special};
 use quorate_keyspace::Expiry;
+use quorate_node::reads::RECALL_TEXT;
 use quorate_replication::wire::Request as ToPrimary;
 use quorate_replication::{Input, replica};
 use quorate_resp::{Parsed, RequestParser};
-use quorate_route::{Follows, SEAL_TEXT, follows_record};
+use quorate_route::{Follows, SEAL_TEXT, STORED_RECEIPT_MAX_BYTES, follows_record};
 use quorate_stdx::{Now, Rng};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -69,8 +70,11 @@ pub fn request(thread: &mut Thread, client: &Arc<Client>, words: &[&[u8]], raw: 
     }
     // Each forwarded write has a receipt, which only the log needs.
     if let Some(follows) = follows_record(words) {
-        append(data, &mut session, raw, Matter::of_receipt(follows));
+        append(data, &mut session, raw, Matter::of_receipt(follows, words[1]));
         return Step::Done;
+    }
+    if let [b"PING", RECALL_TEXT] = words {
+        data.read_leases.give_up(data);
     }
     let args = Args::new(words);
     match dispatch::resolve(args) {
@@ -259,18 +263,20 @@ pub enum Matter {
 }
 
 impl Matter {
-    /// The files keep the receipts of writes, so that a restart leaves no gap between them.
-    fn of_receipt(follows: Follows) -> Matter {
+    /// The files keep the short receipts of writes, so that a restart leaves no gap between them.
+    fn of_receipt(follows: Follows, text: &[u8]) -> Matter {
         match follows {
-            Follows::Effects => Matter::Data,
-            Follows::Nothing => Matter::Aside,
+            Follows::Effects if text.len() <= STORED_RECEIPT_MAX_BYTES => Matter::Data,
+            Follows::Effects | Follows::Nothing => Matter::Aside,
         }
     }
 
     pub fn of(command: &Command, args: Args<'_>) -> Matter {
         match command.spec.special {
             Special::Ping if args.get(1).is_some_and(is_record) => Matter::Data,
-            Special::Ping if let Some(follows) = follows_record(args.words()) => Matter::of_receipt(follows),
+            Special::Ping if let Some(follows) = follows_record(args.words()) => {
+                Matter::of_receipt(follows, args.at(1))
+            }
             Special::Ping | Special::ReplConf => Matter::Aside,
             _ if matches!(command.spec.split, Split::Message { .. }) => Matter::Aside,
             Special::Select => Matter::Select,
@@ -390,7 +396,7 @@ pub fn acknowledge(data: &Data, session: &mut Session) {
     }
     upstream.acked_offset = applied;
     let mut request = Vec::new();
-    data.disk.encode(&ToPrimary::Ack { applied, fsynced }, &mut request);
+    data.disk.encode(&ToPrimary::Ack { applied, fsynced }, &[], &mut request);
     let written = (&session.socket).write(&request).unwrap_or(0);
     if written != request.len() {
         // A part of a request must not stand in the stream.

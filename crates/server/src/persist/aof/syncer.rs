@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use quorate_config::Fsync;
 use quorate_keyspace::Member;
+use quorate_stdx::Offset;
 
 use super::space::SpaceWatch;
 use super::{Aof, SHARED_FAULT_WAIT, is_guarded, waits_for_disk};
@@ -41,13 +42,33 @@ struct Syncer {
     space: SpaceWatch,
 }
 
+/// The facts on which WAITAOF and the acknowledgements of a replica depend.
+#[derive(PartialEq, Eq)]
+struct Progress {
+    durable_mark: u64,
+    acknowledgeable: Offset,
+}
+
+impl Progress {
+    fn of(storage: &Storage) -> Progress {
+        let acknowledgeable = storage.commit_point.acknowledgeable_offset(storage, Offset(u64::MAX));
+        Progress { durable_mark: storage.disk.durable_mark(), acknowledgeable }
+    }
+}
+
 impl Syncer {
     fn run(mut self) {
         let storage = Arc::clone(&self.storage);
         let aof = &storage.aof;
+        let mut reported = Progress::of(&storage);
         while !storage.stopping.load(Ordering::Acquire) {
             if aof.marks.follows_log() {
                 self.turn();
+            }
+            let progress = Progress::of(&storage);
+            if progress != reported {
+                reported = progress;
+                storage.drivers().on_disk_moved();
             }
             self.publish_room();
             if aof.failure.lock().is_some() {
@@ -82,6 +103,7 @@ impl Syncer {
         let storage = Arc::clone(&self.storage);
         let aof = &storage.aof;
         let settings = storage.config.load().append_only.clone();
+        let began = Instant::now();
         let mut fine = true;
         if aof.marks.written_mark.load(Ordering::Acquire) < aof.marks.end_mark(&storage.replog) {
             fine = aof.write(&storage);
@@ -105,7 +127,7 @@ impl Syncer {
         } else if fine && is_due && !is_spared {
             self.synced_at = Instant::now();
             fine = aof.sync(&storage);
-            storage.drivers().on_disk_moved();
+            aof.marks.fsync_micros.store(began.elapsed().as_micros() as u64, Ordering::Relaxed);
         }
         self.report(fine);
     }

@@ -106,7 +106,7 @@ fn sample() -> (tempfile::TempDir, Vec<Checkpoint>) {
     note(&["3/b=line\\r\\nline"]);
     first.replog.append_aside(b"*1\r\n$4\r\nPING\r\n");
     let requests = [encoded(&["SET", "c", "3"]), encoded(&["SET", "d", "4"])];
-    first.replog.append_all(requests.iter().map(|request| (Db(3), request.as_slice())));
+    first.replog.append_all(&[], requests.iter().map(|request| (Db(3), request.as_slice())));
     note(&["3/c=3", "3/d=4"]);
     (folder, states)
 }

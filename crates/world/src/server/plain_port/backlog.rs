@@ -30,7 +30,7 @@ impl Rendering {
             starts.push(bytes.len());
             match entry {
                 Entry::Record(record) => bytes.extend_from_slice(record),
-                Entry::Ping | Entry::SlotStates(_) => encode_request(&mut bytes, &["PING"]),
+                Entry::Ping | Entry::Recall | Entry::SlotStates(_) => encode_request(&mut bytes, &["PING"]),
                 Entry::GetAck => encode_request(&mut bytes, &["REPLCONF", "GETACK", "*"]),
                 Entry::Set(_) | Entry::Delete(_) | Entry::Remove { .. } => {
                     if begins_branch {

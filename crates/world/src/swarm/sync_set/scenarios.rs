@@ -292,7 +292,8 @@ fn make_distant(shard: &mut Shard, host: usize) -> Result<(), String> {
 
 /// Distant servers stay members, and writes go on without a pause.
 fn spread_out(shard: &mut Shard, old: usize, new: usize) -> Result<(), String> {
-    let distant = shard.pick(&[old, new]);
+    // One of several replicas that moves away is a slow host, and leaves (`slow_hosts.rs`).
+    let distant = if shard.servers.len() == 2 { shard.pick(&[old, new]) } else { old };
     make_distant(shard, distant)?;
     shard.pass(1000 * MS)?;
     shard.count_anew();

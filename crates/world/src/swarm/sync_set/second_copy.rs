@@ -70,7 +70,7 @@ fn a_leader_that_commits_alone_is_caught() {
 }
 
 /// Three servers and two witnesses, so that the leader keeps its majority without its replicas.
-fn store(bug: Option<Bug>) -> Result<Shard, String> {
+pub(super) fn store(bug: Option<Bug>) -> Result<Shard, String> {
     let mut world = World::new(Rng::new(7), 0, bug, false);
     world.env.net.delay = Delay { least: 200, jitter: 200 };
     let settings = Settings { policy: STORE, backlog: 10_000, ..Settings::default() };
@@ -82,7 +82,7 @@ fn store(bug: Option<Bug>) -> Result<Shard, String> {
     Ok(shard)
 }
 
-fn serves_within(shard: &mut Shard, time: u64) -> Result<bool, String> {
+pub(super) fn serves_within(shard: &mut Shard, time: u64) -> Result<bool, String> {
     shard.count_anew();
     shard.watch(time, |shard| shard.history().is_served())
 }

@@ -2,7 +2,8 @@
 //! sync set have them (`sync-replication`). CLIENT SYNC-REPLICATION changes the latter for one client.
 //!
 //! The replies of a turn wait for the replication log up to the end of that turn. Replies to writes wait because they
-//! promise durability. Replies to reads wait because they may show writes that can still be lost.
+//! promise durability. Replies to reads wait because they may show writes that can still be lost. A read of known keys waits only for the
+//! last write to their slots (`request/shown.rs`).
 //!
 //! This is the one exit for everything that depends on data. All output of a turn passes [`Worker::hold_replies`] before it is
 //! written: replies, messages, the last output of a connection that closes, and messages for the cluster bus. Output is
@@ -11,14 +12,13 @@
 //! A client that waits is not served meanwhile, and its next requests stay in its buffer. So its replies keep their
 //! order, and a client that sends without pause is answered once per fsync or acknowledgement.
 
-use std::cell::LazyCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use quorate_cluster::packet::Published;
 use quorate_replication::{Input, primary};
 use quorate_resp::{Protocol, Reply, parse_reply};
-use quorate_stdx::{Mono, Offset};
+use quorate_stdx::Mono;
 
 use crate::data::clients::client::{Blocked, Closing, Excess, PeerSide, Session};
 use crate::data::clients::durability::Held;
@@ -58,12 +58,10 @@ impl Worker {
         if !self.thread.local.bus_messages.is_empty() {
             self.hold_messages(&data, role_changes);
         }
-        let unsynced_mark = disk_mark_to_await(&data).filter(|mark| !data.disk.allows_replies_at(*mark));
+        let log_end = data.replog.end();
         let waits_by_default = data.commit_point.is_on();
         let may_wait = self.may_await_replicas();
-        // A turn without such replies must not count as a use of the lease.
-        let uncommitted_end = LazyCell::new(|| end_to_await(&data));
-        if self.clients_to_write.is_empty() || (unsynced_mark.is_none() && !may_wait) {
+        if self.clients_to_write.is_empty() || (data.disk.unsynced_mark(log_end).is_none() && !may_wait) {
             return;
         }
         let now = data.mono();
@@ -80,9 +78,12 @@ impl Worker {
             }
             // A reply without data may be part of what the replicas need to come back.
             let awaits_replicas = may_wait && session.durability.awaits_replicas(waits_by_default);
-            let commit_offset = if awaits_replicas { *uncommitted_end } else { None };
+            let awaits_commit = awaits_replicas || (waits_by_default && awaits_readers(&data, &session, now));
+            let end = session.durability.awaited_end(log_end);
+            let is_uncommitted = awaits_commit && !data.commit_point.may_show_log(&data, end);
+            let commit_offset = is_uncommitted.then_some(end);
             // Nor does it wait for the disk: a late vote lets a lease expire, and operators must be able to ask about a hung disk.
-            let disk_mark = if session.durability.awaits_disk() { unsynced_mark } else { None };
+            let disk_mark = if session.durability.awaits_disk() { data.disk.unsynced_mark(end) } else { None };
             let must_wait = disk_mark.is_some() || commit_offset.is_some();
             let closes_now = session.closing == Some(Closing::Now);
             if must_wait && closes_now {
@@ -113,56 +114,55 @@ impl Worker {
             // Without `sync-replication`, replicas acknowledge writes only once a second by themselves.
             data.drivers().submit(Input::Primary(primary::Input::AcksWanted));
         }
-        self.await_release(unsynced_mark);
+        self.await_release();
     }
 
     /// Holds this turn's messages for the cluster bus back. Drops them if our role has changed during the turn.
     fn hold_messages(&mut self, data: &Data, role_changes: u64) {
-        let disk_mark = disk_mark_to_await(data);
+        let disk_mark = data.disk.unsynced_mark(data.replog.end());
         let output_len = 0;
         let held = data.commit_point.hold(data.mono(), disk_mark, Some(data.replog.end()), output_len);
         let messages = std::mem::take(&mut self.thread.local.bus_messages);
         if role_changes == data.commit_point.role_changes() {
             self.held_messages.push_back(TurnMessages { held, messages });
-            self.await_release(disk_mark);
+            self.await_release();
         }
     }
 
-    /// Arranges that this thread hears when replies can be sent. `disk_mark` is the last one that they wait for.
-    fn await_release(&mut self, disk_mark: Option<u64>) {
+    /// Arranges that this thread hears when replies can be sent.
+    fn await_release(&mut self) {
         self.thread.local.stats.gauges.held.set(self.held_clients.len() as i64);
         if self.held_clients.is_empty() && self.held_messages.is_empty() {
             return;
         }
-        let data = Arc::clone(&self.thread.data);
-        let worker = self.thread.local.worker;
         let may_wait = self.may_await_replicas();
+        let Thread { data, presence, local, .. } = &mut self.thread;
         if may_wait {
-            data.commit_point.add_waiting_worker(worker);
+            data.commit_point.add_waiting_worker(local.worker);
         }
-        let is_on_disk = match disk_mark {
-            Some(disk_mark) => !data.disk.await_durable(worker, disk_mark),
-            None => false,
-        };
-        // The disk or a replica may have caught up since the replies were held. No mail would tell us: it was sent
-        // before this thread was on the list.
-        if (is_on_disk || may_wait) && self.can_release() {
-            data.mail(worker, Mail::Durable);
+        // Our disk is usually quicker than the replicas, so it wakes this thread only for replies that wait for nothing else.
+        let of_messages = self.held_messages.front().map(|turn| Some(turn.held));
+        let of_clients = self.held_clients.iter().map(|client| presence.session(client).durability.held);
+        let mut least_mark = None;
+        for held in of_messages.into_iter().chain(of_clients) {
+            let mark = match held {
+                Some(held) if data.commit_point.has_lost_role(held) => 0,
+                Some(Held { commit_offset: Some(end), .. }) if !data.commit_point.may_show_log(data, end) => continue,
+                Some(held) => held.disk_mark.unwrap_or(0),
+                None => 0,
+            };
+            least_mark = Some(least_mark.map_or(mark, |least: u64| least.min(mark)));
+        }
+        let Some(mark) = least_mark else { return };
+        let must_wait = data.disk.await_durable(local.worker, mark);
+        if !must_wait {
+            // The mail of the disk or of a replica was sent before this thread was on the list.
+            data.mail(local.worker, Mail::Durable);
         }
     }
 
-    fn can_release(&mut self) -> bool {
-        let Thread { data, presence, .. } = &mut self.thread;
-        let is_decided = |held: Held| data.commit_point.judge(data, held) != Fate::Wait;
-        if self.held_messages.front().is_some_and(|turn| is_decided(turn.held)) {
-            return true;
-        }
-        self.held_clients.iter().any(|client| presence.session(client).durability.held.is_none_or(is_decided))
-    }
-
-    /// Sends the messages for the cluster bus that need not wait any more, and drops those of an unknown outcome. Returns the
-    /// last mark that the others wait for.
-    fn release_messages(&mut self) -> Option<u64> {
+    /// Sends the messages for the cluster bus that need not wait any more, and drops those of an unknown outcome.
+    fn release_messages(&mut self) {
         let data = &self.thread.data;
         while let Some(TurnMessages { held, messages }) = self.held_messages.front() {
             match data.commit_point.judge(data, *held) {
@@ -176,7 +176,6 @@ impl Worker {
             }
             self.held_messages.pop_front();
         }
-        self.held_messages.back().and_then(|turn| turn.held.disk_mark)
     }
 
     /// Sends the replies that need not wait any more.
@@ -184,7 +183,7 @@ impl Worker {
     pub(super) fn release_held_replies(&mut self) {
         let data = Arc::clone(&self.thread.data);
         let now = data.mono();
-        let mut last_disk_mark = self.release_messages();
+        self.release_messages();
         for client in std::mem::take(&mut self.held_clients) {
             if !self.thread.net.clients.contains(client.id) {
                 continue;
@@ -195,9 +194,6 @@ impl Worker {
             let mut later_output = Vec::new();
             match held.map(|held| data.commit_point.judge(&data, held)) {
                 Some(Fate::Wait) => {
-                    let disk_mark = held.and_then(|held| held.disk_mark);
-                    // `None` is less than any mark.
-                    last_disk_mark = last_disk_mark.max(disk_mark);
                     let is_open = match session.output_excess {
                         Excess::None => true,
                         Excess::Soft(_) | Excess::Fatal => self.enforce_limits(&client),
@@ -239,7 +235,7 @@ impl Worker {
                 }
             }
         }
-        self.await_release(last_disk_mark);
+        self.await_release();
     }
 }
 
@@ -252,15 +248,15 @@ fn count_wait(stats: &Statistics, session: &Session, held: Held, now: Mono) {
     stats.commit_waits.record(wait, session.command_count.saturating_sub(session.durability.cleared_commands));
 }
 
-/// The mark of the log's end, if replies wait for the disk.
-fn disk_mark_to_await(data: &Data) -> Option<u64> {
-    data.disk.holds_replies_back().then(|| data.disk.end_mark(&data.replog))
-}
-
-/// The end of the log, if replies that show it must still wait for replicas or for the lease.
-fn end_to_await(data: &Data) -> Option<Offset> {
-    let end = data.replog.end();
-    if data.commit_point.may_show_log(data, end) { None } else { Some(end) }
+/// Whether the write of a client with CLIENT SYNC-REPLICATION OFF waits all the same, because a member could answer a read without it.
+fn awaits_readers(data: &Data, session: &Session, now: Mono) -> bool {
+    let durability = &session.durability;
+    let may_confirm_write = durability.shows_data || durability.earlier_replies_wait.is_some();
+    let is_uncommitted = || data.commit_point.committed_offset().is_some_and(|upto| upto < session.last_write_end);
+    if !may_confirm_write || !is_uncommitted() {
+        return false;
+    }
+    data.read_leases.on_unconfirmed_write(now)
 }
 
 /// Ends the connection of a client that has asked a primary, if this server has become a replica and doesn't relay it.

@@ -58,38 +58,15 @@ impl Worker {
         }
     }
 
-    /// Acknowledges the applied part of the stream. With `appendfsync always`, the part on disk follows later.
+    /// Acknowledges the applied part of the stream. With `appendfsync always`, the syncing thread does so after its fsync.
     #[cold]
     fn acknowledge(&mut self, client: &Arc<Client>) {
         let data = &self.thread.data;
-        stream::acknowledge(data, &mut self.thread.presence.session(client));
-        if data.disk.holds_replies_back() {
-            self.primary_to_ack = Some(Arc::clone(client));
-            data.drivers().write_log();
-            let disk_mark = data.disk.end_mark(&data.replog);
-            let must_wait = data.disk.await_durable(self.thread.local.worker, disk_mark);
-            if !must_wait {
-                self.acknowledge_durable();
-            }
+        if data.disk.unsynced_mark(data.replog.end()).is_some() {
+            data.disk.wake_syncer();
+        } else {
+            stream::acknowledge(data, &mut self.thread.presence.session(client));
         }
-    }
-
-    /// Acknowledges the part of the stream that has come to disk.
-    pub(super) fn acknowledge_durable(&mut self) {
-        let is_connected = |client: &mut Arc<Client>| self.thread.net.clients.contains(client.id);
-        let Some(client) = self.primary_to_ack.take_if(is_connected) else {
-            return;
-        };
-        let data = &self.thread.data;
-        let disk_mark = data.disk.end_mark(&data.replog);
-        if !data.disk.allows_replies_at(disk_mark) {
-            let must_wait = data.disk.await_durable(self.thread.local.worker, disk_mark);
-            if must_wait {
-                self.primary_to_ack = Some(Arc::clone(&client));
-            }
-        }
-        // This comes last. Otherwise no acknowledgement would follow an fsync that has ended in between.
-        stream::acknowledge(data, &mut self.thread.presence.session(&client));
     }
 
     /// Applies the next requests that wait, about [`PIECE_BYTES`]. Returns the number of bytes applied.

@@ -2,15 +2,18 @@
 
 use std::sync::Arc;
 
-use quorate_commands::Origin;
-use quorate_keyspace::Scope;
+use quorate_commands::{Origin, Special};
+use quorate_keyspace::{Scope, SlotSet};
+use quorate_replog::LastWrites;
 
 use super::{Step, is_queued, needs_exclusive, queue};
-use crate::data::clients::client::Client;
+use crate::data::clients::client::{Client, Session};
 use crate::data::clients::sessions::SessionMut;
 use crate::data::network::thread::{OnBusyScript, Thread};
 use crate::data::request::call::{Access, After, Cx, Parts, Request};
-use crate::data::request::stream;
+use crate::data::request::{route, stream};
+use crate::data::state::Data;
+use crate::data::table::Runner;
 
 /// Applies one request of our primary's stream and appends it to the replication log. No gate can refuse it. It is
 /// postponed if a busy script is in the way.
@@ -57,6 +60,9 @@ pub fn apply(
         stream::append(data, &mut session, raw, stream::Matter::of(command, args));
         return Step::Done;
     }
+    if let Some(last_writes) = data.replog.last_writes() {
+        note_write(data, last_writes, &session, request);
+    }
     let scope = &Scope { expiry: stream::EXPIRY, rng: scope.rng.clone(), acting: scope.acting.clone(), ..*scope };
     let mut replies = Vec::new();
     let mut cx = Cx {
@@ -96,4 +102,22 @@ pub fn apply(
     }
     stream::append(data, &mut session, raw, stream::Matter::of(command, args));
     Step::Done
+}
+
+/// Notes a write before it is applied, because it enters the log only after its slots are unlocked.
+#[inline(never)]
+fn note_write(data: &Data, last_writes: &LastWrites, session: &Session, request: Request<'_>) {
+    let Request { command, args, raw, .. } = request;
+    let special = command.spec.special;
+    if matches!(special, Special::Multi | Special::Ping) || stream::Matter::of(command, args) != stream::Matter::Data {
+        return;
+    }
+    let names_its_keys = matches!(command.runner, Runner::Data(_)) || special == Special::Exec;
+    let slots = if names_its_keys && !needs_exclusive(session, command, args) {
+        route::slots_of(session, command, args)
+    } else {
+        SlotSet::None
+    };
+    let queued_len = session.upstream.as_ref().map_or(0, |upstream| upstream.open_transaction.len());
+    last_writes.note(slots.as_slice(), data.replog.end().advance(queued_len + raw.map_or(0, <[u8]>::len)));
 }

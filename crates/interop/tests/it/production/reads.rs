@@ -1,0 +1,210 @@
+//! Each host of a store answers reads from its own memory, and none is stale. `QUORATE_RUNS` repeats the histories.
+
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+
+use quorate_client::Client;
+use quorate_interop::harness::{Lan, are_possible};
+use quorate_interop::{Talk as _, Traffic, await_that, binary, pause, shown};
+use quorate_stdx::Rng;
+
+use super::Shop;
+
+const COUNTERS: usize = 16;
+
+fn try_connect(network: &str, password: &str, host: u8, port: u16, limit: Duration) -> Option<Client> {
+    let mut client = Client::connect(format!("{network}.{host}:{port}").parse().unwrap(), limit).ok()?;
+    (shown(&client.call(&["AUTH", password]).ok()?) == "OK").then_some(client)
+}
+
+impl Shop {
+    fn await_shards(&self, count: usize) {
+        await_that("each shard has a sync set of 3", || {
+            let status = self.run(binary(), "status #.1:6380");
+            status.is_ok() && status.out.matches("sync set of 3").count() == count
+        });
+    }
+}
+
+/// Whether the client's own host answers this request.
+fn is_local(client: &mut Client, request: &str) -> bool {
+    let before = client.figure("plain_replica_reads");
+    client.reply(request);
+    client.figure("plain_replica_reads") > before
+}
+
+#[track_caller]
+fn await_local(client: &mut Client, request: &str) {
+    await_that(&format!("a replica answers {request}"), || is_local(client, request));
+}
+
+#[test]
+fn a_replica_answers_only_reads_that_the_primary_need_not_see() {
+    let shop = Shop::unencrypted(80);
+    let [primary, replica, _] = shop.unencrypted_roles();
+    let mut at_primary = shop.client_at(primary, 6379);
+    let client = &mut shop.client_at(replica, 6379);
+    client.ask("SET text 1 EX 1000; HSET hash field 1; ZADD scores 1 a");
+    for request in ["GET text", "MGET text missing", "HGETALL hash", "ZRANGE scores 0 -1"] {
+        await_local(client, request);
+    }
+    client.ask(&format!("HSET wide field {0}; SADD names {0}", "v".repeat(100)));
+    await_local(client, "HGET wide field");
+    for request in ["HGETALL wide", "SMEMBERS names", "PTTL text", "HSCAN hash 0", "TOUCH text"] {
+        assert!(!is_local(client, request), "{request}");
+    }
+    for (begin, end) in [("WATCH text", "UNWATCH"), ("CLIENT TRACKING ON", "CLIENT TRACKING OFF")] {
+        client.order(begin);
+        assert!(!is_local(client, "GET text"), "{begin}");
+        client.order(end);
+    }
+    client.ask("SET brief 1 PX 900; HPEXPIRE hash 900 FIELDS 1 field");
+    await_that("both expire, and only the primary says when", || {
+        let is_any_local = is_local(client, "GET brief") && is_local(client, "HGET hash field");
+        let is_gone = at_primary.ask("EXISTS brief hash") == "0";
+        assert!(is_gone || !is_any_local);
+        is_gone
+    });
+    for (name, value, before) in
+        [("plain-replica-reads", "no", "yes"), ("maxmemory-policy", "allkeys-lru", "noeviction")]
+    {
+        client.order(&format!("CONFIG SET {name} {value}"));
+        assert!(!is_local(client, "GET text"), "{name}");
+        client.order(&format!("CONFIG SET {name} {before}"));
+        await_local(client, "GET text");
+    }
+
+    client.fill(1, (0..50).map(|_| "STRLEN text".to_owned()));
+    await_that("INFO counts all reads", || at_primary.ask("INFO commandstats").contains("strlen:calls=50,"));
+    let mut monitor = shop.client_at(primary, 6379);
+    monitor.order("MONITOR");
+    client.order("SET other 1");
+    client.ask("GET text");
+    while !monitor.hear().ends_with(r#""GET" "text""#) {}
+    drop(monitor);
+
+    await_local(client, "GET text");
+    at_primary.order("CLIENT SYNC-REPLICATION OFF");
+    shop.client_at(replica, 6380).order("CLIENT PAUSE 50 WRITE");
+    at_primary.order("SET text unconfirmed");
+    assert_eq!(client.ask("GET text"), "unconfirmed");
+}
+
+#[test]
+fn a_value_that_was_only_read_reaches_no_disk_and_a_healthy_store_frees_its_backlog() {
+    let shop = Shop::unencrypted(81);
+    let hosts @ [primary, replica, _] = shop.unencrypted_roles();
+    let mut client = shop.client_at(replica, 6379);
+    let value = "v".repeat(1_000_000);
+    client.ask_words(&["SET", "large", &value]);
+    for _ in 0..50 {
+        assert_eq!(client.ask("GETEX large EX 1000").len(), value.len());
+    }
+    assert!(shop.client_at(primary, 6380).figure("master_repl_offset") > 50_000_000);
+    for host in hosts {
+        let mut node = shop.client_at(host, 6380);
+        assert!(node.figure("aof_current_size") < 2_000_000);
+        await_that("the backlog shrinks", || node.figure("mem_replication_backlog") < 36_000_000);
+    }
+}
+
+/// Clients at each host count and read. Each reply must be at least as great as all that had come before its request.
+fn play_history(seed: u64) {
+    let mut shop = Shop::new(82);
+    shop.network = Lan::ip(0).to_string().rsplit_once('.').unwrap().0.to_owned();
+    shop.network_threads = "2";
+    let lan = Lan::create(7).unwrap();
+    shop.init("--no-tls --hosts #.1 #.2 #.3");
+    let start = |shop: &mut Shop, host: u8| lan.within(usize::from(host) - 1, || shop.start(host)).unwrap();
+    for host in 1..=3 {
+        start(&mut shop, host);
+    }
+    let network = shop.network.clone();
+    let password = shop.password();
+    let shown_counts = [(); COUNTERS].map(|()| AtomicU64::new(0));
+    let client = |number: usize, traffic: &Traffic| {
+        let connect = || try_connect(&network, &password, 1 + number as u8 % 3, 6379, Duration::from_secs(2));
+        let dice = Rng::new(seed * 100 + number as u64);
+        lan.within(6, || count_and_read(traffic, connect, dice, number < 3, &shown_counts)).unwrap();
+    };
+    let faults = |traffic: &Traffic| {
+        let mut dice = Rng::new(seed);
+        for fault in ["cut", "pause", "handover", "cut", "add"] {
+            let hosts = lan.within(6, || shop.unencrypted_roles()).unwrap();
+            let local_reads =
+                || lan.within(6, || shop.client_at(hosts[1], 6380).figure("plain_replica_reads")).unwrap();
+            let before = local_reads();
+            await_that("a replica answers reads", || local_reads() > before + 20);
+            let victim = hosts[dice.below(2) as usize];
+            let own = usize::from(victim) - 1;
+            let ends = Vec::from_iter((0..3).filter(|it| *it != own).flat_map(|other| [(own, other), (other, own)]));
+            match fault {
+                "cut" => {
+                    lan.cut(&ends).unwrap();
+                    traffic.await_steps(60);
+                    lan.mend(&ends).unwrap();
+                }
+                "pause" => {
+                    shop.servers[&victim].signal("-STOP");
+                    traffic.await_steps(60);
+                    shop.servers[&victim].signal("-CONT");
+                }
+                "handover" => drop(lan.within(6, || shop.client_at(hosts[2], 6380).ask("CLUSTER FAILOVER"))),
+                _ => {
+                    lan.within(6, || shop.init("--add #.4 #.5 #.6")).unwrap();
+                    for host in 4..=6 {
+                        start(&mut shop, host);
+                    }
+                    lan.within(6, || shop.await_shards(2)).unwrap();
+                    let has_keys = |host| {
+                        lan.within(6, || shop.client_at(host, 6380).ask("INFO keyspace")).unwrap().contains("db0")
+                    };
+                    await_that("counters have moved", || (1..=6).all(has_keys));
+                }
+            }
+            traffic.await_steps(60);
+        }
+    };
+    Traffic::during(9, client, faults);
+}
+
+/// A step is an acknowledged write. A read of an uncommitted count shows when a later reply is smaller.
+fn count_and_read(
+    traffic: &Traffic,
+    connect: impl Fn() -> Option<Client>,
+    mut dice: Rng,
+    writes: bool,
+    shown_counts: &[AtomicU64],
+) {
+    let mut connection = None;
+    while traffic.goes_on() {
+        pause();
+        let Some(mut client) = connection.take().or_else(&connect) else { continue };
+        let counter = dice.below(COUNTERS as u64) as usize;
+        let floor = shown_counts[counter].load(SeqCst) + u64::from(writes);
+        let command = if writes { "INCR" } else { "GET" };
+        let Ok(reply) = client.call(&[command, &format!("count{counter}")]) else { continue };
+        connection = Some(client);
+        let count = match reply {
+            quorate_client::Reply::Error(_) => continue,
+            quorate_client::Reply::Null => 0,
+            reply => shown(&reply).parse().unwrap(),
+        };
+        assert!(count >= floor, "{command} of counter {counter} shows {count}, and not at least {floor}");
+        shown_counts[counter].fetch_max(count, SeqCst);
+        if writes {
+            traffic.step();
+        }
+    }
+}
+
+#[test]
+fn no_host_shows_an_old_count_through_cuts_pauses_a_handover_and_a_new_shard() {
+    if !are_possible() {
+        return;
+    }
+    let runs = std::env::var("QUORATE_RUNS").map_or(1, |runs| runs.parse().unwrap());
+    for seed in 0..runs {
+        play_history(seed);
+    }
+}

@@ -1,0 +1,30 @@
+//! A host whose disk stays slow first gives up its role, and then its place in the sync set.
+
+use quorate_interop::{Talk as _, await_that};
+
+use super::Shop;
+
+#[test]
+fn a_primary_with_a_slow_disk_hands_over_and_stays_out_until_it_keeps_up() {
+    let mut shop = Shop::new(83);
+    shop.init("--no-tls --hosts #.1 #.2 #.3");
+    for host in 1..=3 {
+        shop.configure(&format!("shop/#.{host}"), "enable-debug-command yes");
+        shop.start(host);
+    }
+    let [slow, replica, other] = shop.unencrypted_roles();
+    let mut client = shop.client_at(replica, 6379);
+    let mut count = 0;
+    let mut write_until = |what: &str, members: &str| {
+        await_that(what, || {
+            count += 1;
+            assert_eq!(client.ask("INCR count"), count.to_string());
+            [replica, other].into_iter().any(|host| shop.client_at(host, 6380).info("sync_repl_members") == members)
+        });
+    };
+    shop.client_at(slow, 6380).order("DEBUG AOF-FLUSH-SLEEP 100000");
+    write_until("another host leads", "3");
+    write_until("the slow host is out", "2");
+    shop.client_at(slow, 6380).order("DEBUG AOF-FLUSH-SLEEP 0");
+    write_until("it is back", "3");
+}

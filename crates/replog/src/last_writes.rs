@@ -1,0 +1,47 @@
+//! The end of the last write to each slot. A reply that shows only some slots need not wait for the commit of later writes.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use quorate_keyspace::{SLOTS, Slot};
+use quorate_stdx::Offset;
+
+/// A write is noted before its slots are unlocked, and a reader looks after it has locked them. These locks order the accesses.
+pub struct LastWrites {
+    by_slot: Box<[AtomicU64]>,
+    /// The last write that counts for every slot.
+    of_all: AtomicU64,
+}
+
+impl LastWrites {
+    pub(crate) fn new() -> LastWrites {
+        LastWrites { by_slot: (0..SLOTS).map(|_| AtomicU64::new(0)).collect(), of_all: AtomicU64::new(0) }
+    }
+
+    /// Notes a write that ends at `end`. Without `slots`, it counts for all.
+    pub fn note(&self, slots: &[Slot], end: Offset) {
+        if slots.is_empty() {
+            self.of_all.fetch_max(end.0, Ordering::Relaxed);
+        }
+        for slot in slots {
+            self.by_slot[slot.index()].store(end.0, Ordering::Relaxed);
+        }
+    }
+
+    /// The end of the last write that a read of these slots could show.
+    #[inline]
+    pub fn end_of(&self, slots: &[Slot]) -> Offset {
+        let mut end = self.of_all.load(Ordering::Relaxed);
+        for slot in slots {
+            end = end.max(self.by_slot[slot.index()].load(Ordering::Relaxed));
+        }
+        Offset(end)
+    }
+
+    /// Another history begins, whose data end at `end`.
+    pub(crate) fn restart_at(&self, end: Offset) {
+        self.of_all.store(end.0, Ordering::Relaxed);
+        for slot_end in &self.by_slot {
+            slot_end.store(0, Ordering::Relaxed);
+        }
+    }
+}
