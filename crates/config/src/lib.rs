@@ -54,7 +54,7 @@ pub use directives::snapshots::{SaveRule, Snapshots};
 pub use directives::testing::Testing;
 pub use directives::tls::{ClientAuthentication, Tls};
 pub use line::quoted;
-pub use page::{page, reference};
+pub use page::reference;
 pub use parse::{Kept, Loaded, Mode, ParseError, Place, Rename, Source, load};
 pub use profile::Profile;
 pub use quantity::parse_memory;

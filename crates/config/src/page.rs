@@ -1,4 +1,4 @@
-//! Generates docs/directives.md and docs/configuration.md from the tables, so that the pages always agree with them.
+//! Generates docs/configuration.md from the tables, so that the page always agrees with them.
 
 use std::fmt::Write as _;
 
@@ -7,40 +7,14 @@ use crate::directives::{self, OTHER_DEFAULTS};
 use crate::quantity::{Bounds, INT, LONG, Notation};
 use crate::spec::{Flags, Form, Kind, Meaning, Origin, Spec};
 
-pub fn page() -> String {
-    let mut page = String::from(
-        "# Directives that differ from Redis\n\n\
-         Quorate obeys every directive of Redis 8.8 and Valkey 9.1 that is not listed here. This page is generated\n\
-         from the tables in `crates/config/src/directives/`.\n",
-    );
-    section(
-        &mut page,
-        "Accepted without effect",
-        "The server checks and keeps the values of these directives, but they change nothing.",
-        |spec| matches!(spec.meaning, Meaning::Accepted(_)) && spec.origin == Origin::Redis,
-    );
-    section(
-        &mut page,
-        "Not yet in effect",
-        "The server checks and keeps the values. They will take effect in a later version of Quorate.",
-        |spec| matches!(spec.meaning, Meaning::ToCome(_)),
-    );
-    section(
-        &mut page,
-        "From later versions of Redis, or from Valkey, without effect",
-        "The server accepts these directives, so that it can load the configuration files of such servers.",
-        |spec| matches!(spec.meaning, Meaning::Accepted(_)) && spec.origin == Origin::Later,
-    );
-    page.push_str("\n## Other defaults\n\n| directive | Redis | Quorate | why |\n| --- | --- | --- | --- |\n");
+fn other_defaults() -> String {
+    let mut page =
+        String::from("\n## Other defaults\n\n| directive | Redis | Quorate | why |\n| --- | --- | --- | --- |\n");
     let defaults = Config::default();
     for other in OTHER_DEFAULTS {
         let spec = directives::find(other.name.as_bytes()).expect("the list names directives");
         let here = String::from_utf8_lossy(&spec.get(&defaults)).into_owned();
         let _ = writeln!(page, "| `{}` | `{}` | `{here}` | {} |", other.name, other.redis, other.why);
-    }
-    page.push_str("\n## Only in Quorate\n\n| directive | default | meaning |\n| --- | --- | --- |\n");
-    for spec in directives::all().filter(|spec| spec.origin == Origin::Quorate) {
-        let _ = writeln!(page, "| `{}` | {} | {} |", spec.name, default(spec, &defaults), spec.summary());
     }
     page
 }
@@ -52,7 +26,7 @@ server runs, unless it *needs a restart*. Sentinels have [further directives](se
 
 - A size in bytes may have a unit: `k`, `m` and `g` are powers of 1000, and `kb`, `mb` and `gb` are powers of 1024.
 - A range includes both ends. Further names of a directive stand below its first one.
-- [Directives that differ from Redis](directives.md) lists other defaults, and all directives without an effect.
+- Quorate obeys every directive of Redis 8.8 and Valkey 9.1 that is not marked *No effect*. A few have [other defaults](#other-defaults).
 
 This page is generated from the tables in `crates/config/src/directives/`.
 ";
@@ -83,7 +57,7 @@ pub fn reference() -> String {
             let _ = writeln!(page, "| {} | {values} | {default} | {} |", names.join("<br>"), meaning(spec));
         }
     }
-    page + STATEMENTS
+    page + STATEMENTS + &other_defaults()
 }
 
 /// The values that the parser accepts, with their unit.
@@ -149,15 +123,6 @@ fn meaning(spec: &Spec) -> String {
     }
 }
 
-fn section(page: &mut String, title: &str, text: &str, is_listed: fn(&Spec) -> bool) {
-    let _ = write!(page, "\n## {title}\n\n{text}\n\n| directive | why |\n| --- | --- |\n");
-    for spec in directives::all().filter(|spec| is_listed(spec)) {
-        if let Meaning::Accepted(why) | Meaning::ToCome(why) = spec.meaning {
-            let _ = writeln!(page, "| `{}` | {why} |", spec.name);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -166,14 +131,12 @@ mod tests {
 
     #[test]
     fn the_generated_pages_say_what_the_tables_say() {
-        for (name, page) in [("directives.md", page()), ("configuration.md", reference())] {
-            let path = format!("{}/../../docs/{name}", env!("CARGO_MANIFEST_DIR"));
-            if std::env::var_os("UPDATE_DOCS").is_some() {
-                std::fs::write(&path, &page).unwrap();
-            }
-            let written = std::fs::read_to_string(&path).unwrap();
-            assert!(written == page, "docs/{name} is out of date: run {UPDATE}");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
+        if std::env::var_os("UPDATE_DOCS").is_some() {
+            std::fs::write(path, reference()).unwrap();
         }
+        let written = std::fs::read_to_string(path).unwrap();
+        assert!(written == reference(), "docs/configuration.md is out of date: run {UPDATE}");
     }
 
     #[test]
