@@ -96,7 +96,8 @@ groups:
           description: "It uses sync-replication, but is alone in its sync set. The loss of this server would lose data."
       - alert: RedisMemoryNearlyFull
         expr: >-
-          redis_memory_used_bytes / (redis_memory_max_bytes > 0) > 0.9
+          (redis_memory_used_bytes - redis_mem_not_counted_for_eviction_bytes or redis_memory_used_bytes)
+          / (redis_memory_max_bytes > 0) > 0.9
           and on (instance) redis_instance_info{maxmemory_policy="noeviction"}
         for: 10m
         labels: { severity: warning }

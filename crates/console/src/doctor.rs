@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use quorate_access::{TARGET_HELP, Target, discovery};
-use quorate_topology::{Problem, Topology};
+use quorate_topology::{Problem, State, Topology};
 use serde_json::{Value, json};
 
 use self::cause::{Cause, time};
@@ -77,7 +77,8 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
     let login = watch.login();
     let mut topology = watch.explorer().topology().clone();
     let mut servers = Vec::new();
-    let mut gaps = Vec::new();
+    let unasked = topology.nodes.values().filter(|node| node.state == State::Unknown);
+    let mut gaps = Vec::from_iter(unasked.map(|node| format!("{}: no answer in time (see --timeout)", node.address)));
     let scan_time = if options.all_keys { Duration::MAX } else { Duration::from_secs(1) };
     for result in discovery::visit_all(&addresses, |node| Examination::take(node, login, options.duration, scan_time)) {
         match result {
@@ -162,7 +163,7 @@ impl Diagnosis {
                     plain(&topology.name(&first.node))
                 )
             }
-            (None, 0) => text + "no cause found in the servers\n",
+            (None, 0) => text + "no cause found in the servers; quorate events shows what happened earlier\n",
             (None, count) => text + &format!("no cause of slowness found, but {}\n", counted(count as u64, "problem")),
         }
     }

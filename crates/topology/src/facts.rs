@@ -470,11 +470,12 @@ fn complaints(info: &Info) -> Vec<String> {
     if info.get("disk_status").is_some_and(|status| status != "ok") {
         complaints.push(crate::disk::HANGS.to_owned());
     }
-    let used = info.number("used_memory");
+    let used = info.number("used_memory").saturating_sub(info.number("mem_not_counted_for_evict"));
     let most = info.number("maxmemory");
     // A cache that evicts keys is always nearly full.
     if most > 0 && used > most / 10 * 9 && info.get("maxmemory_policy") == Some("noeviction") {
-        complaints.push("it uses more than 90 % of maxmemory, and evicts no keys".to_owned());
+        let advice = "Delete keys, raise maxmemory, or add a shard";
+        complaints.push(format!("it uses more than 90 % of maxmemory, and evicts no keys. {advice}"));
     }
     if info.number("sync_repl_members") == 1 {
         complaints.push("no replica has its acknowledged writes: it is alone in its sync set".to_owned());

@@ -103,7 +103,8 @@ impl Topology {
             }
         }
         // Another problem explains more, and a node that is away would count as a copy.
-        if found.is_healthy() {
+        let has_asked_all = self.nodes.values().all(|node| node.state != crate::State::Unknown);
+        if found.is_healthy() && has_asked_all {
             for danger in groups.iter().filter_map(|group| self.danger(group)) {
                 found.add(danger.verdict, danger.node.as_ref(), danger.text);
             }

@@ -21,9 +21,7 @@ const FEWEST_RESENT: u64 = 3;
 pub(super) fn causes(topology: &Topology, servers: &[Examination]) -> Vec<Cause> {
     let mut causes = Vec::from_iter(servers.iter().filter_map(processor));
     // A process that waits for a processor also answers pings late.
-    let is_prompt = |server: &&Examination| {
-        causes.iter().all(|cause| cause.node != server.address || cause.kind != Kind::Throttled)
-    };
+    let is_prompt = |server: &&Examination| causes.iter().all(|cause| cause.node != server.address);
     let prompt = Vec::from_iter(servers.iter().filter(is_prompt));
     causes.extend(network(topology, &prompt));
     causes.extend(servers.iter().filter_map(swap));

@@ -119,8 +119,12 @@ fn costly_command(server: &Examination) -> Option<Cause> {
         .into_iter()
         .filter(|calls| calls.micros / calls.count >= 1000)
         .max_by_key(|calls| calls.micros)?;
-    let share = percent(calls.micros, server.period.as_micros() as u64);
-    let each = time(calls.micros / calls.count);
+    // The time of a call includes that in which its thread waited for a processor.
+    let waiting = server.grown("network_threads_waiting_usec");
+    let waiting_share = percent(waiting, waiting.saturating_add(server.grown("network_threads_running_usec")));
+    let micros = calls.micros / 100 * (100 - waiting_share);
+    let share = percent(micros, server.period.as_micros() as u64);
+    let each = time(micros / calls.count);
     let text =
         format!("the command {} is slow: {each} a call, and {share} % of the time", calls.command.to_uppercase());
     (share >= 20)
