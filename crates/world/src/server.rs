@@ -11,7 +11,6 @@ mod exports;
 mod lineage;
 mod observers;
 mod plain_port;
-mod reads;
 mod replication;
 mod rewind;
 mod sync_set;

@@ -68,7 +68,7 @@ fn copy_keys(input: impl BufRead, file: &File, max_bytes: u64) -> Result<()> {
     loop {
         match reader.next()? {
             Item::SelectDb(db) => writer.select_db(db, unknown_count, unknown_count)?,
-            Item::Entry(entry) => writer.entry(&entry.key, entry.value.as_ref(), entry.expire_at, None)?,
+            Item::Entry(entry) => writer.entry(entry.key, entry.value.as_ref(), entry.expire_at, None)?,
             Item::Function(code) => writer.function(&code)?,
             Item::End { .. } => return Ok(writer.finish()?.sync_all()?),
             _ => {}

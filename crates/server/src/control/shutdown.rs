@@ -310,7 +310,7 @@ mod tests {
         let server = server("save ''");
         assert_eq!(step(&server), Step::GoOn);
         begin(&server, ShutdownOptions::default(), None);
-        assert_eq!(step(&server), Step::End);
+        assert_eq!(step(&server), Step::End(ShutdownOptions::default()));
     }
 
     #[test]

@@ -29,7 +29,7 @@ const LINES: [&str; 12] = [
     "maxclients 100",
     "  sentinel current-epoch 5  ",
 ];
-const OF_PRIMARIES: [(&str, &str); 9] = [
+const OF_PRIMARIES: [(&str, &str); 10] = [
     ("down-after-milliseconds", "1234"),
     ("down-after-milliseconds", "30000"),
     ("failover-timeout", "5000"),

@@ -92,7 +92,7 @@ pub(super) struct Data {
     /// `rdb_last_load_keys_loaded`
     pub(super) loaded_keys: u64,
     pub(super) commit_point: CommitPoint,
-    pub(super) leases: super::reads::Leases,
+    pub(super) leases: super::commit_point::Leases,
     /// The inputs for the sync set that must not get lost.
     pub(super) orders: VecDeque<syncset::Input>,
     /// This replica acknowledges nothing, because its files don't have its data yet.
