@@ -66,7 +66,6 @@ pub struct Application<'a> {
     pub view: Option<&'a View>,
     /// The end of the sync set's lease.
     pub lease: Mono,
-    pub is_clustered: bool,
 }
 
 impl Leadership {
@@ -156,8 +155,7 @@ impl Leadership {
         }
         let is_foreign = |shard: Option<ReplId>| replica.shard.is_some() && replica.shard != shard;
         let leads_other_shard = application.view.is_some_and(|view| view.closed.is_none() && is_foreign(view.shard));
-        // A node of a cluster leaves its old shard by itself.
-        if leads_other_shard && !application.is_clustered {
+        if leads_other_shard {
             return Err(OTHER_SHARD);
         }
         if is_foreign(self.shard) {
@@ -310,15 +308,7 @@ mod tests {
         let introduction = &Introduction { member: Some(id(member)), shard: shard.map(id), ..Introduction::default() };
         let addr = &Addr { host: "replica".into(), port: 1 };
         let lease = Mono(lease);
-        let application = Application {
-            introduction,
-            addr,
-            needs_all: true,
-            other_lag: None,
-            view: None,
-            lease,
-            is_clustered: false,
-        };
+        let application = Application { introduction, addr, needs_all: true, other_lag: None, view: None, lease };
         leadership.admit(&application, Mono(5))
     }
 

@@ -9,6 +9,8 @@ pub enum Acceptance {
     Nobody,
     /// The replica keeps its data, and refuses those of its primary.
     Refused,
+    /// The primary leads another sync set than ours, as after a recovery without us. The replica keeps its data.
+    OtherShard,
     /// The process with this `run_id`.
     Process(ReplId),
     /// A process that doesn't tell replicas its `run_id`.
@@ -16,13 +18,17 @@ pub enum Acceptance {
 }
 
 impl Acceptance {
+    pub fn is_refusal(self) -> bool {
+        matches!(self, Acceptance::Refused | Acceptance::OtherShard)
+    }
+
     pub(crate) fn of(run: Option<ReplId>) -> Acceptance {
         run.map_or(Acceptance::Unnamed, Acceptance::Process)
     }
 
     pub fn includes(self, run_id: &[u8]) -> bool {
         match self {
-            Acceptance::Nobody | Acceptance::Refused => false,
+            Acceptance::Nobody | Acceptance::Refused | Acceptance::OtherShard => false,
             Acceptance::Process(accepted) => accepted.as_bytes() == run_id,
             Acceptance::Unnamed => true,
         }

@@ -10,6 +10,7 @@ use crate::replication::Cx;
 use crate::timers::REFUSED_RETRY;
 use crate::wire::{DUPLICATE_MEMBER, KEEP_YOUR_DATA, OTHER_SHARD, Origin, PsyncReply, Reply};
 
+const HAS_OTHER_SHARD: &str = "This replica has the data of another shard";
 const PLAIN_PRIMARY: &str = "the master runs without sync-replication, and may lack acknowledged writes that this replica \
                              has. Promote a member of the sync set";
 
@@ -21,7 +22,7 @@ pub(super) fn obstacle(config: &Config, origin: &Origin, reply: &Reply, answer: 
         return Some("Another server has the id of this replica. If this folder is a copy, see quorate init --from");
     }
     if says(OTHER_SHARD) {
-        return Some("This replica has the data of another shard");
+        return Some(HAS_OTHER_SHARD);
     }
     let needs_all = matches!(answer, PsyncReply::FullResync { .. } | PsyncReply::Unsupported) || says(KEEP_YOUR_DATA);
     let is_plain = origin.is_plain && !config.has(crate::Planted::TrustsPlainPrimary);
@@ -33,6 +34,7 @@ impl Replica {
     pub(super) fn keep_data(&mut self, cx: &mut Cx<'_>, why: &'static str, answer: &PsyncReply) -> Turn {
         if let Some(upstream) = &mut self.upstream {
             upstream.is_stranger = true;
+            upstream.leads_other_shard = why == HAS_OTHER_SHARD;
             let is_new = upstream.trouble.show(why);
             if is_new {
                 cx.announce(LinkEvent::DataKept { why });

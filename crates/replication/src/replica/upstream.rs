@@ -50,6 +50,8 @@ pub(super) struct Upstream {
     pub(super) refused: bool,
     /// Whether its last answer has shown that it can't be the primary of our sync set.
     pub(super) is_stranger: bool,
+    /// Whether that is because it leads another one.
+    pub(super) leads_other_shard: bool,
     pub(super) accepted: Acceptance,
     /// The history that was refused last, and why.
     refusal: Option<(ReplId, RefusedOffer)>,

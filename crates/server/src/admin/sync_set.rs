@@ -71,7 +71,6 @@ pub(super) fn admit(server: &Server, replica: &Introduction, ip: &str, needs_all
         other_lag,
         view: view.as_deref(),
         lease: server.commit_point.use_lease(server),
-        is_clustered: server.is_clustered,
     };
     server.commit_point.leadership().admit(&application, server.mono()).map_err(CommandError::text)?;
     // Only one link may acknowledge writes for a member.

@@ -378,7 +378,6 @@ impl Server {
             other_lag: earlier.iter().filter(|view| host_at(&view.addr.host) != socket.peer).map(|view| view.lag).min(),
             view: self.sync_set.as_ref().and_then(|thread| thread.view.as_ref()),
             lease: self.data.commit_point.lease,
-            is_clustered: self.data.state.is_clustered,
         };
         match self.data.commit_point.leadership.admit(&application, env.mono()) {
             Err(KEEP_YOUR_DATA) if env.bug == Some(Bug::ReplacesFreely) => {}

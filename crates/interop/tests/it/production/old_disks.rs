@@ -81,6 +81,34 @@ fn a_recovery_prefers_the_whole_replica_to_a_primary_with_a_cut_log() {
     assert_eq!(shop.ask(1, 6379, "exists acknowledged"), "1");
 }
 
+#[test]
+fn hosts_that_return_after_a_recovery_do_not_replace_the_recovered_one() {
+    let mut shop = three_hosts(84);
+    let [primary, replica, survivor] = shop.roles();
+    let lost = [primary, replica];
+    write(&shop, "before");
+    shop.servers[&replica].signal("-STOP");
+    shop.servers.retain(|host, _| *host == survivor);
+    await_that("both are missed", || shop.ask(survivor, 6380, "cluster nodes").matches("fail").count() >= 2);
+    shop.run(binary(), &format!("cluster recover host{survivor} --yes")).must();
+    assert_eq!(shop.ask(survivor, 6379, "set acknowledged 1"), "OK");
+    for host in lost {
+        shop.start(host);
+    }
+    for host in lost {
+        await_that("it is refused", || shop.ask(host, 6380, "info replication").contains("data of another shard"));
+    }
+    shop.kill(survivor);
+    await_that("the survivor has failed", || shop.ask(primary, 6380, "cluster nodes").contains("master,fail "));
+    shop.start(survivor);
+    let mut reply = String::new();
+    await_that("the store answers", || {
+        reply = shop.ask(survivor, 6379, "exists acknowledged");
+        reply.parse::<u8>().is_ok()
+    });
+    assert_eq!(reply, "1");
+}
+
 fn cut_last_write(shop: &Shop, primary: u8) {
     for entry in fs::read_dir(shop.path(&format!("host{primary}/appendonlydir"))).unwrap() {
         let path = entry.unwrap().path();

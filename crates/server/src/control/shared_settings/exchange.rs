@@ -107,7 +107,7 @@ fn peers(server: &Arc<Server>) -> Vec<Peer> {
     let mut peers = Vec::from_iter(replicas);
     // A server at the address of our primary may belong to another deployment.
     if let Role::Replica(following) = &server.published().role
-        && !matches!(following.accepted, Acceptance::Nobody | Acceptance::Refused)
+        && matches!(following.accepted, Acceptance::Process(_) | Acceptance::Unnamed)
     {
         peers.extend(followed(&server.config.load()).map(|address| peer(address, false)));
     }

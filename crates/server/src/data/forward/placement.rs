@@ -6,7 +6,6 @@ use quorate_cluster::Map;
 use quorate_commands::split::Shards;
 use quorate_commands::{Args, CommandError, Flags, Special, Split};
 use quorate_keyspace::{Slot, SlotSet};
-use quorate_replication::Acceptance;
 use quorate_route::{Destination, Effect, Needs, Policy, destination, policy_at_proxy, policy_of, slot_of_cursor};
 use quorate_values::parse_u64_leniently;
 
@@ -64,7 +63,7 @@ pub(super) fn is_settled(map: &Map, slot: Slot) -> bool {
 pub(super) fn basis(published: &Published) -> Basis<'_> {
     let standing = match &published.role {
         Role::Primary => Standing::Primary,
-        Role::Replica(following) if matches!(following.accepted, Acceptance::Refused) => Standing::Refusing,
+        Role::Replica(following) if following.accepted.is_refusal() => Standing::Refusing,
         Role::Replica(_) => Standing::Replica,
     };
     Basis { map: published.cluster.as_ref().map(|routing| &routing.map), standing }
