@@ -538,6 +538,7 @@ impl Replica {
         }
         if let Some(upstream) = &mut self.upstream {
             upstream.on_answered(cx.now, &cx.lineage(), &origin, cx.config.has_shard());
+            upstream.leads_other_shard &= matches!(answer, PsyncReply::Later) && cx.config.has_shard();
         }
         let text = || format!("{reply:?}");
         match answer {

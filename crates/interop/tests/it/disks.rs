@@ -57,7 +57,7 @@ fn sentinels_replace_a_primary_whose_disk_hangs(make: Make, lines: &str) {
     let _waiting = old.begin("SET late 1");
     old.await_info("disk_status", "blocks_writes");
     let status = tool(&format!("status --timeout 8000 {}", old.address()));
-    assert!(status.out.contains("its disk hangs. Repair the disk"), "{status}");
+    assert!(status.out.contains("its disk hangs") && status.out.contains("Repair the disk"), "{status}");
     assert_eq!(deployment.await_successor(old.port()), 2);
 
     disks[1].delay(Duration::ZERO);

@@ -50,7 +50,7 @@ pub(super) struct Upstream {
     pub(super) refused: bool,
     /// Whether its last answer has shown that it can't be the primary of our sync set.
     pub(super) is_stranger: bool,
-    /// Whether that is because it leads another one.
+    /// It has led another one. Its restart changes nothing about that, so only a sync or our leaving ends this.
     pub(super) leads_other_shard: bool,
     pub(super) accepted: Acceptance,
     /// The history that was refused last, and why.

@@ -80,7 +80,7 @@ fn a_read_waits_for_each_write_to_its_slots_and_for_no_other() {
     for (write, key) in [
         ("DEL a", "a"),
         ("RENAME b moved", "moved"),
-        ("MULTI; DEL c; EXEC", "c"),
+        ("MULTI\r\nDEL c\r\nEXEC", "c"),
         (script, "d"),
         ("MOVE e 1", "e"),
         ("SWAPDB 0 1", "kept"),
@@ -98,7 +98,7 @@ fn a_read_waits_for_each_write_to_its_slots_and_for_no_other() {
             other.info("master_repl_offset") == primary.info("master_repl_offset")
         });
         for server in [&primary, &other] {
-            let readers = [format!("GET {key}"), format!("EXISTS kept {key}"), format!("GET {key}; GET kept")]
+            let readers = [format!("GET {key}"), format!("EXISTS kept {key}"), format!("GET {key}\r\nGET kept")]
                 .map(|read| server.saying(&read));
             server.await_turns();
             assert!(readers.iter().all(|reader| reader.arrived().is_none()), "after {write}");

@@ -68,6 +68,10 @@ fn no_earlier_answer_of_a_sentinel_is_enough_for_a_switch() {
     ));
     await_that("the link follows", || tools.run(&format!("link status {at}")).is_ok());
     sentinels[0].signal("-STOP");
-    tools.run(&format!("link switch --to {at}")).require(1, "no Sentinel confirms");
+    let switch = tools.run(&format!("link switch --to {at}"));
+    // The Sentinel's last answer may expire before the switch asks for a new one.
+    let reason =
+        if switch.said().contains("no primary answers") { "nothing was changed" } else { "no Sentinel confirms" };
+    switch.require(1, reason);
     sentinels[0].signal("-CONT");
 }

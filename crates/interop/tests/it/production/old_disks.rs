@@ -101,12 +101,13 @@ fn hosts_that_return_after_a_recovery_do_not_replace_the_recovered_one() {
     shop.kill(survivor);
     await_that("the survivor has failed", || shop.ask(primary, 6380, "cluster nodes").contains("master,fail "));
     shop.start(survivor);
-    let mut reply = String::new();
-    await_that("the store answers", || {
-        reply = shop.ask(survivor, 6379, "exists acknowledged");
-        reply.parse::<u8>().is_ok()
-    });
-    assert_eq!(reply, "1");
+    await_that("it leads again", || shop.ask(survivor, 6380, "info replication").contains("sync_repl_members:1"));
+    for host in lost {
+        assert!(shop.ask(host, 6380, "role").starts_with("slave"));
+        assert_eq!(shop.ask(host, 6380, "syncset leave"), "OK");
+    }
+    write(&shop, "probe");
+    assert_eq!(shop.ask(1, 6379, "exists acknowledged"), "1");
 }
 
 fn cut_last_write(shop: &Shop, primary: u8) {
