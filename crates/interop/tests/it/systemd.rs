@@ -18,7 +18,7 @@ printf 'port 7000\n' > left.conf
 printf 'port 7001\n' > right.conf
 printf 'cluster-enabled yes\ncluster-join 127.0.0.1:7000 127.0.0.1:7001\ncluster-shards 1\n' | tee -a left.conf right.conf
 printf 'cluster-replicas 1\nappendonly yes\n' | tee -a left.conf right.conf
-printf 'repl-diskless-sync-delay 0\n' | tee -a main.conf second.conf left.conf right.conf
+printf 'repl-diskless-sync-delay 0\nshutdown-on-sigterm failover\n' | tee -a main.conf second.conf left.conf right.conf
 echo WATCH=127.0.0.1:26379 > dashboard.env
 chown quorate:quorate watch.conf left.conf right.conf
 chown root:quorate second.conf
