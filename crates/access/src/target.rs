@@ -182,9 +182,12 @@ mod tests {
         let shop = place.path().join("my shop, new");
         std::fs::create_dir_all(shop.join("b")).unwrap();
         let config = "profile store\ndir $CONFIG_DIR\ncluster-join a b\ncluster-announce-hostname b\nrequirepass first\nport 7000\n";
-        for (name, text) in
-            [("init.json", "{}"), ("hosts", "a\nb\n"), ("password", "now\r\n"), ("b/quorate.conf", config)]
-        {
+        for (name, text) in [
+            ("init.json", r#"{"tls": false}"#),
+            ("hosts", "a\nb\n"),
+            ("password", "now\r\n"),
+            ("b/quorate.conf", config),
+        ] {
             std::fs::write(shop.join(name), text).unwrap();
         }
         let read = |name: &str| Target::parse(shop.join(name).to_str().unwrap()).unwrap();
