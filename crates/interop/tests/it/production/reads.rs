@@ -18,6 +18,14 @@ fn try_connect(network: &str, password: &str, host: u8, port: u16, limit: Durati
 }
 
 impl Shop {
+    /// The primary comes first. The status may have a note, because a former primary has set its last writes aside.
+    fn roles_after_faults(&self) -> [u8; 3] {
+        self.await_shards(1);
+        let mut hosts = [1, 2, 3];
+        hosts.sort_by_cached_key(|host| self.client_at(*host, 6380).info("role") != "master");
+        hosts
+    }
+
     fn await_shards(&self, count: usize) {
         await_that("each shard has a sync set of 3", || {
             let status = self.run(binary(), "status #.1:6380");
@@ -130,7 +138,7 @@ fn play_history(seed: u64) {
     let faults = |traffic: &Traffic| {
         let mut dice = Rng::new(seed);
         for fault in ["cut", "pause", "handover", "cut", "add"] {
-            let hosts = lan.within(6, || shop.unencrypted_roles()).unwrap();
+            let hosts = lan.within(6, || shop.roles_after_faults()).unwrap();
             let local_reads =
                 || lan.within(6, || shop.client_at(hosts[1], 6380).figure("plain_replica_reads")).unwrap();
             let before = local_reads();
