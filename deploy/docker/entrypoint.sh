@@ -6,6 +6,7 @@ case "${1:-}" in
     # The container ends with this process. So it has to stay, and to stop the nodes.
     up) shift && set -- quorate up --foreground "$@" ;;
     backup | chaos | check-aof | check-rdb | cli | cluster | completions | dashboard | demo | down | handover | help | init | link | \
-        lock | manual | migrate | password | pod | proxy | sentinel | server | set-aside | status | events | doctor | top) set -- quorate "$@" ;;
+        lock | manual | migrate | password | pod | proxy | sentinel | server | set-aside | status | top | \
+        doctor | events) set -- quorate "$@" ;;
 esac
 exec "$@"
