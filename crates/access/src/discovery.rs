@@ -9,7 +9,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Error, Result, anyhow, bail};
 use quorate_client::{Login, Reply};
-use quorate_topology::{Address, Channels, Cluster, Fault, Info, Question, part};
+use quorate_stdx::Mono;
+use quorate_topology::{
+    Address, Channels, Cluster, Discovery, Fault, HELLO_WAIT, Info, Question, Watched, WatchedPeer, part,
+};
 pub use quorate_topology::{Hello, Neighbours};
 
 use crate::connection::Connection;
@@ -18,8 +21,6 @@ use crate::target::{OWN_PORT, PLAIN_PORT, Target};
 
 /// The time after which the next address is tried beside one that is silent.
 const HEAD_START: Duration = Duration::from_millis(250);
-/// The longest wait for the hello of a Sentinel. Each sends one every 2 s.
-const HELLO_WAIT: Duration = Duration::from_millis(4500);
 /// The number of nodes that are visited at the same time.
 const AT_ONCE: usize = 16;
 /// The ports of a profile for the cluster bus and for metrics.
@@ -246,6 +247,38 @@ pub fn neighbours(connection: &mut Connection, info: &Info) -> Result<Neighbours
     Ok(Neighbours::read(info, &answer.unwrap_or(Reply::Null)))
 }
 
+/// Asks a Sentinel for the present primary of one group, and for the group's other Sentinels. Returns the addresses of both.
+pub fn neighbours_in_group(sentinel: &mut Connection, group: &mut Watched) -> Result<Vec<Address>> {
+    // During a failover, this reply names the new primary before the list of all primaries does.
+    if let [host, port] = sentinel.ask(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", &group.name])?.items()
+        && let Some(primary) = Address::of(&host.text(), &port.text())
+    {
+        group.primary = primary;
+    }
+    let others = WatchedPeer::list(&sentinel.ask(&Question::SentinelSentinels(group.name.clone()).words())?);
+    Ok(others.into_iter().map(|other| other.address).chain([group.primary.clone()]).collect())
+}
+
+/// Runs a discovery to its end. `first` is visited already, and has named `others`. `take` gets the result of each further visit, and
+/// returns the nodes to follow from there.
+pub fn walk<A: Ord + Clone + Sync, T: Send>(
+    first: &A,
+    mut others: Vec<A>,
+    visit: impl Fn(&A) -> T + Sync,
+    mut take: impl FnMut(&A, T) -> Vec<A>,
+) {
+    // A command that changes a deployment must miss no node. It forgets none, so it needs no clock.
+    let mut discovery = Discovery::<A, ()>::with_limit(usize::MAX);
+    let now = Mono::default();
+    discovery.keep(now, first);
+    while !others.is_empty() {
+        let new = discovery.follow(now, std::mem::take(&mut others));
+        for (node, result) in new.iter().zip(visit_all(&new, &visit)) {
+            others.extend(take(node, result));
+        }
+    }
+}
+
 /// Visits several nodes at a time, so that a host that is gone delays only its group. The results have the order of `nodes`.
 pub fn visit_all<N: Sync, T: Send>(nodes: &[N], visit: impl Fn(&N) -> T + Sync) -> Vec<T> {
     let mut results = Vec::new();
@@ -282,18 +315,16 @@ impl Survey {
     /// Follows the neighbours of each node. Only a failure of the first one is an error.
     pub fn take(first: Connection, login: &Login) -> Result<Survey> {
         let mut survey = Survey::default();
-        let mut tried = BTreeSet::from([first.peer.into()]);
-        let mut named = BTreeSet::from_iter(survey.visit(first)?);
-        while !named.is_empty() {
-            let new = Vec::from_iter(named.difference(&tried).cloned());
-            tried.append(&mut named);
-            for (address, opened) in new.iter().zip(visit_all(&new, |address| Connection::open(address, login))) {
-                match opened.and_then(|node| survey.visit(node)) {
-                    Ok(others) => named.extend(others),
-                    Err(error) => survey.unreachable.push((address.clone(), error)),
-                }
+        let entry = Address::from(first.peer);
+        let others = survey.visit(first)?;
+        let open = |address: &Address| Connection::open(address, login);
+        walk(&entry, others, open, |address, opened| match opened.and_then(|node| survey.visit(node)) {
+            Ok(others) => others,
+            Err(error) => {
+                survey.unreachable.push((address.clone(), error));
+                Vec::new()
             }
-        }
+        });
         Ok(survey)
     }
 
@@ -308,6 +339,7 @@ impl Survey {
         let Neighbours { cluster, watched, mut servers } = neighbours(&mut node, &info)?;
         let own = cluster.as_ref().and_then(|cluster| cluster.myself()?.address.as_ref());
         servers.retain(|address| Some(address) != own);
+        servers.sort();
         if watched.is_none() {
             self.servers.push(Server { node, is_primary: info.is_primary(), is_cluster_node: cluster.is_some() });
         }

@@ -5,11 +5,12 @@
 //!
 //! `A` is an address. `D` is the rest of an answer, which only the driver reads.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
 
 use quorate_stdx::{Mono, Offset, ReplId, Slots};
+use quorate_topology::Discovery;
 
 use crate::Mark;
 use crate::mistake::Mistake;
@@ -85,17 +86,17 @@ struct Node<A, D> {
     /// Its last answer, even if it has failed since.
     seen: Option<Arc<Sighting<A, D>>>,
     failure: Option<String>,
-    /// When a server last named this address, or it was last taken for the primary.
-    last_mentioned_at: Mono,
     /// The chosen primary is one itself. After a start, so are the addresses that the operator has named.
     is_heir: bool,
 }
 
-impl<A, D> Node<A, D> {
-    fn new(now: Mono) -> Self {
-        Node { seen: None, failure: None, last_mentioned_at: now, is_heir: false }
+impl<A, D> Default for Node<A, D> {
+    fn default() -> Self {
+        Node { seen: None, failure: None, is_heir: false }
     }
+}
 
+impl<A, D> Node<A, D> {
     fn fresh_sighting(&self, now: Mono) -> Option<&Arc<Sighting<A, D>>> {
         self.seen.as_ref().filter(|seen| self.failure.is_none() && now.since(seen.asked_at) < SIGHTING_LIFE)
     }
@@ -103,7 +104,7 @@ impl<A, D> Node<A, D> {
 
 pub struct Picture<A, D> {
     seeds: Vec<A>,
-    nodes: BTreeMap<A, Node<A, D>>,
+    nodes: Discovery<A, Node<A, D>>,
     /// The IDs of the cluster's nodes. Another cluster may get the address of one that is gone.
     member_ids: BTreeSet<String>,
     /// Outside of a cluster: the process that was last taken for the primary.
@@ -129,10 +130,10 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
     pub fn new(now: Mono, remembered: Remembered<A>) -> Self {
         let Remembered { seeds, addresses, member_ids, chosen_address, histories } = remembered;
         let addresses = addresses.into_iter().take(MAX_ADDRESSES).chain(seeds.clone());
-        let mut nodes = BTreeMap::new();
+        let mut nodes = Discovery::<A, Node<A, D>>::with_limit(MAX_ADDRESSES);
         for address in addresses {
             let is_heir = seeds.contains(&address) || chosen_address.as_ref() == Some(&address);
-            nodes.insert(address, Node { is_heir, ..Node::new(now) });
+            nodes.keep(now, &address).is_heir = is_heir;
         }
         Picture {
             seeds,
@@ -173,14 +174,12 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
     }
 
     pub fn addresses(&self) -> Vec<A> {
-        self.nodes.keys().cloned().collect()
+        self.nodes.iter().map(|(address, _)| address.clone()).collect()
     }
 
     /// Adds or keeps an address that no server names. Returns whether it is new.
     pub fn mention(&mut self, now: Mono, address: &A) -> bool {
-        let is_new = !self.nodes.contains_key(address);
-        self.nodes.entry(address.clone()).or_insert_with(|| Node::new(now)).last_mentioned_at = now;
-        is_new
+        !self.nodes.follow(now, [address.clone()]).is_empty()
     }
 
     /// The fresh answer at an address, if it comes from a member of the deployment.
@@ -195,7 +194,10 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
             Ok(_) => Err(format!("{address} belongs to another deployment")),
             Err(failure) => Err(failure),
         };
-        let node = self.nodes.entry(address.clone()).or_insert_with(|| Node::new(now));
+        let node = match self.nodes.get_mut(address) {
+            Some(node) => node,
+            None => self.nodes.keep(now, address),
+        };
         node.failure = answer.as_ref().err().cloned();
         let Ok(seen) = answer else { return Vec::new() };
         node.seen = Some(Arc::clone(&seen));
@@ -209,23 +211,13 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
         if let Some(cluster) = &seen.cluster {
             self.member_ids.extend(cluster.member_ids.iter().cloned());
         }
-        let mut new_addresses = Vec::new();
-        for other in seen.known_addresses.iter().filter(|other| *other != address) {
-            if self.nodes.len() < MAX_ADDRESSES && !self.nodes.contains_key(other) {
-                self.nodes.insert(other.clone(), Node::new(now));
-                new_addresses.push(other.clone());
-            }
-            if let Some(node) = self.nodes.get_mut(other) {
-                node.last_mentioned_at = seen.asked_at;
-            }
-        }
-        new_addresses
+        self.nodes.follow(seen.asked_at, seen.known_addresses.iter().filter(|other| *other != address).cloned())
     }
 
     /// Takes the newest answer.
     fn update_heirs(&mut self, newest: &Sighting<A, D>) {
         let still_leads = self.chosen_run_id.as_ref() == Some(&newest.run_id) && self.leads(newest);
-        for node in self.nodes.values_mut() {
+        for (_, node) in self.nodes.iter_mut() {
             let Some(seen) = &node.seen else { continue };
             let has_same_past = |end: &Mark| newest.branches.iter().any(|other| other.history == end.history);
             if matches!(seen.duty, Duty::Replica { .. }) {
@@ -276,7 +268,7 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
             let has_known_other = !self.histories.is_empty();
             return is_seed || (!has_known_other && seen.may_expect_us);
         }
-        let have_seeds_failed = self.seeds.iter().all(|seed| self.nodes[seed].failure.is_some());
+        let have_seeds_failed = self.seeds.iter().all(|seed| self.failure_of(seed).is_some());
         self.is_recognized(address, seen)
             || self.is_vouched_for(now, address, seen)
             || (self.histories.is_empty() && have_seeds_failed)
@@ -308,7 +300,7 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
 
     /// Forgets an address that a working deployment has not named for a while. Returns whether it stays.
     pub fn retain_if_needed(&mut self, now: Mono, address: &A) -> bool {
-        if self.seeds.contains(address) || now.since(self.nodes[address].last_mentioned_at) < ADDRESS_MEMORY {
+        if self.seeds.contains(address) || self.nodes.was_named_within(now, address, ADDRESS_MEMORY) {
             return true;
         }
         let others = self.primaries(now).into_iter().filter(|primary| primary.address != *address);
@@ -316,7 +308,7 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
         if served_by_others != Slots::all() {
             return true;
         }
-        self.nodes.remove(address);
+        self.nodes.forget(address);
         false
     }
 
@@ -365,11 +357,8 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
             .cloned()
             .max_by_key(|seen| (seen.has_replicas, self.is_chosen(seen), !is_continued(seen), seen.offset))?;
         // No server names a primary without replicas. A stranger may replace it for a moment, and it must still be known then.
-        if let Some(node) = self.nodes.get_mut(&best.address)
-            && !Mistake::ForgottenPrimary.is_planted()
-        {
-            node.last_mentioned_at = now;
-            node.is_heir = true;
+        if self.nodes.get(&best.address).is_some() && !Mistake::ForgottenPrimary.is_planted() {
+            self.nodes.keep(now, &best.address).is_heir = true;
         }
         self.chosen_run_id = Some(best.run_id.clone());
         self.chosen_address = Some(best.address.clone());
@@ -387,7 +376,11 @@ impl<A: Ord + Clone + Display, D> Picture<A, D> {
         if !have_all_failed {
             return None;
         }
-        self.nodes[self.seeds.first()?].failure.clone()
+        self.failure_of(self.seeds.first()?).cloned()
+    }
+
+    fn failure_of(&self, address: &A) -> Option<&String> {
+        self.nodes.get(address)?.failure.as_ref()
     }
 
     /// The error of a server that may have these slots.

@@ -6,9 +6,11 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
+use quorate_access::discovery::read_cluster;
 use quorate_access::{Connection, Login};
 use quorate_client::Reply;
-use quorate_cluster::{ChangeKind, NodeFlags, SavedNode};
+use quorate_cluster::ChangeKind;
+use quorate_topology::Member;
 use serde::Serialize;
 
 use crate::Options;
@@ -121,7 +123,7 @@ impl Balance {
     }
 
     /// The text for people. Addresses replace the IDs of nodes.
-    fn describe(&self, known: &[SavedNode]) -> String {
+    fn describe(&self, known: &[Member]) -> String {
         let mut lines = vec![match (&*self.state, &*self.coordinator) {
             ("off", _) => "The balance is off. Set cluster-balance to yes at all nodes.".to_owned(),
             ("no-coordinator", _) => "No node coordinates the balance yet.".to_owned(),
@@ -135,19 +137,18 @@ impl Balance {
         let plan = self.plan.iter().map(|change| format!("Next: {change}"));
         let lacks = self.lacks.iter().map(|lack| format!("Lacks: {lack}"));
         lines.extend(forbidden.chain(change).chain(plan).chain(lacks));
-        known.iter().fold(lines.join("\n"), |text, node| match &node.address.ip {
-            Some(ip) => text.replace(&node.id.to_string(), &label(format!("{ip}:{}", node.address.port), node)),
+        known.iter().fold(lines.join("\n"), |text, node| match place(node) {
+            Some(place) => text.replace(&node.id, &label(place, node.hostname.as_deref())),
             None => text,
         })
     }
 }
 
 /// The balance as the coordinator of `node` sees it, and the nodes that `node` knows.
-fn ask_coordinator(node: &mut Connection, login: &Login) -> Result<(Balance, Vec<SavedNode>)> {
+fn ask_coordinator(node: &mut Connection, login: &Login) -> Result<(Balance, Vec<Member>)> {
     let mut balance = Balance::ask(node)?;
-    let lines = node.say("CLUSTER NODES")?;
-    let known = Vec::from_iter(lines.lines().filter_map(|line| SavedNode::parse_line(line.as_bytes()).ok()));
-    let coordinator = known.iter().find(|other| other.id.to_string() == balance.coordinator);
+    let known = read_cluster(node)?.members;
+    let coordinator = known.iter().find(|other| other.id == balance.coordinator);
     if let Some(place) = coordinator.and_then(place)
         && balance.state == "coordinated"
     {
@@ -159,7 +160,7 @@ fn ask_coordinator(node: &mut Connection, login: &Login) -> Result<(Balance, Vec
 /// How far the departure of a node is, and what it waits for, in one line.
 fn progress(node: &mut Connection, login: &Login) -> Result<String> {
     let (balance, known) = ask_coordinator(node, login)?;
-    let slots = known.iter().find(|line| line.flags.any(NodeFlags::MYSELF)).map_or(0, |line| line.slots.len());
+    let slots = known.iter().find(|line| line.is_myself()).map_or(0, Member::slot_count);
     let text = Balance { plan: Vec::new(), ..balance }.describe(&known);
     let sentences = Vec::from_iter(text.lines().map(|line| line.trim_end_matches('.')));
     Ok(format!("{slots} slots left. {}", sentences.join(". ")))
@@ -286,7 +287,7 @@ mod tests {
         assert_eq!(old, new);
         assert_eq!(Balance::read(&Reply::Array(Vec::new())), None);
         let line = format!("{id} 10.0.0.1:7000@17000 myself,master - 0 0 1 connected 0-16383");
-        let shown = old.describe(&[SavedNode::parse_line(line.as_bytes()).unwrap()]);
+        let shown = old.describe(&quorate_topology::Cluster::read(&bulk(&line), &Reply::Null).members);
         let expected = "10.0.0.1:7000 coordinates the balance, which is changing.\nIt is paused: no change begins.\n\
             Forbidden: replicas\nNow: 10.0.0.1:7000 gives slots to x\nNext: more";
         assert_eq!(shown, expected);

@@ -6,8 +6,10 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use quorate_access::discovery::read_cluster;
 use quorate_access::{Connection, Login};
 use quorate_cluster::{NodeId, placement};
+use quorate_topology::Cluster;
 use serde::Serialize;
 
 use crate::cluster_view::{ClusterView, GOSSIP_WAIT, Member};
@@ -199,7 +201,7 @@ fn join(nodes: &mut [Member], leading: &[usize], shares: &[(u16, u16)], followin
         nodes[*index].node.say(&format!("CLUSTER ADDSLOTSRANGE {first} {last}"))?;
     }
     println!(">>> Nodes configuration updated");
-    let epochs: Vec<u64> = nodes.iter().map(|member| member.reported.config_epoch.0).collect();
+    let epochs: Vec<u64> = nodes.iter().map(|member| member.reported.epoch).collect();
     for (member, epoch) in nodes.iter_mut().zip(new_epochs(&epochs)) {
         if let Some(epoch) = epoch {
             member.node.say(&format!("CLUSTER SET-CONFIG-EPOCH {epoch}"))?;
@@ -211,8 +213,9 @@ fn join(nodes: &mut [Member], leading: &[usize], shares: &[(u16, u16)], followin
         introduce(member, first)?;
     }
     await_that("all nodes to know each other", || {
-        let lines = nodes.iter_mut().map(|member| member.node.say("CLUSTER NODES")).collect::<Result<Vec<_>>>()?;
-        Ok(lines.iter().all(|text| text.lines().count() == lines.len() && !text.contains("handshake")))
+        let views = nodes.iter_mut().map(|member| read_cluster(&mut member.node)).collect::<Result<Vec<_>>>()?;
+        let is_meeting = views.iter().flat_map(|view| &view.members).any(|line| line.has("handshake"));
+        Ok(!is_meeting && views.iter().all(|view| view.members.len() == views.len()))
     })?;
     for (node, primary) in following {
         let primary = nodes[*primary].id();
@@ -226,7 +229,7 @@ fn join(nodes: &mut [Member], leading: &[usize], shares: &[(u16, u16)], followin
 /// Lets a node join the cluster of another one.
 fn introduce(new: &mut Member, to: &mut Member) -> Result<()> {
     let meet = |other: &Member| {
-        format!("CLUSTER MEET {} {} {}", other.address.ip(), other.address.port(), other.reported.address.bus_port)
+        format!("CLUSTER MEET {} {} {}", other.address.ip(), other.address.port(), other.reported.bus_port)
     };
     new.node.say(&meet(to))?;
     if new.node.info("INFO server")?.get("quorate_version").is_none() {
@@ -438,10 +441,8 @@ pub(crate) fn failover(cluster: &mut ClusterView, id: NodeId, options: &Options)
 /// pings. Until then the others refuse their votes, and its next election begins a minute later.
 fn await_known_as_replica(cluster: &mut ClusterView, id: NodeId) -> Result<()> {
     let id = id.to_string();
-    let is_outdated =
-        |line: &str| line.starts_with(&id) && line.split(' ').nth(2).is_some_and(|flags| flags.contains("master"));
-    let is_behind =
-        |member: &mut Member| member.node.say("CLUSTER NODES").is_ok_and(|nodes| nodes.lines().any(is_outdated));
+    let is_outdated = |view: Cluster| view.member(&id).is_some_and(|line| line.has("master"));
+    let is_behind = |member: &mut Member| read_cluster(&mut member.node).is_ok_and(is_outdated);
     let all_know = || Ok(!cluster.primaries_mut().any(is_behind));
     await_within(GOSSIP_WAIT, "the primaries to know the replica", all_know).map(drop)
 }

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use quorate_access::discovery::{self, ips_of};
 use quorate_access::{Connection, Login, Target};
-use quorate_cluster::{NodeFlags, NodeId, SavedNode, Slots};
+use quorate_cluster::{NodeId, Slots};
+use quorate_topology::{Cluster, Member as Line};
 
 use crate::node::{address, label, place};
 use crate::terminal::await_within;
@@ -17,10 +18,52 @@ pub(crate) const GOSSIP_WAIT: Duration = Duration::from_secs(20);
 /// The beginning of an ID is not taken for a host name if it has this many digits.
 const LONG_ID: usize = 6;
 
+/// A node's line about itself in CLUSTER NODES.
+pub(crate) struct Reported {
+    pub(crate) id: NodeId,
+    hostname: Option<String>,
+    pub(crate) bus_port: u16,
+    is_primary: bool,
+    pub(crate) primary: Option<NodeId>,
+    pub(crate) epoch: u64,
+    pub(crate) slots: Slots,
+    /// Each slot with the node to which it goes.
+    migrating: Vec<(u16, NodeId)>,
+    importing: Vec<u16>,
+}
+
+impl Reported {
+    fn of(cluster: &Cluster) -> Result<Reported> {
+        let own = cluster.myself().context("it marks no node as myself")?;
+        let mut reported = Reported {
+            id: id_of(&own.id)?,
+            hostname: own.hostname.clone(),
+            bus_port: own.bus.unwrap_or(0),
+            is_primary: own.has("master"),
+            primary: own.primary.as_deref().map(id_of).transpose()?,
+            epoch: own.epoch,
+            slots: own.slot_set(),
+            migrating: Vec::new(),
+            importing: Vec::new(),
+        };
+        for open in &cluster.moving {
+            if open.leaves {
+                reported.migrating.push((open.slot, id_of(&open.other)?));
+            } else {
+                reported.importing.push(open.slot);
+            }
+        }
+        Ok(reported)
+    }
+}
+
+fn id_of(text: &str) -> Result<NodeId> {
+    NodeId::parse(text.as_bytes()).context("a node ID is invalid")
+}
+
 /// A node of the cluster.
 pub(crate) struct Member {
-    /// Its line about itself in CLUSTER NODES.
-    pub(crate) reported: SavedNode,
+    pub(crate) reported: Reported,
     /// The address at which we reach it.
     pub(crate) address: SocketAddr,
     pub(crate) node: Connection,
@@ -67,33 +110,34 @@ impl Member {
     }
 
     pub(crate) fn label(&self) -> String {
-        label(self.address.to_string(), &self.reported)
+        label(self.address.to_string(), self.reported.hostname.as_deref())
     }
 
     pub(crate) fn is_primary(&self) -> bool {
-        self.reported.flags.any(NodeFlags::PRIMARY)
+        self.reported.is_primary
     }
 
     /// Connects to a node, and returns it with its lines of CLUSTER NODES.
     ///
     /// # Errors
     /// The node doesn't answer, or isn't part of a cluster.
-    pub(crate) fn connect(address: SocketAddr, login: &Login) -> Result<(Member, Vec<SavedNode>)> {
+    pub(crate) fn connect(address: SocketAddr, login: &Login) -> Result<(Member, BTreeMap<NodeId, Line>)> {
         let mut node = Connection::open_patient(address, login)?;
-        let text = node.say("CLUSTER NODES")?;
-        let lines = text.lines().map(|line| {
-            let parsed = SavedNode::parse_line(line.as_bytes());
-            parsed.map_err(|what| anyhow::anyhow!("{address} answers CLUSTER NODES with an invalid line: {what}"))
-        });
-        let lines = lines.collect::<Result<Vec<SavedNode>>>()?;
-        let reported = lines.iter().find(|line| line.flags.any(NodeFlags::MYSELF)).cloned();
-        let reported = reported.with_context(|| format!("{address} marks no node as myself in CLUSTER NODES"))?;
-        let view =
-            lines.iter().filter(|line| !line.slots.is_empty()).map(|line| (line.id, line.slots.clone())).collect();
-        let known = lines.iter().filter(|line| !line.flags.any(NodeFlags::HANDSHAKE)).map(|line| line.id).collect();
-        let is_down = |line: &&SavedNode| line.flags.any(NodeFlags::SUSPECTED.and(NodeFlags::FAILED));
-        let suspected = lines.iter().filter(is_down).map(|line| line.id).collect();
-        let unlinked = lines.iter().filter(|line| !line.is_linked).map(|line| line.id).collect();
+        let cluster = discovery::read_cluster(&mut node)?;
+        let invalid = || format!("{address} answers CLUSTER NODES with an invalid line");
+        // A repair would give the slots of such a line to another node.
+        ensure!(!cluster.has_gaps, invalid());
+        let reported = Reported::of(&cluster).with_context(invalid)?;
+        let mut lines = BTreeMap::new();
+        for line in cluster.members {
+            lines.insert(id_of(&line.id).with_context(invalid)?, line);
+        }
+        let owners = lines.iter().filter(|(_, line)| !line.slots.is_empty());
+        let view = owners.map(|(id, line)| (*id, line.slot_set())).collect();
+        let ids = |fits: fn(&Line) -> bool| lines.iter().filter(|(_, line)| fits(line)).map(|(id, _)| *id).collect();
+        let known = ids(|line| !line.has("handshake"));
+        let suspected = ids(Line::is_suspected);
+        let unlinked = ids(|line| !line.is_linked);
         let is_atomic = node.say("CLUSTER GETSLOTMIGRATIONS").is_ok();
         let is_witness =
             reported.slots.is_empty() && node.info("CLUSTER INFO").is_ok_and(|info| info.flag("cluster_witness"));
@@ -104,11 +148,11 @@ impl Member {
     ///
     /// # Errors
     /// It can't be reached.
-    fn reach(line: &SavedNode, login: &Login) -> Result<Member, Unreachable> {
-        let is_primary = line.flags.any(NodeFlags::PRIMARY);
+    fn reach(id: NodeId, line: &Line, login: &Login) -> Result<Member, Unreachable> {
+        let is_primary = line.has("master");
         let unreachable = |place: String, why: String| Unreachable {
-            id: line.id,
-            label: label(place.clone(), line),
+            id,
+            label: label(place.clone(), line.hostname.as_deref()),
             place,
             why,
             is_primary,
@@ -119,7 +163,7 @@ impl Member {
         let reached = address(&place).and_then(|address| Member::connect(address, login));
         match reached {
             // The ID of a node in handshake is made up.
-            Ok((member, _)) if member.id() == line.id || line.flags.any(NodeFlags::HANDSHAKE) => Ok(member),
+            Ok((member, _)) if member.id() == id || line.has("handshake") => Ok(member),
             Ok((member, _)) => Err(unreachable(place, format!("node {} has its address now", member.id()))),
             Err(error) => Err(unreachable(place, format!("{error:#}"))),
         }
@@ -133,14 +177,17 @@ impl ClusterView {
     /// The first node doesn't answer, or isn't part of a cluster.
     pub(crate) fn read(entry: SocketAddr, login: &Login) -> Result<ClusterView> {
         let (first, lines) = Member::connect(entry, login)?;
+        let first_id = first.id();
         let mut cluster = ClusterView { entry, members: vec![first], unreachable: Vec::new(), login: login.clone() };
-        let others: Vec<SavedNode> = lines.into_iter().filter(|line| !line.flags.any(NodeFlags::MYSELF)).collect();
-        for attempt in discovery::visit_all(&others, |line| Member::reach(line, login)) {
+        let reach = |id: &NodeId| Member::reach(*id, &lines[id], login);
+        discovery::walk(&first_id, lines.keys().copied().collect(), reach, |_, attempt| {
             match attempt {
                 Ok(member) => cluster.members.push(member),
                 Err(gone) => cluster.unreachable.push(gone),
             }
-        }
+            // Only the entry's list counts, as in redis-cli. Another node may still name one that was just removed.
+            Vec::new()
+        });
         cluster.members.sort_by_key(|member| member.address);
         Ok(cluster)
     }
@@ -306,7 +353,7 @@ impl ClusterView {
                 slot.migrating = Some(member.id());
                 slot.to = Some(*to);
             }
-            for (slot, _) in &member.reported.importing {
+            for slot in &member.reported.importing {
                 open.entry(*slot).or_default().importing.push(member.id());
             }
         }

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use quorate_access::{Login, LoginOptions, Target, discovery};
-use quorate_cluster::SavedNode;
-use quorate_topology::Address;
+use quorate_topology::Member;
 
 /// How long to try to connect. A host that is gone doesn't answer at all.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,13 +24,16 @@ pub(crate) fn locate(target: &Target, login: &Login) -> Result<SocketAddr> {
 }
 
 /// The address in a line of CLUSTER NODES, as `host:port`.
-pub(crate) fn place(line: &SavedNode) -> Option<String> {
-    Some(Address { host: line.address.ip.as_deref()?.to_owned(), port: line.address.port }.to_string())
+pub(crate) fn place(line: &Member) -> Option<String> {
+    if line.has("noaddr") { None } else { line.address.as_ref().map(ToString::to_string) }
 }
 
 /// The address of a node for people, with the name of its host if it has one. The address stays the first word, as for redis-cli.
-pub(crate) fn label(address: String, line: &SavedNode) -> String {
-    if line.hostname.is_empty() { address } else { format!("{address} ({})", line.hostname) }
+pub(crate) fn label(address: String, hostname: Option<&str>) -> String {
+    match hostname {
+        Some(name) => format!("{address} ({name})"),
+        None => address,
+    }
 }
 
 /// Resolves `host:port`.

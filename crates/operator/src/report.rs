@@ -143,7 +143,7 @@ impl NodeReport {
             slots: reported.slots.len(),
             ranges: ranges(&reported.slots),
             keys,
-            epoch: reported.config_epoch.0,
+            epoch: reported.epoch,
             atomic: member.is_atomic,
         })
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_resp::Reply;
+use quorate_stdx::Slots;
 
 use crate::address::Address;
 use crate::info::Info;
@@ -56,6 +57,8 @@ pub struct Member {
     pub primary: Option<String>,
     /// Its configuration epoch.
     pub epoch: u64,
+    /// Whether the reporting node has a connection to it.
+    pub is_linked: bool,
     pub slots: Vec<SlotRange>,
 }
 
@@ -67,6 +70,15 @@ impl Member {
 
     pub fn has(&self, flag: &str) -> bool {
         self.flags.iter().any(|other| other == flag)
+    }
+
+    /// Whether the reporting node suspects it, or counts it as failed.
+    pub fn is_suspected(&self) -> bool {
+        self.has("fail?") || self.has("fail")
+    }
+
+    pub fn slot_set(&self) -> Slots {
+        self.slots.iter().fold(Slots::none(), |slots, range| slots.union(&Slots::of_range(range.first, range.last)))
     }
 
     /// The number of slots that it owns.
@@ -97,6 +109,8 @@ pub struct Cluster {
     pub epoch: u64,
     /// All nodes, including the reporting one.
     pub members: Vec<Member>,
+    /// An invalid line or slot was left out.
+    pub has_gaps: bool,
     /// The slots that the node has marked as migrating or importing.
     pub moving: Vec<OpenSlot>,
     /// The node only votes, and takes no slots.
@@ -117,11 +131,16 @@ impl Cluster {
     /// Reads both replies. Invalid lines are left out.
     pub fn read(nodes: &Reply, state: &Reply) -> Cluster {
         let state = Info::read(state);
-        let mut moving = Vec::new();
-        let members: Vec<Member> = nodes.text().lines().filter_map(|line| member(line, &mut moving)).collect();
+        let mut cluster = Cluster::default();
+        for line in nodes.text().lines() {
+            match member(line, &mut cluster) {
+                Some(member) => cluster.members.push(member),
+                None => cluster.has_gaps = true,
+            }
+        }
         let text = |field| state.get(field).unwrap_or_default();
         let with_addresses = |field| {
-            let known = members.iter().filter_map(|member| Some((&member.id, member.address.as_ref()?)));
+            let known = cluster.members.iter().filter_map(|member| Some((&member.id, member.address.as_ref()?)));
             known.fold(text(field).to_owned(), |text, (id, address)| text.replace(id, &address.to_string()))
         };
         let balance = state.get("cluster_balance_state").map(|balance| Balance {
@@ -131,13 +150,11 @@ impl Cluster {
             forbidden: text("cluster_balance_forbidden").split_terminator(',').map(str::to_owned).collect(),
         });
         Cluster {
-            members,
-            moving,
             is_ok: state.says("cluster_state", "ok"),
             epoch: state.number("cluster_current_epoch"),
             is_witness: state.flag("cluster_witness"),
             balance,
-            ..Cluster::default()
+            ..cluster
         }
     }
 
@@ -176,8 +193,9 @@ impl Cluster {
     }
 }
 
-fn member(line: &str, moving: &mut Vec<OpenSlot>) -> Option<Member> {
-    let mut words = line.split(' ');
+/// Notes the line's open slots and invalid slots in `cluster`.
+fn member(line: &str, cluster: &mut Cluster) -> Option<Member> {
+    let mut words = line.split_ascii_whitespace();
     let mut word = || words.next();
     let id = word()?;
     let place = word()?;
@@ -186,12 +204,15 @@ fn member(line: &str, moving: &mut Vec<OpenSlot>) -> Option<Member> {
     let _ping = word()?;
     let _pong = word()?;
     let epoch = word()?;
-    let _link = word()?;
+    let link = word()?;
     let mut slots = Vec::new();
     for word in words {
-        match word.strip_prefix('[') {
-            Some(open) => moving.extend(open_slot(open.trim_end_matches(']'))),
-            None => slots.extend(range(word)),
+        if let Some(open) = open_slot(word) {
+            cluster.moving.push(open);
+        } else if let Some(range) = range(word) {
+            slots.push(range);
+        } else {
+            cluster.has_gaps = true;
         }
     }
     Some(Member {
@@ -202,6 +223,7 @@ fn member(line: &str, moving: &mut Vec<OpenSlot>) -> Option<Member> {
         flags: flags.split(',').map(str::to_owned).collect(),
         primary: (primary != "-").then(|| primary.to_owned()),
         epoch: epoch.parse().ok()?,
+        is_linked: link == "connected",
         slots,
     })
 }
@@ -214,10 +236,10 @@ fn hostname_of(place: &str) -> Option<&str> {
 /// `ip:port@bus,hostname,aux=value`
 fn place_of(place: &str) -> Option<Address> {
     let address = place.split(['@', ',']).next()?;
-    match address.strip_prefix(':') {
+    match address.rsplit_once(':') {
         // A node without an announced IP address has only a host name.
-        Some(port) => Address::of(hostname_of(place)?, port),
-        None => Address::parse(address),
+        Some(("", port)) => Address::of(hostname_of(place)?, port),
+        _ => Address::parse(address),
     }
 }
 
@@ -228,8 +250,9 @@ fn range(word: &str) -> Option<SlotRange> {
     (first <= last && u32::from(last) < SLOTS).then_some(SlotRange { first, last })
 }
 
-/// `slot->-id` or `slot-<-id`
+/// `[slot->-id]` or `[slot-<-id]`
 fn open_slot(word: &str) -> Option<OpenSlot> {
+    let word = word.strip_prefix('[')?.strip_suffix(']')?;
     let leaves = word.contains("->-");
     let (slot, other) = word.split_once(if leaves { "->-" } else { "-<-" })?;
     let slot: u16 = slot.parse().ok().filter(|slot| u32::from(*slot) < SLOTS)?;
@@ -247,7 +270,8 @@ mod tests {
              d :7003@17003,named master - 0 0 2 connected 9-5 99999 x-y\nnonsense\n";
         let state = "cluster_state:ok\r\ncluster_slots_assigned:16384\r\ncluster_current_epoch:6\r\n";
         let cluster = Cluster::read(&Reply::Bulk(nodes.into()), &Reply::Bulk(state.into()));
-        assert!(cluster.is_ok && cluster.epoch == 6 && cluster.members.len() == 4);
+        assert!(cluster.is_ok && cluster.epoch == 6 && cluster.members.len() == 4 && cluster.has_gaps);
+        assert_eq!(place_of("::1:7000@17000"), Address::parse("[::1]:7000"));
         let [a, b, c, d] = &cluster.members[..] else { panic!() };
         assert_eq!((a.slot_count(), a.is_myself(), a.address.clone()), (5462, true, Address::parse("127.0.0.1:7000")));
         assert_eq!((b.primary.as_deref(), b.has("fail?")), (Some("a"), true));
@@ -272,6 +296,6 @@ mod tests {
     #[test]
     fn an_error_is_an_empty_cluster() {
         let error = Reply::Error(b"ERR This instance has cluster support disabled".to_vec());
-        assert_eq!(Cluster::read(&error, &error), Cluster::default());
+        assert_eq!(Cluster { has_gaps: false, ..Cluster::read(&error, &error) }, Cluster::default());
     }
 }

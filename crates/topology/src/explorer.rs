@@ -12,29 +12,26 @@
 mod identity;
 mod records;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quorate_resp::Reply;
-use quorate_stdx::{Machine, Mono, Now, UnixMs};
+use quorate_stdx::{Machine, Mono, Now};
 
 use crate::activity::Meter;
 use crate::address::Address;
+use crate::discovery::Discovery;
 use crate::events::{self, Event, EventKind, Tone};
 use crate::facts::{Answers, Facts, Part};
 use crate::failover::{Failover, Failovers};
 use crate::node::{Fault, Node, State, Topology};
 use crate::question::{Channels, Question};
-use crate::sentinel;
+use crate::sentinel::{self, HELLO_WAIT};
 
-/// The maximum number of nodes to explore.
-const MOST_NODES: usize = 1000;
 /// The number of events to keep.
 const EVENTS: usize = 1000;
-/// How long to wait for Sentinels that must exist but are still unknown. They introduce themselves every 2 s.
-const HELLO_WAIT: Duration = Duration::from_millis(4500);
-/// A node that doesn't answer is forgotten if no other node has reported it for this time, in milliseconds.
-const FORGET_AFTER_MS: i64 = 120_000;
+/// A node that doesn't answer is forgotten if no other node has reported it for this time.
+const FORGET_AFTER: Duration = Duration::from_secs(120);
 
 /// The pause between two rounds of questions to a node.
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
@@ -97,7 +94,14 @@ enum Turn {
     Asked(Vec<Question>),
 }
 
-#[derive(Debug)]
+impl Default for Turn {
+    /// At once.
+    fn default() -> Turn {
+        Turn::Due(Mono::default())
+    }
+}
+
+#[derive(Debug, Default)]
 struct Track {
     turn: Turn,
     answers: Answers,
@@ -108,8 +112,6 @@ struct Track {
     meter: Meter,
     bookmark: records::Bookmark,
     is_listened_to: bool,
-    /// The time since which the node neither answers nor is reported by others.
-    unnamed: Option<UnixMs>,
 }
 
 /// Whether to wait for Sentinels that must exist but were not reported yet.
@@ -126,15 +128,13 @@ enum Hello {
 pub struct Explorer {
     topology: Topology,
     /// One for each node of the topology.
-    tracks: BTreeMap<Address, Track>,
+    tracks: Discovery<Address, Track>,
     outputs: VecDeque<Output>,
     events: VecDeque<Event>,
     event_count: u64,
     reads_records: bool,
     failovers: Failovers,
     hello: Hello,
-    /// Whether nodes were left out because there are too many.
-    is_full: bool,
     are_seeds_listed: bool,
     /// The IP addresses of the host names that the user has given.
     resolved: BTreeMap<String, Vec<String>>,
@@ -175,7 +175,7 @@ impl Explorer {
 
     /// Whether nodes were left out because there are too many.
     pub fn is_full(&self) -> bool {
-        self.is_full
+        self.tracks.is_full()
     }
 
     /// Whether every reported node was asked, and no unknown Sentinel is expected.
@@ -189,30 +189,19 @@ impl Explorer {
     }
 
     fn meet(&mut self, now: Now, address: &Address, is_seed: bool) {
-        if self.tracks.contains_key(address) || self.topology.aliases.contains_key(address) {
+        let known_as = self.topology.known_as(address);
+        if known_as != address && self.tracks.get(known_as).is_none() {
+            // The node behind this alias was removed.
             return;
         }
-        if self.tracks.len() >= MOST_NODES {
-            self.is_full = true;
-            return;
+        for address in self.tracks.follow(now.mono, [known_as.clone()]) {
+            let node = Node { address: address.clone(), state: State::Unknown, facts: None, is_seed };
+            self.topology.nodes.insert(address, node);
         }
-        let track = Track {
-            turn: Turn::Due(now.mono),
-            answers: Answers::new(),
-            last: Vec::new(),
-            hides_durations: false,
-            meter: Meter::default(),
-            bookmark: records::Bookmark::default(),
-            is_listened_to: false,
-            unnamed: None,
-        };
-        self.tracks.insert(address.clone(), track);
-        let node = Node { address: address.clone(), state: State::Unknown, facts: None, is_seed };
-        self.topology.nodes.insert(address.clone(), node);
     }
 
     fn ask_due(&mut self, now: Now) {
-        for (address, track) in &mut self.tracks {
+        for (address, track) in self.tracks.iter_mut() {
             if !matches!(track.turn, Turn::Due(at) if at <= now.mono) {
                 continue;
             }
@@ -224,7 +213,7 @@ impl Explorer {
     }
 
     fn next_round(&self, now: Now) -> Turn {
-        let count = u32::try_from(self.tracks.len()).unwrap_or(u32::MAX);
+        let count = u32::try_from(self.topology.nodes.len()).unwrap_or(u32::MAX);
         Turn::Due(now.mono + ROUND_PAUSE + PAUSE_PER_NODE.saturating_mul(count))
     }
 
@@ -289,7 +278,7 @@ impl Explorer {
             Part::Server | Part::ClusterNode => None,
         };
         let next = self.next_round(now);
-        let Some(track) = self.tracks.get_mut(address) else { return };
+        let track = self.tracks.keep(now.mono, address);
         facts.totals.at = now.mono;
         facts.recent = track.meter.take(&facts.totals);
         if let Some(ops) = facts.recent.filter(|_| facts.totals.has_durations).and_then(|recent| recent.ops()) {
@@ -322,7 +311,7 @@ impl Explorer {
 
     fn make_alias(&mut self, gone: &Address, kept: &Address) {
         let was_seed = self.topology.nodes.get(gone).is_some_and(|node| node.is_seed);
-        self.tracks.remove(gone);
+        self.tracks.forget(gone);
         self.topology.nodes.remove(gone);
         self.topology.aliases.retain(|_, to| to != gone);
         self.outputs.push_back(Output::Leave(gone.clone()));
@@ -337,7 +326,7 @@ impl Explorer {
         if let Some(track) = self.tracks.get_mut(kept)
             && matches!(&track.turn, Turn::Asked(questions) if questions.is_empty())
         {
-            track.turn = Turn::Due(Mono::default());
+            track.turn = Turn::default();
         }
     }
 
@@ -417,17 +406,9 @@ impl Explorer {
 
     /// Forgets nodes that don't answer and that no other node reports.
     fn forget(&mut self, now: Now) {
-        let named = self.topology.live().flat_map(|(_, facts)| facts.named());
-        let named: BTreeSet<&Address> = named.map(|address| self.topology.known_as(address)).collect();
-        let mut gone = Vec::new();
-        for (address, track) in &mut self.tracks {
-            let Some(node) = self.topology.nodes.get(address) else { continue };
-            let stays = node.is_seed || node.fault().is_none() || named.contains(address);
-            track.unnamed = (!stays).then(|| track.unnamed.unwrap_or(now.unix));
-            if track.unnamed.is_some_and(|since| now.unix - since > FORGET_AFTER_MS) {
-                gone.push(address.clone());
-            }
-        }
+        let silent = self.topology.nodes.values().filter(|node| !node.is_seed && node.fault().is_some());
+        let mut gone = Vec::from_iter(silent.map(|node| node.address.clone()));
+        gone.retain(|address| !self.tracks.was_named_within(now.mono, address, FORGET_AFTER));
         // If no node answers, there are no reports at all, so nothing can be concluded.
         if self.topology.live().next().is_none() {
             return;
@@ -438,7 +419,7 @@ impl Explorer {
     }
 
     fn drop_node(&mut self, now: Now, address: Address, text: &str) {
-        if self.tracks.remove(&address).is_none() {
+        if self.tracks.forget(&address).is_none() {
             return;
         }
         self.topology.nodes.remove(&address);
@@ -500,6 +481,7 @@ impl Machine for Explorer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::discovery::MOST_NODES;
     use crate::groups::Group;
     use crate::health::{HealthVerdict, NO_REPLICA};
     use crate::sample::{at, bulk, histogram, list};
@@ -839,6 +821,20 @@ mod tests {
             let health = explorer.topology().health();
             assert_eq!(health.verdict, HealthVerdict::Unreachable);
             assert!(health.problems.iter().any(|problem| problem.text.starts_with(said)), "{health:?}");
+        }
+    }
+
+    #[test]
+    fn a_silent_node_is_forgotten_only_when_no_other_names_it() {
+        let mut world = World::default();
+        world.info("p.x:1", PRIMARY);
+        let mut explorer = world.explore(&["p.x:1"]);
+        for (info, seconds, nodes) in [(PRIMARY, 130, 2), ("role:master", 110, 2), ("role:master", 20, 1)] {
+            world.info("p.x:1", info);
+            for _ in 0..seconds {
+                world.round(&mut explorer);
+            }
+            assert_eq!(explorer.topology().nodes.len(), nodes);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The one step of every discovery: the questions that make a node name the others, and the addresses in its answers.
+//! One step of the discovery: the questions that make a node name the others, and the addresses in its answers.
 
 use quorate_resp::Reply;
 

@@ -1,8 +1,13 @@
 //! The view of a Sentinel: SENTINEL MASTERS, SLAVES, SENTINELS and CKQUORUM.
 
+use std::time::Duration;
+
 use quorate_resp::Reply;
 
 use crate::address::Address;
+
+/// The longest wait for the hello of a Sentinel. Each sends one every 2 s.
+pub const HELLO_WAIT: Duration = Duration::from_millis(4500);
 
 /// A replica or another Sentinel, as a Sentinel sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,7 +41,7 @@ pub struct Watched {
 
 impl WatchedPeer {
     /// Reads the reply to SENTINEL SLAVES or SENTINELS.
-    pub(crate) fn list(reply: &Reply) -> Vec<WatchedPeer> {
+    pub fn list(reply: &Reply) -> Vec<WatchedPeer> {
         let peer = |entry| Some(WatchedPeer { address: address_of(entry)?, flags: flags_of(entry) });
         reply.items().iter().filter_map(peer).collect()
     }

@@ -48,8 +48,8 @@ pub(super) const LAYERS: &[Layer] = &[
     machine("quorate-replication", Only(&["quorate-stdx"])),
     machine("quorate-syncset", Only(&["quorate-stdx"])),
     machine("quorate-txn", Only(&["quorate-stdx"])),
-    // It reads the records of transactions.
-    machine("quorate-journal", Only(&["quorate-stdx", "quorate-txn"])),
+    // It reads the records of transactions, and finds servers as all tools do.
+    machine("quorate-journal", Only(&["quorate-stdx", "quorate-topology", "quorate-txn"])),
     machine("quorate-cluster", Only(&["quorate-advice", "quorate-stdx"])),
     machine(
         "quorate-node",

@@ -1,7 +1,8 @@
 //! Finds out whether a cluster still needs the vote of a node without slots.
 
 use quorate_access::ANSWER_TIMEOUT;
-use quorate_topology::Info;
+use quorate_resp::Reply;
+use quorate_topology::{Cluster, Info, Member};
 
 use super::peer::Peer;
 
@@ -11,15 +12,15 @@ pub(super) async fn needs(mut node: Peer<'_>) -> bool {
         Info::read(&node.ask(&["INFO"]).await.ok()?).get("cluster_vote")?;
         let state = Info::read(&node.ask(&["CLUSTER", "INFO"]).await.ok()?);
         let nodes = node.ask(&["CLUSTER", "NODES"]).await.ok()?;
-        Some(is_decisive(&state, &nodes.text()))
+        Some(is_decisive(&state, &nodes))
     };
     tokio::time::timeout(ANSWER_TIMEOUT, ask).await == Ok(Some(true))
 }
 
 /// CLUSTER NODES doesn't show the votes, so each node that is down counts as a voter.
-fn is_decisive(state: &Info, nodes: &str) -> bool {
-    let is_down = |line: &&str| line.split([' ', ',']).any(|word| ["fail", "fail?", "disconnected"].contains(&word));
-    let down = nodes.lines().filter(|line| !line.contains("handshake")).filter(is_down).count() as u64;
+fn is_decisive(state: &Info, nodes: &Reply) -> bool {
+    let is_down = |line: &&Member| !line.has("handshake") && (line.is_suspected() || !line.is_linked);
+    let down = Cluster::read(nodes, &Reply::Null).members.iter().filter(is_down).count() as u64;
     let voters = state.number("cluster_voters");
     voters > state.number("cluster_size") && (down + 1) * 2 >= voters
 }
@@ -30,6 +31,7 @@ mod tests {
 
     #[test]
     fn a_vote_is_decisive_while_one_of_three_voters_is_down() {
+        let is_decisive = |state: &Info, line: &str| is_decisive(state, &Reply::Bulk(line.into()));
         let state = |voters: u8| Info::of(&format!("cluster_size:1\r\ncluster_voters:{voters}\r\n"));
         assert!(!is_decisive(&state(3), "a h:1@2 slave,nofailover b 0 0 1 connected"));
         for down in ["a h:1@2 slave,fail b 0 0 1 connected", "a h:1@2 slave b 0 0 1 disconnected"] {

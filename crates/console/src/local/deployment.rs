@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use quorate_access::{Login, call_once};
 use quorate_resp::Reply;
-use quorate_topology::{Address, Explorer, Topology};
+use quorate_topology::{Address, Cluster, Explorer, Topology};
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -402,7 +402,8 @@ async fn form(folder: &Folder, ports: &[u16]) -> Result<()> {
         }
     }
     let deadline = Instant::now() + START_TIMEOUT;
-    let known = |nodes: Reply| nodes.text().lines().filter(|line| !line.contains("handshake")).count();
+    let known =
+        |nodes: Reply| Cluster::read(&nodes, &Reply::Null).members.iter().filter(|line| !line.has("handshake")).count();
     for port in ports {
         while known(ask(folder, *port, &["CLUSTER", "NODES"]).await?) < ports.len() {
             ensure!(Instant::now() < deadline, "port {port} has not found all other nodes; see its log");

@@ -10,7 +10,7 @@ use quorate_journal::occupancy::Rival;
 use quorate_journal::picture::{Duty, Membership, Sighting};
 use quorate_journal::{Mark, Place, Registration, SourceClock};
 use quorate_stdx::{Junction, Lineage, Mono, Offset, ReplId, Slots, UnixMs};
-use quorate_topology::{Address, Cluster, Info, Journal, JournalKind, Watched, part};
+use quorate_topology::{Address, Cluster, Info, Journal, JournalKind, Member, Watched, part};
 
 use crate::timing::{SILENCE_LIMIT, now};
 
@@ -147,11 +147,7 @@ pub(crate) fn branches_in(info: &Info) -> Vec<Mark> {
 
 /// The slots of which a node has all keys.
 pub(crate) fn own_slots(cluster: &Cluster) -> Slots {
-    let mut slots = Slots::none();
-    let Some(myself) = cluster.myself() else { return slots };
-    for range in &myself.slots {
-        slots = slots.union(&Slots::of_range(range.first, range.last));
-    }
+    let mut slots = cluster.myself().map_or_else(Slots::none, Member::slot_set);
     for moving in &cluster.moving {
         if moving.slot < quorate_stdx::SLOTS {
             slots.remove(moving.slot);
@@ -210,15 +206,7 @@ impl Observer {
         let Neighbours { cluster, watched, servers: mut known_addresses } = discovery::neighbours(connection, &info)?;
         let mut watched = watched.map(|all| choose(all, master_name, &connection.address)).transpose()?;
         if let Some(group) = &mut watched {
-            // During a failover, this reply names the new primary before the list of all primaries does.
-            if let [host, port] = connection.ask(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", &group.name])?.items()
-                && let Ok(port) = text(port).parse()
-            {
-                group.primary = Address { host: text(host), port };
-            }
-            let sentinels = connection.ask(&["SENTINEL", "SENTINELS", &group.name])?;
-            known_addresses = Vec::from_iter(Watched::list(&sentinels).into_iter().map(|sentinel| sentinel.primary));
-            known_addresses.push(group.primary.clone());
+            known_addresses = discovery::neighbours_in_group(connection, group)?;
         }
         Ok(Facts {
             asked_at,

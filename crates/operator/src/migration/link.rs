@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use quorate_access::discovery::Server;
+use quorate_access::discovery::{Server, read_cluster};
 use quorate_access::{Connection, ONE_TIME_COPY, text};
 use quorate_client::Reply;
 use quorate_topology::Info;
@@ -143,8 +143,7 @@ fn databases(node: &mut Connection) -> Found {
 }
 
 fn open_slots(node: &mut Connection) -> Found {
-    let nodes = node.say("CLUSTER NODES")?;
-    let open = nodes.split_whitespace().find_map(|word| word.strip_prefix('[')?.split_once('-')?.0.parse::<u16>().ok());
+    let open = read_cluster(node)?.moving.first().map(|open| open.slot);
     let blocker = |slot| format!("slot {slot} is being moved; wait for the end, or run quorate cluster fix");
     Ok(Vec::from_iter(open.map(|slot| (Severity::Blocker, blocker(slot)))))
 }

@@ -39,7 +39,7 @@ impl Explorer {
             if let Some(node) = self.meant_by(seed, &reported) {
                 self.make_alias(seed, &node);
             } else if self.are_seeds_listed && knows_members {
-                self.tracks.remove(seed);
+                self.tracks.forget(seed);
                 self.topology.nodes.remove(seed);
                 self.topology.aliases.retain(|_, to| to != seed);
                 self.outputs.push_back(Output::Leave(seed.clone()));
