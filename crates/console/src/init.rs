@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use self::certificates::{Authority, Identity};
 use self::folder::{Access, NewFolder, read};
 use self::host::Host;
-use crate::text::shell_path;
+use crate::text::{random_word, shell_path};
 
 /// The copies of a shard in a profile.
 pub(crate) const FEWEST_HOSTS: usize = 3;
@@ -123,11 +123,6 @@ fn parse_sentinel_name(name: &str) -> Result<String> {
     let is_word = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',');
     ensure!(is_word, "expected ASCII characters without spaces and commas");
     Ok(name.to_owned())
-}
-
-/// 40 random hexadecimal digits.
-pub(crate) fn random_word() -> String {
-    rand::random::<[u8; 20]>().map(|byte| format!("{byte:02x}")).concat()
 }
 
 fn create(options: &Options) -> Result<String> {

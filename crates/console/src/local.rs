@@ -12,6 +12,7 @@ mod plan_file;
 mod readiness;
 mod resize;
 mod roster;
+mod shared_port;
 mod sites;
 mod up;
 

@@ -1,4 +1,4 @@
-//! Formats texts and figures for people.
+//! Formats texts and figures for people, and draws random words.
 
 use quorate_stdx::UnixMs;
 
@@ -80,6 +80,11 @@ pub(crate) fn table(rows: &[Vec<String>]) -> Vec<String> {
         cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
     };
     rows.iter().map(line).collect()
+}
+
+/// 40 random hexadecimal digits.
+pub(crate) fn random_word() -> String {
+    rand::random::<[u8; 20]>().map(|byte| format!("{byte:02x}")).concat()
 }
 
 #[cfg(test)]

@@ -3,14 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
-use quorate_access::call_once;
 use quorate_resp::Reply;
 use quorate_topology::Fault;
 use rustix::process::Signal;
 
 use super::deployment::{self, BUS};
 use super::folder::{Folder, Process};
-use super::{DeploymentFolder, Down, sites};
+use super::{DeploymentFolder, Down, shared_port, sites};
 
 #[derive(clap::Parser)]
 #[command(
@@ -207,6 +206,9 @@ async fn find<'f>(folder: &'f Folder, name: &str) -> Result<&'f Process> {
 async fn signal(node: &Node, signal: Signal, what: &str) -> Result<()> {
     let folder = Folder::open(&node.folder.dir)?;
     let process = find(&folder, &node.node).await?;
+    if signal == Signal::STOP {
+        shared_port::take_out(&folder, process).await;
+    }
     process.signal(signal)?;
     if signal == Signal::KILL {
         process.await_end()?;
@@ -268,18 +270,8 @@ async fn divide(folder: &Folder) -> Result<Vec<(&str, Fault)>> {
     for process in folder.answering() {
         let peers = others(folder, process);
         let words: Vec<&str> = ["DEBUG", "DROP-FROM"].into_iter().chain(peers.iter().map(String::as_str)).collect();
-        let address = deployment::here(process.port);
-        let options = deployment::login(folder);
-        let ask = async || call_once(&address, &options, &words).await;
         let name = process.name.as_str();
-        let mut said = ask().await;
-        // Each Sentinel that changes a server's role closes the connections of its clients.
-        for _ in 0..5 {
-            if matches!(said, Err(Fault::Closed)) {
-                said = ask().await;
-            }
-        }
-        match said {
+        match shared_port::tell(folder, process, &words).await {
             Ok(Reply::Simple(_)) => {}
             // A node that can't drop packets drops none.
             Ok(Reply::Error(_)) if peers.is_empty() => {}
@@ -294,6 +286,7 @@ async fn divide(folder: &Folder) -> Result<Vec<(&str, Fault)>> {
             Err(fault) => silent.push((name, fault)),
         }
     }
+    shared_port::assign(folder).await;
     Ok(silent)
 }
 

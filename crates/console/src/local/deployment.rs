@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::folder::Folder;
-use super::{directives, plan_file, readiness, roster};
+use super::{directives, plan_file, readiness, roster, shared_port};
 use crate::report;
 use crate::watch::Watch;
 
@@ -25,9 +25,6 @@ const START_POLL: Duration = Duration::from_millis(50);
 const SLOTS: usize = 16384;
 /// The port of the cluster bus is the port of the node plus this.
 pub(super) const BUS: u16 = 10_000;
-/// Behind a proxy, each node has a plain port of its own, this much above its port.
-const PLAIN: u16 = 1000;
-const PROXY: &str = "proxy";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -125,7 +122,7 @@ pub struct Deployment {
     pub(super) folder: Folder,
     /// `cluster-secret` of all nodes.
     secret: String,
-    /// The one address of a new deployment. A cluster has a proxy there, and other servers share it as their `plain-port`.
+    /// The one address of the deployment, which its servers share as their `plain-port`.
     pub(super) plain_port: Option<u16>,
 }
 
@@ -145,7 +142,8 @@ impl Deployment {
     pub(super) fn open(path: &Path) -> Result<Deployment> {
         let folder = Folder::open(path)?;
         let (plan, secret) = plan_file::read(&folder.path)?;
-        Ok(Deployment { plan, folder, secret, plain_port: None })
+        let plain_port = shared_port::of(&folder);
+        Ok(Deployment { plan, folder, secret, plain_port })
     }
 
     /// Starts all nodes, and joins them.
@@ -157,7 +155,7 @@ impl Deployment {
         }
         for (index, port) in sentinels.into_iter().enumerate() {
             // A Sentinel that starts without an ID abstains from votes for a while, because it may have lost its earlier votes.
-            let id = crate::init::random_word();
+            let id = crate::text::random_word();
             let mut lines = format!(
                 "sentinel myid {id}\nsentinel announce-ip 127.0.0.1\nsentinel monitor mymaster 127.0.0.1 {} 2\n",
                 servers[0]
@@ -186,12 +184,7 @@ impl Deployment {
             // No two servers on one machine can have these defaults.
             lines += "plain-port 0\nmetrics-port 0\n";
         }
-        if self.proxy_port().is_some() {
-            let port = first + index + PLAIN;
-            TcpListener::bind(("127.0.0.1", port))
-                .with_context(|| format!("can't listen at port {port}, which a server needs; choose another --port"))?;
-            lines += &format!("plain-port {port}\n");
-        } else if let Some(port) = self.plain_port {
+        if let Some(port) = self.plain_port {
             lines += &format!("plain-port {port}\nplain-port-shared yes\n");
         }
         match strategy {
@@ -269,39 +262,6 @@ impl Deployment {
         };
         let (is_well, topology) = self.explore(within, is_well).await;
         (is_well, report::report(&topology, &topology.health()))
-    }
-
-    fn proxy_port(&self) -> Option<u16> {
-        match self.folder.find(PROXY) {
-            Ok(proxy) => Some(proxy.port),
-            // The proxy needs a login.
-            Err(_)
-                if self.plan.strategy == Strategy::Cluster && !directives::may_define_users(&self.plan.directives) =>
-            {
-                self.plain_port
-            }
-            Err(_) => None,
-        }
-    }
-
-    /// Returns the port at which the healthy deployment looks like one server, and starts its proxy if that is due. The kernel would
-    /// also hand the clients of a shared port to a node that hangs.
-    pub(super) async fn serve_one_address(&mut self, within: Duration) -> Result<Option<u16>> {
-        let Some(port) = self.proxy_port() else {
-            let (_, topology) = self.explore(within, Explorer::is_settled).await;
-            return Ok(topology.live().map(|(_, facts)| facts.plain_ports[0]).find(|port| *port > 0));
-        };
-        if self.folder.find(PROXY).is_err() {
-            let argv = vec![
-                own_program()?,
-                PROXY.to_owned(),
-                self.folder.path.display().to_string(),
-                format!("--listen={}", here(port)),
-            ];
-            self.folder.start(PROXY, port, argv, None)?;
-        }
-        ask(&self.folder, port, &["PING"]).await?;
-        Ok(Some(port))
     }
 
     /// Starts the dashboard, if the plan has one. Returns a line that says where it is.

@@ -252,7 +252,7 @@ async fn present(options: &Up, deployment: &mut Deployment) -> Result<()> {
     if let Some(line) = deployment.serve_dashboard().await? {
         println!("\n{line}");
     }
-    match deployment.serve_one_address(options.within).await? {
+    match deployment.plain_port {
         Some(port) if super::directives::has_profile(&deployment.plan.directives) => {
             let option = if port == 6379 { String::new() } else { format!(" -p {port}") };
             let login =
@@ -309,7 +309,7 @@ async fn present_sites(options: &Up, both: &mut [Deployment]) -> Result<()> {
         let (_, topology) = site.explore(options.within, Explorer::is_settled).await;
         print!("\n{}: {}", sites::NAMES[index], crate::report::report(&topology, &topology.health()));
         println!("\n{}", how_to_connect(&site.plan));
-        if let Some(port) = site.serve_one_address(options.within).await? {
+        if let Some(port) = site.plain_port {
             println!("As one server, for any client: redis://127.0.0.1:{port}");
         }
         if let Some(line) = site.serve_dashboard().await? {

@@ -3,7 +3,21 @@
 use quorate_interop::browser::Browser;
 use quorate_interop::dashboard::Dashboard;
 use quorate_interop::local::Local;
-use quorate_interop::{Talk, await_data, await_that, connect, free_port, localhost, try_ask};
+use quorate_interop::{Process, Talk, await_data, await_that, connect, free_port, localhost, quorate, try_ask};
+
+/// Tools find the hosts behind a proxy, and its healthy start has no warning.
+fn visit_through_proxy(local: &Local) {
+    let port = free_port();
+    let log = local.place().join("proxy.log");
+    // The hosts have other addresses than this seed, so the proxy closes its first link.
+    let mut command = quorate(&format!("proxy localhost:{} --listen 127.0.0.1:{port}", local.ports.base));
+    let _proxy = Process::start(command.stdout(std::fs::File::create(&log).unwrap()));
+    await_data("the proxy has the key", || try_ask(localhost(port), "GET hello") == "world");
+    local.run(&format!("status 127.0.0.1:{port}")).require(0, "3 nodes");
+    local.run(&format!("cluster leave 127.0.0.1:{port} --yes")).require_refusal("is a proxy");
+    let log = std::fs::read_to_string(log).unwrap();
+    assert!(log.contains("Requests go to") && !log.contains("no longer needed"), "{log}");
+}
 
 #[test]
 fn a_night_is_told_by_names_after_all_hosts_have_restarted() {
@@ -12,8 +26,7 @@ fn a_night_is_told_by_names_after_all_hosts_have_restarted() {
     let events = || local.must("events quorate-local --since 1h");
     let await_key = || await_data("the address has the key", || try_ask(localhost(port), "GET hello") == "world");
     connect(port).order("SET hello world");
-    local.run(&format!("status 127.0.0.1:{port}")).require(0, "3 nodes");
-    local.run(&format!("cluster leave 127.0.0.1:{port} --yes")).require_refusal("is a proxy");
+    visit_through_proxy(&local);
     let mut wanted =
         vec!["changed maxmemory-samples from '5' to '7'".to_owned(), "refuse requests with OOM".to_owned()];
     for (fault, cause) in [("kill", "whose process had ended"), ("pause", "which had stopped answering")] {
@@ -27,7 +40,7 @@ fn a_night_is_told_by_names_after_all_hosts_have_restarted() {
         await_that("the trial is healthy", || local.run("status").is_ok());
         wanted.push(format!("took over from {name}, {cause}"));
     }
-    let mut admin = connect(local.ports.base + 1000);
+    let mut admin = connect(port);
     admin.order(
         "CONFIG SET maxmemory-samples 7 sentinel-login-pass hush; ACL SETUSER app >hush; CONFIG SET maxmemory 1",
     );

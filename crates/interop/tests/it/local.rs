@@ -1,5 +1,6 @@
 //! Tests `quorate up`, `chaos` and `down`, and the dashboard that other commands serve.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
@@ -49,6 +50,23 @@ fn the_readme_s_one_command_leads_to_a_dashboard_and_an_address_that_outlives_th
     // The README names the default port.
     let help = local.must("up --help");
     assert!(help.contains("quorate up --dashboard ") && readme.contains("http://127.0.0.1:7379"), "{help}");
+}
+
+#[test]
+fn the_one_address_leads_to_no_paused_or_cut_off_server() {
+    let port = free_port();
+    let local = Local::up(&format!("replication --nodes 2 --plain-port {port} -- --repl-diskless-sync-delay 0"));
+    // The kernel draws the server of each connection.
+    let reached = || BTreeSet::from_iter((0..40).map(|_| connect(port).ask("CONFIG GET bind-source-addr")));
+    let both = reached();
+    assert_eq!(both.len(), 2);
+    for fault in ["pause", "partition"] {
+        local.must(&format!("chaos {fault} server-2"));
+        assert_eq!(reached().len(), 1);
+        connect(port).order("SET a 1; DEBUG SLEEP 0");
+        local.must("chaos heal server-2");
+        assert_eq!(reached(), both);
+    }
 }
 
 #[test]

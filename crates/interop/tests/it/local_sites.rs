@@ -35,7 +35,7 @@ fn a_site_is_cut_off_replaced_fenced_and_becomes_the_standby() {
     run(" link rejoin ");
     await_data("the old site has the new one's data", || ask(first, "MGET early lost new") == "[1 nil 1]");
 
-    assert_eq!(local.must("down"), "10 processes were stopped\n");
+    assert_eq!(local.must("down"), "8 processes were stopped\n");
     local.try_up(&up).require(0, "chaos partition site-2");
     assert_eq!(ask(second, "INCR new"), "2");
     await_data("the link has resumed", || ask(first, "GET new") == "2");

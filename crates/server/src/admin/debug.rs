@@ -63,6 +63,7 @@ static SUBCOMMANDS: &[Sub] = &[
     ("oom", Exactly(2), abort),
     ("panic", Exactly(2), abort),
     ("pause-cron", Exactly(3), pause_cron),
+    ("plain-port", Exactly(3), switch_plain_port),
     ("populate", AtLeast(3), populate),
     ("protocol", Exactly(3), protocol::sample),
     ("quicklist", AtLeast(3), values::quicklist),
@@ -118,6 +119,14 @@ fn drop_from(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     partition::drop_from(&peers)
         .map_err(|error| CommandError::Bytes(format!("ERR {}", crate::os::process::plain(&error)).into_bytes()))?;
     log::warning(&format!("DEBUG DROP-FROM: dropping all data from {} peers", peers.len()));
+    cx.ok()
+}
+
+/// DEBUG PLAIN-PORT 0|1
+fn switch_plain_port(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    let is_on = args.int(2)? != 0;
+    let switched = cx.server().acceptor.switch_gateway(is_on, &cx.data.config.load());
+    switched.map_err(|_| CommandError::text("ERR Can't open the plain port. See the log"))?;
     cx.ok()
 }
 
@@ -177,6 +186,8 @@ pub static HELP: &[&str] = &[
     "    Abort the process.",
     "PAUSE-CRON <0|1>",
     "    Resume (0) or pause (1) periodic work.",
+    "PLAIN-PORT <0|1>",
+    "    Close (0) or open (1) the plain port for new connections.",
     "POPULATE <count> [<prefix> [<size>]]",
     "    Create strings named <prefix>:<number> (default: key:<number>). Replicas don't get them.",
     "PROTOCOL <type>",

@@ -49,6 +49,12 @@ impl AcceptorHandle {
     }
 
     /// # Errors
+    /// See [`Listeners::switch_gateway`].
+    pub fn switch_gateway(&self, is_on: bool, config: &Config) -> Result<(), ListenError> {
+        self.listeners.get().map_or(Ok(()), |listeners| listeners.lock().switch_gateway(is_on, config))
+    }
+
+    /// # Errors
     /// See [`Listeners::set_replica_port`].
     pub fn set_replica_port(&self, port: u16, config: &Config) -> Result<(), ListenError> {
         self.listeners.get().map_or(Ok(()), |listeners| listeners.lock().set_replica_port(port, config))

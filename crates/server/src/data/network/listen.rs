@@ -133,6 +133,8 @@ pub struct Listeners {
     has_unaccepted: bool,
     /// The plain port stays closed, because this node can't serve.
     is_withdrawn: bool,
+    /// DEBUG PLAIN-PORT keeps it closed.
+    is_gateway_off: bool,
 }
 
 impl Listeners {
@@ -145,6 +147,7 @@ impl Listeners {
             next_worker: 0,
             has_unaccepted: false,
             is_withdrawn: false,
+            is_gateway_off: false,
         }
     }
 
@@ -195,7 +198,7 @@ impl Listeners {
             let bound = bind_all(config.tls.port, config)?;
             opened.extend(bound.into_iter().map(Listener::Tls));
         }
-        if which.includes(ListenerSet::Gateway) && !self.is_withdrawn {
+        if which.includes(ListenerSet::Gateway) && !self.is_withdrawn && !self.is_gateway_off {
             let bound = bind_all(config.plain.port, config)?;
             opened.extend(bound.into_iter().map(|listener| Listener::Gateway { listener, is_encrypted: false }));
             let bound = bind_all(config.plain.tls_port, config)?;
@@ -261,6 +264,20 @@ impl Listeners {
         let opened = self.open(config, ListenerSet::Gateway);
         self.is_withdrawn = opened.is_err();
         opened
+    }
+
+    /// # Errors
+    /// Another process has taken the port.
+    pub fn switch_gateway(&mut self, is_on: bool, config: &Config) -> Result<(), ListenError> {
+        let was_off = std::mem::replace(&mut self.is_gateway_off, !is_on);
+        if !is_on {
+            self.close_some(ListenerSet::Gateway);
+        } else if was_off && !self.is_empty() {
+            let opened = self.open(config, ListenerSet::Gateway);
+            self.is_gateway_off = opened.is_err();
+            return opened;
+        }
+        Ok(())
     }
 
     /// Closes all listeners, and removes the file of the Unix socket unless another server has replaced it.
