@@ -1,4 +1,4 @@
-//! Finds a living node of a target, its own port from any other, and the nodes that it knows.
+//! Finds a living node of a target, its data port from any other, and the nodes that it knows.
 //!
 //! A process is known by its run ID, so no address counts for a node before that node has answered there.
 
@@ -33,7 +33,7 @@ pub struct Entry {
     pub login: Login,
 }
 
-/// Connects to the own port of the first node that answers.
+/// Connects to the data port of the first node that answers.
 pub fn enter(target: &Target, login: &Login) -> Result<Entry> {
     enter_by(target, login, open_node)
 }
@@ -119,7 +119,7 @@ fn first_to_answer(
     hindered.into_iter().chain(blanks).next().ok_or_else(|| anyhow!("no node can be used: {}", failures.join("; ")))
 }
 
-/// With a profile, the own port also stands in for those that take no commands, and for a plain port that admits nobody now.
+/// With a profile, the data port also stands in for those that take no commands, and for a plain port that admits nobody now.
 fn open_any_port(address: &Address, login: &Login) -> Result<Connection> {
     let error = match Connection::open(address, login) {
         Ok(connection) => return Ok(connection),
@@ -138,7 +138,7 @@ fn open_any_port(address: &Address, login: &Login) -> Result<Connection> {
     Err(error)
 }
 
-/// Connects to a node's own port. A plain port hides the roles and the other nodes. A proxy leads to any of its hosts.
+/// Connects to a node's data port. A plain port hides the roles and the other nodes. A proxy leads to any of its hosts.
 pub fn open_node(address: &Address, login: &Login) -> Result<Connection> {
     let (connection, info) = open_with_info(address, login)?;
     let mut hosts = hosts_of_proxy(&info);
@@ -185,7 +185,7 @@ fn go_to_own_port(address: &Address, mut connection: Connection, info: &Info, lo
         return Ok(connection);
     }
     let Some(port) = (if login.tls.is_some() { encrypted } else { plain }) else {
-        bail!("{address} is a plain port, and the node's own port differs in its use of TLS. Name that port");
+        bail!("{address} is a plain port, and the node's data port differs in its use of TLS. Name that port");
     };
     let mut failure = match open_same(info, Address::of(&address.host, port), login) {
         Ok(own) => return Ok(own),
@@ -198,7 +198,7 @@ fn go_to_own_port(address: &Address, mut connection: Connection, info: &Info, lo
             Err(error) => failure = error,
         }
     }
-    bail!("{address} is a plain port. This command also needs the node's own port {port}: {failure:#}")
+    bail!("{address} is a plain port. This command also needs the node's data port {port}: {failure:#}")
 }
 
 /// The address at which the server has accepted the connection, if that means the same here.

@@ -23,7 +23,7 @@ const PROGRAMS: [&str; 2] = ["redis-cli", "valkey-cli"];
                   quorate cli shop                         opens the prompt\n  \
                   quorate cli shop get hello\n  \
                   quorate cli shop -n 2 --scan             options of redis-cli follow the target\n  \
-                  quorate cli --login shop db2:6380 role   asks one node at its own port"
+                  quorate cli --login shop db2:6380 role   asks one node at its data port"
 )]
 pub(crate) struct Options {
     #[arg(value_name = "TARGET", help = TARGET_HELP)]

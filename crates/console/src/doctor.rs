@@ -1,16 +1,17 @@
 //! `quorate doctor`: measures each server for a moment, and names the causes of slow requests and of used memory.
 //!
-//! `examination.rs` and `keys.rs` ask the servers. `hardware.rs` and `workload.rs` judge the answers, without sockets or clocks.
+//! `examination.rs`, `keys.rs` and `scripts.rs` ask the servers. `hardware.rs` and `workload.rs` only judge the answers.
 
 mod cause;
 mod examination;
 mod hardware;
 mod keys;
+mod scripts;
 mod workload;
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail};
 use quorate_access::{TARGET_HELP, Target, discovery};
 use quorate_topology::{Problem, State, Topology};
 use serde_json::{Value, json};
@@ -73,20 +74,24 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
     let (target, roster) = options.folder.locate(&options.nodes)?;
     let mut watch = Watch::following(&target, roster, options.access.login(&target)?);
     watch.explore().await;
-    let addresses = watch.servers()?;
+    let answering = watch.servers();
+    let addresses = answering.as_deref().unwrap_or_default();
     let login = watch.login();
     let mut topology = watch.explorer().topology().clone();
     let mut servers = Vec::new();
-    let unasked = topology.nodes.values().filter(|node| node.state == State::Unknown);
-    let mut gaps = Vec::from_iter(unasked.map(|node| format!("{}: no answer in time (see --timeout)", node.address)));
+    let mut gaps = unasked(&topology);
     let scan_time = if options.all_keys { Duration::MAX } else { Duration::from_secs(1) };
-    for result in discovery::visit_all(&addresses, |node| Examination::take(node, login, options.duration, scan_time)) {
+    for result in discovery::visit_all(addresses, |node| Examination::take(node, login, options.duration, scan_time)) {
         match result {
             Ok(server) => servers.push(server),
             Err(error) => gaps.push(format!("{error:#}")),
         }
     }
-    ensure!(!servers.is_empty(), "{}", gaps.join("; "));
+    let mut causes = scripts::causes(&topology, &servers, login);
+    if servers.is_empty() && causes.is_empty() {
+        answering?;
+        bail!("{}", gaps.join("; "));
+    }
     let is_whole = gaps.is_empty();
     for server in &servers {
         gaps.extend(server.gaps.iter().map(|gap| format!("{}: {gap}", server.address)));
@@ -94,7 +99,7 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
             facts.fsync = server.after.parsed("aof_recent_fsync_usec").map(Duration::from_micros);
         }
     }
-    let mut causes = hardware::causes(&topology, &servers);
+    causes.extend(hardware::causes(&topology, &servers));
     causes.extend(servers.iter().flat_map(workload::causes));
     causes.sort_by_key(|cause| cause.kind);
     let diagnosis = Diagnosis { servers, causes, problems: topology.health().problems, gaps };
@@ -109,6 +114,12 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
         (true, false) => crate::status::UNKNOWN,
         (true, true) => 0,
     })
+}
+
+/// A gap for each node that has neither answered nor failed.
+fn unasked(topology: &Topology) -> Vec<String> {
+    let nodes = topology.nodes.values().filter(|node| node.state == State::Unknown);
+    nodes.map(|node| format!("{}: no answer in time (see --timeout)", node.address)).collect()
 }
 
 impl Diagnosis {
@@ -145,7 +156,9 @@ impl Diagnosis {
         let head = ["host", "role", "ops/s", "CPU", "fsync", "commit", "memory", "maxmemory", "buffers", "backlog"];
         let mut rows = vec![Vec::from(head.map(str::to_owned))];
         rows.extend(self.servers.iter().map(|server| row(topology, server)));
-        report::add(&mut text, "hosts", rows);
+        if !self.servers.is_empty() {
+            report::add(&mut text, "hosts", rows);
+        }
         report::add(&mut text, "time by command", workload::busiest_commands(&self.servers, SHOWN));
         let samples = Vec::from_iter(self.servers.iter().map(|server| &server.keys));
         report::add(&mut text, &keys::title(&samples), keys::largest_prefixes(&samples, SHOWN));
@@ -185,4 +198,16 @@ fn row(topology: &Topology, server: &Examination) -> Vec<String> {
         bytes(info.number("mem_clients_normal")),
         bytes(info.number("mem_total_replication_buffers")),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_that_was_not_asked_is_a_gap() {
+        let seed = quorate_topology::Address::parse("a:1").unwrap();
+        let explorer = quorate_topology::Explorer::new(&[seed], quorate_stdx::Now::default());
+        assert_eq!(unasked(explorer.topology()), ["a:1: no answer in time (see --timeout)"]);
+    }
 }

@@ -82,7 +82,7 @@ pub(crate) async fn hand_over(options: Options) -> Result<u8> {
     done.context("don't stop the server yet")
 }
 
-/// The own port of the server that the user means.
+/// The data port of the server that the user means.
 fn leaving_server(target: &Target, login: &Login) -> Result<Address> {
     if let Some(node) = target.one_node() {
         return match discovery::enter_one(&node, login) {

@@ -89,13 +89,15 @@ pub(crate) fn conclusion(topology: &Topology, health: &Health) -> String {
         Some(_) => format!("{nodes}, read-only"),
         None => nodes,
     };
+    let experience = topology.experience(health);
     let verdict = match (health.verdict, health.problems.len()) {
         (HealthVerdict::Healthy, _) if !health.warnings.is_empty() => format!("healthy: {nodes}, with warnings"),
+        (HealthVerdict::Healthy, _) if experience.is_some() => format!("healthy: {nodes}"),
         (HealthVerdict::Healthy, _) => format!("healthy: {nodes}, nothing is wrong"),
         (verdict, 1) => format!("{}: {nodes}, one problem", json::verdict(verdict)),
         (verdict, count) => format!("{}: {nodes}, {count} problems", json::verdict(verdict)),
     };
-    match topology.experience(health) {
+    match experience {
         Some(experience) => format!("{verdict}. {experience}"),
         None => verdict,
     }
@@ -196,7 +198,7 @@ pub(crate) fn sync_set(facts: &Facts) -> Option<String> {
     if facts.sync_lagging > 0 {
         text += &format!(", {} lagging", facts.sync_lagging);
     }
-    if let Some(micros) = facts.recent.map_or(facts.reply_delay, |work| work.reply_delay()) {
+    if let Some(micros) = facts.recent_reply_delay() {
         text += &format!(", replies wait {:.1} ms", micros as f64 / 1000.0);
     }
     Some(text)
@@ -218,4 +220,23 @@ fn shard_rows(topology: &Topology, shard: &Shard) -> Vec<Vec<String>> {
     let row = |slots, address, depth| [vec![slots], server_row(topology, address, depth)].concat();
     let primary = shard.primary.iter().map(|address| row(ranges(&shard.slots), address, 0));
     primary.chain(shard.replicas.iter().map(|address| row(String::new(), address, 1))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_verdict_tells_of_long_waits() {
+        let said = |micros: u64| {
+            let info = quorate_resp::Reply::Bulk(format!("role:master\nsync_repl_recent_wait_usec:{micros}").into());
+            let facts = Facts::ask(|questions| Some(vec![info.clone(); questions.len()])).map(|(_, facts)| facts);
+            let address = Address::parse("a:1").unwrap();
+            let mut topology = Topology::default();
+            topology.nodes.insert(address.clone(), Node { address, state: State::Up, facts, is_seed: true });
+            conclusion(&topology, &topology.health())
+        };
+        assert_eq!(said(2000), "healthy: 1 node, nothing is wrong");
+        assert_eq!(said(952_600), "healthy: 1 node. Writes are slow; quorate doctor looks for the cause");
+    }
 }

@@ -242,7 +242,7 @@ async fn answer(
     }
 }
 
-/// Looks for the own port of the node at an address. Returns `None` if the questions should go to this address.
+/// Looks for the data port of the node at an address. Returns `None` if the questions should go to this address.
 async fn locate(address: &Address, login: &Login, inputs: &UnboundedSender<Input>) -> Option<Input> {
     let (sender, outcome) = oneshot::channel();
     let address = address.clone();

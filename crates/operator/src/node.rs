@@ -12,13 +12,13 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay before another request to a node that moves slots. That often ends within milliseconds.
 pub(crate) const POLL_PAUSE: Duration = Duration::from_millis(20);
 
-/// The own port of a living node of the target, and the login for all nodes.
+/// The data port of a living node of the target, and the login for all nodes.
 pub(crate) fn enter(target: &Target, options: &LoginOptions) -> Result<(SocketAddr, Login)> {
     let entry = discovery::enter(target, &options.login(target)?.with_limit(CONNECT_TIMEOUT))?;
     Ok((entry.connection.peer, entry.login))
 }
 
-/// The own port of the one node that the target names.
+/// The data port of the one node that the target names.
 pub(crate) fn locate(target: &Target, login: &Login) -> Result<SocketAddr> {
     Ok(discovery::enter_one(target, login)?.connection.peer)
 }

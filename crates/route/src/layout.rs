@@ -17,7 +17,7 @@ pub struct Layout {
 pub struct LayoutNode {
     pub id: String,
     pub host: String,
-    /// Its normal port.
+    /// Its data port.
     pub port: u16,
     pub slots: Slots,
     /// The epoch of its claim to the slots.

@@ -22,7 +22,7 @@ pub const PROXY_PASSWORDS_MAX: usize = 4;
 /// A proxy puts this word before a request that it will answer itself. The owner replies with an error if the client may not send it.
 pub const CHECK: &[u8] = b"quorate-check";
 
-/// The normal port of a node.
+/// The data port of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Address {
     pub host: Arc<str>,

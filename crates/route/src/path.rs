@@ -45,6 +45,9 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// The one reason to close a link that is no fault. The links to the seeds end so after each start.
+    pub const UNNEEDED: &str = "it is no longer needed";
+
     pub fn new(layout: &Layout, seeds: &[Address], state_of: impl Fn(&Target) -> LinkState) -> Plan {
         let mut wanted = Vec::from_iter(layout.nodes.iter().map(LayoutNode::address).map(Target::At));
         // The hosts may have new addresses, or only the ports of the seeds may be open to this machine.
@@ -73,6 +76,6 @@ impl Plan {
         if is_detoured && health != Health::Fine {
             return Some("the other node answers only on a detour");
         }
-        (!self.wanted.contains(link)).then_some("it is no longer needed")
+        (!self.wanted.contains(link)).then_some(Plan::UNNEEDED)
     }
 }

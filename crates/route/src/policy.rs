@@ -54,8 +54,8 @@ impl Policy {
     pub const NO_CLUSTER: Policy = Policy::Refused("ERR This instance has cluster support disabled");
 }
 
-const NORMAL_PORT: Policy = Policy::Refused(
-    "ERR This command is about one node, so the plain port refuses it. Send it to that node's normal port",
+const DATA_PORT: Policy = Policy::Refused(
+    "ERR This command is about one node, so the plain port refuses it. Send it to that node's data port",
 );
 
 /// The policy for a command such as `get` or `client|list`. `is_about_keys` says whether it needs nothing but keys.
@@ -66,7 +66,7 @@ pub fn policy_of(full_name: &str, is_about_keys: bool) -> Policy {
     let (name, subcommand) = full_name.split_once('|').unwrap_or((full_name, ""));
     match (name, subcommand) {
         ("cluster" | "clusterscan" | "asking", _) => Policy::NO_CLUSTER,
-        ("trimslots" | "restore-asking", _) | ("client", "maint_notifications" | "import-source") => NORMAL_PORT,
+        ("trimslots" | "restore-asking", _) | ("client", "maint_notifications" | "import-source") => DATA_PORT,
         ("gateway", "proxy") => Policy::Here,
         ("scan", _) => Policy::Scan,
         ("dbsize", _) => Policy::ReadShards(Merge::Sum),
@@ -101,7 +101,7 @@ pub fn policy_of(full_name: &str, is_about_keys: bool) -> Policy {
         ("publish" | "spublish" | "pubsub" | "migrate" | "object", _) => Policy::Keys,
         ("commandlog" | "hotkeys" | "latency" | "memory" | "slowlog", _) => Policy::Keys,
         _ if is_about_keys => Policy::Keys,
-        _ => NORMAL_PORT,
+        _ => DATA_PORT,
     }
 }
 

@@ -15,6 +15,8 @@ use crate::node::{Fault, Node, Topology};
 
 /// The beginning of a node's own complaint about a lost majority.
 const NO_MAJORITY: &str = "reaches only ";
+/// A commit on disks that are not slow takes less than half of this.
+const LONG_WAIT_MICROS: u64 = 4 * disk::SLOW_FSYNC.as_micros() as u64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CauseKind {
@@ -142,6 +144,7 @@ impl Topology {
                 Fault::Refused => ". Start it",
                 Fault::Closed | Fault::Silent | Fault::Unresolved => ". Check its host, its process and the network",
                 // The text has its own advice.
+                Fault::Busy { .. } => "",
                 Fault::Other(text) if text.contains(". ") => "",
                 Fault::Other(_) => ". Check its host and the network",
             };
@@ -217,6 +220,8 @@ impl Topology {
             Some("Not every host serves applications")
         } else if self.live().any(|(node, facts)| self.delays_writes(&node.address, facts)) {
             Some("Writes are slow")
+        } else if any(|facts| facts.recent_reply_delay().is_some_and(|micros| micros >= LONG_WAIT_MICROS)) {
+            Some("Writes are slow; quorate doctor looks for the cause")
         } else {
             (health.verdict == Degraded).then_some("Reads and writes work")
         }

@@ -54,7 +54,7 @@ pub enum Input {
     Deaf(Address),
     /// Explore this address, too.
     Look(Address),
-    /// The process at the first address has its own port at the second.
+    /// The process at the first address has its data port at the second.
     Redirected(Address, Address),
     /// A host name, and its IP addresses.
     Resolved(String, Vec<String>),

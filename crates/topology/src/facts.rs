@@ -311,6 +311,11 @@ impl Facts {
         named
     }
 
+    /// The mean wait of replies for the sync set, in microseconds: as we have measured it, or else as the server has.
+    pub fn recent_reply_delay(&self) -> Option<u64> {
+        self.recent.map_or(self.reply_delay, |work| work.reply_delay())
+    }
+
     pub fn is_primary(&self) -> bool {
         self.role == Role::Primary
     }
@@ -612,5 +617,17 @@ mod tests {
         let mut answers = answered("redis_mode:sentinel\r\nquorate_version:1\r\n");
         answers.insert(Question::SentinelMasters, crate::sample::list(&["name m ip h port 1"]));
         assert_eq!(Facts::wanted(&answers).len(), 6);
+    }
+
+    #[test]
+    fn the_warning_about_memory_counts_as_maxmemory_does_and_has_advice() {
+        let complaints = |buffers: u64| {
+            let memory = "used_memory:1500\nmaxmemory:1000\nmaxmemory_policy:noeviction";
+            Facts::read(&answered(&format!("role:master\n{memory}\nmem_not_counted_for_evict:{buffers}")))
+                .unwrap()
+                .complaints
+        };
+        assert_eq!(complaints(1000), [""; 0]);
+        assert!(complaints(550)[0].contains("raise maxmemory"));
     }
 }

@@ -134,8 +134,7 @@ impl Topology {
             found.add(Healthy, address, warning.as_str());
         }
         if facts.plain_ports.contains(&node.address.port) {
-            let text =
-                "is a plain port, which hides the other nodes and their problems. Its node's own port can't be reached";
+            let text = "is a plain port, which hides the other nodes and their problems. Its node's data port can't be reached";
             found.add(Degraded, address, text);
         }
         self.judge_sync_set(&node.address, facts, found);

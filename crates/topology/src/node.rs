@@ -27,6 +27,8 @@ pub enum Fault {
     Denied(String),
     /// The answer doesn't come from Quorate, Redis or Valkey. The text says why.
     Foreign(String),
+    /// The server refuses requests until a long script ends.
+    Busy { is_function: bool },
     /// Another error, in the words of the operating system.
     Other(String),
 }
@@ -39,10 +41,7 @@ impl Fault {
         };
         match said.split(' ').next() {
             Some("NOAUTH" | "WRONGPASS" | "NOPERM") => Fault::Denied(said),
-            Some("BUSY") => {
-                let advice = Advice::KillScript { is_function: said.contains("FUNCTION") };
-                Fault::Other(format!("it runs a long script. {advice}. If the script has written, restart this server"))
-            }
+            Some("BUSY") => Fault::Busy { is_function: said.contains("FUNCTION") },
             _ => Fault::Foreign(format!("it answers INFO with: {said}")),
         }
     }
@@ -57,6 +56,10 @@ impl fmt::Display for Fault {
             Fault::Unresolved => f.write_str("no such host"),
             Fault::Denied(said) => write!(f, "access denied: {said}"),
             Fault::Foreign(why) => write!(f, "no Redis there: {why}"),
+            Fault::Busy { is_function } => {
+                let advice = Advice::KillScript { is_function: *is_function };
+                write!(f, "it runs a long script. {advice}. If the script has written, restart this server")
+            }
             Fault::Other(why) => f.write_str(why),
         }
     }

@@ -285,4 +285,14 @@ mod tests {
         assert!(matches!(without_last("a:1 b:1 c:1 d:1"), Survival::Fails(why) if why.contains("of the 4 voters")));
         assert_eq!(without_last("a:1 b:1 c:1 d:1 e:1"), Survival::Uncertain);
     }
+
+    #[test]
+    fn a_host_that_was_not_asked_yet_is_no_missing_voter() {
+        let mut topology = cluster(&["a:1 b:1 c:1"], "cluster_vote:always\r\ncluster_profile:1");
+        let last = topology.nodes.values_mut().next_back().unwrap();
+        last.state = crate::State::Unknown;
+        last.facts = None;
+        let health = topology.health();
+        assert!(health.problems.is_empty() && health.warnings.is_empty(), "{health:?}");
+    }
 }

@@ -17,7 +17,7 @@ use crate::options::passwords_in;
 
 const PLAN: &str = "init.json";
 const CONFIG: &str = "quorate.conf";
-/// The file that marks the folder for an application's host. It has a URL for the own port of each host.
+/// The file that marks the folder for an application's host. It has a URL for the data port of each host.
 pub const ADDRESSES: &str = "addresses";
 /// The list of processes in a folder of `quorate up`.
 pub const TRIAL_LIST: &str = "nodes.json";
@@ -84,7 +84,7 @@ fn read_list(path: &Path) -> Result<Vec<String>> {
     Ok(hosts)
 }
 
-/// The own port of the node with this folder, or that of a profile if the folder has moved to its host.
+/// The data port of the node with this folder, or that of a profile if the folder has moved to its host.
 pub fn port_of_host(folder: &Path) -> u16 {
     load(&folder.join(CONFIG)).map_or(OWN_PORT, |config| own_port(&config))
 }

@@ -5,6 +5,8 @@ use quorate_topology::Address;
 /// In the order of the report. An earlier kind can bring later ones about: a throttled server also has slow commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
+    /// It stops its server, whatever else is slow.
+    RunningScript,
     Throttled,
     Swap,
     Disk,
@@ -29,7 +31,7 @@ impl Kind {
             Kind::Swap => "swap",
             Kind::Disk => "disk",
             Kind::Network => "network",
-            Kind::SlowCommand | Kind::EarlierSlowCommand => "slow-command",
+            Kind::RunningScript | Kind::SlowCommand | Kind::EarlierSlowCommand => "slow-command",
             Kind::ClientBuffers => "client-buffers",
             Kind::FullMemory => "full-memory",
             Kind::Eviction => "eviction",
@@ -60,6 +62,10 @@ pub(super) fn time(micros: u64) -> String {
         1000..10_000 => format!("{:.1} ms", micros as f64 / 1e3),
         _ => format!("{} ms", micros / 1000),
     }
+}
+
+pub(super) fn client(address: &str, name: &str) -> String {
+    if name.is_empty() { address.to_owned() } else { format!("{name} at {address}") }
 }
 
 pub(super) fn percent(part: u64, whole: u64) -> u64 {

@@ -7,6 +7,7 @@ use quorate_access::{Connection, Login};
 use quorate_resp::Reply;
 use quorate_topology::{Address, Info, OBSERVER, Refusal, is_work_for_clients, part};
 
+use super::cause::percent;
 use super::keys::KeySample;
 
 /// The search for hot keys looks at about this many commands a second, because each takes a lock.
@@ -130,6 +131,15 @@ impl Examination {
         after.saturating_sub(before)
     }
 
+    /// The time of a call includes that in which its thread waited for a processor. This takes the period's share of waits off.
+    pub(super) fn without_waits(&self, micros: u64) -> u64 {
+        let waiting = self.grown("network_threads_waiting_usec");
+        // An idle server runs too briefly for the share to mean anything.
+        let whole =
+            waiting.saturating_add(self.grown("network_threads_running_usec")).max(self.period.as_micros() as u64 / 2);
+        micros / 100 * (100 - percent(waiting, whole))
+    }
+
     pub(super) fn a_second(&self, count: u64) -> u64 {
         (count as f64 / self.period.as_secs_f64()).ceil() as u64
     }
@@ -160,5 +170,14 @@ impl Examination {
             ["used_cpu_sys", "used_cpu_user"].iter().filter_map(|name| info.parsed::<f64>(name)).sum::<f64>()
         };
         (seconds(&self.after) - seconds(&self.before)) / self.period.as_secs_f64()
+    }
+}
+
+#[cfg(test)]
+impl Examination {
+    /// A second in which these fields have grown from 0.
+    pub(super) fn sample(address: &str, fields: &str) -> Examination {
+        let blank = Examination::of(Address::parse(address).expect("a test names a valid address"), Info::default());
+        Examination { after: Info::of(&fields.replace(' ', "\n")), period: Duration::from_secs(1), ..blank }
     }
 }

@@ -138,10 +138,8 @@ mod tests {
     use super::*;
 
     fn kinds(fields: &str) -> Vec<Kind> {
-        let mut server = Examination::of(Address::parse("a:1").unwrap(), Info::default());
-        server.after = Info::of(&fields.replace(' ', "\n"));
-        server.period = std::time::Duration::from_secs(1);
-        causes(&Topology::default(), &[server]).iter().map(|cause| cause.kind).collect()
+        let servers = [Examination::sample("a:1", fields), Examination::sample("b:1", "")];
+        causes(&Topology::default(), &servers).iter().map(|cause| cause.kind).collect()
     }
 
     #[test]
@@ -150,5 +148,13 @@ mod tests {
         assert_eq!(kinds("used_memory:1000 swapped_bytes:10"), []);
         assert_eq!(kinds("network_threads_waiting_usec:800000 network_threads_running_usec:100000"), [Kind::BusyHost]);
         assert_eq!(kinds("network_threads_waiting_usec:800000 network_threads_running_usec:900000"), []);
+    }
+
+    #[test]
+    fn waits_for_a_processor_are_not_blamed_on_the_network() {
+        let path = "bus_path0:ip=b,port=1,round_trip_usec=90000";
+        assert_eq!(kinds(path), [Kind::Network]);
+        assert_eq!(kinds(&format!("{path} network_threads_waiting_usec:900000")), [Kind::BusyHost]);
+        assert_eq!(kinds(&format!("{path} cpu_throttled_usec:900000")), [Kind::Throttled]);
     }
 }

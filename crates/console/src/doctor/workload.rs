@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use quorate_resp::Reply;
 use quorate_topology::{Address, OBSERVER, is_work_for_clients, part};
 
-use super::cause::{Cause, Kind, percent, quoted, time};
+use super::cause::{Cause, Kind, client, percent, quoted, time};
 use super::examination::{Examination, figure, number};
 use crate::text::{bytes, counted, thousands};
 
@@ -77,21 +77,23 @@ fn is_slow_itself(server: &Examination, command: &str, calls: &[SlowCall<'_>]) -
     let statistics = server.after.get(&format!("cmdstat_{command}")).unwrap_or_default();
     let is_usual = calls.len() as u64 * 100 > figure(statistics, "calls");
     let repeats = |call: &SlowCall<'_>| calls.iter().filter(|other| other.argument == call.argument).count() >= 5;
-    is_usual || calls.iter().any(|call| call.micros >= NOTABLE || repeats(call))
+    is_usual || calls.iter().any(|call| server.without_waits(call.micros) >= NOTABLE || repeats(call))
 }
 
 fn slow_commands(server: &Examination) -> Vec<Cause> {
     const ADVICE: &str = "Let that client work in smaller steps, as with SCAN or HSCAN. SLOWLOG GET shows each call";
     let total = |calls: &[SlowCall<'_>]| calls.iter().map(|call| call.micros).fold(0, u64::saturating_add);
     let mut all = Vec::from_iter(slow_calls(server));
-    all.retain(|(caller, calls)| total(calls) >= NOTABLE && is_slow_itself(server, &caller.command, calls));
+    all.retain(|(caller, calls)| {
+        server.without_waits(total(calls)) >= NOTABLE && is_slow_itself(server, &caller.command, calls)
+    });
     all.sort_by_key(|(_, calls)| Reverse(total(calls)));
     let mut causes = Vec::new();
     for (caller, calls) in all.iter().take(MOST_SLOW_COMMANDS) {
         let Some(worst) = calls.iter().max_by_key(|call| call.micros) else { continue };
         let argument = worst.argument.map(|word| format!(" {}", quoted(word.bytes()))).unwrap_or_default();
         let mut text = format!(
-            "the command {}{argument} of the client {} is slow: {} of up to {}, the last {} s ago",
+            "the command {}{argument} of the client {} is slow: {} of up to {}, most recently {} s ago",
             caller.command.to_uppercase(),
             client(&worst.address, &caller.name),
             counted(calls.len() as u64, "call"),
@@ -119,20 +121,13 @@ fn costly_command(server: &Examination) -> Option<Cause> {
         .into_iter()
         .filter(|calls| calls.micros / calls.count >= 1000)
         .max_by_key(|calls| calls.micros)?;
-    // The time of a call includes that in which its thread waited for a processor.
-    let waiting = server.grown("network_threads_waiting_usec");
-    let waiting_share = percent(waiting, waiting.saturating_add(server.grown("network_threads_running_usec")));
-    let micros = calls.micros / 100 * (100 - waiting_share);
+    let micros = server.without_waits(calls.micros);
     let share = percent(micros, server.period.as_micros() as u64);
     let each = time(micros / calls.count);
     let text =
         format!("the command {} is slow: {each} a call, and {share} % of the time", calls.command.to_uppercase());
     (share >= 20)
         .then(|| Kind::SlowCommand.at(&server.address, text, "To see its client, set slowlog-log-slower-than to 1000"))
-}
-
-fn client(address: &str, name: &str) -> String {
-    if name.is_empty() { address.to_owned() } else { format!("{name} at {address}") }
 }
 
 fn client_buffers(server: &Examination) -> Option<Cause> {
@@ -228,4 +223,35 @@ pub(super) fn busiest_commands(servers: &[Examination], most: usize) -> Vec<Vec<
         ]
     };
     commands.into_iter().take(most).map(row).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STARVED: &str = "network_threads_waiting_usec:980000 network_threads_running_usec:20000";
+
+    #[test]
+    fn waits_for_a_processor_make_no_command_costly() {
+        let count = |host: &str| {
+            causes(&Examination::sample("a:1", &format!("role:master cmdstat_incr:calls=100,usec=600000 {host}"))).len()
+        };
+        assert_eq!([count("network_threads_running_usec:900000"), count(STARVED)], [1, 0]);
+    }
+
+    #[test]
+    fn a_script_in_the_slow_log_is_named_with_its_client_unless_it_has_waited_for_a_processor() {
+        let found = |host: &str| {
+            let bulk = |text: &str| Reply::Bulk(text.into());
+            let mut entry = Vec::from([0, 0, 400_000].map(Reply::Int));
+            entry.extend([Reply::Array(vec![bulk("fcall"), bulk("sum")]), bulk("c:9"), bulk("reports")]);
+            causes(&Examination {
+                slow_log: Reply::Array(vec![Reply::Array(entry)]),
+                ..Examination::sample("a:1", host)
+            })
+        };
+        let idle = "network_threads_waiting_usec:980 network_threads_running_usec:20";
+        assert!(found(idle)[0].text.contains("FCALL \"sum\" of the client reports at c:9"));
+        assert!(found(STARVED).is_empty());
+    }
 }

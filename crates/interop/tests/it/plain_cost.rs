@@ -49,7 +49,7 @@ fn a_get_costs_little_more_on_its_own_node_and_about_twice_as_much_from_another_
         assert_eq!(nodes.figure(0, "plain_forwarded_requests") > forwarded, key != own, "{case}");
         let ratio = median(pairs.iter().map(|(normal, plain)| plain / normal).collect());
         let base = median(pairs.iter().map(|(normal, _)| *normal).collect());
-        println!("{case}, pipeline {pipeline}: {ratio:.2} times the {base:.2} µs of the normal port");
+        println!("{case}, pipeline {pipeline}: {ratio:.2} times the {base:.2} µs of the data port");
         if is_measurement() && ratio > most {
             missed.push((case, pipeline));
         }

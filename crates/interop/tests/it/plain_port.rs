@@ -180,7 +180,7 @@ fn role(one: &mut Client, _: &mut Client) {
         "{info}"
     );
     assert!(one.ask("ROLE").starts_with("[master ") && one.ask("CLUSTER SLOTS").contains("cluster support disabled"));
-    assert!(one.ask("REPLICAOF NO ONE").contains("normal port") && one.ask("GATEWAY HELLO 1").contains("normal port"));
+    assert!(one.ask("REPLICAOF NO ONE").contains("data port") && one.ask("GATEWAY HELLO 1").contains("data port"));
 }
 
 /// `echo ... | nc` closes its side before the first reply.

@@ -134,7 +134,7 @@ impl Drop for Shop {
 }
 
 fn is_healthy(status: &Ran, wanted: &str) -> bool {
-    status.is_ok() && status.out.contains(wanted) && status.out.contains("nothing is wrong")
+    status.is_ok() && status.out.contains(wanted) && !status.out.contains("with warnings")
 }
 
 fn three_hosts(test: u8) -> Shop {

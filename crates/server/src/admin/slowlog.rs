@@ -8,6 +8,7 @@ use crate::admin::declaration::{ANY_STATE, Declaration, TO_ALL_NODES, command, c
 use crate::admin::reply::Compound;
 use crate::data::request::call::Cx;
 use crate::data::request::dispatch::bad_subcommand;
+use crate::data::scripts::BusyScript;
 use crate::data::stats::slowlog::Entry;
 
 const ASKING: Flags = Flags::ADMIN.and(ANY_STATE);
@@ -30,6 +31,9 @@ static SUBCOMMANDS: &[Declaration] = &[
     command(Server, "reset", Exactly(2), ASKING, reset)
         .about("2.2.12", "Removes all entries of the slow log.")
         .tips(TO_ALL_NODES),
+    command(Server, "running", Exactly(2), ASKING.and(Flags::ALLOW_BUSY), running)
+        .about("7.2.4", "Lists the busy scripts, the oldest first.")
+        .tips(&["request_policy:all_nodes", "nondeterministic_output"]),
 ];
 
 static COMMANDLOG_SUBCOMMANDS: &[Declaration] = &[
@@ -75,6 +79,11 @@ fn get_of_kind(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     write(cx, &entries)
 }
 
+fn running(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
+    let entry = |script: BusyScript| Entry::of_running(&script.words, script.since.elapsed(), script.sender);
+    write(cx, &Vec::from_iter(cx.data.scripts.busy_scripts().into_iter().map(entry)))
+}
+
 fn write(cx: &mut Cx<'_, '_>, entries: &[Entry]) -> Outcome {
     let mut reply = cx.reply();
     reply.array(entries.len());
@@ -116,6 +125,8 @@ static HELP: &[&str] = &[
     "    Return the number of entries.",
     "RESET",
     "    Remove all entries.",
+    "RUNNING",
+    "    Return such an entry for each script that has run for longer than busy-reply-threshold.",
 ];
 
 static HELP_OF_KINDS: &[&str] = &[

@@ -48,6 +48,7 @@ use crate::data::push::trackers::Trackers;
 use crate::data::scripts::cache::{Cache, Retention, Usage};
 use crate::data::scripts::functions::{Found, Libraries, LibrarySet, LoadDeadline};
 use crate::data::state::Data;
+use crate::data::stats::slowlog::Sender;
 
 /// Most old values to keep for a script, roughly, in bytes.
 pub const MOST_UNDO: usize = 32 << 10;
@@ -122,9 +123,14 @@ impl Scripts {
 
     /// The busy function that has run for longest; `None` if no function is busy.
     pub fn busy_function(&self) -> Option<BusyScript> {
-        let runs = self.runs.lock();
-        let busy = runs.iter().filter_map(|run| run.busy.lock().clone());
-        busy.filter(|busy| busy.kind == Kind::Function).min_by_key(|busy| busy.since)
+        self.busy_scripts().into_iter().find(|busy| busy.kind == Kind::Function)
+    }
+
+    /// The busy scripts and functions, the oldest first.
+    pub fn busy_scripts(&self) -> Vec<BusyScript> {
+        let mut all = Vec::from_iter(self.runs.lock().iter().filter_map(|run| run.busy.lock().clone()));
+        all.sort_by_key(|busy| busy.since);
+        all
     }
 
     /// Whether any script is busy.
@@ -204,7 +210,7 @@ pub enum Kind {
     Function,
 }
 
-/// A busy script, for FUNCTION STATS.
+/// A busy script, for FUNCTION STATS and SLOWLOG RUNNING.
 #[derive(Debug, Clone)]
 pub struct BusyScript {
     pub kind: Kind,
@@ -213,6 +219,7 @@ pub struct BusyScript {
     /// The command that called it.
     pub words: Vec<Vec<u8>>,
     pub since: Instant,
+    pub sender: Sender,
 }
 
 /// The values of `Run::state`.

@@ -5,10 +5,13 @@ use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use quorate_client::Client;
 use quorate_interop::cluster::lone;
 use quorate_interop::delay::distant;
 use quorate_interop::faults::{Load, SlowDisk};
-use quorate_interop::{Nodes, Process, Server, Traffic, await_that, binary, free_port, localhost, tool, try_ask};
+use quorate_interop::{
+    Nodes, Process, Server, TIMEOUT, Talk, Traffic, await_that, binary, free_port, localhost, tool, try_ask,
+};
 use serde_json::Value;
 
 use super::Shop;
@@ -41,7 +44,7 @@ fn await_cause(target: impl Display, entrance: SocketAddr, requests: &str, parts
 }
 
 #[test]
-fn a_healthy_store_has_no_cause_and_a_slow_disk_and_a_throttled_cpu_are_named_with_their_host() {
+fn a_healthy_store_has_no_cause_and_a_slow_disk_a_throttled_cpu_and_a_script_are_named_with_their_host() {
     let mut shop = Shop::new(89);
     shop.init("--hosts #.1 #.2 #.3 --no-tls");
     let disk = SlowDisk::default();
@@ -67,6 +70,27 @@ fn a_healthy_store_has_no_cause_and_a_slow_disk_and_a_throttled_cpu_are_named_wi
         Ok(_limit) => names("throttled-cpu at #.2:6380"),
         Err(why) => println!("no CPU limit is possible here: {why}"),
     }
+
+    await_that("the store is healthy again", || shop.run(binary(), "status shop").is_ok());
+    let mut client = Client::connect(entrance, TIMEOUT).unwrap();
+    client.order(&format!("AUTH {}; CLIENT SETNAME reports; CONFIG SET busy-reply-threshold 100", shop.password()));
+    client.push(&["EVAL", "redis.call('SET', KEYS[1], 1) while true do end", "1", "a"]);
+    client.flush().unwrap();
+    await_that("the endless script is the first cause", || {
+        let cause = first_cause(&shop.path("shop").display());
+        cause.starts_with("slow-command") && cause.contains("of the client reports at ")
+    });
+}
+
+/// A script holds the slot of a key while the server wants to expire that key.
+fn plant_stall(server: &Server) {
+    const SPIN: &str = "local begun = os.clock() while os.clock() < begun + 0.4 do end";
+    server.order("CONFIG SET latency-monitor-threshold 100");
+    await_that("the expiry has stalled", || {
+        server.order("SET brief 1 PX 50");
+        server.ask_words(&["EVAL", SPIN, "1", "brief"]);
+        server.ask("LATENCY LATEST").contains("expire-cycle")
+    });
 }
 
 /// Each cause ranks above the earlier ones, which may remain.
@@ -74,6 +98,8 @@ fn a_healthy_store_has_no_cause_and_a_slow_disk_and_a_throttled_cpu_are_named_wi
 fn the_causes_in_the_work_of_applications_are_named() {
     let server = Server::start(&["--slowlog-log-slower-than", "-1", "--enable-debug-command", "yes"]);
     let names = |requests: &str, parts: &[&str]| await_cause(server.address(), server.address(), requests, parts);
+    plant_stall(&server);
+    names("GET a", &["stall", "expire-cycle"]);
     names(&["INCR visits; INCR visits; GET other:#"; 20].join("; "), &["hot-key", "\"visits\""]);
     server.ask("SELECT 3; SETRANGE film 9000000 x");
     names("GET a", &["large-key", "\"film\" in database 3"]);
@@ -83,7 +109,12 @@ fn the_causes_in_the_work_of_applications_are_named() {
     names("SETRANGE page:# 10000 x", &["eviction"]);
     server.order("CONFIG SET maxmemory-policy noeviction");
     names("SETRANGE more:# 10000 x", &["full-memory"]);
-    server.order("CONFIG SET maxmemory 0 slowlog-log-slower-than 10000");
+    server.order("CONFIG SET maxmemory 0");
+    server.ask("SETRANGE film 9000000 x");
+    let deaf = server.begin("CLIENT SETNAME deaf; MGET film film film film");
+    names("GET a", &["client-buffers", "deaf at 127.0.0.1"]);
+    drop(deaf);
+    server.order("CONFIG SET slowlog-log-slower-than 10000");
     names("CLIENT SETNAME reports; DEBUG SLEEP 0.05", &["slow-command", "DEBUG", "reports at 127.0.0.1"]);
 }
 

@@ -129,6 +129,9 @@ fn troubles(server: &Server, now: Mono) -> BTreeMap<&'static str, String> {
     {
         found.insert("saw no more slow fsyncs", format!("had a slow disk: an fsync took {} ms", time.as_millis()));
     }
+    if let Some(script) = server.scripts.busy_scripts().first() {
+        found.insert("ended the long script", format!("ran a long script of the client {}", script.sender.address));
+    }
     if let Verdict::Withdraws(obstacle) = server.service.verdict() {
         found.insert(
             "opened the port for applications",
@@ -186,7 +189,10 @@ impl Watch {
                 }
                 Some(series) if now.since(series.last_at) >= QUIET => {
                     let seconds = (series.last_at.since(series.first_at) + PERIOD).as_secs();
-                    let text = format!("no longer refused requests with {code}, after {} in {seconds} s", series.count);
+                    let text = format!(
+                        "no longer refused requests with {code}, after refusing {} within {seconds} s",
+                        series.count
+                    );
                     server.record(Kind::Refusal, &text);
                     self.refusals.remove(code);
                 }

@@ -12,7 +12,7 @@ use crate::data::clients::id::ClientId;
 pub enum Class {
     /// It has at most logged in, at the plain port.
     NewAtPlainPort,
-    /// The same at the normal port, which nodes use.
+    /// The same at the data port, which nodes use.
     New,
     /// It has asked about the server or the cluster. Many libraries begin like that, too.
     Inquirer,

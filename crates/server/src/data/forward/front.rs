@@ -287,7 +287,7 @@ impl Gateway<'_> {
             return Some(CommandError::text(PASSWORD));
         }
         let name = names.find(|name| is_about_one_node(name))?;
-        let why = b"' is about one node, so the plain port refuses it. Set it on that node's normal port";
+        let why = b"' is about one node, so the plain port refuses it. Set it on that node's data port";
         Some(CommandError::Bytes([b"ERR The directive '", *name, why].concat()))
     }
 

@@ -289,7 +289,8 @@ impl Outgoing {
     pub fn fail(&mut self, why: String, now: Mono) {
         if why != self.last_failure {
             // Only a refusal needs an operator. Others report a dead node.
-            let write = if why.starts_with("the login") || self.is_of_proxy { log::warning } else { log::verbose };
+            let is_fault_at_proxy = self.is_of_proxy && why != quorate_route::Plan::UNNEEDED;
+            let write = if why.starts_with("the login") || is_fault_at_proxy { log::warning } else { log::verbose };
             write(&format!("The link for the plain port to {} is down: {why}", self.target));
         }
         self.wire = Wire::default();

@@ -1,4 +1,4 @@
-//! The login of one node at the normal port of another.
+//! The login of one node at the data port of another.
 //!
 //! A peer acts for any user. With `cluster-secret`, each end proves the secret over a challenge of the other. Without it, the
 //! connection logs in as `masteruser`, like a replica. `admin/gateway.rs` has the other end.

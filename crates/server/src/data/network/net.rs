@@ -402,7 +402,7 @@ fn answer(
 
 /// Whether the command needs no data.
 fn runs_without_data(data: &Data, session: &Session, command: &Command, args: Args<'_>) -> bool {
-    if command.spec.group == Group::Scripting {
+    if command.spec.group == Group::Scripting || command.full_name == "slowlog|running" {
         return command.spec.flags.has(Flags::ALLOW_BUSY) && session.transaction.is_none();
     }
     match command.spec.special {

@@ -32,6 +32,7 @@ use crate::data::scripts::{Busy, BusyScript, Kind, MOST_UNDO, Run};
 use crate::data::state::Data;
 use crate::data::stats::Verdict;
 use crate::data::stats::progress;
+use crate::data::stats::slowlog::Sender;
 use crate::data::table::{Command, DataRun, Runner};
 use crate::data::txn::intents;
 
@@ -221,6 +222,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
                 name: self.call.at(1).to_vec(),
                 words: self.call.words().iter().map(|word| word.to_vec()).collect(),
                 since: self.state.started_at,
+                sender: Sender { address: self.session.peer.remote(), name: self.session.name.clone() },
             };
             self.state.busy = Some(Busy::begin(Arc::clone(self.data), Arc::clone(&self.run), script));
         }

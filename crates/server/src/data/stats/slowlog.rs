@@ -111,13 +111,19 @@ pub struct Entry {
 }
 
 /// A client, as an entry names it.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct Sender {
     pub address: String,
     pub name: Vec<u8>,
 }
 
 impl Entry {
+    /// The entry of a script that has not ended. It has only the command and the script, without keys and values.
+    pub fn of_running(words: &[Vec<u8>], elapsed: Duration, Sender { address, name }: Sender) -> Entry {
+        let words = words.iter().take(2).map(|word| word[..word.len().min(LONGEST_ARGUMENT)].to_vec()).collect();
+        Entry { id: 0, at: unix_now(), elapsed, words, address, name }
+    }
+
     /// The entry of a command; `None` if the log doesn't keep it.
     pub fn of(
         config: &Config,
