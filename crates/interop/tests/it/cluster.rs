@@ -8,7 +8,7 @@ use quorate_client::Reply;
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::cluster::{EVEN, addresses, ask_any, join, lone, start, start_all};
 use quorate_interop::peers::has_program;
-use quorate_interop::{Make, Nodes, Ran, Server, TIMEOUT, Talk, assert_in_time, await_data, await_that};
+use quorate_interop::{Make, Nodes, Ran, Server, TIMEOUT, Talk, assert_in_time, await_data, await_that, free_port};
 
 const MIXED: [Make; 6] = [Ours, Redis, Ours, Redis, Ours, Redis];
 const KEYS: usize = 300;
@@ -152,7 +152,7 @@ fn our_nodes_and_real_ones_exchange_slots_and_roles_and_lose_nothing() {
 
 #[test]
 fn saveconfig_answers_when_the_file_is_written() {
-    let node = Server::start(&["--cluster-enabled", "yes"]);
+    let node = Server::start(&["--cluster-enabled", "yes", "--cluster-port", &free_port().to_string()]);
     let mut client = node.connect();
     client.order("CLUSTER ADDSLOTS 0");
     for slot in 1..10 {

@@ -161,8 +161,8 @@ pub(crate) fn a_sentinel_with_a_copied_file_is_refused_until_it_follows_its_advi
 
 #[test]
 fn a_copy_of_a_standby_takes_writes_and_expects_no_link_also_after_a_restart() {
-    let mut original =
-        quorate_interop::Server::configured(Make::Ours, "cluster-enabled yes\nappendonly yes\nappendfsync always");
+    let lines = format!("cluster-enabled yes\ncluster-port {}\nappendonly yes\nappendfsync always", free_port());
+    let mut original = quorate_interop::Server::configured(Make::Ours, &lines);
     original.order("CLUSTER ADDSLOTSRANGE 0 16383");
     await_that("it takes writes", || original.ask("SET order paid") == "OK");
     original.ask("JOURNAL REGISTER west standby 1; JOURNAL FENCE west 2");
