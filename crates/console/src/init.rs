@@ -9,6 +9,7 @@ pub(crate) mod departure;
 mod folder;
 mod haproxy;
 mod host;
+mod log_end;
 pub(crate) mod password;
 mod snapshot;
 mod standby;

@@ -49,6 +49,10 @@ pub use record::{
 };
 pub use writer::Writer;
 
+/// The auxiliary field of a snapshot that has its lineage.
+pub const LINEAGE: &str = "quorate-lineage";
+/// The one after it, with the term of a durable log.
+pub const TERM: &str = "quorate-term";
 /// The newest version of Redis' format that is known.
 pub const NEWEST_VERSION: u32 = 14;
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use quorate_access::Connection;
+use quorate_stdx::{Holding, Lineage};
 
 use crate::log::Log;
 use crate::pod::Pod;
@@ -52,8 +53,10 @@ fn take_over(pod: &Pod) -> Result<()> {
             let is_known = set.get("leader") == own.fields(&["SYNCSET", "INFO"])?.get("leader");
             ensure!(is_known && is_in("sync-set") && !is_in("lagging"), "it is not in the sync set yet");
         }
-        let offset = |server: &mut Connection| server.info("INFO").map(|info| info.number("master_repl_offset"));
-        ensure!(offset(&mut source)? <= offset(&mut own)?, "it still receives the last writes");
+        let theirs = Lineage::of_info(source.info("INFO")?.fields());
+        let ours = Lineage::of_info(own.info("INFO")?.fields());
+        let order = Holding::of(ours.as_ref()).order(&Holding::of(theirs.as_ref()));
+        ensure!(order.covers(), "it still receives the last writes");
         own.call(&["REPLICAOF", "NO", "ONE"])?;
     }
     Volume::of_this_pod().store_role(&Role::Primary)?;

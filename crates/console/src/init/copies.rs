@@ -5,16 +5,15 @@
 
 use std::cmp::Reverse;
 use std::fs::{self, File, TryLockError};
-use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use quorate_formats::aof::{Manifest, Part, Reader, Verifier};
-use quorate_formats::rdb;
-use quorate_stdx::{Offset, Slots, file};
+use quorate_formats::aof::Manifest;
+use quorate_stdx::{Order, Slots, file};
 
 use super::folder::{Access, create, read};
 use super::host::Host;
+use super::log_end::LogEnd;
 use super::{random_word, users};
 
 /// The server gives the data a new lineage when it finds this file.
@@ -25,8 +24,7 @@ const SLOTS: usize = 16384;
 pub(super) struct Source {
     path: PathBuf,
     shard: Shard,
-    /// The end of its log, if its files state that.
-    end: Option<Offset>,
+    end: LogEnd,
     /// No server starts in the directory while these files are open.
     _locks: Vec<File>,
 }
@@ -41,7 +39,7 @@ struct Shard {
     dirty: Option<String>,
 }
 
-/// Returns one directory for each shard: the one with the longest log under the latest primary.
+/// Returns one directory for each shard: the best by the order of copies, or else the longest under the latest primary.
 pub(super) fn choose(paths: &[PathBuf], hosts: usize) -> Result<Vec<Source>> {
     ensure!(
         paths.len() == 1 || !paths.iter().any(|path| path.is_file()),
@@ -51,14 +49,22 @@ pub(super) fn choose(paths: &[PathBuf], hosts: usize) -> Result<Vec<Source>> {
     for path in paths {
         sources.push(Source::open(path).with_context(|| format!("can't use {}", path.display()))?);
     }
-    sources.sort_by_key(|source| (Reverse(source.shard.epoch), Reverse(source.end), source.shard.is_replica));
+    sources.sort_by_key(|source| {
+        (Reverse(source.shard.epoch), Reverse(source.end.offset().redis_rank()), source.shard.is_replica)
+    });
     let is_one_cluster = sources.windows(2).all(|pair| pair[0].shard.cluster == pair[1].shard.cluster);
     ensure!(is_one_cluster, "the directories belong to different deployments; name those of one");
     let mut chosen: Vec<Source> = Vec::new();
     let mut missing = Slots::all();
     for source in sources {
         let slots = &source.shard.slots;
-        if slots.is_empty() || chosen.iter().any(|other| other.shard.slots == *slots) {
+        if slots.is_empty() {
+            continue;
+        }
+        if let Some(rival) = chosen.iter_mut().find(|other| other.shard.slots == *slots) {
+            if source.end.holding().order(&rival.end.holding()) == Order::Ahead {
+                *rival = source;
+            }
             continue;
         }
         ensure!(slots.are_in(&missing), "slots have moved between the copies; copy all shards again while none move");
@@ -125,7 +131,7 @@ impl Source {
         if path.is_file() {
             super::snapshot::check(path)?;
             let shard = Shard { slots: Slots::all(), epoch: 0, is_replica: false, cluster: None, dirty: None };
-            return Ok(Source { path: path.to_owned(), shard, end: None, _locks: Vec::new() });
+            return Ok(Source { path: path.to_owned(), shard, end: LogEnd::default(), _locks: Vec::new() });
         }
         let mut locks = Vec::new();
         let mut shard = None;
@@ -152,7 +158,7 @@ impl Source {
                 )?)
             }
         };
-        Ok(Source { path: path.to_owned(), shard, end: end_of_log(path), _locks: locks })
+        Ok(Source { path: path.to_owned(), shard, end: end_of_log(path).unwrap_or_default(), _locks: locks })
     }
 
     /// Copies the append-only file. Without one, the snapshot becomes its base.
@@ -230,29 +236,8 @@ fn manifests_in(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(manifests)
 }
 
-fn end_of_log(directory: &Path) -> Option<Offset> {
-    let path = manifests_in(directory).ok()?.pop()?;
-    let manifest = Manifest::parse(&file::read_text(&path).ok()?).ok()?;
-    let open = |part: &Part| File::open(path.with_file_name(&*String::from_utf8_lossy(&part.name))).ok();
-    let start = manifest.base.as_ref().and_then(open).and_then(offset_of_snapshot);
-    let mut verifier = start.map(Verifier::new).unwrap_or_default();
-    for part in &manifest.increments {
-        let mut reader = Reader::new(BufReader::new(open(part)?), 0);
-        while let Ok(Some(item)) = reader.next() {
-            verifier.add(item);
-        }
-    }
-    verifier.offset()
-}
-
-fn offset_of_snapshot(file: File) -> Option<Offset> {
-    let mut reader = rdb::Reader::new(BufReader::new(file), rdb::ReadOptions::default()).ok()?;
-    while let Ok(rdb::Item::Aux { key, value }) = reader.next() {
-        if key == b"repl-offset" {
-            return String::from_utf8_lossy(&value).parse().ok().map(Offset);
-        }
-    }
-    None
+fn end_of_log(directory: &Path) -> Option<LogEnd> {
+    LogEnd::read(&manifests_in(directory).ok()?.pop()?)
 }
 
 fn files_ending_in(folder: &Path, extension: &str) -> Result<Vec<PathBuf>> {
@@ -269,7 +254,32 @@ fn files_ending_in(folder: &Path, extension: &str) -> Result<Vec<PathBuf>> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_stdx::{Lineage, Offset, ReplId, Term, TermRecord};
+
     use super::*;
+
+    #[test]
+    fn the_longer_log_of_a_deposed_primary_loses_although_it_has_voted_since() {
+        let place = tempfile::tempdir().unwrap();
+        let [shard, old, new] = [b'a', b'b', b'c'].map(|digit| ReplId::parse(&[digit; 40]).unwrap());
+        let copy = |member: &str, branch: ReplId, number: u64, writes: usize| {
+            let mut lineage = Lineage::of_file(None, Some((shard, Offset(10))), true);
+            lineage.begin(branch, Offset(10));
+            lineage.record_term(TermRecord { term: Term { shard, number }, branch });
+            let mut log = Vec::new();
+            quorate_formats::aof::write_position(&mut log, (branch, Offset(10)), &lineage);
+            log.extend(b"*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n".repeat(writes));
+            let path = place.path().join(member);
+            fs::create_dir_all(path.join("log")).unwrap();
+            fs::write(path.join("sync-set.conf"), format!("member {member}\ndata shard\nvote shard 2 successor\n"))
+                .unwrap();
+            fs::write(path.join("log/a.manifest"), "file a.1.incr.aof seq 1 type i\n").unwrap();
+            fs::write(path.join("log/a.1.incr.aof"), log).unwrap();
+            path
+        };
+        let paths = [copy("deposed", old, 1, 5), copy("successor", new, 2, 1)];
+        assert_eq!(choose(&paths, 3).unwrap()[0].path, paths[1]);
+    }
 
     #[test]
     fn a_replica_with_a_longer_log_outranks_its_primary() {

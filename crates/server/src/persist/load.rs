@@ -280,8 +280,8 @@ impl<'a, 'b> Loader<'a, 'b> {
                     loaded.replication = Some((id, Offset(offset)));
                 }
             }
-            _ if key == super::replication::LINEAGE.as_bytes() => loaded.lineage = Lineage::parse(value),
-            _ if key == super::replication::TERM.as_bytes() => {
+            _ if key == rdb::LINEAGE.as_bytes() => loaded.lineage = Lineage::parse(value),
+            _ if key == rdb::TERM.as_bytes() => {
                 if let Some(record) = TermRecord::parse(value) {
                     loaded.record_term(record);
                 }

@@ -24,7 +24,7 @@ fn read(input: impl BufRead, head: &mut Head) -> Result<(), rdb::Error> {
     let mut reader = Reader::new(input, ReadOptions { sanitize: Sanitize::No, ..ReadOptions::default() })?;
     while head.keys.is_none() {
         match reader.next()? {
-            Item::Aux { key, value } if *key == *super::replication::LINEAGE.as_bytes() => {
+            Item::Aux { key, value } if *key == *rdb::LINEAGE.as_bytes() => {
                 head.lineage = Lineage::parse(&value);
             }
             Item::Entry(_) => break,

@@ -7,11 +7,6 @@ use quorate_stdx::{Lineage, Offset};
 use crate::data::published::Role;
 use crate::persist::Storage;
 
-/// The auxiliary field of a snapshot that has its lineage.
-pub const LINEAGE: &str = "quorate-lineage";
-/// The one after it, with the term of a durable log.
-pub const TERM: &str = "quorate-term";
-
 impl Storage {
     /// A write that is under way may count in both figures.
     pub fn writes(&self) -> Writes {

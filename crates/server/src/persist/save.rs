@@ -490,9 +490,9 @@ fn preamble(storage: &Storage, options: &WriteOptions, aof_base: bool) -> Vec<u8
         },
     );
     let lineage = storage.lineage();
-    rdb::write_aux(&mut head, replication::LINEAGE, lineage.to_string().as_bytes());
+    rdb::write_aux(&mut head, rdb::LINEAGE, lineage.to_string().as_bytes());
     if let Some(record) = lineage.term_record() {
-        rdb::write_aux(&mut head, replication::TERM, record.to_string().as_bytes());
+        rdb::write_aux(&mut head, rdb::TERM, record.to_string().as_bytes());
     }
     storage.txn.with_ledger(|ledger| {
         for record in ledger.records() {
