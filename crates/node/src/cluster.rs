@@ -168,7 +168,7 @@ impl ClusterPart {
             is_durable: facts.is_durable,
             is_member: facts.has_all_writes,
             // Our own voters would elect us, but they know none of the writes of our primary's sync set.
-            is_refused: facts.is_refused || link.accepted == quorate_replication::Acceptance::OtherShard,
+            is_refused: facts.is_refused || matches!(link.accepted, quorate_replication::Acceptance::OtherShard { .. }),
             // While an order to follow another primary is pending, the published state is about the previous one.
             has_history: link.has_history && self.pending_turns == 0,
             is_stuck: link.is_stuck,

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quorate_cluster::Cluster;
-use quorate_replication::{self as replication, History};
+use quorate_replication::{self as replication, Acceptance, History};
 use quorate_stdx::{Machine as _, Mono, Now, Offset, ReplId, TermRecord};
 use quorate_syncset::{
     Addr, BEAT, Event, HeldAnswers, IDLE_BEAT, Input, Output, Policy, Position, ReadLease, Replica, Reply, Report,
@@ -326,7 +326,9 @@ impl SyncSetPart {
         let has_other_data = matches!(host.state().role, Role::Replica(LinkState { has_history: false, .. }));
         let has_shard = own_shard(host).is_some();
         let may_have_moved = self.is_loaded && has_shard && has_other_data;
-        if may_have_moved && host.cluster(Cluster::has_foreign_data) == Some(true) {
+        // After a recovery without this node, the cluster's primary leads a new sync set. If it has all our writes, nothing is lost.
+        let is_covered = host.state().link().accepted == Acceptance::OtherShard { is_covered: true };
+        if may_have_moved && host.cluster(|cluster| cluster.has_foreign_data() || is_covered) == Some(true) {
             self.take(host, Input::Leave { leads: false });
         }
         for voter in self.witnesses.forgotten_voters(&self.machine) {

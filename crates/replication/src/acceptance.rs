@@ -10,7 +10,10 @@ pub enum Acceptance {
     /// The replica keeps its data, and refuses those of its primary.
     Refused,
     /// The primary leads another sync set than ours, as after a recovery without us. The replica keeps its data.
-    OtherShard,
+    OtherShard {
+        /// The primary has each write of this replica.
+        is_covered: bool,
+    },
     /// The process with this `run_id`.
     Process(ReplId),
     /// A process that doesn't tell replicas its `run_id`.
@@ -19,7 +22,7 @@ pub enum Acceptance {
 
 impl Acceptance {
     pub fn is_refusal(self) -> bool {
-        matches!(self, Acceptance::Refused | Acceptance::OtherShard)
+        matches!(self, Acceptance::Refused | Acceptance::OtherShard { .. })
     }
 
     pub(crate) fn of(run: Option<ReplId>) -> Acceptance {
@@ -28,7 +31,7 @@ impl Acceptance {
 
     pub fn includes(self, run_id: &[u8]) -> bool {
         match self {
-            Acceptance::Nobody | Acceptance::Refused | Acceptance::OtherShard => false,
+            Acceptance::Nobody | Acceptance::Refused | Acceptance::OtherShard { .. } => false,
             Acceptance::Process(accepted) => accepted.as_bytes() == run_id,
             Acceptance::Unnamed => true,
         }

@@ -534,7 +534,7 @@ impl Replica {
             }
         }
         if let Some(why) = membership::obstacle(cx.config, &origin, &reply, &answer) {
-            return self.keep_data(cx, why, &answer);
+            return self.keep_data(cx, why, &origin, &answer);
         }
         if let Some(upstream) = &mut self.upstream {
             upstream.on_answered(cx.now, &cx.lineage(), &origin, cx.config.has_shard());

@@ -31,10 +31,18 @@ pub(super) fn obstacle(config: &Config, origin: &Origin, reply: &Reply, answer: 
 
 impl Replica {
     /// Ends the attempt, and shows the reason in INFO.
-    pub(super) fn keep_data(&mut self, cx: &mut Cx<'_>, why: &'static str, answer: &PsyncReply) -> Turn {
+    pub(super) fn keep_data(
+        &mut self,
+        cx: &mut Cx<'_>,
+        why: &'static str,
+        origin: &Origin,
+        answer: &PsyncReply,
+    ) -> Turn {
         if let Some(upstream) = &mut self.upstream {
             upstream.is_stranger = true;
             upstream.leads_other_shard = why == HAS_OTHER_SHARD;
+            upstream.has_our_writes =
+                origin.lineage.as_ref().is_some_and(|theirs| theirs.order(&cx.lineage()).covers());
             let is_new = upstream.trouble.show(why);
             if is_new {
                 cx.announce(LinkEvent::DataKept { why });

@@ -22,7 +22,9 @@ impl Replica {
 
     pub(crate) fn accepted(&self) -> Acceptance {
         match &self.upstream {
-            Some(upstream) if upstream.leads_other_shard => Acceptance::OtherShard,
+            Some(upstream) if upstream.leads_other_shard => {
+                Acceptance::OtherShard { is_covered: upstream.has_our_writes }
+            }
             Some(upstream) if upstream.refused || upstream.is_stranger => Acceptance::Refused,
             Some(upstream) => upstream.accepted,
             None => Acceptance::Nobody,

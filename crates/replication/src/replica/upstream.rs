@@ -52,6 +52,8 @@ pub(super) struct Upstream {
     pub(super) is_stranger: bool,
     /// It has led another one. Its restart changes nothing about that, so only a sync or our leaving ends this.
     pub(super) leads_other_shard: bool,
+    /// Whether it had all our writes when it last made us keep our data.
+    pub(super) has_our_writes: bool,
     pub(super) accepted: Acceptance,
     /// The history that was refused last, and why.
     refusal: Option<(ReplId, RefusedOffer)>,

@@ -87,14 +87,12 @@ fn hosts_that_return_after_a_recovery_do_not_replace_the_recovered_one() {
     let [primary, replica, survivor] = shop.roles();
     let lost = [primary, replica];
     write(&shop, "before");
+    shop.kill(survivor);
+    shop.await_reply(primary, "set missed 1", "OK");
     shop.servers[&replica].signal("-STOP");
-    shop.servers.retain(|host, _| *host == survivor);
-    await_that("both are missed", || shop.ask(survivor, 6380, "cluster nodes").matches("fail").count() >= 2);
-    shop.run(binary(), &format!("cluster recover host{survivor} --yes")).must();
-    assert_eq!(shop.ask(survivor, 6379, "set acknowledged 1"), "OK");
-    for host in lost {
-        shop.start(host);
-    }
+    shop.servers.clear();
+    shop.start(survivor);
+    recover_and_start(&mut shop, survivor, lost);
     for host in lost {
         await_that("it is refused", || shop.ask(host, 6380, "info replication").contains("data of another shard"));
     }
@@ -108,6 +106,30 @@ fn hosts_that_return_after_a_recovery_do_not_replace_the_recovered_one() {
     }
     write(&shop, "probe");
     assert_eq!(shop.ask(1, 6379, "exists acknowledged"), "1");
+}
+
+#[test]
+fn hosts_that_return_after_a_recovery_join_by_themselves_if_that_loses_nothing() {
+    let mut shop = three_hosts(153);
+    let [primary, replica, survivor] = shop.roles();
+    write(&shop, "before");
+    shop.servers[&replica].signal("-STOP");
+    shop.servers.retain(|host, _| *host == survivor);
+    recover_and_start(&mut shop, survivor, [primary, replica]);
+    await_that("all are members", || shop.ask(survivor, 6380, "info replication").contains("sync_repl_members:3"));
+    shop.kill(survivor);
+    shop.start(survivor);
+    write(&shop, "probe");
+    assert_eq!(shop.ask(1, 6379, "exists acknowledged"), "1");
+}
+
+fn recover_and_start(shop: &mut Shop, survivor: u8, lost: [u8; 2]) {
+    await_that("both are missed", || shop.ask(survivor, 6380, "cluster nodes").matches("fail").count() >= 2);
+    shop.run(binary(), &format!("cluster recover host{survivor} --yes")).must();
+    assert_eq!(shop.ask(survivor, 6379, "set acknowledged 1"), "OK");
+    for host in lost {
+        shop.start(host);
+    }
 }
 
 fn cut_last_write(shop: &Shop, primary: u8) {
