@@ -51,8 +51,12 @@ impl Primary {
             self.alive_at = self.server.node.link.alive_at;
         }
         let by_timeout = timeout_at(&self.server, &self.watch, &core.periods);
-        let down_at =
-            [by_timeout, self.server.node.down_at(&self.watch), self.server.emptied].into_iter().flatten().min();
+        // The hello of a Sentinel that has ordered this change may still be on its way.
+        let by_election = self.elected_leader(core).map(|_| self.server.role_since + core.periods.publish);
+        let down_at = [by_timeout, by_election, self.server.node.down_at(&self.watch), self.server.emptied]
+            .into_iter()
+            .flatten()
+            .min();
         if let Some(event) = self.server.node.judge(core, down_at) {
             if self.server.node.down.is_some() {
                 self.suspect(core);

@@ -241,7 +241,9 @@ impl Primary {
     pub(crate) fn awaits_info(&self, core: &mut Core, since: Mono, fresh_from: Mono) -> bool {
         // An INFO that has arrived in time may have been written earlier. The one that was requested for this choice was not.
         let is_stale = |server: &Server| server.info_since(fresh_from).is_none() || server.node.link.expects_info();
-        let stale = self.reachable_replicas().filter(|server| is_stale(server));
+        // A primary that has lost data is compared with its replicas, and may have taken writes since.
+        let primary = self.server.emptied.map(|_| &self.server).filter(|primary| primary.node.link.expects_info());
+        let stale = self.reachable_replicas().filter(|server| is_stale(server)).chain(primary);
         let slowest = stale.map(|server| server.node.link.round_trips.usual()).max();
         let Some(round_trip) = slowest else { return false };
         !core.is_due_or_wake(since + FRESH_INFO_WAIT + round_trip, Timer::Failover)
@@ -266,8 +268,7 @@ impl Primary {
         let needs_complete = self.is_early && self.server.emptied.is_none() && !self.has_timed_out(core);
         let mut candidates = self.candidates(core);
         if self.server.emptied.is_some() {
-            // A successor that has no more than the primary would gain nothing.
-            candidates.retain(|candidate| self.keeps_lost_writes(core, &self.replicas[candidate.addr]));
+            self.retain_better_copies(core, &mut candidates);
         }
         if needs_complete
             && self.is_favourite_draining(core, &candidates)

@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_stdx::{Mono, Order};
 
 use crate::address::Addr;
-use crate::choice::Proof;
+use crate::choice::{Candidate, Proof};
 use crate::core::Core;
 use crate::event::Level;
 use crate::info::Info;
@@ -143,8 +143,32 @@ impl Primary {
         core.acted();
     }
 
+    /// Leaves out the candidates that would gain nothing over a primary that has lost writes.
+    ///
+    /// Each start of a Redis has a new id, so a replica that has synced with an unseen process has an unknown history. Redis' rule
+    /// decides about it: it stays if it has the greater offset.
+    pub(crate) fn retain_better_copies(&self, core: &Core, candidates: &mut Vec<Candidate<'_>>) {
+        let is_proven = |candidate: &Candidate<'_>| self.keeps_lost_writes(core, &self.replicas[candidate.addr]);
+        let proven = candidates.iter().filter(|candidate| is_proven(candidate));
+        let furthest = proven.map(|candidate| candidate.offset.redis_rank()).max();
+        candidates.retain(|candidate| {
+            let is_further = furthest.is_some_and(|furthest| candidate.offset.redis_rank() > furthest);
+            is_proven(candidate) || (is_further && self.has_unseen_history(core, &self.replicas[candidate.addr]))
+        });
+    }
+
+    /// Whether a replica has lost its link to a process of the primary whose history this Sentinel doesn't know.
+    fn has_unseen_history(&self, core: &Core, replica: &Server) -> bool {
+        let had_link =
+            replica.following().is_some_and(|following| !following.is_linked && following.down_for.is_some());
+        had_link
+            && replica.has_keys()
+            && self.is_followed_by(core, replica)
+            && self.proof_by_lineage(replica) == Proof::None
+    }
+
     /// Whether a replica has the writes that the primary was found to have lost.
-    pub(crate) fn keeps_lost_writes(&self, core: &Core, replica: &Server) -> bool {
+    fn keeps_lost_writes(&self, core: &Core, replica: &Server) -> bool {
         self.is_outdone_by(core, replica, self.repeated_check == DataCheck::Restarted)
     }
 

@@ -85,14 +85,24 @@ impl Primary {
         server.says_it_leads && leads_shard && has_other_shard && !has_other_data
     }
 
-    /// The forced leader that replaces our primary in the next failover.
+    /// The server that our primary follows because their sync set has elected it, as after REPLICAOF NO ONE.
+    pub(crate) fn elected_leader(&self, core: &Core) -> Option<&Server> {
+        let shard = self.server.info.as_ref()?.shard?;
+        let upstream = self.reachable_replicas().find(|server| self.server.follows(core, &server.node.addr))?;
+        let info = upstream.info.as_ref()?;
+        (self.server.is_linked() && upstream.says_it_leads && info.leads_shard && info.shard == Some(shard))
+            .then_some(upstream)
+    }
+
+    /// The leader that an operator has made, and that replaces our primary in the next failover.
     pub(crate) fn forced_successor(&self, core: &Core) -> Option<&Addr> {
         let is_primary_up = self.server.node.down.is_none();
         if is_primary_up {
             return None;
         }
         let mut leaders = self.reachable_replicas().filter(|server| self.is_forced_leader(core, server));
-        let successor = leaders.find(|server| !self.has_unknown_replicas(core, server))?;
+        let successor =
+            leaders.find(|server| !self.has_unknown_replicas(core, server)).or_else(|| self.elected_leader(core))?;
         Some(&successor.node.addr)
     }
 

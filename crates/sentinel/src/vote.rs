@@ -200,6 +200,9 @@ impl Primary {
         for replica in self.replicas.values_mut() {
             replica.node.link.want_info();
         }
+        if self.server.emptied.is_some() {
+            self.server.node.link.want_info();
+        }
         let saved = core.save_point();
         self.failover = Failover::Electing { epoch, since: core.mono(), saved, mandate };
         core.acted();

@@ -88,6 +88,17 @@ fn a_sentinel_replaces_a_dead_primary_and_no_acknowledged_write_is_lost() {
 }
 
 #[test]
+fn sentinels_need_no_timeout_to_name_the_replica_that_an_operator_has_promoted() {
+    let patient = "sentinel down-after-milliseconds mymaster 600000";
+    let deployment = Deployment::start_with(&[Ours; 2], SYNC, &[Ours], patient).unwrap();
+    await_witness(&deployment.servers[0], &deployment.servers[1]);
+    deployment.servers[0].order("SET counter 7");
+    deployment.servers[1].order("REPLICAOF NO ONE");
+    assert_eq!(deployment.await_successor(deployment.servers[0].port()), 1);
+    assert_has_all(&deployment.servers[1], 7);
+}
+
+#[test]
 fn a_server_without_sync_replication_votes_if_it_is_named_and_is_reported_while_it_is_dead() {
     let mut witness = Server::configured(Ours, "");
     let [mut primary, replica] = pair(witness.port());

@@ -313,6 +313,13 @@ fn the_best_copy_wins_while_servers_restart_and_lose_their_data() {
 }
 
 #[test]
+fn a_replica_of_an_unseen_process_and_a_primary_that_has_written_again_are_compared_too() {
+    for seed in [92_001_064, 92_001_634] {
+        assert_all_pass(seed..seed + 1, |seed, is_traced| Scenario::ServerFaults.play(seed, None, is_traced));
+    }
+}
+
+#[test]
 fn a_failover_right_after_the_start_takes_no_longer_than_a_later_one() {
     assert_all_pass(seeds(25), |seed, is_traced| Scenario::EarlyFault.play(seed, None, is_traced));
 }
