@@ -16,7 +16,8 @@ impl Cluster {
                 let asked_at = Mono(gives_up_at.0.saturating_sub(MANUAL_FAILOVER_TIME.as_micros() as u64));
                 ("which handed over on request", Some(asked_at))
             }
-            _ if self.is_taking_over_manually() || !primary.is_failed() => ("by a forced failover", None),
+            _ if self.is_taking_over_manually() => ("by a forced failover", None),
+            _ if !primary.is_failed() => ("which had failed, and returned during the election", None),
             _ if !primary.is_heard() => ("which had not returned after an outage", None),
             _ if primary.is_gone => ("whose process had ended", self.first_missed(primary)),
             _ if self.has_resigned(primary) && primary.has_bad_disk() => ("which gave up because of its disk", None),
