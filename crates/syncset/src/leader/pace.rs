@@ -139,3 +139,20 @@ impl Leader {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_that_stalls_at_each_third_fsync_is_slow() {
+        let mut pace = Pace::default();
+        for _ in 0..SLOW_PERIODS {
+            assert!(!pace.is_slow());
+            pace.samples.extend([1, 1, 100].map(Duration::from_millis));
+            let delay = pace.take_mean().unwrap();
+            pace.compare(Mono(0), delay, Duration::from_millis(1));
+        }
+        assert!(pace.is_slow());
+    }
+}
