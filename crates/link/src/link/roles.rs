@@ -182,16 +182,17 @@ impl Worker {
         let journal = Saved { site, ..self.saved.clone() }.journal_id();
         let is_new_journal = journal != spool.journal;
         if is_new_journal {
-            spool = Spool::open(&link.options.dir, journal, link.options.max_journal)?;
+            spool = self.open_next_spool(journal)?;
         }
-        self.save(|saved| {
-            saved.site = site;
-            saved.holder = record.holder;
-            saved.serial = record.serial;
-            if is_new_journal {
-                saved.catalog = None;
+        let catalog = if is_new_journal { None } else { self.saved.catalog.clone() };
+        let next = Saved { site, holder: record.holder, serial: record.serial, catalog, ..self.saved.clone() };
+        match self.save(|saved| *saved = next.clone()) {
+            Err(error) if self.is_folder_cache() => {
+                log(format_args!("Only the servers have this site's role: {error:#}"))
             }
-        })?;
+            stored => stored?,
+        }
+        self.saved = next;
         if has_changed {
             log(format_args!("This site is now: {}, in term {}", site.role.name(), site.term));
         }
@@ -212,6 +213,23 @@ impl Worker {
         self.saved_catalog_batch = None;
         self.checked_at = None;
         Ok(())
+    }
+
+    /// Whether the next process would get the role from the servers. Those of earlier releases keep none.
+    fn is_folder_cache(&self) -> bool {
+        let primaries = self.link.local.primaries_of_all_slots();
+        !self.saved.is_migration && primaries.is_ok_and(|all| all.iter().all(|primary| primary.keeps_sites))
+    }
+
+    /// On a full disk, the journal that has ended makes room for the next one.
+    fn open_next_spool(&self, journal: u64) -> Result<Arc<Spool>> {
+        let open = || Spool::open(&self.link.options.dir, journal, self.link.options.max_journal);
+        let opened = open();
+        if opened.is_ok() || !self.is_folder_cache() {
+            return opened;
+        }
+        self.spool().remove_batches()?;
+        open()
     }
 
     fn stop_recording(&self) {

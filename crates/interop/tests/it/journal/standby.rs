@@ -338,6 +338,44 @@ fn a_cloned_link_waits_and_a_replaced_one_opens_nothing() {
 }
 
 #[test]
+fn a_waiting_link_does_not_revive_one_that_has_ended() {
+    let pair = Pair::of([1, 1], Duration::ZERO);
+    let east = pair.sites[0].node(0);
+    let peer = pair.addresses[1];
+    let line = format!("link serve {} --dir spare --listen 127.0.0.1:{} --peer {peer}", east.address(), free_port());
+    let spare = pair.tools.start(&line);
+    await_that("it waits", || spare.log().contains("another process is the link"));
+    pair.tools.must(&pair.line("end", 0));
+    await_that("it sees the end", || spare.log().contains("no longer know the link"));
+    assert!(!east.ask("INFO replication").contains("journal0"));
+}
+
+#[test]
+fn a_standby_is_promoted_although_its_link_cannot_write_its_folder() {
+    let mut pair = Pair::of([1, 1], Duration::ZERO);
+    pair.links[0].kill();
+    std::fs::create_dir(pair.tools.path("site-1/link-state.new")).unwrap();
+    pair.tools.must(&format!("{} --yes", pair.line("promote", 1)));
+    pair.links[1].restart();
+    await_that("the next process finds the role", || pair.status(1)["role"] == "source");
+    assert_eq!(pair.sites[1].node(0).ask("INCR invoice"), "1");
+}
+
+#[test]
+fn only_a_partial_promotion_leaves_out_the_writes_that_do_not_fit() {
+    let mut pair = Pair::of([1, 1], Duration::ZERO);
+    pair.sites[0].node(0).order("SET early 1");
+    pair.await_source();
+    pair.sites[1].node(0).order("CONFIG SET maxmemory 1");
+    pair.sites[0].node(0).order("SET late 1");
+    await_that("the link says so", || pair.status(1)["problem"].to_string().contains("don't fit"));
+    pair.links[0].kill();
+    pair.tools.run(&format!("{} --yes", pair.line("promote", 1))).require(1, "nothing was changed");
+    pair.tools.must(&format!("{} --yes --partial", pair.line("promote", 1)));
+    assert_eq!(pair.sites[1].node(0).ask("GET late; DEL early"), "nil; 1");
+}
+
+#[test]
 fn a_standby_goes_on_when_it_has_got_the_databases_that_it_lacked() {
     let mut pair = Pair::of([1, 1], Duration::ZERO);
     pair.sites[1].restart_with_databases(4);

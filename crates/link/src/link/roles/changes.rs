@@ -9,6 +9,7 @@ use super::{LateWrites, Worker, require_no_rival};
 use crate::link::message::Order;
 use crate::link::verify::Reader;
 use crate::link::{replaced, set_aside};
+use crate::process::log;
 use crate::spool::Spool;
 use crate::timing::{GRACE, LastingError, SILENCE_LIMIT, retry};
 use crate::units::shown_time;
@@ -83,8 +84,7 @@ impl Worker {
         let mut step = || {
             let Some(last_played) = self.align_positions(&spool)? else {
                 ensure!(until == Until::LastReceived, LastingError(NOT_WHOLE_ERROR.to_owned()));
-                let lowest = self.player.lowest_position()?.filter(|at| at.journal == spool.journal);
-                return Ok(Some(lowest.map_or(0, |at| at.batch)));
+                return self.lowest_batch().map(Some);
             };
             let end = self.last_to_play(&spool, last_played, until)?;
             let last = *goal_batch.get_or_insert(end);
@@ -117,6 +117,24 @@ impl Worker {
         Ok(0)
     }
 
+    /// Returns the last batch that all slots have. The operator's word for a loss also covers batches that the servers refuse.
+    fn play_before_promotion(&mut self, until: Until) -> Result<u64> {
+        match self.catch_up(until) {
+            Err(error) if until == Until::LastReceived && error.is::<LastingError>() => {
+                log(format_args!("The promotion leaves out the last writes that have arrived: {error:#}"));
+                self.player.refresh_positions()?;
+                self.lowest_batch()
+            }
+            played => played,
+        }
+    }
+
+    fn lowest_batch(&mut self) -> Result<u64> {
+        let journal = self.spool().journal;
+        let lowest = self.player.lowest_position()?.filter(|at| at.journal == journal);
+        Ok(lowest.map_or(0, |at| at.batch))
+    }
+
     fn promote(&mut self, until: Until) -> Result<String> {
         let mut site = self.saved.site;
         if site.role == Role::Source && self.player.positions()?.contains(&Some(Position::VOID)) {
@@ -124,7 +142,11 @@ impl Worker {
         }
         let peer = self.link.state().connected_peer().map(|peer| peer.site);
         ensure!(!peer.is_some_and(|peer| site.is_replaced_by(&peer)), OUTDATED_ERROR);
-        let batch = if site.role == Role::Standby { self.catch_up(until).context("nothing was changed")? } else { 0 };
+        let batch = if site.role == Role::Standby {
+            self.play_before_promotion(until).context("nothing was changed")?
+        } else {
+            0
+        };
         let time = self.spool().index().last_whole_until(batch).map(|whole| shown_time(whole.time));
         // A standby that has never met its source begins a pair of its own.
         let is_alone = site.pair_id == 0;

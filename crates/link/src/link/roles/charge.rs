@@ -14,6 +14,9 @@ use crate::player::Player;
 use crate::process::log;
 use crate::timing::{HEARTBEAT, LastingError, SILENCE_LIMIT};
 
+const FORGOTTEN_TEXT: &str = "the servers no longer know the link that this process has waited for. If that link has ended, stop \
+                              this process. Otherwise start it with an empty --dir";
+
 impl Worker {
     /// Fails unless this process is in charge afterwards.
     pub(super) fn take_charge(&mut self) -> Result<()> {
@@ -81,6 +84,12 @@ impl Worker {
         let reports = servers.iter().filter_map(|server| server.asked_at.checked_sub(server.silence_of(name)?));
         let reported_at = reports.max().filter(|at| is_of_other && at.elapsed() < SILENCE_LIMIT);
         let mut state = self.link.state();
+        // This folder has missed all that the holder did, so it can't stand in for the record.
+        if stored.is_none() && matches!(state.charge, Charge::Waiting | Charge::Vacant) {
+            state.charge = Charge::Waiting;
+            state.peer = None;
+            bail!(LastingError(FORGOTTEN_TEXT.to_owned()));
+        }
         state.was_called |= was_holder_called && !is_of_other;
         if reported_at.is_some_and(|at| at > self.waiting_since) {
             state.charge = if was_holder_called { Charge::Waiting } else { Charge::Vacant };
