@@ -3,7 +3,7 @@
 //! | our copy is | operator's order | automatic order | no order |
 //! | --- | --- | --- | --- |
 //! | equal, behind | load | load | load |
-//! | ahead, diverged | load | set aside, load | the same, but keep if the offer is empty |
+//! | ahead, diverged | load | set aside, load | the same, but keep if the primary is empty or has started empty |
 //! | foreign | load | set aside, load | keep |
 //! | unknown | load | set aside, load | keep if the primary has lost its data in a restart |
 //!
@@ -101,13 +101,12 @@ fn refusal(case: &Replacement<'_>) -> Option<RefusedOffer> {
         (_, Order::Equal | Order::Behind) => None,
         // A cluster and a sync set have compared the copies before their primary sends a snapshot.
         (_, Order::Ahead | Order::Diverged) if case.is_clustered || case.config.member.is_some() => None,
-        (_, Order::Ahead | Order::Diverged) => (case.theirs == Some(0)).then_some(RefusedOffer::Empty),
         // It has run since before we lost it, so it only lacks keys that its clients have removed.
         (_, Order::Unknown) if restarted == Some(false) => None,
         _ if case.theirs == Some(0) => Some(RefusedOffer::Empty),
         _ if has_started_empty => Some(RefusedOffer::StartedEmpty),
         (_, Order::Foreign) => Some(RefusedOffer::Foreign),
-        (_, Order::Unknown) => None,
+        (_, Order::Ahead | Order::Diverged | Order::Unknown) => None,
     }
 }
 

@@ -256,6 +256,11 @@ fn replicas_keep_a_prefix_under_faults_and_converge_when_they_end() {
 }
 
 #[test]
+fn a_primary_that_restarts_from_an_empty_snapshot_of_the_same_history_replaces_nothing() {
+    assert_all_pass(93_002_389..93_002_390, |seed, is_traced| play(seed, None, is_traced));
+}
+
+#[test]
 fn each_planted_bug_is_caught() {
     for (bug, property) in [
         (Planted::KeepsIdOnPromotion, "prefix"),
