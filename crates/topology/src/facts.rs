@@ -414,7 +414,7 @@ fn is_out_of_memory(info: &Info) -> bool {
     most > 0 && counted >= most - most / 50 && info.says("maxmemory_policy", "noeviction")
 }
 
-fn sync_set(info: &Info) -> Vec<Address> {
+pub(crate) fn sync_set(info: &Info) -> Vec<Address> {
     let members = info.numbered("sync_repl_member").take(LONGEST_LIST);
     members.filter_map(|(_, value)| Address::of(part(value, "ip")?, part(value, "port")?)).collect()
 }

@@ -11,7 +11,7 @@ use quorate_stdx::{Holding, Offset, Order, ReplId};
 
 use crate::address::Address;
 use crate::cluster::{Cluster, Member};
-use crate::facts::{Attached, attached};
+use crate::facts::{Attached, attached, sync_set};
 use crate::info::Info;
 pub use crate::question::HELLO;
 use crate::sentinel::{address_of, flags_of, number_of};
@@ -44,6 +44,8 @@ pub struct ServerState {
     /// The replication offset in bytes.
     pub offset: u64,
     pub replicas: Vec<Attached>,
+    /// The members of a primary's sync set.
+    pub members: Vec<Address>,
     /// `replica-priority`.
     pub priority: u64,
     /// The number of clients whose replies wait for replicas.
@@ -74,6 +76,7 @@ impl ServerState {
             history: info.get("master_replid").unwrap_or_default().to_owned(),
             offset: info.number("master_repl_offset"),
             replicas: info.numbered("slave").filter_map(|(_, value)| attached(value)).collect(),
+            members: sync_set(&info),
             priority: info.get("slave_priority").map_or(DEFAULT_PRIORITY, |_| info.number("slave_priority")),
             held_replies: info.number("sync_repl_waiting_clients"),
             has_heard_sentinel: info.flag("sentinel_heard"),
@@ -95,6 +98,8 @@ impl ServerState {
 pub enum Fitness {
     Ready {
         priority: u64,
+        /// The primary doesn't list it in its sync set. It may be too slow, although it has all writes.
+        is_outsider: bool,
         /// Bytes of the replication stream that it lacks.
         lag: u64,
     },
@@ -109,14 +114,17 @@ pub enum Fitness {
 
 impl Fitness {
     /// Judges a replica by its own INFO.
-    pub fn of(replica: &ServerState, primary: &ServerState) -> Fitness {
+    pub fn of(address: &Address, replica: &ServerState, primary: &ServerState) -> Fitness {
         let priority = replica.priority;
+        let is_outsider = !primary.members.contains(address);
         match replica.holding().order(&primary.holding()) {
             _ if priority == 0 => Fitness::Excluded,
             _ if !replica.is_linked => Fitness::Syncing,
             // Its report may be the newer one.
-            Order::Equal | Order::Ahead => Fitness::Ready { priority, lag: 0 },
-            Order::Behind => Fitness::Ready { priority, lag: primary.offset.saturating_sub(replica.offset) },
+            Order::Equal | Order::Ahead => Fitness::Ready { priority, is_outsider, lag: 0 },
+            Order::Behind => {
+                Fitness::Ready { priority, is_outsider, lag: primary.offset.saturating_sub(replica.offset) }
+            }
             Order::Diverged | Order::Foreign | Order::Unknown => Fitness::Syncing,
         }
     }
@@ -217,7 +225,7 @@ mod tests {
         let primary = state("role:master master_replid:a master_repl_offset:90");
         let fitness = |lines: &str| {
             let replica = state(&format!("{lines} role:slave master_host:h master_port:1 master_link_status:up"));
-            Fitness::of(&replica, &primary)
+            Fitness::of(&at("h:2"), &replica, &primary)
         };
         let best_first = [
             fitness("master_replid:a slave_priority:10 master_repl_offset:1"),
@@ -229,6 +237,16 @@ mod tests {
         ];
         assert!(best_first.is_sorted_by(|one, next| one < next), "{best_first:?}");
         assert_eq!(best_first[5], Fitness::Excluded);
+    }
+
+    #[test]
+    fn a_member_of_the_sync_set_comes_before_another_replica_with_less_lag() {
+        let primary = state("role:master master_replid:a master_repl_offset:90 sync_repl_member0:ip=h,port=3");
+        let fitness = |address: &str, offset: u64| {
+            let link = "role:slave master_host:h master_port:1 master_link_status:up master_replid:a";
+            Fitness::of(&at(address), &state(&format!("{link} master_repl_offset:{offset}")), &primary)
+        };
+        assert!(fitness("h:3", 80) < fitness("h:2", 90));
     }
 
     #[test]

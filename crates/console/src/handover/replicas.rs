@@ -157,7 +157,9 @@ impl Handover<'_> {
 
     async fn judge(&self, replica: &Address, primary: &ServerState) -> Fitness {
         match Peer::at(replica.clone(), self.routes.servers).ask(&["INFO"]).await {
-            Ok(reply) => ServerState::read(&reply).map_or(Fitness::Unreachable, |state| Fitness::of(&state, primary)),
+            Ok(reply) => {
+                ServerState::read(&reply).map_or(Fitness::Unreachable, |state| Fitness::of(replica, &state, primary))
+            }
             // The replica may announce its port for TLS, while this handover uses none.
             Err(failure) => match failure.cause {
                 Cause::Said(_) | Cause::Fault(Fault::Denied(_) | Fault::Foreign(_) | Fault::Closed) => Fitness::Unknown,
