@@ -12,7 +12,7 @@ use quorate_stdx::{Mono, ReplId};
 use super::Leader;
 use crate::core::Core;
 use crate::timers::{HANDOVER_REST, NOTABLE_DELAY, PACE_PERIOD, RECOVERED_AFTER};
-use crate::{Event, Output};
+use crate::{Event, Output, SILENCE};
 
 /// A host becomes slow after this many periods in a row with [`SLOW_FACTOR`] times the others' delay.
 const SLOW_PERIODS: u32 = 5;
@@ -31,7 +31,11 @@ pub(super) struct Paces {
 struct Pace {
     samples: Vec<Duration>,
     slow_periods: u32,
-    /// Since when a slow host has kept up.
+    /// The longest sample of the last period.
+    longest: Duration,
+    /// A slow period had a stall. Stalls come with pauses, so one good period doesn't clear this host.
+    has_stalled: bool,
+    /// Since when a slow or stalling host has kept up.
     keeps_up_since: Option<Mono>,
 }
 
@@ -43,6 +47,7 @@ impl Pace {
     /// A median would miss a disk that stalls at each third fsync.
     fn take_mean(&mut self) -> Option<Duration> {
         let samples = std::mem::take(&mut self.samples);
+        self.longest = samples.iter().max().copied().unwrap_or_default();
         samples.iter().sum::<Duration>().checked_div(samples.len() as u32)
     }
 
@@ -51,7 +56,8 @@ impl Pace {
         if delay > of_others.max(NOTABLE_DELAY) * factor {
             self.slow_periods = (self.slow_periods + 1).min(SLOW_PERIODS);
             self.keeps_up_since = None;
-        } else if self.is_slow() {
+            self.has_stalled |= self.longest >= SILENCE;
+        } else if self.is_slow() || self.has_stalled {
             self.keeps_up_since.get_or_insert(now);
         } else {
             self.slow_periods = 0;
@@ -143,6 +149,19 @@ impl Leader {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn good_seconds_between_stalls_clear_no_host_but_those_between_small_delays_do() {
+        for (delay, is_slow) in [(1500, true), (20, false)] {
+            let mut pace = Pace::default();
+            for millis in [delay, 1].repeat(SLOW_PERIODS as usize) {
+                pace.samples.push(Duration::from_millis(millis));
+                let mean = pace.take_mean().unwrap();
+                pace.compare(Mono(0), mean, Duration::from_millis(1));
+            }
+            assert_eq!(pace.is_slow(), is_slow);
+        }
+    }
 
     #[test]
     fn a_disk_that_stalls_at_each_third_fsync_is_slow() {

@@ -9,7 +9,7 @@ use crate::os::log;
 /// Writes an event to the log. An obstacle that an operator must remove also goes into the errors for clients.
 pub(super) fn announce(data: &Data, event: &Event) {
     record(data, event);
-    let name = |addr: &Addr| data.named(&addr.to_string());
+    let name = |addr: &Addr| data.named(&shown(addr));
     let explain = |text: String| {
         log::warning(&text);
         data.commit_point.leadership().explain(&text);
@@ -65,12 +65,17 @@ pub fn reason(why: Closed) -> &'static str {
     }
 }
 
+/// A server may not know its own address.
+fn shown(addr: &Addr) -> String {
+    if addr.host == super::UNKNOWN_HOST { "this server".to_owned() } else { addr.to_string() }
+}
+
 fn record(data: &Data, event: &Event) {
     let text = match event {
         Event::Founded { .. } => "formed the sync set with its first replica".to_owned(),
         Event::Joined { replica } => format!("added {replica} to the sync set"),
         Event::Slow { host, delay, of_others } => {
-            format!("found that {host} takes {delay:.1?} for a write, and the other hosts {of_others:.1?}")
+            format!("found that {} takes {delay:.1?} for a write, and the other hosts {of_others:.1?}", shown(host))
         }
         Event::Removed { replica, silent_for } if silent_for.is_zero() => {
             format!("removed {replica} from the sync set, because it did not keep up")
