@@ -72,7 +72,7 @@ fn no_command_of_the_table_answers_early_unless_the_manual_lists_it() {
 #[test]
 fn a_read_waits_for_each_write_to_its_slots_and_for_no_other() {
     let [primary, member, other] = shard(STUCK);
-    primary.ask("MSET kept 1 a 1 b 1 c 1 d 1 e 1");
+    primary.ask("MSET kept 1 a 1 b 1 c 1 d 1 e 1 f 1 g 1");
     assert_eq!(other.ask("GET kept"), "1");
     let _writer = leave_unconfirmed(&primary, &member, "new");
     let mut waiting = Vec::new();
@@ -82,8 +82,9 @@ fn a_read_waits_for_each_write_to_its_slots_and_for_no_other() {
         ("RENAME b moved", "moved"),
         ("MULTI\r\nDEL c\r\nEXEC", "c"),
         (script, "d"),
+        ("EVAL \"redis.call('DEL', 'f') redis.call('RENAME', 'g', 'h')\" 0", "h"),
         ("MOVE e 1", "e"),
-        ("SWAPDB 0 1", "kept"),
+        ("MULTI\r\nSET a 1\r\nSWAPDB 0 1\r\nEXEC", "kept"),
     ] {
         for server in [&primary, &other] {
             assert_eq!(

@@ -1,12 +1,14 @@
 //! Finds the slots that a reply can show. With `sync-replication`, it waits only for the writes to these.
 
-use quorate_commands::Special;
-use quorate_keyspace::SlotSet;
+use quorate_commands::{Args, Effects, Flags, Special};
+use quorate_keyspace::{Slot, SlotSet};
+use quorate_resp::find_whole;
 
 use crate::data::clients::client::Session;
 use crate::data::request::call::Request;
 use crate::data::request::route;
 use crate::data::state::Data;
+use crate::data::table::{Runner, table};
 
 /// The slots of a request that runs without exclusive access; `None` unless it only reads keys that it names.
 #[inline(never)]
@@ -37,4 +39,29 @@ pub(super) fn wait_only_for(data: &Data, session: &mut Session, slots: &SlotSet)
         session.durability.shows_data = false;
         session.durability.show_up_to(last_writes.end_of(slots.as_slice()));
     }
+}
+
+/// The slots that these effects change; `None` unless each is a short request that names all its keys.
+pub(super) fn slots_of_effects(effects: &Effects) -> Option<Vec<Slot>> {
+    let mut slots = Vec::new();
+    let mut spans = Vec::new();
+    let mut words = Vec::new();
+    for (_, request) in effects.recorded() {
+        spans.clear();
+        find_whole(request, &mut spans).filter(|len| *len == request.len())?;
+        words.clear();
+        words.extend(spans.iter().map(|(start, len)| &request[*start as usize..][..*len as usize]));
+        let command = table().find(words[0])?;
+        let spec = command.spec;
+        let names_all_keys = matches!(command.runner, Runner::Data(_))
+            && spec.arity.accepts(words.len())
+            && !spec.keys.is_empty()
+            && !spec.flags.has(Flags::EXCLUSIVE)
+            && spec.reaches.is_none();
+        if !names_all_keys {
+            return None;
+        }
+        slots.extend(spec.keys_of(Args::new(&words)).map(Slot::of));
+    }
+    Some(slots)
 }
