@@ -88,7 +88,7 @@ fn hosts_that_return_after_a_recovery_do_not_replace_the_recovered_one() {
     let lost = [primary, replica];
     write(&shop, "before");
     shop.kill(survivor);
-    shop.await_reply(primary, "set missed 1", "OK");
+    await_that("the others write", || shop.ask(primary, 6379, "set missed 1") == "OK");
     shop.servers[&replica].signal("-STOP");
     shop.servers.clear();
     shop.start(survivor);
