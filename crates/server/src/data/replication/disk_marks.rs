@@ -32,7 +32,7 @@ pub struct DiskMarks {
     pub room_mark: AtomicU64,
     /// Whether only the reserve of the disk is left.
     pub is_full: AtomicBool,
-    /// The duration of the last write with its fsync in microseconds, until the sync set has taken it; else 0.
+    /// Microseconds of the first write and fsync that has ended since the last report of the sync set; else 0.
     pub fsync_micros: AtomicU64,
     /// The thread that syncs the file.
     pub syncer: OnceLock<Thread>,

@@ -127,7 +127,9 @@ impl Syncer {
         } else if fine && is_due && !is_spared {
             self.synced_at = Instant::now();
             fine = aof.sync(&storage);
-            aof.marks.fsync_micros.store(began.elapsed().as_micros() as u64, Ordering::Relaxed);
+            // The quick fsync after a stall must not hide it.
+            let micros = began.elapsed().as_micros() as u64;
+            let _ = aof.marks.fsync_micros.compare_exchange(0, micros, Ordering::Relaxed, Ordering::Relaxed);
         }
         self.report(fine);
     }
