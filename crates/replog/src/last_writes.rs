@@ -5,16 +5,29 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quorate_keyspace::{SLOTS, Slot};
 use quorate_stdx::Offset;
 
+/// Finds the slots that requests change, where no locks show them. `None` if they may change any.
+pub type FindSlots = fn(requests: &[&[u8]]) -> Option<Vec<Slot>>;
+
 /// A write is noted before its slots are unlocked, and a reader looks after it has locked them. These locks order the accesses.
 pub struct LastWrites {
     by_slot: Box<[AtomicU64]>,
     /// The last write that counts for every slot.
     of_all: AtomicU64,
+    find_slots: FindSlots,
 }
 
 impl LastWrites {
-    pub(crate) fn new() -> LastWrites {
-        LastWrites { by_slot: (0..SLOTS).map(|_| AtomicU64::new(0)).collect(), of_all: AtomicU64::new(0) }
+    pub(crate) fn new(find_slots: FindSlots) -> LastWrites {
+        LastWrites { by_slot: (0..SLOTS).map(|_| AtomicU64::new(0)).collect(), of_all: AtomicU64::new(0), find_slots }
+    }
+
+    /// Notes requests of a writer that has locked these slots, or that has exclusive access and names none.
+    pub(crate) fn note_requests(&self, locked: &[Slot], requests: &[&[u8]], end: Offset) {
+        if locked.is_empty() {
+            self.note(&(self.find_slots)(requests).unwrap_or_default(), end);
+        } else {
+            self.note(locked, end);
+        }
     }
 
     /// Notes a write that ends at `end`. Without `slots`, it counts for all.

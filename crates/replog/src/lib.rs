@@ -30,7 +30,7 @@ use quorate_stdx::Offset;
 
 use crate::block::Block;
 use crate::buffers::Buffers;
-pub use crate::last_writes::LastWrites;
+pub use crate::last_writes::{FindSlots, LastWrites};
 use crate::sync::{AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering};
 
 /// Size of a block in bytes. Small enough that the smallest backlog is not mostly rounding, large enough that a new
@@ -188,8 +188,8 @@ impl Default for ReplicationLog {
 
 impl ReplicationLog {
     /// A log that keeps [`LastWrites`]. These need the offset of each write at once, so no writer may buffer.
-    pub fn with_last_writes() -> ReplicationLog {
-        ReplicationLog { last_writes: Some(LastWrites::new()), ..ReplicationLog::default() }
+    pub fn with_last_writes(find_slots: FindSlots) -> ReplicationLog {
+        ReplicationLog { last_writes: Some(LastWrites::new(find_slots)), ..ReplicationLog::default() }
     }
 
     /// They cover all effects. A replica notes the writes of its stream itself.
@@ -199,9 +199,9 @@ impl ReplicationLog {
     }
 
     #[inline]
-    fn note_write(&self, slots: &[Slot], state: &State) {
+    fn note_write(&self, slots: &[Slot], requests: &[&[u8]], state: &State) {
         if let Some(last_writes) = &self.last_writes {
-            last_writes.note(slots, Offset(state.end));
+            last_writes.note_requests(slots, requests, Offset(state.end));
         }
     }
 
@@ -251,13 +251,13 @@ impl ReplicationLog {
         self.append_in(&[], db, request)
     }
 
-    /// The same for a request that changes only these slots, which the caller has locked. No slots stand for all.
+    /// The same for a request that changes only these slots, which the caller has locked. Without slots, its keys decide.
     #[inline]
     pub fn append_in(&self, slots: &[Slot], db: Db, request: &[u8]) -> Offset {
         let mut state = self.lock();
         state.select(db);
         state.push(request);
-        self.note_write(slots, &state);
+        self.note_write(slots, &[request], &state);
         self.publish(&state)
     }
 
@@ -284,6 +284,8 @@ impl ReplicationLog {
     ) -> Offset {
         let mut state = self.lock();
         let transaction = requests.len() > 1;
+        let needs_keys = self.last_writes.is_some() && slots.is_empty();
+        let mut unlocked = Vec::new();
         for (index, (db, request)) in requests.enumerate() {
             state.select(db);
             if index == 0 {
@@ -297,11 +299,14 @@ impl ReplicationLog {
                 state.push(b"*1\r\n$5\r\nMULTI\r\n");
             }
             state.push(request);
+            if needs_keys {
+                unlocked.push(request);
+            }
         }
         if transaction {
             state.push(b"*1\r\n$4\r\nEXEC\r\n");
         }
-        self.note_write(slots, &state);
+        self.note_write(slots, &unlocked, &state);
         self.publish(&state)
     }
 
@@ -398,7 +403,7 @@ impl ReplicationLog {
     pub fn set_leading(&self, leading: bool) {
         let mut state = self.lock();
         state.leading = leading;
-        self.note_write(&[], &state);
+        self.note_write(&[], &[], &state);
         state.db = None;
         self.switch(&state);
     }
@@ -419,7 +424,7 @@ impl ReplicationLog {
         state.served_from = at.0.saturating_sub(past.exact);
         state.databases = past.databases.into_iter().map(|(offset, db)| (offset.0, db)).collect();
         state.note_database(db);
-        self.note_write(&[], &state);
+        self.note_write(&[], &[], &state);
         drop(state);
         self.set_backlog(bytes);
     }

@@ -14,7 +14,7 @@ use crate::admin::reply::error;
 use crate::admin::shared_settings::require_node;
 use crate::data::request::blocked;
 use crate::data::request::call::functions::ServerRun;
-use crate::data::request::call::{Access, After, Cx, log_exclusive_effects, log_total_effects_in};
+use crate::data::request::call::{Access, After, Cx, log_total_effects, log_total_effects_in};
 use crate::data::request::gates::PRIMARY_DOWN;
 use crate::data::request::receipts;
 use crate::data::request::script_host::{Keys, Rules, ScriptHost};
@@ -295,7 +295,7 @@ fn answer(cx: &mut Cx<'_, '_>, end: End, reply: &[u8]) {
     // A script that ran with exclusive access is logged here. Within a transaction, the transaction does this.
     if cx.origin == Origin::Client && matches!(cx.access, Access::Exclusive(_)) {
         receipts::prepare_total(&mut cx.session, cx.local, reply);
-        log_exclusive_effects(cx);
+        log_total_effects(cx.data, cx.local);
     }
 }
 

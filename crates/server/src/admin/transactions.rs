@@ -17,7 +17,7 @@ use crate::data::push::monitors;
 use crate::data::push::tracking;
 use crate::data::request::blocked;
 use crate::data::request::call::{
-    After, Cx, End, Job, Local, gather_effects, log_exclusive_effects, log_notices, log_total_effects_in, run_data,
+    After, Cx, End, Job, Local, gather_effects, log_notices, log_total_effects, log_total_effects_in, run_data,
     write_error,
 };
 use crate::data::request::guard;
@@ -319,7 +319,7 @@ fn exec_exclusively(cx: &mut Cx<'_, '_>, queue: &[Queued]) {
     if trial::end(cx) {
         forget_watched(cx);
         receipts::prepare_total(&mut cx.session, cx.local, &cx.out[start..]);
-        log_exclusive_effects(cx);
+        log_total_effects(cx.data, cx.local);
         cx.local.effects.clear();
     }
 }

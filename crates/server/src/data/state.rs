@@ -165,7 +165,11 @@ impl Data {
         Data {
             space: Arc::new(Keyspace::new(databases as usize)),
             is_clustered: config.cluster.enabled,
-            replog: if commit_point.is_on() { ReplicationLog::with_last_writes() } else { ReplicationLog::default() },
+            replog: if commit_point.is_on() {
+                ReplicationLog::with_last_writes(super::request::shown::slots_of_writes)
+            } else {
+                ReplicationLog::default()
+            },
             entrance: Entrance::default(),
             pubsub: PubSub::default(),
             scripts: Scripts::default(),

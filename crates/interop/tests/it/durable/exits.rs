@@ -83,6 +83,7 @@ fn a_read_waits_for_each_write_to_its_slots_and_for_no_other() {
         ("MULTI\r\nDEL c\r\nEXEC", "c"),
         (script, "d"),
         ("EVAL \"redis.call('DEL', 'f') redis.call('RENAME', 'g', 'h')\" 0", "h"),
+        ("EVAL \"redis.call('XGROUP', 'CREATE', 'stream', 'group', '$', 'MKSTREAM')\" 0", "stream"),
         ("MOVE e 1", "e"),
         ("MULTI\r\nSET a 1\r\nSWAPDB 0 1\r\nEXEC", "kept"),
     ] {

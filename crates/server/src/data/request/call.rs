@@ -25,7 +25,7 @@ use crate::data::push::monitors;
 use crate::data::replication::appender::Appender;
 use crate::data::request::blocked;
 use crate::data::request::held_back::Trial;
-use crate::data::request::{receipts, shown, slow};
+use crate::data::request::{receipts, slow};
 use crate::data::scripts::Interpreter;
 use crate::data::state::Data;
 use crate::data::stats::{Statistics, Verdict};
@@ -573,13 +573,6 @@ pub fn gather(local: &mut Local, db: Db, args: Args<'_>) {
 /// Appends the effects of a transaction or script to the replication log, as a whole.
 pub fn log_total_effects(data: &Data, local: &mut Local) {
     log_total_effects_in(data, local, &[]);
-}
-
-/// The same for a client. With exclusive access, no locks show which slots have changed.
-pub fn log_exclusive_effects(cx: &mut Cx<'_, '_>) {
-    let needs_slots = cx.data.replog.last_writes().is_some() && matches!(cx.access, Access::Exclusive(_));
-    let slots = if needs_slots { shown::slots_of_effects(&cx.local.total_effects) } else { None };
-    log_total_effects_in(cx.data, cx.local, &slots.unwrap_or_default());
 }
 
 /// The same if they change only these slots, which are still locked.

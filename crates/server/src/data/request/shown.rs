@@ -1,14 +1,14 @@
 //! Finds the slots that a reply can show. With `sync-replication`, it waits only for the writes to these.
 
-use quorate_commands::{Args, Effects, Flags, Special};
+use quorate_commands::{Args, Flags, Special};
 use quorate_keyspace::{Slot, SlotSet};
-use quorate_resp::find_whole;
+use quorate_resp::{Limits, Parsed, RequestParser};
 
 use crate::data::clients::client::Session;
 use crate::data::request::call::Request;
-use crate::data::request::route;
+use crate::data::request::{dispatch, route};
 use crate::data::state::Data;
-use crate::data::table::{Runner, table};
+use crate::data::table::Runner;
 
 /// The slots of a request that runs without exclusive access; `None` unless it only reads keys that it names.
 #[inline(never)]
@@ -41,27 +41,28 @@ pub(super) fn wait_only_for(data: &Data, session: &mut Session, slots: &SlotSet)
     }
 }
 
-/// The slots that these effects change; `None` unless each is a short request that names all its keys.
-pub(super) fn slots_of_effects(effects: &Effects) -> Option<Vec<Slot>> {
+/// The slots that these requests of the log change; `None` unless each names all its keys.
+pub(crate) fn slots_of_writes(requests: &[&[u8]]) -> Option<Vec<Slot>> {
     let mut slots = Vec::new();
-    let mut spans = Vec::new();
-    let mut words = Vec::new();
-    for (_, request) in effects.recorded() {
-        spans.clear();
-        find_whole(request, &mut spans).filter(|len| *len == request.len())?;
-        words.clear();
-        words.extend(spans.iter().map(|(start, len)| &request[*start as usize..][..*len as usize]));
-        let command = table().find(words[0])?;
+    let mut parser = RequestParser::default();
+    for request in requests {
+        parser.clear();
+        let is_whole = parser.parse(request, &Limits::authenticated(request.len())) == Parsed::Request(request.len());
+        let words = Vec::from_iter(parser.arguments(request));
+        if !is_whole || words.is_empty() {
+            return None;
+        }
+        let args = Args::new(&words);
+        let command = dispatch::resolve(args).ok()?;
         let spec = command.spec;
         let names_all_keys = matches!(command.runner, Runner::Data(_))
-            && spec.arity.accepts(words.len())
             && !spec.keys.is_empty()
             && !spec.flags.has(Flags::EXCLUSIVE)
             && spec.reaches.is_none();
         if !names_all_keys {
             return None;
         }
-        slots.extend(spec.keys_of(Args::new(&words)).map(Slot::of));
+        slots.extend(spec.keys_of(args).map(Slot::of));
     }
     Some(slots)
 }
