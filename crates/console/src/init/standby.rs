@@ -7,9 +7,9 @@ use anyhow::{Result, bail};
 use serde_json::json;
 
 use super::certificates::Authority;
-use super::folder::{Access, NewFolder, read};
+use super::folder::{Access, NewFolder, read, replace};
 use super::host::Host;
-use super::{Certificates, Options, PASSWORD, Plan, host, random_word, write_identity, write_site};
+use super::{Certificates, Options, PASSWORD, Plan, host, random_word, upkeep, write_identity, write_site};
 use crate::text::shell_path;
 
 /// The folder of a site's link, beside those of its hosts. `quorate link` reads its files.
@@ -46,6 +46,7 @@ pub(super) fn create(options: &Options, source_folder: &Path) -> Result<String> 
     let mut text = standby.next_steps(&options.folder, &options.hosts);
     text += "\nCopy the folder of each link to the first host of its site, and start it there:\n\n";
     if has_link {
+        begin_as_source(source_folder)?;
         text += &format!(
             "  quorate link serve {} --peer {}\n",
             shell_path(&source_link),
@@ -57,6 +58,14 @@ pub(super) fn create(options: &Options, source_folder: &Path) -> Result<String> 
     }
     folder.finish()?;
     Ok(text + &format!("  quorate link serve {}\n", shell_path(&options.folder.join(LINK))))
+}
+
+/// The site may have begun as a standby. If that link has ended, its servers no longer know their role.
+fn begin_as_source(site: &Path) -> Result<()> {
+    let settings = upkeep::link_settings(site)?;
+    let Some(mut settings) = settings.filter(|settings| settings["first_role"] == "standby") else { return Ok(()) };
+    settings["first_role"] = json!("source");
+    replace(&site.join(LINK).join(LINK_SETTINGS), &format!("{settings:#}\n"), Access::All)
 }
 
 pub(super) fn servers(hosts: &[Host]) -> String {

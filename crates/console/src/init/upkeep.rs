@@ -84,7 +84,7 @@ pub(super) fn set_identity(folder: &Path, name: &str, identity: &Identity) -> Re
     replace(&place.join("node.crt"), &identity.certificate, Access::All)
 }
 
-fn link_settings(folder: &Path) -> Result<Option<Value>> {
+pub(super) fn link_settings(folder: &Path) -> Result<Option<Value>> {
     let path = folder.join(LINK).join(LINK_SETTINGS);
     if !path.exists() {
         return Ok(None);

@@ -54,7 +54,7 @@ pub(super) fn before_promotion(link: &Remote) -> Result<Gate> {
         || report.problem.as_deref() == Some(FENCED_SOURCE_TEXT);
     ensure!(report.site.role != Role::Source || is_fenced, "nothing was changed: this site is the source already");
     let mut gate = Gate::default();
-    show_sides(&mut gate, link, &report);
+    let [_, other] = show_sides(&mut gate, link, &report);
     gate.add_loss("The other site accepts writes until it hears of the promotion.");
     if is_fenced {
         gate.add_loss("This site is fenced, and lacks all writes that the other one has taken since its promotion.");
@@ -63,7 +63,7 @@ pub(super) fn before_promotion(link: &Remote) -> Result<Gate> {
     } else {
         gate.add_loss("This link doesn't know how many of its writes are missing here.");
     }
-    if report.problem.is_none() {
+    if report.problem.is_none() && other.is_some() {
         gate.show("Both sites run, so quorate link switch would lose nothing.");
     }
     // A link of version 0.2.0 has no outline.

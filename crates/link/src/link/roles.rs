@@ -53,6 +53,8 @@ pub(super) struct Worker {
     /// The last record that this process has tried to store; `None` unless it is in charge.
     held: Option<SiteRecord>,
     renewed_at: Option<Instant>,
+    /// The last renewal has failed, so this process would not notice a successor.
+    is_cut_off: bool,
     /// A later report at the servers is from another process.
     waiting_since: Instant,
     /// When another process may last have been in charge.
@@ -82,6 +84,7 @@ impl Worker {
             process: rand::random(),
             held: None,
             renewed_at: None,
+            is_cut_off: false,
             waiting_since: Instant::now(),
             occupied_at: Instant::now(),
             saved_catalog_batch: None,
@@ -143,7 +146,11 @@ impl Worker {
     /// Without a failure of the role's work, a refused catalog is the problem.
     fn publish_problem(&self, failure: Option<String>) {
         let catalog_refusal = self.standby.catalog_refusal.as_ref().map(|refusal| refusal.why.clone());
-        let problem = failure.or(catalog_refusal);
+        let mut problem = failure.or(catalog_refusal);
+        if let Some(text) = problem.as_mut().filter(|_| self.is_cut_off) {
+            *text +=
+                ". If only this link's host is cut off from its site, stop this link, and start one on another host";
+        }
         if self.link.state().problems.role_work != problem {
             self.link.change_state(|state| state.problems.role_work = problem);
         }

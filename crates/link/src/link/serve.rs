@@ -29,10 +29,12 @@ use crate::deployment::Deployment;
 use crate::player::Player;
 use crate::process::{ProblemLog, lock_folder, log, spawn, stop_flag};
 use crate::spool::Spool;
-use crate::timing::{GRACE, HEARTBEAT, pause, retry};
+use crate::timing::{GRACE, HEARTBEAT, LastingError, pause, retry};
 
 /// Most connections that have not proven the secret yet.
 const MAX_STRANGERS: usize = 256;
+const FIRST_ROLE_TEXT: &str =
+    "if this site is the source, leave --standby out, or set first_role to source in link.json. Otherwise";
 
 pub(super) fn run(options: Serve) -> Result<()> {
     let security = load_security(&options)?;
@@ -237,7 +239,10 @@ fn prepare_servers(local: &Arc<Deployment>, foreign: Option<&Deployment>, role: 
     let mut player = Player::new(local);
     retry(GRACE, || {
         require_no_rival(local)?;
-        player.require_empty()?;
+        match player.require_empty() {
+            Err(error) if foreign.is_none() && error.is::<LastingError>() => return Err(error.context(FIRST_ROLE_TEXT)),
+            checked => checked?,
+        }
         player.start_empty_slots_at(Position::VOID)
     })
 }

@@ -42,6 +42,15 @@ fn the_printed_steps_work_with_a_space_and_a_quote_in_the_path() {
 }
 
 #[test]
+fn a_former_standby_that_gets_a_standby_begins_as_the_source() {
+    let shop = Shop::new(154);
+    shop.run(binary(), "init east --hosts #.1 #.2 #.3").must();
+    shop.run(binary(), "init west --hosts #.4 #.5 #.6 --standby-of east").must();
+    shop.run(binary(), "init north --hosts #.7 #.8 #.9 --standby-of west").must();
+    assert!(read(&shop, "west/link/link.json").contains(r#""first_role": "source""#));
+}
+
+#[test]
 fn the_folders_follow_the_password_the_certificates_and_the_hosts() {
     let mut shop = Shop::new(101);
     shop.init("--hosts #.1 #.2 #.3");

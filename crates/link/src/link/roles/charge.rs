@@ -158,6 +158,7 @@ impl Worker {
         }
         let stored = self.store_site(self.saved.site);
         self.renewed_at = Some(Instant::now());
+        self.is_cut_off = stored.is_err() && self.held.is_some();
         match stored {
             Err(error) if self.held.is_none() => Err(error),
             // The role's work goes on with the shards that answer.
