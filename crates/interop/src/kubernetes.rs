@@ -127,12 +127,11 @@ impl Kubernetes {
         }
     }
 
-    /// Runs Helm or kubectl as an administrator, and returns its output.
-    #[track_caller]
-    fn tool(&self, program: &PathBuf, namespace: &str, words: &[&str]) -> String {
+    /// Runs Helm or kubectl as an administrator.
+    fn tool(&self, program: &PathBuf, namespace: &str, words: &[&str]) -> Ran {
         let mut command = Command::new(program);
         command.env_clear().env("HOME", self.place.path()).env("KUBECONFIG", self.place.path().join("kubeconfig"));
-        Ran::of(command.args(["--namespace", namespace]).args(words).stdin(Stdio::null())).must()
+        Ran::of(command.args(["--namespace", namespace]).args(words).stdin(Stdio::null()))
     }
 }
 

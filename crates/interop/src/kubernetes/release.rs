@@ -55,12 +55,16 @@ impl<'a> Release<'a> {
 
     #[track_caller]
     pub fn helm(&self, words: &[&str]) -> String {
+        self.try_helm(words).must()
+    }
+
+    pub fn try_helm(&self, words: &[&str]) -> crate::Ran {
         self.kubernetes.tool(&self.kubernetes.helm, &self.namespace, words)
     }
 
     #[track_caller]
     pub fn kubectl(&self, words: &[&str]) -> String {
-        self.kubernetes.tool(&self.kubernetes.kubectl, &self.namespace, words)
+        self.kubernetes.tool(&self.kubernetes.kubectl, &self.namespace, words).must()
     }
 
     /// Sends a request about an object of this namespace to the API server.

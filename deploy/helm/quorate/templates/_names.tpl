@@ -142,3 +142,15 @@ helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
 {{- fail "HAProxy looks for the primary among at most 16 servers; lower replicas, or set router to plain" }}
 {{- end }}
 {{- end }}
+
+{{/* Refuses a mode that the running servers can't change to. An upgrade without `--reuse-values` asks for that by accident. */}}
+{{- define "quorate.checkMode" -}}
+{{- $servers := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "spec" dict | toJson -}}
+{{- $mode := regexFind `"server","--mode","[a-z]+` $servers | splitList `"` | last -}}
+{{- $settings := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-settings" .Release.Name) | dig "data" "server.conf" "" -}}
+{{- $profile := regexFind "dir /data\nprofile [a-z]+" $settings | splitList " " | last -}}
+{{- $changesStrategy := and $mode (ne (eq $mode "cluster") (eq .Values.mode "cluster")) -}}
+{{- if or $changesStrategy (and $profile (not .Values.profile)) }}
+{{- fail (printf "this release runs with mode=%s; keep it with --reuse-values, or install a second release and run quorate migrate" (or $profile $mode)) }}
+{{- end }}
+{{- end }}

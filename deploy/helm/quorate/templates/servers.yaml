@@ -1,5 +1,6 @@
 {{- include "quorate.profile" . -}}
 {{- include "quorate.check" . }}
+{{- include "quorate.checkMode" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

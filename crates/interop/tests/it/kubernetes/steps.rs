@@ -151,7 +151,10 @@ impl Run {
 impl Operator<'_> {
     fn take(&mut self, step: Step) {
         match step {
-            Step::Install => self.helm("install", NAME, &chart::folder(), &self.values, &["--wait"]),
+            Step::Install => {
+                self.helm("install", NAME, &chart::folder(), &self.values, &["--wait"]);
+                self.require_fixed_mode();
+            }
             Step::InstallReleased => self.install_released(),
             Step::Upgrade => self.upgrade(),
             Step::RemoveRouter => {
@@ -313,6 +316,15 @@ impl Operator<'_> {
 
     fn upgrade(&self) {
         self.helm("upgrade", NAME, &chart::folder(), &self.values, &[]);
+    }
+
+    fn require_fixed_mode(&self) {
+        let mode = self.values["mode"].as_str().unwrap();
+        let other = if mode == "cluster" { "mode=sentinel" } else { "mode=cluster,replicas=6" };
+        let chart = chart::folder();
+        let upgrade =
+            self.release.try_helm(&["upgrade", NAME, chart.to_str().unwrap(), "--reuse-values", "--set", other]);
+        upgrade.require(1, &format!("this release runs with mode={mode}"));
     }
 
     fn install_released(&mut self) {
