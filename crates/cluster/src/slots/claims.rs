@@ -10,7 +10,7 @@
 use crate::bus::packet::{Body, Header};
 use crate::cluster::Cluster;
 use crate::event::Event;
-use crate::node::{Node, Role};
+use crate::node::{Health, Node, Role};
 use crate::{Epoch, NodeId, Slots};
 
 /// The slots that a node claims, from its own heartbeat or from an UPDATE of another node.
@@ -127,6 +127,9 @@ impl Cluster {
         let lost = self.myself().slots.intersection(&won);
         let handed_over = self.handed_over_to(claim.node).intersection(&lost);
         let was_granted = !lost.is_empty() && lost.are_in(&self.granted_to(claim.node));
+        if !won.is_empty() {
+            self.forget_saved_failure(claim.node);
+        }
         self.assign_slots(&won, Some(claim.node));
         self.note_new_owner(&won, claim.node);
         if from_lead == 0 {
@@ -156,6 +159,14 @@ impl Cluster {
             self.drops_due = self.drops_due.union(&handed_over);
             self.reshard.lost = self.reshard.lost.union(&lost.without(&handed_over));
             self.reshard.wants_occupied = true;
+        }
+    }
+
+    /// A node has won slots since nodes.conf called it failed. That failure is no reason to replace it.
+    fn forget_saved_failure(&mut self, id: NodeId) {
+        if self.nodes[id].health == (Health::Failed { since: self.state.started }) {
+            self.node_mut(id).health = Health::Fine;
+            self.state.is_stale = true;
         }
     }
 
@@ -207,5 +218,23 @@ impl Cluster {
         self.announce(Event::EpochSet(new));
         self.is_conf_dirty = true;
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{id, primary, replica, started};
+    use crate::{Config, NodeFlags};
+
+    #[test]
+    fn a_failure_from_before_the_restart_does_not_count_against_a_new_primary() {
+        let mut successor = replica(2, 1);
+        successor.flags = successor.flags.and(NodeFlags::FAILED);
+        let mut cluster = started(Config::default(), vec![primary(1, 1, Slots::all()), successor]);
+        assert!(cluster.nodes[id(2)].is_failed());
+        cluster.on_update(Claim { node: id(2), config_epoch: Epoch(2), slots: &Slots::all() });
+        assert_eq!(cluster.myself().primary(), Some(id(2)));
+        assert!(!cluster.nodes[id(2)].is_failed());
     }
 }
