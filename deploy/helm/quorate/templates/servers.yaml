@@ -1,6 +1,6 @@
 {{- include "quorate.profile" . -}}
-{{- include "quorate.check" . }}
 {{- include "quorate.checkMode" . }}
+{{- include "quorate.check" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
