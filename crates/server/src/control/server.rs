@@ -31,6 +31,7 @@ use crate::control::sync_set::{self, SyncSetThread};
 use crate::data::published::{self, Following, Loading};
 use crate::data::replication::commit_point::CommitPoint;
 use crate::data::request::call::Cx;
+use crate::data::request::shown::slots_of_writes;
 use crate::data::state::Data;
 use crate::os::clock::unix_now;
 use crate::persist::Storage;
@@ -97,7 +98,7 @@ impl Server {
         let commit_point = CommitPoint::new(identity, leads);
         let start = Start { follow: settings::primary(&config), ..Start::default() };
         let control = Control::new(settings::of(&config, commit_point.identity()), start, seed, now);
-        let data = Data::new(config, commit_point, control.history(now), seed);
+        let data = Data::new(config, commit_point, control.history(now), slots_of_writes, seed);
         data.fence.decide(HoldReason::SyncSet, leads && sync_set.is_some(), None);
         let lease = LeaseDriver::new(&data, leads);
         Server {

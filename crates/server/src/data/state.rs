@@ -10,7 +10,7 @@ use quorate_config::{Change, Config, TtlClock};
 use quorate_keyspace::{Db, Keyspace, WriteFence};
 use quorate_replication::History;
 use quorate_replication::clock::{Facts, GroupClock};
-use quorate_replog::ReplicationLog;
+use quorate_replog::{FindSlots, ReplicationLog};
 use quorate_route::LogPosition;
 use quorate_stdx::{Mono, Now, Offset, ReplId, Rng};
 use quorate_topology::{Address, Record, RecordId, RecordKind};
@@ -159,14 +159,14 @@ pub struct Data {
 
 impl Data {
     /// Creates the state of a server without threads. `history` is the one with which its replication machine starts.
-    pub fn new(config: Config, commit_point: CommitPoint, history: History, seed: u64) -> Data {
+    pub fn new(config: Config, commit_point: CommitPoint, history: History, find_slots: FindSlots, seed: u64) -> Data {
         let published = published_at_start(&config);
         let databases = if config.cluster.enabled { config.cluster.databases } else { config.general.databases };
         Data {
             space: Arc::new(Keyspace::new(databases as usize)),
             is_clustered: config.cluster.enabled,
             replog: if commit_point.is_on() {
-                ReplicationLog::with_last_writes(super::request::shown::slots_of_writes)
+                ReplicationLog::with_last_writes(find_slots)
             } else {
                 ReplicationLog::default()
             },
