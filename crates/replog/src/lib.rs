@@ -252,7 +252,7 @@ impl ReplicationLog {
     }
 
     /// The same for a request that changes only these slots, which the caller has locked. Without slots, its keys decide.
-    #[inline]
+    #[inline(always)]
     pub fn append_in(&self, slots: &[Slot], db: Db, request: &[u8]) -> Offset {
         let mut state = self.lock();
         state.select(db);
@@ -389,6 +389,7 @@ impl ReplicationLog {
         taken
     }
 
+    #[inline]
     fn publish(&self, state: &State) -> Offset {
         self.end.store(state.end, Ordering::Release);
         Offset(state.end)
@@ -587,10 +588,14 @@ impl State {
         }
     }
 
+    #[inline]
     fn select(&mut self, db: Db) {
-        if self.db == Some(db) {
-            return;
+        if self.db != Some(db) {
+            self.push_select(db);
         }
+    }
+
+    fn push_select(&mut self, db: Db) {
         self.db = Some(db);
         let number = db.0.to_string();
         if let Some(notes) = &mut self.notes {
