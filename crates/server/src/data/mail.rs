@@ -175,7 +175,10 @@ impl Mailbox {
 
     /// Takes the next mail. The thread must take mail until there is none: only then does new mail wake it again.
     pub fn take(&self) -> Option<Mail> {
-        if let Some(mail) = self.queue.pop() {
+        // Most turns have no mail, and the check is cheaper than a failed pop.
+        if !self.queue.is_empty()
+            && let Some(mail) = self.queue.pop()
+        {
             return Some(mail);
         }
         // A sender that found the flag set has added its mail before this swap, so the next line finds it. A later

@@ -92,7 +92,7 @@ impl Net {
 
     /// Takes the next mail, postponed mail first.
     pub fn take_mail(&mut self, data: &Data) -> Option<Mail> {
-        self.postponed_mail.pop_front().or_else(|| self.take_fresh_mail(data))
+        if self.has_postponed_mail() { self.postponed_mail.pop_front() } else { self.take_fresh_mail(data) }
     }
 
     /// Whether there is postponed mail. The poll does not report it.

@@ -252,7 +252,7 @@ impl Worker {
     }
 
     /// Reads the sockets that the poll has reported, and runs their requests.
-    #[inline]
+    #[inline(always)]
     fn serve_sockets(&mut self, events: &MioEvents) {
         for event in events {
             if event.token() >= FIRST_LISTENER {
@@ -301,7 +301,7 @@ impl Worker {
 
     /// Reports the memory of this turn. A client that has its reply must find it in INFO, whichever thread answers that.
     /// Also, the next sample would find it, and it would count twice if reported later.
-    #[inline]
+    #[inline(always)]
     fn report_memory(&mut self) {
         self.weigh_links();
         self.thread.local.meter.tell_if_large(&self.thread.data.memory);
