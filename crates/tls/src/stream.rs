@@ -16,7 +16,7 @@
 //! Several threads may hold the same connection, as they may hold copies of a descriptor. A lock makes them take turns,
 //! and no thread waits for the socket while it holds the lock.
 
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::io::{self, BufRead as _, ErrorKind, IoSlice, Write as _};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,13 +24,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec};
-use rustix::net::{RecvFlags, SendFlags, Shutdown};
+use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags, Shutdown};
 use rustls::Connection;
 
 /// Bytes read from the socket at once: two records of full length.
 const READ: usize = 32 << 10;
 /// Most bytes that are encrypted before the socket has to take them.
 const PORTION: usize = 64 << 10;
+const SEND_FLAGS: SendFlags = SendFlags::NOSIGNAL.union(SendFlags::DONTWAIT);
 
 /// An encrypted connection; the socket is passed with each call.
 pub struct Stream {
@@ -57,12 +58,16 @@ struct Wire<'a>(BorrowedFd<'a>);
 
 impl io::Write for Wire<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        loop {
-            match rustix::net::send(self.0, bytes, SendFlags::NOSIGNAL | SendFlags::DONTWAIT) {
-                Err(rustix::io::Errno::INTR) => {}
-                other => return Ok(other?),
-            }
+        Ok(rustix::io::retry_on_intr(|| rustix::net::send(self.0, bytes, SEND_FLAGS))?)
+    }
+
+    /// The library passes a slice for each record.
+    fn write_vectored(&mut self, records: &[IoSlice<'_>]) -> io::Result<usize> {
+        if let [record] = records {
+            return self.write(record);
         }
+        let send = || rustix::net::sendmsg(self.0, records, &mut SendAncillaryBuffer::default(), SEND_FLAGS);
+        Ok(rustix::io::retry_on_intr(send)?)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -88,7 +93,12 @@ impl Stream {
     /// # Errors
     /// `WouldBlock` if there are none. Any other error means that the other end sends invalid data or is not trusted.
     pub fn read(&self, socket: impl AsFd, into: &mut [u8]) -> io::Result<usize> {
-        self.inner.lock().read(socket.as_fd(), into, &self.established)
+        let room = into.len();
+        let mut filled = 0;
+        self.inner.lock().read(socket.as_fd(), room, &self.established, &mut |bytes| {
+            into[filled..filled + bytes.len()].copy_from_slice(bytes);
+            filled += bytes.len();
+        })
     }
 
     /// As [`Stream::read`], into the free capacity of `buffer`.
@@ -96,22 +106,8 @@ impl Stream {
     /// # Errors
     /// As [`Stream::read`].
     pub fn read_behind(&self, socket: impl AsFd, buffer: &mut Vec<u8>) -> io::Result<usize> {
-        let before = buffer.len();
-        loop {
-            // The free capacity is zeroed a piece at a time: it may be large, and the arrived bytes few.
-            let from = buffer.len();
-            let room = (buffer.capacity() - from).min(PORTION);
-            buffer.resize(from + room, 0);
-            let result = self.read(&socket, &mut buffer[from..]);
-            let count = *result.as_ref().unwrap_or(&0);
-            buffer.truncate(from + count);
-            if result.is_err() && from == before {
-                return result;
-            }
-            if count < room || buffer.len() == buffer.capacity() {
-                return Ok(buffer.len() - before);
-            }
-        }
+        let room = buffer.capacity() - buffer.len();
+        self.inner.lock().read(socket.as_fd(), room, &self.established, &mut |bytes| buffer.extend_from_slice(bytes))
     }
 
     /// Writes as many of `bytes` as the socket takes.
@@ -156,9 +152,9 @@ impl Stream {
     pub fn proceed(&self, socket: impl AsFd) -> io::Result<bool> {
         let mut inner = self.inner.lock();
         inner.flush_some(socket.as_fd())?;
-        // The empty buffer has no room for the caller's data, so data that arrives with the handshake stays where it
-        // is.
-        match inner.read(socket.as_fd(), &mut [], &self.established) {
+        // Data that arrives with the handshake must stay where it is.
+        let room = 0;
+        match inner.read(socket.as_fd(), room, &self.established, &mut |_| {}) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             other => drop(other?),
         }
@@ -198,7 +194,14 @@ impl Stream {
 }
 
 impl Inner {
-    fn read(&mut self, socket: BorrowedFd<'_>, into: &mut [u8], established: &AtomicBool) -> io::Result<usize> {
+    /// Passes at most `room` decrypted bytes to `take`, and returns their number.
+    fn read(
+        &mut self,
+        socket: BorrowedFd<'_>,
+        room: usize,
+        established: &AtomicBool,
+        take: &mut impl FnMut(&[u8]),
+    ) -> io::Result<usize> {
         if let Some(why) = &self.failed {
             return Err(io::Error::new(ErrorKind::InvalidData, why.clone()));
         }
@@ -208,16 +211,23 @@ impl Inner {
         let mut filled = 0;
         let mut is_emptied = false;
         loop {
-            match self.connection.reader().read(&mut into[filled..]) {
-                Ok(0) if filled < into.len() => return Ok(filled),
-                Ok(count) => filled += count,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                // An end without close_notify is a normal end too: the protocols used here have their own lengths.
-                Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(filled),
-                Err(error) => return Err(error),
+            let mut reader = self.connection.reader();
+            while filled < room {
+                let decrypted = match reader.fill_buf() {
+                    Ok([]) => return Ok(filled),
+                    Ok(decrypted) => decrypted,
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                    // An end without close_notify is a normal end too: the protocols used here have their own lengths.
+                    Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(filled),
+                    Err(error) => return Err(error),
+                };
+                let count = decrypted.len().min(room - filled);
+                take(&decrypted[..count]);
+                reader.consume(count);
+                filled += count;
             }
             let is_shaking_hands = self.connection.is_handshaking();
-            if filled == into.len() && (filled > 0 || !is_shaking_hands || self.ended) {
+            if filled == room && (filled > 0 || !is_shaking_hands || self.ended) {
                 self.raw = bytes.to_vec();
                 return if filled > 0 { Ok(filled) } else { Err(ErrorKind::WouldBlock.into()) };
             }
