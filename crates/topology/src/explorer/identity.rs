@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::time::Duration;
 
 use quorate_stdx::Now;
 
@@ -12,7 +13,49 @@ use crate::address::Address;
 use crate::cluster::Member;
 use crate::node::Fault;
 
+/// After a silence of all nodes for this time, their addresses may have changed.
+const RESOLVE_AFTER: Duration = Duration::from_secs(10);
+
 impl Explorer {
+    /// Forgets the former address of each cluster node that answers at another one, as a replaced pod does.
+    pub(super) fn follow_moved_nodes(&mut self, now: Now) {
+        let mut moves = Vec::new();
+        for silent in self.topology.nodes.values().filter(|node| node.fault().is_some()) {
+            let Some(own) = silent.facts.as_ref().and_then(|facts| facts.myself()) else { continue };
+            let same = self.topology.live().find(|(_, facts)| facts.myself().is_some_and(|it| it.id == own.id));
+            let Some((moved, _)) = same else { continue };
+            let mut reported = self.topology.live().flat_map(|(_, facts)| facts.named());
+            if !reported.any(|address| *address == silent.address) {
+                moves.push((silent.address.clone(), moved.address.clone(), silent.is_seed));
+            }
+        }
+        for (from, to, was_seed) in moves {
+            // The former address becomes no alias, because another node may get it.
+            self.topology.aliases.retain(|alias, _| alias.host != from.host);
+            for node in self.topology.aliases.values_mut().filter(|node| **node == from) {
+                node.clone_from(&to);
+            }
+            if let Some(node) = self.topology.nodes.get_mut(&to) {
+                node.is_seed |= was_seed;
+            }
+            self.drop_node(now, from, &format!("has moved to {to}"));
+            self.name_nodes();
+        }
+    }
+
+    /// Asks at the host names that the user has given again, because no node is left to report new addresses.
+    pub(super) fn return_to_names(&mut self, now: Now) {
+        for (name, address) in self.topology.aliases.clone() {
+            let is_resolved = name.host.parse::<IpAddr>().is_err() && address.host.parse::<IpAddr>().is_ok();
+            let is_seed = self.topology.nodes.get(&address).is_some_and(|node| node.is_seed);
+            if is_resolved && is_seed && !self.tracks.was_named_within(now.mono, &address, RESOLVE_AFTER) {
+                self.topology.aliases.retain(|_, node| *node != address);
+                self.drop_node(now, address, &format!("is now looked for at {name}"));
+                self.meet(now, &name, true);
+            }
+        }
+    }
+
     pub(super) fn on_redirected(&mut self, now: Now, from: &Address, to: &Address) {
         self.meet(now, to, true);
         let kept = self.topology.known_as(to).clone();
