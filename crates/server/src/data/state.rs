@@ -43,6 +43,7 @@ use crate::data::push::pubsub::PubSub;
 use crate::data::push::trackers::Trackers;
 use crate::data::replication::commit_point::CommitPoint;
 use crate::data::replication::disk_marks::DiskMarks;
+use crate::data::replication::group_commit::GroupCommit;
 use crate::data::replication::read_leases::ReadLeases;
 use crate::data::replication::replicas::Replicas;
 use crate::data::replication::stream_position::StreamPosition;
@@ -113,6 +114,7 @@ pub struct Data {
     pub is_unconfirmed: AtomicBool,
     /// `sync-replication`: which replies may be sent.
     pub commit_point: CommitPoint,
+    pub group_commit: GroupCommit,
     pub read_leases: ReadLeases,
     /// The last observed progress of the network threads.
     progress: Mutex<Progress>,
@@ -205,6 +207,7 @@ impl Data {
             fence: Arc::default(),
             is_unconfirmed: AtomicBool::new(false),
             commit_point,
+            group_commit: GroupCommit::default(),
             read_leases: ReadLeases::default(),
             progress: Mutex::default(),
             idle: IdleBackoff::default(),

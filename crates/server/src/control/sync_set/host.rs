@@ -88,6 +88,9 @@ impl Host for ServerHost<'_> {
         let fsync_micros = server.disk.fsync_micros.swap(0, Ordering::Relaxed);
         let has_waited = fsync_micros > 0 && server.disk.holds_replies_back();
         let fsync_time = has_waited.then(|| Duration::from_micros(fsync_micros));
+        if let Some(fsync_time) = fsync_time {
+            server.group_commit.on_measured(fsync_time, server.replicas.longest_round_trip());
+        }
         Data { history: view.history, offset: view.offset, has_log, committed, replicas, is_used, is_read, fsync_time }
     }
 

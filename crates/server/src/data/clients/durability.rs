@@ -85,6 +85,12 @@ impl Durability {
         self.depends_on_data() || self.earlier_replies_wait.is_some() || self.waits_for_replicas.is_some()
     }
 
+    /// Whether its unsent replies may show uncommitted writes although `sync-replication` is on.
+    pub fn may_precede_commit(&self) -> bool {
+        let waits_by_default = true;
+        self.awaits_disk() && !self.awaits_replicas(waits_by_default)
+    }
+
     /// Chooses whether its replies wait for replicas. Earlier requests of the same pipeline are answered as before.
     pub fn choose_waits(&mut self, waits: Option<bool>, waits_by_default: bool) {
         if self.depends_on_data() {

@@ -8,6 +8,7 @@
 //!
 //! So a write is on its way to the replicas before its client gets the reply. It also survives a `kill -9`, unless an fsync has delayed
 //! the write to the append-only file (`persist/aof.rs`). The file comes first, so that after a crash no replica needs a snapshot.
+//! If replies wait for both the disk and the replicas, step 2 may be left to a later turn (`replication/group_commit.rs`).
 
 mod aside;
 mod deadline;
@@ -90,6 +91,8 @@ pub struct Worker {
     held_clients: Vec<Arc<Client>>,
     /// Messages for other nodes of the cluster that wait for replicas, turn by turn.
     held_messages: durable::HeldMessages,
+    /// The last turn has left writes for the next group, which is due after this time.
+    group_delay: Option<Duration>,
     /// Clients whose invalidation messages have come before the reply of their blocked request.
     clients_with_early_notes: Vec<ClientId>,
     /// When blocked clients time out, the earliest first.
@@ -137,6 +140,7 @@ impl Worker {
             clients_to_write: Vec::new(),
             held_clients: Vec::new(),
             held_messages: durable::HeldMessages::new(),
+            group_delay: None,
             clients_with_early_notes: Vec::new(),
             deadlines: BTreeSet::new(),
             scratch_buffer: vec![0; LONG_READ_BYTES].into_boxed_slice(),
@@ -179,13 +183,16 @@ impl Worker {
     }
 
     /// How long to wait for events: until the next deadline, but no longer than the interval between two sweeps.
-    fn poll_timeout(&self) -> Duration {
+    fn poll_timeout(&mut self) -> Duration {
         if self.thread.net.unfinished_primary.is_some() || self.thread.net.has_postponed_mail() {
             return Duration::ZERO;
         }
         let commands_since_sweep = self.thread.local.stats.processed.get() - self.commands_at_sweep;
         let is_quiet = !self.needs_early_sweep && commands_since_sweep <= QUIET_COMMANDS;
         let mut longest_wait = if is_quiet { QUIET_SWEEP_INTERVAL } else { SWEEP_INTERVAL };
+        if let Some(delay) = self.group_delay.take() {
+            longest_wait = delay;
+        }
         if self.thread.net.links.is_used {
             longest_wait = longest_wait.min(self.timeout_of_links());
         }
@@ -284,11 +291,9 @@ impl Worker {
     /// Gives the log to the append-only file and the replicas, with all writes that the replies of this turn may show.
     #[inline]
     fn hand_log_on(&mut self) {
-        let Thread { data, presence, local, .. } = &mut self.thread;
-        if data.disk.follows_log() {
-            data.drivers().write_log();
-        }
-        let end = data.replicas.flush(&data.replog);
+        let data = &self.thread.data;
+        let end = if data.disk.follows_log() { self.store_and_send_log() } else { data.replicas.flush(&data.replog) };
+        let Thread { presence, local, .. } = &mut self.thread;
         if local.appender.take_buffered() {
             for client in &self.clients_to_write {
                 let mut session = presence.session(client);

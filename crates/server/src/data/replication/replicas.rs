@@ -385,6 +385,14 @@ impl Replicas {
         self.links.load().iter().all(|link| link.member.is_some() || link.is_recorder)
     }
 
+    /// The network's round trip to the farthest replica that has `sync-replication`.
+    pub fn longest_round_trip(&self) -> Duration {
+        let links = self.links.load();
+        let members = links.iter().filter(|link| link.member.is_some());
+        let micros = members.map(|link| link.tcp_path().round_trip_micros).max();
+        Duration::from_micros(micros.unwrap_or(0).into())
+    }
+
     /// Number of links without those of recorders.
     pub fn count(&self) -> usize {
         self.links.load().iter().filter(|link| !link.is_recorder).count()

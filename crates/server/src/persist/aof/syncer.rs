@@ -76,7 +76,7 @@ impl Syncer {
                 std::thread::sleep(WRITE_CHECK_INTERVAL);
             }
             let due = aof.marks.holds_replies_back() && aof.marks.durable_mark() < aof.marks.end_mark(&storage.replog);
-            if !due || aof.is_damaged() {
+            if !due || storage.group_commit.is_collecting() || aof.is_damaged() {
                 std::thread::park_timeout(if aof.marks.follows_log() {
                     WRITE_CHECK_INTERVAL
                 } else {

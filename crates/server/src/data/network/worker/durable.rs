@@ -18,7 +18,7 @@ use std::sync::Arc;
 use quorate_cluster::packet::Published;
 use quorate_replication::{Input, primary};
 use quorate_resp::{Protocol, Reply, parse_reply};
-use quorate_stdx::Mono;
+use quorate_stdx::{Mono, Offset};
 
 use crate::data::clients::client::{Blocked, Closing, Excess, PeerSide, Session};
 use crate::data::clients::durability::Held;
@@ -49,6 +49,31 @@ impl Worker {
     #[inline]
     pub(super) fn may_await_replicas(&self) -> bool {
         self.thread.data.commit_point.is_on() || self.thread.local.stats.gauges.cautious.get() > 0
+    }
+
+    /// Gives the log to the append-only file and the replicas, unless it waits for the next group. Returns its end.
+    #[inline(never)]
+    pub(super) fn store_and_send_log(&mut self) -> Offset {
+        let Thread { data, presence, local, .. } = &mut self.thread;
+        if !data.commit_point.is_on() || !data.disk.holds_replies_back() {
+            data.drivers().write_log();
+            return data.replicas.flush(&data.replog);
+        }
+        let now = data.mono();
+        let end = data.replog.end();
+        if local.published.role == Role::Primary
+            && let Some(committed) = data.commit_point.committed_offset()
+            && let Some(delay) = data.group_commit.delay(now, committed, end)
+            && !self.clients_to_write.iter().any(|client| presence.session(client).durability.may_precede_commit())
+        {
+            self.group_delay = Some(delay);
+            return end;
+        }
+        data.group_commit.on_sending(now, end);
+        // The members come first, because their way is longer, and the syncing thread may take our processor.
+        let end = data.replicas.flush(&data.replog);
+        data.drivers().write_log();
+        end
     }
 
     /// Holds the replies of this turn back if they must wait. `role_changes` is the number of changes of our role before the turn.
