@@ -20,7 +20,7 @@ impl Component {
         }
     }
 
-    /// `None` for the pods of HAProxy and of the dashboard.
+    /// `None` for the other parts of a release, such as its backup.
     fn of(object: &Value) -> Option<Component> {
         match object["metadata"]["labels"]["app.kubernetes.io/component"].as_str()? {
             "server" => Some(Component::Server),
@@ -61,7 +61,8 @@ pub(crate) struct Member {
 impl Roster {
     /// Reads the two lists of the API. `None` if either has another form.
     pub(crate) fn read(sets: &Value, pods: &Value) -> Option<Roster> {
-        let sets = sets["items"].as_array()?.iter().map(StatefulSet::read).collect::<Option<_>>()?;
+        let sets = sets["items"].as_array()?.iter().filter(|set| Component::of(set).is_some());
+        let sets = sets.map(StatefulSet::read).collect::<Option<_>>()?;
         let pods = pods["items"].as_array()?.iter().filter(|pod| Component::of(pod).is_some());
         Some(Roster { sets, pods: pods.map(Member::read).collect::<Option<_>>()? })
     }
@@ -129,7 +130,7 @@ mod tests {
         pod["metadata"]["deletionTimestamp"] = json!("1970-01-01T01:00:09Z");
         pod["metadata"]["deletionGracePeriodSeconds"] = json!(3600);
         set["metadata"]["deletionTimestamp"] = json!("1970-01-01T00:00:09Z");
-        let sets = json!({ "items": [object("db", "server"), set] });
+        let sets = json!({ "items": [object("db", "server"), object("db-backup", "backup"), set] });
         let roster = Roster::read(&sets, &json!({ "items": [pod, object("db-router-x", "router")] })).unwrap();
         assert_eq!(roster.wanted(Component::Server).collect::<Vec<_>>(), ["db-0", "db-1"]);
         let [pod] = &roster.pods[..] else { panic!("{roster:?}") };
