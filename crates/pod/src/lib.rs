@@ -21,6 +21,7 @@ mod log;
 mod password;
 mod peer;
 mod pod;
+mod repair;
 mod restore;
 mod retire;
 mod role;

@@ -18,7 +18,7 @@ use crate::roster::{Component, Roster};
 use crate::shard::{Place, Server, Step};
 use crate::turn::{self, Fate};
 use crate::volume::Volume;
-use crate::{deadline, password, retire};
+use crate::{deadline, password, repair, retire};
 
 /// The delay before each look. Times of deletion are whole seconds, so the first look sees all pods that may be ahead of this one.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
@@ -112,7 +112,7 @@ impl Hook {
             (Fate::Leaves, _, Component::Server) => drop(own.call(&["CONFIG", "SET", "replica-priority", "0"])?),
             _ => {}
         }
-        if let Some(event) = roster.map(|roster| self.await_turn(roster)).transpose()?.flatten() {
+        if let Some(event) = roster.map(|roster| self.await_turn(&mut own, roster)).transpose()?.flatten() {
             return Ok(Outcome::Wait(event));
         }
         match self.pod.options.component {
@@ -122,13 +122,20 @@ impl Hook {
     }
 
     /// Returns the event to wait for. The queue gets only half of the time, so that the rest is left for the data.
-    fn await_turn(&mut self, roster: &Roster) -> Result<Option<String>> {
+    fn await_turn(&mut self, own: &mut Connection, roster: &Roster) -> Result<Option<String>> {
         if self.begun.elapsed() >= self.limit / 2 {
             return Ok(None);
         }
         self.update_password(roster)?;
         let settle = SignedDuration::try_from(self.pod.options.settle).unwrap_or(SignedDuration::MAX);
-        Ok(turn::obstacle(roster, &self.pod.name, Timestamp::now(), settle))
+        let name = &self.pod.name;
+        let now = Timestamp::now();
+        let obstacle = turn::obstacle(roster, name, now, settle);
+        let is_deleted = roster.pod(name).is_some_and(|pod| pod.deleted.is_some());
+        if obstacle.is_some() || !is_deleted || self.pod.options.mode != Mode::Cluster {
+            return Ok(obstacle);
+        }
+        Ok(repair::pending(&self.pod, own, turn::has_new_pod(roster, name, now))?.map(str::to_owned))
     }
 
     fn update_password(&mut self, roster: &Roster) -> Result<()> {

@@ -60,6 +60,11 @@ pub(crate) fn obstacle(roster: &Roster, name: &str, now: Timestamp, settle: Sign
     })
 }
 
+/// Whether another pod has become ready so recently that it may not have its work yet.
+pub(crate) fn has_new_pod(roster: &Roster, name: &str, now: Timestamp) -> bool {
+    roster.pods.iter().any(|pod| pod.name != name && pod.is_ready && now.duration_since(pod.since) < HOPELESS_AFTER)
+}
+
 pub(crate) fn are_others_ready(roster: &Roster, name: &str) -> bool {
     others(roster, name).all(|other| roster.pod(&other).is_some_and(|pod| pod.is_ready))
 }

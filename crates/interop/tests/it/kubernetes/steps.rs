@@ -43,6 +43,8 @@ pub(super) enum Step {
     ScaleDown,
     /// A primary dies together with its volume.
     LoseVolume,
+    /// Each pod is deleted with its volume as soon as the one before it is replaced.
+    ReplaceVolumes,
     ChangeSetting,
     ChangePassword,
     AddZone,
@@ -61,12 +63,13 @@ pub(super) enum Step {
 }
 
 impl Step {
-    pub(super) const ALL: [Step; 15] = [
+    pub(super) const ALL: [Step; 16] = [
         Step::Install,
         Step::Evict,
         Step::ScaleUp,
         Step::ScaleDown,
         Step::LoseVolume,
+        Step::ReplaceVolumes,
         Step::ChangeSetting,
         Step::ChangePassword,
         Step::AddZone,
@@ -141,6 +144,7 @@ impl Run {
         match step {
             Step::AddZone | Step::RemoveZone => matches!(self.mode, Mode::Cluster | Mode::Store),
             Step::SwitchDurable => self.mode != Mode::Store,
+            Step::ReplaceVolumes => self.mode == Mode::Store,
             Step::PowerFailure => self.has_volumes,
             Step::RemoveRouter => self.mode == Mode::Sentinel,
             _ => true,
@@ -167,6 +171,7 @@ impl Operator<'_> {
             Step::ScaleUp => self.scale(self.servers + 2),
             Step::ScaleDown => self.scale_down(),
             Step::LoseVolume => self.lose_volume(),
+            Step::ReplaceVolumes => self.replace_volumes(),
             Step::ChangeSetting => self.change_setting(),
             Step::ChangePassword => self.change_password(),
             Step::AddZone => {
@@ -449,6 +454,13 @@ impl Operator<'_> {
             self.release.send("DELETE", "api/v1", &format!("persistentvolumeclaims/data-{primary}"), None).unwrap();
         }
         self.crash(&[primary]);
+    }
+
+    fn replace_volumes(&self) {
+        for pod in self.release.names("server").into_iter().rev() {
+            self.release.send("DELETE", "api/v1", &format!("persistentvolumeclaims/data-{pod}"), None).unwrap();
+            self.delete(&[pod], None);
+        }
     }
 
     fn change_setting(&mut self) {
