@@ -7,6 +7,7 @@ mod charge;
 mod late_writes;
 mod standby;
 
+use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Instant;
@@ -232,7 +233,9 @@ impl Worker {
     fn open_next_spool(&self, journal: u64) -> Result<Arc<Spool>> {
         let open = || Spool::open(&self.link.options.dir, journal, self.link.options.max_journal);
         let opened = open();
-        if opened.is_ok() || !self.is_folder_cache() {
+        let kind = opened.as_ref().err().and_then(|error| error.downcast_ref()).map(io::Error::kind);
+        let is_full = matches!(kind, Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded));
+        if !is_full || !self.is_folder_cache() {
             return opened;
         }
         self.spool().remove_batches()?;
