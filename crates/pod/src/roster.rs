@@ -20,9 +20,13 @@ impl Component {
         }
     }
 
+    fn label(object: &Value) -> Option<&str> {
+        object["metadata"]["labels"]["app.kubernetes.io/component"].as_str()
+    }
+
     /// `None` for the other parts of a release, such as its backup.
     fn of(object: &Value) -> Option<Component> {
-        match object["metadata"]["labels"]["app.kubernetes.io/component"].as_str()? {
+        match Component::label(object)? {
             "server" => Some(Component::Server),
             "sentinel" => Some(Component::Sentinel),
             _ => None,
@@ -61,7 +65,9 @@ pub(crate) struct Member {
 impl Roster {
     /// Reads the two lists of the API. `None` if either has another form.
     pub(crate) fn read(sets: &Value, pods: &Value) -> Option<Roster> {
-        let sets = sets["items"].as_array()?.iter().filter(|set| Component::of(set).is_some());
+        // A set without the label is unreadable. To leave it out could mean that no pods are wanted.
+        let is_other_part = |set: &Value| Component::label(set).is_some() && Component::of(set).is_none();
+        let sets = sets["items"].as_array()?.iter().filter(|set| !is_other_part(set));
         let sets = sets.map(StatefulSet::read).collect::<Option<_>>()?;
         let pods = pods["items"].as_array()?.iter().filter(|pod| Component::of(pod).is_some());
         Some(Roster { sets, pods: pods.map(Member::read).collect::<Option<_>>()? })
