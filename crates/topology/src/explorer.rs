@@ -414,7 +414,7 @@ impl Explorer {
             self.return_to_names(now);
             return;
         }
-        self.follow_moved_nodes(now);
+        self.forget_former_members(now);
         for address in gone {
             self.drop_node(now, address, "was forgotten, because no node reports it any more");
         }

@@ -11,49 +11,79 @@ use quorate_stdx::Now;
 use super::{Explorer, Output};
 use crate::address::Address;
 use crate::cluster::Member;
-use crate::node::Fault;
+use crate::node::{Fault, Node};
 
 /// After a silence of all nodes for this time, their addresses may have changed.
 const RESOLVE_AFTER: Duration = Duration::from_secs(10);
 
 impl Explorer {
-    /// Forgets the former address of each cluster node that answers at another one, as a replaced pod does.
-    pub(super) fn follow_moved_nodes(&mut self, now: Now) {
-        let mut moves = Vec::new();
-        for silent in self.topology.nodes.values().filter(|node| node.fault().is_some()) {
-            let Some(own) = silent.facts.as_ref().and_then(|facts| facts.myself()) else { continue };
-            let same = self.topology.live().find(|(_, facts)| facts.myself().is_some_and(|it| it.id == own.id));
-            let Some((moved, _)) = same else { continue };
-            let mut reported = self.topology.live().flat_map(|(_, facts)| facts.named());
-            if !reported.any(|address| *address == silent.address) {
-                moves.push((silent.address.clone(), moved.address.clone(), silent.is_seed));
+    /// Forgets each silent address that its cluster no longer lists: the node has moved, was replaced, or has left.
+    pub(super) fn forget_former_members(&mut self, now: Now) {
+        let former = self.topology.nodes.values().filter(|node| self.is_former_member(node));
+        for node in Vec::from_iter(former.cloned()) {
+            if let Some(to) = self.new_address(&node) {
+                self.follow(now, node, &to);
+            } else if node.is_seed {
+                self.return_to_name(now, &node.address);
+            } else {
+                self.topology.aliases.retain(|_, to| *to != node.address);
+                self.drop_node(now, node.address, "is no member of its cluster any more");
             }
-        }
-        for (from, to, was_seed) in moves {
-            // The former address becomes no alias, because another node may get it.
-            self.topology.aliases.retain(|alias, _| alias.host != from.host);
-            for node in self.topology.aliases.values_mut().filter(|node| **node == from) {
-                node.clone_from(&to);
-            }
-            if let Some(node) = self.topology.nodes.get_mut(&to) {
-                node.is_seed |= was_seed;
-            }
-            self.drop_node(now, from, &format!("has moved to {to}"));
             self.name_nodes();
         }
     }
 
+    fn is_former_member(&self, node: &Node) -> bool {
+        let last_view = node.facts.as_ref().and_then(|facts| facts.cluster.as_ref());
+        let (Some(_), Some(last_view)) = (node.fault(), last_view) else { return false };
+        let mut reported = self.topology.live().flat_map(|(_, facts)| facts.named());
+        if reported.any(|address| *self.topology.known_as(address) == node.address) {
+            return false;
+        }
+        // A stranger, or a member that was reset, knows nothing about the cluster.
+        self.topology.views().any(|(_, view)| {
+            let was_member = view.myself().is_some_and(|own| last_view.members.iter().any(|it| it.id == own.id));
+            was_member && view.members.iter().any(|member| !member.slots.is_empty())
+        })
+    }
+
+    fn new_address(&self, silent: &Node) -> Option<Address> {
+        let id = &silent.facts.as_ref()?.myself()?.id;
+        let (moved, _) = self.topology.live().find(|(_, facts)| facts.myself().is_some_and(|own| own.id == *id))?;
+        Some(moved.address.clone())
+    }
+
+    fn follow(&mut self, now: Now, former: Node, to: &Address) {
+        let from = former.address;
+        // The former ports become no aliases, because another node may get them.
+        self.topology.aliases.retain(|alias, node| *node != from || alias.host != from.host);
+        for node in self.topology.aliases.values_mut().filter(|node| **node == from) {
+            node.clone_from(to);
+        }
+        if let Some(node) = self.topology.nodes.get_mut(to) {
+            node.is_seed |= former.is_seed;
+        }
+        self.drop_node(now, from, &format!("has moved to {to}"));
+    }
+
     /// Asks at the host names that the user has given again, because no node is left to report new addresses.
     pub(super) fn return_to_names(&mut self, now: Now) {
-        for (name, address) in self.topology.aliases.clone() {
-            let is_resolved = name.host.parse::<IpAddr>().is_err() && address.host.parse::<IpAddr>().is_ok();
-            let is_seed = self.topology.nodes.get(&address).is_some_and(|node| node.is_seed);
-            if is_resolved && is_seed && !self.tracks.was_named_within(now.mono, &address, RESOLVE_AFTER) {
-                self.topology.aliases.retain(|_, node| *node != address);
-                self.drop_node(now, address, &format!("is now looked for at {name}"));
-                self.meet(now, &name, true);
+        let seeds = self.topology.nodes.values().filter(|node| node.is_seed);
+        for address in Vec::from_iter(seeds.map(|node| node.address.clone())) {
+            if !self.tracks.was_named_within(now.mono, &address, RESOLVE_AFTER) {
+                self.return_to_name(now, &address);
             }
         }
+    }
+
+    /// Replaces a seed by the host name that has led to it. A seed without such a name stays.
+    fn return_to_name(&mut self, now: Now, seed: &Address) {
+        let is_name = |address: &Address| address.host.parse::<IpAddr>().is_err();
+        let alias = self.topology.aliases.iter().find(|(alias, node)| *node == seed && is_name(alias));
+        let Some(name) = alias.filter(|_| !is_name(seed)).map(|(name, _)| name.clone()) else { return };
+        self.topology.aliases.retain(|_, node| node != seed);
+        self.drop_node(now, seed.clone(), &format!("is now looked for at {name}"));
+        self.meet(now, &name, true);
     }
 
     pub(super) fn on_redirected(&mut self, now: Now, from: &Address, to: &Address) {

@@ -260,6 +260,89 @@ fn nodes_are_followed_to_new_addresses() {
     }
 }
 
+/// The pod `dbN` is the one at place N in its list.
+#[derive(Clone, Copy)]
+struct Pod {
+    id: u64,
+    host: u64,
+}
+
+impl Pod {
+    fn address(&self) -> String {
+        format!("10.0.0.{}:1", self.host)
+    }
+}
+
+impl World {
+    /// Lets only these pods answer, as one shard.
+    fn run_shard(&mut self, pods: &[Pod]) {
+        self.answers.clear();
+        for (place, own) in pods.iter().enumerate() {
+            let mut nodes = String::new();
+            for pod in pods {
+                let myself = if pod.id == own.id { "myself," } else { "" };
+                let role = match pod.id == pods[0].id {
+                    true => "master - 0 0 1 connected 0-16383".to_owned(),
+                    false => format!("slave {} 0 0 1 connected", pods[0].id),
+                };
+                nodes += &format!("{} {}@2 {myself}{role}\n", pod.id, pod.address());
+            }
+            self.info(&own.address(), "redis_mode:cluster role:master cluster_state:ok");
+            self.says(&own.address(), "NODES", Reply::Bulk(nodes.into()));
+            self.answers.insert(format!("db{place}:1"), self.answers[&own.address()].clone());
+        }
+    }
+
+    fn nodes_after_a_while(&mut self, explorer: &mut Explorer) -> Vec<String> {
+        for _ in 0..15 {
+            self.round(explorer);
+        }
+        explorer.topology().nodes.keys().map(Address::to_string).collect()
+    }
+}
+
+#[test]
+fn an_old_explorer_shows_the_same_nodes_as_a_new_one_after_pods_have_changed() {
+    for seed in 0..12 {
+        let mut rng = quorate_stdx::Rng::new(seed);
+        let names = &["db0:1", "db1:1", "db2:1"][..=rng.below(3) as usize];
+        let mut pods = Vec::from_iter((1..=3).map(|id| Pod { id, host: id }));
+        let mut world = World::default();
+        world.run_shard(&pods);
+        let mut old = world.explore(names);
+        world.nodes_after_a_while(&mut old);
+        for unused in 4..12 {
+            let place = rng.below(pods.len() as u64) as usize;
+            match rng.below(4) {
+                0 => pods[place].host = unused,
+                1 => pods[place] = Pod { id: unused, host: unused },
+                2 => pods.push(Pod { id: unused, host: unused }),
+                _ => pods.truncate(3),
+            }
+            world.run_shard(&pods);
+            let shown = world.nodes_after_a_while(&mut old);
+            let mut new = world.explore(names);
+            assert_eq!(shown, world.nodes_after_a_while(&mut new), "seed {seed}");
+            assert_eq!(shown.len(), pods.len(), "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_silent_node_stays_while_its_cluster_lists_it_or_only_strangers_answer() {
+    let pods = [1, 2, 3].map(|id| Pod { id, host: id });
+    let mut world = World::default();
+    world.run_shard(&pods);
+    let mut explorer = world.explore(&["10.0.0.1:1"]);
+    world.answers.remove("10.0.0.3:1");
+    world.round(&mut explorer);
+    let events = explorer.event_count();
+    assert_eq!(world.nodes_after_a_while(&mut explorer).len(), 3);
+    assert_eq!(explorer.event_count(), events);
+    world.run_shard(&[Pod { id: 9, host: 1 }]);
+    assert_eq!(world.nodes_after_a_while(&mut explorer).len(), 3);
+}
+
 #[test]
 fn a_dead_host_counts_once_under_any_name_and_port() {
     for seed in ["db2:2", "db2:1", "10.0.0.2:1", "10.0.0.2:3", "other-name:2"] {
