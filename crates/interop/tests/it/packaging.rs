@@ -100,8 +100,16 @@ chroot . dpkg --no-triggers --install /quorate.deb
 echo installed
 chroot . setpriv --reuid quorate --regid quorate --clear-groups \
     quorate server /etc/quorate/main.conf --dir /var/lib/quorate --port "$3" --metrics-port "$4"
+wants=etc/systemd/system/multi-user.target.wants
+mkdir -p $wants
+ln -s /lib/systemd/system/quorate@.service $wants/quorate@main.service
+ln -s /etc/systemd/system/quorate-own.service $wants
 chroot . dpkg --no-triggers --purge quorate
-[ ! -e usr/bin/quorate ] && [ ! -e etc/quorate ] && [ -s var/lib/quorate/dump.rdb ]
+[ ! -e usr/bin/quorate ]
+[ ! -e etc/quorate ]
+[ -s var/lib/quorate/dump.rdb ]
+[ ! -L $wants/quorate@main.service ]
+[ -L $wants/quorate-own.service ]
 echo purged
 "#;
 
