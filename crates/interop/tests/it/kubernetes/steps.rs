@@ -489,12 +489,16 @@ impl Operator<'_> {
         }
         let patch = json!({ "stringData": { "password": new } }).to_string();
         self.release.kubectl(&["patch", "secret", NAME, "--patch", &patch]);
+        self.release.helm(&["upgrade", NAME, chart::folder().to_str().unwrap(), "--reuse-values"]);
         let chosen = format!("app.kubernetes.io/part-of={NAME},app.kubernetes.io/component!=router");
         self.release.kubectl(&["rollout", "restart", "statefulset,deployment", "--selector", &chosen]);
         self.await_health();
         for pod in [self.release.names("server"), self.release.names("sentinel")].concat() {
             self.assert_refused(&pod, &["AUTH", &old]);
         }
+        self.upgrade();
+        self.release.helm(&["rollback", NAME, "--force-conflicts"]);
+        assert_eq!(self.release.password(), new, "the rollback of a later upgrade keeps the password");
     }
 
     fn assert_refused(&self, pod: &str, login: &[&str]) {
