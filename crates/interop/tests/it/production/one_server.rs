@@ -1,8 +1,9 @@
 //! Each host and a proxy behave as one server does, for the order of messages and for slow commands.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Talk, items};
+use quorate_interop::{Talk, await_that, items};
 
 use super::Shop;
 
@@ -21,6 +22,41 @@ fn a_subscriber_gets_exactly_the_messages_that_were_acknowledged_during_its_subs
             publisher.ask(&format!("MULTI; INCR n; PUBLISH news {round}; EXEC"));
             assert_eq!(subscriber.ask("UNSUBSCRIBE news"), format!("[message news {round}]"), "way {way}");
             assert_eq!(subscriber.hear(), "[unsubscribe news 0]");
+        }
+    }
+}
+
+#[test]
+fn no_message_comes_twice_when_the_node_of_its_publisher_dies() {
+    let mut shop = Shop::unencrypted(146);
+    for is_at_primary in [true, false] {
+        let [primary, replica, gateway] = shop.unencrypted_roles();
+        let victim = if is_at_primary { primary } else { replica };
+        let mut subscribers = ["SUBSCRIBE news", "PSUBSCRIBE n*"].map(|request| {
+            let mut subscriber = shop.client_at(gateway, 6379);
+            subscriber.ask(request);
+            subscriber
+        });
+        let mut publisher = shop.client_at(victim, 6380);
+        await_that("the victim knows both subscribers", || {
+            publisher.ask("PUBSUB NUMSUB news; PUBSUB NUMPAT") == "[news 1]; 1"
+        });
+
+        // The gateway finds the end of its link while the copies from the bus are still unread.
+        shop.servers[&gateway].signal("-STOP");
+        publisher.fill(10, (0..500).map(|number| format!("PUBLISH news {number}")));
+        shop.kill(victim);
+        shop.servers[&gateway].signal("-CONT");
+        shop.start(victim);
+        shop.unencrypted_roles();
+
+        shop.client_at(gateway, 6380).ask("PUBLISH news end");
+        for subscriber in &mut subscribers {
+            let mut heard = BTreeSet::new();
+            for message in std::iter::repeat_with(|| subscriber.hear()).take_while(|it| !it.ends_with("end]")) {
+                assert!(heard.insert(message.clone()), "{message} has come twice");
+            }
+            assert!(!heard.is_empty());
         }
     }
 }

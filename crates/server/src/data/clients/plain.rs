@@ -42,6 +42,8 @@ pub struct Front {
     pub attempt: Attempt,
     pub flow: Flow,
     pub guests: Vec<GuestHandle>,
+    /// The nodes at which a guest has ended that may have brought messages.
+    pub former_carriers: Vec<Target>,
     /// The message that describes the client to its guests.
     pub profile: Vec<u8>,
     /// Number of changes of `profile`.

@@ -282,6 +282,7 @@ impl Gateway<'_> {
         let Some(at) = self.front.guests.iter().position(|guest| guest.number == number) else { return };
         let guest = self.front.guests.swap_remove(at);
         self.links.outgoing[guest.link].close_guest(number);
+        self.note_former_carrier(guest.link);
         self.front.has_lost_writer |= guest.has_written;
         if guest.watch_number == self.front.watch_number
             && let Some(watch) = &self.session.watch

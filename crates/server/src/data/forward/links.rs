@@ -75,7 +75,7 @@ pub struct Outgoing {
     pub is_loop: bool,
     /// The owner has answered `Message::Open`, so it is known whether writes get a tag.
     pub is_greeted: bool,
-    /// The owner has agreed to `Message::CarryMessages`.
+    /// The owner has agreed to `Message::CarryMessages` since the link last opened.
     pub carries_messages: bool,
     /// The reason to close it, which one of its messages has shown.
     pub refusal: Option<&'static str>,
@@ -294,7 +294,6 @@ impl Outgoing {
             write(&format!("The link for the plain port to {} is down: {why}", self.target));
         }
         self.wire = Wire::default();
-        self.carries_messages = false;
         self.state = State::Down;
         self.state_since = now;
         self.health = Health::Fine;
@@ -342,6 +341,7 @@ impl Outgoing {
                     self.is_loop = login.run_id == data.run_id.as_bytes();
                     self.state = State::Open;
                     self.is_greeted = false;
+                    self.carries_messages = false;
                     self.wire.send(PING_STREAM, &Message::Open);
                     self.state_since = now;
                     self.liveness = Liveness::new(now);

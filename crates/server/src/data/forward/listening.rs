@@ -2,20 +2,21 @@
 //!
 //! A message must keep its order with the reply to its publisher, and the cluster bus is no part of that order. So with a profile and at
 //! a proxy, a subscriber has a guest at each node, which brings the messages that are published there. A new primary then knows all
-//! subscribers before its first request. The copy from the bus counts only if its sender has no such guest.
+//! subscribers before its first request. The copy from the bus counts only if its sender has never had such a guest,
+//! because that copy can arrive long after the guest has ended.
 
 use quorate_cluster::NodeId;
 use quorate_route::Message;
 
 use crate::data::clients::client::Kind;
-use crate::data::clients::plain::{Listen, Plain, Target, Task};
+use crate::data::clients::plain::{Front, Listen, Plain, Target, Task};
 use crate::data::forward::gateway::Gateway;
 use crate::data::forward::links::{Links, OWN, Reach};
 use crate::data::published::{Published, Role};
 use crate::data::push::pubsub::Source;
 
 impl Links {
-    /// Whether a front or a guest takes a message, so that its client gets it exactly once.
+    /// Whether a front or a guest takes a message, so that its client never gets it twice.
     pub fn takes_message(&self, plain: &Plain, source: Source, published: &Published) -> bool {
         match (source, plain) {
             (Source::Shard | Source::Event, _) => published.role == Role::Primary,
@@ -24,20 +25,33 @@ impl Links {
                 self.incoming.get(&guest.link).is_some_and(|link| link.carries_messages)
             }
             (Source::Bus { sender }, Plain::Front(front)) => {
-                let link = sender.and_then(|sender| self.link_with_messages_of(sender));
-                front.guests.iter().all(|guest| Some(guest.link) != link)
+                !sender.is_some_and(|sender| self.may_have_carried(front, sender))
             }
             (Source::Bus { .. }, Plain::Guest(_)) => false,
         }
     }
 
-    fn link_with_messages_of(&self, node: NodeId) -> Option<usize> {
-        let link = self.find(&Target::At(self.topology.address_of_node(node)?))?;
-        self.outgoing[link].carries_messages.then_some(link)
+    /// Whether a guest of this front may have got a message that was published at `node`.
+    fn may_have_carried(&self, front: &Front, node: NodeId) -> bool {
+        let target = self.topology.address_of_node(node).map(Target::At);
+        let Some(index) = target.and_then(|target| self.find(&target)) else { return false };
+        let link = &self.outgoing[index];
+        let runs_earlier_release = link.is_ready() && !link.carries_messages;
+        let has_guest = front.guests.iter().any(|guest| guest.link == index);
+        !runs_earlier_release && (has_guest || front.former_carriers.contains(&link.target))
     }
 }
 
 impl Gateway<'_> {
+    /// The client's guest at the end of this link has ended.
+    pub(super) fn note_former_carrier(&mut self, link: usize) {
+        let link = &self.links.outgoing[link];
+        if link.carries_messages && self.session.is_subscriber() {
+            self.front.former_carriers.retain(|node| *node != link.target && self.links.find(node).is_some());
+            self.front.former_carriers.push(link.target.clone());
+        }
+    }
+
     /// Gives a client that listens the guests that it lacks, at the nodes that work.
     pub(super) fn keep_listening(&mut self) {
         let tracks = self.session.tracking.is_some();
