@@ -36,6 +36,8 @@ fn a_host_counts_once_whether_its_further_addresses_answer_or_not() {
     }
     shop.await_health("3 nodes");
     let primary = (1..=3).find(|host| shop.ask(*host, 6380, "role").starts_with("master")).unwrap();
+    let known = shop.ask(primary % 3 + 1, 6380, "syncset info");
+    assert!(known.contains(&format!("{}.{primary}:6380", shop.network)), "the leader has a wrong address: {known}");
     shop.kill(primary);
     await_that("another host takes a write", || shop.ask(primary % 3 + 1, 6379, "set key 1") == "OK");
 }

@@ -10,7 +10,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
@@ -210,11 +210,11 @@ fn connect(server: &Server, to: &Addr) -> Result<Link, Failure> {
         _ => None,
     };
     let stream = dial::connect(&config, &to.host, to.port, LOGIN_TIMEOUT)?;
-    let peer = stream.peer_addr()?;
+    let own_ip = stream.local_addr()?.ip();
+    let peer_ip = stream.peer_addr()?.ip();
     let mut client = Client::over(stream, tls, LOGIN_TIMEOUT)?;
     let login_refusal = log_in(&mut client, &config, is_sentinel(server, to))?;
-    let own_ip = own_address(peer)?;
-    Ok(Link { client, own_ip, peer_ip: peer.ip(), login_refusal, unanswered: VecDeque::new(), is_first_release: false })
+    Ok(Link { client, own_ip, peer_ip, login_refusal, unanswered: VecDeque::new(), is_first_release: false })
 }
 
 fn is_sentinel(server: &Server, addr: &Addr) -> bool {
@@ -252,17 +252,6 @@ fn log_in(client: &mut Client, config: &Config, is_sentinel: bool) -> io::Result
         }
     }
     Ok(refusal)
-}
-
-/// The address from which this machine reaches `to`. Connecting a UDP socket sends nothing.
-fn own_address(to: SocketAddr) -> io::Result<IpAddr> {
-    let any: SocketAddr = match to {
-        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
-        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
-    };
-    let socket = UdpSocket::bind(any)?;
-    socket.connect(to)?;
-    Ok(socket.local_addr()?.ip())
 }
 
 /// Replaces the hosts that mean the sender's machine by `sender`, the address by which the receiver knows that machine.
