@@ -313,7 +313,7 @@ impl Explorer {
         let was_seed = self.topology.nodes.get(gone).is_some_and(|node| node.is_seed);
         self.tracks.forget(gone);
         self.topology.nodes.remove(gone);
-        self.topology.aliases.retain(|_, to| to != gone);
+        self.forget_aliases_of(gone);
         self.outputs.push_back(Output::Leave(gone.clone()));
         self.topology.aliases.insert(gone.clone(), kept.clone());
         for event in self.events.iter_mut().filter(|event| event.record.is_some() && event.node == *gone) {

@@ -19,32 +19,47 @@ const RESOLVE_AFTER: Duration = Duration::from_secs(10);
 impl Explorer {
     /// Forgets each silent address that its cluster no longer lists: the node has moved, was replaced, or has left.
     pub(super) fn forget_former_members(&mut self, now: Now) {
-        let former = self.topology.nodes.values().filter(|node| self.is_former_member(node));
-        for node in Vec::from_iter(former.cloned()) {
-            if let Some(to) = self.new_address(&node) {
-                self.follow(now, node, &to);
-            } else if node.is_seed {
-                self.return_to_name(now, &node.address);
-            } else {
-                self.topology.aliases.retain(|_, to| *to != node.address);
-                self.drop_node(now, node.address, "is no member of its cluster any more");
+        let unreported = self.topology.nodes.values().filter(|node| self.is_unreported_member(node));
+        let event_count = self.event_count;
+        for node in Vec::from_iter(unreported.cloned()) {
+            match self.new_address(&node) {
+                Some(to) => self.follow(now, node, &to),
+                None if !self.has_left(&node) => {}
+                None if node.is_seed => self.return_to_name(now, &node.address),
+                None => {
+                    self.forget_aliases_of(&node.address);
+                    self.drop_node(now, node.address, "is no member of its cluster any more");
+                }
             }
+        }
+        if self.event_count != event_count {
             self.name_nodes();
         }
     }
 
-    fn is_former_member(&self, node: &Node) -> bool {
-        let last_view = node.facts.as_ref().and_then(|facts| facts.cluster.as_ref());
-        let (Some(_), Some(last_view)) = (node.fault(), last_view) else { return false };
+    /// Whether this node of a cluster is silent, and no other node names its address.
+    fn is_unreported_member(&self, node: &Node) -> bool {
+        let was_member = node.facts.as_ref().is_some_and(|facts| facts.cluster.is_some());
         let mut reported = self.topology.live().flat_map(|(_, facts)| facts.named());
-        if reported.any(|address| *self.topology.known_as(address) == node.address) {
+        was_member && node.fault().is_some() && !reported.any(|it| *self.topology.known_as(it) == node.address)
+    }
+
+    /// Whether the other members of its cluster have forgotten its ID, or know it at another address.
+    fn has_left(&self, silent: &Node) -> bool {
+        let Some(last_view) = silent.facts.as_ref().and_then(|facts| facts.cluster.as_ref()) else { return false };
+        let id = last_view.myself().map(|own| &own.id);
+        if self.members().any(|member| Some(&member.id) == id && member.address.is_none()) {
             return false;
         }
         // A stranger, or a member that was reset, knows nothing about the cluster.
         self.topology.views().any(|(_, view)| {
-            let was_member = view.myself().is_some_and(|own| last_view.members.iter().any(|it| it.id == own.id));
+            let was_member = view.myself().is_some_and(|own| last_view.member(&own.id).is_some());
             was_member && view.members.iter().any(|member| !member.slots.is_empty())
         })
+    }
+
+    pub(super) fn forget_aliases_of(&mut self, node: &Address) {
+        self.topology.aliases.retain(|_, to| to != node);
     }
 
     fn new_address(&self, silent: &Node) -> Option<Address> {
@@ -81,7 +96,7 @@ impl Explorer {
         let is_name = |address: &Address| address.host.parse::<IpAddr>().is_err();
         let alias = self.topology.aliases.iter().find(|(alias, node)| *node == seed && is_name(alias));
         let Some(name) = alias.filter(|_| !is_name(seed)).map(|(name, _)| name.clone()) else { return };
-        self.topology.aliases.retain(|_, node| node != seed);
+        self.forget_aliases_of(seed);
         self.drop_node(now, seed.clone(), &format!("is now looked for at {name}"));
         self.meet(now, &name, true);
     }
@@ -114,7 +129,7 @@ impl Explorer {
             } else if self.are_seeds_listed && knows_members {
                 self.tracks.forget(seed);
                 self.topology.nodes.remove(seed);
-                self.topology.aliases.retain(|_, to| to != seed);
+                self.forget_aliases_of(seed);
                 self.outputs.push_back(Output::Leave(seed.clone()));
             }
         }

@@ -293,6 +293,14 @@ impl World {
         }
     }
 
+    /// Changes the answers of all nodes to CLUSTER NODES.
+    fn replace_in_views(&mut self, old: &str, new: &str) {
+        for table in self.answers.values_mut() {
+            let Some(Reply::Bulk(view)) = table.get_mut("NODES") else { continue };
+            *view = String::from_utf8_lossy(view).replace(old, new).into();
+        }
+    }
+
     fn nodes_after_a_while(&mut self, explorer: &mut Explorer) -> Vec<String> {
         for _ in 0..15 {
             self.round(explorer);
@@ -339,8 +347,23 @@ fn a_silent_node_stays_while_its_cluster_lists_it_or_only_strangers_answer() {
     let events = explorer.event_count();
     assert_eq!(world.nodes_after_a_while(&mut explorer).len(), 3);
     assert_eq!(explorer.event_count(), events);
+    world.replace_in_views("10.0.0.3:1@2 ", ":0@0 noaddr,");
+    assert_eq!(world.nodes_after_a_while(&mut explorer).len(), 3);
     world.run_shard(&[Pod { id: 9, host: 1 }]);
     assert_eq!(world.nodes_after_a_while(&mut explorer).len(), 3);
+}
+
+#[test]
+fn a_node_is_followed_before_its_cluster_has_slots() {
+    let mut pods = [1, 2].map(|id| Pod { id, host: id });
+    let mut world = World::default();
+    world.run_shard(&pods);
+    world.replace_in_views(" 0-16383", "");
+    let mut explorer = world.explore(&["10.0.0.1:1"]);
+    pods[0].host = 3;
+    world.run_shard(&pods);
+    world.replace_in_views(" 0-16383", "");
+    assert_eq!(world.nodes_after_a_while(&mut explorer), ["10.0.0.2:1", "10.0.0.3:1"]);
 }
 
 #[test]
