@@ -7,9 +7,10 @@
 //! **Theory.** Each [`Functions`] has one Lua state, in which each library has run once. The local variables of a
 //! library live as long as this state. So a host with several states has several copies of them.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 
+use foldhash::HashMap;
 use quorate_resp::split_words;
 use thiserror::Error;
 
@@ -78,13 +79,13 @@ pub struct Functions {
 
 impl Functions {
     pub fn new(options: Options) -> Functions {
-        Functions { vm: engine::fresh_vm(&options, Whose::Functions), options, libraries: HashMap::new() }
+        Functions { vm: engine::fresh_vm(&options, Whose::Functions), options, libraries: HashMap::default() }
     }
 
     /// A state that checks new libraries. It finds out which functions they register, and refuses libraries that use
     /// anything that is not available in FUNCTION LOAD. The functions can't run in this state.
     pub fn on_trial(options: Options) -> Functions {
-        Functions { vm: engine::fresh_vm(&options, Whose::Newcomers), options, libraries: HashMap::new() }
+        Functions { vm: engine::fresh_vm(&options, Whose::Newcomers), options, libraries: HashMap::default() }
     }
 
     /// Runs a library, and replaces an earlier one with this name. Calls only [`Host::should_stop`] and [`Host::log`].
@@ -111,7 +112,7 @@ impl Functions {
             return Err(LibraryError::NoFunctions);
         }
         let mut functions = Vec::new();
-        let mut callbacks = HashMap::new();
+        let mut callbacks = HashMap::default();
         for Registered { function, callback } in registered {
             callbacks.insert(function.name.clone(), callback);
             functions.push(function);

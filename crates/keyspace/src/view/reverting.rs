@@ -114,9 +114,12 @@ impl KeyView<'_> {
             // SAFETY: `slot_of` has checked that the slot is held. No other reference into it is alive.
             unsafe { self.space.data_mut(self.slot_of(&key)) }.touch(db, &key);
         }
-        let old = undo.copies.into_values().flatten().filter_map(|(_, old)| old);
-        for entry in old.filter(|entry| entry.is_large()) {
-            self.discard(entry, true);
+        for copies_of_key in undo.copies.into_values() {
+            for (_, old) in copies_of_key {
+                if let Some(entry) = old.filter(|entry| entry.is_large()) {
+                    self.discard(entry, true);
+                }
+            }
         }
     }
 
