@@ -193,6 +193,11 @@ impl SharedSettings {
         self.entries.values()
     }
 
+    /// The settings for other nodes. One that our files override is outdated: at a new node, it could revive an ended password.
+    pub fn offered(&self) -> impl Iterator<Item = &Setting> {
+        self.iter().filter(|(_, effect)| *effect != Effect::Overridden).map(|(setting, _)| setting)
+    }
+
     pub fn get(&self, subject: &Subject) -> Option<&(Setting, Effect)> {
         self.entries.get(subject)
     }

@@ -79,6 +79,24 @@ fn the_later_change_counts_whether_it_is_on_the_plain_port_or_in_the_file() {
 }
 
 #[test]
+fn a_new_node_gets_no_change_that_the_files_of_the_others_have_replaced() {
+    let plain = free_port();
+    let mut server = Server::configured(Make::Ours, &format!("plain-port {plain}\nhz 11\nuser app on >old"));
+    connect(plain).order("CONFIG SET hz 12 timeout 200; ACL SETUSER app +get");
+    await_that("they are saved", || server.read("shared-settings.conf").contains("user app"));
+    server.edit(|text| text.replace("hz 11", "hz 13").replace(">old", ">new"));
+    server.restart();
+
+    // A node with a plain port asks for the settings. Any other gets them sent.
+    for port in [free_port(), 0] {
+        let config = format!("plain-port {port}\nhz 13\nuser app on >new\nreplicaof 127.0.0.1 {}", server.port());
+        let late = Server::configured(Make::Ours, &config);
+        await_that("it has the remaining change", || late.ask("CONFIG GET timeout") == "[timeout 200]");
+        assert_eq!(late.ask("CONFIG GET hz; AUTH app new"), "[hz 13]; OK");
+    }
+}
+
+#[test]
 fn outside_of_a_cluster_settings_go_to_new_replicas_and_never_to_another_primary() {
     let nodes = Nodes::replicated(1, &[]);
     let other = Nodes::replicated(0, &[]);

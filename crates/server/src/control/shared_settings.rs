@@ -141,10 +141,10 @@ impl Shared {
         lines
     }
 
-    /// The lines of all settings; `None` if they have this digest.
+    /// The lines for another node; `None` if our settings have its digest.
     pub fn lines_unless(&self, server: &Server, digest: u64) -> Option<Vec<Vec<u8>>> {
         let settings = &self.lock(server).settings;
-        (settings.digest() != digest).then(|| settings.iter().map(|(setting, _)| setting.line()).collect())
+        (settings.digest() != digest).then(|| settings.offered().map(Setting::line).collect())
     }
 
     /// Puts in force those of `settings` that are new or still waiting. `own` is the client whose command does it.

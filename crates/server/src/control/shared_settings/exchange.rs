@@ -141,8 +141,7 @@ fn exchange(server: &Arc<Server>, peer: &Peer, digest: u64) -> io::Result<()> {
     }
     let (wanted, missing) = {
         let ours = &server.shared.lock(server).settings;
-        let missing =
-            ours.iter().filter(|(setting, _)| peer.takes && theirs.lacks(setting)).map(|(setting, _)| setting.line());
+        let missing = ours.offered().filter(|setting| peer.takes && theirs.lacks(setting)).map(Setting::line);
         (
             Vec::from_iter(settings.into_iter().filter(|setting| peer.gives && ours.lacks(setting))),
             Vec::from_iter(missing),
