@@ -46,7 +46,7 @@ impl Gateway<'_> {
     /// The client's guest at the end of this link has ended.
     pub(super) fn note_former_carrier(&mut self, link: usize) {
         let link = &self.links.outgoing[link];
-        if link.carries_messages && self.session.is_subscriber() {
+        if link.carries_messages {
             self.front.former_carriers.retain(|node| *node != link.target && self.links.find(node).is_some());
             self.front.former_carriers.push(link.target.clone());
         }
