@@ -112,7 +112,7 @@ impl Record {
     /// Makes any text fit into one line of bounded length.
     pub fn fitted(text: &str) -> String {
         let line = quorate_stdx::printable::line(text);
-        line.char_indices().take_while(|(index, _)| *index < LONGEST_TEXT).map(|(_, letter)| letter).collect()
+        line[..line.ceil_char_boundary(LONGEST_TEXT)].to_owned()
     }
 
     pub fn parse(line: &str) -> Option<Record> {
