@@ -1,6 +1,7 @@
 //! Tests a primary that sends nonsense or stops in the middle. Its replica closes the link, tries again and goes on
 //! answering. It keeps its data until a new snapshot is complete.
 
+use std::fs;
 use std::sync::mpsc::channel;
 
 use quorate_interop::fake::EMPTY_SNAPSHOT;
@@ -98,4 +99,32 @@ fn a_stream_of_nonsense_ends_the_link() {
     ];
     // A client has chosen this primary, so its empty dataset is accepted. The stream after it is not.
     side_by_side(absurd, |(name, stream)| suffer(&[], name, sized(EMPTY_SNAPSHOT, stream), false, 0));
+}
+
+#[test]
+fn a_snapshot_that_arrives_during_a_promotion_takes_no_later_write() {
+    side_by_side(["disabled", "flushdb", "swapdb"], |way| {
+        let server = Server::start(&["--repl-diskless-load", way, "--enable-debug-command", "yes"]);
+        let mut client = server.connect();
+        for round in 0..50 {
+            let (told, hears) = channel();
+            let primary = fake::primary(move |words, caller| {
+                if words[0] == "PSYNC" {
+                    let _ = told.send(());
+                    caller.send(&sized(EMPTY_SNAPSHOT, b""));
+                }
+            });
+            client.order(&format!("FLUSHALL; REPLICAOF 127.0.0.1 {}", primary.port()));
+            hears.recv_timeout(TIMEOUT).unwrap();
+            // The slow command makes the load wait behind the promotion.
+            await_that("the server leads and takes a write", || {
+                client.ask("MULTI; DEBUG SLEEP 0.02; REPLICAOF NO ONE; EXEC; SET key new").ends_with("[OK OK]; OK")
+            });
+            await_that("the link's thread has ended", || {
+                let mut threads = fs::read_dir(format!("/proc/{}/task", server.pid())).unwrap().flatten();
+                !threads.any(|it| fs::read_to_string(it.path().join("comm")).is_ok_and(|name| name == "upstream\n"))
+            });
+            assert_eq!(client.ask("GET key"), "new", "{way}, round {round}");
+        }
+    });
 }

@@ -79,6 +79,19 @@ struct Job<'a> {
     is_covered: Cell<bool>,
 }
 
+impl Job<'_> {
+    fn check_link(&self) -> io::Result<()> {
+        if self.upstream.has_ended() { Err(io::Error::other("the link was closed")) } else { Ok(()) }
+    }
+
+    /// Needs exclusive access, as a promotion does. After one, the dataset belongs to our clients, and the link has ended.
+    fn begin_loading(&self, length: u64, loading: Loading) -> io::Result<()> {
+        self.check_link()?;
+        self.server.begin_loading(length, loading);
+        Ok(())
+    }
+}
+
 /// The work of the link's thread. An error means that the link is down.
 fn run(server: &Arc<Server>, upstream: &Arc<Upstream>, orders: &Receiver<Go>, to: &Addr) -> io::Result<()> {
     let link = upstream.link;
@@ -318,8 +331,7 @@ fn load_from_file(
     received.file.rewind()?;
     let length = received.file.metadata()?.len();
     let mut source = Watched::new(job, BufReader::with_capacity(PIECE, &received.file));
-    let loaded = replace(job.server, length, |member| load::load(job.server, member, &mut source, false));
-    loaded.map(Some).map_err(corrupt)
+    replace(job, length, |member| load::load(job.server, member, &mut source, false).map_err(corrupt)).map(Some)
 }
 
 /// Replaces our dataset by the snapshot while that arrives.
@@ -341,8 +353,7 @@ fn load_directly(
     }
     let mut source = io::Cursor::new(taken).chain(source);
     let length = total(framing);
-    let loaded = replace(job.server, length, |member| load_arriving(job.server, member, &mut source, framing));
-    loaded.map(Some).map_err(cut_off)
+    replace(job, length, |member| load_arriving(job.server, member, &mut source, framing).map_err(cut_off)).map(Some)
 }
 
 /// Loads the snapshot beside our dataset while it arrives, and exchanges the two when it is complete. Until then
@@ -358,7 +369,7 @@ fn load_beside(
     let mut member = server.space.join();
     log::notice("MASTER <-> REPLICA sync: Loading DB in memory, beside the current dataset");
     let loading = if related { Loading::Async } else { Loading::Blocking };
-    member.exclusively(|_| server.begin_loading(total(framing), loading));
+    member.exclusively(|_| job.begin_loading(total(framing), loading))?;
     let staging = Arc::new(Keyspace::new(server.space.databases()));
     let mut builder = staging.join();
     let mut source = Watched::new(job, input);
@@ -435,16 +446,17 @@ fn unreadable(error: impl std::fmt::Display) -> io::Error {
 
 /// Empties the keyspace and loads into it. If that fails, the keyspace is emptied again, because half a dataset is
 /// useless.
-fn replace<E>(
-    server: &Arc<Server>,
+fn replace(
+    job: &Job<'_>,
     length: u64,
-    load: impl FnOnce(&mut Member) -> Result<load::Loaded, E>,
-) -> Result<load::Loaded, E> {
+    load: impl FnOnce(&mut Member) -> io::Result<load::Loaded>,
+) -> io::Result<load::Loaded> {
+    let server = job.server;
     let mut member = server.space.join();
     let flushed = member.exclusively(|exclusive| {
-        server.begin_loading(length, Loading::Blocking);
-        flush_all(server, exclusive)
-    });
+        job.begin_loading(length, Loading::Blocking)?;
+        io::Result::Ok(flush_all(server, exclusive))
+    })?;
     drop(flushed);
     if server.config.load().memory.max > 0 {
         // This thread may allocate from another arena, which can't use the pages of the old dataset.
@@ -586,9 +598,7 @@ impl<R: BufRead> Read for Watched<'_, R> {
 
 impl<R: BufRead> BufRead for Watched<'_, R> {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
-        if self.job.upstream.has_ended() {
-            return Err(io::Error::other("the link was closed"));
-        }
+        self.job.check_link()?;
         self.input.fill_buf()
     }
 

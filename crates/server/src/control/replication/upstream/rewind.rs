@@ -26,9 +26,7 @@ fn rewind(job: &Job<'_>, orders: &Receiver<Go>, to: Offset) -> io::Result<()> {
     let _alone = server.control.full_sync.lock();
     let told = Cell::new(Instant::now());
     let watch = || {
-        if job.upstream.has_ended() {
-            return Err(io::Error::other("the link was closed"));
-        }
+        job.check_link()?;
         if told.get().elapsed() >= PROGRESS_INTERVAL {
             told.set(Instant::now());
             tell(server, replica::Input::Heard { link, read: 0 });
@@ -41,7 +39,7 @@ fn rewind(job: &Job<'_>, orders: &Receiver<Go>, to: Offset) -> io::Result<()> {
         return Ok(());
     }
     let length = server.aof.figures(server).size;
-    let loaded = replace(server, length, |member| cut.load(&server.storage, member, &watch))?;
+    let loaded = replace(job, length, |member| cut.load(&server.storage, member, &watch))?;
     server.stream.select(Db(loaded.stream_db));
     job.upstream.is_rewound.store(true, Ordering::Release);
     tell(server, replica::Input::Loaded { link, has_keys: server.keys() > 0, lineage: None });
