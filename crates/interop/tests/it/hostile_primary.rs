@@ -111,7 +111,7 @@ fn a_snapshot_that_arrives_during_a_promotion_takes_no_later_write() {
             let primary = fake::primary(move |words, caller| {
                 if words[0] == "PSYNC" {
                     let _ = told.send(());
-                    caller.send(&sized(EMPTY_SNAPSHOT, b""));
+                    caller.send(sized(EMPTY_SNAPSHOT, b""));
                 }
             });
             client.order(&format!("FLUSHALL; REPLICAOF 127.0.0.1 {}", primary.port()));
