@@ -52,24 +52,27 @@ const SETTINGS: &[u8] = if cfg!(target_arch = "x86_64") {
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static ALLOCATOR_SETTINGS: &[u8; SETTINGS.len()] = SETTINGS.first_chunk().expect("the length is the same");
 
-/// jemalloc starts before `main`, and would take a huge page there. A constructor with a priority runs before those without one.
+/// A constructor with a priority runs before those without one.
 // SAFETY: the function only makes system calls and sets a flag, so it needs nothing that is initialized later.
 #[unsafe(link_section = ".init_array.00101")]
 #[used]
-static BEFORE_THE_ALLOCATOR: extern "C" fn() = huge_pages::postpone;
+static BEFORE_THE_ALLOCATOR: extern "C" fn() = prepare_process;
+
+/// jemalloc starts before `main`. It would take a huge page there, and it waits for a thread, which may take milliseconds.
+extern "C" fn prepare_process() {
+    first_process::end_at_stop_signals();
+    huge_pages::postpone();
+}
 
 /// The exit status if nobody reads the output any more: 128 + SIGPIPE, as shells report it for other programs.
 const OUTPUT_CLOSED: u8 = 141;
 
 fn main() -> ExitCode {
-    first_process::end_at_stop_signals();
     quorate_values::set_page_size(allocator::page_size());
     quorate::assemble_server();
     let arguments: Vec<Vec<u8>> = std::env::args_os().map(std::os::unix::ffi::OsStringExt::into_vec).collect();
     let invocation = command_line::read(&arguments);
-    if matches!(invocation, Invocation::Server(_) | Invocation::Proxy(_)) {
-        first_process::ignore_orphans();
-    } else {
+    if !matches!(invocation, Invocation::Server(_) | Invocation::Proxy(_)) {
         // The processes that it starts would inherit the setting.
         huge_pages::allow(true);
     }
@@ -77,10 +80,26 @@ fn main() -> ExitCode {
         Invocation::Server(_) | Invocation::Sentinel(_) | Invocation::Proxy(_) => abort_on_panic(),
         _ => ignore_closed_output(),
     }
-    match std::panic::catch_unwind(|| run(invocation)) {
+    match std::panic::catch_unwind(|| run_and_reap(invocation)) {
         Ok(status) => status,
         Err(panic) if is_closed_output(&*panic) => ExitCode::from(OUTPUT_CLOSED),
         Err(panic) => std::panic::resume_unwind(panic),
+    }
+}
+
+/// Runs the command, and reaps orphans if this is a container's first process.
+fn run_and_reap(invocation: Invocation) -> ExitCode {
+    match invocation {
+        Invocation::Server(_) | Invocation::Proxy(_) => {
+            first_process::ignore_orphans();
+            run(invocation)
+        }
+        // It becomes a server or a Sentinel. A second thread could take a stop signal that `exec` must pass on.
+        Invocation::Pod(_) => run(invocation),
+        _ => first_process::reap_orphans_during(|| run(invocation)).unwrap_or_else(|error| {
+            eprintln!("quorate: can't start a thread: {error}; raise the container's limit of processes");
+            ExitCode::FAILURE
+        }),
     }
 }
 

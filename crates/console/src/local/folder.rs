@@ -150,11 +150,13 @@ impl Folder {
         if name == sites::LINK {
             sites::log_in(self, &mut command)?;
         }
-        let child = command.spawn().with_context(|| format!("can't start {program}"))?;
+        let mut child = command.spawn().with_context(|| format!("can't start {program}"))?;
         let pid = i32::try_from(child.id()).context("the PID is out of range")?;
         self.processes.retain(|process| process.name != name);
         // If it has ended already, its start time is 0, so it counts as gone.
         let started = started(pid).unwrap_or(0);
+        // With `up --foreground`, a killed node would otherwise stay a zombie.
+        std::thread::spawn(move || child.wait());
         self.processes.push(Process { name: name.to_owned(), port, pid, started, argv, source, side: 0 });
         self.processes.sort_by_key(|process| process.port);
         self.save()

@@ -1,5 +1,6 @@
 //! Tests the container image and the compose file without a container engine: a plain shell runs their scripts.
 
+use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -100,11 +101,16 @@ fn children(pid: u32) -> Vec<u32> {
     listed.split_whitespace().map(|child| child.parse().unwrap()).collect()
 }
 
-/// Runs a script as the first process of a namespace, until it has become `quorate`. Returns its parent, and its ID outside.
-fn first_process(folder: &Path, script: &str) -> (Process, u32) {
+/// Runs a script as the first process of a namespace. Returns its parent.
+fn start_in_namespace(folder: &Path, script: &str) -> Process {
     let mut unshare = shell(folder);
     unshare.args(["-c", "exec unshare --pid --kill-child sh -c \"$0\"", script]);
-    let parent = Process::start(unshare.stdin(Stdio::piped()));
+    Process::start(unshare.stdin(Stdio::piped()))
+}
+
+/// The same, until the script has become `quorate`. Also returns the ID that the process has outside.
+fn first_process(folder: &Path, script: &str) -> (Process, u32) {
+    let parent = start_in_namespace(folder, script);
     let is_waiting = |pid: &u32| std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap().contains("(quorate) S");
     await_that("the program waits", || children(parent.id()).iter().any(is_waiting));
     let pid = children(parent.id())[0];
@@ -122,6 +128,17 @@ fn the_first_process_ends_at_a_signal_before_it_has_read_its_configuration() {
 }
 
 #[test]
+fn the_first_process_ends_at_a_signal_before_its_allocator_has_started() {
+    let place = tempfile::tempdir().unwrap();
+    // The allocator complains of the unknown option, and waits for room in the pipe.
+    let fill = "mkfifo pipe; exec 2<>pipe; dd if=/dev/zero of=pipe oflag=nonblock 2>/dev/null";
+    let script = format!("{fill}; _RJEM_MALLOC_CONF=unknown:1 exec quorate --version");
+    let (mut parent, pid) = first_process(place.path(), &script);
+    signal(pid, "-TERM");
+    assert_eq!(parent.await_end(), Some(143));
+}
+
+#[test]
 fn a_server_as_the_first_process_reaps_orphans_and_saves_at_a_signal() {
     let place = tempfile::tempdir().unwrap();
     let port = free_port();
@@ -133,6 +150,48 @@ fn a_server_as_the_first_process_reaps_orphans_and_saves_at_a_signal() {
     signal(pid, "-TERM");
     assert_eq!(parent.await_end(), Some(0));
     assert!(place.path().join("dump.rdb").exists());
+}
+
+#[test]
+fn each_lasting_command_reaps_orphans_as_the_first_process() {
+    let server = Server::configured(Make::Ours, "");
+    let address = server.address();
+    let place = tempfile::tempdir().unwrap();
+    std::fs::write(place.path().join("sentinel.conf"), format!("port {}\n", free_port())).unwrap();
+    for command in [
+        "sentinel sentinel.conf".to_owned(),
+        format!("dashboard --watch {address} --listen 127.0.0.1:{}", free_port()),
+        format!("backup run {address} backup --dir spool"),
+    ] {
+        let (mut parent, pid) = first_process(place.path(), &format!("tail -f /dev/null & exec quorate {command}"));
+        signal(children(pid)[0], "-KILL");
+        await_that(&format!("{command} reaps the orphan"), || children(pid).is_empty());
+        signal(pid, "-TERM");
+        assert!(matches!(parent.await_end(), Some(0 | 143)), "{command}");
+    }
+}
+
+#[test]
+fn a_deployment_in_the_foreground_reaps_a_node_that_was_killed() {
+    let local = Local::empty();
+    let mut run = docker_run(local.place(), &format!("up redlock --nodes 2 --port {}", local.ports.base));
+    let mut up = Process::start(run.stdout(Stdio::piped()));
+    let mut lines = BufReader::new(up.stdout.take().unwrap()).lines().map_while(Result::ok);
+    assert!(lines.any(|line| line == "Ctrl+C stops all nodes"), "the command has ended");
+    signal(children(up.id())[0], "-KILL");
+    await_that("the node is reaped", || children(up.id()).len() == 1);
+    up.signal("-TERM");
+    assert_eq!(up.await_end(), Some(0));
+}
+
+#[test]
+fn a_first_process_that_reaps_orphans_still_learns_the_status_of_its_own_child() {
+    let server = Server::configured(Make::Ours, "");
+    let place = tempfile::tempdir().unwrap();
+    // `kill` also finds a process that has ended, until it is reaped.
+    let job = "orphan=$(tail -f /dev/null >&2 & echo $!); while kill -9 $orphan; do :; done; exit 7";
+    let lock = format!("exec quorate lock --nodes {} report -- sh -c '{job}'", server.address());
+    assert_eq!(start_in_namespace(place.path(), &lock).await_end(), Some(7));
 }
 
 #[test]

@@ -3,11 +3,19 @@
 //! Linux drops a signal to that process unless it is handled or blocked. So a stop during the start would wait for SIGKILL. The
 //! process also becomes the parent of each orphan, and must reap it.
 
+use std::convert::Infallible;
 use std::ffi::c_int;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+use std::{io, panic, thread};
 
 use rustix::process::{WaitOptions, getpid, wait};
 
 const STOP_SIGNALS: [c_int; 2] = [libc::SIGTERM, libc::SIGINT];
+/// The usual stack of a main thread, bytes.
+const STACK: usize = 8 << 20;
+/// The time between two looks for orphans. A handler of SIGCHLD would interrupt the command's system calls.
+const REAP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Lets SIGTERM and SIGINT end the process like any other, until its command handles them.
 pub fn end_at_stop_signals() {
@@ -37,9 +45,33 @@ pub fn ignore_orphans() {
     }
 }
 
-/// Reaps the children that have ended. No thread may be waiting for one.
-pub fn reap_orphans() {
-    while getpid().is_init() && matches!(wait(WaitOptions::NOHANG), Ok(Some(_))) {}
+/// Runs a command that may wait for children of its own. Call it on the main thread.
+///
+/// Linux gives each orphan to that thread. So the command runs on another one, and keeps its children there.
+///
+/// # Errors
+/// The thread can't be started.
+pub fn reap_orphans_during<T: Send>(command: impl FnOnce() -> T + Send) -> io::Result<T> {
+    if !getpid().is_init() {
+        return Ok(command());
+    }
+    let (running, ended) = mpsc::channel::<Infallible>();
+    thread::scope(|scope| {
+        let worker = thread::Builder::new().stack_size(STACK).spawn_scoped(scope, move || {
+            let _running = running;
+            command()
+        })?;
+        while ended.recv_timeout(REAP_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            reap_orphans();
+        }
+        Ok(worker.join().unwrap_or_else(|panic| panic::resume_unwind(panic)))
+    })
+}
+
+/// Reaps the children of this thread that have ended.
+fn reap_orphans() {
+    let options = WaitOptions::NOHANG | WaitOptions::from_bits_retain(libc::__WNOTHREAD.cast_unsigned());
+    while matches!(wait(options), Ok(Some(_))) {}
 }
 
 fn handler() -> libc::sighandler_t {

@@ -20,7 +20,7 @@ const SMALL_GAPS: u64 = 6 << 20;
 static MAY_SWITCH: AtomicBool = AtomicBool::new(false);
 
 /// Begins with small pages. Each thread's arena would otherwise take a huge page from its first byte on.
-pub extern "C" fn postpone() {
+pub fn postpone() {
     let is_postponed =
         transparent_huge_pages_are_disabled() == Ok(false) && disable_transparent_huge_pages(true).is_ok();
     MAY_SWITCH.store(is_postponed, Ordering::Relaxed);

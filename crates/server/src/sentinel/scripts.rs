@@ -10,7 +10,6 @@ use quorate_sentinel::{Input, JobId, ScriptEnd};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::events::Mail;
-use crate::os::first_process;
 
 /// The process ids of the running scripts.
 #[derive(Default)]
@@ -50,8 +49,5 @@ impl Scripts {
     /// Forgets a script that has ended, because another process may get its process id.
     pub(super) fn ended(&mut self, job: JobId) {
         self.0.remove(&job);
-        if self.0.is_empty() {
-            first_process::reap_orphans();
-        }
     }
 }
