@@ -1,6 +1,7 @@
 # The store of `quorate init` in three containers, with a proxy at 127.0.0.1:6379 and the dashboard at http://127.0.0.1:7379
 #   docker compose -f deploy/docker/store.yml up --build --detach
 #   docker compose -f deploy/docker/store.yml exec proxy cat /setup/shop/password
+#   docker compose -f deploy/docker/store.yml run --rm init quorate status shop
 name: quorate-store
 x-quorate: &quorate
   image: quorate
@@ -16,21 +17,41 @@ x-host: &host
   stop_grace_period: 5m
   command:
     - |
+      own="/setup/shop/$$(hostname)"
+      # Through links, the server gets renewed certificates while it runs.
+      ln -sf "$$own"/*.crt "$$own/node.key" .
       if [ ! -f quorate.conf ]; then
-        own="/setup/shop/$$(hostname)"
-        cp "$$own"/*.crt "$$own/node.key" .
         cp "$$own/quorate.conf" new.conf
         mv new.conf quorate.conf
       fi
       exec quorate server quorate.conf
 services:
+  # Runs a command beside the folder `shop`. Each host's volume gets a copy of that folder, so that any one volume may be lost.
   init:
     image: quorate
     build: { context: ../.., dockerfile: deploy/docker/Dockerfile }
-    entrypoint: ["sh", "-ec"]
-    command: ["[ -d shop ] || quorate init shop --hosts db1 db2 db3"]
+    entrypoint:
+      - sh
+      - -ec
+      - |
+        copy() {
+          rm -rf "$$2.new" && cp -a "$$1" "$$2.new" && rm -rf "$$2" && mv "$$2.new" "$$2"
+        }
+        for volume in /hosts/*; do
+          if [ ! -d shop ] && [ -d "$$volume/shop" ]; then copy "$$volume/shop" shop; fi
+        done
+        [ -d shop ] || quorate init shop --hosts db1 db2 db3
+        status=0
+        "$$@" || status=$$?
+        for volume in /hosts/*; do
+          # A new volume belongs to root until its host's container is created. A full one must not keep the other hosts from starting.
+          copy shop "$$volume/shop" || echo "WARNING: $$volume has no current copy of the folder shop." >&2
+        done
+        exit $$status
+      - init
+    command: ["true"]
     healthcheck: { disable: true }
-    volumes: ["setup:/data"]
+    volumes: ["setup:/data", "db1:/hosts/db1", "db2:/hosts/db2", "db3:/hosts/db3"]
   db1: { <<: *host, hostname: db1, volumes: ["setup:/setup:ro", "db1:/data"] }
   db2: { <<: *host, hostname: db2, volumes: ["setup:/setup:ro", "db2:/data"] }
   db3: { <<: *host, hostname: db3, volumes: ["setup:/setup:ro", "db3:/data"] }
