@@ -18,6 +18,8 @@ chmod 755 "$tree"
 install -Dm755 "$binary" "$tree/usr/bin/quorate"
 # The symbols and line tables are four fifths of the file.
 "${STRIP:-strip}" "$tree/usr/bin/quorate"
+glibc=$(readelf --version-info "$binary" | sed -n 's/.*Name: GLIBC_\([0-9][0-9.]*\).*/\1/p' | sort -V | tail -n 1)
+[ -n "$glibc" ] || { echo "can't read the version of glibc that $binary needs; install binutils" >&2; exit 1; }
 for unit in "$root"/deploy/systemd/*.service; do
     install -Dm644 "$unit" "$tree/lib/systemd/system/$(basename "$unit")"
 done
@@ -51,7 +53,7 @@ Version: $version
 Architecture: $arch
 Maintainer: The Quorate developers <quorate@example.invalid>
 Installed-Size: $(du -sk "$tree/usr" | cut -f1)
-Depends: libc6 (>= 2.34), libstdc++6, adduser
+Depends: libc6 (>= $glibc), libstdc++6, adduser
 Recommends: redis-tools, ca-certificates
 Section: database
 Priority: optional

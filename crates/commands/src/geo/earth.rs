@@ -39,7 +39,9 @@ impl Point {
             y += latitude.cos() * longitude.sin();
             z += latitude.sin();
         }
-        Point { longitude: y.atan2(x) / RADIANS, latitude: z.atan2(x.hypot(y)) / RADIANS }
+        // `hypot` would need glibc 2.35, and these sums can't overflow.
+        let from_axis = (x * x + y * y).sqrt();
+        Point { longitude: y.atan2(x) / RADIANS, latitude: z.atan2(from_axis) / RADIANS }
     }
 
     /// Distance in meters over the surface (haversine formula).

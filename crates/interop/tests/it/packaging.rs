@@ -28,6 +28,9 @@ fn the_debian_package_is_built_installed_and_started() {
     for line in expected_lines {
         assert!(said.contains(line), "{line}: {said}");
     }
+    let manual = std::fs::read_to_string(repository("docs/install.md")).unwrap();
+    let glibc = manual.split_once("glibc ").unwrap().1.split(' ').next().unwrap();
+    assert!(said.contains(&format!("libc6 (>= {glibc}),")), "the manual promises glibc {glibc}: {said}");
     let root = place.path().join("root");
     must(Command::new("dpkg-deb").arg("-x").arg(package).arg(&root));
     let program = root.join("usr/bin/quorate");
