@@ -30,8 +30,8 @@ FROM docker.io/library/debian:bookworm-slim
 RUN groupadd --system --gid 999 quorate && useradd --system --uid 999 --gid quorate --home-dir /data quorate \
  && mkdir /data && chown quorate:quorate /data
 # The chart of commit 582cc95 asks Kubernetes with curl, and users may update the image before the chart.
-# Backups in S3 need the public CAs.
-RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates curl && rm -rf /var/lib/apt/lists/*
+# Backups in S3 need the public CAs. `quorate cli` needs redis-cli, and so do the health checks that people write for images of Redis.
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates curl redis-tools && rm -rf /var/lib/apt/lists/*
 COPY --from=build /quorate /usr/local/bin/quorate
 # Existing scripts and Helm charts start Redis' programs by these names.
 RUN cd /usr/local/bin && for name in redis-server redis-sentinel redis-check-rdb redis-check-aof; do ln -s quorate "$name"; done

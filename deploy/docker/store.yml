@@ -13,6 +13,8 @@ x-quorate: &quorate
   depends_on: { init: { condition: service_completed_successfully } }
 x-host: &host
   <<: *quorate
+  # Keys get 60 % of it. Without a limit, each of the three servers would count on the whole machine.
+  mem_limit: 1g
   # A primary hands over before it stops.
   stop_grace_period: 5m
   command:
@@ -37,17 +39,21 @@ services:
         copy() {
           rm -rf "$$2.new" && cp -a "$$1" "$$2.new" && rm -rf "$$2" && mv "$$2.new" "$$2"
         }
+        keep_copies() {
+          for volume in /hosts/*; do
+            # A full volume must not keep the other hosts from starting.
+            copy shop "$$volume/shop" || echo "WARNING: $$volume has no current copy of the folder shop." >&2
+          done
+        }
         for volume in /hosts/*; do
           if [ ! -d shop ] && [ -d "$$volume/shop" ]; then copy "$$volume/shop" shop; fi
         done
         [ -d shop ] || quorate init shop --hosts db1 db2 db3
-        status=0
-        "$$@" || status=$$?
-        for volume in /hosts/*; do
-          # A new volume belongs to root until its host's container is created. A full one must not keep the other hosts from starting.
-          copy shop "$$volume/shop" || echo "WARNING: $$volume has no current copy of the folder shop." >&2
-        done
-        exit $$status
+        case "$${2:-}" in
+          # These change the folder.
+          init | password) trap keep_copies EXIT; "$$@" ;;
+          *) keep_copies; exec "$$@" ;;
+        esac
       - init
     command: ["true"]
     healthcheck: { disable: true }

@@ -114,6 +114,18 @@ fn the_compose_store_keeps_its_new_password_and_its_keys_when_a_volume_is_lost()
 }
 
 #[test]
+fn a_lasting_command_of_the_service_init_gets_the_stop_signal() {
+    let Some(compose) = Compose::new(138) else { return };
+    let mut dashboard = compose.container("init", &["entrypoint"]);
+    dashboard.args(["quorate", "dashboard", "--watch", "shop", "--listen", "127.0.0.1:0"]);
+    let mut container = Process::start(&mut dashboard);
+    let name = format!("/proc/{}/comm", container.id());
+    await_that("the command is the first process", || std::fs::read_to_string(&name).unwrap() == "quorate\n");
+    container.signal("-TERM");
+    await_that("the command ends", || container.has_ended());
+}
+
+#[test]
 fn the_hosts_of_the_compose_store_take_renewed_certificates_while_they_run() {
     let Some(compose) = Compose::new(137) else { return };
     let _containers = compose.up();
