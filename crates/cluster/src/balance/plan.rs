@@ -133,6 +133,8 @@ struct Replicas {
     attached: usize,
     /// Those that are not lost, also leaving ones.
     present: usize,
+    /// Those with all data, also leaving ones.
+    all_copies: usize,
     /// Those with all data that don't leave.
     copies: usize,
     /// Those of `attached` that are in another zone than the primary.
@@ -171,6 +173,7 @@ impl<'s> Table<'s> {
             let is_copy = entry.is_copy();
             them.known += 1;
             them.present += usize::from(entry.presence != Presence::Lost);
+            them.all_copies += usize::from(is_copy);
             if !entry.leaves {
                 let is_attached = entry.presence != Presence::Lost;
                 let is_apart = entry.is_apart_from(&planned[lead]);
@@ -442,8 +445,10 @@ impl<'s> Table<'s> {
 
     /// Moves all slots of a node to the lightest shard, or to a new one if that needs no replicas.
     fn empty(&self, from: usize) -> Option<Change> {
-        let has_room = |to: &usize| self.fitting(from, *to) > 0 && self.is_as_safe(*to, from);
-        let to = self.heirs(from).filter(has_room).min_by_key(|to| self.size(*to))?;
+        // The heir's leaving replicas count. They wait for their replacements, which only the end of this shard sets free.
+        let is_safe = |to: usize| self.is_as_safe(to, from, self.replicas[to].all_copies);
+        let can_take = |to: &usize| self.fitting(from, *to) > 0 && is_safe(*to);
+        let to = self.heirs(from).filter(can_take).min_by_key(|to| self.size(*to))?;
         self.transfer(from, to, Amount::ALL).filter(|_| self.missing_room(from) == 0)
     }
 
@@ -468,10 +473,10 @@ impl<'s> Table<'s> {
         }
     }
 
-    /// Whether slots of `from` will have as many copies at `to`, or at least as many as they should.
-    fn is_as_safe(&self, to: usize, from: usize) -> bool {
+    /// Whether slots of `from` are as safe at `to` with this number of copies, or at least as safe as they should be.
+    fn is_as_safe(&self, to: usize, from: usize, copies: usize) -> bool {
         let stays_durable = !self.planned[to].lacks_durability || self.planned[from].lacks_durability;
-        stays_durable && self.replicas[to].copies >= self.replicas[from].present.min(self.wanted)
+        stays_durable && copies >= self.replicas[from].present.min(self.wanted)
     }
 
     /// The primary of the next new shard, if the nodes are enough for one more.
@@ -566,7 +571,7 @@ impl<'s> Table<'s> {
                 let bytes = giver.bytes / giver.slots * u64::from(share.slots) + share.size;
                 share.size < LARGE
                     && giver.slots > u64::from(share.slots)
-                    && self.is_as_safe(to, *from)
+                    && self.is_as_safe(to, *from, self.replicas[to].copies)
                     && bytes <= self.planned[to].room
             };
             let (from, share) = shares.iter().find(may_move)?;
@@ -582,7 +587,8 @@ impl<'s> Table<'s> {
         let share = shards.iter().map(|lead| weight(*lead)).sum::<u64>().checked_div(shards.len() as u64)?;
         let tolerated = (share * self.wishes.measure.tolerance() / 100).max(1);
         shards.iter().rev().take_while(|from| weight(**from) > share).find_map(|from| {
-            let can_take = |to: &usize| to != from && self.is_as_safe(*to, *from) && self.fitting(*from, *to) > 0;
+            let is_safe = |to: usize| self.is_as_safe(to, *from, self.replicas[to].copies);
+            let can_take = |to: &usize| to != from && is_safe(*to) && self.fitting(*from, *to) > 0;
             let to = shards.iter().copied().find(can_take)?;
             let excess = weight(*from) - share;
             let lack = share.saturating_sub(weight(to));
@@ -1092,13 +1098,11 @@ mod tests {
         (planned, wishes)
     }
 
-    /// Whatever the state, the plan comes to an end, and no step takes a copy that is needed. If there are enough nodes then, each
-    /// has work, and those that leave may stop.
-    fn check_plan(seed: u64) {
-        let (mut planned, wishes) = draw(seed);
+    /// Whatever the state, the plan comes to an end, and no step takes a copy that is needed. Returns the nodes at the end.
+    fn play_plan(seed: u64, mut planned: Vec<PlannedNode>, wishes: &Wishes) -> Vec<PlannedNode> {
         let start = sketch(&planned);
         for round in 0.. {
-            let table = Table::new(&planned, &wishes);
+            let table = Table::new(&planned, wishes);
             let Some(change) = table.next_change() else { break };
             assert!(round < 500, "seed {seed}: no rest, {change} in {}\nfrom {start}", sketch(&planned));
             let wanted = table.wanted;
@@ -1107,6 +1111,14 @@ mod tests {
             check_copies(&before, &planned, &change, wanted)
                 .unwrap_or_else(|violation| panic!("seed {seed}: {violation}\nfrom {start}"));
         }
+        planned
+    }
+
+    /// If there are enough nodes at the end of the plan, each has work, and those that leave may stop.
+    fn check_plan(seed: u64) {
+        let (planned, wishes) = draw(seed);
+        let start = sketch(&planned);
+        let planned = play_plan(seed, planned, &wishes);
         let is_usual = |entry: &PlannedNode| {
             let is_useful = entry.is_empty || entry.of.is_some() || entry.slots > 0 || entry.leaves;
             entry.presence == Presence::Up && entry.takes_part && entry.is_synced && is_useful
@@ -1133,6 +1145,49 @@ mod tests {
     fn every_plan_ends_keeps_the_copies_and_releases_the_leaving_nodes() {
         for seed in quorate_stdx::seeds(10_000) {
             check_plan(seed);
+        }
+    }
+
+    /// Draws whole shards, of which any nodes leave at once. Enough stay for the fewest shards.
+    fn draw_departure(seed: u64) -> (Vec<PlannedNode>, Wishes) {
+        let mut rng = Rng::new(seed);
+        let replicas = rng.below(3) as usize;
+        let fewest_shards = 1 + rng.below(3) as usize;
+        let shards = fewest_shards + rng.below(4) as usize;
+        let mut planned = Vec::new();
+        for shard in 0..shards as u8 {
+            planned.push(primary(10 * shard, 16384 / shards as u64));
+            planned.extend((1..=replicas as u8).map(|number| replica(10 * shard + number, 10 * shard)));
+        }
+        let most_leaving = (shards - fewest_shards) * (1 + replicas);
+        for _ in 0..rng.below(4 * most_leaving as u64 + 1) {
+            if planned.iter().filter(|entry| entry.leaves).count() < most_leaving {
+                let node = rng.below(planned.len() as u64) as usize;
+                planned[node].leaves = true;
+            }
+        }
+        for entry in &mut planned {
+            entry.zone = ["a", "b", "c"][rng.below(3) as usize].into();
+        }
+        let wishes = Wishes {
+            replicas: Some(replicas),
+            fewest_shards: Some(fewest_shards),
+            replicas_vote: rng.below(2) == 0,
+            pace: [WHOLE, WHOLE / 16][rng.below(2) as usize],
+            ..WISHES
+        };
+        (planned, wishes)
+    }
+
+    #[test]
+    fn any_nodes_can_leave_at_once_if_enough_stay() {
+        for seed in quorate_stdx::seeds(3000) {
+            let (planned, wishes) = draw_departure(seed);
+            let start = sketch(&planned);
+            let planned = play_plan(seed, planned, &wishes);
+            let leaving = planned.iter().filter(|entry| entry.leaves).count();
+            let released = Table::new(&planned, &wishes).released().count();
+            assert_eq!(released, leaving, "seed {seed}: some can't leave {}\nfrom {start}", sketch(&planned));
         }
     }
 
