@@ -505,8 +505,11 @@ impl<T: Item> Dict<T> {
         let depth = segment.header().depth;
         // SAFETY: the table is held mutably, and every occupied cell holds an item.
         let hashes: Vec<(u64, u64)> = unsafe {
-            let occupied = segment.cells().iter().copied().filter(|&cell| cell != 0);
-            occupied.map(|cell| (hash_bytes_of::<T>(cell), cell)).collect()
+            let mut hashes = Vec::with_capacity(segment.header().len);
+            for cell in occupied(segment.cells()) {
+                hashes.push((hash_bytes_of::<T>(cell), cell));
+            }
+            hashes
         };
         let goes_right = |hash: u64| hash << depth >> 63 == 1;
         let right_len = hashes.iter().filter(|(hash, _)| goes_right(*hash)).count();
