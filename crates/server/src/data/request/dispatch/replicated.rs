@@ -53,7 +53,7 @@ pub fn apply(
     request: Request<'_>,
 ) -> Step {
     let Parts { data, local, scope, now, .. } = parts;
-    let Request { command, args, raw, .. } = request;
+    let Request { command, args, raw, place } = request;
     let raw = raw.expect("a request of the stream is kept as it came");
     if is_queued(&session, command) {
         queue(local, &mut session, command, args);
@@ -81,7 +81,7 @@ pub fn apply(
     };
     // The request goes into the log below, and not as the command's effect.
     let raw_for_log = None;
-    cx.call(args, raw_for_log);
+    cx.call_at(args, raw_for_log, place);
     let after = std::mem::take(&mut local.after_command);
     if after == After::Again {
         return Step::Postponed;
