@@ -79,5 +79,14 @@ fn describe(peer: &Peer) -> Option<service::Peer> {
 fn names_only_other_primaries(map: &Map, peers: &[Peer]) -> bool {
     let views = peers.iter().filter_map(|peer| peer.view.as_ref());
     let primaries: HashSet<_> = views.filter(|view| view.has_slots).map(|view| view.id).collect();
-    (0..SLOTS).all(|slot| map.owner(slot).is_some_and(|owner| primaries.contains(&owner.id)))
+    // This runs all the time while a node loads its files, so a range of slots costs only one lookup.
+    let mut checked = None;
+    for slot in 0..SLOTS {
+        let Some(owner) = map.owner(slot) else { return false };
+        if checked != Some(owner.id) && !primaries.contains(&owner.id) {
+            return false;
+        }
+        checked = Some(owner.id);
+    }
+    true
 }
