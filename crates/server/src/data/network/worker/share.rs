@@ -19,7 +19,7 @@ const LAP_NANOS: u64 = 2_500_000;
 const SHORT_PIPELINE: u64 = 16;
 const STRETCH: u64 = 8;
 /// A share also ends when this much input was read.
-const READ_BYTES_MAX: usize = 2 << 20;
+const READ_BYTES_MAX: usize = 1 << 20;
 /// Unfinished clients divide these limits among them, down to this part.
 const MOST_PARTS: usize = 16;
 /// Clients wait once their buffers have grown by this many bytes in one turn. A guest also waits while its link has this much unsent.
