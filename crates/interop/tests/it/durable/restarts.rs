@@ -228,6 +228,20 @@ fn a_disk_from_before_the_replicas_joined_does_not_overrule_them() {
 }
 
 #[test]
+fn writes_that_are_on_disk_leave_the_cache_of_the_kernel() {
+    let server = durable(ALWAYS);
+    server.order("SYNCSET FORCE");
+    for _ in 0..20 {
+        set(&server, "page", &"v".repeat(500_000));
+    }
+    let file = std::fs::File::open(server.directory().join("appendonlydir/appendonly.aof.1.incr.aof")).unwrap();
+    await_that("a read of its first byte would wait for the disk", || {
+        let flags = rustix::io::ReadWriteFlags::NOWAIT;
+        rustix::io::preadv2(&file, &mut [std::io::IoSliceMut::new(&mut [0])], 0, flags).is_err()
+    });
+}
+
+#[test]
 fn only_the_last_increment_is_prepared_and_a_clean_stop_leaves_no_zeros() {
     let mut server = durable(&format!("{ALWAYS}\naof-disable-auto-gc yes"));
     server.order("SYNCSET FORCE");

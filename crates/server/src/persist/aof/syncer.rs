@@ -199,6 +199,7 @@ impl Aof {
                     self.marks.durable_mark.fetch_max(written, Ordering::AcqRel);
                     self.tell(storage);
                 }
+                unsynced.release_cache();
                 true
             }
             Err(error) => {

@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind, IoSlice, Write};
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use quorate_formats::aof::{Annotation, SELECT, Unsealed};
 use quorate_replog::{Position, ReplicationLog, Stretch};
 use quorate_stdx::{Offset, UnixMs};
+use rustix::fs::{Advice, fadvise};
 
 use super::zeros::{Zeros, warn_if_left};
 use crate::data::published::Role;
@@ -21,6 +23,8 @@ use crate::persist::Storage;
 const PIECE: usize = 1 << 20;
 /// Most slices in one system call.
 const SLICES: usize = 64;
+/// Most bytes of the file that stay in the kernel's cache when they are on disk. Only a start reads them again.
+const CACHED: u64 = 4 << 20;
 
 /// An increment that follows the log.
 pub(super) struct Writer {
@@ -63,6 +67,28 @@ pub(super) struct Unsynced {
     pub(super) files: Vec<Arc<File>>,
     /// Length of the last one in bytes.
     size: u64,
+    /// Bytes of it that were on disk before.
+    synced_size: u64,
+}
+
+impl Unsynced {
+    /// Frees the cache of the last file after its sync, in steps of [`CACHED`].
+    pub(super) fn release_cache(&self) {
+        if self.size / CACHED > self.synced_size / CACHED
+            && let Some(file) = self.files.last()
+        {
+            release_cache(file, self.size);
+        }
+    }
+}
+
+/// Lets the kernel reuse the cached pages of a file with `size` bytes, but not the last one, which the next write needs. Pages that
+/// are not on disk yet stay, and the kernel begins to write them.
+fn release_cache(file: &File, size: u64) {
+    if let Some(length) = NonZeroU64::new(size / CACHED * CACHED) {
+        // It is only advice.
+        let _ = fadvise(file, 0, Some(length), Advice::DontNeed);
+    }
 }
 
 impl Writer {
@@ -228,11 +254,12 @@ impl Writer {
     }
 
     pub(super) fn unsynced(&self) -> Unsynced {
-        Unsynced { files: self.retired.iter().chain([&self.file]).cloned().collect(), size: self.size }
+        let files = self.retired.iter().chain([&self.file]).cloned().collect();
+        Unsynced { files, size: self.size, synced_size: self.synced_size }
     }
 
     /// Records that these files are on disk.
-    pub(super) fn synced(&mut self, Unsynced { files, size }: &Unsynced) {
+    pub(super) fn synced(&mut self, Unsynced { files, size, .. }: &Unsynced) {
         if !self.is_abandoned && files.last().is_some_and(|last| Arc::ptr_eq(last, &self.file)) {
             self.last_commit = size.saturating_sub(self.synced_size);
             self.synced_size += self.last_commit;
@@ -314,6 +341,10 @@ impl Writer {
                 let seal_at = (stretch.len() < PIECE).then_some(end);
                 self.put(&self.marked(&stretch, at..end), seal_at, now)?;
                 at = end;
+                if seal_at.is_none() && self.zeros.are_in_use() {
+                    // Replies wait for the disk, so it should begin with a large write before its sync.
+                    release_cache(&self.file, self.size);
+                }
             }
         }
     }
