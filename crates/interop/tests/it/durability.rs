@@ -67,6 +67,49 @@ fn nothing_is_lost_with(lines: &str) {
     println!("{kills} kills, {all} transactions, none lost");
 }
 
+/// A request whose result depends on the order of all earlier ones on its keys. Few name two slots, so that long runs have none.
+fn draw_ordered_request(rng: &mut Rng, number: u64) -> String {
+    let key = rng.below(40);
+    let other = rng.below(40);
+    match rng.below(12_000) {
+        0 => format!("SELECT {}", rng.below(3)),
+        1 => format!("RENAME text:{key} text:{other}"),
+        2 => format!("MULTI\r\nAPPEND text:{key} ,\r\nRPUSH list:{other} {number}\r\nEXEC"),
+        3 => format!("LMOVE list:{key} list:{other} RIGHT RIGHT"),
+        4 => "SWAPDB 0 1".to_owned(),
+        5..10 => format!("APPEND text:{key} {}", "x".repeat(40_000)),
+        10..30 => format!("DEL text:{key}"),
+        30..100 => format!("RPUSH list:{key} {}", "many ".repeat(100)),
+        100..6000 => format!("APPEND text:{key} {number}"),
+        _ => format!("RPUSH list:{key} {number}"),
+    }
+}
+
+#[test]
+fn a_long_log_loads_to_the_same_data() {
+    let mut rng = Rng::new(setting("QUORATE_SEED", 5));
+    let mut server =
+        Server::configured(Make::Ours, "appendonly yes\nauto-aof-rewrite-percentage 0\nenable-debug-command yes");
+    let mut client = server.connect();
+    for round in 0..100 {
+        let mut requests = String::new();
+        for number in 0..600 {
+            requests += &draw_ordered_request(&mut rng, round * 600 + number);
+            requests += "\r\n";
+        }
+        client.push_bytes(requests.as_bytes());
+        client.flush().unwrap();
+        for _ in requests.lines() {
+            client.receive().unwrap();
+        }
+    }
+    let before = server.ask("DEBUG DIGEST");
+    assert_eq!(before.len(), 40, "{before}");
+    assert!(server.shut_down());
+    server.restart();
+    assert_eq!(server.ask("DEBUG DIGEST"), before);
+}
+
 #[test]
 fn a_server_that_is_killed_with_always_has_lost_no_acknowledged_write() {
     nothing_is_lost_with(ALWAYS);

@@ -1,7 +1,10 @@
 //! Runs the requests of an append-only file, as those of our primary's stream are run: no request is refused, no key
 //! expires by itself, and no client gets a reply.
 //!
-//! A transaction counts only if it is complete. One without an end is ignored.
+//! A transaction counts only if it is complete. One without an end is ignored. A [second thread](second) shares the work.
+
+mod runner;
+mod second;
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
@@ -10,22 +13,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use mio::net::UnixStream;
-use quorate_commands::{Args, Origin};
+use quorate_commands::Args;
 use quorate_formats::aof::{Annotation, Error, Item, Reader, Request, SELECT, Verifier};
 use quorate_formats::rdb;
 use quorate_journal::expiry::made_absolute;
-use quorate_keyspace::Scope;
-use quorate_stdx::{Evidence, Lineage, Now, Offset, ReplId, Rng, UnixMs};
+use quorate_stdx::{Evidence, Lineage, Offset, ReplId, UnixMs};
+use smallvec::SmallVec;
 
+use self::runner::Runner;
+use self::second::{Second, confining_slot};
 use super::zeros::filled_length;
-use crate::data::clients::client::{Kind, Peer, ReplyMode, Session, Socket};
-use crate::data::clients::sessions::Private;
 use crate::data::memory::defrag;
 use crate::data::request::ahead::{Ahead, GROUP_REQUESTS, Words};
-use crate::data::request::call::{Access, After, Cx, Local};
-use crate::data::request::{dispatch, stream};
-use crate::data::stats::Statistics;
+use crate::data::request::dispatch;
 use crate::data::table::Command;
 use crate::os::log;
 use crate::persist::Storage;
@@ -115,21 +115,15 @@ pub struct Player<'a, 'b> {
     watch: Watch<'a>,
     /// `None` without `sync-replication`.
     verifier: Option<Verifier>,
-    client: Private,
-    local: Local,
-    scope: Scope,
-    /// The time at the last check for other work.
-    now: Now,
+    runner: Runner<'a>,
+    /// Set while a member of the keyspace plays requests.
+    second: Option<Second>,
     /// The end of the second in the file's last timestamp. Redis 6 sends its replicas expiry times that count from then.
     arrived_at: Option<UnixMs>,
     ahead: Ahead,
-    /// The reply to the last request, which nobody reads.
-    reply: Vec<u8>,
     pause: Duration,
     /// Bytes of the history's end to keep for the backlog.
     backlog: usize,
-    /// Keeps the other end of the client's socket open.
-    _other_end: UnixStream,
     /// The snapshot that the files begin with. Its position and its database move on with each complete request.
     loaded: Loaded,
     /// The last bytes of the history.
@@ -148,32 +142,17 @@ impl<'a, 'b> Player<'a, 'b> {
         watch: Watch<'a>,
         backlog: u64,
     ) -> io::Result<Player<'a, 'b>> {
-        let (socket, other_end) = UnixStream::pair()?;
-        let mut session = Session::new(Socket::Unix(socket), Peer::Unix(String::new()), storage.mono());
-        session.kind = Kind::Primary;
-        session.become_superuser();
-        session.reply_mode = ReplyMode::Off;
-        let mut scope = storage.published().scope(storage.now().unix, Rng::new(0));
-        scope.expiry = stream::EXPIRY;
-        // These commands were counted when clients ran them, so their statistics go to a throwaway copy.
-        let mut local = Local::new(storage.published(), Arc::new(Statistics::default()), 0);
-        // Subscribers have had their events, too.
-        local.events = Default::default();
         Ok(Player {
             storage,
             place,
             watch,
             verifier: storage.commit_point.is_on().then(Verifier::default),
-            client: Private::new(session),
-            local,
-            scope,
-            now: storage.now(),
+            runner: Runner::new(storage)?,
+            second: None,
             arrived_at: None,
             ahead: Ahead::default(),
-            reply: Vec::new(),
             pause: storage.config.load().testing.key_load_delay,
             backlog: usize::try_from(backlog).unwrap_or(usize::MAX),
-            _other_end: other_end,
             loaded: Loaded::default(),
             tail: Tail::default(),
             written: Offset(0),
@@ -228,9 +207,7 @@ impl<'a, 'b> Player<'a, 'b> {
             let why = "it is no snapshot. Restore it, or move its directory away so that a replica gets all data again";
             return Err(Trouble::Io(std::io::Error::other(why)));
         }
-        let mut session = self.client.session();
-        session.db = quorate_keyspace::Db(0);
-        session.transaction = None;
+        self.runner.restart_in(quorate_keyspace::Db(0));
         let file = &input.get_ref().file;
         let length = file.metadata().map_err(Trouble::Io)?.len();
         let filled = if is_base { length } else { filled_length(file, length).map_err(Trouble::Io)? };
@@ -261,10 +238,18 @@ impl<'a, 'b> Player<'a, 'b> {
         let kept_from = (at + input.limit()).saturating_sub(self.backlog as u64);
         let mut reader = Reader::new(BufReader::with_capacity(1 << 16, input), at);
         self.keep(self.loaded.replication, &[], 0);
-        self.enter();
-        let result = self.play_items(&mut reader, kept_from, is_base);
-        self.leave();
-        result
+        std::thread::scope(|scope| {
+            if let Place::Member(_) = self.place {
+                self.second = Some(Second::start(scope, self.storage).map_err(Trouble::Io)?);
+            }
+            self.enter();
+            let result = self.play_items(&mut reader, kept_from, is_base);
+            // The requests before an incomplete end count, and their trouble is the earlier one.
+            let finished = self.await_second();
+            self.leave();
+            self.second = None;
+            finished.and(result)
+        })
     }
 
     /// Plays the rest of a file. Requests that end after byte `kept_from` also fill the backlog.
@@ -289,9 +274,11 @@ impl<'a, 'b> Player<'a, 'b> {
             }
             let item = match reader.next() {
                 Ok(Some(item)) => item,
-                Ok(None) if self.is_in_transaction() => return Err(Trouble::Truncated { valid, in_transaction: true }),
+                Ok(None) if self.runner.is_in_transaction() => {
+                    return Err(Trouble::Truncated { valid, in_transaction: true });
+                }
                 Ok(None) => return Ok(()),
-                Err(error) => return Err(Trouble::of(error, valid, self.is_in_transaction())),
+                Err(error) => return Err(Trouble::of(error, valid, self.runner.is_in_transaction())),
             };
             if !is_base && let Some(verifier) = &mut self.verifier {
                 verifier.add(item);
@@ -319,13 +306,13 @@ impl<'a, 'b> Player<'a, 'b> {
                     self.run(request)?;
                 }
             }
-            if !self.is_in_transaction() {
+            if !self.runner.is_in_transaction() {
                 valid = reader.position();
                 self.written = written;
                 self.keep(position, &fresh, if valid > kept_from { self.backlog } else { 0 });
                 fresh.clear();
                 if reader.position() > at {
-                    self.loaded.stream_db = self.client.session().db.0;
+                    self.loaded.stream_db = self.runner.db().0;
                 }
             }
             if reader.position() >= next_settling {
@@ -349,7 +336,7 @@ impl<'a, 'b> Player<'a, 'b> {
 
     fn note_time(&mut self, second: i64) {
         let end = UnixMs(second.saturating_add(1).saturating_mul(1000));
-        self.arrived_at = Some(end.min(self.now.unix));
+        self.arrived_at = Some(end.min(self.runner.now.unix));
     }
 
     /// An earlier release states no lineage with a position. Then the last one no longer fits, and is discarded after the replay.
@@ -378,7 +365,7 @@ impl<'a, 'b> Player<'a, 'b> {
             self.tail.append(requests, most);
         }
         if let Some((_, end)) = position {
-            self.tail.note_database(end, self.client.session().db);
+            self.tail.note_database(end, self.runner.db());
         }
     }
 
@@ -386,12 +373,15 @@ impl<'a, 'b> Player<'a, 'b> {
     fn prefetch(&mut self, input: &[u8]) {
         let Place::Member(member) = &self.place else { return };
         self.ahead.clear();
-        self.ahead.find(self.client.session().db, input, 0, |place| member.prefetch_slot(place));
-        member.prefetch_keys(self.ahead.places());
-    }
-
-    fn is_in_transaction(&mut self) -> bool {
-        self.client.session().transaction.is_some()
+        let is_ours =
+            |place: &quorate_keyspace::Place| !self.second.as_ref().is_some_and(|second| second.has(place.slot));
+        self.ahead.find(self.runner.db(), input, 0, |place| {
+            if is_ours(&place) {
+                member.prefetch_slot(place);
+            }
+        });
+        let places: SmallVec<[_; GROUP_REQUESTS]> = self.ahead.places().iter().copied().filter(is_ours).collect();
+        member.prefetch_keys(&places);
     }
 
     fn enter(&mut self) {
@@ -430,7 +420,7 @@ impl<'a, 'b> Player<'a, 'b> {
             self.enter();
         }
         (self.watch)().map_err(Trouble::Io)?;
-        self.now = self.storage.now();
+        self.runner.now = self.storage.now();
         if stops() { Err(Trouble::Stopping) } else { Ok(()) }
     }
 
@@ -438,14 +428,14 @@ impl<'a, 'b> Player<'a, 'b> {
         let words: Words<'_> = request.words().collect();
         if let Some(wrapped) = quorate_commands::file_only_request(&words) {
             return match Reader::new(wrapped, 0).next() {
-                Ok(Some(Item::Request(inner))) => self.run_words(&inner.words().collect::<Vec<_>>()),
+                Ok(Some(Item::Request(inner))) => self.run_words(&inner.words().collect::<Vec<_>>(), inner.bytes()),
                 _ => Ok(()),
             };
         }
-        self.run_words(&words)
+        self.run_words(&words, request.bytes())
     }
 
-    fn run_words(&mut self, words: &[&[u8]]) -> Result<(), Trouble> {
+    fn run_words(&mut self, words: &[&[u8]], request: &[u8]) -> Result<(), Trouble> {
         let args = Args::new(words);
         let command = match dispatch::resolve(args) {
             Ok(command) => command,
@@ -460,77 +450,33 @@ impl<'a, 'b> Player<'a, 'b> {
             && self.loaded.replication.is_some()
             && let Some(changed) = made_absolute(&command.full_name, words, arrived_at)
         {
-            return self.run_words(&Vec::from_iter(changed.iter().map(Vec::as_slice)));
+            let words = Vec::from_iter(changed.iter().map(Vec::as_slice));
+            let mut request = Vec::new();
+            quorate_resp::encode_request(&mut request, &words);
+            return self.run_words(&words, &request);
         }
-        self.run_command(command, words)
+        let is_taken = self.offer_to_second(command, words, request)?;
+        if is_taken { Ok(()) } else { self.runner.run(&mut self.place, command, words) }
     }
 
-    fn run_command(&mut self, command: &'static Command, words: &[&[u8]]) -> Result<(), Trouble> {
-        let args = Args::new(words);
-        let mut session = self.client.session();
-        if session.transaction.is_some() && !dispatch::runs_inside_multi(command) {
-            dispatch::queue(&mut self.local, &mut session, command, args);
-            session.out.clear();
-            return Ok(());
+    /// Returns whether the second thread takes a request. Otherwise this thread may run it now.
+    fn offer_to_second(&mut self, command: &Command, words: &[&[u8]], request: &[u8]) -> Result<bool, Trouble> {
+        let (Some(second), Place::Member(member)) = (&mut self.second, &mut self.place) else { return Ok(false) };
+        // A receipt touches no key, and precedes each write of a proxy.
+        if quorate_route::follows_record(words).is_some() {
+            return Ok(false);
         }
-        let needs_exclusive = dispatch::needs_exclusive(&session, command, args);
-        let key = words.get(1).filter(|_| command.has_one_key_first);
-        let key_place = key.map(|key| quorate_keyspace::Place::of(session.db, key));
-        let storage = self.storage;
-        let scope = &self.scope;
-        let own = &mut self.client;
-        let local = &mut self.local;
-        let now = self.now;
-        let origin = Origin::Replication;
-        let reply = &mut self.reply;
-        let mut call = |access: Access<'_, '_>| {
-            reply.clear();
-            let (client, session) = own.split();
-            Cx {
-                data: &storage.data,
-                client,
-                session,
-                access,
-                scope,
-                local: &mut *local,
-                net: None,
-                out: &mut *reply,
-                output_limit: usize::MAX,
-                now,
-                origin,
-                command,
-            }
-            .call_at(args, None, key_place);
-            std::mem::take(&mut local.after_command) == After::Again
-        };
-        let again = match &mut self.place {
-            Place::Exclusive(exclusive) => call(Access::Exclusive(exclusive)),
-            Place::Member(member) => {
-                let again = !needs_exclusive && call(Access::Active(member));
-                if needs_exclusive || again {
-                    member.leave();
-                    member.exclusively(|exclusive| call(Access::Exclusive(exclusive)));
-                    member.enter();
-                }
-                false
-            }
-        };
-        debug_assert!(!again, "a command with exclusive access never runs again");
-        self.local.flushed_databases.clear();
-        self.check_limits(command)
+        match confining_slot(command, Args::new(words), request) {
+            Some(slot) if !self.runner.is_in_transaction() => second.offer(member, self.runner.db(), slot, request),
+            _ => second.finish(member).map(|()| false),
+        }
     }
 
-    /// Redis ignores all errors in its file. But a member of a sync set vouches for each write up to its offset.
-    fn check_limits(&self, command: &Command) -> Result<(), Trouble> {
-        const ERRORS: [&str; 4] =
-            ["SELECT is not allowed", "DB index is out of range", "proto-max-bulk-len", "bit offset"];
-        if self.storage.commit_point.is_on()
-            && let Some(failure) = stream::of_reply(command, &self.reply, &[])
-            && ERRORS.iter().any(|error| failure.why.contains(error))
-        {
-            return Err(Trouble::BeyondLimit(failure.why));
+    fn await_second(&mut self) -> Result<(), Trouble> {
+        match (&mut self.second, &mut self.place) {
+            (Some(second), Place::Member(member)) => second.finish(member),
+            _ => Ok(()),
         }
-        Ok(())
     }
 }
 
