@@ -338,7 +338,8 @@ impl Cluster {
         let needs_successor = has_resigned || (stays_away && is_dispensable && self.have_most_voters_restarted());
         // Redis would serve the primary's data by now, so an absent rival gets no more time than that primary gives it.
         let has_waited = matches!(primary.health, Health::Failed { since } if now.since(since) >= WRITABLE_DELAY);
-        let is_overdue = has_resigned && has_waited && !primary.offset.is_zero();
+        let guards_last_copy = primary.offset.is_zero() && (self.config.is_durable || self.config.seeds > 0);
+        let is_overdue = has_resigned && has_waited && !guards_last_copy;
         let may_have_more_data = |rival: &Node| {
             if rival.is_heard() {
                 rival.is_fine() && rival.is_preparing()

@@ -98,6 +98,14 @@ fn an_empty_primary_does_not_wait_for_absent_replicas() {
 }
 
 #[test]
+fn the_replica_of_an_empty_primary_does_not_wait_for_an_absent_rival() {
+    use Step::*;
+    let steps = [Write, Pause(Duration::from_secs(1)), Stop(4), Kill(0), Stop(2), Stop(1), Kill(3)];
+    let starts = [Start(2), Start(0), Start(3), Start(4)];
+    assert_eq!(require_no_timeout(Strategy::Cluster, "save 3600 1", &[&steps[..], &starts].concat()).lost, 0);
+}
+
+#[test]
 fn a_former_primary_does_not_wait_for_a_successor_that_has_ended_without_files() {
     use Step::*;
     let pause = Pause(Duration::from_secs(2));
