@@ -47,7 +47,9 @@ pub struct Config {
     pub append_only: bool,
     /// `replica-refuse-empty-primary`: whether a replica may refuse a dataset that nobody has ordered.
     pub refuse_empty_primary: bool,
-    /// Set if a refusal ends when the primary has taken writes. The old values of a cache are wrong results from then on.
+    /// Whether the refusal of an emptied primary outlasts that primary's first writes.
+    pub keeps_refusing: bool,
+    /// Set if any refusal ends when the primary has taken writes. The old values of a cache are wrong results from then on.
     pub cache: Option<Cache>,
     /// Whether writes that our primary lacks are saved before its dataset replaces ours. A cache saves none.
     pub sets_aside: bool,
@@ -128,6 +130,7 @@ impl Default for Config {
             announced: true,
             append_only: false,
             refuse_empty_primary: true,
+            keeps_refusing: true,
             cache: None,
             sets_aside: false,
             planted: None,

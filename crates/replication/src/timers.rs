@@ -16,8 +16,8 @@ pub(crate) const RDB_ONLY_GRACE: Duration = Duration::from_secs(1);
 pub(crate) const HANDOVER_HANDSHAKE: Duration = Duration::from_secs(5);
 /// Time until the next attempt after a refused dataset. Each attempt costs the primary a snapshot.
 pub(crate) const REFUSED_RETRY: Duration = Duration::from_secs(10);
-/// The same for a cache, which may follow then. Meanwhile, Sentinels or a cluster can promote it instead.
-pub(crate) const CACHE_REFUSED_RETRY: Duration = Duration::from_secs(3);
+/// The same for a replica that may follow then. Meanwhile, Sentinels or a cluster can promote it instead.
+pub(crate) const FOLLOW_RETRY: Duration = Duration::from_secs(3);
 /// A stream that works for this long is a success, after which the pauses of [`trouble_pause`] start again.
 pub(crate) const STABLE_STREAM: Duration = Duration::from_secs(1);
 /// INFO truncates its times to seconds, so a process may seem one second older than it is.

@@ -147,17 +147,20 @@ fn a_replica_follows_an_old_snapshot_and_sets_its_further_writes_aside() {
 }
 
 #[test]
-fn the_replica_of_a_cache_follows_an_emptied_primary_that_has_new_keys() {
+fn replicas_set_their_data_aside_and_follow_an_emptied_primary_that_has_new_keys() {
     let mut primary = Server::start(&["--save", ""]);
-    let replica = Server::start(&["--save", ""]);
+    let replicas = [Server::start(&["--save", ""]), Server::start(&AOF)];
     let strict = Server::start(&["--save", "", "--replica-refuse-empty-primary", "yes"]);
-    follow(&replica, "REPLICAOF", &primary);
-    follow(&strict, "REPLICAOF", &primary);
-    assert_eq!(primary.ask("SET price old; WAIT 2 0"), "OK; 2");
+    for replica in replicas.iter().chain([&strict]) {
+        follow(replica, "REPLICAOF", &primary);
+    }
+    assert_eq!(primary.ask("SET price old; WAIT 3 0"), "OK; 3");
     primary.restart();
     primary.order("SET price new");
-    await_data("the replica has the new value", || replica.try_ask("GET price") == "new");
-    assert_eq!(files(&replica).len(), 1);
+    for replica in &replicas {
+        await_data("the replica has the new value", || replica.try_ask("GET price") == "new");
+        assert_eq!(files(replica).len(), 1);
+    }
     await_that("the other one refuses again", || strict.log().matches("Full resync refused").count() >= 2);
     assert_eq!(strict.ask("GET price"), "old");
 }

@@ -8,8 +8,8 @@
 //! | unknown | load | set aside, load | keep if the primary has lost its data in a restart |
 //!
 //! An offer of the process that we have followed counts as an automatic order, as in a chain of replicas. So do data that an
-//! operator has restored. A refused history stays refused until an order accepts it, however many keys it gains.
-//! Only a cache follows as soon as that history has writes.
+//! operator has restored. A refused history stays refused while it has no keys. With keys it is in service, so a replica that
+//! [may follow](may_follow_later) sets its data aside at the next offer.
 //!
 //! The decision is made after the first bytes of the snapshot, and before the first change to our dataset.
 
@@ -82,13 +82,19 @@ pub fn judge(case: &Replacement<'_>) -> Verdict {
     let may_refuse = case.config.refuse_empty_primary && case.ours > 0 && !is_ordered;
     if may_refuse && let Some(why) = refusal(case) {
         let is_outdated = case.refused.is_some() && case.theirs != Some(0);
-        return match case.config.cache {
-            Some(cache) if is_outdated && cache.sets_aside => Verdict::SetAside,
-            Some(_) if is_outdated => Verdict::Load,
-            _ => Verdict::Keep(why),
-        };
+        if !is_outdated || !may_follow_later(case.config, why) {
+            return Verdict::Keep(why);
+        }
+        if case.config.cache.is_some_and(|cache| cache.sets_aside) {
+            return Verdict::SetAside;
+        }
     }
     if case.config.sets_aside { Verdict::SetAside } else { Verdict::Load }
+}
+
+/// Whether a refusal can end without an order. Another dataset may be that of a stranger at the primary's address.
+pub(super) fn may_follow_later(config: &Config, why: RefusedOffer) -> bool {
+    config.cache.is_some() || (!config.keeps_refusing && why != RefusedOffer::Foreign)
 }
 
 /// The reason to keep our data if nobody has ordered this dataset.
@@ -184,6 +190,7 @@ mod tests {
         let cache = |refused, theirs, sets_aside| {
             verdict(Foreign, |case, config, _| {
                 config.cache = Some(crate::Cache { sets_aside });
+                config.sets_aside = false;
                 case.refused = refused;
                 case.theirs = Some(theirs);
             })
@@ -219,7 +226,21 @@ mod tests {
     }
 
     #[test]
-    fn new_writes_do_not_make_a_refused_history_acceptable() {
+    fn a_replica_with_files_follows_an_emptied_primary_that_has_keys_and_no_stranger() {
+        let again = |refused, theirs| {
+            verdict(Foreign, |case, config, _| {
+                config.keeps_refusing = false;
+                case.refused = Some(refused);
+                case.theirs = Some(theirs);
+            })
+        };
+        assert_eq!(again(RefusedOffer::Empty, 0), Keep(RefusedOffer::Empty));
+        assert_eq!([again(RefusedOffer::Empty, 1), again(RefusedOffer::StartedEmpty, 1)], [SetAside; 2]);
+        assert_eq!(again(RefusedOffer::Foreign, 1), Keep(RefusedOffer::Foreign));
+    }
+
+    #[test]
+    fn new_writes_do_not_end_a_refusal_that_the_operator_has_asked_for() {
         let grown = |why| {
             verdict(Diverged, |case, _, _| {
                 case.theirs = Some(200);

@@ -2,10 +2,11 @@
 
 use quorate_stdx::{Lineage, Order};
 
+use super::guard::may_follow_later;
 use super::{Output, PrimaryLink, Replacement, Replica, Stage, Turn, Verdict, judge};
 use crate::event::LinkEvent;
 use crate::replication::Cx;
-use crate::timers::{CACHE_REFUSED_RETRY, KEEP_ALIVE_PERIOD, REFUSED_RETRY};
+use crate::timers::{FOLLOW_RETRY, KEEP_ALIVE_PERIOD, REFUSED_RETRY};
 use crate::{LinkId, OrderedBy, Planted};
 
 /// `master_link_error` of a replica that waits for the Sentinels of its primary.
@@ -77,7 +78,7 @@ impl Replica {
                 if let Some(upstream) = &mut self.upstream {
                     upstream.on_refused(&offer, refused);
                 }
-                let pause = if cx.config.cache.is_some() { CACHE_REFUSED_RETRY } else { REFUSED_RETRY };
+                let pause = if may_follow_later(cx.config, refused) { FOLLOW_RETRY } else { REFUSED_RETRY };
                 self.link = PrimaryLink::Waiting { until: cx.now + pause };
                 Turn::Stay
             }

@@ -139,7 +139,8 @@ impl Audit {
         Ok(())
     }
 
-    /// A primary that is empty, or has started empty, replaces no other data unless an operator has ordered it.
+    /// An empty primary replaces no other data unless an operator has ordered it. With `replica-refuse-empty-primary yes`, nor
+    /// does one that has started empty.
     fn check_replacement(&self, host: usize, server: &Server) -> Result<(), String> {
         let own = &self.processes[host];
         let ours = server.keys();
@@ -152,7 +153,8 @@ impl Audit {
         if offer.keys == 0 && (own.heard.is_none() || has_restarted) {
             return Err(format!("it lets an empty primary wipe its {ours:?}"));
         }
-        if offer.started_empty && has_restarted {
+        let keeps_refusing = server.files().settings.replication.as_ref().is_none_or(|config| config.keeps_refusing);
+        if offer.started_empty && has_restarted && keeps_refusing {
             return Err(format!("it lets a primary that has started empty replace its {ours:?} by {}", offer.keys));
         }
         Ok(())

@@ -84,7 +84,7 @@ impl Swarm {
         world.env.pace = Pace { snapshot: duration(), transfer: duration(), load: duration(), ..Pace::QUICK };
         world.env.odds.failed_snapshot = world.pick(&[0, 0, 5]);
         world.env.odds.unapplied = world.pick(&[0, 0, 0, 30]);
-        let config = Config {
+        let mut config = Config {
             timeout: Duration::from_secs(world.pick(&[3, 4, 5, 6])),
             ping_period: Duration::from_secs(1),
             diskless: world.one_in(2),
@@ -93,9 +93,11 @@ impl Swarm {
             backlog_ttl: Duration::from_secs(world.pick(&[0, 2, 3600])),
             min_replicas: world.draw(2),
             max_lag: Duration::from_secs(2),
-            refuse_empty_primary: !world.one_in(8),
             ..Config::default()
         };
+        let strictness = world.draw(8);
+        config.refuse_empty_primary = strictness > 0;
+        config.keeps_refusing = strictness > 3;
         let settings = Settings {
             persistence: world.pick(&[Persistence::Snapshot, Persistence::Always]),
             backlog: world.pick(&[0, 6, 30, 600]),

@@ -21,7 +21,8 @@ pub fn of(config: &Config, member: Option<(ReplId, Option<ReplId>)>) -> Settings
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let diskless_delay = replication.diskless_sync_delay;
     let accepts_loss = member.is_some() && replication.accepts_loss;
-    let follows_as_cache = replication.refuse_empty_primary.is_none() && member.is_none() && !has_files(config);
+    let keeps_refusing = replication.refuse_empty_primary.is_some() || member.is_some();
+    let follows_as_cache = !keeps_refusing && !has_files(config);
     let announce_ip = match &replication.announce_ip {
         Some(ip) => Some(text(ip.as_bytes())),
         None if member.is_some() => sole_address(config),
@@ -53,6 +54,7 @@ pub fn of(config: &Config, member: Option<(ReplId, Option<ReplId>)>) -> Settings
         append_only: config.append_only.enabled,
         // The others may have gone on without our data. The sync set lets only its leader send a snapshot.
         refuse_empty_primary: replication.refuse_empty_primary != Some(false) && !accepts_loss,
+        keeps_refusing,
         cache: follows_as_cache.then_some(Cache { sets_aside: replication.set_aside }),
         sets_aside: sets_aside(config, member.is_some()),
         planted: None,
