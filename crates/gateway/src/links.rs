@@ -18,8 +18,7 @@ use crate::topology::Topology;
 pub const OWN: usize = 0;
 /// The stream of inquiries and their answers, which may be large.
 pub const INQUIRY_STREAM: u64 = u64::MAX;
-/// The stream of the link's feed, and of `Message::Forget`.
-pub const FEED_STREAM: u64 = u64::MAX - 1;
+pub use quorate_route::FEED_STREAM;
 /// The stream of messages about the link itself.
 pub const PING_STREAM: u64 = 0;
 
@@ -413,6 +412,13 @@ impl Links {
     pub(crate) fn is_usable(&self, index: usize) -> bool {
         let link = &self.outgoing[index];
         link.answers() && link.outbox.takes_requests()
+    }
+
+    /// The link to a node, if it works and a request of `len` bytes would overtake the large ones that wait there.
+    pub(crate) fn find_for_small(&self, target: &Target, len: usize) -> Option<usize> {
+        let index = self.find(target)?;
+        let link = &self.outgoing[index];
+        (link.answers() && link.outbox.lets_overtake(len)).then_some(index)
     }
 
     /// Finds the link to a node, and begins to open it if it is down.

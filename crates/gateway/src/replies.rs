@@ -149,7 +149,7 @@ impl<S: Session> Client<'_, S> {
         match std::mem::take(&mut self.front.task) {
             Task::Gather(gather) => self.sweep_gather(gather),
             Task::Scatter(scatter) => self.sweep_scattered(scatter),
-            Task::Batch(sent) if !self.links.is_usable(sent.guest.link) => self.on_silent_owner(sent),
+            Task::Batch(sent) if !self.links.outgoing[sent.guest.link].answers() => self.on_silent_owner(sent),
             task => self.front.task = task,
         }
         self.keep_listening();

@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Most bytes of a message in one frame.
 const PIECE: usize = 64 << 10;
+/// The stream of the link's feed, and of `Message::Forget`.
+pub const FEED_STREAM: u64 = u64::MAX - 1;
 const HEADER: usize = 12;
 const MORE: u32 = 1 << 31;
 /// Pieces of large messages that one call of [`Outbox::take`] returns.
@@ -24,6 +26,8 @@ pub struct Malformed;
 pub struct Outbox {
     /// Whole frames.
     ready: Vec<u8>,
+    /// Bytes of these that are whole messages of the feed.
+    ready_of_feed: usize,
     /// The streams with a large message.
     queues: BTreeMap<u64, Queue>,
     /// Bytes in `queues` that are not framed yet.
@@ -52,13 +56,24 @@ impl Outbox {
         self.len() >= Outbox::FULL_BYTES
     }
 
+    /// The largest message doesn't count, because the messages of other clients overtake it.
     pub fn takes_requests(&self) -> bool {
-        !self.is_behind_by(Outbox::FULL_BYTES)
+        !self.is_full() || self.len() - self.largest_len() < Outbox::FULL_BYTES
     }
 
-    /// Whether `bytes` or more are unsent. The largest message doesn't count, because the messages of other clients overtake it.
-    pub fn is_behind_by(&self, bytes: usize) -> bool {
-        self.len() >= bytes && self.len() - self.largest_len() >= bytes
+    /// Whether a message of `len` bytes would overtake all that make the link full.
+    pub fn lets_overtake(&self, len: usize) -> bool {
+        len <= PIECE && self.ready.len() < Outbox::FULL_BYTES
+    }
+
+    /// Whether `bytes` or more are unsent, without the largest message. Nor does the feed count, which takes any room at once.
+    pub fn has_replies_of(&self, bytes: usize) -> bool {
+        if self.len() < bytes {
+            return false;
+        }
+        let feed = self.queues.get(&FEED_STREAM);
+        let queued_of_feed = feed.map_or(0, |queue| queue.messages.iter().map(Vec::len).sum::<usize>() - queue.framed);
+        self.len().saturating_sub(self.ready_of_feed + queued_of_feed + self.largest_len()) >= bytes
     }
 
     /// Passes the frames to the other end of a link in memory.
@@ -77,6 +92,9 @@ impl Outbox {
         let len = self.ready.len() - start - HEADER;
         if len <= PIECE && !self.queues.contains_key(&stream) {
             self.ready[start..start + HEADER].copy_from_slice(&header(stream, len, false));
+            if stream == FEED_STREAM {
+                self.ready_of_feed += HEADER + len;
+            }
             return;
         }
         let message = self.take_message(start);
@@ -149,6 +167,7 @@ impl Outbox {
         out.clear();
         out.shrink_to(KEPT);
         std::mem::swap(out, &mut self.ready);
+        self.ready_of_feed = 0;
     }
 
     /// Frames one piece of the stream whose turn it is.
@@ -291,6 +310,23 @@ mod tests {
             Ok(())
         };
         assert_eq!(inbox.drain(keep), Ok(()));
+    }
+
+    #[test]
+    fn a_full_link_lets_small_messages_pass_and_the_feed_holds_no_reply_back() {
+        for len in [PIECE / 2, 2 * PIECE] {
+            let mut outbox = Outbox::default();
+            while outbox.takes_requests() {
+                outbox.send(FEED_STREAM, |out| out.resize(out.len() + len, 0));
+            }
+            assert_eq!(outbox.lets_overtake(100), len > PIECE);
+            assert!(!outbox.lets_overtake(PIECE + 1));
+            assert!(!outbox.has_replies_of(PIECE));
+            for stream in 0..8 {
+                outbox.send(stream, |out| out.resize(out.len() + len, 0));
+            }
+            assert!(outbox.has_replies_of(PIECE));
+        }
     }
 
     #[test]

@@ -43,7 +43,7 @@ pub use destination::{Destination, Needs, destination};
 pub use drain::{DRAIN_LIMIT, Drain, DrainPhase, Unanswered};
 pub use flow::{Admission, Flow, InFlight, Next, Settlement, Timing};
 pub use forwarder::{Decision, Effect, Forwarder, Sent};
-pub use frame::{Inbox, Malformed, Outbox, Unfinished};
+pub use frame::{FEED_STREAM, Inbox, Malformed, Outbox, Unfinished};
 pub use full_disk::FullDisk;
 pub use grant::{Grant, Grantor, Incarnation, Incarnations, WATCH_INTERVAL};
 pub use lateness::{Age, Lateness};
