@@ -134,6 +134,7 @@ fn send(cx: &mut Cx<'_, '_>, args: Args<'_>, is_sharded: bool) -> Outcome {
     }
     let count = cx.data.pubsub.publish_as(cx.data, source, is_sharded, args.at(1), args.at(2));
     pass_on(cx, args, is_sharded);
+    cx.session.has_published = true;
     cx.count(count)
 }
 

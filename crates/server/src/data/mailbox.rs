@@ -134,6 +134,8 @@ pub enum ThreadMessage {
     Sealed,
     /// The log has a new message for the feeds.
     Logged,
+    /// The queue of the cluster bus has room again.
+    Room,
     /// A gateway has given up its link with this key.
     ForgetLink(u64),
     /// The server stops. The thread drops this sender when it has closed its clients of the client port.

@@ -1,5 +1,6 @@
 //! Messages that clients get without a request: Pub/Sub, invalidations, MONITOR and maintenance notifications.
 
+pub mod bus_queue;
 pub mod maintenance;
 pub mod message_log;
 pub mod monitors;

@@ -29,6 +29,7 @@ enum Work {
     ShortScripts,
     LargeRename,
     LargeSet,
+    Messages,
 }
 
 impl Site {
@@ -44,7 +45,7 @@ impl Site {
             client = self.connect_plain(self.target(step, true)?)?;
         }
         let client = &mut client;
-        let work = step.choose(&[Pipe, ShortScripts, LargeRename, LargeSet]).unwrap_or(Pipe);
+        let work = step.choose(&[Pipe, ShortScripts, LargeRename, LargeSet, Messages]).unwrap_or(Pipe);
         self.note(format!("# Left out: a heavy client, {work:?}."));
         self.schedule_destruction(step, WORK_TIME)?;
         let piped = |number: usize| key(tag, &format!("piped{}", number % PIPE_KEYS));
@@ -55,6 +56,7 @@ impl Site {
             ShortScripts => self.pipe(client, PIPE_LEN, |number| {
                 words(format!("EVAL return(redis.call('INCR',KEYS[1])) 1 {}", piped(number)))
             })?,
+            Messages => self.pipe(client, PIPE_LEN, |number| words(format!("PUBLISH heavy {number}")))?,
             LargeRename => {
                 let rebuilt = key(tag, "rebuilt");
                 let value = "x".repeat(FIELD_LEN);

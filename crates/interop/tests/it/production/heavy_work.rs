@@ -1,6 +1,8 @@
-//! Large values at a healthy store.
+//! Heavy work at a healthy store.
 
-use quorate_interop::{Talk, await_data, await_that};
+use quorate_client::Client;
+use quorate_interop::{Talk, assert_in_time, await_data, await_that};
+use quorate_stdx::info::field;
 
 use super::Shop;
 
@@ -43,4 +45,65 @@ fn a_rename_copies_its_value_only_for_a_backup_and_each_member_keeps_the_backlog
     for host in hosts {
         assert!(shop.client_at(host, 6380).figure("repl_backlog_histlen") > 40_000_000);
     }
+}
+
+/// Sends a request `count` times, and returns the number of replies that are no errors.
+fn pipe(client: &mut Client, words: &[&str], count: usize) -> usize {
+    for _ in 0..count {
+        client.push(words);
+    }
+    if client.flush().is_err() {
+        return 0;
+    }
+    (0..count).filter(|_| client.receive().is_ok_and(|reply| reply.error().is_none())).count()
+}
+
+#[test]
+fn a_flood_of_messages_deposes_nobody_and_passes_the_bus_completely() {
+    const PUBLISHERS: usize = 20;
+    const PIPES: usize = 40;
+    const DEPTH: usize = 100;
+    let shop = Shop::unencrypted(126);
+    let [primary, replica, _] = shop.unencrypted_roles();
+    let text = "m".repeat(200);
+    let publish = || {
+        let mut client = shop.client_at(primary, 6379);
+        (0..PIPES).map(|_| pipe(&mut client, &["PUBLISH", "news", &text], DEPTH)).sum::<usize>()
+    };
+    let published: usize = std::thread::scope(|scope| {
+        let threads = Vec::from_iter((0..PUBLISHERS).map(|_| scope.spawn(publish)));
+        threads.into_iter().map(|thread| thread.join().unwrap()).sum()
+    });
+    assert_in_time!(shop.unencrypted_roles()[0] == primary, "the primary was replaced");
+    assert_in_time!(published == PUBLISHERS * PIPES * DEPTH, "only {published} messages were taken");
+    let mut node = shop.client_at(replica, 6380);
+    await_that("the replica has got each message from the bus", || {
+        field(&node.ask("CLUSTER INFO"), "cluster_stats_messages_publish_received") == Some(&published.to_string())
+    });
+}
+
+#[test]
+fn many_large_writes_enter_the_log_no_faster_than_the_members_commit() {
+    const WRITERS: usize = 50;
+    let shop = Shop::unencrypted(125);
+    let [primary, ..] = shop.unencrypted_roles();
+    let value = "v".repeat(1 << 20);
+    let write = || pipe(&mut shop.client_at(primary, 6379), &["SET", "large", &value], 2);
+    let mut node = shop.client_at(primary, 6380);
+    let mut most_uncommitted = 0;
+    let written: usize = std::thread::scope(|scope| {
+        let threads = Vec::from_iter((0..WRITERS).map(|_| scope.spawn(write)));
+        await_that("all writers have their replies", || {
+            let info = node.ask("INFO replication");
+            let offset = |name| field(&info, name).and_then(|text| text.parse::<u64>().ok());
+            if let (Some(end), Some(committed)) = (offset("master_repl_offset"), offset("sync_repl_committed_offset")) {
+                most_uncommitted = most_uncommitted.max(end.saturating_sub(committed));
+            }
+            threads.iter().all(|thread| thread.is_finished())
+        });
+        threads.into_iter().map(|thread| thread.join().unwrap()).sum()
+    });
+    assert_in_time!(shop.unencrypted_roles()[0] == primary, "the primary was replaced");
+    assert_in_time!(written == 2 * WRITERS, "only {written} writes were taken");
+    assert!(most_uncommitted < 12 << 20, "{most_uncommitted} bytes");
 }

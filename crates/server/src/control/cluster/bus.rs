@@ -1,7 +1,7 @@
 //! The bus thread reads and writes the sockets of the cluster bus. It decides nothing, and never blocks: another thread
 //! writes nodes.conf.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, Read as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token, Waker};
-use quorate_cluster::packet::{self, Packet};
+use quorate_cluster::packet::{self, Body, Packet};
 use quorate_cluster::{CloseReason, ExportNews, Input, LinkId, NodeId, NodesConf, Output, TransferId};
 use quorate_config::disk::is_out_of_space;
 use quorate_replication::primary;
@@ -48,6 +48,8 @@ pub struct Bus {
     listeners: Vec<TcpListener>,
     links: BTreeMap<Token, Peer>,
     tokens: HashMap<LinkId, Token>,
+    /// The links with messages that were not offered to the socket yet.
+    unflushed: BTreeSet<Token>,
     next_token: usize,
     next_inbound: u64,
     /// Results of name lookups, which run on threads of their own.
@@ -115,6 +117,7 @@ impl Bus {
             listeners,
             links: BTreeMap::new(),
             tokens: HashMap::new(),
+            unflushed: BTreeSet::new(),
             next_token: FIRST_LINK,
             next_inbound: 0,
             resolved,
@@ -152,6 +155,7 @@ impl Bus {
             self.tick();
             import::acknowledge(&server, Bus::node(&server), server.mono());
             self.drop_the_slow();
+            self.take_messages();
             self.perform();
         }
         self.send_last_packets();
@@ -163,11 +167,19 @@ impl Bus {
         loop {
             let node = Bus::node(&self.server);
             let is_saved = node.persisted.load(Ordering::Acquire) >= node.inner.lock().part.last_barrier();
+            self.take_messages();
             self.perform();
-            if is_saved || Instant::now() >= deadline {
+            if (is_saved && self.server.pubsub.bus_queue.is_empty()) || Instant::now() >= deadline {
                 return;
             }
             std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    /// Gives the machine the next messages of our clients.
+    fn take_messages(&mut self) {
+        for published in self.server.pubsub.bus_queue.take_portion(&self.server) {
+            self.hand(Input::Publish(published));
         }
     }
 
@@ -186,6 +198,9 @@ impl Bus {
     }
 
     fn timeout(&self) -> Duration {
+        if !self.server.pubsub.bus_queue.is_empty() {
+            return Duration::ZERO;
+        }
         let inner = Bus::node(&self.server).inner.lock();
         let now = self.server.mono();
         inner.part.machine().poll_timeout().map_or(LONGEST_SLEEP, |(at, _)| at.since(now).min(LONGEST_SLEEP))
@@ -204,7 +219,12 @@ impl Bus {
     /// nodes.conf is written once for all of them.
     fn hand(&mut self, input: Input) {
         let mut inner = Bus::node(&self.server).inner.lock();
-        if matches!(input, Input::Received { .. } | Input::Closed { .. }) {
+        let needs_status = match &input {
+            Input::Received { packet, .. } => !matches!(packet.body, Body::Publish(_)),
+            Input::Closed { .. } => true,
+            _ => false,
+        };
+        if needs_status {
             status::tell(&self.server, &mut inner);
         }
         inner.handle(self.server.now(), input);
@@ -221,8 +241,13 @@ impl Bus {
             }
             let output = inner.part.next_for_bus(node.persisted.load(Ordering::Acquire));
             drop(inner);
-            let Some(output) = output else { break };
-            self.perform_one(output);
+            if let Some(output) = output {
+                self.perform_one(output);
+            } else if let Some(token) = self.unflushed.pop_first() {
+                self.flush(token);
+            } else {
+                break;
+            }
         }
         if Bus::node(&self.server).has_tasks(&self.server) {
             self.server.control.wake();
@@ -333,7 +358,12 @@ impl Bus {
             log::warning("Freeing outbound cluster link: its output is above cluster-link-sendbuf-limit");
             return self.close(token, CloseReason::Unreachable);
         }
-        self.flush(token);
+        // Messages share a system call, unless they could reach a limit together that the socket keeps them from.
+        if matches!(packet.body, Body::Publish(_)) && limit == 0 {
+            self.unflushed.insert(token);
+        } else {
+            self.flush(token);
+        }
     }
 
     /// Writes as much as the socket takes, and records the size of the rest.

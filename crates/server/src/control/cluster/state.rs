@@ -151,7 +151,10 @@ impl Node {
     /// Sends a client's message to the nodes of the cluster, or only to those of our shard.
     pub fn publish(&self, data: &Data, sharded: bool, channel: &[u8], message: &[u8]) {
         let published = Published { sharded, channel: channel.to_vec(), message: message.to_vec() };
-        self.submit(data, Input::Publish(published));
+        let is_first = data.pubsub.bus_queue.push(published);
+        if is_first {
+            self.wake();
+        }
     }
 
     pub fn submit(&self, data: &Data, input: Input) {

@@ -310,6 +310,8 @@ pub struct Session {
     pub input: Vec<u8>,
     /// More input is in the inbox of the owning thread, and none of it was run.
     pub has_input_in_inbox: bool,
+    /// It has sent a message, so its requests wait while the cluster bus is behind.
+    pub has_published: bool,
     /// The last input ended within a long argument, or was long itself. So the next one is read at once, not in pieces.
     pub sends_long_requests: bool,
     pub parser: RequestParser,
@@ -437,6 +439,7 @@ impl Session {
             active_at: now,
             input: Vec::new(),
             has_input_in_inbox: false,
+            has_published: false,
             sends_long_requests: false,
             parser: RequestParser::default(),
             out: Vec::new(),

@@ -392,7 +392,8 @@ impl Worker {
             ThreadMessage::Observe(_)
             | ThreadMessage::ResetStatistics
             | ThreadMessage::Sealed
-            | ThreadMessage::Logged => {}
+            | ThreadMessage::Logged
+            | ThreadMessage::Room => {}
             ThreadMessage::ForgetLink(key) => self.thread.net.links.forget_incoming(key),
             ThreadMessage::Durable => self.release_held_replies(),
             ThreadMessage::Turn { client, turn } => self.retry_postponed(client, turn),

@@ -43,6 +43,7 @@ pub struct PubSub {
     unlogged_at: AtomicU64,
     /// This process has got the stream of a primary, so its log doesn't come from its files alone.
     pub has_followed: AtomicBool,
+    pub bus_queue: super::bus_queue::BusQueue,
 }
 
 /// The subscribers of one name.

@@ -40,6 +40,7 @@ pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>
                 && let Some(trial) = &mut cx.local.trial
             {
                 let count = trial.held_back.publish(cx.data, args, is_sharded);
+                cx.session.has_published = true;
                 cx.reply().count(count);
                 Verdict::Done
             } else {

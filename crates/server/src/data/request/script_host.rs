@@ -424,6 +424,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
 
     fn publish_later(&mut self, args: Args<'_>, is_sharded: bool, reply: &mut Vec<u8>) {
         let count = self.state.held_back.publish(self.data, args, is_sharded);
+        self.session.has_published = true;
         if !self.data.is_clustered {
             self.local.effects.force();
         }

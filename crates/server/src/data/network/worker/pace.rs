@@ -26,7 +26,7 @@ impl Worker {
     /// The same before the first request. A guest never returns that one, so that each batch makes progress.
     #[inline(never)]
     pub(super) fn pace_first(&mut self, client: &Arc<Client>, input_len: usize) -> bool {
-        if input_len > 0 && self.defer_share(client) {
+        if input_len > 0 && self.defer_share(client, input_len) {
             return true;
         }
         let is_guest = self.thread.presence.session(client).guest().is_some();

@@ -3,14 +3,21 @@
 //! A client that has used its share is *unfinished*. Its further requests stay in its buffer and its socket until the next turn, or
 //! until its held replies are sent. So with durable writes, it has at most one share in the log ahead of other writes.
 //!
-//! With a profile, a client also waits while the replies to many others have not left. None of these is large enough to be evicted,
-//! but together they could exceed `memory-limit`.
+//! With a profile, many shares together are bounded too. A client waits before its share in these cases:
+//!
+//! - The replies to many others have not left. None is large enough to be evicted, but together they could exceed `memory-limit`.
+//! - Its input is large, and the members have yet to commit much of the log. All later writes would wait for that.
+//! - It publishes, and the cluster bus is behind with earlier messages.
 
 use std::sync::Arc;
 
 use crate::data::clients::client::{Blocked, Client, Kind, PeerSide, Session};
 use crate::data::forward::links::Links;
-use crate::data::network::worker::Worker;
+use crate::data::network::thread::Thread;
+use crate::data::network::worker::{READ_BYTES, Worker};
+use crate::data::published::Role;
+use crate::data::request::call::Local;
+use crate::data::state::Data;
 
 /// A share ends after two laps of this length. With only one, a thread that loses its processor would split short pipelines, too.
 const LAP_NANOS: u64 = 2_500_000;
@@ -24,6 +31,8 @@ const READ_BYTES_MAX: usize = 1 << 20;
 const MOST_PARTS: usize = 16;
 /// Clients wait once their buffers have grown by this many bytes in one turn. A guest also waits while its link has this much unsent.
 const BACKLOG_BYTES: usize = 2 << 20;
+/// An input of at least [`READ_BYTES`] waits while more of the log than this is not committed.
+const UNCOMMITTED_BYTES: u64 = 8 << 20;
 
 /// The time of the client that is being served. Its clock is the duration of the thread's commands.
 #[derive(Default)]
@@ -94,13 +103,29 @@ impl Worker {
         self.try_end_share(client, PeerSide::Open)
     }
 
-    /// Returns whether a client must wait before its first request, until other replies have left.
+    /// Returns whether a client must wait before its first request. Its input has `input_len` bytes.
     #[inline]
-    pub(super) fn defer_share(&mut self, client: &Arc<Client>) -> bool {
-        let has_room = self.has_room_for_share();
+    pub(super) fn defer_share(&mut self, client: &Arc<Client>, input_len: usize) -> bool {
+        let lacks_room = !self.has_room_for_share() || self.awaits_room(client, input_len);
+        let is_blocked = self.thread.presence.session(client).blocked.is_some();
+        lacks_room && !is_blocked && self.try_end_share(client, PeerSide::Open)
+    }
+
+    /// Whether the work of earlier shares must get further first. The thread is woken when it has.
+    #[inline]
+    fn awaits_room(&mut self, client: &Client, input_len: usize) -> bool {
+        let Thread { data, presence, local, net, .. } = &mut self.thread;
+        let session = presence.session(client);
+        let awaits_bus = session.has_published && data.pubsub.bus_queue.is_full();
+        let awaits_commit = input_len >= READ_BYTES && awaits_commit(data, local);
+        awaits_bus || awaits_commit || awaits_link(&net.links, &session)
+    }
+
+    fn may_go_on(&mut self, client: &Client) -> bool {
+        let isolates_clients = self.thread.local.published.isolates_clients;
         let session = self.thread.presence.session(client);
-        let lacks_room = !has_room || awaits_link(&self.thread.net.links, &session);
-        lacks_room && session.blocked.is_none() && self.try_end_share(client, PeerSide::Open)
+        let input_len = session.input.len();
+        !is_held(&session) && !(isolates_clients && self.awaits_room(client, input_len))
     }
 
     /// Leaves a client until a later turn. Returns false for the connection of another node, which many clients may wait for.
@@ -131,11 +156,11 @@ impl Worker {
             if !self.thread.net.clients.contains(client.id) {
                 continue;
             }
-            let mut session = self.thread.presence.session(&client);
-            if is_held(&session) || awaits_link(&self.thread.net.links, &session) {
+            if !self.may_go_on(&client) {
                 self.unfinished.clients.push(client);
                 continue;
             }
+            let mut session = self.thread.presence.session(&client);
             let Some(side) = session.unfinished.take() else { continue };
             if session.is_set_aside {
                 continue;
@@ -159,20 +184,33 @@ impl Worker {
     /// Decides at the end of a turn whether the thread may sleep.
     #[cold]
     pub(super) fn note_ready_clients(&mut self) {
-        let presence = &mut self.thread.presence;
-        let Unfinished { clients, is_any_ready, .. } = &mut self.unfinished;
+        let mut clients = std::mem::take(&mut self.unfinished.clients);
         clients.retain(|client| self.thread.net.clients.contains(client.id));
-        *is_any_ready = clients.iter().any(|client| {
-            let session = presence.session(client);
-            !is_held(&session) && !awaits_link(&self.thread.net.links, &session)
-        });
+        self.unfinished.is_any_ready = clients.iter().any(|client| self.may_go_on(client));
+        self.unfinished.clients = clients;
     }
+}
+
+/// Whether much of the log is not committed. A request that would be refused doesn't wait for that.
+#[cold]
+fn awaits_commit(data: &Data, local: &Local) -> bool {
+    let commit_point = &data.commit_point;
+    let is_behind = || {
+        let committed = commit_point.committed_offset();
+        committed.is_some_and(|upto| data.replog.end().0.saturating_sub(upto.0) > UNCOMMITTED_BYTES)
+    };
+    if !commit_point.is_on() || local.published.role != Role::Primary || !is_behind() {
+        return false;
+    }
+    commit_point.add_waiting_worker(local.worker);
+    // A commit may have come before this thread was on the list.
+    is_behind() && commit_point.refusal(data).is_none() && commit_point.missing_copy(data).is_none()
 }
 
 /// Whether this is a guest whose link has many earlier replies to send.
 fn awaits_link(links: &Links, session: &Session) -> bool {
     let link = session.guest().and_then(|guest| links.incoming.get(&guest.link));
-    link.is_some_and(|link| link.wire.outbox.is_behind_by(BACKLOG_BYTES))
+    link.is_some_and(|link| link.wire.outbox.has_replies_of(BACKLOG_BYTES))
 }
 
 pub(super) fn is_held(session: &Session) -> bool {
