@@ -36,7 +36,7 @@ directives! {
     pub password: Option<Secret> = None,
         text("masterauth").also(&["primaryauth"]).is(Flags::SENSITIVE).takes("password");
 
-    /// Keep the data if the primary is empty or has another dataset. Set `yes` yourself to keep them also when an emptied primary has new keys.
+    /// Keep the data if the primary is empty or has another dataset. An emptied primary with new keys is refused only if you set `yes`.
     ///
     /// `None` until it is set, which shows as `yes`.
     pub refuse_empty_primary: Option<bool> = None,

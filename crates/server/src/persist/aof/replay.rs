@@ -272,13 +272,12 @@ impl<'a, 'b> Player<'a, 'b> {
             if count.is_multiple_of(GROUP_REQUESTS as u64) {
                 self.prefetch(reader.input().buffer());
             }
+            let in_transaction = self.runner.is_in_transaction();
             let item = match reader.next() {
                 Ok(Some(item)) => item,
-                Ok(None) if self.runner.is_in_transaction() => {
-                    return Err(Trouble::Truncated { valid, in_transaction: true });
-                }
+                Ok(None) if in_transaction => return Err(Trouble::Truncated { valid, in_transaction }),
                 Ok(None) => return Ok(()),
-                Err(error) => return Err(Trouble::of(error, valid, self.runner.is_in_transaction())),
+                Err(error) => return Err(Trouble::of(error, valid, in_transaction)),
             };
             if !is_base && let Some(verifier) = &mut self.verifier {
                 verifier.add(item);

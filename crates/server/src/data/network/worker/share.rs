@@ -125,7 +125,8 @@ impl Worker {
         let isolates_clients = self.thread.local.published.isolates_clients;
         let session = self.thread.presence.session(client);
         let input_len = session.input.len();
-        !is_held(&session) && !(isolates_clients && self.awaits_room(client, input_len))
+        let must_wait = is_held(&session) || (isolates_clients && self.awaits_room(client, input_len));
+        !must_wait
     }
 
     /// Leaves a client until a later turn. Returns false for the connection of another node, which many clients may wait for.
