@@ -8,6 +8,9 @@ use crate::host::{Audience, Gateway, Host};
 use crate::links::{FEED_STREAM, Links, OWN};
 use crate::subscribing::Push;
 
+/// A turn writes about this many messages to subscribers, and each of them counts once more for each KiB.
+const TURN_DELIVERIES: usize = 20_000;
+
 impl Links {
     fn primaries_with_feeds(&self) -> Primaries {
         let mut primaries =
@@ -48,9 +51,19 @@ impl<H: Host> Gateway<'_, H> {
     }
 
     pub(crate) fn on_feed_reply(&mut self, link: usize, reply: Reply) {
+        self.host.links().pending_feeds.push(link, reply);
+        self.take_pending_feeds();
+    }
+
+    /// Delivers the share of this turn.
+    pub(crate) fn take_pending_feeds(&mut self) {
         let now = self.host.now().mono;
-        self.host.links().feed_receiver.on_reply(now, link, reply);
-        self.perform_feed_outputs();
+        while self.host.links().deliveries < TURN_DELIVERIES || self.host.links().pending_feeds.is_full() {
+            let links = self.host.links();
+            let Some((link, reply)) = links.pending_feeds.take_part() else { return };
+            links.feed_receiver.on_reply(now, link, reply);
+            self.perform_feed_outputs();
+        }
     }
 
     pub(crate) fn perform_feed_outputs(&mut self) {
@@ -85,6 +98,7 @@ impl<H: Host> Gateway<'_, H> {
     /// The message is committed, so it waits for nothing at this node.
     fn deliver(&mut self, logged: &LoggedMessage, barrier: u64) {
         for Audience { pattern, clients } in self.host.audiences(logged) {
+            self.host.links().deliveries += clients.len() * (1 + logged.payload.len() / 1024);
             for id in clients {
                 self.host.serve_client(id, |client| client.write_message(Push::of(logged, pattern.as_deref())));
             }

@@ -144,6 +144,9 @@ pub struct Links {
     /// Those whose request changes their subscriptions.
     pub(crate) changing_subscribers: BTreeSet<ClientId>,
     pub(crate) feed_receiver: feed::Receiver,
+    pub(crate) pending_feeds: feed::Pending,
+    /// The messages that this turn has written to subscribers, as `feeds.rs` counts them.
+    pub(crate) deliveries: usize,
 
     pub topology: Topology,
     /// Only a proxy has layouts.
@@ -524,7 +527,8 @@ impl Links {
     pub fn timeout(&self, now: Mono) -> Duration {
         let has_ready = !self.ready_fronts.is_empty() || !self.returning_waiters.is_empty();
         let has_fronts = has_ready || !self.resumed_fronts.is_empty();
-        if has_fronts || self.has_link_changed || self.topology.have_keys_moved || !self.actions.is_empty() {
+        let has_work = has_fronts || !self.actions.is_empty() || !self.pending_feeds.is_empty();
+        if has_work || self.has_link_changed || self.topology.have_keys_moved {
             return Duration::ZERO;
         }
         let asks_again = self.forwarder.poll_timeout().is_some() || self.feed_receiver.poll_timeout().is_some();

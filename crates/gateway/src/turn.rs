@@ -133,6 +133,10 @@ impl<H: Host> Gateway<'_, H> {
                 }
             });
         }
+        if !self.host.links().pending_feeds.is_empty() {
+            self.take_pending_feeds();
+        }
+        self.host.links().deliveries = 0;
         if self.host.links().feed_receiver.is_on() {
             self.run_feed_receiver();
         }

@@ -6,12 +6,14 @@
 //!
 //! A *barrier* travels through all feeds behind the messages that were logged before it. A change of subscriptions takes effect there.
 
+mod pending;
 mod receiver;
 mod record;
 mod sender;
 #[cfg(test)]
 mod tests;
 
+pub use pending::Pending;
 use quorate_stdx::{Offset, wire};
 pub use receiver::{Output, Primaries, Receiver};
 pub use record::{Excerpt, RecordWriter, is_stored_record, read_messages};
