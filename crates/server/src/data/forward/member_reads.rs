@@ -22,6 +22,8 @@ use crate::data::table::{Command, Runner, table};
 
 /// A command that may walk through more elements runs at the primary. Here it would delay the acknowledgements of all writes.
 const MOST_ELEMENTS: usize = 10_000;
+/// So does one whose reply grows beyond this many bytes on the way.
+const MOST_REPLY_BYTES: usize = 1 << 20;
 
 /// Returns false, with nothing done, if the request must take the usual way. `place` is that of its first argument.
 #[inline]
@@ -98,10 +100,16 @@ fn run_if_covered(
     let started_at = local.last_command_ended_at.take().unwrap_or_else(|| local.ticker.now());
     let origin = Origin::Client;
     let output_limit = output_limit::of(&local.published, &session);
-    let job = Job { spec, run, args, db, protocol: session.protocol, origin, output_limit };
     let start = session.out.len();
+    let own_limit = if walks_values { start + MOST_REPLY_BYTES } else { usize::MAX };
+    let job =
+        Job { spec, run, args, db, protocol: session.protocol, origin, output_limit: output_limit.min(own_limit) };
     let end = call::run_data(&mut view, local, &job, &mut session.out);
     view.end();
+    if session.out.len() > own_limit {
+        session.out.truncate(start);
+        return false;
+    }
 
     session.command_count += 1;
     session.last_command = Some(command);
