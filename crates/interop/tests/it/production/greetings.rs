@@ -26,6 +26,8 @@ fn each_way_in_reports_the_version_of_the_directive() {
             && proxied.ask_words(&script) == "7.2.4"
             && direct.iter_mut().all(|client| reports(client, "7.2.4"))
     });
+    // A new proxy may hear any host first.
+    await_that("all hosts have the setting", || (1..=3).all(|host| reports(&mut shop.client_at(host, 6380), "7.2.4")));
     // A library reads the version only once, so the first client of a new proxy must get it too.
     let later = shop.proxy("");
     assert!(reports(&mut later.log_in(&shop.password()), "7.2.4"));
