@@ -93,8 +93,10 @@ pub fn judge(case: &Replacement<'_>) -> Verdict {
 }
 
 /// Whether a refusal can end without an order. Another dataset may be that of a stranger at the primary's address.
+/// So may one that has started empty, and therefore no files are replaced without a copy.
 pub(super) fn may_follow_later(config: &Config, why: RefusedOffer) -> bool {
-    config.cache.is_some() || (!config.keeps_refusing && why != RefusedOffer::Foreign)
+    let is_emptied = why != RefusedOffer::Foreign;
+    config.cache.is_some() || (is_emptied && config.sets_aside && !config.keeps_refusing)
 }
 
 /// The reason to keep our data if nobody has ordered this dataset.
@@ -237,6 +239,12 @@ mod tests {
         assert_eq!(again(RefusedOffer::Empty, 0), Keep(RefusedOffer::Empty));
         assert_eq!([again(RefusedOffer::Empty, 1), again(RefusedOffer::StartedEmpty, 1)], [SetAside; 2]);
         assert_eq!(again(RefusedOffer::Foreign, 1), Keep(RefusedOffer::Foreign));
+        let without_set_aside = verdict(Foreign, |case, config, _| {
+            config.keeps_refusing = false;
+            config.sets_aside = false;
+            case.refused = Some(RefusedOffer::Empty);
+        });
+        assert_eq!(without_set_aside, Keep(RefusedOffer::StartedEmpty));
     }
 
     #[test]

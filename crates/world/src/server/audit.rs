@@ -139,8 +139,8 @@ impl Audit {
         Ok(())
     }
 
-    /// An empty primary replaces no other data unless an operator has ordered it. With `replica-refuse-empty-primary yes`, nor
-    /// does one that has started empty.
+    /// An empty primary replaces no other data unless an operator has ordered it. Nor does one that has started empty,
+    /// unless these data are set aside and the operator has not asked for the refusal.
     fn check_replacement(&self, host: usize, server: &Server) -> Result<(), String> {
         let own = &self.processes[host];
         let ours = server.keys();
@@ -153,7 +153,8 @@ impl Audit {
         if offer.keys == 0 && (own.heard.is_none() || has_restarted) {
             return Err(format!("it lets an empty primary wipe its {ours:?}"));
         }
-        let keeps_refusing = server.files().settings.replication.as_ref().is_none_or(|config| config.keeps_refusing);
+        let config = server.files().settings.replication.as_ref();
+        let keeps_refusing = config.is_none_or(|config| config.keeps_refusing || !config.sets_aside);
         if offer.started_empty && has_restarted && keeps_refusing {
             return Err(format!("it lets a primary that has started empty replace its {ours:?} by {}", offer.keys));
         }
