@@ -197,9 +197,14 @@ impl Cluster {
         !self.status.has_data && !has_own_files && replica.has_saved_keys
     }
 
-    /// Whether this primary waits for a replica without a limit. Redis never does, so it takes a setting that Redis lacks.
+    /// Whether a shard with an empty primary waits for an absent replica. Redis never does, so it takes a setting that Redis lacks.
+    fn awaits_last_copy(&self) -> bool {
+        self.config.is_durable || self.config.seeds > 0
+    }
+
+    /// Whether this primary waits for a replica without a limit.
     fn is_indispensable(&self, replica: &Node) -> bool {
-        self.may_be_last_copy(replica) && (self.config.is_durable || self.config.seeds > 0)
+        self.may_be_last_copy(replica) && self.awaits_last_copy()
     }
 
     /// `waits_until` is the end of the limited waits.
@@ -338,7 +343,7 @@ impl Cluster {
         let needs_successor = has_resigned || (stays_away && is_dispensable && self.have_most_voters_restarted());
         // Redis would serve the primary's data by now, so an absent rival gets no more time than that primary gives it.
         let has_waited = matches!(primary.health, Health::Failed { since } if now.since(since) >= WRITABLE_DELAY);
-        let guards_last_copy = primary.offset.is_zero() && (self.config.is_durable || self.config.seeds > 0);
+        let guards_last_copy = primary.offset.is_zero() && self.awaits_last_copy();
         let is_overdue = has_resigned && has_waited && !guards_last_copy;
         let may_have_more_data = |rival: &Node| {
             if rival.is_heard() {
