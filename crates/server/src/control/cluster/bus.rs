@@ -358,7 +358,7 @@ impl Bus {
             log::warning("Freeing outbound cluster link: its output is above cluster-link-sendbuf-limit");
             return self.close(token, CloseReason::Unreachable);
         }
-        // Messages share a system call, unless they could reach a limit together that the socket keeps them from.
+        // Messages share a system call. With a limit they don't, because a portion alone could exceed it.
         if matches!(packet.body, Body::Publish(_)) && limit == 0 {
             self.unflushed.insert(token);
         } else {
