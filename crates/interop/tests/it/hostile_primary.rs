@@ -128,3 +128,34 @@ fn a_snapshot_that_arrives_during_a_promotion_takes_no_later_write() {
         }
     });
 }
+
+#[test]
+fn a_promotion_that_waits_for_exclusive_access_behind_a_load_loses_no_write() {
+    const SLOW_READ: &str =
+        "local last = os.clock() + 0.5 redis.log(redis.LOG_WARNING, ARGV[1]) while os.clock() < last do end";
+    let options = ["--repl-diskless-load", "swapdb", "--replica-read-only", "no", "--enable-debug-command", "yes"];
+    let server = Server::start(&[&options[..], &["--network-threads", "2"]].concat());
+    let mut client = server.connect();
+    // The slow read keeps the load waiting. It must run on the other thread than the promotion, which is true for some readers.
+    for (round, mut reader) in [(); 4].map(|()| server.wire()).into_iter().enumerate() {
+        let (told, hears) = channel();
+        let primary = fake::primary(move |words, caller| {
+            let (sends_snapshot, order) = channel();
+            if words[0] == "PSYNC" && told.send(sends_snapshot).is_ok() && order.recv_timeout(TIMEOUT) == Ok(()) {
+                caller.send(sized(EMPTY_SNAPSHOT, b""));
+            }
+        });
+        client.order(&format!("FLUSHALL; REPLICAOF 127.0.0.1 {}", primary.port()));
+        let sends_snapshot = hears.recv_timeout(TIMEOUT).unwrap();
+        reader.say(&format!("EVAL_RO '{SLOW_READ}' 1 other slow-read-{round}"));
+        server.await_log(&format!("slow-read-{round}"));
+        sends_snapshot.send(()).unwrap();
+        await_that("the load is about to begin", || server.log().matches("beside the current").count() > round);
+        let replies = client.ask("MULTI; DEBUG SLEEP 0.2; REPLICAOF NO ONE; SET order paid; EXEC");
+        reader.expect("$-1\r\n");
+        await_that("the server leads", || client.ask("REPLICAOF NO ONE") == "OK" && client.figure("loading") == 0);
+        if replies.ends_with("[OK OK OK]") {
+            assert_eq!(client.ask("GET order"), "paid", "round {round}");
+        }
+    }
+}

@@ -424,6 +424,12 @@ impl Published {
         self.role == Role::Primary && self.loading == Loading::No && !follows
     }
 
+    /// Whether a gateway would send a request to the same node in both states.
+    pub fn routes_as(&self, other: &Published) -> bool {
+        let map_of = |state: &Published| state.cluster.as_ref().map(|routing| Arc::as_ptr(&routing.map));
+        self.leads() == other.leads() && self.handover == other.handover && map_of(self) == map_of(other)
+    }
+
     /// Whether the source of an import or a journal decides which keys expire or are evicted, or no disk has room for that.
     pub fn keeps_keys(&self) -> bool {
         self.imports || self.is_standby || self.disk_room.stops_writes()

@@ -384,13 +384,15 @@ fn load_beside(
     };
     builder.exclusively(|fresh| {
         member.exclusively(|exclusive| {
+            // A promotion may have come since the machine has accepted the snapshot.
+            let loaded = loaded.and_then(|loaded| job.check_link().map(|()| loaded));
             if let Ok(Some(_)) = loaded {
                 exclusive.exchange(fresh);
             }
             end_loading(server);
-        });
-    });
-    loaded
+            loaded
+        })
+    })
 }
 
 /// Loads a snapshot while it arrives, and checks that it ends where it should.

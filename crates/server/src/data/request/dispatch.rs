@@ -74,6 +74,7 @@ pub fn resolved(thread: &mut Thread, client: &Arc<Client>, request: Request<'_>)
     }
     let room = local.make_room(data, locker, scope);
     local.is_out_of_memory = room == Room::None;
+    let was_asking = session.routing.asking;
     let if_present = match admit(data, client, local, &mut session, command, args) {
         Ok(if_present) => if_present,
         Err(step) => {
@@ -103,13 +104,7 @@ pub fn resolved(thread: &mut Thread, client: &Arc<Client>, request: Request<'_>)
             return Step::Postponed;
         }
     }
-    let has_run = run_exclusively(thread, client, request);
-    if !has_run {
-        let mut session = thread.presence.session(client);
-        refuse(&mut thread.local, &mut session, Some(command), &thread.data.scripts.busy_error());
-    }
-    let after = std::mem::take(&mut thread.local.after_command);
-    if after == After::Again { Step::Postponed } else { Step::Done }
+    run_exclusively(thread, client, request, was_asking)
 }
 
 /// Sends a request through the gates. Returns whether it may run only if its keys are here. A request that may not run
@@ -208,25 +203,47 @@ fn kept_by_busy_script(data: &Data, command: &Command, args: Args<'_>) -> Option
     Some(data.scripts.busy_error())
 }
 
-/// Runs a command with exclusive access. Returns false if a busy script is in the way.
-fn run_exclusively(thread: &mut Thread, client: &Arc<Client>, request: Request<'_>) -> bool {
-    let ends_scripts = ends_scripts(&thread.data, request.command, request.args);
+/// Runs a command with exclusive access. `was_asking` is the client's ASKING flag from before the gates.
+///
+/// Other threads may publish a new state during the wait for that access. The request must then pass its checks again.
+fn run_exclusively(thread: &mut Thread, client: &Arc<Client>, request: Request<'_>, was_asking: bool) -> Step {
+    let Request { command, args, .. } = request;
+    let ends_scripts = ends_scripts(&thread.data, command, args);
     if ends_scripts {
         thread.data.scripts.end_all();
     }
     let on_busy = if ends_scripts { OnBusyScript::Wait } else { OnBusyScript::GiveUp };
-    let ran = thread.exclusively(on_busy, |parts, everyone| {
+    let checked_state = Arc::clone(&thread.local.published);
+    let mut must_be_routed_again = false;
+    let step = thread.exclusively(on_busy, |parts, everyone| {
         let (mut session, exclusive) = everyone.split(client);
-        // The server may have become a standby since the request passed the gates.
-        if parts.local.published.is_standby
-            && gates::changes_standby(parts.data, &session, request.command, request.args)
-        {
-            refuse(parts.local, &mut session, Some(request.command), &gates::STANDBY);
-            return;
+        let mut access = Access::Exclusive(exclusive);
+        if !Arc::ptr_eq(&checked_state, &parts.local.published) {
+            // The gates trust the gateway's choice of this node.
+            if session.plain.is_some() && !checked_state.routes_as(&parts.local.published) {
+                session.command_count -= 1;
+                must_be_routed_again = true;
+                return Step::Postponed;
+            }
+            session.routing.asking = was_asking;
+            if let Err(step) = admit(parts.data, client, parts.local, &mut session, command, args) {
+                if step == Step::Done && command.spec.special == Special::Exec {
+                    forget_watched(&mut session, &mut access, parts.scope);
+                }
+                return step;
+            }
         }
-        run(parts, client, session, Access::Exclusive(exclusive), Request { place: None, ..request });
+        run(parts, client, session, access, Request { place: None, ..request });
+        Step::Done
     });
-    ran.is_some()
+    thread.is_interrupted |= must_be_routed_again;
+    let Some(step) = step else {
+        let mut session = thread.presence.session(client);
+        refuse(&mut thread.local, &mut session, Some(command), &thread.data.scripts.busy_error());
+        return Step::Done;
+    };
+    let after = std::mem::take(&mut thread.local.after_command);
+    if after == After::Again { Step::Postponed } else { step }
 }
 
 /// Runs a command that has passed all checks, and puts its reply into the session.

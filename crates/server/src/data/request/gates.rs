@@ -1,7 +1,7 @@
 //! The checks that a request must pass before its command runs (gates), in their order.
 //!
 //! They read only the published state. That changes only while every network thread is quiet, so the result of a check
-//! holds until the command is done.
+//! holds until the command is done. A thread is quiet while it waits for exclusive access, so `dispatch.rs` repeats the checks then.
 
 use std::borrow::Cow;
 use std::sync::atomic::Ordering;
