@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate_route::{Inbox, Message};
+use quorate_gateway::{Inbox, Message};
 use quorate_stdx::codec::Wire;
 use quorate_txn::{Record, Request, Response};
 

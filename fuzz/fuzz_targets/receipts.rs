@@ -3,21 +3,21 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate_route::{Follows, Inquiry, LogPosition, Recorder, Tag, Verdict, feed, watch};
+use quorate_gateway::{BatchOutcome, Follows, LogPosition, Recorder, StatusQuery, Tag, feed, watch};
 use quorate_stdx::{Lineage, Offset, ReplId};
 
 const TAG: Tag = Tag { incarnation: 0, number: 0 };
 /// A receipt leaves longer replies out.
 const REPLY_MAX_BYTES: usize = 1 << 20;
 
-fn search(log: &[u8], branch_len: usize, piece_len: usize) -> Vec<Verdict> {
+fn search(log: &[u8], branch_len: usize, piece_len: usize) -> Vec<BatchOutcome> {
     let from = LogPosition { shard: ReplId::NONE, branch: ReplId::NONE, offset: 0 };
     let mut lineage = Lineage::default();
     lineage.begin(from.branch, Offset(0));
     lineage.advance(Offset(branch_len as u64), Offset(0));
     let numbers = vec![TAG.number];
-    let inquiry = Inquiry { id: 0, incarnation: TAG.incarnation, numbers, is_about_decisions: false, from };
-    inquiry.search(&lineage, |_| Some(log.chunks(piece_len)))
+    let query = StatusQuery { id: 0, incarnation: TAG.incarnation, numbers, is_about_decisions: false, from };
+    query.search(&lineage, |_| Some(log.chunks(piece_len)))
 }
 
 fuzz_target!(|input: &[u8]| {
@@ -39,6 +39,6 @@ fuzz_target!(|input: &[u8]| {
     if input.len() <= REPLY_MAX_BYTES {
         log.clear();
         Recorder::new(TAG).write(input, Follows::Nothing, &mut log);
-        assert_eq!(search(&log, log.len(), 7), [Verdict::Ran { replies: input.to_vec() }]);
+        assert_eq!(search(&log, log.len(), 7), [BatchOutcome::Ran { replies: input.to_vec() }]);
     }
 });

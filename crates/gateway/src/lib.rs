@@ -1,54 +1,70 @@
-//! The gateway of the client port and of the proxy, as a pure machine. The server and the simulated world drive the same code.
+//! The protocol of the client port, at which several servers look like one. Both of its ends are pure machines, and the server and the
+//! simulated world drive the same code.
 //!
-//! A client's side is its *front* (`front.rs`). For each request, `decision.rs` decides whether it runs here or goes to other nodes: in
-//! a batch to the primary that owns its keys (`batch.rs`), or to several nodes (`gather.rs`). There it runs in a *guest*.
+//! The *gateway* is the node that has a client's connection. A *proxy* is a gateway outside of the cluster. It sends the client's
+//! requests over a *link* to the *owner* of their keys, which runs them in the client's *remote session*.
 //!
-//! A request stays in the client's input until it is answered. An owner that can't run it *hands it back*, and it is routed again until
-//! the wait limit. If a link is lost, the gateway asks for the receipts of its batches (`losses.rs`).
-//! Each other part of a connection's state survives too, or the connection closes (`listening.rs`, `watching.rs`).
+//! | directory | subject |
+//! | --- | --- |
+//! | `client/` | the gateway's end |
+//! | `primary/` | the owner's end |
+//! | `wire/` | the messages between them, and the records in the log |
 //!
-//! A driver implements [`Host`] for its thread and [`Session`] for each client. It moves the bytes of the [`Links`], and calls
-//! [`Gateway`] in each turn. `quorate-route` has the messages of a link, and the parts that owners need too.
+//! Each request runs once, also across a failover. The owner grants the right to write, and logs a receipt with each write. A gateway
+//! that has lost a batch sends a *status query*, and the next primary finds the receipts in its backlog. Subscribers get their
+//! messages from the log, so that they miss none.
 
 #![forbid(unsafe_code)]
 
-mod batch;
-mod bundle;
 mod client;
-mod decision;
-mod drain;
-mod feeds;
-mod front;
-mod gather;
-mod host;
-mod late;
-mod links;
-mod listening;
-mod losses;
-mod pipeline;
-mod placement;
-mod proxy;
-mod replies;
-mod scatter;
-mod scripts;
-mod session;
-mod subscribing;
+mod primary;
 mod timers;
-mod topology;
-mod transaction;
-mod turn;
-mod watching;
+mod wire;
 
-pub use bundle::{Bundle, BundleEnd, Pipeline};
-pub use client::Client;
-pub use decision::Decision;
-pub use front::Front;
-pub use host::{Audience, Gateway, Host};
-pub use links::{Action, FEED_STREAM, INQUIRY_STREAM, Level, Links, OWN, PING_STREAM, Settings};
-pub use pipeline::SessionRequest;
-pub use replies::texts_of;
-pub use session::{Call, ClientId, Command, Connection, Counter, Role, Session, State, Tracking, TrackingMode, Wait};
-pub use subscribing::{Push, Subscription};
-pub use timers::{POLL_INTERVAL, SWEEP_INTERVAL};
-pub use topology::{Basis, Standing, address_of};
-pub use transaction::{Queued, Transaction};
+pub use client::bundle::{Bundle, BundleEnd, Pipeline};
+pub use client::context::Client;
+pub use client::decision::Decision;
+pub use client::destination::{Destination, Needs, destination};
+pub use client::drain_rule::{Drain, DrainPhase, Unanswered};
+pub use client::driver::{
+    Call, ClientId, Command, Connection, Counter, Role, SessionDriver, State, Tracking, TrackingMode, Wait,
+};
+pub use client::flow::{Admission, Flow, InFlight, Next, Settlement, Timing};
+pub use client::forwarder::{Effect, Forwarder, PendingDecision, Sent};
+pub use client::host::{Audience, Gateway, Host};
+pub use client::lateness::{Age, Lateness};
+pub use client::links::{Action, Level, Links, OWN, PING_STREAM, QUERY_STREAM, Settings};
+pub use client::merge::{Answer, Coverage, Merge};
+pub use client::pipeline::SessionRequest;
+pub use client::policy::{Policy, is_about_one_node, is_member_read, policy_at_proxy, policy_of};
+pub use client::proxy::path::Target;
+pub use client::replies::texts_of;
+pub use client::session::ClientSession;
+pub use client::subscribing::{Push, Subscription};
+pub use client::topology::{Basis, Standing, address_of};
+pub use client::transaction::{Queued, Transaction};
+pub use primary::full_disk::FullDisk;
+pub use primary::grant::{Grantor, Incarnation, Incarnations};
+pub use timers::{DRAIN_LIMIT, GATEWAY_SILENCE_MAX, POLL_INTERVAL, SWEEP_INTERVAL, WATCH_INTERVAL};
+pub use wire::cursor::{cursor_after, cursor_from, slot_of_cursor};
+pub use wire::frame::{FEED_STREAM, Inbox, Malformed, Outbox};
+pub use wire::layout::{Layout, LayoutNode};
+pub use wire::message::{
+    AclUser, Address, Batch, BatchKind, CHECK, ClientLogin, End, Message, PROXY_PASSWORDS_MAX, PROXY_VERSION, Profile,
+    Proxied, Reads, Span, Stop, TimeLeft, Topic, TrackingOptions, Welcome,
+};
+pub use wire::query::{BatchOutcome, Finding, Grant, LogPosition, StatusQuery};
+pub use wire::receipt::{FENCE_TEXT, Follows, Recorder, STORED_RECEIPT_MAX_BYTES, Tag, fence_record, follows_record};
+pub use wire::report::{ProxyLogin, ProxyReport};
+
+pub use client::{forwarder, info};
+pub use primary::watch;
+
+/// The messages for subscribers, from the log to the gateways.
+pub mod feed {
+    pub use crate::client::feeds::pending::Pending;
+    pub use crate::client::feeds::receiver::{Output, Primaries, Receiver};
+    pub use crate::primary::feeds::sender::{Log, Round, Sender};
+    pub use crate::wire::feed::record::{Excerpt, RecordWriter, is_stored_record, read_messages};
+    pub use crate::wire::feed::{Ending, LoggedMessage, Reply, Request, Start};
+}

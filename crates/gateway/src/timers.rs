@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// The time between two regular sweeps while requests wait.
 pub const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
-/// The longest turn during a drain or an inquiry. They are short, and clients wait for them.
+/// The longest turn during a drain or a status query. They are short, and clients wait for them.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// A script that has become busy answers pings within this time.
 pub(crate) const BUSY_MARGIN: Duration = Duration::from_secs(1);
@@ -17,3 +17,38 @@ pub(crate) const RETRY_MIN: Duration = Duration::from_millis(10);
 pub(crate) const RETRY_MAX: Duration = Duration::from_millis(500);
 /// The place of a link that nobody has wanted for this long is used again.
 pub(crate) const REUSED_AFTER: Duration = Duration::from_secs(60);
+/// A client that always has requests under way can send further ones for this long.
+pub(crate) const PIPELINE_WAIT: Duration = Duration::from_secs(1);
+/// After this time, blocked requests are recalled although other requests are still under way.
+pub(crate) const RECALL_WAIT: Duration = Duration::from_secs(2);
+/// A recall has no effect if it arrives before its request has blocked.
+pub(crate) const RECALL_INTERVAL: Duration = Duration::from_millis(50);
+/// The server stops after this time, even if replies are missing.
+pub const DRAIN_LIMIT: Duration = Duration::from_secs(3);
+/// The delay before a node is asked again that doesn't lead yet.
+pub(crate) const FEED_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// The delay before a node is asked again that doesn't lead yet. It adds to the pause of a failover.
+pub(crate) const ASK_INTERVAL: Duration = Duration::from_millis(5);
+/// The same for a node of another shard. One that has just started may not know its shard yet.
+pub(crate) const OTHER_SHARD_INTERVAL: Duration = Duration::from_millis(500);
+/// Both ends of a link with blocked requests look at it at least this often.
+pub const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+/// The blocked requests of a gateway end after this silence. They would take elements that nobody gets.
+pub(crate) const BLOCKED_SILENCE: Duration = Duration::from_secs(1);
+/// A batch that comes after this silence may be old, whichever end has stood still. Idle gateways ping every 1 to 2 s.
+pub(crate) const STALE_SILENCE: Duration = Duration::from_secs(3);
+/// A longer time between two turns of a thread is a stall. An idle thread has a turn each second.
+pub(crate) const STALL: Duration = Duration::from_millis(1500);
+/// Input that a thread finds this soon after a stall may be as old as the stall.
+pub(crate) const FIRST_LOOK: Duration = Duration::from_millis(50);
+/// After a shorter wait, the requests of a client that has closed its side still run, as on one server.
+pub(crate) const NOTICEABLE_WAIT: Duration = Duration::from_millis(500);
+/// Silence before a ping, while a request waits for the owner.
+pub(crate) const PING_BUSY: Duration = Duration::from_millis(200);
+/// Time between two pings otherwise. They also tell the owner that the gateway lives.
+pub(crate) const PING_IDLE: Duration = Duration::from_secs(1);
+/// An owner closes the link of a gateway that is silent for this long. For a gateway of 0.2.0, only this ends blocked requests.
+pub const GATEWAY_SILENCE_MAX: Duration = Duration::from_secs(15);
+/// The delay doubles each time, between these bounds. A new map or link ends it early.
+pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(1);
+pub(crate) const BACKOFF_MAX: Duration = Duration::from_millis(100);

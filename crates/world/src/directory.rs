@@ -55,7 +55,7 @@ pub(crate) struct Settings {
     /// The other directives of replication; `None` for the usual ones.
     pub(crate) replication: Option<quorate_replication::Config>,
     /// Only a node of a cluster can have one.
-    pub(crate) has_plain_port: bool,
+    pub(crate) has_client_port: bool,
     /// With `cluster-enabled`.
     pub(crate) cluster: Option<quorate_cluster::Config>,
 }

@@ -10,11 +10,11 @@ use quorate_stdx::{Mono, Now, Rng, UnixMs};
 use quorate_syncset as syncset;
 
 use crate::Bug;
+use crate::client_port::clients::Clients;
 use crate::directory::Image;
 use crate::elections::Elections;
 use crate::history::History;
 use crate::keys::Ledger;
-use crate::plain::clients::Clients;
 use crate::server::{Audit, Entry, Forwarded, Transfer};
 
 pub(crate) const HOSTS: usize = 20;

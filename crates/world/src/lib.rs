@@ -9,7 +9,7 @@
 //! | `day/outage.rs` | the same shard after an outage of all processes, with an operator who follows `quorate status` |
 //! | `year.rs` | a cluster that forms, balances and repairs itself |
 //! | `copies.rs` | copies of directories that start at other addresses, in a shard or a cluster |
-//! | `plain.rs`, `plain/` | clients at the client ports of a store, whose requests must run exactly once |
+//! | `client_port.rs`, `client_port/` | clients at the client ports of a store, whose requests must run exactly once |
 //! | `swarm/` | random faults in quick succession, each swarm aimed at one machine |
 //! | `world.rs` | hosts, their faults, and the loop of events |
 //! | `env.rs` | what a process sees of the world: the time, timers and connections |
@@ -24,6 +24,7 @@
 #![forbid(unsafe_code)]
 #![cfg(test)]
 
+mod client_port;
 mod copies;
 mod day;
 mod directory;
@@ -32,7 +33,6 @@ mod env;
 mod history;
 mod keys;
 mod old_disk;
-mod plain;
 mod registers;
 mod sentinel;
 mod server;
@@ -49,7 +49,7 @@ enum Bug {
     Node(quorate_node::Planted),
     /// Both ends of a replication link guard against the fault, so it takes two bugs.
     Link(quorate_node::Planted, quorate_replication::Planted),
-    Plain(plain::mistake::Mistake),
+    Gateway(client_port::mistake::Mistake),
     Reads(registers::ReadMistake),
     /// Sentinels get no lineages, so they neither compare a primary nor recognise a stranger.
     SentinelsSeeNoLineage,

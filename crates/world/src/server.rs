@@ -4,13 +4,13 @@
 //! they do between real threads: the load of the dataset, the start of the sync set's thread, and each write of nodes.conf.
 
 mod audit;
+mod client_port;
 mod cluster;
 mod commit_point;
 mod data;
 mod exports;
 mod lineage;
 mod observers;
-mod plain_port;
 mod replication;
 mod rewind;
 mod sync_set;
@@ -26,12 +26,12 @@ use crate::env::{Env, Message, Purpose, Socket, Timer, primary_at};
 use crate::keys::{Key, Keys, slot_of};
 use crate::witness::Witness;
 pub(crate) use audit::Audit;
+pub(crate) use client_port::{Forwarded, Proxy};
 use cluster::ClusterNode;
 use commit_point::Reply;
 use data::Data;
 pub(crate) use data::Entry;
 pub(crate) use exports::Transfer;
-pub(crate) use plain_port::{Forwarded, Proxy};
 
 /// The way in which a process ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub(crate) struct Server {
     /// `None` without `sync-replication`, and while the part runs.
     sync_set: Option<Box<sync_set::Thread>>,
     /// `None` without one, and during its turn.
-    plain_port: Option<Box<plain_port::PlainPort>>,
+    client_port: Option<Box<client_port::ClientPort>>,
     witness: Witness,
     observers: observers::Observers,
     /// The dataset of the start is loaded.
@@ -66,7 +66,7 @@ impl Server {
         let lineage = Lineage::of_file(image.lineage, image.position, !image.keys.is_empty());
         let follow = directory.settings.replica_of.map(primary_at);
         let cluster = ClusterNode::open(env, &directory);
-        let plain_port = directory.settings.has_plain_port.then(Box::default);
+        let client_port = directory.settings.has_client_port.then(Box::default);
         let mut data = Data::new(env, directory, sync_set.as_ref().map(|thread| (thread.id, thread.shard)));
         let start = Start { saved, lineage, follow, ..Start::default() };
         let machine = Replication::new(data.replication_config(env), start, env.dice.next_u64(), env.clock());
@@ -77,7 +77,7 @@ impl Server {
             links: replication::Links::default(),
             cluster,
             sync_set,
-            plain_port,
+            client_port,
             witness: Witness::default(),
             observers: observers::Observers::default(),
             has_begun: false,
@@ -291,7 +291,7 @@ impl Server {
     pub(crate) fn settle(&mut self, env: &mut Env) {
         loop {
             self.run_replication(env);
-            self.run_plain_port(env);
+            self.run_client_port(env);
             let has_acted = self.run_cluster(env) | self.release_replies(env) | self.run_sync_set(env);
             if !has_acted && (self.replication.inputs.is_empty() || !self.has_begun) {
                 break;
@@ -307,7 +307,7 @@ impl Server {
             self.data.lease.poll_timeout().map(|(at, _)| at),
             self.cluster().and_then(|machine| machine.poll_timeout()).map(|(at, _)| at),
             self.sync_set.as_ref().and_then(|thread| thread.wakes_at(now)),
-            self.plain_port.as_ref().map(|port| port.wakes_at()),
+            self.client_port.as_ref().map(|port| port.wakes_at()),
             self.links.group_due_at,
         ];
         timeouts.into_iter().flatten().min()

@@ -74,7 +74,6 @@ pub(super) const LAYERS: &[Layer] = &[
             "quorate-node",
             "quorate-replication",
             "quorate-resp",
-            "quorate-route",
             "quorate-sentinel",
             "quorate-stdx",
             "quorate-syncset",
@@ -122,10 +121,8 @@ pub(super) const LAYERS: &[Layer] = &[
             "quorate-topology",
         ]),
     ),
-    // It merges replies.
-    machine("quorate-route", Only(&["quorate-resp", "quorate-stdx"])),
-    // It follows the slot map of its node.
-    machine("quorate-gateway", Only(&["quorate-cluster", "quorate-resp", "quorate-route", "quorate-stdx"])),
+    // It follows the slot map of its node, and merges replies.
+    machine("quorate-gateway", Only(&["quorate-cluster", "quorate-resp", "quorate-stdx"])),
     // It parses replies, too.
     machine("quorate-topology", Only(&["quorate-advice", "quorate-resp", "quorate-stdx"])),
     // Its page lets the operator crate plan the moves of slots. `init --from` reads nodes.conf as a node does.
@@ -163,7 +160,7 @@ pub(super) const LAYERS: &[Layer] = &[
     layer(
         "quorate-interop",
         Only(&[
-            "quorate-route",
+            "quorate-gateway",
             "quorate-advice",
             "quorate-topology",
             "quorate-archive",

@@ -33,7 +33,7 @@ const TYPES: &[&str] = &[
 ];
 const MACROS: &[&str] = &["println", "print", "eprintln", "eprint"];
 /// Pure crates that need no `timers.rs`, because they run no protocol of their own.
-const WITHOUT_TIMERS: &[&str] = &["quorate-route", "quorate-topology"];
+const WITHOUT_TIMERS: &[&str] = &["quorate-topology"];
 
 pub(super) fn check(sources: &Sources<'_>, found: &mut Findings) {
     for source in &sources.0 {

@@ -9,9 +9,9 @@ use quorate_commands::Arity::{AtLeast, Exactly};
 use quorate_commands::Group::Connection;
 use quorate_commands::{Args, CommandError, Flags, Origin, Outcome, Special};
 use quorate_config::RedisVersion;
+use quorate_gateway::ClientLogin;
 use quorate_keyspace::Db;
 use quorate_resp::{Protocol, ReplyWriter};
-use quorate_route::ClientLogin;
 
 use crate::admin::declaration::{ANY_STATE, Declaration, TO_ALL_SHARDS, command};
 use crate::admin::reply::{Compound, error};
@@ -82,7 +82,7 @@ fn ping(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     {
         return Err(error);
     }
-    if cx.session.front().is_some()
+    if cx.session.client_session().is_some()
         && let Some(complaint) = cx.data.service.complaint()
     {
         return Err(CommandError::Text(complaint.into()));
@@ -130,7 +130,7 @@ fn quit(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 /// Authenticates the client if name and password are right. `word` is the name of its command, for the ACL log.
 pub(super) fn let_in(cx: &mut Cx<'_, '_>, word: &[u8], user: &[u8], password: &[u8]) -> Outcome {
     // At a proxy, a primary has just accepted them.
-    if let Some(proxied) = cx.session.front_mut().and_then(|front| front.proxied.as_mut()) {
+    if let Some(proxied) = cx.session.client_session_mut().and_then(|client| client.proxied.as_mut()) {
         proxied.login = Some(ClientLogin { user: user.to_vec(), password: password.to_vec() });
         return Ok(());
     }
@@ -142,7 +142,7 @@ pub(super) fn let_in(cx: &mut Cx<'_, '_>, word: &[u8], user: &[u8], password: &[
     if server.shared.is_blank(server) {
         let knows_password = cx.local.published.users.get(user).is_some_and(|known| known.lets_in(password));
         // Tools must be able to inspect a new node at its own port, which leads to no other node's data.
-        if cx.session.plain.is_some() || !knows_password {
+        if cx.session.port_session.is_some() || !knows_password {
             return Err(CommandError::Bytes(server.shared.refusal_of_login(server, knows_password).into_bytes()));
         }
     }
@@ -230,13 +230,13 @@ fn hello(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 pub(super) fn shown_primary(cx: &Cx<'_, '_>) -> Option<SocketAddr> {
     let Peer::Inet { local, .. } = &cx.session.peer else { return None };
     let is_at_replica_port =
-        cx.session.front().is_some() && local.port() == cx.data.service.replica_port.load(Ordering::Relaxed);
+        cx.session.client_session().is_some() && local.port() == cx.data.service.replica_port.load(Ordering::Relaxed);
     is_at_replica_port.then(|| SocketAddr::new(local.ip(), cx.data.config.load().plain.preferred_port()))
 }
 
 /// Writes the reply of HELLO.
 fn greet(cx: &mut Cx<'_, '_>) {
-    let is_plain = cx.session.plain.is_some();
+    let is_plain = cx.session.port_session.is_some();
     let is_replica = if is_plain {
         shown_primary(cx).is_some()
     } else {
@@ -287,7 +287,7 @@ fn reset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         session.kind = Kind::Normal;
         cx.data.monitors.remove(cx.client.id);
     }
-    if let Some(proxied) = session.front_mut().and_then(|front| front.proxied.as_mut()) {
+    if let Some(proxied) = session.client_session_mut().and_then(|client| client.proxied.as_mut()) {
         proxied.login = None;
     }
     session.become_default_user(&cx.data.published());

@@ -117,14 +117,14 @@ fn info(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         let subject = Subject::of(cx.server());
         cx.local.stats.note_recent_cpu_time(subject.now);
         write(lines, &subject, args.from(1));
-        if cx.session.plain.is_some()
+        if cx.session.port_session.is_some()
             && let Peer::Inet { local, .. } = &cx.session.peer
         {
-            let mut text = quorate_route::info::as_standalone(&lines.to_text(), local.port());
+            let mut text = quorate_gateway::info::as_standalone(&lines.to_text(), local.port());
             if let Some(primary) = super::connection::shown_primary(cx) {
-                text = quorate_route::info::as_replica(&text, &primary.ip().to_string(), primary.port());
+                text = quorate_gateway::info::as_replica(&text, &primary.ip().to_string(), primary.port());
             }
-            if cx.session.front().is_some() && cx.data.service.verdict().obstacle().is_some() {
+            if cx.session.client_session().is_some() && cx.data.service.verdict().obstacle().is_some() {
                 // Libraries take this field for the server's readiness.
                 text = text.replace("\nloading:0", "\nloading:1");
             }

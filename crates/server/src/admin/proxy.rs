@@ -1,12 +1,12 @@
 //! GATEWAY PROXY: the login of a proxy. `data/forward/proxied.rs` serves its link.
 
 use quorate_commands::{Args, CommandError, Outcome};
+use quorate_gateway::{LayoutNode, PROXY_PASSWORDS_MAX, PROXY_VERSION, ProxyLogin};
 use quorate_resp::encode_request;
-use quorate_route::{LayoutNode, PROXY_PASSWORDS_MAX, PROXY_VERSION, ProxyLogin};
 
 use crate::admin::connection::let_in;
 use crate::data::clients::client::{Blocked, Kind, NodeLogin, Peer};
-use crate::data::clients::plain::Detour;
+use crate::data::clients::client_port::Detour;
 use crate::data::forward::login::has_proxy_password;
 use crate::data::mailbox::ThreadMessage;
 use crate::data::request::call::Cx;

@@ -190,7 +190,7 @@ fn role(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         reply.int(view.offset.0 as i64);
         return Ok(());
     }
-    if cx.session.plain.is_some() {
+    if cx.session.port_session.is_some() {
         view.role = RoleView::Primary;
         view.replicas = Vec::new();
     }

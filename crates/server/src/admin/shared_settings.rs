@@ -13,8 +13,8 @@ const NO_NODE: CommandError = CommandError::text("NOPERM Only other nodes may se
 /// new values to the other nodes.
 pub(super) fn share(cx: &mut Cx<'_, '_>, subjects: impl IntoIterator<Item = Subject>) {
     let server = cx.server();
-    if let Some(front) = cx.session.front_mut() {
-        front.changed_settings = server.shared.record(server, subjects).into();
+    if let Some(client_session) = cx.session.client_session_mut() {
+        client_session.changed_settings = server.shared.record(server, subjects).into();
     } else if cx.session.proxied().is_some() {
         // The proxy sends the same command to the other nodes.
         server.shared.record(server, subjects);
@@ -59,8 +59,8 @@ pub(super) fn adopt(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// Refuses clients. The rules of users don't apply to the commands that call this.
 pub(super) fn require_node(cx: &Cx<'_, '_>) -> Outcome {
-    // The client port refuses this command, so only a gateway can give it to a guest.
-    if !cx.session.is_peer() && !cx.session.guest().is_some_and(|guest| guest.is_for_any_node) {
+    // The client port refuses this command, so only a gateway can give it to a remote session.
+    if !cx.session.is_peer() && !cx.session.remote().is_some_and(|remote| remote.is_for_any_node) {
         return Err(NO_NODE);
     }
     Ok(())

@@ -29,14 +29,17 @@ impl Drivers for Arc<Server> {
         crate::persist::Storage::lineage(self)
     }
 
-    fn layout(&self, own_ip: std::net::IpAddr, is_encrypted: bool) -> quorate_route::Layout {
+    fn layout(&self, own_ip: std::net::IpAddr, is_encrypted: bool) -> quorate_gateway::Layout {
         cluster::layout::of(self, own_ip, is_encrypted)
     }
 
-    fn replica_addresses(&self) -> Vec<quorate_route::Address> {
+    fn replica_addresses(&self) -> Vec<quorate_gateway::Address> {
         let replicas = self.control.view(self).replicas.into_iter().filter(|replica| replica.addr.port > 0);
         replicas
-            .map(|replica| quorate_route::Address { host: replica.addr.host.as_str().into(), port: replica.addr.port })
+            .map(|replica| quorate_gateway::Address {
+                host: replica.addr.host.as_str().into(),
+                port: replica.addr.port,
+            })
             .collect()
     }
 

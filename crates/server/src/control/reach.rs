@@ -14,13 +14,12 @@ use std::sync::atomic::Ordering;
 
 use quorate_cluster::{Input, NodeId, Obstacle, PeerView, PortFault, PortState};
 use quorate_config::Profile;
-use quorate_gateway::address_of;
+use quorate_gateway::{Address, address_of};
 use quorate_node::reach::{
     Contact, Failure, FailureKind, Offer, PROBE_TICK, PROBE_TIMEOUT, agreed_address, check_voters,
 };
 use quorate_node::service::{RETURN_TICK, Verdict};
 use quorate_resp::Reply;
-use quorate_route::Address;
 use quorate_syncset::Addr;
 
 use crate::control::server::Server;

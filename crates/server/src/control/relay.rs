@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
 use mio::{Events, Poll, Token, Waker};
-use quorate_route::{Drain, DrainPhase, Flow, Sent, Timing, Unanswered};
+use quorate_gateway::{Drain, DrainPhase, Flow, Sent, Timing, Unanswered};
 use quorate_stdx::{Mono, Offset};
 
 use self::link::{Link, Progress};

@@ -9,11 +9,11 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use quorate_config::Config;
+use quorate_gateway::Address;
 use quorate_keyspace::HoldReason;
 use quorate_node::reach::Contact;
 use quorate_node::{LinkState, Role, State};
 use quorate_replication::Start;
-use quorate_route::Address;
 use quorate_stdx::{Mono, Now, ReplId};
 
 use crate::control::acceptor::state::AcceptorHandle;

@@ -3,6 +3,7 @@
 pub mod apply_buffer;
 pub mod client;
 pub mod client_list;
+pub mod client_port;
 pub mod client_table;
 pub mod durability;
 pub mod handoff;
@@ -10,7 +11,6 @@ pub mod id;
 pub mod killed;
 pub mod output_limit;
 pub mod permit;
-pub mod plain;
 pub mod prefixes;
 pub mod proxies;
 pub mod registry;

@@ -38,10 +38,10 @@ pub trait Drivers: Any + Send + Sync {
     fn lineage(&self) -> Lineage;
 
     /// The cluster, for a proxy whose connection has come to this address.
-    fn layout(&self, own_ip: std::net::IpAddr, is_encrypted: bool) -> quorate_route::Layout;
+    fn layout(&self, own_ip: std::net::IpAddr, is_encrypted: bool) -> quorate_gateway::Layout;
 
     /// The addresses that our replicas have announced.
-    fn replica_addresses(&self) -> Vec<quorate_route::Address>;
+    fn replica_addresses(&self) -> Vec<quorate_gateway::Address>;
 
     /// Waits a short time until the changes of directives and users are on disk.
     /// Returns false if the disk has no room for them.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_route::{Incarnations, LogPosition};
+use quorate_gateway::{Incarnations, LogPosition};
 use quorate_stdx::Mono;
 
 /// After this time, another process may have the address of a position. A gateway hears each primary every 1 to 2 s.

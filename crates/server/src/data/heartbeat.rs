@@ -7,8 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_gateway::PING_STREAM;
-use quorate_route::{Message, Outbox};
+use quorate_gateway::{Message, Outbox, PING_STREAM};
 
 use crate::os::link::Link;
 

@@ -130,8 +130,8 @@ pub enum ThreadMessage {
     ResetStatistics,
     /// A gateway has logged in on the connection of one of its clients, which becomes a link.
     Link(ClientId),
-    /// An incarnation is sealed. The thread checks its links in each turn.
-    Sealed,
+    /// An incarnation is fenced. The thread checks its links in each turn.
+    Fenced,
     /// The log has a new message for the feeds.
     Logged,
     /// The queue of the cluster bus has room again.

@@ -4,8 +4,8 @@ use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use quorate_client::Login;
-pub use quorate_route::Address;
-use quorate_route::{PROXY_PASSWORDS_MAX, ProxyLogin, ProxyReport};
+pub use quorate_gateway::Address;
+use quorate_gateway::{PROXY_PASSWORDS_MAX, ProxyLogin, ProxyReport};
 
 /// The part of a proxy that its threads share.
 pub struct Proxy {

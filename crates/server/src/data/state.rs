@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_config::{Change, Config, TtlClock};
+use quorate_gateway::LogPosition;
 use quorate_keyspace::{Db, Keyspace, WriteFence};
 use quorate_replication::History;
 use quorate_replication::clock::{Facts, GroupClock};
 use quorate_replog::{FindSlots, ReplicationLog};
-use quorate_route::LogPosition;
 use quorate_stdx::{Mono, Now, Offset, ReplId, Rng};
 use quorate_topology::{Address, Record, RecordId, RecordKind};
 

@@ -109,7 +109,7 @@ pub struct Statistics {
 pub struct GatewayStats {
     pub clients: Tally,
     pub waiting: Tally,
-    pub guests: Tally,
+    pub remotes: Tally,
     pub links: Tally,
     pub broken_links: Tally,
     pub forwarded: Tally,

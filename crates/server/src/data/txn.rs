@@ -1,10 +1,10 @@
 //! The part of transactions over shards that other threads share with their driver (`control/txn.rs`): the open records, the
 //! driver's inbox, and the counters.
 
-mod guests;
 pub mod hot_keys;
 pub mod intents;
 mod job;
+mod remote_sessions;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -16,10 +16,10 @@ use quorate_cluster::{PairCounts, TransferId};
 use quorate_keyspace::{Db, Slot, SlotSet, Ticket};
 use quorate_txn::{Ledger, Record};
 
-use self::guests::Guests;
-pub use self::guests::{KnownGuest, KnownWatch};
 use self::hot_keys::HotKeys;
 pub use self::job::{Asker, Call, InDoubt, Job, JobKind, Spanned, Watched};
+use self::remote_sessions::RemoteSessions;
+pub use self::remote_sessions::{KnownRemote, KnownWatch};
 use crate::data::clients::id::ClientId;
 use crate::data::published::Published;
 use crate::data::state::Data;
@@ -150,7 +150,7 @@ pub struct Transactions {
     pub counters: Counters,
     /// Those of the driver, and of each runner.
     statistics: [OnceLock<Arc<Statistics>>; 1 + RUNNERS],
-    pub guests: Guests,
+    pub remotes: RemoteSessions,
     /// The slots that requests on the client port use together, for the balancer.
     pub pairs: Mutex<PairCounts>,
     pub hot_keys: Mutex<HotKeys>,

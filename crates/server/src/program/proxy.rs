@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use parking_lot::Mutex;
 use quorate_client::Login;
 use quorate_config::{Config, Mode, Source};
-use quorate_route::ProxyReport;
+use quorate_gateway::ProxyReport;
 
 use crate::control::acceptor::{Acceptor, Waited};
 use crate::control::drivers;

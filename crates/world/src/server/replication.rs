@@ -303,7 +303,7 @@ impl Server {
             if let Some(sent) = peer.sent.filter(|sent| *sent < end) {
                 let mut entries = &log.entries[(sent.0 - log.start.0) as usize..];
                 // A replica may get a receipt without its effects.
-                if self.plain_port.is_some() && entries.len() > 1 && env.one_in(2) {
+                if self.client_port.is_some() && entries.len() > 1 && env.one_in(2) {
                     let len = 1 + env.dice.below(entries.len() as u64 - 1) as usize;
                     env.send(*conn, End::Server, Message::Stream(entries[..len].to_vec()));
                     entries = &entries[len..];

@@ -89,7 +89,7 @@ pub(super) fn load(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     put_in_force(cx, users);
     let server = cx.server();
     server.shared.on_new_sources();
-    if cx.session.front().is_some() && !changed.is_empty() {
+    if cx.session.client_session().is_some() && !changed.is_empty() {
         // The other nodes read their own files first. They get these users a moment later.
         server.shared.record(server, changed.into_iter().map(Subject::User));
     }

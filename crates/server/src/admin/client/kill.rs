@@ -14,20 +14,20 @@ use crate::data::stats::slot_load::request_bytes;
 /// exclusive access.
 fn each(cx: &mut Cx<'_, '_>, filter: &Filter<'_>, mut work: impl FnMut(&Arc<Client>, &mut Session)) {
     let now = cx.now;
-    let is_plain = cx.session.plain.is_some();
+    let is_plain = cx.session.port_session.is_some();
     // A Sentinel closes clients so that they look for the new primary. Those of the client port need not.
-    let sees_fronts = is_plain || !cx.session.is_observer;
+    let sees_port_clients = is_plain || !cx.session.is_observer;
     let leads = cx.local.published.leads();
-    let own_link = cx.session.guest().map(|guest| (cx.client.worker, guest.link));
+    let own_link = cx.session.remote().map(|remote| (cx.client.worker, remote.link));
     let clients = cx.data.clients.all();
     let mut everyone = cx.everyone();
     for client in clients {
         let mut session = everyone.session(&client);
-        // The client port knows only its own clients. A guest is a part of one of them.
-        let is_known = match session.guest() {
+        // The client port knows only its own clients. A remote session is a part of one of them.
+        let is_known = match session.remote() {
             // A primary stands in for the proxies, except for the one that asks.
-            Some(guest) => guest.proxied.is_some() && leads && own_link != Some((client.worker, guest.link)),
-            None if session.front().is_some() => sees_fronts,
+            Some(remote) => remote.proxied.is_some() && leads && own_link != Some((client.worker, remote.link)),
+            None if session.client_session().is_some() => sees_port_clients,
             None => !is_plain,
         };
         if is_known && filter.applies(&client, &session, now) {

@@ -42,18 +42,18 @@ pub(super) fn unblock(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         Some(_) => return Err(CommandError::text("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
     };
     let id = ClientId(u64::try_from(args.int(2)?).unwrap_or(0));
-    let id = if cx.session.plain.is_some() { blocked_guest(cx, id).unwrap_or(ClientId(0)) } else { id };
+    let id = if cx.session.port_session.is_some() { blocked_remote(cx, id).unwrap_or(ClientId(0)) } else { id };
     let error = with_error.then_some(UNBLOCKED);
     let unblocked = cx.data.waiters.unblock(cx.server(), id, error) || replication::end_wait(cx.server(), id, error);
     cx.int(i64::from(unblocked))
 }
 
-/// The guest that waits on this node for a client of a client port.
-fn blocked_guest(cx: &mut Cx<'_, '_>, front: ClientId) -> Option<ClientId> {
+/// The remote session that waits on this node for a client of a client port.
+fn blocked_remote(cx: &mut Cx<'_, '_>, client_key: ClientId) -> Option<ClientId> {
     let clients = cx.data.clients.all();
     let mut everyone = cx.everyone();
     let waits = |session: &Session| {
-        session.blocked.is_some() && session.guest().is_some_and(|guest| guest.client_id == front.0)
+        session.blocked.is_some() && session.remote().is_some_and(|remote| remote.client_id == client_key.0)
     };
     clients.iter().find(|client| waits(&everyone.session(client))).map(|client| client.id)
 }

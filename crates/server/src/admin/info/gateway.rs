@@ -1,7 +1,7 @@
 //! The section Gateway of INFO: the client port. A server without one has no such section.
 
+use quorate_gateway::ProxyLogin;
 use quorate_keyspace::Tally;
-use quorate_route::ProxyLogin;
 
 use crate::admin::info::{Lines, Subject};
 use crate::control::reach;
@@ -36,7 +36,7 @@ pub(super) fn gateway(lines: &mut Lines, subject: &Subject<'_>) {
     }
     lines.field("plain_clients", sum(|stats| &stats.clients));
     lines.field("plain_waiting_clients", sum(|stats| &stats.waiting));
-    lines.field("plain_guests", sum(|stats| &stats.guests));
+    lines.field("plain_guests", sum(|stats| &stats.remotes));
     lines.field("plain_links", sum(|stats| &stats.links));
     lines.field("plain_broken_links", sum(|stats| &stats.broken_links));
     lines.field("plain_forwarded_requests", sum(|stats| &stats.forwarded));
@@ -60,9 +60,9 @@ pub(super) fn gateway(lines: &mut Lines, subject: &Subject<'_>) {
 fn proxies(lines: &mut Lines, subject: &Subject<'_>) {
     let proxies = subject.server.clients.proxies.all();
     lines.field("plain_proxies", proxies.len());
-    lines.field("plain_proxy_guests", proxies.iter().map(|proxy| proxy.guest_count).sum::<usize>());
-    for (index, LinkedProxy { ip, guest_count, report }) in proxies.iter().enumerate() {
-        let mut line = format!("ip={ip},clients={guest_count},login={}", kind_of_login(subject, &report.login));
+    lines.field("plain_proxy_guests", proxies.iter().map(|proxy| proxy.remote_count).sum::<usize>());
+    for (index, LinkedProxy { ip, remote_count, report }) in proxies.iter().enumerate() {
+        let mut line = format!("ip={ip},clients={remote_count},login={}", kind_of_login(subject, &report.login));
         if report.number > 0 {
             let [machine, listener, version] =
                 [&report.machine, &report.listener, &report.version].map(|text| as_part(text));

@@ -3,7 +3,7 @@
 use std::fmt::Arguments;
 use std::time::Duration;
 
-use quorate_route::info::in_largest_unit;
+use quorate_gateway::info::in_largest_unit;
 use quorate_stdx::printable;
 
 /// The name or the value of a field. It never appends a control character.
@@ -211,7 +211,7 @@ mod tests {
     #[test]
     fn bytes_are_shown_with_the_largest_unit_that_fits() {
         for (bytes, text) in [(0, "0B"), (1023, "1023B"), (1024, "1.00K"), (25_276_510_208, "23.54G")] {
-            assert_eq!([shown(Human(bytes)), quorate_route::info::human(bytes)], [text; 2]);
+            assert_eq!([shown(Human(bytes)), quorate_gateway::info::human(bytes)], [text; 2]);
         }
     }
 }

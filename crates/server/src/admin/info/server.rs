@@ -154,8 +154,8 @@ impl Part for Binds<'_> {
 pub(super) fn clients(lines: &mut Lines, subject: &Subject<'_>) {
     let server = subject.server;
     let replicas = server.replicas.all().len();
-    let guests = subject.sum(|stats| stats.gateway.guests.get()) as usize;
-    let connected = server.clients.count().saturating_sub(replicas + guests);
+    let remotes = subject.sum(|stats| stats.gateway.remotes.get()) as usize;
+    let connected = server.clients.count().saturating_sub(replicas + remotes);
     let largest = |pick: fn(&crate::data::stats::Gauges) -> &quorate_keyspace::Tally| {
         let workers = server.workers.get().into_iter().flatten();
         workers.map(|worker| pick(&worker.stats.gauges).get()).max().unwrap_or(0)

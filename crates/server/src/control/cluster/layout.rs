@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use quorate_route::{Layout, LayoutNode};
+use quorate_gateway::{Layout, LayoutNode};
 
 use crate::control::server::Server;
 

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use quorate_client::Client;
-use quorate_route::Address;
+use quorate_gateway::Address;
 
 use crate::control::server::Server;
 use crate::data::forward::login::{Login, Next, Purpose};

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Sender;
 use mio::Waker;
 use parking_lot::Mutex;
-use quorate_route::DRAIN_LIMIT;
+use quorate_gateway::DRAIN_LIMIT;
 
 use crate::data::clients::client::ClientId;
 use crate::data::clients::handoff::Batch;

@@ -10,10 +10,9 @@ use std::time::Duration;
 
 use quorate_cluster::NodeId;
 use quorate_config::shared::{Setting, SharedSettings};
-use quorate_gateway::address_of;
+use quorate_gateway::{Address, address_of};
 use quorate_replication::Acceptance;
 use quorate_resp::Reply;
-use quorate_route::Address;
 use quorate_stdx::Mono;
 
 use crate::control::reach::login::{connect, is_unknown};

@@ -3,8 +3,8 @@
 //! A blocking command runs without blocking. If it gets nothing, the owners of its keys are asked to tell when one of these may serve
 //! it (`awaits.rs`). Then it runs again. It holds no lock in between.
 //!
-//! A batch has one receipt, and a seal waits for its end. So the request of a guest waits only for a moment, and then goes back to its
-//! gateway for the next attempt.
+//! A batch has one receipt, and a fence waits for its end. So the request of a remote session waits only for a moment, and then goes back
+//! to its gateway for the next attempt.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_commands::{Args, Group, Split, Timeout, split};
+use quorate_gateway::{Reads, WATCH_INTERVAL};
 use quorate_resp::ReplyWriter;
-use quorate_route::{Reads, WATCH_INTERVAL};
 use quorate_stdx::UnixMs;
 use quorate_txn::{Host as _, Outcome, RequestId};
 
@@ -112,7 +112,7 @@ impl Blocked {
         was_waiting
     }
 
-    /// Returns the request of a guest to its gateway, with the time that it has left.
+    /// Returns the request of a remote session to its gateway, with the time that it has left.
     fn hand_back(&mut self, node: &mut Node, request: RequestId) {
         let waiting = self.waiting.remove(&request).expect("only a waiting request goes back");
         let Work { job, .. } = node.works.remove(&request).expect("a request is answered once");
@@ -192,7 +192,7 @@ fn answer(node: &mut Node, request: RequestId, end: Option<Result<(), Vec<u8>>>)
         _ if goes_back => Spanned::HandedBack { request: request_of(&job) },
         Some(Ok(())) => Spanned::Done { reply, db, has_written: notes.has_written, reads: notes.reads },
         Some(Err(reply)) => Spanned::NotDone { reply },
-        // The gateway of a guest with receipts asks for itself.
+        // The gateway of a remote session with receipts asks for itself.
         None if let Some(decision) = decision
             && job.recorder().is_none() =>
         {
@@ -207,7 +207,7 @@ fn answer(node: &mut Node, request: RequestId, end: Option<Result<(), Vec<u8>>>)
     node.server.send_to_worker(job.worker, ThreadMessage::Spanned { client: job.client, spanned });
 }
 
-/// The request of a guest's job, in RESP. The gateway still has the queue of a transaction.
+/// The request of a remote session's job, in RESP. The gateway still has the queue of a transaction.
 fn request_of(job: &Job) -> Vec<u8> {
     let mut request = Vec::new();
     match job.kind {

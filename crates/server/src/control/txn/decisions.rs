@@ -1,12 +1,13 @@
 //! Gives the decision of a request on several shards a receipt, so that a failover doesn't leave its outcome unknown.
 //!
 //! A gateway that coordinates keeps the reply itself. The decider logs an empty receipt with the attempt's id, and the gateway asks for
-//! it if the response is lost. A guest that coordinates dies with its node. So its own shard must decide, and logs the batch's receipt.
+//! it if the response is lost. A remote session that coordinates dies with its node. So its own shard must decide, and logs the batch's
+//! receipt.
 
 use std::collections::BTreeMap;
 
+use quorate_gateway::{PendingDecision, Recorder, Tag};
 use quorate_keyspace::Slot;
-use quorate_route::{Decision, Recorder, Tag};
 use quorate_stdx::SLOTS;
 use quorate_txn::{Coordinator, Peer, Query, Ran, RequestId, TxnId};
 
@@ -45,19 +46,19 @@ impl Node {
             _ => self.server.grants.position_of(self.links.address(decider), self.store.now.mono),
         };
         let Some(work) = self.works.get_mut(&request) else { return };
-        work.decision = position.map(|receipt_from| Decision { tag: tag_of(id), receipt_from });
+        work.decision = position.map(|receipt_from| PendingDecision { tag: tag_of(id), receipt_from });
     }
 
-    /// The next step of an attempt that has its reply. That of a guest goes back to the gateway unless this shard can decide it.
+    /// The next step of an attempt that has its reply. That of a remote session goes back to the gateway unless this shard can decide it.
     pub(super) fn complete(&mut self, coordinator: &Coordinator, request: RequestId) -> Ran {
         let Some(work) = self.works.get(&request) else { return Ran::Complete };
         let Some(right) = &work.job.write_right else { return Ran::Complete };
-        let is_sealed = right.incarnation.is_sealed();
+        let is_fenced = right.incarnation.is_fenced();
         let lacks_write = right.recorder.is_some() && coordinator.decides_elsewhere(self, request);
-        if !is_sealed && !lacks_write {
+        if !is_fenced && !lacks_write {
             return Ran::Complete;
         }
-        let may_add = !is_sealed && !matches!(work.attempt, Attempt::Complete);
+        let may_add = !is_fenced && !matches!(work.attempt, Attempt::Complete);
         let query = if may_add { self.empty_write() } else { None };
         let work = self.works.get_mut(&request).expect("it was just found");
         work.attempt = Attempt::Complete;

@@ -7,9 +7,9 @@ use std::collections::VecDeque;
 use quorate_cluster::Map;
 use quorate_commands::split::{self, Progress};
 use quorate_commands::{Args, Flags, Origin, Split};
+use quorate_gateway::Reads;
 use quorate_keyspace::{Db, Slot, SlotSet};
 use quorate_resp::{Protocol, ReplyWriter};
-use quorate_route::Reads;
 use quorate_txn::Query;
 
 use super::query::{Action, Answer, Gate, Key, MALFORMED, REPLY_TOO_LONG, Step, Version, Write, borrowed, error_reply};

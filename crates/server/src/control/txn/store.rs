@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use quorate_cluster::{Map, packet};
 use quorate_commands::{Args, Class, Origin};
+use quorate_gateway::Follows;
 use quorate_keyspace::{Db, Expiry, KeyView, Member, Scope, Slot, SlotSet};
 use quorate_resp::{Protocol, Requests, encode_request};
-use quorate_route::Follows;
 use quorate_stdx::codec::Wire as _;
 use quorate_stdx::{Now, Offset, Rng};
 use quorate_txn::{Piece, Record, TxnId};

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use crossbeam_channel::Sender;
 use quorate_cluster::Map;
 use quorate_commands::Args;
+use quorate_gateway::PendingDecision;
 use quorate_keyspace::Db;
-use quorate_route::Decision;
 use quorate_txn::Ran;
 
 use super::instant::Timing;
@@ -44,7 +44,7 @@ pub(super) struct Work {
     /// Its scripts may send calls in batches (`runner/batch.rs`).
     pub(super) may_batch: bool,
     /// The last commit that it has asked for, if the decider logs receipts.
-    pub(super) decision: Option<Decision>,
+    pub(super) decision: Option<PendingDecision>,
     /// It ends without a change, and its gateway routes it again.
     pub(super) goes_back: bool,
 }

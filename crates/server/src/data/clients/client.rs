@@ -10,17 +10,16 @@ use parking_lot::Mutex;
 use quorate_acl::User;
 use quorate_cluster::TransferId;
 use quorate_commands::Spec;
-use quorate_gateway::Front;
+use quorate_gateway::{ClientSession, Recorder};
 use quorate_keyspace::{Db, SlotSet, Ticket, WatchFlag};
 use quorate_replication::Introduction;
 use quorate_resp::{Lent, Limits, Protocol, ReplyWriter, RequestParser};
-use quorate_route::Recorder;
 use quorate_stdx::{Mono, Offset};
 
+use crate::data::clients::client_port::{Detour, PortClient, PortSession, ProxiedRemote, RemoteSession, WriteRight};
 use crate::data::clients::durability::Durability;
 pub use crate::data::clients::id::ClientId;
 use crate::data::clients::permit::ConnectionPermit;
-use crate::data::clients::plain::{Detour, Guest, Plain, PlainClient, ProxiedGuest, WriteRight};
 use crate::data::clients::relay_state::RelayState;
 use crate::data::clients::sessions::{Owner, SessionCell};
 use crate::data::clients::subscriptions::{self, Subscriptions};
@@ -237,7 +236,7 @@ pub enum Blocked {
 }
 
 impl Blocked {
-    /// Whether INFO counts the client as blocked. A front doesn't count, because its guest does. Nor does a client
+    /// Whether INFO counts the client as blocked. A client session doesn't count, because its remote session does. Nor does a client
     /// whose command has ended, and whose replies are held.
     pub fn is_counted(&self) -> bool {
         !matches!(self, Blocked::OnDisk | Blocked::OnLink)
@@ -383,8 +382,8 @@ pub struct Session {
     pub is_moving: bool,
     /// Set once a request of it has been relayed to a new primary.
     pub relay: Option<Box<RelayState>>,
-    /// Set for a client of the client port, and for its guests.
-    pub plain: Option<Box<Plain>>,
+    /// Set for a client of the client port, and for its remote sessions.
+    pub port_session: Option<Box<PortSession>>,
     /// Set while the driver has a request of it on several shards. A weak reference tells the driver whether the client is there.
     pub spanning: Option<Arc<()>>,
     pub node_login: NodeLogin,
@@ -406,7 +405,7 @@ pub enum NodeLogin {
     Challenged(Box<[u8; 16]>),
     Open,
     /// It is no node, but becomes the link of a proxy.
-    Proxy(Box<quorate_route::ProxyLogin>),
+    Proxy(Box<quorate_gateway::ProxyLogin>),
     /// The same, to another node.
     Detour(Box<Detour>),
 }
@@ -482,7 +481,7 @@ impl Session {
             maintenance_endpoint: None,
             is_moving: false,
             relay: None,
-            plain: None,
+            port_session: None,
             spanning: None,
             node_login: NodeLogin::None,
             weighed_bytes: 0,
@@ -493,37 +492,47 @@ impl Session {
     }
 
     /// Set for a client of the client port.
-    pub fn front(&self) -> Option<&Front> {
-        if let Some(Plain::Front(PlainClient { front, .. })) = self.plain.as_deref() { Some(front) } else { None }
+    pub fn client_session(&self) -> Option<&ClientSession> {
+        if let Some(PortSession::Client(PortClient { client_session, .. })) = self.port_session.as_deref() {
+            Some(client_session)
+        } else {
+            None
+        }
     }
 
-    pub fn front_mut(&mut self) -> Option<&mut Front> {
-        if let Some(Plain::Front(PlainClient { front, .. })) = self.plain.as_deref_mut() { Some(front) } else { None }
+    pub fn client_session_mut(&mut self) -> Option<&mut ClientSession> {
+        if let Some(PortSession::Client(PortClient { client_session, .. })) = self.port_session.as_deref_mut() {
+            Some(client_session)
+        } else {
+            None
+        }
     }
 
     /// Set if it runs the requests of a client that is connected to a client port.
-    pub fn guest(&self) -> Option<&Guest> {
-        if let Some(Plain::Guest(guest)) = self.plain.as_deref() { Some(guest) } else { None }
+    pub fn remote(&self) -> Option<&RemoteSession> {
+        if let Some(PortSession::Remote(remote)) = self.port_session.as_deref() { Some(remote) } else { None }
     }
 
-    pub fn guest_mut(&mut self) -> Option<&mut Guest> {
-        if let Some(Plain::Guest(guest)) = self.plain.as_deref_mut() { Some(guest) } else { None }
+    pub fn remote_mut(&mut self) -> Option<&mut RemoteSession> {
+        if let Some(PortSession::Remote(remote)) = self.port_session.as_deref_mut() { Some(remote) } else { None }
     }
 
-    /// Set for the guest of a proxy.
+    /// Set for the remote session of a proxy.
     #[inline]
-    pub fn proxied(&self) -> Option<&ProxiedGuest> {
-        self.guest()?.proxied.as_ref()
+    pub fn proxied(&self) -> Option<&ProxiedRemote> {
+        self.remote()?.proxied.as_ref()
     }
 
-    pub fn proxied_mut(&mut self) -> Option<&mut ProxiedGuest> {
-        self.guest_mut()?.proxied.as_mut()
+    pub fn proxied_mut(&mut self) -> Option<&mut ProxiedRemote> {
+        self.remote_mut()?.proxied.as_mut()
     }
 
     /// The words of the blocking request with which a client of the client port waits elsewhere; none if it doesn't.
     pub fn awaited_request(&self) -> &[Vec<u8>] {
-        match self.front() {
-            Some(front) if front.is_blocked() || self.spanning.is_some() => &front.blocking_request,
+        match self.client_session() {
+            Some(client_session) if client_session.is_blocked() || self.spanning.is_some() => {
+                &client_session.blocking_request
+            }
             _ => &[],
         }
     }
@@ -574,7 +583,7 @@ impl Session {
 
     pub fn user_name(&self) -> &[u8] {
         // A proxy has no users.
-        if let Some(login) = self.front().and_then(|front| front.proxied.as_ref()?.login.as_ref()) {
+        if let Some(login) = self.client_session().and_then(|client| client.proxied.as_ref()?.login.as_ref()) {
             return &login.user;
         }
         self.user.as_ref().map_or(b"(superuser)", |user| user.name())
@@ -663,13 +672,13 @@ impl Session {
 
     #[inline]
     pub fn write_right(&self) -> Option<&WriteRight> {
-        self.guest()?.write_right.as_ref()
+        self.remote()?.write_right.as_ref()
     }
 
-    /// `None` unless it is a guest whose batch gets receipts.
+    /// `None` unless it is a remote session whose batch gets receipts.
     #[inline]
     pub fn recorder(&mut self) -> Option<&mut Recorder> {
-        self.guest_mut()?.write_right.as_mut()?.recorder.as_mut()
+        self.remote_mut()?.write_right.as_mut()?.recorder.as_mut()
     }
 
     /// Records that all present output may be sent.

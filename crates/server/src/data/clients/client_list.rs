@@ -79,7 +79,7 @@ pub fn describe(client: &Client, session: &Session, now: Now, running_request_le
 /// Whether its last command waits for keys, replicas, the disk or another thread.
 fn is_waiting(session: &Session) -> bool {
     matches!(session.blocked, Some(Blocked::OnKeys { .. } | Blocked::OnAnswer))
-        || session.front().is_some_and(|front| front.is_blocked())
+        || session.client_session().is_some_and(|client| client.is_blocked())
 }
 
 fn flags(session: &Session) -> String {

@@ -5,9 +5,9 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use quorate_gateway::DrainPhase;
 use quorate_replication::LinkId;
 use quorate_resp::{Protocol, encode_request};
-use quorate_route::DrainPhase;
 use quorate_scripting::ScriptId;
 
 use crate::data::clients::client::{Client, Session, Socket};

@@ -29,50 +29,50 @@ impl Drop for ConnectionPermit {
     }
 }
 
-/// When a proxy changes its path, the guests of the old link stay until the host notices its silence.
+/// When a proxy changes its path, the remote sessions of the old link stay until the host notices its silence.
 const GUESTS_PER_PLACE: usize = 2;
 
-/// The places of the proxies' clients, by the number of their front.
+/// The places of the proxies' clients, by the number of their client.
 #[derive(Clone, Default)]
 pub struct ProxyPlaces(Arc<Mutex<HashMap<u64, Place>>>);
 
 struct Place {
     _permit: ConnectionPermit,
-    guest_count: usize,
+    remote_count: usize,
 }
 
-/// A guest's share of its client's place, released when dropped.
-pub struct GuestPermit {
+/// A remote session's share of its client's place, released when dropped.
+pub struct RemotePermit {
     places: ProxyPlaces,
-    front_id: u64,
-    /// A guest beyond [`GUESTS_PER_PLACE`] counts by itself.
+    client_key: u64,
+    /// A remote session beyond [`GUESTS_PER_PLACE`] counts by itself.
     _own: Option<ConnectionPermit>,
 }
 
 impl ProxyPlaces {
     /// Like [`ConnectionPermit::take`].
-    pub fn take(&self, front_id: u64, taken: &Arc<AtomicUsize>, max: usize) -> Option<GuestPermit> {
+    pub fn take(&self, client_key: u64, taken: &Arc<AtomicUsize>, max: usize) -> Option<RemotePermit> {
         let mut places = self.0.lock();
         let mut own = None;
-        if let Some(place) = places.get_mut(&front_id) {
-            if place.guest_count >= GUESTS_PER_PLACE {
+        if let Some(place) = places.get_mut(&client_key) {
+            if place.remote_count >= GUESTS_PER_PLACE {
                 own = Some(ConnectionPermit::take(taken, max)?);
             }
-            place.guest_count += 1;
+            place.remote_count += 1;
         } else {
-            places.insert(front_id, Place { _permit: ConnectionPermit::take(taken, max)?, guest_count: 1 });
+            places.insert(client_key, Place { _permit: ConnectionPermit::take(taken, max)?, remote_count: 1 });
         }
-        Some(GuestPermit { places: self.clone(), front_id, _own: own })
+        Some(RemotePermit { places: self.clone(), client_key, _own: own })
     }
 }
 
-impl Drop for GuestPermit {
+impl Drop for RemotePermit {
     fn drop(&mut self) {
         let mut places = self.places.0.lock();
-        let place = places.get_mut(&self.front_id).expect("a place stays while it has guests");
-        place.guest_count -= 1;
-        if place.guest_count == 0 {
-            places.remove(&self.front_id);
+        let place = places.get_mut(&self.client_key).expect("a place stays while it has remote sessions");
+        place.remote_count -= 1;
+        if place.remote_count == 0 {
+            places.remove(&self.client_key);
         }
     }
 }
@@ -85,7 +85,7 @@ mod tests {
     fn a_client_of_a_proxy_keeps_its_place_on_a_second_link() {
         let places = ProxyPlaces::default();
         let taken = Arc::default();
-        let take = |front_id| places.take(front_id, &taken, 1);
+        let take = |client_key| places.take(client_key, &taken, 1);
         let direct = take(7).unwrap();
         let detoured = take(7).unwrap();
         assert!(take(7).is_none());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_route::ProxyReport;
+use quorate_gateway::ProxyReport;
 use quorate_stdx::Mono;
 
 /// A longer wait limit counts as this one, in seconds.
@@ -16,7 +16,7 @@ const WAIT_LIMIT_MAX_SECS: u64 = 24 * 3600;
 pub struct LinkedProxy {
     /// The far end of its link.
     pub ip: IpAddr,
-    pub guest_count: usize,
+    pub remote_count: usize,
     /// Of a proxy of 0.4.0, only the login of its link is known.
     pub report: Arc<ProxyReport>,
 }
@@ -70,7 +70,7 @@ mod tests {
         let at = |second: u64| Mono(second * 1_000_000);
         let waiting = |wait_limit_millis| LinkedProxy {
             ip: [127, 0, 0, 1].into(),
-            guest_count: 0,
+            remote_count: 0,
             report: Arc::new(ProxyReport { wait_limit_millis, ..ProxyReport::default() }),
         };
         let proxies = Proxies::default();

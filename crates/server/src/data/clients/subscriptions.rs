@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use quorate_route::Topic;
+use quorate_gateway::Topic;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {

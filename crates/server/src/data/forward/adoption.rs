@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_route::{Message, ProxyReport};
+use quorate_gateway::{Message, ProxyReport};
 
 use crate::data::clients::client::{Client, ClientId, NodeLogin, Peer, Socket};
 use crate::data::forward::links::{Ends, Incoming, Links, ProxyLink};

@@ -1,15 +1,14 @@
-//! Coordinates a pipeline for several shards as one transaction, for a front or for the guest of a proxy.
+//! Coordinates a pipeline for several shards as one transaction, for a client session or for the remote session of a proxy.
 
 use std::sync::Arc;
 
-use quorate_gateway::{Bundle, BundleEnd, Pipeline};
+use quorate_gateway::{Bundle, BundleEnd, Pipeline, Reads, Span, Stop};
 use quorate_keyspace::Db;
 use quorate_resp::Limits;
-use quorate_route::{Reads, Span, Stop};
 
 use crate::data::clients::client::{Blocked, Client, Closing, Session};
 use crate::data::forward::proxied::rights;
-use crate::data::forward::{guest, pipeline, placement, spanning};
+use crate::data::forward::{pipeline, placement, remote_session, spanning};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::state::Data;
@@ -36,7 +35,7 @@ pub(super) fn end_of(spanned: Spanned) -> BundleEnd {
 }
 
 impl Worker {
-    /// Coordinates the whole batch of a guest, or returns it.
+    /// Coordinates the whole batch of a remote session, or returns it.
     pub(super) fn begin_bundle(&mut self, client: &Arc<Client>) {
         let Thread { data, presence, local, .. } = &mut self.thread;
         let mut session = presence.session(client);
@@ -44,7 +43,7 @@ impl Worker {
             return;
         }
         if !data.is_clustered || !placement::leads(&local.published) {
-            guest::hand_back(&mut session, Stop::Wait);
+            remote_session::hand_back(&mut session, Stop::Wait);
             return;
         }
         let pipeline = Pipeline {
@@ -66,16 +65,16 @@ impl Worker {
     }
 }
 
-/// Ends the batch of a guest whose bundle is over.
-pub(super) fn end_at_guest(session: &mut Session, end: BundleEnd) {
+/// Ends the batch of a remote session whose bundle is over.
+pub(super) fn end_at_remote(session: &mut Session, end: BundleEnd) {
     session.blocked = None;
     match end {
         BundleEnd::Done { replies, db, has_written } => {
             session.out.extend_from_slice(&replies);
             session.input.clear();
             session.db = Db(db);
-            if let Some(guest) = session.guest_mut() {
-                guest.span = Some(Span { has_written, reads: Reads::None });
+            if let Some(remote) = session.remote_mut() {
+                remote.span = Some(Span { has_written, reads: Reads::None });
             }
         }
         BundleEnd::NotDone => pipeline::cut_short(session),

@@ -2,8 +2,8 @@
 //!
 //! Both ends must hear that the other lives, or they would close the link. New batches get BUSY, and SCRIPT KILL works.
 
+use quorate_gateway::{Batch, End, Message, Stop};
 use quorate_resp::Requests;
-use quorate_route::{Batch, End, Message, Stop};
 use quorate_stdx::Mono;
 
 use crate::data::forward::links::{Incoming, Links};

@@ -1,11 +1,10 @@
-//! The session of a front as a [`Connection`] of the gateway.
+//! The session of a client session as a [`Connection`] of the gateway.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quorate_gateway::{Connection, State, Wait};
+use quorate_gateway::{AclUser, Connection, Message, Profile, Proxied, State, Topic, Wait};
 use quorate_keyspace::{Db, Place};
-use quorate_route::{AclUser, Message, Profile, Proxied, Topic};
 use quorate_stdx::Offset;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -19,7 +18,7 @@ use crate::data::request::call::Local;
 use crate::data::state::Data;
 use crate::data::table::Command;
 
-pub struct FrontSession<'s> {
+pub struct ClientDriver<'s> {
     pub(super) data: &'s Arc<Data>,
     pub(super) local: &'s mut Local,
     pub(super) client: &'s Client,
@@ -36,7 +35,7 @@ fn tracking_of(tracking: &Tracking) -> quorate_gateway::Tracking {
     }
 }
 
-impl FrontSession<'_> {
+impl ClientDriver<'_> {
     #[cold]
     fn socket_has(&self, event: PollFlags) -> bool {
         let mut wanted = [PollFd::new(&self.session.socket, event)];
@@ -45,7 +44,7 @@ impl FrontSession<'_> {
     }
 }
 
-impl Connection for FrontSession<'_> {
+impl Connection for ClientDriver<'_> {
     type Command = &'static Command;
 
     #[inline(always)]
@@ -134,7 +133,7 @@ impl Connection for FrontSession<'_> {
             user.set_password(None);
             user.rules()
         });
-        let tracking = session.tracking.as_ref().map(|tracking| quorate_route::Tracking {
+        let tracking = session.tracking.as_ref().map(|tracking| quorate_gateway::TrackingOptions {
             noloop: tracking.noloop,
             prefixes: tracking.prefixes.iter().collect(),
         });

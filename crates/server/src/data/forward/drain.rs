@@ -1,13 +1,13 @@
 //! Lets the gateway of each thread end its connections when the server stops.
 
 use crossbeam_channel::Sender;
-use quorate_route::{DRAIN_LIMIT, Drain};
+use quorate_gateway::{DRAIN_LIMIT, Drain};
 
 use crate::data::mailbox::ThreadMessage;
 use crate::data::network::worker::Worker;
 use crate::data::state::Data;
 
-/// Returns when all fronts are closed, or when their time is over.
+/// Returns when all client sessions are closed, or when their time is over.
 pub fn run(data: &Data) {
     let (unfinished, finished) = crossbeam_channel::bounded(0);
     data.send_to_all(|| ThreadMessage::Drain(unfinished.clone()));

@@ -4,9 +4,8 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 use foldhash::HashMap;
-use quorate_gateway::{FEED_STREAM, OWN};
-use quorate_route::feed::{self, Excerpt, LoggedMessage, Request};
-use quorate_route::{LogPosition, Message};
+use quorate_gateway::feed::{self, Excerpt, LoggedMessage, Request};
+use quorate_gateway::{FEED_STREAM, LogPosition, Message, OWN};
 use quorate_stdx::{Lineage, Offset};
 
 use crate::data::forward::links::{FeedSender, Incoming, Links};
@@ -68,7 +67,7 @@ impl feed::Log for OwnLog<'_> {
     }
 
     fn find_links(&self, message: &LoggedMessage, links: &mut Vec<u64>) {
-        // The thread's own fronts have no guests that would name their new subscriptions.
+        // The thread's own client sessions have no remote sessions that would name their new subscriptions.
         links.push(OWN as u64);
         self.data.pubsub.find_links(self.worker, message, links);
     }

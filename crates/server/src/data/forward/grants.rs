@@ -1,15 +1,14 @@
-//! Performs the decisions of each incoming link's `Grantor`: sends its grants, and ends the requests of sealed incarnations.
+//! Performs the decisions of each incoming link's `Grantor`: sends its grants, and ends the requests of fenced incarnations.
 
 use std::sync::Arc;
 
-use quorate_gateway::{OWN, PING_STREAM};
-use quorate_route::{Message, Stop};
+use quorate_gateway::{Message, OWN, PING_STREAM, Stop};
 use quorate_stdx::Offset;
 
 use crate::data::clients::client::{Blocked, Client};
-use crate::data::forward::guest::hand_back;
 use crate::data::forward::links::{Incoming, ProxyLink};
 use crate::data::forward::proxied::incarnation_of;
+use crate::data::forward::remote_session::hand_back;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 
@@ -29,11 +28,11 @@ fn new_incarnation(proxy: Option<&mut ProxyLink>) -> u64 {
 }
 
 impl Worker {
-    /// Gives new and sealed links a grant, before their next batches run.
+    /// Gives new and fenced links a grant, before their next batches run.
     #[inline]
-    pub(super) fn replace_sealed_grants(&mut self) {
+    pub(super) fn replace_fenced_grants(&mut self) {
         let mut grantors = self.thread.net.links.incoming.values().filter_map(|link| link.grantor.as_ref());
-        if grantors.any(|grantor| grantor.is_sealed()) {
+        if grantors.any(|grantor| grantor.is_fenced()) {
             self.sweep_grants();
         }
     }
@@ -44,7 +43,7 @@ impl Worker {
         let log_end = Offset(position.map_or(0, |position| position.offset));
         let links = &mut *self.thread.net.links;
         links.swept_log_end = log_end;
-        links.has_blocked_guests = false;
+        links.has_blocked_remotes = false;
         for number in Vec::from_iter(links.incoming.keys().copied()) {
             let Thread { data, net, .. } = &mut self.thread;
             let Some(Incoming { grantor: Some(grantor), proxy, .. }) = net.links.incoming.get_mut(&number) else {
@@ -68,7 +67,7 @@ impl Worker {
                 links.gateway.needs_early_sweep = true;
             }
             if unfinished.has_blocked && number != OWN as u64 {
-                links.has_blocked_guests = true;
+                links.has_blocked_remotes = true;
                 grantor.on_blocked(self.thread.now.mono);
             }
         }
@@ -76,13 +75,13 @@ impl Worker {
 
     fn sweep_writers(&mut self, link: u64, log_end: Offset) -> Unfinished {
         let mut unfinished = Unfinished { receipts_from: log_end, has_blocked: false };
-        for id in Vec::from_iter(self.thread.net.links.incoming[&link].guests.values().copied()) {
+        for id in Vec::from_iter(self.thread.net.links.incoming[&link].remotes.values().copied()) {
             let Some(client) = self.thread.client(id) else { continue };
-            self.end_if_sealed(&client);
+            self.end_if_fenced(&client);
             let Thread { data, presence, .. } = &mut self.thread;
             let mut session = presence.session(&client);
             let is_blocked = matches!(session.blocked, Some(Blocked::OnKeys { ticket, .. }) if !data.waiters.is_being_served(ticket));
-            let Some(from) = session.guest_mut().and_then(|guest| guest.receipts_from.as_mut()) else { continue };
+            let Some(from) = session.remote_mut().and_then(|remote| remote.receipts_from.as_mut()) else { continue };
             if is_blocked {
                 // A blocking request is alone in its batch.
                 *from = log_end;
@@ -93,10 +92,10 @@ impl Worker {
         unfinished
     }
 
-    /// Hands back the waiting request of a sealed incarnation. Other requests meet the seal before they begin.
-    fn end_if_sealed(&mut self, client: &Arc<Client>) {
+    /// Hands back the waiting request of a fenced incarnation. Other requests meet the fence before they begin.
+    fn end_if_fenced(&mut self, client: &Arc<Client>) {
         let mut session = self.thread.presence.session(client);
-        if !session.write_right().is_some_and(|right| right.incarnation.is_sealed()) {
+        if !session.write_right().is_some_and(|right| right.incarnation.is_fenced()) {
             return;
         }
         match session.blocked {
@@ -104,7 +103,7 @@ impl Worker {
             Some(Blocked::OnPause) if session.durability.export_deadline.is_none() => {
                 self.thread.local.stats.gauges.blocked.add(-1);
                 hand_back(&mut session, Stop::Wait);
-                self.thread.net.links.touched_guests.push(client.id);
+                self.thread.net.links.touched_remotes.push(client.id);
             }
             _ => {}
         }
@@ -115,8 +114,8 @@ impl Worker {
             Some(Blocked::OnLink) => true,
             Some(_) => false,
         };
-        if runs_no_more && let Some(guest) = session.guest_mut() {
-            guest.write_right = None;
+        if runs_no_more && let Some(remote) = session.remote_mut() {
+            remote.write_right = None;
         }
     }
 }

@@ -4,46 +4,45 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quorate_config::RedisVersion;
-use quorate_gateway::{Audience, Gateway, Host};
-use quorate_route::feed::LoggedMessage;
-use quorate_route::{Target, Verdict};
+use quorate_gateway::feed::LoggedMessage;
+use quorate_gateway::{Audience, BatchOutcome, Gateway, Host, Target};
 use quorate_stdx::Now;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, PeerSide};
-use crate::data::clients::plain::{Plain, PlainClient};
-use crate::data::forward::connection::FrontSession;
+use crate::data::clients::client_port::{PortClient, PortSession};
+use crate::data::forward::connection::ClientDriver;
 use crate::data::forward::placement::basis;
 use crate::data::forward::topology;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 
-/// Calls `work` if the client is a front. No command may run meanwhile, because the front is outside of its session.
+/// Calls `work` if the client is a client session. No command may run meanwhile, because the client session is outside of its session.
 #[inline]
 pub(super) fn with<R>(
     thread: &mut Thread,
     client: &Client,
-    work: impl FnOnce(&mut quorate_gateway::Client<'_, FrontSession<'_>>) -> R,
+    work: impl FnOnce(&mut quorate_gateway::Client<'_, ClientDriver<'_>>) -> R,
 ) -> Option<R> {
     let Thread { data, presence, local, net, now, .. } = thread;
     let mut session = presence.session(client);
-    let mut plain = session.plain.take()?;
+    let mut plain = session.port_session.take()?;
     let result = match &mut *plain {
-        Plain::Front(PlainClient { front, profile_user }) => {
+        PortSession::Client(PortClient { client_session, profile_user }) => {
             let links = &mut net.links.gateway;
             if !links.topology.is_made_from(basis(&local.published)) {
                 topology::follow(links, data, &local.published);
             }
             if profile_user.as_ref().map(Arc::as_ptr) != session.user.as_ref().map(Arc::as_ptr) {
                 profile_user.clone_from(&session.user);
-                front.is_profile_current = false;
+                client_session.is_profile_current = false;
             }
             session.durability.outlast_role(data.commit_point.role_changes());
-            let session = FrontSession { data, local, client, session: &mut session, place: None };
-            Some(work(&mut quorate_gateway::Client::new(client.id, now.mono, links, front, session)))
+            let session = ClientDriver { data, local, client, session: &mut session, place: None };
+            Some(work(&mut quorate_gateway::Client::new(client.id, now.mono, links, client_session, session)))
         }
-        Plain::Guest(_) => None,
+        PortSession::Remote(_) => None,
     };
-    session.plain = Some(plain);
+    session.port_session = Some(plain);
     result
 }
 
@@ -54,7 +53,7 @@ impl Worker {
 }
 
 impl Host for Worker {
-    type Session<'s> = FrontSession<'s>;
+    type Session<'s> = ClientDriver<'s>;
 
     #[inline]
     fn now(&self) -> Now {
@@ -70,7 +69,7 @@ impl Host for Worker {
         let Thread { presence, net, .. } = &mut self.thread;
         net.clients
             .values()
-            .filter(|client| presence.session(client).front().is_some())
+            .filter(|client| presence.session(client).client_session().is_some())
             .map(|client| client.id)
             .collect()
     }
@@ -79,7 +78,7 @@ impl Host for Worker {
     fn with_client<R>(
         &mut self,
         id: ClientId,
-        work: impl FnOnce(&mut quorate_gateway::Client<'_, FrontSession<'_>>) -> R,
+        work: impl FnOnce(&mut quorate_gateway::Client<'_, ClientDriver<'_>>) -> R,
     ) -> Option<R> {
         let client = self.thread.client(id)?;
         with(&mut self.thread, &client, work)
@@ -89,7 +88,7 @@ impl Host for Worker {
     fn serve_client<R>(
         &mut self,
         id: ClientId,
-        work: impl FnOnce(&mut quorate_gateway::Client<'_, FrontSession<'_>>) -> R,
+        work: impl FnOnce(&mut quorate_gateway::Client<'_, ClientDriver<'_>>) -> R,
     ) -> Option<R> {
         let client = self.thread.client(id)?;
         let result = with(&mut self.thread, &client, work)?;
@@ -102,12 +101,12 @@ impl Host for Worker {
     fn resume(&mut self, id: ClientId) {
         let Some(client) = self.thread.client(id) else { return };
         let mut session = self.thread.presence.session(&client);
-        let Some(front) = session.front_mut() else { return };
-        let may_go_on = front.end_wait();
+        let Some(client_session) = session.client_session_mut() else { return };
+        let may_go_on = client_session.end_wait();
         if !may_go_on {
             return;
         }
-        let has_unread = std::mem::take(&mut front.has_unread_input);
+        let has_unread = std::mem::take(&mut client_session.has_unread_input);
         if matches!(session.blocked, Some(Blocked::OnLink)) {
             session.blocked = None;
         }
@@ -122,12 +121,12 @@ impl Host for Worker {
     }
 
     fn audiences(&self, message: &LoggedMessage) -> Vec<Audience> {
-        self.thread.data.pubsub.find_fronts(self.thread.net.index, message)
+        self.thread.data.pubsub.find_clients(self.thread.net.index, message)
     }
 
-    fn settle_decision(&mut self, id: ClientId, verdict: &Verdict) -> bool {
+    fn settle_decision(&mut self, id: ClientId, outcome: &BatchOutcome) -> bool {
         let Some(doubt) = self.thread.net.links.decisions.remove(&id) else { return false };
-        self.settle_doubt(id, *doubt, verdict);
+        self.settle_doubt(id, *doubt, outcome);
         true
     }
 

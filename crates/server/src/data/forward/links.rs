@@ -9,14 +9,16 @@ use foldhash::HashMap;
 use mio::Token;
 use mio::event::Event;
 use quorate_config::PipelineOrder;
-use quorate_gateway::{OWN, PING_STREAM, Settings};
-use quorate_route::{Grantor, Inquiry, Layout, Malformed, Message, ProxyReport, Target, Verdict, Welcome, feed};
+use quorate_gateway::{
+    BatchOutcome, Grantor, Layout, Malformed, Message, OWN, PING_STREAM, ProxyReport, Settings, StatusQuery, Target,
+    Welcome, feed,
+};
 use quorate_stdx::{Mono, Offset};
 
 use crate::data::clients::client::ClientId;
+use crate::data::clients::client_port::PortSession;
 use crate::data::clients::durability::Held;
 use crate::data::clients::permit::ConnectionPermit;
-use crate::data::clients::plain::Plain;
 use crate::data::forward::login::Login;
 use crate::data::forward::wire::{Transport, Wire};
 use crate::data::heartbeat::Heartbeat;
@@ -51,10 +53,10 @@ pub struct Incoming {
     /// The time for which this thread has listened in vain.
     pub silent_for: Duration,
     pub is_broken: bool,
-    /// The guest of each stream.
-    pub guests: HashMap<u64, ClientId>,
-    /// Guests whose output waits for room.
-    pub stalled_guests: Vec<ClientId>,
+    /// The remote session of each stream.
+    pub remotes: HashMap<u64, ClientId>,
+    /// Remote sessions whose output waits for room.
+    pub stalled_remotes: Vec<ClientId>,
     /// `None` for a gateway of an earlier release.
     pub grantor: Option<Grantor>,
     /// That of `Message::Hello`; `None` for a gateway of an earlier release.
@@ -78,19 +80,19 @@ pub struct ProxyLink {
     pub secret: u64,
 }
 
-/// An inquiry that this thread has to answer.
-pub struct OpenInquiry {
+/// A status query that this thread has to answer.
+pub struct OpenQuery {
     /// Number of the incoming link.
     pub link: u64,
-    pub inquiry: Inquiry,
-    pub stage: InquiryStage,
+    pub query: StatusQuery,
+    pub stage: QueryStage,
 }
 
-pub enum InquiryStage {
+pub enum QueryStage {
     /// Other threads may still run its requests. `aborts` is dead when the driver of transactions has ended its attempts.
-    Sealing { aborts: Weak<()> },
-    /// The seal is in the log.
-    Committing { held: Held, verdicts: Vec<Verdict> },
+    Fencing { aborts: Weak<()> },
+    /// The fence is in the log.
+    Committing { held: Held, outcomes: Vec<BatchOutcome> },
 }
 
 /// The addresses of an incoming link.
@@ -120,18 +122,18 @@ pub struct Links {
     pub incoming: HashMap<u64, Incoming>,
     /// Messages from gateways that were read and not handled yet.
     pub arrived_messages: VecDeque<Arrived>,
-    /// Guests whose batch may have ended.
-    pub touched_guests: Vec<ClientId>,
+    /// Remote sessions whose batch may have ended.
+    pub touched_remotes: Vec<ClientId>,
     pub swept_at: Option<Mono>,
     /// While the server stops, the main thread waits until this is dropped.
     pub unfinished_drain: Option<crossbeam_channel::Sender<()>>,
-    /// The requests on several shards that wait for a verdict of the forwarder.
+    /// The requests on several shards that wait for an outcome of the forwarder.
     pub decisions: HashMap<ClientId, Box<InDoubt>>,
-    pub inquiries: Vec<OpenInquiry>,
+    pub queries: Vec<OpenQuery>,
     /// The end of the log when the grants were last checked.
     pub swept_log_end: Offset,
     /// A request of another node's client waits for keys here.
-    pub has_blocked_guests: bool,
+    pub has_blocked_remotes: bool,
     /// At a proxy: its last report to the hosts.
     pub(super) own_report: ProxyReport,
     last_number: u64,
@@ -182,15 +184,15 @@ impl Links {
         self.incoming.insert(OWN as u64, Incoming { grantor: Some(Grantor::new(now)), ..Incoming::default() });
     }
 
-    /// Whether a front or a guest takes a message that has come through the mailbox.
-    pub fn takes_message(&self, plain: &Plain, message: &pubsub::Message) -> bool {
+    /// Whether a client session or a remote session takes a message that has come through the mailbox.
+    pub fn takes_message(&self, plain: &PortSession, message: &pubsub::Message) -> bool {
         let origin = match (message.source, plain) {
-            (Source::Logged | Source::Unlogged | Source::Hello, Plain::Front(_)) => return true,
-            (Source::Logged | Source::Unlogged | Source::Hello, Plain::Guest(guest)) => {
-                let carries_all = self.incoming.get(&guest.link).is_some_and(|link| link.carries_messages);
+            (Source::Logged | Source::Unlogged | Source::Hello, PortSession::Client(_)) => return true,
+            (Source::Logged | Source::Unlogged | Source::Hello, PortSession::Remote(remote)) => {
+                let carries_all = self.incoming.get(&remote.link).is_some_and(|link| link.carries_messages);
                 return carries_all || message.is_sharded || message.is_event();
             }
-            (Source::RepeatedEvent, _) | (_, Plain::Guest(_)) => return false,
+            (Source::RepeatedEvent, _) | (_, PortSession::Remote(_)) => return false,
             (Source::Stream, _) => self.gateway.topology.primaries.first().cloned(),
             (Source::Bus { sender }, _) => {
                 sender.and_then(|node| self.gateway.topology.address_of_node(node)).map(Target::At)
@@ -293,7 +295,7 @@ impl Links {
         }
     }
 
-    /// Closes a link that its gateway has given up, so that its guests count no longer.
+    /// Closes a link that its gateway has given up, so that its remote sessions count no longer.
     pub fn forget_incoming(&mut self, key: u64) {
         for link in self.incoming.values_mut() {
             link.is_broken |= link.key == Some(key);
@@ -326,7 +328,7 @@ impl Links {
 
     /// Whether there are bytes or messages for which the next turn must follow at once.
     pub fn has_work(&self) -> bool {
-        let has_room = |link: &Incoming| !link.stalled_guests.is_empty() && !link.wire.outbox.is_full();
+        let has_room = |link: &Incoming| !link.stalled_remotes.is_empty() && !link.wire.outbox.is_full();
         let outgoing = &self.gateway.outgoing;
         !self.arrived_messages.is_empty()
             || self.feed_sender.has_more

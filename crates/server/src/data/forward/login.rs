@@ -7,8 +7,8 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::hmac::{HMAC_SHA256, Key, sign};
 use quorate_acl::Users;
 use quorate_config::{Config, Profile, Secret};
+use quorate_gateway::{Address, PROXY_VERSION, ProxyLogin};
 use quorate_resp::{Reply, encode_request};
-use quorate_route::{Address, PROXY_VERSION, ProxyLogin};
 use quorate_stdx::auth_request;
 
 use crate::data::proxy;

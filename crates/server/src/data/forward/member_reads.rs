@@ -1,6 +1,6 @@
 //! Answers a read of the client port from a replica's own memory, if a lease covers it (`quorate_node::reads`).
 //!
-//! A front is blocked while a request of its own is at the primary, so no read overtakes a write of its connection.
+//! A client session is blocked while a request of its own is at the primary, so no read overtakes a write of its connection.
 
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ fn is_reading_member(published: &Published) -> bool {
 /// Whether the connection has no state that the primary keeps, and may send this request.
 fn suits(published: &Published, session: &Session, command: &Command, args: Args<'_>) -> bool {
     let is_ordinary = session.kind == Kind::Normal
-        && session.front().is_some_and(|front| front.is_first_try())
+        && session.client_session().is_some_and(|client| client.is_first_try())
         && session.transaction.is_none()
         && session.watch.is_none()
         && session.tracking.is_none()

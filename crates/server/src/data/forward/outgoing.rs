@@ -7,9 +7,8 @@ use std::sync::Arc;
 use mio::{Registry, Token};
 use parking_lot::Mutex;
 use quorate_config::Config;
-use quorate_gateway::{Action, Level};
+use quorate_gateway::{Action, Address, Level, Message, Target};
 use quorate_resp::parse_reply;
-use quorate_route::{Address, Message, Target};
 use quorate_stdx::Mono;
 
 use crate::data::clients::client::Socket;

@@ -1,11 +1,10 @@
-//! Runs the requests about the session within a guest's batch. Each succeeds, or the batch ends before it.
+//! Runs the requests about the session within a remote session's batch. Each succeeds, or the batch ends before it.
 
 use std::sync::Arc;
 
 use quorate_commands::Args;
-use quorate_gateway::SessionRequest;
+use quorate_gateway::{BatchKind, SessionRequest};
 use quorate_keyspace::Db;
-use quorate_route::BatchKind;
 
 use crate::data::clients::client::{Blocked, Client, Session};
 use crate::data::clients::tracking::Mode;
@@ -49,17 +48,17 @@ impl Worker {
             }
             Some(_) => {
                 cut_short(&mut session);
-                net.links.touched_guests.push(client.id);
+                net.links.touched_remotes.push(client.id);
                 Step::Postponed
             }
         };
         let mut session = self.thread.presence.session(client);
         if step == Step::Done
             && session.transaction.is_none()
-            && let Some(guest) = session.guest_mut()
-            && let BatchKind::Session { caches_by_default } = guest.batch_kind
+            && let Some(remote) = session.remote_mut()
+            && let BatchKind::Session { caches_by_default } = remote.batch_kind
         {
-            guest.caches_reads = match request {
+            remote.caches_reads = match request {
                 Some(SessionRequest::Caching(mode)) => mode == Mode::OptIn,
                 _ => caches_by_default,
             };
@@ -68,10 +67,10 @@ impl Worker {
     }
 }
 
-/// Ends the batch of a guest before its next request, which the gateway routes again at once.
+/// Ends the batch of a remote session before its next request, which the gateway routes again at once.
 pub(super) fn cut_short(session: &mut Session) {
     session.blocked = Some(Blocked::OnLink);
-    if let Some(guest) = session.guest_mut() {
-        guest.is_cut_short = true;
+    if let Some(remote) = session.remote_mut() {
+        remote.is_cut_short = true;
     }
 }

@@ -5,10 +5,10 @@ use std::sync::OnceLock;
 use quorate_cluster::Map;
 use quorate_commands::split::Shards;
 use quorate_commands::{Args, CommandError, Flags, Special, Split};
-use quorate_gateway::{Basis, Standing};
+use quorate_gateway::{
+    Basis, Effect, Needs, Policy, Standing, is_about_one_node, policy_at_proxy, policy_of, slot_of_cursor,
+};
 use quorate_keyspace::{Slot, SlotSet};
-use quorate_route::is_about_one_node;
-use quorate_route::{Effect, Needs, Policy, policy_at_proxy, policy_of, slot_of_cursor};
 use quorate_values::parse_u64_leniently;
 
 use crate::data::clients::client::Session;

@@ -4,7 +4,7 @@
 //! connections of their own (`rights.rs`). `detour.rs` carries such a link to another node.
 //!
 //! Receipts contain replies, and all readers of the log see the ids of their incarnations. So a proxy is granted a secret, and the id
-//! is the hash of that. Only the holder of the secret can seal the incarnation, or ask about it.
+//! is the hash of that. Only the holder of the secret can fence the incarnation, or ask about it.
 
 pub(super) mod detour;
 pub(super) mod rights;
@@ -12,16 +12,15 @@ pub(super) mod rights;
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use quorate_gateway::PING_STREAM;
-use quorate_route::{Finding, Inquiry, Malformed, Message};
+use quorate_gateway::{Finding, Malformed, Message, PING_STREAM, StatusQuery};
 
 use crate::data::clients::proxies::LinkedProxy;
 use crate::data::forward::links::Incoming;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 
-/// Each inquiry reads the backlog. A proxy with more open ones has to ask again.
-const INQUIRIES_MAX: usize = 64;
+/// Each status query reads the backlog. A proxy with more open ones has to ask again.
+const QUERIES_MAX: usize = 64;
 const TOO_LARGE: &str =
     "ERR The request is too large for maxmemory-clients of the primary, alone or with others that arrive at once";
 
@@ -33,17 +32,17 @@ pub(super) fn incarnation_of(secret: u64) -> u64 {
 impl Worker {
     /// # Errors
     /// Only a node coordinates, so only a node has decisions to ask about.
-    pub(super) fn on_inquiry_of_proxy(&mut self, link: u64, mut inquiry: Inquiry) -> Result<(), Malformed> {
-        if inquiry.is_about_decisions {
+    pub(super) fn on_query_of_proxy(&mut self, link: u64, mut query: StatusQuery) -> Result<(), Malformed> {
+        if query.is_about_decisions {
             return Err(Malformed);
         }
-        let open_count = self.thread.net.links.inquiries.iter().filter(|open| open.link == link).count();
-        if open_count >= INQUIRIES_MAX {
-            self.answer_inquiry(link, &inquiry, Finding::NotLeading);
+        let open_count = self.thread.net.links.queries.iter().filter(|open| open.link == link).count();
+        if open_count >= QUERIES_MAX {
+            self.answer_query(link, &query, Finding::NotLeading);
             return Ok(());
         }
-        inquiry.incarnation = incarnation_of(inquiry.incarnation);
-        self.on_inquiry(link, inquiry);
+        query.incarnation = incarnation_of(query.incarnation);
+        self.on_query(link, query);
         Ok(())
     }
 
@@ -72,11 +71,11 @@ impl Worker {
         for link in net.links.incoming.values_mut() {
             let (Some(proxy), Some(ends)) = (&link.proxy, link.ends) else { continue };
             let ip = ends.gateway.ip().to_canonical();
-            proxies.push(LinkedProxy { ip, guest_count: link.guests.len(), report: Arc::clone(&proxy.report) });
+            proxies.push(LinkedProxy { ip, remote_count: link.remotes.len(), report: Arc::clone(&proxy.report) });
             // All clients of a proxy share the link, so it must outlast the large request of one.
             for stream in link.wire.inbox.drop_above(largest_message) {
-                match link.guests.get(&stream) {
-                    Some(guest) => senders_of_too_much.push(*guest),
+                match link.remotes.get(&stream) {
+                    Some(remote) => senders_of_too_much.push(*remote),
                     None => link.is_broken = true,
                 }
             }
@@ -88,8 +87,8 @@ impl Worker {
         }
         data.clients.proxies.set(net.index, proxies, now.mono);
         for id in senders_of_too_much {
-            if let Some(guest) = self.thread.client(id) {
-                self.dismiss_proxied(&guest, TOO_LARGE);
+            if let Some(remote) = self.thread.client(id) {
+                self.dismiss_proxied(&remote, TOO_LARGE);
             }
         }
     }

@@ -2,8 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use quorate_gateway::PING_STREAM;
-use quorate_route::{Message, ProxyReport};
+use quorate_gateway::{Message, PING_STREAM, ProxyReport};
 
 use crate::data::forward::links::Links;
 use crate::data::proxy::Proxy;

@@ -1,10 +1,10 @@
-//! Finds the scripts of a front's request that this node lacks, or that other nodes must get.
+//! Finds the scripts of a client session's request that this node lacks, or that other nodes must get.
 
 use quorate_commands::{Args, Special};
 use quorate_scripting::ScriptId;
 
 use crate::data::clients::client::Session;
-use crate::data::forward::connection::FrontSession;
+use crate::data::forward::connection::ClientDriver;
 use crate::data::scripts::Interpreter;
 use crate::data::scripts::cache::Retention;
 use crate::data::scripts::functions::options;
@@ -49,7 +49,7 @@ pub(super) fn scripts_of(session: &Session, command: &Command, args: Args<'_>) -
     }
 }
 
-impl FrontSession<'_> {
+impl ClientDriver<'_> {
     /// Records the use of a request's scripts. Returns false if this node lacks one.
     #[inline]
     pub(super) fn has_scripts(&self, command: &Command, args: Args<'_>) -> bool {

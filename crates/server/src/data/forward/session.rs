@@ -1,18 +1,17 @@
-//! Answers the gateway's questions about commands, and about the node of a front.
+//! Answers the gateway's questions about commands, and about the node of a client session.
 
 use std::sync::Arc;
 
 use quorate_commands::split::Shards;
 use quorate_commands::{Args, CommandError, Flags, Special, Split};
-use quorate_gateway::{Counter, Role};
+use quorate_gateway::{Address, Counter, Effect, Needs, Policy, Role};
 use quorate_keyspace::{Slot, SlotSet};
 use quorate_resp::{Limits, Protocol};
-use quorate_route::{Address, Effect, Needs, Policy};
 use quorate_stdx::Now;
 use quorate_values::{Case, glob_matches};
 
 use crate::data::clients::client::Kind;
-use crate::data::forward::connection::FrontSession;
+use crate::data::forward::connection::ClientDriver;
 use crate::data::forward::scripts::scripts_of;
 use crate::data::forward::{bundle, placement, spanning};
 use crate::data::request::guard::Refusal;
@@ -87,7 +86,7 @@ impl quorate_gateway::Command for &'static Command {
     }
 }
 
-impl quorate_gateway::Session for FrontSession<'_> {
+impl quorate_gateway::SessionDriver for ClientDriver<'_> {
     type Slots = SlotSet;
 
     fn slot_of(key: &[u8]) -> u16 {
@@ -211,20 +210,20 @@ impl quorate_gateway::Session for FrontSession<'_> {
         placement::is_settled_here(published, std::iter::empty()) && !has_other_shards(published)
     }
 
-    /// It can if it won't end up at another node, and needs no state that guests keep.
+    /// It can if it won't end up at another node, and needs no state that remote sessions keep.
     fn may_run_here(&self, command: &'static Command, needs: Needs, slots: &SlotSet) -> bool {
         let may_span = (needs.all_shards || needs.script) && has_other_shards(&self.local.published);
         if may_span || self.session.tracking.is_some() {
             return false;
         }
-        let needs_guest = match command.runner {
+        let needs_remote = match command.runner {
             Runner::Data(_) => {
                 command.spec.flags.has(Flags::BLOCKING) || command.spec.split == Split::Shards(Shards::Cursor)
             }
             _ if self.session.transaction.is_some() => self.session.watch.is_some(),
             _ => command.spec.special == Special::Migrate,
         };
-        !needs_guest && placement::is_settled_here(&self.local.published, slots.iter())
+        !needs_remote && placement::is_settled_here(&self.local.published, slots.iter())
     }
 
     fn has_obstacle(&self) -> bool {
@@ -269,7 +268,7 @@ impl quorate_gateway::Session for FrontSession<'_> {
     }
 }
 
-impl FrontSession<'_> {
+impl ClientDriver<'_> {
     /// Whether the client's login and the rules of its user allow this request.
     fn is_allowed(&self, command: &Command, args: Args<'_>) -> bool {
         let session = &*self.session;

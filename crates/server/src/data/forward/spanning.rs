@@ -5,17 +5,16 @@ use std::sync::atomic::Ordering;
 
 use quorate_acl::Context;
 use quorate_commands::{Args, CommandError, Flags};
-use quorate_gateway::Front;
+use quorate_gateway::forwarder::Input;
+use quorate_gateway::{BatchKind, BatchOutcome, ClientSession, Span, Stop};
 use quorate_keyspace::{Slot, SlotSet};
 use quorate_resp::ReplyWriter;
-use quorate_route::forwarder::Input;
-use quorate_route::{BatchKind, Span, Stop, Verdict};
 use quorate_stdx::Machine;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Closing, Session};
+use crate::data::clients::client_port::{PortClient, PortSession};
 use crate::data::clients::output_limit;
-use crate::data::clients::plain::{Plain, PlainClient};
-use crate::data::forward::{bundle, guest, host, pipeline, placement};
+use crate::data::forward::{bundle, host, pipeline, placement, remote_session};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::published::Published;
@@ -28,9 +27,9 @@ use crate::data::table::Command;
 use crate::data::txn::intents::has_other_shards;
 use crate::data::txn::{Asker, Call, Event, InDoubt, Job, JobKind, Spanned, Watched};
 
-/// Whether a guest must coordinate a request, as far as that is known before it runs.
+/// Whether a remote session must coordinate a request, as far as that is known before it runs.
 pub(super) fn must_coordinate(published: &Published, session: &Session, command: &Command, args: Args<'_>) -> bool {
-    let Some(guest) = session.guest() else { return false };
+    let Some(remote) = session.remote() else { return false };
     if command.has_one_key_first || !has_other_shards(published) {
         return false;
     }
@@ -38,34 +37,35 @@ pub(super) fn must_coordinate(published: &Published, session: &Session, command:
     if is_broken || !placement::cluster_policy(command, args).may_span() {
         return false;
     }
-    let watches_elsewhere = guest.watched_keys.iter().any(|(_, key)| !is_here(published, Slot::of(key)));
+    let watches_elsewhere = remote.watched_keys.iter().any(|(_, key)| !is_here(published, Slot::of(key)));
     if watches_elsewhere || placement::needs(session, command, args).all_shards {
         return true;
     }
     let Some(routing) = &published.cluster else { return false };
-    let watched = SlotSet::of_keys(guest.watched_keys.iter().map(|(_, key)| &**key));
+    let watched = SlotSet::of_keys(remote.watched_keys.iter().map(|(_, key)| &**key));
     let slots = placement::slots(session, command, args).union(watched);
     // With one slot, the gateway only has an old map.
     let has_several = slots.iter().nth(1).is_some();
     has_several && slots.iter().any(|slot| !routing.map.is_ours(slot.index() as u16))
 }
 
-/// Coordinates a request of a front or a guest. The client's earlier requests are answered, and its user may send this one.
+/// Coordinates a request of a client session or a remote session. The client's earlier requests are answered, and its user may send this
+/// one.
 pub fn on_request(thread: &mut Thread, client: &Arc<Client>, command: &'static Command, args: Args<'_>) -> Step {
     let Thread { data, presence, local, net, .. } = thread;
     let mut session = presence.session(client);
     if session.write_right().is_some() && command.spec.flags.has(Flags::BLOCKING) && session.proxied().is_none() {
         // The gateway coordinates it as soon as it has our slot map.
-        guest::hand_back(&mut session, Stop::Wait);
-        net.links.touched_guests.push(client.id);
+        remote_session::hand_back(&mut session, Stop::Wait);
+        net.links.touched_remotes.push(client.id);
         return Step::Postponed;
     }
     local.stats.gateway.spanning.add(1);
     net.links.gateway.needs_early_sweep = true;
     session.command_count += 1;
     session.last_command = Some(command);
-    if let Some(front) = session.front_mut() {
-        front.note_sent(command, args.words());
+    if let Some(client_session) = session.client_session_mut() {
+        client_session.note_sent(command, args.words());
     }
     let Some(transaction) = session.transaction.take() else {
         let calls = vec![Call::new(command, args)];
@@ -119,16 +119,18 @@ struct WatchBroken;
 /// The keys that the client watches, if there are any.
 fn take_watched(session: &mut Session) -> Result<Option<Watched>, WatchBroken> {
     let has_changed = session.watch.as_ref().is_some_and(|watch| watch.changed_flag.load(Ordering::Acquire));
-    let watched = match session.plain.as_deref_mut().ok_or(WatchBroken)? {
-        Plain::Front(PlainClient { front, .. }) => {
+    let watched = match session.port_session.as_deref_mut().ok_or(WatchBroken)? {
+        PortSession::Client(PortClient { client_session, .. }) => {
             let keys = match session.watch.take() {
                 Some(watch) => watch.keys.into_iter().map(|watched| (watched.db, watched.key)).collect(),
                 None => Vec::new(),
             };
-            Watched { number: front.watch_number, keys }
+            Watched { number: client_session.watch_number, keys }
         }
-        // A guest's own watch must last until the owners have checked it. Its next batch ends it.
-        Plain::Guest(guest) => Watched { number: guest.watch_number, keys: std::mem::take(&mut guest.watched_keys) },
+        // A remote session's own watch must last until the owners have checked it. Its next batch ends it.
+        PortSession::Remote(remote) => {
+            Watched { number: remote.watch_number, keys: std::mem::take(&mut remote.watched_keys) }
+        }
     };
     if has_changed {
         return Err(WatchBroken);
@@ -145,9 +147,9 @@ pub(super) fn submit(
     watched: Option<Watched>,
 ) {
     let alive = Arc::new(());
-    let front = session.guest().map_or(client.id.0, |guest| guest.front_id);
-    let caches = match session.guest() {
-        Some(guest) => guest.caches_reads,
+    let client_key = session.remote().map_or(client.id.0, |remote| remote.client_key);
+    let caches = match session.remote() {
+        Some(remote) => remote.caches_reads,
         None => session.tracking.as_ref().is_some_and(|tracking| tracking.remembers_reads()),
     };
     let noloop = session.tracking.as_ref().is_some_and(|tracking| tracking.noloop);
@@ -155,7 +157,13 @@ pub(super) fn submit(
         worker: client.worker,
         client: client.id,
         alive: Arc::downgrade(&alive),
-        asker: Asker { front, address: session.peer.remote().into_bytes(), no_touch: session.no_touch, caches, noloop },
+        asker: Asker {
+            client_key,
+            address: session.peer.remote().into_bytes(),
+            no_touch: session.no_touch,
+            caches,
+            noloop,
+        },
         db: session.db,
         protocol: session.protocol,
         limit: output_limit::most_pending(&data.published(), session),
@@ -182,14 +190,14 @@ pub(super) fn give_up(session: &mut Session) {
 
 impl Worker {
     /// Ends a request whose decider was lost, or runs it again.
-    pub(super) fn settle_doubt(&mut self, id: ClientId, doubt: InDoubt, verdict: &Verdict) {
+    pub(super) fn settle_doubt(&mut self, id: ClientId, doubt: InDoubt, outcome: &BatchOutcome) {
         let Some(client) = self.thread.client(id) else { return };
-        if *verdict == Verdict::Unknown {
+        if *outcome == BatchOutcome::Unknown {
             self.on_spanned(id, Spanned::Unknown);
             return;
         }
         self.thread.local.stats.gateway.recovered.add(1);
-        if let (Verdict::Ran { .. }, Some(done)) = (verdict, doubt.done) {
+        if let (BatchOutcome::Ran { .. }, Some(done)) = (outcome, doubt.done) {
             self.on_spanned(id, done);
         } else if self.thread.presence.session(&client).has_input_ended {
             // The client may have repeated it elsewhere.
@@ -218,14 +226,14 @@ impl Worker {
             return;
         }
         session.spanning = None;
-        if session.front().is_some_and(Front::has_bundle) {
+        if session.client_session().is_some_and(ClientSession::has_bundle) {
             host::with(&mut self.thread, &client, |gateway| gateway.end_bundle(bundle::end_of(spanned)));
             self.queue_write(&client);
             return;
         }
-        if session.guest().is_some_and(|guest| guest.batch_kind == BatchKind::Bundle) {
-            bundle::end_at_guest(&mut session, bundle::end_of(spanned));
-            self.thread.net.links.touched_guests.push(client.id);
+        if session.remote().is_some_and(|remote| remote.batch_kind == BatchKind::Bundle) {
+            bundle::end_at_remote(&mut session, bundle::end_of(spanned));
+            self.thread.net.links.touched_remotes.push(client.id);
             self.queue_write(&client);
             return;
         }
@@ -237,14 +245,14 @@ impl Worker {
                 dispatch::append_committed_reply(&mut session, &reply);
                 session.db = db;
                 let span = Span { has_written, reads };
-                if let Some(guest) = session.guest_mut() {
-                    guest.span = Some(guest.span.map_or(span, |earlier| earlier.and(span)));
+                if let Some(remote) = session.remote_mut() {
+                    remote.span = Some(remote.span.map_or(span, |earlier| earlier.and(span)));
                 }
                 host::with(&mut self.thread, &client, |gateway| gateway.after_span(span));
             }
             Spanned::NotDone { reply } => dispatch::append_committed_reply(&mut session, &reply),
             Spanned::HandedBack { request } => {
-                guest::hand_back(&mut session, Stop::Wait);
+                remote_session::hand_back(&mut session, Stop::Wait);
                 self.put_request_first(&client, request);
             }
             Spanned::StillBlocked { request } => {
@@ -252,12 +260,12 @@ impl Worker {
                 self.put_request_first(&client, request);
             }
             Spanned::Unknown | Spanned::InDoubt(_) => {
-                self.thread.local.stats.gateway.unknown.add(i64::from(session.front().is_some()));
+                self.thread.local.stats.gateway.unknown.add(i64::from(session.client_session().is_some()));
                 session.closing = Some(Closing::AfterReplies);
             }
         }
         host::with(&mut self.thread, &client, |gateway| gateway.count_answered(0));
-        self.thread.net.links.touched_guests.push(client.id);
+        self.thread.net.links.touched_remotes.push(client.id);
         self.resume_requests(&client);
     }
 }

@@ -1,8 +1,7 @@
 //! Tells the gateway where this node finds its primaries.
 
 use quorate_config::Config;
-use quorate_gateway::Standing;
-use quorate_route::{Address, Target};
+use quorate_gateway::{Address, Standing, Target};
 
 use crate::data::forward::placement::basis;
 use crate::data::published::{Published, Role};

@@ -6,14 +6,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_gateway::{Host as _, OWN, POLL_INTERVAL};
-use quorate_route::{End, GATEWAY_SILENCE_MAX, Malformed, Message, Stop, WATCH_INTERVAL};
+use quorate_gateway::{
+    End, GATEWAY_SILENCE_MAX, Host as _, Malformed, Message, OWN, POLL_INTERVAL, Stop, WATCH_INTERVAL,
+};
 
 use crate::data::clients::client::{Blocked, Client};
-use crate::data::clients::plain::{Plain, PlainClient};
+use crate::data::clients::client_port::{PortClient, PortSession};
 use crate::data::forward::links::{Arrived, settings_of};
 use crate::data::forward::placement::basis;
-use crate::data::forward::{guest, topology};
+use crate::data::forward::{remote_session, topology};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::os::clock::unix_now;
@@ -30,10 +31,10 @@ impl Worker {
             return Duration::ZERO;
         }
         let of_gateway = links.gateway.timeout(self.thread.data.mono());
-        if !links.inquiries.is_empty() {
+        if !links.queries.is_empty() {
             return of_gateway.min(POLL_INTERVAL);
         }
-        if links.has_blocked_guests { of_gateway.min(WATCH_INTERVAL) } else { of_gateway }
+        if links.has_blocked_remotes { of_gateway.min(WATCH_INTERVAL) } else { of_gateway }
     }
 
     /// Runs before the thread reads the input of a turn.
@@ -83,9 +84,9 @@ impl Worker {
         }
         self.weigh_shared();
         self.gateway().run_clients();
-        self.run_guests();
-        if !self.thread.net.links.inquiries.is_empty() {
-            self.advance_inquiries();
+        self.run_remotes();
+        if !self.thread.net.links.queries.is_empty() {
+            self.advance_queries();
         }
     }
 
@@ -102,16 +103,17 @@ impl Worker {
         }
     }
 
-    fn run_guests(&mut self) {
+    fn run_remotes(&mut self) {
         let links = &mut *self.thread.net.links;
         if let Some(own) = links.incoming.get_mut(&(OWN as u64)) {
             links.gateway.outgoing[OWN].outbox.pass_to(&mut own.wire.inbox);
         }
         let data = &self.thread.data;
         let published = &self.thread.local.published;
-        let answer_to_ping = || Message::End(End { stop: guest::stop_for_ping(data, published), ..End::default() });
+        let answer_to_ping =
+            || Message::End(End { stop: remote_session::stop_for_ping(data, published), ..End::default() });
         links.read_incoming(|| data.mono(), answer_to_ping);
-        self.replace_sealed_grants();
+        self.replace_fenced_grants();
         self.weigh_links();
         while let Some(Arrived { link, stream, message }) = self.thread.net.links.arrived_messages.pop_front() {
             if self.on_gateway(link, stream, &message) == Err(Malformed) {
@@ -127,7 +129,7 @@ impl Worker {
                 broken.push(*number);
             }
             if !link.wire.outbox.is_full() {
-                stalled.append(&mut link.stalled_guests);
+                stalled.append(&mut link.stalled_remotes);
             }
         }
         for number in broken {
@@ -135,8 +137,8 @@ impl Worker {
         }
         for id in stalled {
             let Some(client) = self.thread.client(id) else { continue };
-            if let Some(guest) = self.thread.presence.session(&client).guest_mut() {
-                guest.is_stalled = false;
+            if let Some(remote) = self.thread.presence.session(&client).remote_mut() {
+                remote.is_stalled = false;
             }
             self.queue_write(&client);
         }
@@ -145,7 +147,7 @@ impl Worker {
     /// Reports the batches that have ended, and writes to the sockets.
     #[inline(never)]
     pub(crate) fn flush_links(&mut self) {
-        while let Some(id) = self.thread.net.links.touched_guests.pop() {
+        while let Some(id) = self.thread.net.links.touched_remotes.pop() {
             self.end_batch_if_done(id);
         }
         let sender = &self.thread.net.links.feed_sender;
@@ -164,14 +166,14 @@ impl Worker {
         let Some(link) = self.thread.net.links.incoming.remove(&number) else { return };
         assert!(number != OWN as u64, "a thread sends itself only valid messages");
         self.thread.net.links.feed_sender.machine.on_link_down(number);
-        for id in link.guests.into_values() {
+        for id in link.remotes.into_values() {
             if let Some(client) = self.thread.client(id) {
                 self.close(&client);
             }
         }
     }
 
-    /// Checks the links from gateways, and their guests. `is_regular` is false if a change is the reason.
+    /// Checks the links from gateways, and their remote sessions. `is_regular` is false if a change is the reason.
     fn sweep_incoming(&mut self, is_regular: bool) {
         let links = &mut *self.thread.net.links;
         links.feed_sender.reports_positions = true;
@@ -185,9 +187,9 @@ impl Worker {
                 link.silent_for += listened_for;
                 link.is_broken |= link.silent_for > GATEWAY_SILENCE_MAX;
             }
-            for id in Vec::from_iter(links.incoming.values().flat_map(|link| link.guests.values().copied())) {
+            for id in Vec::from_iter(links.incoming.values().flat_map(|link| link.remotes.values().copied())) {
                 if let Some(client) = self.thread.client(id) {
-                    self.sweep_guest(&client);
+                    self.sweep_remote(&client);
                 }
             }
         }
@@ -195,11 +197,11 @@ impl Worker {
     }
 
     /// Hands a request back that waits for a failover or a slot, so that its gateway keeps the time. Does nothing unless the
-    /// client is a guest with a batch.
-    fn sweep_guest(&mut self, client: &Arc<Client>) {
+    /// client is a remote session with a batch.
+    fn sweep_remote(&mut self, client: &Arc<Client>) {
         let Thread { presence, local, net, .. } = &mut self.thread;
         let mut session = presence.session(client);
-        if !session.guest().is_some_and(|guest| guest.is_running_batch) {
+        if !session.remote().is_some_and(|remote| remote.is_running_batch) {
             return;
         }
         let is_paused_by_operator = local.published.pause.is_some_and(|pause| unix_now() < pause.until);
@@ -207,41 +209,41 @@ impl Worker {
         let is_migrating = session.durability.export_deadline.is_some();
         if matches!(session.blocked, Some(Blocked::OnPause)) && !is_paused_by_operator && !is_migrating {
             local.stats.gauges.blocked.add(-1);
-            guest::hand_back(&mut session, Stop::Wait);
+            remote_session::hand_back(&mut session, Stop::Wait);
         }
         // A busy script may have answered it meanwhile.
-        net.links.touched_guests.push(client.id);
+        net.links.touched_remotes.push(client.id);
         self.queue_write(client);
     }
 
-    /// Tells the other ends that a front or a guest is closed.
+    /// Tells the other ends that a client session or a remote session is closed.
     #[cold]
-    pub(crate) fn forget_plain(&mut self, client: &Client, plain: &Plain, has_overflowed: bool) {
+    pub(crate) fn on_port_session_closed(&mut self, client: &Client, plain: &PortSession, has_overflowed: bool) {
         let links = &mut *self.thread.net.links;
         let stats = &self.thread.local.stats.gateway;
         match plain {
-            Plain::Front(PlainClient { front, .. }) => {
+            PortSession::Client(PortClient { client_session, .. }) => {
                 stats.clients.add(-1);
-                links.gateway.on_client_closed(client.id, front);
+                links.gateway.on_client_closed(client.id, client_session);
             }
-            Plain::Guest(guest) => {
-                stats.guests.add(-1);
-                self.thread.data.txn.guests.forget(client.id, guest.front_id);
-                if guest.is_monitor {
+            PortSession::Remote(remote) => {
+                stats.remotes.add(-1);
+                self.thread.data.txn.remotes.forget(client.id, remote.client_key);
+                if remote.is_monitor {
                     self.thread.data.monitors.remove(client.id);
                 }
-                if let Some(link) = links.incoming.get_mut(&guest.link) {
-                    link.guests.remove(&guest.stream);
-                    if let Some(error) = guest.proxied.as_ref().and_then(|proxied| proxied.dismissal) {
-                        let error = if guest.is_running_batch { b"" } else { error.as_bytes() };
-                        link.wire.send(guest.stream, &Message::Dismiss { error });
+                if let Some(link) = links.incoming.get_mut(&remote.link) {
+                    link.remotes.remove(&remote.stream);
+                    if let Some(error) = remote.proxied.as_ref().and_then(|proxied| proxied.dismissal) {
+                        let error = if remote.is_running_batch { b"" } else { error.as_bytes() };
+                        link.wire.send(remote.stream, &Message::Dismiss { error });
                     }
                     if has_overflowed {
-                        link.wire.send(guest.stream, &Message::OVERFLOW);
+                        link.wire.send(remote.stream, &Message::OVERFLOW);
                     }
-                    link.wire.send(guest.stream, &Message::Close);
-                    // The gateway must hear of it before the feed passes over messages for this guest.
-                    link.wire.outbox.mark(guest.stream);
+                    link.wire.send(remote.stream, &Message::Close);
+                    // The gateway must hear of it before the feed passes over messages for this remote session.
+                    link.wire.outbox.mark(remote.stream);
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! SCAN, KEYS and DBSIZE for guests, and for steps of requests on several shards.
+//! SCAN, KEYS and DBSIZE for remote sessions, and for steps of requests on several shards.
 //!
 //! A node of a cluster also has keys of other shards: those that it imports, and those that it has not deleted yet after an export.
 //! The replies leave them out. A slot that moves key by key is complete on no node, so these commands wait for it.
@@ -6,10 +6,9 @@
 use std::sync::Arc;
 
 use quorate_commands::split::Shards;
-use quorate_gateway::texts_of;
+use quorate_gateway::{Coverage, Stop, cursor_after, cursor_from, slot_of_cursor, texts_of};
 use quorate_keyspace::{SLOTS, Slot, SlotSet};
 use quorate_resp::{Protocol, Reply, ReplyWriter, parse_reply};
-use quorate_route::{Coverage, Stop, cursor_after, cursor_from, slot_of_cursor};
 use quorate_values::parse_u64_leniently;
 
 use crate::data::clients::client::Client;
@@ -72,13 +71,13 @@ pub fn restrict_scan(out: &mut Vec<u8>, start: usize, first: u16, process: u64, 
 
 impl Worker {
     /// Scans up to the first slot that this node doesn't have.
-    pub(super) fn scan_for_guest(&mut self, client: &Arc<Client>, words: &[&[u8]]) -> Step {
+    pub(super) fn scan_for_remote(&mut self, client: &Arc<Client>, words: &[&[u8]]) -> Step {
         let process = self.thread.data.process_tag();
         let Some((first, cursor)) = own_cursor(words[1], process) else { return self.run_words_here(client, words) };
         let mut session = self.thread.presence.session(client);
         if !is_complete(&self.thread.local.published, first) {
-            if let Some(guest) = session.guest_mut() {
-                guest.stop = Some(Stop::Wait);
+            if let Some(remote) = session.remote_mut() {
+                remote.stop = Some(Stop::Wait);
             }
             return Step::Postponed;
         }
@@ -93,7 +92,7 @@ impl Worker {
     }
 
     /// Runs KEYS or DBSIZE in a cluster, and records the slots that the reply covers.
-    pub(super) fn walk_for_guest(&mut self, client: &Arc<Client>, words: &[&[u8]], kind: Shards) -> Step {
+    pub(super) fn walk_for_remote(&mut self, client: &Arc<Client>, words: &[&[u8]], kind: Shards) -> Step {
         let start = self.thread.presence.session(client).out.len();
         let step = self.run_words_here(client, words);
         let Thread { data, presence, local, scope, is_interrupted, .. } = &mut self.thread;
@@ -105,8 +104,8 @@ impl Worker {
         let is_complete = |slot: u16| is_complete(&local.published, slot);
 
         let covered = Coverage::of((0..SLOTS as u16).filter(|slot| is_complete(*slot)));
-        if let Some(guest) = session.guest_mut() {
-            guest.coverage = covered;
+        if let Some(remote) = session.remote_mut() {
+            remote.coverage = covered;
         }
         if kind == Shards::Names {
             restrict_keys(&mut session.out, start, is_complete);

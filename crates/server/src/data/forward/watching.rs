@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
+use quorate_gateway::{LogPosition, watch};
 use quorate_keyspace::Slot;
-use quorate_route::{LogPosition, watch};
 
 use crate::data::clients::client::Session;
 use crate::data::state::Data;
@@ -14,7 +14,7 @@ pub(super) fn break_watch(session: &Session) {
     }
 }
 
-/// A guest has just watched these keys, so it notices each later change. This finds the earlier ones.
+/// A remote session has just watched these keys, so it notices each later change. This finds the earlier ones.
 #[cold]
 pub(super) fn find_missed_changes(data: &Data, session: &Session, keys: &[&[u8]], since: LogPosition) {
     // A key may have expired without being removed yet.

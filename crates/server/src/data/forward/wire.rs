@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_route::{Inbox, Message, Outbox};
+use quorate_gateway::{Inbox, Message, Outbox};
 
 use crate::os::link::Link;
 

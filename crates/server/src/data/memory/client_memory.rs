@@ -43,7 +43,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(1);
 fn has_stalled(session: &Session, now: Now) -> bool {
     let traffic = &session.traffic;
     let was_served = traffic.bytes_out != traffic.swept_bytes_out || now.mono.since(traffic.served_at) < STALLED_AFTER;
-    if was_served || session.guest().is_some() {
+    if was_served || session.remote().is_some() {
         return false;
     }
     let is_midway = !session.input.is_empty() || session.transaction.is_some();
@@ -60,7 +60,7 @@ fn is_evictable(client: &Client, session: &Session) -> bool {
 
 /// A proxy spares no client, because its buffers are all of its memory.
 fn is_at_proxy(session: &Session) -> bool {
-    session.front().is_some_and(|front| front.proxied.is_some())
+    session.client_session().is_some_and(|client| client.proxied.is_some())
 }
 
 /// Memory of all clients as last reported by their threads, bytes.
@@ -106,7 +106,7 @@ pub fn make_room(data: &Data, published: &Published, everyone: &mut Everyone<'_,
 }
 
 fn evict(data: &Data, client: &Arc<Client>, session: &mut Session, now: Now) {
-    if session.guest().is_some() {
+    if session.remote().is_some() {
         // Its thread reports this, also to the gateway, which would otherwise repeat the request.
         session.output_excess = Excess::Fatal;
     } else {
@@ -115,8 +115,8 @@ fn evict(data: &Data, client: &Arc<Client>, session: &mut Session, now: Now) {
     }
     session.closing = Some(Closing::Now);
     session.discard_output();
-    // The task of a front refers to its requests, and may end before the front is closed.
-    if session.front().is_none_or(|front| front.is_idle()) {
+    // The task of a client session refers to its requests, and may end before the client session is closed.
+    if session.client_session().is_none_or(|client| client.is_idle()) {
         session.input = Vec::new();
         session.transaction = None;
     }
@@ -156,15 +156,15 @@ fn hidden_bytes(session: &Session) -> usize {
         // The allocator rounds each size up by at most a quarter.
         bytes += unused_places * size_of::<Queued>() * 5 / 4 + transaction.bytes / 4;
     }
-    if let Some(front) = session.front()
-        && front.held_bytes() > 0
+    if let Some(client_session) = session.client_session()
+        && client_session.held_bytes() > 0
     {
-        bytes += allocated(front.held_bytes());
+        bytes += allocated(client_session.held_bytes());
     }
-    if let Some(front) = session.front()
-        && front.proxied.is_some()
+    if let Some(client_session) = session.client_session()
+        && client_session.proxied.is_some()
     {
-        bytes += front.further_bytes() + copied_bytes(session);
+        bytes += client_session.further_bytes() + copied_bytes(session);
     }
     bytes
 }

@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use quorate_commands::{Class, Events};
 use quorate_config::Policy;
+use quorate_gateway::feed::RecordWriter;
 use quorate_keyspace::{Db, Locker, Place, Record, Scope, SlotSet};
-use quorate_route::feed::RecordWriter;
 use quorate_stdx::UnixMs;
 
 use crate::data::memory::{Meter, held_locks};

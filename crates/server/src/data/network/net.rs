@@ -18,9 +18,9 @@ use std::sync::Arc;
 
 use mio::{Interest, Poll, Token};
 use quorate_commands::{Args, Flags, Group, Origin, Special};
+use quorate_gateway::Proxied;
 use quorate_keyspace::Scope;
 use quorate_resp::Parsed;
-use quorate_route::Proxied;
 use quorate_stdx::Now;
 use smallvec::SmallVec;
 
@@ -34,8 +34,8 @@ use crate::data::clients::sessions::{Neighbours, Owner, SessionMut};
 use crate::data::clients::upstream::Upstream;
 use crate::data::mailbox::{Mailbox, ThreadMessage};
 
+use crate::data::clients::client_port::{PortClient, PortSession};
 use crate::data::clients::durability::Held;
-use crate::data::clients::plain::{Plain, PlainClient};
 use crate::data::forward::links::Links;
 use crate::data::network::inbox::Inbox;
 use crate::data::network::listen;
@@ -115,16 +115,16 @@ impl Net {
             _ => session.become_default_user(&data.published()),
         }
         session.durability.role_changes = data.commit_point.role_changes();
-        let is_listed_everywhere = session.front().is_some() || session.proxied().is_some();
+        let is_listed_everywhere = session.client_session().is_some() || session.proxied().is_some();
         let id = if is_listed_everywhere { data.next_plain_id() } else { data.clients.next_id() };
-        if session.guest().is_none()
+        if session.remote().is_none()
             && let Err(error) = self.listen_to(id, &mut session)
         {
             crate::os::log::warning(&format!("Error registering fd event for the new client: {error}"));
             return None;
         }
         let is_in_reserve = session.is_in_reserve;
-        let class = if session.front().is_some() { Class::NewAtPlainPort } else { Class::New };
+        let class = if session.client_session().is_some() { Class::NewAtPlainPort } else { Class::New };
         let client = Client::new(id, self.index, self.owner, session);
         data.clients.add(&client);
         self.clients.insert(client.id, &client);
@@ -134,12 +134,13 @@ impl Net {
         Some(client)
     }
 
-    /// Makes the session of a connection to the client port a front.
-    pub fn make_front(&mut self, session: &mut Session, local: &Local) {
+    /// Makes the session of a connection to the client port a client session.
+    pub fn make_client_session(&mut self, session: &mut Session, local: &Local) {
         self.links.is_used = true;
-        let mut client = PlainClient::default();
-        client.front.proxied = self.links.gateway.is_proxy().then(|| Proxied { key: rand::random(), login: None });
-        session.plain = Some(Box::new(Plain::Front(client)));
+        let mut client = PortClient::default();
+        client.client_session.proxied =
+            self.links.gateway.is_proxy().then(|| Proxied { key: rand::random(), login: None });
+        session.port_session = Some(Box::new(PortSession::Client(client)));
         local.stats.gateway.clients.add(1);
     }
 
@@ -242,7 +243,7 @@ impl Net {
                     session.permit = permit;
                     session.refuse(refusal);
                     if is_plain {
-                        self.make_front(&mut session, local);
+                        self.make_client_session(&mut session, local);
                     }
                     self.register(data, session);
                 }
@@ -324,8 +325,8 @@ fn serve(
 
 /// Writes until the socket is full. Returns false if the connection has ended.
 fn flush(stats: &Statistics, session: &mut Session) -> bool {
-    // Nothing polls meanwhile, so no event tells that the socket has room again. A guest has none.
-    if session.guest().is_none() {
+    // Nothing polls meanwhile, so no event tells that the socket has room again. A remote session has none.
+    if session.remote().is_none() {
         session.write_blocked = false;
         if session.socket.advance().is_err() {
             return false;

@@ -391,7 +391,7 @@ impl Worker {
             ThreadMessage::Again(waiter) => self.ask_again(&waiter),
             ThreadMessage::Observe(_)
             | ThreadMessage::ResetStatistics
-            | ThreadMessage::Sealed
+            | ThreadMessage::Fenced
             | ThreadMessage::Logged
             | ThreadMessage::Room => {}
             ThreadMessage::ForgetLink(key) => self.thread.net.links.forget_incoming(key),
@@ -467,7 +467,7 @@ impl Worker {
         session.permit = permit;
         session.refuse(refusal);
         if is_plain {
-            self.thread.net.make_front(&mut session, &self.thread.local);
+            self.thread.net.make_client_session(&mut session, &self.thread.local);
         }
         if let Some(client) = self.thread.net.register(&self.thread.data, session) {
             self.queue_write(&client);
@@ -485,8 +485,8 @@ impl Worker {
 
     fn on_served(&mut self, client: ClientId, ticket: Ticket, reply: &[u8]) {
         let Some(client) = self.thread.client(client) else { return };
-        let is_guest = self.thread.presence.session(&client).guest().is_some();
-        if is_guest
+        let is_remote = self.thread.presence.session(&client).remote().is_some();
+        if is_remote
             && tells_of_new_primary(reply)
             && let Some(waiter) = self.thread.data.waiters.get(ticket)
         {

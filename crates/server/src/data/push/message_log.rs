@@ -1,12 +1,12 @@
 //! Appends the messages and keyspace events of a request to the replication log, together with its effects.
 //!
-//! Subscribers of client ports and proxies get them from there (`quorate_route::feed`).
+//! Subscribers of client ports and proxies get them from there (`quorate_gateway::feed`).
 
 use quorate_commands::{Class, Event, Events};
+use quorate_gateway::feed::RecordWriter;
+use quorate_gateway::{Follows, STORED_RECEIPT_MAX_BYTES};
 use quorate_keyspace::{Db, Slot};
 use quorate_replog::Head;
-use quorate_route::feed::RecordWriter;
-use quorate_route::{Follows, STORED_RECEIPT_MAX_BYTES};
 use quorate_stdx::Offset;
 
 use crate::data::published::Published;

@@ -14,16 +14,16 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::RwLock;
 use quorate_cluster::{NodeId, packet};
 use quorate_commands::{Class, Events};
+use quorate_gateway::feed::LoggedMessage;
 use quorate_gateway::{Audience, Push};
 use quorate_keyspace::{Db, Slot};
 use quorate_resp::Protocol;
-use quorate_route::feed::LoggedMessage;
 use quorate_stdx::Mono;
 use quorate_values::{Case, glob_matches};
 use smallvec::SmallVec;
 
 use crate::data::clients::client::{ClientId, Session};
-use crate::data::clients::plain::Plain;
+use crate::data::clients::client_port::PortSession;
 use crate::data::clients::sessions::Everyone;
 use crate::data::clients::subscriptions::Kind;
 use crate::data::mailbox::ThreadMessage;
@@ -51,14 +51,14 @@ pub struct PubSub {
 struct Subscribers {
     /// Sorted by [`Subscriber::rank`].
     list: Vec<Subscriber>,
-    /// The number of connections. One may have two guests here while its gateway changes the link.
+    /// The number of connections. One may have two remote sessions here while its gateway changes the link.
     connection_count: usize,
 }
 
 #[derive(Clone, Copy)]
 struct Subscriber {
     listener: Listener,
-    /// Its own ID, or that of a guest's front.
+    /// Its own ID, or that of a remote session's client.
     connection: u64,
     way: Way,
 }
@@ -67,9 +67,9 @@ struct Subscriber {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Way {
     ThreadMessage,
-    /// A front gets them from the feeds of its thread.
-    Front,
-    /// The feed of this link takes them to the front of a guest.
+    /// A client session gets them from the feeds of its thread.
+    OwnFeed,
+    /// The feed of this link takes them to the client of a remote session.
     Link(u64),
 }
 
@@ -90,7 +90,7 @@ impl Subscribers {
 }
 
 fn connection_of(session: &Session, client: ClientId) -> u64 {
-    session.guest().map_or(client.0, |guest| guest.front_id)
+    session.remote().map_or(client.0, |remote| remote.client_key)
 }
 
 /// A subscriber.
@@ -182,9 +182,9 @@ impl PubSub {
         if !session.subscriptions.insert(kind, name) {
             return;
         }
-        let way = match session.plain.as_deref() {
-            Some(Plain::Front(_)) => Way::Front,
-            Some(Plain::Guest(guest)) if guest.has_feed => Way::Link(guest.link),
+        let way = match session.port_session.as_deref() {
+            Some(PortSession::Client(_)) => Way::OwnFeed,
+            Some(PortSession::Remote(remote)) if remote.has_feed => Way::Link(remote.link),
             _ => Way::ThreadMessage,
         };
         let connection = connection_of(session, listener.client);
@@ -290,14 +290,17 @@ impl PubSub {
         });
     }
 
-    /// Each form of a message from a feed, with the fronts of a thread that get it.
-    pub fn find_fronts(&self, worker: usize, logged: &LoggedMessage) -> Vec<Audience> {
-        let is_front = |subscriber: &&Subscriber| subscriber.way == Way::Front && subscriber.listener.worker == worker;
+    /// Each form of a message from a feed, with the client sessions of a thread that get it.
+    pub fn find_clients(&self, worker: usize, logged: &LoggedMessage) -> Vec<Audience> {
+        let is_own_client =
+            |subscriber: &&Subscriber| subscriber.way == Way::OwnFeed && subscriber.listener.worker == worker;
 
         let mut found = Vec::new();
         self.find(logged.is_sharded, &logged.channel, |pattern, subscribers| {
-            let fronts = Vec::from_iter(subscribers.list.iter().filter(is_front).map(|front| front.listener.client));
-            found.push(Audience { pattern: pattern.map(Box::from), clients: fronts });
+            let clients = Vec::from_iter(
+                subscribers.list.iter().filter(is_own_client).map(|subscriber| subscriber.listener.client),
+            );
+            found.push(Audience { pattern: pattern.map(Box::from), clients });
         });
         found
     }
@@ -338,7 +341,7 @@ fn send(data: &Data, subscribers: &Subscribers, source: Source, message: impl Fn
     for Subscriber { listener, way, .. } in &subscribers.list {
         let gets_messages = match way {
             Way::ThreadMessage => true,
-            Way::Front => source != Source::Logged,
+            Way::OwnFeed => source != Source::Logged,
             Way::Link(_) => matches!(source, Source::Unlogged | Source::Hello),
         };
         if !gets_messages {
@@ -379,7 +382,7 @@ pub fn end_shard_channels(data: &Data, everyone: &mut Everyone<'_, '_>, is_elsew
     let clients = data.clients.all();
     for client in clients {
         let session = everyone.session(&client);
-        if session.plain.is_some() {
+        if session.port_session.is_some() {
             continue;
         }
         for name in session.subscriptions.of(Kind::Shard).iter().filter(|name| is_elsewhere(name)) {

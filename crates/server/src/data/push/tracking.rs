@@ -51,7 +51,7 @@ pub fn sent(data: &Data, session: &mut Session) {
 /// no such message.
 fn write(data: &Data, session: &mut Session, is_redirected: bool, keys: Option<&[&[u8]]>) {
     let before = session.out.capacity();
-    let about = (if session.guest().is_some() { Protocol::Resp3 } else { session.protocol }, session.is_subscriber());
+    let about = (if session.remote().is_some() { Protocol::Resp3 } else { session.protocol }, session.is_subscriber());
     write_to(&mut session.out, about, is_redirected, keys);
     let grown = session.out.capacity() - before;
     session.invalidation_bytes += grown;
@@ -85,8 +85,8 @@ fn write_to(out: &mut Vec<u8>, (protocol, subscribes): (Protocol, bool), is_redi
 
 /// Tells a client of this thread which keys are stale. With REDIRECT it tells the thread of the other client.
 pub fn tell(data: &Data, session: &mut Session, note: &Note) {
-    // A front hears of all changes from its guests.
-    let Some(tracking) = session.tracking.as_ref().filter(|_| session.front().is_none()) else { return };
+    // A client session hears of all changes from its remote sessions.
+    let Some(tracking) = session.tracking.as_ref().filter(|_| session.client_session().is_none()) else { return };
     let keys = tracking.keys_of(note);
     if !keys.as_ref().is_some_and(Vec::is_empty) {
         session.durability.shows_data = true;

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_commands::{Args, Block, Class, CommandError, Effects, Event, Events, Exec, Flags, Origin, Outcome, Spec};
+use quorate_gateway::feed::RecordWriter;
 use quorate_keyspace::{Db, Exclusive, Flushed, KeyView, Locker, Notice, Place, Scope, Slot, SlotSet};
 use quorate_resp::{Lent, Protocol, ReplyWriter};
-use quorate_route::feed::RecordWriter;
 use quorate_stdx::Now;
 
 use crate::data::clients::client::{Client, Session};
@@ -731,7 +731,7 @@ pub fn call_plain(
     let output_limit = output_limit::of_plain_client(&local.published, session);
     let job = Job { spec, run, args, db, protocol, origin, output_limit };
     // The client port reads and rewrites the replies in its buffers.
-    let lent = if session.plain.is_none() { Some(&mut session.lent) } else { None };
+    let lent = if session.port_session.is_none() { Some(&mut session.lent) } else { None };
     // The settings of the client port differ only in a cluster, which has no short path.
     let is_plain_port = false;
     let end = run_lending(&mut view, local, &job, &mut session.out, lent, is_plain_port);

@@ -220,7 +220,7 @@ fn run_exclusively(thread: &mut Thread, client: &Arc<Client>, request: Request<'
         let mut access = Access::Exclusive(exclusive);
         if !Arc::ptr_eq(&checked_state, &parts.local.published) {
             // The gates trust the gateway's choice of this node.
-            if session.plain.is_some() && !checked_state.routes_as(&parts.local.published) {
+            if session.port_session.is_some() && !checked_state.routes_as(&parts.local.published) {
                 session.command_count -= 1;
                 must_be_routed_again = true;
                 return Step::Postponed;
@@ -481,8 +481,8 @@ pub(crate) fn send_elsewhere(local: &mut Local, session: &mut Session, command: 
     if command.spec.special == Special::Exec {
         session.transaction = None;
     }
-    if let Some(guest) = session.guest_mut() {
-        guest.stop = Some(quorate_route::Stop::Wait);
+    if let Some(remote) = session.remote_mut() {
+        remote.stop = Some(quorate_gateway::Stop::Wait);
     }
     answer_error(local, session, Some(command), &error.wire());
 }

@@ -260,7 +260,7 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
     let only_listens = session.protocol == quorate_resp::Protocol::Resp2 && session.is_subscriber();
     // On a replica, and while loading, the client port lets only requests without data get this far.
     let needs_no_data =
-        session.plain.is_some() && (published.role != Role::Primary || published.loading != Loading::No);
+        session.port_session.is_some() && (published.role != Role::Primary || published.loading != Loading::No);
     if let Some(error) = refuse_any_write(data, published, command, writes)
         && !(needs_no_data && only_listens)
     {

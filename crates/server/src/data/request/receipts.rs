@@ -1,9 +1,9 @@
-//! Logs the receipts of a guest's requests together with their effects. `quorate_route::Recorder` has their form.
+//! Logs the receipts of a remote session's requests together with their effects. `quorate_gateway::Recorder` has their form.
 
 use quorate_commands::Args;
 use quorate_keyspace::{Db, KeyView};
 
-use quorate_route::{Follows, Recorder};
+use quorate_gateway::{Follows, Recorder};
 
 use crate::data::clients::client::Session;
 use crate::data::push::message_log;

@@ -76,7 +76,7 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
         key_slots.add(command, args);
     }
     let Some(slot) = key_slots.first else { return Verdict::Here };
-    if key_slots.is_split && session.plain.is_some() {
+    if key_slots.is_split && session.port_session.is_some() {
         return judge_plain(routing, session, command, args);
     }
     if key_slots.is_split {
@@ -87,7 +87,7 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
     let may_wait = may_write || data.commit_point.is_on();
     let needs_other_port = routing.speaks_otherwise(&session.socket);
     let verdict = match decide(routing, command, slot, asked, needs_other_port) {
-        Verdict::Refused(_) if session.plain.is_some() => judge_plain(routing, session, command, args),
+        Verdict::Refused(_) if session.port_session.is_some() => judge_plain(routing, session, command, args),
         // A node that has sent the client here may know the next map already. Both would redirect it to each other.
         Verdict::Refused(_) if data.drivers().await_newer_map() => Verdict::Held,
         Verdict::Here if may_wait && routing.map.is_held(slot.index() as u16) => Verdict::Held,
@@ -141,8 +141,8 @@ fn judge_plain(routing: &Routing, session: &Session, command: &Command, args: Ar
     let map = &routing.map;
     let slots = slots_of(session, command, args);
     let numbers = || slots.iter().map(|slot| slot.index() as u16);
-    if session.front().is_some() {
-        // The front has routed it by the same map.
+    if session.client_session().is_some() {
+        // The client session has routed it by the same map.
         Verdict::Here
     } else if !map.may_serve || numbers().any(|slot| !map.is_ours(slot) || map.is_moving(slot)) {
         Verdict::Refused(CommandError::text(TRY_AGAIN))
@@ -418,7 +418,7 @@ pub fn elsewhere_for_script(
         CommandError::text("ERR Script attempted to access keys that do not hash to the same slot");
     let mut slots = routed_keys(command, args).into_iter().map(|index| Slot::of(args.at(index)));
     let slot = slots.next()?;
-    if session.plain.is_some() {
+    if session.port_session.is_some() {
         let is_here = |slot: Slot| {
             let number = slot.index() as u16;
             routing.map.is_ours(number) || (routing.map.is_moving(number) && routing.map.is_ok)

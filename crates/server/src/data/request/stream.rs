@@ -17,13 +17,13 @@ use std::time::{Duration, Instant};
 
 use quorate_commands::Split;
 use quorate_commands::{Args, CommandError, Special};
+use quorate_gateway::feed::is_stored_record;
+use quorate_gateway::{FENCE_TEXT, Follows, STORED_RECEIPT_MAX_BYTES, follows_record};
 use quorate_keyspace::Expiry;
 use quorate_node::reads::RECALL_TEXT;
 use quorate_replication::wire::Request as ToPrimary;
 use quorate_replication::{Input, replica};
 use quorate_resp::{Parsed, RequestParser};
-use quorate_route::feed::is_stored_record;
-use quorate_route::{Follows, SEAL_TEXT, STORED_RECEIPT_MAX_BYTES, follows_record};
 use quorate_stdx::{Now, Rng};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -288,7 +288,7 @@ impl Matter {
 }
 
 fn is_record(text: &[u8]) -> bool {
-    quorate_txn::Record::is_text(text) || quorate_journal::Record::is_text(text) || text == SEAL_TEXT
+    quorate_txn::Record::is_text(text) || quorate_journal::Record::is_text(text) || text == FENCE_TEXT
 }
 
 fn is_getack(words: &[&[u8]]) -> bool {

@@ -71,7 +71,7 @@ pub fn close_outdated_logins(data: &Data, everyone: &mut Everyone<'_, '_>, earli
         let Some(user) = &session.user else { continue };
         let has_lost_password =
             |before: &Arc<User>| before.passwords().iter().any(|digest| !user.passwords().contains(digest));
-        let has_logged_in = session.authenticated && session.guest().is_none() && !session.is_peer();
+        let has_logged_in = session.authenticated && session.remote().is_none() && !session.is_peer();
         if has_logged_in && earlier.get(user.name()).is_some_and(has_lost_password) {
             client.condemn();
             session.socket.shut();
@@ -83,8 +83,8 @@ pub fn close_outdated_logins(data: &Data, everyone: &mut Everyone<'_, '_>, earli
 
 /// Gives a session the present rules of its user. Returns false if the client must be closed.
 fn update_user(data: &Data, published: &Published, client: &Client, session: &mut Session) -> bool {
-    // The gateway decides about the user of a guest.
-    if session.guest().is_some() && session.proxied().is_none() {
+    // The gateway decides about the user of a remote session.
+    if session.remote().is_some() && session.proxied().is_none() {
         return true;
     }
     let Some(before) = &session.user else { return true };

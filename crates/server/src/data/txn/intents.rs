@@ -98,12 +98,12 @@ pub fn postpone(data: &Data, client: &Client, session: &mut Session, slots: Opti
     block(data, client, session, |client| Event::Postponed(client, slots));
 }
 
-/// Has the request of a guest run on several shards. It has done nothing yet.
+/// Has the request of a remote session run on several shards. It has done nothing yet.
 #[cold]
 pub fn coordinate(session: &mut Session) {
     session.blocked = Some(Blocked::OnPause);
-    if let Some(guest) = session.guest_mut() {
-        guest.stop = Some(quorate_route::Stop::Spans);
+    if let Some(remote) = session.remote_mut() {
+        remote.stop = Some(quorate_gateway::Stop::Spans);
     }
 }
 
@@ -127,5 +127,5 @@ pub fn has_other_shards(published: &Published) -> bool {
 /// Whether a script of this session runs on several shards if it needs their keys.
 #[inline]
 pub fn may_span(published: &Published, session: &Session) -> bool {
-    session.guest().is_some() && has_other_shards(published)
+    session.remote().is_some() && has_other_shards(published)
 }

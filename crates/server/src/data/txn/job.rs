@@ -5,18 +5,18 @@ use std::sync::{Arc, Weak};
 
 use quorate_acl::User;
 use quorate_commands::{Args, Flags};
+use quorate_gateway::{PendingDecision, Reads};
 use quorate_keyspace::Db;
 use quorate_resp::Protocol;
-use quorate_route::{Decision, Reads};
 use quorate_stdx::wire;
 
 use crate::data::clients::client::{ClientId, Peer};
-use crate::data::clients::plain::WriteRight;
+use crate::data::clients::client_port::WriteRight;
 use crate::data::table::Command;
 
 #[derive(Clone)]
 pub struct Job {
-    /// The front or the guest that waits for the reply, and its network thread.
+    /// The client session or the remote session that waits for the reply, and its network thread.
     pub client: ClientId,
     pub worker: usize,
     /// Dead once that client is gone, or has given the request up.
@@ -55,8 +55,8 @@ pub struct Call {
 /// The client, as the owners of its keys must know it.
 #[derive(Clone)]
 pub struct Asker {
-    /// Its ID at the gateway, by which an owner finds its guest.
-    pub front: u64,
+    /// Its ID at the gateway, by which an owner finds its remote session.
+    pub client_key: u64,
     /// Its IP address and port.
     pub address: Vec<u8>,
     /// CLIENT NO-TOUCH.
@@ -67,12 +67,12 @@ pub struct Asker {
     pub noloop: bool,
 }
 
-wire!(struct Asker { front, address, no_touch, caches, noloop });
+wire!(struct Asker { client_key, address, no_touch, caches, noloop });
 
 /// The keys that a client watches when it sends EXEC.
 #[derive(Clone)]
 pub struct Watched {
-    /// The number under which its guests watch them.
+    /// The number under which its remote sessions watch them.
     pub number: u64,
     pub keys: Vec<(Db, Box<[u8]>)>,
 }
@@ -87,14 +87,14 @@ pub enum Spanned {
     Unknown,
     /// The same, but the decider's shard may have a receipt.
     InDoubt(Box<InDoubt>),
-    /// Nothing was changed, and the guest returns this request to its gateway.
+    /// Nothing was changed, and the remote session returns this request to its gateway.
     HandedBack { request: Vec<u8> },
     /// The same for a blocking command that has got nothing yet. Its gateway sends it again at once.
     StillBlocked { request: Vec<u8> },
 }
 
 pub struct InDoubt {
-    pub decision: Decision,
+    pub decision: PendingDecision,
     /// It runs again if it has not taken effect.
     pub job: Job,
     /// Its end otherwise. `None` for a blocking command that has got nothing, and so runs again too.
@@ -102,8 +102,8 @@ pub struct InDoubt {
 }
 
 impl Job {
-    /// Set if its receipt is that of a guest's batch.
-    pub fn recorder(&self) -> Option<&quorate_route::Recorder> {
+    /// Set if its receipt is that of a remote session's batch.
+    pub fn recorder(&self) -> Option<&quorate_gateway::Recorder> {
         self.write_right.as_ref()?.recorder.as_ref()
     }
 

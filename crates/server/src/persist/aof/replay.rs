@@ -462,7 +462,7 @@ impl<'a, 'b> Player<'a, 'b> {
     fn offer_to_second(&mut self, command: &Command, words: &[&[u8]], request: &[u8]) -> Result<bool, Trouble> {
         let (Some(second), Place::Member(member)) = (&mut self.second, &mut self.place) else { return Ok(false) };
         // A receipt touches no key, and precedes each write of a proxy.
-        if quorate_route::follows_record(words).is_some() {
+        if quorate_gateway::follows_record(words).is_some() {
             return Ok(false);
         }
         match confining_slot(command, Args::new(words), request) {

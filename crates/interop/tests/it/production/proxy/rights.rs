@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 use std::io::Read as _;
 
-use quorate_interop::{Talk, Wire, await_that};
-use quorate_route::{
-    AclUser, Batch, ClientLogin, End, Finding, Grant, Inbox, Inquiry, Message, Outbox, Profile, Proxied, Stop, Tag,
-    Topic, Tracking, Verdict,
+use quorate_gateway::{
+    AclUser, Batch, BatchOutcome, ClientLogin, End, Finding, Grant, Inbox, Message, Outbox, Profile, Proxied,
+    StatusQuery, Stop, Tag, Topic, Tracking,
 };
+use quorate_interop::{Talk, Wire, await_that};
 
 use super::connect;
 use crate::production::Shop;
@@ -109,8 +109,8 @@ impl Link {
         String::from_utf8(text.unwrap_or_else(|| b"closed".to_vec())).unwrap()
     }
 
-    fn inquire(&mut self, inquiry: &Inquiry) -> Option<Finding> {
-        self.send(u64::MAX, &Message::Ask(inquiry.clone()));
+    fn inquire(&mut self, query: &StatusQuery) -> Option<Finding> {
+        self.send(u64::MAX, &Message::Ask(query.clone()));
         self.await_message(
             u64::MAX,
             |message| if let Message::Answer { finding, .. } = message { Some(finding) } else { None },
@@ -187,12 +187,12 @@ fn a_link_gets_no_further_than_the_logins_of_its_guests() {
     let write = Batch { tag: Some(Tag { incarnation, number: 1 }), ..batch("SET open:b 1\r\n") };
     assert_eq!(first.try_as(&profile(Some(("reader", "word"))), &Message::Run(write)), "+OK\r\n");
     let mut second = Link::open(&shop, primary, "");
-    let with_secret = Inquiry { id: 1, incarnation, numbers: vec![1], is_about_decisions: false, from };
-    let with_id = Inquiry { incarnation: logged_incarnation(&shop, primary), ..with_secret.clone() };
-    let found = |verdict| Some(Finding::Verdicts { verdicts: vec![verdict] });
-    assert_eq!(second.inquire(&with_id), found(Verdict::NotRun));
-    assert_eq!(second.inquire(&with_secret), found(Verdict::Ran { replies: b"+OK\r\n".to_vec() }));
-    assert_eq!(second.inquire(&Inquiry { is_about_decisions: true, ..with_id }), None);
+    let with_secret = StatusQuery { id: 1, incarnation, numbers: vec![1], is_about_decisions: false, from };
+    let with_id = StatusQuery { incarnation: logged_incarnation(&shop, primary), ..with_secret.clone() };
+    let found = |outcome| Some(Finding::Outcomes { outcomes: vec![outcome] });
+    assert_eq!(second.inquire(&with_id), found(BatchOutcome::NotRun));
+    assert_eq!(second.inquire(&with_secret), found(BatchOutcome::Ran { replies: b"+OK\r\n".to_vec() }));
+    assert_eq!(second.inquire(&StatusQuery { is_about_decisions: true, ..with_id }), None);
     drop(first);
     await_that("the guests have ended", || admin.figure("plain_proxy_guests") == 0);
 }

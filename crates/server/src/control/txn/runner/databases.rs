@@ -3,9 +3,9 @@
 use quorate_cluster::{Map, NodeId};
 use quorate_commands::split::Shards;
 use quorate_commands::{Args, CommandError};
+use quorate_gateway::slot_of_cursor;
 use quorate_keyspace::Slot;
 use quorate_resp::{Reply, encode_request, parse_reply};
-use quorate_route::slot_of_cursor;
 use quorate_values::{parse_i64, parse_u64_leniently};
 
 use super::exchange::{Exchange, Over};

@@ -59,8 +59,8 @@ struct Flush {
 /// An attempt at this shard.
 pub(super) struct Draft {
     asker: Asker,
-    /// The client's guest here, if it tracks keys.
-    guest: Option<Holder>,
+    /// The client's remote session here, if it tracks keys.
+    remote: Option<Holder>,
     /// The time stands still for all its steps.
     now: UnixMs,
     /// Its coordinator has chosen that time.
@@ -171,8 +171,8 @@ impl Draft {
             keys.push(Key::new(db, key));
         }
         let is_cached = is_cached && self.asker.caches;
-        self.guest.filter(|_| is_cached).inspect(|guest| view.remember(key, *guest));
-        is_cached && self.guest.is_none()
+        self.remote.filter(|_| is_cached).inspect(|remote| view.remember(key, *remote));
+        is_cached && self.remote.is_none()
     }
 }
 
@@ -192,7 +192,7 @@ impl Store {
         let mut scope = self.local.published.scope(draft.now, Rng::new(rand::random()));
         scope.no_touch = draft.asker.no_touch;
         scope.expiry = if terms.takes_locks { scope.expiry } else { Expiry::Defer };
-        scope.acting.set(draft.guest.filter(|_| draft.asker.noloop).map_or(0, |guest| guest.0));
+        scope.acting.set(draft.remote.filter(|_| draft.asker.noloop).map_or(0, |remote| remote.0));
         let replay = Scope { expiry: Expiry::Ignore, rng: scope.rng.clone(), acting: scope.acting.clone(), ..scope };
         let scopes = Scopes { step: scope, replay };
         let mut bytes = 0;
@@ -217,7 +217,7 @@ impl Store {
     fn begin(&self, terms: &Terms) -> Option<Draft> {
         let asker = Asker::decode(&terms.context)?;
         Some(Draft {
-            guest: (asker.caches || asker.noloop).then(|| self.data.txn.guests.holder(asker.front)).flatten(),
+            remote: (asker.caches || asker.noloop).then(|| self.data.txn.remotes.holder(asker.client_key)).flatten(),
             asker,
             now: self.data.now().unix,
             shares_time: false,
@@ -268,7 +268,7 @@ impl Store {
             Action::Watch { key, number } if is_here(&key) => {
                 let db = Db(key.db);
                 let view = self.member.view(SlotSet::One(key.slot()), &scopes.step);
-                let flag = self.data.txn.guests.watch(draft.asker.front, number);
+                let flag = self.data.txn.remotes.watch(draft.asker.client_key, number);
                 let is_expired = view.peek_raw(db, &key.name).is_some() && view.peek(db, &key.name).is_none();
                 let is_unchanged =
                     |flag: WatchFlag| view.is_watched_by(db, &key.name, &flag) && !flag.load(Ordering::Acquire);

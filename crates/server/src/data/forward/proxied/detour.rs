@@ -7,11 +7,11 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use mio::{Events, Poll, Token};
-use quorate_route::GATEWAY_SILENCE_MAX;
+use quorate_gateway::GATEWAY_SILENCE_MAX;
 
 use crate::data::clients::client::Socket;
+use crate::data::clients::client_port::Detour;
 use crate::data::clients::permit::ConnectionPermit;
-use crate::data::clients::plain::Detour;
 use crate::data::state::Data;
 use crate::os::link::Link;
 use crate::os::{dial, log};

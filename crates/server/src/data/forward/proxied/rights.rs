@@ -1,15 +1,15 @@
-//! Checks all that a proxy asks for its guests against their logins: profiles, subscriptions, the state in a batch, and requests.
+//! Checks all that a proxy asks for its remote sessions against their logins: profiles, subscriptions, the state in a batch, and requests.
 
 use std::sync::Arc;
 
 use quorate_acl::{Context, Reason};
 use quorate_commands::{Args, CommandError, Flags, Special};
-use quorate_route::{Batch, CHECK, Policy, Profile, Stop, Topic};
+use quorate_gateway::{Batch, CHECK, Policy, Profile, Stop, Topic};
 
 use crate::data::clients::client::{Client, Session};
 use crate::data::clients::client_list::is_printable;
-use crate::data::forward::guest::{hand_back, stop_unless_leading};
 use crate::data::forward::placement::{leads, proxy_policy, refusal_of_config_set};
+use crate::data::forward::remote_session::{hand_back, stop_unless_leading};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::published::Published;
@@ -30,7 +30,7 @@ pub(in crate::data::forward) fn may_send(session: &Session, words: &[&[u8]]) -> 
     session.unrestricted || dispatch::resolve(args).is_ok_and(is_allowed)
 }
 
-/// Logs a guest in as its profile says.
+/// Logs a remote session in as its profile says.
 ///
 /// # Errors
 /// The text for the client, which must be closed.
@@ -90,7 +90,7 @@ pub(in crate::data::forward) fn may_add_scripts(session: &Session) -> bool {
         || may_send(session, &[b"EVAL_RO", b"", b"0"])
 }
 
-/// A guest with all that decides about its requests.
+/// A remote session with all that decides about its requests.
 struct Applicant<'a> {
     data: &'a Data,
     published: &'a Published,
@@ -117,7 +117,7 @@ impl Applicant<'_> {
     /// A request on several shards never meets the gates, so its rights are checked here.
     fn require_forwardable(&mut self, command: &Command, args: Args<'_>) -> Result<(), CommandError> {
         self.require_right(command, args)?;
-        let is_for_any_node = self.session.guest().is_some_and(|guest| guest.is_for_any_node);
+        let is_for_any_node = self.session.remote().is_some_and(|remote| remote.is_for_any_node);
         match proxy_policy(command) {
             Policy::EachNode(_) if command.spec.special == Special::ConfigSet => {
                 refusal_of_config_set(self.data, args).map_or(Ok(()), Err)
@@ -172,7 +172,7 @@ impl Worker {
             Ok(step) => Some(step),
             Err(stop) => {
                 hand_back(&mut self.thread.presence.session(client), stop);
-                self.thread.net.links.touched_guests.push(client.id);
+                self.thread.net.links.touched_remotes.push(client.id);
                 Some(Step::Postponed)
             }
         }
@@ -197,7 +197,7 @@ impl Worker {
         Ok(Step::Done)
     }
 
-    /// Closes the guest of a proxy. Only a primary also ends its client, because another node may have outdated users.
+    /// Closes the remote session of a proxy. Only a primary also ends its client, because another node may have outdated users.
     pub(in crate::data::forward) fn dismiss_proxied(&mut self, client: &Arc<Client>, error: &'static str) {
         if leads(&self.thread.local.published)
             && let Some(proxied) = self.thread.presence.session(client).proxied_mut()

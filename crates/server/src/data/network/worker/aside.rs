@@ -56,7 +56,7 @@ impl Worker {
 fn is_at_rest(session: &Session) -> bool {
     session.authenticated
         && session.kind == Kind::Normal
-        && session.plain.is_none()
+        && session.port_session.is_none()
         && session.reply_mode == ReplyMode::On
         && session.transaction.is_none()
         && session.watch.is_none()

@@ -16,9 +16,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use quorate_cluster::packet::Published;
+use quorate_gateway::BatchKind;
 use quorate_replication::{Input, primary};
 use quorate_resp::{Protocol, Reply, parse_reply};
-use quorate_route::BatchKind;
 use quorate_stdx::{Mono, Offset};
 
 use crate::data::clients::client::{Blocked, Closing, Excess, PeerSide, Session};
@@ -320,12 +320,12 @@ fn void_held_replies(data: &Data, stats: &Statistics, session: &mut Session) {
     }
 }
 
-/// A guest closes without its replies, if its gateway can learn their outcome from the next primary. With a profile, so does a
-/// front: job queues survive a closed connection, but exit at an error that they don't know. Other clients get errors.
+/// A remote session closes without its replies, if its gateway can learn their outcome from the next primary. With a profile, so does a
+/// client session: job queues survive a closed connection, but exit at an error that they don't know. Other clients get errors.
 #[cold]
 fn void_replies_of_former_role(data: &Data, stats: &Statistics, session: &mut Session) {
-    let is_let_go = session.front().is_some() && data.config.load().has_profile();
-    if is_let_go || session.guest().is_some_and(|guest| guest.is_recoverable) {
+    let is_let_go = session.client_session().is_some() && data.config.load().has_profile();
+    if is_let_go || session.remote().is_some_and(|remote| remote.is_recoverable) {
         session.take_uncleared();
         session.mark_output_cleared();
         session.closing.get_or_insert(Closing::AfterReplies);
@@ -344,7 +344,7 @@ fn replace_uncleared_by_errors(stats: &Statistics, session: &mut Session) {
     let has_messages = session.is_subscriber() && session.protocol == Protocol::Resp2;
     // A gateway takes each answered request about the session as done.
     let has_session_requests =
-        session.guest().is_some_and(|guest| matches!(guest.batch_kind, BatchKind::Session { .. }));
+        session.remote().is_some_and(|remote| matches!(remote.batch_kind, BatchKind::Session { .. }));
     let reply_count = if has_messages || has_session_requests { None } else { count_replies(&output) };
     for _ in 0..reply_count.unwrap_or(0) {
         stats.error(UNCOMMITTED.as_bytes());

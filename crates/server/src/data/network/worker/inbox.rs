@@ -209,8 +209,8 @@ impl Worker {
             let is_backed_up = !is_fresh
                 && matches!(session.blocked, Some(Blocked::OnLink))
                 && session.input.len() >= FORWARDED_MAX_BYTES;
-            if is_backed_up && let Some(front) = session.front_mut() {
-                front.has_unread_input = true;
+            if is_backed_up && let Some(client_session) = session.client_session_mut() {
+                client_session.has_unread_input = true;
                 self.put_off_read(client, side);
                 return;
             }
@@ -358,9 +358,9 @@ fn at_end(session: &mut Session) -> Received {
 /// Whether a client of the client port waits for a reply that will come soon. Its requests run even if it has closed its side.
 #[cold]
 fn is_forwarding(session: &Session) -> bool {
-    let Some(front) = session.front() else { return false };
+    let Some(client_session) = session.client_session() else { return false };
     match session.blocked {
-        Some(Blocked::OnLink) => !front.is_blocked(),
+        Some(Blocked::OnLink) => !client_session.is_blocked(),
         // A transaction over shards may still hold the slot, also one of this client.
         Some(Blocked::OnPause) => true,
         _ => session.spanning.is_some() && session.awaited_request().is_empty(),

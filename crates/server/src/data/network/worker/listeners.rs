@@ -7,8 +7,8 @@ use std::sync::Arc;
 use quorate_resp::{Protocol, ReplyWriter};
 
 use crate::data::clients::client::{ClientId, Kind};
+use crate::data::clients::client_port::PortSession;
 use crate::data::clients::handoff::OBSERVERS;
-use crate::data::clients::plain::Plain;
 use crate::data::clients::subscriptions;
 use crate::data::mailbox::ThreadMessage;
 use crate::data::network::worker::Worker;
@@ -27,16 +27,16 @@ impl Worker {
                 self.thread.data.send_to_worker(OBSERVERS, ThreadMessage::Message { clients, message });
                 continue;
             }
-            if let Some(plain) = &session.plain
+            if let Some(plain) = &session.port_session
                 && !self.thread.net.links.takes_message(plain, message)
             {
                 continue;
             }
-            let protocol = if session.guest().is_some() { Protocol::Resp3 } else { session.protocol };
+            let protocol = if session.remote().is_some() { Protocol::Resp3 } else { session.protocol };
             if protocol == Protocol::Resp2 && !session.is_subscriber() {
                 continue;
             }
-            if session.plain.is_some() {
+            if session.port_session.is_some() {
                 session.durability.outlast_role(self.thread.data.commit_point.role_changes());
             }
             // The message may tell of a change.
@@ -66,16 +66,16 @@ impl Worker {
     /// Writes a line of MONITOR.
     pub(super) fn pass_monitor_line(&mut self, client: ClientId, bytes: &[u8]) {
         let leads = self.thread.local.published.role == Role::Primary;
-        self.write_to(client, |session| match session.plain.as_deref() {
+        self.write_to(client, |session| match session.port_session.as_deref() {
             // A replica would show the writes of its primary a second time.
             Some(_) if !leads => {}
-            Some(Plain::Guest(_)) => {
+            Some(PortSession::Remote(_)) => {
                 let mut push = ReplyWriter::new(&mut session.out, Protocol::Resp3);
                 push.push(2);
                 push.bulk(b"monitor");
                 push.bulk(bytes);
             }
-            Some(Plain::Front(_)) | None => {
+            Some(PortSession::Client(_)) | None => {
                 if session.kind == Kind::Monitor {
                     session.out.extend_from_slice(bytes);
                 }

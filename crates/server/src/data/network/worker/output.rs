@@ -125,7 +125,7 @@ impl Worker {
         }
     }
 
-    /// Writes replies that others may follow, to the socket or to the link of a guest. Returns false if the connection has ended.
+    /// Writes replies that others may follow, to the socket or to the link of a remote session. Returns false if the connection has ended.
     #[inline]
     pub(super) fn send_part(&mut self, client: &Arc<Client>) -> bool {
         let mut session = self.thread.presence.session(client);
@@ -152,7 +152,7 @@ impl Worker {
         }
         if session.is_paced {
             self.resume_if_caught_up(client);
-        } else if session.unsent_len() > 0 && session.durability.held.is_none() && session.guest().is_some() {
+        } else if session.unsent_len() > 0 && session.durability.held.is_none() && session.remote().is_some() {
             self.pass_output_to_link(client);
         }
         true

@@ -1,7 +1,8 @@
 //! Lets a client's requests wait while it has many unread replies (`Published::isolates_clients`).
 //!
 //! The thread goes on reading, because many clients send a whole pipeline before they read. Requests wait only while they take less
-//! memory than the replies. A guest can't see how fast its client reads. So it returns the rest of its batch, and the front decides.
+//! memory than the replies. A remote session can't see how fast its client reads. So it returns the rest of its batch, and the gateway
+//! decides.
 
 use std::sync::Arc;
 
@@ -23,14 +24,14 @@ impl Worker {
         is_behind && pause(&mut session, input_len)
     }
 
-    /// The same before the first request. A guest never returns that one, so that each batch makes progress.
+    /// The same before the first request. A remote session never returns that one, so that each batch makes progress.
     #[inline(never)]
     pub(super) fn pace_first(&mut self, client: &Arc<Client>, input_len: usize) -> bool {
         if input_len > 0 && self.defer_share(client, input_len) {
             return true;
         }
-        let is_guest = self.thread.presence.session(client).guest().is_some();
-        !is_guest && self.pace(client, input_len)
+        let is_remote = self.thread.presence.session(client).remote().is_some();
+        !is_remote && self.pace(client, input_len)
     }
 
     /// Lets waiting requests run in the next turn, if the client has read enough.
@@ -50,8 +51,8 @@ fn pause(session: &mut Session, input_len: usize) -> bool {
     if !is_ordinary || !saves_memory || session.blocked.is_some() || session.closing.is_some() {
         return false;
     }
-    if let Some(guest) = session.guest_mut() {
-        guest.is_cut_short = true;
+    if let Some(remote) = session.remote_mut() {
+        remote.is_cut_short = true;
         session.blocked = Some(Blocked::OnLink);
     } else {
         session.is_paced = true;

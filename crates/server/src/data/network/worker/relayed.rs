@@ -5,8 +5,8 @@
 
 mod batch;
 
+use quorate_gateway::Unanswered;
 use quorate_resp::RequestParser;
-use quorate_route::Unanswered;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Closing, ReplyMode, Session};
 use crate::data::clients::handoff::BatchEnd;
@@ -98,8 +98,8 @@ impl Worker {
         let mut session = self.thread.presence.session(client);
         request.append(&mut session.input);
         session.input = request;
-        if let Some(guest) = session.guest_mut() {
-            guest.has_new_request = true;
+        if let Some(remote) = session.remote_mut() {
+            remote.has_new_request = true;
         }
         // It may have begun to read the next request.
         session.parser = RequestParser::default();

@@ -288,7 +288,7 @@ impl Worker {
         let deadline_before = Deadline::of(&session);
         let tracks = session.tracking.is_some();
         // Without a short circuit, an ordinary client takes one branch.
-        let is_special = tracks | session.plain.is_some() | session.is_in_reserve;
+        let is_special = tracks | session.port_session.is_some() | session.is_in_reserve;
         let raw = (form == Form::Multibulk).then_some(bytes);
         let step = if !is_special {
             dispatch::request(&mut self.thread, client, words, raw, place)
@@ -297,7 +297,7 @@ impl Worker {
         } else if tracks {
             self.request_of_tracker(client, words, raw, place)
         } else {
-            self.request_of_plain(client, words, raw, place)
+            self.request_of_client_port(client, words, raw, place)
         };
         self.count_if_blocked(client);
         let deadline_after = Deadline::of(&self.thread.presence.session(client));

@@ -34,8 +34,8 @@ impl Worker {
         }
         let step = if session.tracking.is_some() {
             self.request_of_tracker(client, words, raw, place)
-        } else if session.plain.is_some() {
-            self.request_of_plain(client, words, raw, place)
+        } else if session.port_session.is_some() {
+            self.request_of_client_port(client, words, raw, place)
         } else {
             dispatch::request(&mut self.thread, client, words, raw, place)
         };

@@ -29,7 +29,8 @@ const STRETCH: u64 = 8;
 const READ_BYTES_MAX: usize = 1 << 20;
 /// Unfinished clients divide these limits among them, down to this part.
 const MOST_PARTS: usize = 16;
-/// Clients wait once their buffers have grown by this many bytes in one turn. A guest also waits while its link has this much unsent.
+/// Clients wait once their buffers have grown by this many bytes in one turn. A remote session also waits while its link has this much
+/// unsent.
 const BACKLOG_BYTES: usize = 2 << 20;
 /// An input of at least [`READ_BYTES`] waits while more of the log than this is not committed.
 const UNCOMMITTED_BYTES: u64 = 8 << 20;
@@ -167,7 +168,7 @@ impl Worker {
                 continue;
             }
             session.active_at = self.thread.now.mono;
-            let has_socket = session.guest().is_none();
+            let has_socket = session.remote().is_none();
             self.resume_requests(&client);
             if has_socket && self.thread.net.clients.contains(client.id) {
                 self.read_within_share(&client, side);
@@ -208,9 +209,9 @@ fn awaits_commit(data: &Data, local: &Local) -> bool {
     is_behind() && commit_point.refusal(data).is_none() && commit_point.missing_copy(data).is_none()
 }
 
-/// Whether this is a guest whose link has many earlier replies to send.
+/// Whether this is a remote session whose link has many earlier replies to send.
 fn awaits_link(links: &Links, session: &Session) -> bool {
-    let link = session.guest().and_then(|guest| links.incoming.get(&guest.link));
+    let link = session.remote().and_then(|remote| links.incoming.get(&remote.link));
     link.is_some_and(|link| link.wire.outbox.has_replies_of(BACKLOG_BYTES))
 }
 

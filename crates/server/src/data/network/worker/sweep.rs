@@ -53,9 +53,9 @@ impl Worker {
                 && !session.is_subscriber()
                 && !session.is_set_aside
                 && !session.socket.is_shaking_hands()
-                && session.guest().is_none();
+                && session.remote().is_none();
             let has_timed_out = timeout_secs > 0 && may_time_out && idle_secs > timeout_secs;
-            let is_let_go = withdraws && session.front().is_some();
+            let is_let_go = withdraws && session.client_session().is_some();
             if client.is_condemned.load(Ordering::Acquire) || has_timed_out || is_let_go {
                 self.close(&client);
                 continue;
@@ -105,8 +105,8 @@ impl Worker {
             self.unblock(client, blocked);
         }
         crate::data::push::pubsub::forget(&self.thread.data, client.id, &mut self.thread.presence.session(client));
-        if let Some(plain) = self.thread.presence.session(client).plain.take() {
-            self.forget_plain(client, &plain, has_overflowed);
+        if let Some(plain) = self.thread.presence.session(client).port_session.take() {
+            self.on_port_session_closed(client, &plain, has_overflowed);
         }
         let Thread { data, presence, local, scope, net, .. } = &mut self.thread;
         let (mut session, locker) = presence.split(client);

@@ -63,8 +63,8 @@ impl Worker {
         }
         let mut session = presence.session(client);
         catch_up(data, local, &mut session);
-        let step = if session.plain.is_some() {
-            self.request_of_plain(client, words, raw, place)
+        let step = if session.port_session.is_some() {
+            self.request_of_client_port(client, words, raw, place)
         } else {
             self.dispatch_tracked(client, words, raw, place)
         };

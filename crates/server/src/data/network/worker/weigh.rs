@@ -76,12 +76,12 @@ impl Worker {
         }
     }
 
-    /// Follows the move of a guest's output to its link.
+    /// Follows the move of a remote session's output to its link.
     #[inline]
-    pub(crate) fn note_passed_to_link(&mut self, guest: &Client, bytes: usize) {
+    pub(crate) fn note_passed_to_link(&mut self, remote: &Client, bytes: usize) {
         if bytes >= STEP && self.thread.local.published.isolates_clients {
             self.buffers.link_bytes += bytes;
-            self.update_weight(guest);
+            self.update_weight(remote);
         }
     }
 

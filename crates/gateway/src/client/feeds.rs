@@ -1,0 +1,112 @@
+//! Drives the feeds that a thread gets as a gateway: performs the decisions of `feed::Receiver`, and writes messages to subscribers.
+
+pub(crate) mod pending;
+pub(crate) mod receiver;
+
+use crate::client::context::Client;
+use crate::client::host::{Audience, Gateway, Host};
+use crate::client::links::{FEED_STREAM, Links, OWN};
+use crate::client::subscribing::Push;
+use crate::feed::{LoggedMessage, Output, Primaries, Reply};
+use crate::wire::message::Message;
+
+/// A turn writes about this many messages to subscribers, and each of them counts once more for each KiB.
+const TURN_DELIVERIES: usize = 20_000;
+
+impl Links {
+    fn primaries_with_feeds(&self) -> Primaries {
+        let mut primaries =
+            Primaries { links: Vec::new(), lacks_link: self.welcome.has_feed && self.topology.primaries.is_empty() };
+        for primary in &self.topology.primaries {
+            match self.find(primary).filter(|link| self.outgoing[*link].is_ready()) {
+                Some(link) if self.offers_feed(link) => primaries.links.push(link),
+                Some(_) => {}
+                None => primaries.lacks_link |= self.welcome.has_feed,
+            }
+        }
+        primaries
+    }
+}
+
+impl<H: Host> Gateway<'_, H> {
+    /// Runs in each turn while there are subscribers.
+    pub(crate) fn run_feed_receiver(&mut self) {
+        let now = self.host.now().mono;
+        let links = self.host.links();
+        let passed_before = links.feed_receiver.passed_barrier();
+        links.feed_receiver.on_primaries(links.primaries_with_feeds());
+        if links.feed_receiver.passed_barrier() > passed_before {
+            links.resumed_clients.extend(&links.changing_subscribers);
+        }
+        for link in links.feed_receiver.due_links(now) {
+            if link != OWN {
+                self.for_subscribers(|client| _ = client.ensure_remote_at(link));
+            }
+            let links = self.host.links();
+            if links.outgoing[link].outbox.is_past_marks() {
+                links.feed_receiver.start(link);
+            }
+        }
+        let Links { feed_receiver, outgoing, .. } = self.host.links();
+        feed_receiver.send_barriers(|link| outgoing[link].outbox.is_past_marks());
+        self.perform_feed_outputs();
+    }
+
+    pub(crate) fn on_feed_reply(&mut self, link: usize, reply: Reply) {
+        self.host.links().pending_feeds.push(link, reply);
+        self.take_pending_feeds();
+    }
+
+    /// Delivers the share of this turn.
+    pub(crate) fn take_pending_feeds(&mut self) {
+        let now = self.host.now().mono;
+        while self.host.links().deliveries < TURN_DELIVERIES || self.host.links().pending_feeds.is_full() {
+            let links = self.host.links();
+            let Some((link, reply)) = links.pending_feeds.take_part() else { return };
+            links.feed_receiver.on_reply(now, link, reply);
+            self.perform_feed_outputs();
+        }
+    }
+
+    pub(crate) fn perform_feed_outputs(&mut self) {
+        while let Some(output) = self.host.links().feed_receiver.poll_output() {
+            match output {
+                Output::Send { link, request } => {
+                    let link = &mut self.host.links().outgoing[link];
+                    if link.is_ready() {
+                        link.send(FEED_STREAM, &Message::FeedRequest(request));
+                    }
+                }
+                Output::Deliver { messages, barrier } => {
+                    for message in &messages {
+                        self.deliver(message, barrier);
+                    }
+                }
+                Output::CloseSubscribers => self.for_subscribers(|client| client.close_subscriber()),
+            }
+        }
+    }
+
+    pub(crate) fn for_subscribers(&mut self, mut work: impl FnMut(&mut Client<'_, H::Session<'_>>)) {
+        for id in self.host.links().subscribers.clone() {
+            self.host.serve_client(id, |client| {
+                if !client.state().is_closing {
+                    work(client);
+                }
+            });
+        }
+    }
+
+    /// The message is committed, so it waits for nothing at this node.
+    fn deliver(&mut self, logged: &LoggedMessage, barrier: u64) {
+        for Audience { pattern, clients } in self.host.audiences(logged) {
+            self.host.links().deliveries += clients.len() * (1 + logged.payload.len() / 1024);
+            for id in clients {
+                self.host.serve_client(id, |client| client.write_message(Push::of(logged, pattern.as_deref())));
+            }
+        }
+        for id in self.host.links().changing_subscribers.clone() {
+            self.host.serve_client(id, |client| client.keep_if_subscribing(logged, barrier));
+        }
+    }
+}

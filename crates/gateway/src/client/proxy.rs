@@ -1,0 +1,10 @@
+//! A proxy's side of its links. A proxy has client sessions as any gateway does, but neither a slot map nor users of its own.
+//!
+//! The hosts tell it their layout (`hosts.rs`), and judge the requests that it answers itself (`checks.rs`) and its scripts
+//! (`scripts.rs`). `memory.rs` finds the clients that take its memory. `proxied.rs` is the hosts' side.
+
+mod checks;
+mod hosts;
+pub(crate) mod memory;
+pub(crate) mod path;
+mod scripts;

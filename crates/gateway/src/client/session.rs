@@ -1,0 +1,337 @@
+//! The state that the gateway keeps for a client.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use quorate_stdx::Mono;
+
+use crate::client::driver::Command;
+use crate::client::flow::Flow;
+use crate::client::forwarder::{Effect, Sent};
+use crate::client::merge::{Answer, Merge};
+use crate::client::proxy::path::Target;
+use crate::wire::frame::Unfinished;
+use crate::wire::message::{Address, BatchKind, Proxied, TimeLeft, Topic};
+use crate::wire::query::LogPosition;
+
+/// A client on the client port.
+#[derive(Default)]
+pub struct ClientSession {
+    pub(crate) task: Task,
+    /// The words of its last request that has left for another node or the driver. Empty unless that may block.
+    pub blocking_request: Box<[Vec<u8>]>,
+    /// The keys that were invalidated since then; `None` stands for all. They may belong behind its reply, if it spans shards.
+    pub(crate) invalidated_keys: Option<Vec<Box<[u8]>>>,
+    /// The requests up to this value of `State::command_count` don't run as one transaction.
+    pub(crate) last_unbundled_request: u64,
+    pub(crate) attempt: Attempt,
+    pub(crate) flow: Flow,
+    pub(crate) remotes: Vec<RemoteHandle>,
+    /// Set while a request changes its subscriptions.
+    pub(crate) subscription_change: Option<Box<SubscriptionChange>>,
+    /// Since when it has had subscriptions.
+    pub(crate) subscribed_at: Mono,
+    /// The message that describes the client to its remote sessions.
+    pub(crate) profile: Vec<u8>,
+    /// Number of changes of `profile`.
+    pub(crate) profile_version: u32,
+    /// No command has changed the session since `profile` was made.
+    pub is_profile_current: bool,
+    /// A random number for the current set of watched keys; never 0.
+    pub watch_number: u64,
+    /// The name by which it has called WATCH, which may be renamed.
+    pub(crate) watch_command: Vec<u8>,
+    /// The origin of each key in `Connection::watched_keys`, in the same order.
+    pub(crate) watch_origins: Vec<WatchOrigin>,
+    /// The remote sessions must watch these keys anew before EXEC.
+    pub(crate) is_watch_lost: bool,
+    /// A remote session that has written is gone. Without durable writes, the next WAIT can confirm nothing.
+    pub(crate) has_lost_writer: bool,
+    /// The client uses BCAST, and each further remote session may come too late for some writes.
+    pub(crate) has_had_tracking_gap: bool,
+    /// The links on which this subscriber needed a remote session at the last look, and could reach none.
+    pub(crate) unreached_primaries: Vec<usize>,
+    /// It has once had CLIENT SYNC-REPLICATION OFF.
+    pub(crate) has_skipped_commits: bool,
+    /// A request on several shards has written, so WAIT asks each primary about its whole log.
+    pub(crate) has_written_anywhere: bool,
+    /// The current request has closed its own connection, which ends behind the reply.
+    pub closes_after_reply: bool,
+    /// The directives and users that the current request has changed, as arguments of GATEWAY ADOPT.
+    pub changed_settings: Box<[Vec<u8>]>,
+    /// Its socket may hold input that was not read.
+    pub has_unread_input: bool,
+    /// Set at a proxy.
+    pub proxied: Option<Proxied>,
+    /// At a proxy: the large messages of its remote sessions that have arrived in part.
+    pub(crate) arriving: Vec<Unfinished>,
+    /// At a proxy: set while its batch may have scripts.
+    pub(crate) sent_scripts: Option<Box<SentScripts>>,
+}
+
+impl ClientSession {
+    /// Whether it refers to no request in the client's input.
+    pub fn is_idle(&self) -> bool {
+        matches!(self.task, Task::None)
+    }
+
+    /// Returns whether the client may go on with its input. A timer may end while a later request is under way.
+    pub fn end_wait(&mut self) -> bool {
+        if matches!(self.task, Task::Waiting) {
+            self.task = Task::None;
+        }
+        self.is_idle()
+    }
+
+    /// Whether this node coordinates its pipeline.
+    pub fn has_bundle(&self) -> bool {
+        matches!(self.task, Task::Bundle { .. })
+    }
+
+    /// The memory of replies and messages that wait for earlier ones, in bytes.
+    pub fn held_bytes(&self) -> usize {
+        match &self.task {
+            Task::Scatter(scatter) => scatter.replies.capacity(),
+            _ => self.subscription_change.as_ref().map_or(0, |change| change.later_output.capacity()),
+        }
+    }
+
+    /// Whether the next request has neither waited nor been at another node.
+    #[inline]
+    pub fn is_first_try(&self) -> bool {
+        self.attempt.outcome.is_none() && self.attempt.ask_address.is_none() && !self.flow.has_waited()
+    }
+
+    /// Records a request that leaves this thread.
+    pub fn note_sent(&mut self, command: impl Command, words: &[&[u8]]) {
+        let words = if command.is_blocking() { words } else { &[] };
+        self.blocking_request = words.iter().map(|word| word.to_vec()).collect();
+        self.invalidated_keys = Some(Vec::new());
+    }
+
+    /// Whether it waits for keys or replicas at an owner.
+    pub fn is_blocked(&self) -> bool {
+        match &self.task {
+            Task::Batch(_) => self.flow.is_blocked(),
+            Task::Gather(gather) => gather.kind == GatherKind::Wait,
+            Task::None | Task::Ready(_) | Task::Waiting | Task::Scatter(_) | Task::Bundle { .. } => false,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct WatchOrigin {
+    /// The position of the key's shard at the client's WATCH. `None` without durable writes.
+    pub(crate) since: Option<LogPosition>,
+    /// The link of the remote session that watches the key. `None` until one does so again.
+    pub(crate) link: Option<usize>,
+}
+
+/// A remote session, as its client knows it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RemoteHandle {
+    /// Index of its link.
+    pub(crate) link: usize,
+    /// Its stream on that link. No other remote session of this thread ever has the same one.
+    pub(crate) number: u64,
+    /// The version of the profile that it has.
+    pub(crate) profile_version: u32,
+    pub(crate) has_written: bool,
+    /// The number of the last set of which it has watched keys.
+    pub(crate) watch_number: u64,
+}
+
+/// The reason why a client session is blocked.
+#[derive(Default)]
+pub(crate) enum Task {
+    #[default]
+    None,
+    /// Its next requests go to this link before the turn ends.
+    Ready(usize),
+    /// Its next request is routed again when its timer ends.
+    Waiting,
+    Batch(SentBatch),
+    Gather(Box<Gather>),
+    Scatter(Box<Scatter>),
+    /// Its first `count` requests, which have `len` bytes, run as one transaction.
+    Bundle {
+        len: usize,
+        count: u64,
+    },
+}
+
+/// The history of the request at the start of a client's input.
+#[derive(Default)]
+pub(crate) struct Attempt {
+    /// `State::command_count` before that request. With another count, this is the history of an earlier one.
+    pub(crate) request_number: u64,
+    /// The statistics count it as delayed.
+    pub(crate) has_waited: bool,
+    /// The node to which its keys have moved ahead of their slot.
+    pub(crate) ask_address: Option<Address>,
+    /// The owner has asked for the sources of its scripts.
+    pub(crate) sends_scripts: bool,
+    /// The other nodes have got its new scripts, and were asked for the unknown ones.
+    pub(crate) has_shared_scripts: bool,
+    /// At a proxy: a primary has found that the client may send it.
+    pub(crate) is_checked: bool,
+    /// The tries of that check.
+    pub(crate) check_count: usize,
+    /// Its place among the requests of this gateway that have waited for keys.
+    pub(crate) wait_number: Option<u64>,
+    pub(crate) outcome: Option<RequestOutcome>,
+}
+
+/// The results of a request at other nodes.
+pub(crate) enum RequestOutcome {
+    /// A whole reply.
+    Reply(Vec<u8>),
+    /// It was not done, and gets this error.
+    Refused(Vec<u8>),
+}
+
+/// The session's side of the batch in [`ClientSession::flow`].
+pub(crate) struct SentBatch {
+    pub(crate) remote: RemoteHandle,
+    /// Its length in the client's input, in bytes.
+    pub(crate) input_len: usize,
+    pub(crate) blocked: Option<Box<BlockedRequest>>,
+    pub(crate) is_exec: bool,
+    pub(crate) kind: BatchKind,
+}
+
+/// The replies to a batch that may have scripts.
+#[derive(Default)]
+pub(crate) struct SentScripts {
+    pub(crate) reply_count: u64,
+    /// The places of the requests whose scripts are invalid.
+    pub(crate) invalid: Vec<u64>,
+}
+
+/// A request that waits for keys, as its owner has reported it.
+pub(crate) struct BlockedRequest {
+    pub(crate) request: Vec<u8>,
+    pub(crate) time_left: Option<TimeLeft>,
+    pub(crate) since: Mono,
+}
+
+/// A request that several nodes are running.
+pub(crate) struct Gather {
+    pub(crate) kind: GatherKind,
+    pub(crate) merge: Merge,
+    pub(crate) began_at: Mono,
+    /// In RESP; empty if the nodes only have to confirm earlier messages.
+    pub(crate) request: Vec<u8>,
+    /// The request for nodes of an earlier release that don't know `request`; empty if all do.
+    pub(crate) fallback_request: Vec<u8>,
+    /// The keys of WATCH. Each part gets those of its node, and `request` is only the command's name.
+    pub(crate) watched_keys: Vec<(Target, Box<[u8]>)>,
+    pub(crate) parts: Vec<Part>,
+}
+
+/// A request that changes subscriptions, until it has run.
+pub(crate) struct SubscriptionChange {
+    pub(crate) began_at: Mono,
+    /// The request runs behind this barrier of the feeds.
+    pub(crate) barrier: u64,
+    /// The changes that the remote sessions have got.
+    pub(crate) told: Vec<Listen>,
+    /// The nodes have confirmed them, or need not.
+    pub(crate) is_confirmed: bool,
+    /// Messages that belong behind the reply, in RESP.
+    pub(crate) later_output: Vec<u8>,
+}
+
+pub(crate) struct Listen {
+    pub(crate) topic: Topic,
+    pub(crate) is_on: bool,
+    pub(crate) names: Vec<Box<[u8]>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum GatherKind {
+    /// All primaries must answer, or it begins again. With `covers`, their slots must add up too.
+    Read { covers: bool },
+    /// It begins again only if no primary has done it.
+    Write,
+    /// It goes to all nodes, also to those that the answers name.
+    Nodes,
+    /// It waits only for a moment, and only for primaries that are known to work.
+    Quick,
+    /// The same for nodes that only confirm a change of subscriptions. The request itself runs afterwards.
+    Listen,
+    /// It exchanges scripts with all nodes that answer in a moment. The request itself runs afterwards.
+    Scripts,
+    /// One primary watches these keys of `Connection::watched_keys` again. EXEC runs afterwards.
+    WatchAgain { first: usize, count: usize },
+    /// WAIT or WAITAOF.
+    Wait,
+    /// A proxy asks one primary whether the client may send the request, which runs afterwards.
+    Check,
+}
+
+/// The share of one node in a [`Gather`].
+pub(crate) struct Part {
+    pub(crate) target: Target,
+    pub(crate) state: PartState,
+    pub(crate) answer: Answer,
+    pub(crate) coverage: u64,
+    /// Its node gets [`Gather::fallback_request`].
+    pub(crate) gets_fallback: bool,
+    /// That of `Message::Watching`.
+    pub(crate) watched_since: Option<LogPosition>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PartState {
+    /// Its link is being opened.
+    Unsent,
+    /// To the remote session with this number.
+    Sent(u64),
+    /// Its node has asked to wait, and gets it again.
+    HandedBack,
+    Answered,
+    NotDone,
+    Unknown,
+}
+
+/// Requests of a pipeline that several owners are running side by side.
+pub(crate) struct Scatter {
+    pub(crate) requests: Vec<Scattered>,
+    pub(crate) began_at: Mono,
+    /// The replies, as they have arrived.
+    pub(crate) replies: Vec<u8>,
+    /// The batches that are under way.
+    pub(crate) shares: Vec<Share>,
+    /// The next round has only this request.
+    pub(crate) moved_request: Option<MovedRequest>,
+    /// An owner has handed requests back, so the next round must not follow at once.
+    pub(crate) must_wait: bool,
+    /// The outcome of a lost share stays unknown.
+    pub(crate) has_unknown_outcome: bool,
+}
+
+/// A request whose key has moved to another node ahead of its slot.
+pub(crate) struct MovedRequest {
+    /// Its place in [`Scatter::requests`].
+    pub(crate) index: usize,
+    pub(crate) address: Address,
+}
+
+pub(crate) struct Scattered {
+    /// Its place in the client's input.
+    pub(crate) bytes: Range<usize>,
+    pub(crate) slot: u16,
+    pub(crate) effect: Effect,
+    /// Its place in [`Scatter::replies`].
+    pub(crate) reply: Option<Range<usize>>,
+}
+
+/// The batch of one remote session in a [`Scatter`].
+pub(crate) struct Share {
+    pub(crate) remote: u64,
+    pub(crate) identity: Sent,
+    pub(crate) request_count: usize,
+    /// The indices of its requests that have no reply yet.
+    pub(crate) unanswered: VecDeque<usize>,
+}

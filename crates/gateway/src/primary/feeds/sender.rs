@@ -1,0 +1,320 @@
+//! The owner's side of feeds: decides which part of the log each link gets, and when.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+
+use quorate_stdx::{Lineage, Offset};
+
+use crate::wire::feed::record::Excerpt;
+use crate::wire::feed::{Ending, LoggedMessage, Reply, Request, Start};
+use crate::wire::query::LogPosition;
+
+/// A reply takes no further record at this size, in bytes. So most replies fit into one frame.
+const REPLY_BYTES: usize = 32 << 10;
+/// A feed with more open barriers merges the last ones.
+const BARRIERS_MAX: usize = 1024;
+
+/// A node's log and its subscribers.
+pub trait Log {
+    /// `None` unless the node is a primary with durable writes.
+    fn end(&self) -> Option<LogPosition>;
+    fn committed(&self) -> Offset;
+    /// No record of messages ends behind this offset.
+    fn messages_end(&self) -> Offset;
+    /// Whether further messages enter the log. They don't at a primary without slots.
+    fn takes_messages(&self) -> bool;
+    /// The end of the log when the shard got its first slot, if this node has led since.
+    fn first_slot_at(&self) -> Option<Offset>;
+    /// Whether the earlier branches come from the node's files. These lack the last messages, and don't show that.
+    fn is_from_files(&self) -> bool;
+    fn lineage(&self) -> Lineage;
+    /// See [`read_messages`](crate::feed::read_messages). Also `None` if the backlog lacks the range.
+    fn read(&self, range: Range<Offset>, cuts: &[Offset]) -> Option<Excerpt>;
+    /// Whether a link can take messages now.
+    fn is_ready(&self, link: u64) -> bool;
+    /// Adds the links that have a subscriber of the message.
+    fn find_links(&self, message: &LoggedMessage, links: &mut Vec<u64>);
+}
+
+/// A wait like that of a reply: until the log is committed up to `end`, and the node has its lease.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Round {
+    number: u64,
+    pub end: Offset,
+}
+
+#[derive(Debug)]
+struct Barrier {
+    number: u64,
+    offset: Offset,
+    /// The first round that began after it had come.
+    round: u64,
+}
+
+#[derive(Debug)]
+struct Feed {
+    number: u64,
+    /// `None` if the log doesn't continue the gateway's position. Only a node that has proved its lead may say so.
+    cursor: Option<Offset>,
+    reported: Offset,
+    first_round: u64,
+    barriers: VecDeque<Barrier>,
+}
+
+/// The feeds of one network thread, by their links.
+#[derive(Debug, Default)]
+pub struct Sender {
+    feeds: BTreeMap<u64, Feed>,
+    /// The shard and the branch of all feeds.
+    history: Option<LogPosition>,
+    /// The ends of the earlier branches.
+    cuts: Vec<Offset>,
+    needs_round: bool,
+    begun: Round,
+    confirmed: Round,
+    /// A recent end of the log. Unlike the commit point, it is certainly between two appends.
+    recent_end: Offset,
+    replies: VecDeque<(u64, Reply)>,
+}
+
+impl Sender {
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        self.feeds.is_empty() && self.replies.is_empty()
+    }
+
+    pub fn on_request(&mut self, link: u64, request: Request, log: &impl Log) {
+        match request {
+            Request::Start { start } => self.start(link, &start, log),
+            Request::Barrier { number } => self.add_barrier(link, number, log),
+            Request::Stop => self.on_link_down(link),
+        }
+    }
+
+    pub fn on_link_down(&mut self, link: u64) {
+        self.feeds.remove(&link);
+    }
+
+    fn start(&mut self, link: u64, start: &Start, log: &impl Log) {
+        self.feeds.remove(&link);
+        let end = self.follow_role(log);
+        let known = end.and_then(|end| start.positions.iter().find(|known| known.shard == end.shard));
+        let Some(end) = end.filter(|_| known.is_some() || log.takes_messages()) else {
+            self.replies.push_back((link, Reply::End { feed: start.feed, why: Ending::NotLeading }));
+            return;
+        };
+        let lineage = log.lineage();
+        let earlier = Vec::from_iter(lineage.branch_ends().filter(|(id, _)| *id != end.branch));
+        self.cuts = earlier.iter().map(|(_, cut)| *cut).collect();
+        let cursor = match known {
+            Some(known) => {
+                let is_ours = known.branch == end.branch && known.offset <= end.offset;
+                let is_inherited = earlier.iter().any(|(id, cut)| *id == known.branch && known.offset <= cut.0);
+                (is_ours || (is_inherited && !log.is_from_files())).then_some(Offset(known.offset))
+            }
+            None if start.has_subscribers => log.first_slot_at(),
+            None => Some(Offset(end.offset)),
+        };
+        let first_round = self.begun.number + 1;
+        self.begun.end = Offset(end.offset);
+        self.feeds.insert(
+            link,
+            Feed { number: start.feed, cursor, reported: Offset(0), first_round, barriers: VecDeque::new() },
+        );
+        self.add_barrier(link, start.barrier, log);
+    }
+
+    fn add_barrier(&mut self, link: u64, number: u64, log: &impl Log) {
+        let Some(feed) = self.feeds.get_mut(&link) else { return };
+        feed.barriers.truncate(BARRIERS_MAX - 1);
+        feed.barriers.push_back(Barrier { number, offset: log.messages_end(), round: self.begun.number + 1 });
+        self.needs_round = true;
+    }
+
+    /// Ends all feeds if the node no longer writes their branch. Returns the end of the log.
+    fn follow_role(&mut self, log: &impl Log) -> Option<LogPosition> {
+        let end = log.end();
+        let history = end.map(|end| LogPosition { offset: 0, ..end });
+        if history != self.history {
+            self.end_drained(log);
+            self.on_round_failed();
+            self.history = history;
+        }
+        end
+    }
+
+    fn end_drained(&mut self, log: &impl Log) {
+        let is_drained =
+            |feed: &Feed| feed.first_round <= self.confirmed.number && feed.cursor >= Some(log.messages_end());
+        for (link, feed) in self.feeds.extract_if(.., |_, feed| is_drained(feed)) {
+            self.replies.push_back((link, Reply::End { feed: feed.number, why: Ending::Drained }));
+        }
+    }
+
+    /// Returns the round for new messages and barriers. Call it in each turn, before [`Sender::send`].
+    pub fn begin_round(&mut self, log: &impl Log) -> Option<Round> {
+        let end = self.follow_role(log)?;
+        self.pass_writes(Offset(end.offset), log);
+        let has_messages = log.messages_end() > self.begun.end;
+        if self.feeds.is_empty() || !(has_messages || self.needs_round) {
+            return None;
+        }
+        if has_messages {
+            self.begun.end = Offset(end.offset);
+        }
+        self.needs_round = false;
+        self.begun.number += 1;
+        Some(self.begun)
+    }
+
+    /// Committed writes without messages need no round.
+    fn pass_writes(&mut self, end: Offset, log: &impl Log) {
+        let committed = log.committed();
+        if committed < self.recent_end {
+            return;
+        }
+        if log.messages_end() <= self.confirmed.end {
+            let passed = if end <= committed { end } else { self.recent_end };
+            self.confirmed.end = self.confirmed.end.max(passed);
+        }
+        self.recent_end = end;
+    }
+
+    /// Whether the feeds for which a round has begun may still need it.
+    pub fn awaits(&self, round: Round) -> bool {
+        round.number > self.confirmed.number
+    }
+
+    /// Rounds end in their order.
+    pub fn on_round_confirmed(&mut self, round: Round) {
+        if self.awaits(round) {
+            self.confirmed = Round { number: round.number, end: round.end.max(self.confirmed.end) };
+        }
+    }
+
+    pub fn on_round_failed(&mut self) {
+        for (link, feed) in std::mem::take(&mut self.feeds) {
+            self.replies.push_back((link, Reply::End { feed: feed.number, why: Ending::NotLeading }));
+        }
+        self.begun.end = Offset(0);
+        self.recent_end = Offset(0);
+        self.confirmed = self.begun;
+    }
+
+    /// Moves each ready feed one step on. Returns whether a further step can follow at once.
+    pub fn send(&mut self, log: &impl Log) -> bool {
+        // Most feeds stand at the same offset, so the log is read once for all.
+        let mut steps: BTreeMap<(Offset, Offset), Vec<u64>> = BTreeMap::new();
+        let mut gaps = Vec::new();
+        for (&link, feed) in &mut self.feeds {
+            if feed.first_round > self.confirmed.number || !log.is_ready(link) {
+                continue;
+            }
+            match (feed.cursor, feed.barriers.front()) {
+                (None, _) => gaps.push(link),
+                (Some(cursor), None) if log.messages_end() <= cursor => {
+                    feed.cursor = Some(cursor.max(self.confirmed.end))
+                }
+                (Some(cursor), barrier) => {
+                    let limit = barrier.map_or(self.confirmed.end, |barrier| barrier.offset.min(self.confirmed.end));
+                    steps.entry((cursor, limit.max(cursor))).or_default().push(link);
+                }
+            }
+        }
+        let mut has_more = false;
+        for ((start, end), links) in steps {
+            match log.read(start..end, &self.cuts) {
+                Some(excerpt) => {
+                    has_more |= excerpt.end < end;
+                    has_more |= self.distribute(&excerpt, &links, log);
+                }
+                None => gaps.extend(links),
+            }
+        }
+        for link in gaps {
+            let feed = self.feeds.remove(&link).expect("each feed takes one step");
+            self.replies.push_back((link, Reply::End { feed: feed.number, why: Ending::Gap }));
+        }
+        if !log.takes_messages() {
+            self.end_drained(log);
+        }
+        has_more
+    }
+
+    /// Sends an excerpt to these links, which are sorted. Returns whether a barrier has passed.
+    fn distribute(&mut self, excerpt: &Excerpt, links: &[u64], log: &impl Log) -> bool {
+        assert!(excerpt.end <= self.confirmed.end, "only committed messages leave");
+        let mut wanted = vec![Vec::new(); links.len()];
+        let mut found = Vec::new();
+        for message in &excerpt.messages {
+            log.find_links(message, &mut found);
+            found.sort_unstable();
+            found.dedup();
+            for link in found.drain(..) {
+                if let Ok(index) = links.binary_search(&link) {
+                    wanted[index].push(message);
+                }
+            }
+        }
+        let mut has_passed = false;
+        for (&link, messages) in links.iter().zip(wanted) {
+            let feed = self.feeds.get_mut(&link).expect("it has a step");
+            feed.cursor = Some(excerpt.end);
+            let barrier = feed
+                .barriers
+                .pop_front_if(|barrier| barrier.offset <= excerpt.end && barrier.round <= self.confirmed.number);
+            has_passed |= barrier.is_some();
+            let mut batch = Vec::new();
+            let mut batch_bytes = 0;
+            for record in messages.chunk_by(|first, second| first.offset == second.offset) {
+                for &message in record {
+                    batch_bytes += size_of::<LoggedMessage>() + message.channel.len() + message.payload.len();
+                    batch.push(message.clone());
+                }
+                if batch_bytes >= REPLY_BYTES {
+                    self.report(link, std::mem::take(&mut batch), record[0].offset, None);
+                    batch_bytes = 0;
+                }
+            }
+            if !batch.is_empty() || barrier.is_some() {
+                self.report(link, batch, excerpt.end, barrier.map(|barrier| barrier.number));
+            }
+        }
+        has_passed
+    }
+
+    /// Tells each link its position, so that it stays within the backlog while nothing is published. Call it at each sweep.
+    pub fn report_positions(&mut self, log: &impl Log) {
+        let mut advanced = Vec::new();
+        for (&link, feed) in &self.feeds {
+            if let Some(cursor) = feed.cursor
+                && cursor > feed.reported
+                && feed.first_round <= self.confirmed.number
+                && log.is_ready(link)
+            {
+                advanced.push((link, cursor));
+            }
+        }
+        for (link, cursor) in advanced {
+            self.report(link, Vec::new(), cursor, None);
+        }
+    }
+
+    fn report(&mut self, link: u64, messages: Vec<LoggedMessage>, end: Offset, barrier: Option<u64>) {
+        let feed = self.feeds.get_mut(&link).expect("the caller has found it");
+        assert!(end >= feed.reported, "a feed never goes back");
+        feed.reported = end;
+        let position = LogPosition { offset: end.0, ..self.history.expect("only a primary has feeds") };
+        self.replies.push_back((link, Reply::Messages { feed: feed.number, messages, position, barrier }));
+    }
+
+    /// The offset from which the log must be kept, even beyond the backlog. A link that takes nothing can't hold memory.
+    pub fn needed_from(&self, log: &impl Log) -> Option<Offset> {
+        self.feeds.iter().filter(|(link, _)| log.is_ready(**link)).filter_map(|(_, feed)| feed.cursor).min()
+    }
+
+    /// The next reply, with its link.
+    pub fn poll_reply(&mut self) -> Option<(u64, Reply)> {
+        self.replies.pop_front()
+    }
+}

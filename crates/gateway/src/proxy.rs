@@ -1,9 +1,0 @@
-//! A proxy's side of its links. A proxy has fronts as any gateway does, but neither a slot map nor users of its own.
-//!
-//! The hosts tell it their layout (`hosts.rs`), and judge the requests that it answers itself (`checks.rs`) and its scripts
-//! (`scripts.rs`). `memory.rs` finds the clients that take its memory. `proxied.rs` is the hosts' side.
-
-mod checks;
-mod hosts;
-pub(crate) mod memory;
-mod scripts;

@@ -1,0 +1,118 @@
+//! The seeds must pass, reach the hard cases, and find each planted mistake.
+
+use quorate_sim::{assert_all_pass, assert_caught_among, assert_reached, assert_replays};
+use quorate_stdx::seeds;
+
+use super::mistake::Mistake;
+use super::{Way, play, play_by};
+use crate::Bug;
+
+#[test]
+fn each_request_runs_once_on_one_shard() {
+    assert_all_pass(seeds(25), |seed, is_traced| play(seed, 1, None, is_traced));
+}
+
+#[test]
+fn a_former_primary_rejoins_its_shard_after_some_slots_have_moved() {
+    assert_eq!(play(7_005_049, 3, None, false).0, Ok(()));
+}
+
+#[test]
+fn each_request_runs_once_on_three_shards() {
+    assert_all_pass(seeds(4), |seed, is_traced| play(seed, 3, None, is_traced));
+}
+
+#[test]
+fn each_request_of_a_proxy_runs_once_on_one_shard() {
+    assert_all_pass(seeds(15), |seed, is_traced| play_by(Way::Proxy, seed, 1, None, is_traced));
+}
+
+#[test]
+fn each_request_of_a_proxy_runs_once_on_three_shards() {
+    assert_all_pass(seeds(2), |seed, is_traced| play_by(Way::Proxy, seed, 3, None, is_traced));
+}
+
+#[test]
+fn a_proxy_without_detours_or_queries_is_caught() {
+    for mistake in [Mistake::NoDetour, Mistake::NeverAsks] {
+        assert_caught_among(Bug::Gateway(mistake), 0..500, "notices the fault", |seed, bug| {
+            let (verdict, _) = play_by(Way::Proxy, 2 * seed, 1, bug, false);
+            verdict
+        });
+    }
+}
+
+#[test]
+fn a_proxy_that_repeats_a_write_because_of_a_transaction_or_a_script_is_caught() {
+    for mistake in [Mistake::ExecCountsAsRead, Mistake::ReceiptsLackIdleScripts] {
+        assert_caught_among(Bug::Gateway(mistake), 0..500, "the log has", |seed, bug| {
+            let (verdict, _) = play_by(Way::Proxy, seed, 1, bug, false);
+            verdict.err().filter(|why| why.contains("the log has")).map_or(Ok(()), Err)
+        });
+    }
+}
+
+fn trace(seed: u64, shards: usize) -> String {
+    let (_, trace) = play(seed, shards, None, true);
+    trace
+}
+
+#[test]
+fn the_same_seed_gives_the_same_trace() {
+    assert_replays(0..4, 100, |seed| trace(seed, 1));
+}
+
+#[test]
+fn the_seeds_reach_the_hard_cases() {
+    let cases = [
+        "outcomes: [NotRun",
+        "outcomes: [Ran",
+        "outcomes: [Unknown",
+        "why: Gap",
+        "WatchAgain",
+        "kind: Session",
+        "a branch that ends with a record",
+        "Some(Fenced)",
+        "NotLeading",
+        "-LOADING",
+        "has left: true",
+        "needed a full sync",
+        "Drained, has left: false",
+        "the successor fails too",
+    ];
+    assert_reached(0..500, &cases, |seed| trace(seed, 1));
+    assert_reached(0..100, &["the topic has moved", "finding: OtherShard"], |seed| trace(seed, 3));
+}
+
+#[test]
+fn each_planted_mistake_is_caught() {
+    for (mistake, first, property) in [
+        (Mistake::NoFence, 81, "the log has 2 runs"),
+        (Mistake::FenceSparesWaiters, 121, "the log has 2 runs"),
+        (Mistake::NoCoverageRule, 21, "the log has 2 runs"),
+        (Mistake::NoBranchRule, 35, "the log has 0 runs"),
+        (Mistake::AnswersBeforeCommit, 127, "the log has 0 runs"),
+        (Mistake::ReceiptFollowsEffects, 4, "the log has 2 runs"),
+        (Mistake::ReceiptsLackReads, 6, "the log has 2 runs"),
+        (Mistake::GrantPassesReceipts, 35, "the log has 2 runs"),
+        (Mistake::SearchesBeforeEnd, 121, "the log has 2 runs"),
+        (Mistake::IgnoresStalls, 11, "runs late"),
+        (Mistake::DrainsWithoutRecall, 170, "fate: Drained"),
+        (Mistake::NeverAsks, 2, "notices the fault"),
+        (Mistake::NoReplay, 3, "misses a message"),
+        (Mistake::FeedSkipsGap, 5, "misses a message"),
+        (Mistake::FeedIgnoresCuts, 88, "no write of its own"),
+        (Mistake::FeedPrecedesCommit, 9, "no write of its own"),
+        (Mistake::MessagesFollowEffects, 3, "misses a message"),
+        (Mistake::BarrierOvertakes, 16, "older than its subscription"),
+        (Mistake::WatchMissesGap, 3, "EXEC runs although"),
+        (Mistake::WatchLacksPosition, 0, "EXEC fails although"),
+        (Mistake::MessagesLackOffsets, 227, "comes twice"),
+    ] {
+        // Other checks catch the same mistake in other seeds.
+        assert_caught_among(Bug::Gateway(mistake), first..3000, property, |seed, bug| {
+            let (verdict, _) = play(seed, 1, bug, false);
+            verdict.err().filter(|why| why.contains(property)).map_or(Ok(()), Err)
+        });
+    }
+}

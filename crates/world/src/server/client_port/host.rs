@@ -1,0 +1,303 @@
+//! The network thread of a node or a proxy, as the [`Host`] of the real gateway.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_gateway::feed::LoggedMessage;
+use quorate_gateway::{
+    Action, Address, Audience, BatchOutcome, Client, ClientId, ClientSession, Decision, Gateway, Host, Links, OWN,
+    Settings, Target,
+};
+use quorate_resp::Requests;
+use quorate_sim::End;
+use quorate_stdx::{Mono, Now};
+
+use super::session::{SessionState, WorldSession};
+use super::{Forwarded, send_frames};
+use crate::client_port::clients::{Clients, Fate};
+use crate::client_port::mistake::Mistake;
+use crate::env::{Env, Message, PORT, Purpose, Socket, host_at, ip_of};
+
+/// The defaults of the directives.
+const SETTINGS: Settings = Settings {
+    is_on: true,
+    is_clustered: true,
+    wait_limit: Duration::from_secs(4),
+    busy_threshold: Duration::from_secs(5),
+    orders_by_key: false,
+};
+/// An idle thread has a turn so often.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct Thread {
+    pub(super) links: Links,
+    pub(super) wakes_at: Mono,
+    /// The connection of each link.
+    conns: BTreeMap<usize, u64>,
+    /// By the numbers of their connections.
+    clients: BTreeMap<usize, (ClientSession, SessionState)>,
+}
+
+struct Turn<'t> {
+    thread: &'t mut Thread,
+    env: &'t mut Env,
+}
+
+fn address_of(host: usize) -> Address {
+    Address { host: ip_of(host).into(), port: PORT }
+}
+
+impl Thread {
+    /// A proxy has a `seed`.
+    pub(super) fn new(seed: Option<usize>) -> Thread {
+        let settings = Settings { is_clustered: seed.is_none(), ..SETTINGS };
+        let mut links = Links::new(settings, seed.map(|host| vec![address_of(host)]), Mono(0));
+        links.welcome.has_feed = seed.is_none();
+        Thread { links, wakes_at: Mono(0), conns: BTreeMap::new(), clients: BTreeMap::new() }
+    }
+
+    pub(super) fn has_clients(&self) -> bool {
+        !self.clients.is_empty()
+    }
+
+    pub(super) fn on_socket(&mut self, env: &mut Env, conn: u64, message: Option<Message>) {
+        let Some((&link, _)) = self.conns.iter().find(|(_, known)| **known == conn) else { return };
+        self.wakes_at = env.mono();
+        match message {
+            Some(Message::Forwarded(message)) => match *message {
+                Forwarded::LoggedIn => {
+                    let is_loop = false;
+                    self.links.on_opened(link, env.mono(), env.dice.next_u64(), is_loop);
+                }
+                Forwarded::Frames(bytes) => self.links.outgoing[link].inbox.bytes.extend(bytes),
+            },
+            None | Some(Message::Refused) => {
+                Turn { thread: self, env }.gateway().fail_link(link, "it is closed".to_owned())
+            }
+            Some(_) => {}
+        }
+    }
+
+    pub(super) fn break_link(&mut self, env: &mut Env, host: usize) {
+        let target = Target::At(address_of(host));
+        if let Some((_, &conn)) = self.conns.iter().find(|(link, _)| self.links.outgoing[**link].target == target) {
+            self.on_socket(env, conn, None);
+        }
+    }
+
+    pub(super) fn turn(&mut self, env: &mut Env) {
+        let now = env.mono();
+        let has_input = env.clients.unread.contains_key(&env.host) || !self.links.outgoing[OWN].inbox.bytes.is_empty();
+        let has_left = self.clients.keys().any(|connection| env.clients.connections[*connection].is_closed);
+        if now >= self.wakes_at || has_input || has_left || self.links.topology.have_keys_moved {
+            Turn { thread: self, env }.run();
+            self.wakes_at = now + self.links.timeout(now).min(IDLE_INTERVAL);
+        }
+    }
+}
+
+/// A process that has nothing but such a thread.
+pub(crate) struct Proxy {
+    thread: Thread,
+    /// The time of its next timer, by the clock of the world.
+    planned: u64,
+}
+
+impl Proxy {
+    /// `seed` is the only host that its target names.
+    pub(crate) fn new(seed: usize) -> Proxy {
+        Proxy { thread: Thread::new(Some(seed)), planned: u64::MAX }
+    }
+
+    pub(crate) fn on_message(&mut self, env: &mut Env, socket: Socket, message: Option<Message>) {
+        self.thread.on_socket(env, socket.conn, message);
+    }
+
+    pub(crate) fn break_link(&mut self, env: &mut Env, host: usize) {
+        self.thread.break_link(env, host);
+    }
+
+    pub(crate) fn turn(&mut self, env: &mut Env) {
+        self.thread.turn(env);
+        if self.planned <= env.now {
+            self.planned = u64::MAX;
+        }
+        env.wake_at(Some(self.thread.wakes_at), &mut self.planned);
+    }
+}
+
+impl Turn<'_> {
+    fn gateway(&mut self) -> Gateway<'_, Self> {
+        Gateway { host: self }
+    }
+
+    fn run(&mut self) {
+        if !Mistake::IgnoresStalls.is_in(self.env.bug) {
+            self.gateway().note_stall();
+        }
+        self.read_clients();
+        for link in 0..self.thread.links.outgoing.len() {
+            let has_new_bytes = !self.thread.links.outgoing[link].inbox.bytes.is_empty();
+            if has_new_bytes {
+                self.gateway().receive(link, has_new_bytes);
+            }
+        }
+        self.gateway().sweep_if_due();
+        self.gateway().run_clients();
+        self.write_clients();
+        self.write_links();
+    }
+
+    fn read_clients(&mut self) {
+        let mut readable = BTreeSet::new();
+        for request in self.env.clients.unread.remove(&self.env.host).unwrap_or_default() {
+            let connection = self.env.clients.calls[request.id].connection;
+            let (_, session) = self.thread.clients.entry(connection).or_default();
+            Clients::write(request, &mut session.input);
+            session.read_at = self.env.mono();
+            readable.insert(connection);
+        }
+        for connection in readable {
+            self.with_client(ClientId(connection as u64), run_requests);
+        }
+        let drops_blocked = self.thread.links.drain.is_some() && Mistake::DrainsWithoutRecall.is_in(self.env.bug);
+        for (connection, (front, session)) in &mut self.thread.clients {
+            session.has_input_ended = self.env.clients.connections[*connection].is_closed;
+            // Requests that will be answered soon run even if their client has closed its side.
+            let is_forwarding = session.is_blocked && !front.is_blocked();
+            session.is_closing |= (session.has_input_ended && !is_forwarding) || (drops_blocked && front.is_blocked());
+        }
+    }
+
+    fn write_clients(&mut self) {
+        let Turn { thread, env } = self;
+        for (connection, (_, session)) in
+            thread.clients.iter_mut().filter(|(_, (_, session))| !session.output.is_empty())
+        {
+            let output = std::mem::take(&mut session.output);
+            env.note(|| format!("answers {connection}: {}", output.escape_ascii()));
+            if let Err(why) = env.clients.read(env.now, *connection, &output) {
+                env.fail(why);
+            }
+        }
+        for (connection, (front, session)) in thread.clients.extract_if(.., |_, (_, session)| session.is_closing) {
+            thread.links.on_client_closed(ClientId(connection as u64), &front);
+            let is_drained = thread.links.drain.is_some() && !session.has_unknown_outcome;
+            let fate = if is_drained { Fate::Drained } else { Fate::Unknown };
+            env.note(|| format!("closes {connection}: {fate:?}, has left: {}", session.has_input_ended));
+            env.clients.connections[connection].is_dropped = !is_drained && !session.has_input_ended;
+            env.clients.close(connection, fate);
+        }
+    }
+
+    fn write_links(&mut self) {
+        let Turn { thread: Thread { links, conns, .. }, env } = self;
+        while let Some(action) = links.actions.pop_front() {
+            match action {
+                Action::Dial { link, address } => {
+                    let purpose = match &links.outgoing[link].target {
+                        Target::Detour(_) if Mistake::NoDetour.is_in(env.bug) => continue,
+                        Target::Detour(node) => Purpose::Proxy { far_host: Some(host_at(&node.host)) },
+                        _ if links.is_proxy() => Purpose::Proxy { far_host: None },
+                        _ => Purpose::Gateway,
+                    };
+                    conns.insert(link, env.dial(host_at(&address.host), purpose));
+                    links.outgoing[link].on_connecting(env.mono());
+                }
+                Action::Close { link, .. } => {
+                    if let Some(conn) = conns.remove(&link) {
+                        env.close(conn, End::Client);
+                    }
+                }
+                Action::Log(_, text) => env.note(|| text),
+            }
+        }
+        for (link, conn) in conns {
+            send_frames(env, *conn, End::Client, &mut links.outgoing[*link].outbox);
+        }
+    }
+}
+
+/// Performs the gateway's decision about each request, until the client is blocked.
+fn run_requests(client: &mut Client<'_, WorldSession<'_>>) {
+    while !client.driver.state.is_blocked && !client.driver.state.is_closing {
+        let input = client.driver.state.input.clone();
+        let mut requests = Requests::new(&input);
+        let Some(request) = requests.read() else { return };
+        match client.decide(&request.words) {
+            Decision::Postponed => return,
+            Decision::Answered => {}
+            Decision::Run | Decision::Queue(_) => client.driver.state.run(&request.words),
+            Decision::RunSubscriptions => {
+                client.driver.state.run(&request.words);
+                client.finish_change(&[]);
+            }
+            Decision::Refuse(command, error) => {
+                client.driver.state.refuse(command, &error);
+            }
+            Decision::RunAndStartOver | Decision::RunFirst(_) | Decision::Spans(_) => {
+                unreachable!("no client sends such a request")
+            }
+        }
+        client.driver.state.input.drain(..request.bytes.len());
+        client.count_answered(0);
+    }
+}
+
+impl Host for Turn<'_> {
+    type Session<'s> = WorldSession<'s>;
+
+    fn now(&self) -> Now {
+        self.env.clock()
+    }
+
+    fn links(&mut self) -> &mut Links {
+        &mut self.thread.links
+    }
+
+    fn clients(&mut self) -> Vec<ClientId> {
+        self.thread.clients.keys().map(|connection| ClientId(*connection as u64)).collect()
+    }
+
+    fn with_client<R>(&mut self, id: ClientId, work: impl FnOnce(&mut Client<'_, WorldSession<'_>>) -> R) -> Option<R> {
+        let connection = id.0 as usize;
+        let (front, state) = self.thread.clients.get_mut(&connection)?;
+        let now = self.env.clock();
+        let has_left = self.env.clients.connections[connection].is_closed;
+        let session = WorldSession { connection, state, now, has_left, dice: &mut self.env.dice, bug: self.env.bug };
+        Some(work(&mut Client::new(id, now.mono, &mut self.thread.links, front, session)))
+    }
+
+    fn serve_client<R>(
+        &mut self,
+        id: ClientId,
+        work: impl FnOnce(&mut Client<'_, WorldSession<'_>>) -> R,
+    ) -> Option<R> {
+        self.with_client(id, work)
+    }
+
+    fn resume(&mut self, id: ClientId) {
+        self.with_client(id, |client| {
+            let may_go_on = client.session.end_wait();
+            if may_go_on {
+                client.driver.state.is_blocked = false;
+                run_requests(client);
+            }
+        });
+    }
+
+    fn audiences(&self, message: &LoggedMessage) -> Vec<Audience> {
+        let subscribers =
+            self.thread.clients.iter().filter(|(_, (_, session))| session.channels.contains(&message.channel));
+        vec![Audience {
+            pattern: None,
+            clients: subscribers.map(|(connection, _)| ClientId(*connection as u64)).collect(),
+        }]
+    }
+
+    fn settle_decision(&mut self, _: ClientId, _: &BatchOutcome) -> bool {
+        false
+    }
+
+    fn on_owner_heard(&mut self, _: usize) {}
+}
