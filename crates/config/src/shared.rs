@@ -3,7 +3,8 @@
 //! They form a last-writer-wins map. Nodes may merge their maps in any order and any number of times, and end with the same one.
 //!
 //! A node also has files of its own, and the later change counts: the one on the client port, or an edit of those files. So each node
-//! remembers what its files said when a setting came into force. If they say something else at its next start, they win.
+//! remembers the values that its files have had, and only a new one is an edit. An earlier value or a missing line is none, because a
+//! configuration tool may put an earlier file back at any time.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,6 +12,14 @@ use std::fmt;
 use quorate_stdx::UnixMs;
 
 use crate::line::{arguments, quoted};
+
+/// Begins the line with the earlier values of a node's files. Release 0.5.0 takes it for a comment, so a node can go back.
+const FILE_VALUES: &[u8] = b"#files ";
+/// Most values that a node remembers for one subject.
+const FILE_VALUES_MAX: usize = 16;
+
+/// The value that a node's files give a subject. `None` means that they give none.
+type FileValue = Option<Vec<u8>>;
 
 /// The directive or user that a setting changes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,8 +52,8 @@ pub enum Effect {
     Waiting,
     /// It is in force, and the node has not read its files since.
     Applied,
-    /// It is in force while the node's files give this value. `None` means that they give none.
-    Replaces(Option<Vec<u8>>),
+    /// It is in force in place of this value.
+    Replaces(FileValue),
     /// The node's files have changed later.
     Overridden,
 }
@@ -55,8 +64,27 @@ pub struct SharedSettings {
     /// The ID of the cluster to which they belong.
     cluster: Option<Vec<u8>>,
     entries: BTreeMap<Subject, (Setting, Effect)>,
+    /// Each value is there once, and the present one is last. They outlast later changes of their subject.
+    file_values: BTreeMap<Subject, Vec<FileValue>>,
     latest: u64,
     digest: u64,
+}
+
+impl Subject {
+    fn words(&self) -> Vec<u8> {
+        match self {
+            Subject::Directive(name) => [b"directive ", &quoted(name)[..]].concat(),
+            Subject::User(name) => [b"user ", &quoted(name)[..]].concat(),
+        }
+    }
+
+    fn of(kind: &[u8], name: &[u8]) -> Option<Subject> {
+        match kind {
+            b"directive" => Some(Subject::Directive(name.to_vec())),
+            b"user" => Some(Subject::User(name.to_vec())),
+            _ => None,
+        }
+    }
 }
 
 impl fmt::Display for Subject {
@@ -81,14 +109,22 @@ impl Setting {
         u64::try_from(time.0).is_ok_and(|time| self.version.time < time)
     }
 
+    /// Whether files with `own` ask for nothing else. `quorate password` writes the newest of the valid passwords into them.
+    fn agrees_with(&self, own: &[u8], earlier: &[FileValue]) -> bool {
+        if self.subject != Subject::User(b"default".to_vec()) {
+            return own == self.value;
+        }
+        let own = Rules::of(own);
+        let shared = Rules::of(&self.value);
+        let has_known_rights = own.rights == shared.rights
+            || earlier.iter().flatten().any(|value| Rules::of(value).rights == own.rights);
+        has_known_rights && own.passwords.iter().all(|password| shared.passwords.contains(password))
+    }
+
     /// The form in which it travels between nodes. It has no line break.
     pub fn line(&self) -> Vec<u8> {
-        let (kind, name) = match &self.subject {
-            Subject::Directive(name) => ("directive", name),
-            Subject::User(name) => ("user", name),
-        };
         let version = format!("{} {}", self.version.time, self.version.node);
-        [kind.into(), quoted(name), quoted(&self.value), version.into_bytes()].join(&b' ')
+        [self.subject.words(), quoted(&self.value), version.into_bytes()].join(&b' ')
     }
 
     /// Reads a [`Setting::line`].
@@ -98,15 +134,24 @@ impl Setting {
 
     fn of(words: &[Vec<u8>]) -> Option<Setting> {
         let [kind, name, value, time, node] = words else { return None };
-        let subject = match &kind[..] {
-            b"directive" => Subject::Directive(name.clone()),
-            b"user" => Subject::User(name.clone()),
-            _ => return None,
-        };
+        let subject = Subject::of(kind, name)?;
         let number = |word: &[u8]| std::str::from_utf8(word).ok()?.parse().ok();
         // Later versions need room above it.
         let time = number(time).filter(|time| *time < u64::MAX / 2)?;
         Some(Setting { subject, value: value.clone(), version: Version { time, node: number(node)? } })
+    }
+}
+
+/// The words that describe a user.
+struct Rules<'r> {
+    passwords: Vec<&'r [u8]>,
+    rights: Vec<&'r [u8]>,
+}
+
+impl Rules<'_> {
+    fn of(text: &[u8]) -> Rules<'_> {
+        let (passwords, rights) = text.split(|byte| *byte == b' ').partition(|word| word.starts_with(b"#"));
+        Rules { passwords, rights }
     }
 }
 
@@ -133,15 +178,6 @@ impl Effect {
 
     pub fn is_in_force(&self) -> bool {
         matches!(self, Effect::Applied | Effect::Replaces(_))
-    }
-
-    /// The effect at the start of a node whose files give `own`. `value` is that of the setting.
-    pub fn at_start(&self, value: &[u8], own: Option<Vec<u8>>) -> Effect {
-        match self {
-            Effect::Replaces(before) if *before != own && own.as_deref() != Some(value) => Effect::Overridden,
-            Effect::Applied | Effect::Replaces(_) => Effect::Replaces(own),
-            Effect::Waiting | Effect::Overridden => self.clone(),
-        }
     }
 }
 
@@ -170,6 +206,9 @@ impl SharedSettings {
     fn insert(&mut self, setting: Setting, effect: Effect) {
         self.latest = self.latest.max(setting.version.time);
         self.digest ^= setting.version.hash();
+        if let Effect::Replaces(own) = &effect {
+            self.note_files(&setting.subject, own.clone());
+        }
         if let Some((before, _)) = self.entries.insert(setting.subject.clone(), (setting, effect)) {
             self.digest ^= before.version.hash();
         }
@@ -203,9 +242,41 @@ impl SharedSettings {
     }
 
     pub fn set_effect(&mut self, subject: &Subject, effect: Effect) {
+        if let Effect::Replaces(own) = &effect {
+            self.note_files(subject, own.clone());
+        }
         if let Some((_, stored)) = self.entries.get_mut(subject) {
             *stored = effect;
         }
+    }
+
+    /// Notes the present value of the node's files.
+    pub fn note_files(&mut self, subject: &Subject, own: FileValue) {
+        let values = self.file_values.entry(subject.clone()).or_default();
+        values.retain(|value| *value != own);
+        if values.len() >= FILE_VALUES_MAX {
+            // The first one is that of the original file.
+            values.remove(1);
+        }
+        values.push(own);
+    }
+
+    /// Decides the effect of a setting at the start of a node whose files give `own`, and returns it.
+    pub fn on_start(&mut self, subject: &Subject, own: FileValue) -> Option<Effect> {
+        let (setting, before) = self.entries.get(subject)?;
+        let earlier = self.file_values.get(subject).map_or(&[][..], Vec::as_slice);
+        let is_earlier = earlier.contains(&own);
+        let is_edit = !is_earlier && own.as_ref().is_some_and(|own| !setting.agrees_with(own, earlier));
+        let is_put_back = is_earlier && earlier.last() != Some(&own);
+        let effect = match before {
+            Effect::Waiting => Effect::Waiting,
+            Effect::Replaces(_) if is_edit => Effect::Overridden,
+            Effect::Overridden if !is_put_back => Effect::Overridden,
+            Effect::Applied | Effect::Replaces(_) | Effect::Overridden => Effect::Replaces(own.clone()),
+        };
+        self.note_files(subject, own);
+        self.set_effect(subject, effect.clone());
+        Some(effect)
     }
 
     /// Notes the node's cluster, and returns whether that is news. A node must not bring the passwords of one cluster into another,
@@ -221,17 +292,37 @@ impl SharedSettings {
         true
     }
 
-    /// The line of one setting in the node's file. It replaces earlier lines about that subject.
-    pub fn stored_line(&self, subject: &Subject) -> Vec<u8> {
-        let line = |(setting, effect): &(Setting, Effect)| [&setting.line()[..], b" ", &effect.words(), b"\n"].concat();
-        self.entries.get(subject).map(line).unwrap_or_default()
+    /// The lines of one setting in the node's file. They replace earlier lines about that subject.
+    pub fn stored_lines(&self, subject: &Subject) -> Vec<u8> {
+        let Some((setting, effect)) = self.entries.get(subject) else { return Vec::new() };
+        let mut text = Vec::new();
+        if let Some(values) = self.file_values.get(subject) {
+            text = [FILE_VALUES, &subject.words()].concat();
+            for value in values {
+                text.push(b' ');
+                match value {
+                    Some(value) => text.extend(quoted(&[b"=", &value[..]].concat())),
+                    None => text.push(b'-'),
+                }
+            }
+            text.push(b'\n');
+        }
+        [&text[..], &setting.line(), b" ", &effect.words(), b"\n"].concat()
+    }
+
+    fn read_file_values(&mut self, line: &[u8]) -> Option<()> {
+        let words = arguments(line).ok()?;
+        let [kind, name, values @ ..] = &words[..] else { return None };
+        let values = values.iter().map(|word| word.strip_prefix(b"=").map(<[u8]>::to_vec));
+        self.file_values.insert(Subject::of(kind, name)?, values.collect());
+        Some(())
     }
 
     /// The node's whole file.
     pub fn text(&self) -> Vec<u8> {
         let mut text = b"# Changes on the client port. The server writes this file.\n".to_vec();
         text.extend(self.cluster.iter().flat_map(|id| [b"cluster ", &quoted(id)[..], b"\n"].concat()));
-        text.extend(self.entries.keys().flat_map(|subject| self.stored_line(subject)));
+        text.extend(self.entries.keys().flat_map(|subject| self.stored_lines(subject)));
         text
     }
 
@@ -243,6 +334,9 @@ impl SharedSettings {
         let mut all = SharedSettings::default();
         let lines = text.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n"));
         for (line, number) in lines.map(<[u8]>::trim_ascii).zip(1_usize..) {
+            if let Some(rest) = line.strip_prefix(FILE_VALUES) {
+                all.read_file_values(rest).ok_or(number)?;
+            }
             if line.is_empty() || line.starts_with(b"#") {
                 continue;
             }
@@ -319,9 +413,10 @@ mod tests {
                 let replaces = [Effect::Replaces(None), Effect::Replaces(Some(bytes(&mut rng)))];
                 let effects = [&[Effect::Waiting, Effect::Applied, Effect::Overridden][..], &replaces].concat();
                 node.set_effect(&subject, effects[rng.below(5) as usize].clone());
-                let line = node.stored_line(&subject);
+                let line = node.stored_lines(&subject);
                 let cut = rng.below(line.len() as u64) as usize;
-                assert_eq!(SharedSettings::parse(&[&text, &line[..cut]].concat()), Ok(before), "seed {seed}");
+                let read = SharedSettings::parse(&[&text, &line[..cut]].concat()).unwrap();
+                assert_eq!(read.entries, before.entries, "seed {seed}");
                 text.extend(line);
                 assert_eq!(SharedSettings::parse(&text).as_ref(), Ok(&node), "seed {seed}");
             }
@@ -330,17 +425,45 @@ mod tests {
         assert_eq!(SharedSettings::parse(b"cluster a\r\n\r\nuser a on 1 x applied\r\n"), Err(3));
     }
 
+    /// A number is a start with this value in the files, `-` one without a value, and `=NUMBER` a change on the client port.
+    fn is_in_force_after(subject: &Subject, steps: &str) -> bool {
+        let mut node = SharedSettings::default();
+        for step in steps.split(", ") {
+            match step.strip_prefix('=') {
+                Some(value) => _ = node.record(subject.clone(), value.into(), UnixMs(0), 1),
+                None => _ = node.on_start(subject, (step != "-").then(|| step.into())),
+            }
+            node = SharedSettings::parse(&node.text()).unwrap();
+        }
+        node.get(subject).unwrap().1.is_in_force()
+    }
+
     #[test]
-    fn files_win_only_if_they_have_changed_since() {
-        let own = |text: &str| Some(text.as_bytes().to_vec());
-        for (before, files, is_in_force) in [
-            (own("1"), own("1"), true),
-            (own("1"), own("2"), true),
-            (None, None, true),
-            (own("1"), own("3"), false),
-            (own("1"), None, false),
+    fn files_win_only_with_a_value_that_they_have_never_had() {
+        let subject = Subject::Directive(b"hz".to_vec());
+        for (steps, is_in_force) in [
+            ("=2, 1, 1", true),
+            ("=2, 1, 3", false),
+            ("=2, 1, 3, 3", false),
+            ("=2, 1, 3, -", false),
+            ("=2, 1, 3, 1", true),
+            ("=2, 1, 2, 1", true),
+            ("=2, 2, -", true),
+            ("=2, 1, 2, =3, 2, 1", true),
+            ("=2, 1, 9, =3, 9, 1", true),
         ] {
-            assert_eq!(Effect::Replaces(before).at_start(b"2", files.clone()).is_in_force(), is_in_force, "{files:?}");
+            assert_eq!(is_in_force_after(&subject, steps), is_in_force, "{steps}");
+        }
+        let rewrites = String::from_iter((2..99).map(|value| format!("={value}, {value}, ")));
+        assert!(is_in_force_after(&subject, &format!("=0, 1, {rewrites}1")));
+    }
+
+    #[test]
+    fn a_file_with_the_newest_password_does_not_end_the_older_one() {
+        let subject = Subject::User(b"default".to_vec());
+        for (files, is_in_force) in [("on #new +@all", true), ("on #other +@all", false), ("off #new +@all", false)] {
+            let steps = format!("=on #old #new +@all -keys, on #old +@all, {files}");
+            assert_eq!(is_in_force_after(&subject, &steps), is_in_force, "{files}");
         }
     }
 

@@ -70,12 +70,26 @@ fn the_later_change_counts_whether_it_is_on_the_plain_port_or_in_the_file() {
     // A change on the normal port lasts if it is rewritten into the file.
     assert_eq!(server.ask("ACL DELUSER app; CONFIG REWRITE; CONFIG SET tcp-keepalive 300"), "1; OK; OK");
     await_that("the rewrite is noted", || server.read("shared-settings.conf").contains("replaces 200"));
-    server.edit(|text| text.replace("timeout 200", "timeout 100"));
+    server.edit(|text| text.replace("timeout 200", "timeout 150"));
     server.restart();
     assert_eq!(
         server.ask("CONFIG GET timeout; CONFIG GET tcp-keepalive; ACL USERS"),
-        "[timeout 100]; [tcp-keepalive 200]; [default]"
+        "[timeout 150]; [tcp-keepalive 200]; [default]"
     );
+}
+
+#[test]
+fn the_original_file_may_return_after_a_rewrite() {
+    let plain = free_port();
+    let mut server = Server::configured(Make::Ours, &format!("plain-port {plain}\nhz 11"));
+    let original = std::fs::read_to_string(server.file()).unwrap();
+    connect(plain).order("CONFIG SET hz 12 timeout 200; ACL SETUSER app on; CONFIG REWRITE; CONFIG SET hz 13");
+    await_that("they are saved", || server.read("shared-settings.conf").contains("directive hz 13"));
+    for _ in 0..2 {
+        server.restart();
+        assert_eq!(server.ask("CONFIG GET hz; CONFIG GET timeout; ACL USERS"), "[hz 13]; [timeout 200]; [app default]");
+        server.edit(|_| original.clone());
+    }
 }
 
 #[test]

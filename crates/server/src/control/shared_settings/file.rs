@@ -71,14 +71,13 @@ impl Stored {
             SharedSettings::parse(&text).map_err(|line| format!("Line {line} of {FILE} is invalid. {remedy}"))?;
         let mut notes = Vec::new();
         if let Some(own) = Some(&sources).filter(|_| !settings.is_empty()).and_then(|sources| Own::read(sources)) {
-            for (Setting { subject, value, .. }, before) in Vec::from_iter(settings.iter().cloned()) {
-                let effect = before.at_start(&value, own.value(&subject));
-                if before.is_in_force() && !effect.is_in_force() {
+            for (Setting { subject, .. }, before) in Vec::from_iter(settings.iter().cloned()) {
+                let effect = settings.on_start(&subject, own.value(&subject));
+                if before.is_in_force() && effect == Some(Effect::Overridden) {
                     notes.push(format!(
                         "This node's files have changed {subject}, so they override the change on the client port"
                     ));
                 }
-                settings.set_effect(&subject, effect);
             }
         }
         let mut stored = Stored { settings, sources };
@@ -116,7 +115,7 @@ impl Stored {
 pub(super) fn run(server: &Arc<Server>) {
     let shared = &server.shared;
     // The lines in the file; `None` if the next write must replace it.
-    let mut own = None;
+    let mut own = None::<Own>;
     let mut lines = None::<usize>;
     let mut state = shared.state.lock();
     loop {
@@ -125,12 +124,18 @@ pub(super) fn run(server: &Arc<Server>) {
         shared.file_signal.wait_while(&mut state, |state| !state.needs_saving());
         state.is_saving = true;
         let has_new_sources = std::mem::take(&mut state.has_new_sources);
+        if has_new_sources && let Some(before) = &own {
+            note_files(&mut state, before);
+        }
         if has_new_sources || own.is_none() {
             let sources = state.sources.clone();
             own = parking_lot::MutexGuard::unlocked(&mut state, || Own::read(&sources));
         }
         if let Some(own) = &own {
             compare(server, &mut state, own, has_new_sources);
+            if has_new_sources {
+                note_files(&mut state, own);
+            }
         }
         let unsaved = std::mem::take(&mut state.unsaved);
         let is_outdated = std::mem::take(&mut state.is_outdated);
@@ -138,7 +143,7 @@ pub(super) fn run(server: &Arc<Server>) {
         lines = longer.filter(|lines| !is_outdated && *lines <= 2 * state.settings.len() + SPARE_LINES);
         let appends = lines.is_some();
         let text = match appends {
-            true => unsaved.iter().flat_map(|subject| state.settings.stored_line(subject)).collect(),
+            true => unsaved.iter().flat_map(|subject| state.settings.stored_lines(subject)).collect(),
             false => state.settings.text(),
         };
         lines = lines.or(Some(state.settings.len()));
@@ -156,6 +161,14 @@ pub(super) fn run(server: &Arc<Server>) {
             state.is_outdated = true;
         }
     }
+}
+
+/// Remembers these files, so that they are no edit if they return.
+fn note_files(state: &mut State, own: &Own) {
+    for subject in Vec::from_iter(state.settings.iter().map(|(setting, _)| setting.subject.clone())) {
+        state.settings.note_files(&subject, own.value(&subject));
+    }
+    state.is_outdated = true;
 }
 
 /// Notes which values of the node's own files the settings replace. If the server has just written these files, a change that was
