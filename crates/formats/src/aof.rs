@@ -30,7 +30,7 @@ use std::ops::Range;
 
 use quorate_stdx::{Lineage, Offset, ReplId, TermRecord};
 
-pub use audit::{Audit, Rest, is_bad_page};
+pub use audit::{Audit, Rest, filled_length, is_bad_page};
 pub use manifest::{Manifest, ManifestError, Part};
 pub use reader::{Error, Item, Reader};
 pub use seal::{Seal, Unsealed, Verifier};

@@ -4,6 +4,7 @@
 //! Requests without an announcement are those of Redis, of an earlier release or of a server outside of a sync set. They need no seal.
 
 use std::io::{self, BufRead};
+use std::os::unix::fs::FileExt;
 
 use quorate_stdx::Offset;
 
@@ -16,6 +17,24 @@ const SECTOR: u64 = 512;
 pub fn is_bad_page(error: &io::Error) -> bool {
     const EIO: i32 = 5;
     error.raw_os_error() == Some(EIO)
+}
+
+/// The length of a file without the zeros at its end. They are prepared, or stand for writes that never reached the disk.
+///
+/// # Errors
+/// The file can't be read.
+pub fn filled_length(file: &impl FileExt, mut length: u64) -> io::Result<u64> {
+    let mut buffer = [0; 4096];
+    while length > 0 {
+        let start = length.saturating_sub(buffer.len() as u64);
+        let piece = &mut buffer[..(length - start) as usize];
+        file.read_exact_at(piece, start)?;
+        if let Some(last) = piece.iter().rposition(|byte| *byte != 0) {
+            return Ok(start + last as u64 + 1);
+        }
+        length = start;
+    }
+    Ok(0)
 }
 
 /// Reads the increments of one base in their order.

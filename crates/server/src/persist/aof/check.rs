@@ -145,22 +145,28 @@ impl Check<'_> {
         }
         // The check meets the same error at its place.
         let filled = if is_last && begin == 0 { filled_length(file.get_ref(), size).unwrap_or(size) } else { size };
-        let found = look(file.take(filled.saturating_sub(begin)), begin, self.task);
+        let mut found = look(file.take(filled.saturating_sub(begin)), begin, self.task);
         if let Task::Truncate(moment) = self.task {
             return self.truncate(path, name, is_last, (moment, found.behind_moment, begin));
         }
         if let Some(complaint) = &found.complaint {
             writeln!(self.out, "{}", complaint.replace("{name}", name))?;
         }
-        if begin == 0
-            && found.complaint.is_none()
-            && let Some(at) = find_wrong_checksum(path, filled)?
-        {
-            // A cut here would hide from the server that it has lost writes.
-            let remedy = "A server with sync-replication cuts it there at its start, and gets the rest from its peers.";
-            return Ok(Verdict::Invalid(format!(
-                "AOF {name} is not valid: the write at byte {at} has a wrong checksum. {remedy}"
-            )));
+        // A write with a missing page may still parse, so only its checksum tells.
+        let flaw = if begin == 0 { find_unconfirmed_write(path, &found, filled)? } else { None };
+        if let Some(Unconfirmed { at, is_torn }) = flaw {
+            if is_torn {
+                writeln!(self.out, "0x{at:16x}: The write that begins here is unfinished")?;
+            } else if found.complaint.is_some() {
+                writeln!(self.out, "0x{at:16x}: The write that begins here is damaged, and may have been acknowledged")?;
+            } else {
+                // A cut here would hide from the server that it has lost writes.
+                let remedy = "A server with sync-replication cuts it there at its start, and gets the rest from its peers.";
+                return Ok(Verdict::Invalid(format!(
+                    "AOF {name} is not valid: the write at byte {at} has a wrong checksum. {remedy}"
+                )));
+            }
+            found = look(BufReader::new(File::open(path)?).take(at), begin, self.task);
         }
         let upto = found.valid;
         let line = found.lines + 1;
@@ -233,22 +239,34 @@ impl Check<'_> {
     }
 }
 
-/// A last write without its checksum is no damage.
-fn find_wrong_checksum(path: &Path, size: u64) -> io::Result<Option<u64>> {
+/// The first write with requests that its checksum doesn't confirm.
+struct Unconfirmed {
+    at: u64,
+    /// A crash explains it.
+    is_torn: bool,
+}
+
+/// Audits the part that parses, in a file with `size` bytes.
+fn find_unconfirmed_write(path: &Path, found: &Found, size: u64) -> io::Result<Option<Unconfirmed>> {
     let mut file = BufReader::new(File::open(path)?);
     let mut audit = Audit::default();
-    let Some(at) = audit.find_flaw((&mut file).take(size), size)? else { return Ok(None) };
+    let Some(at) = audit.find_flaw((&mut file).take(found.valid), found.valid)? else { return Ok(None) };
     let mut rest = Rest::default();
     file.seek(SeekFrom::Start(at))?;
     rest.add(file.take(size - at), at)?;
-    Ok((!audit.is_torn(&rest)).then_some(at))
+    let is_torn = audit.is_torn(&rest);
+    // --truncate-to-timestamp may leave an announcement without requests.
+    let is_harmless = is_torn && found.last_request_end <= at;
+    Ok((!is_harmless).then_some(Unconfirmed { at, is_torn }))
 }
 
 /// The result of reading a file's requests.
+#[derive(Default)]
 struct Found {
     /// Offset where the last complete request or transaction ends, and the number of lines up to there.
     valid: u64,
     lines: u64,
+    last_request_end: u64,
     /// The error after that; `{name}` stands for the file's name.
     complaint: Option<String>,
     /// Offset of the first timestamp after the requested time.
@@ -260,7 +278,7 @@ struct Found {
 /// Reads requests up to the end or the first error.
 fn look(input: impl BufRead, begin: u64, task: Task) -> Found {
     let mut reader = Reader::new(input, begin);
-    let mut found = Found { valid: begin, lines: 0, complaint: None, behind_moment: None, has_announcements: false };
+    let mut found = Found { valid: begin, ..Found::default() };
     let mut lines = 0;
     let mut transaction = None;
     loop {
@@ -278,6 +296,7 @@ fn look(input: impl BufRead, begin: u64, task: Task) -> Found {
             }
             Ok(Some(Item::Request(request))) => {
                 lines += 1 + 2 * request.words().len() as u64;
+                found.last_request_end = at + request.bytes().len() as u64;
                 if request.is("multi") {
                     if transaction.replace(at).is_some() {
                         found.complaint = Some(format!("0x{at:16x}: Unexpected MULTI in AOF {{name}}"));
@@ -411,6 +430,37 @@ mod tests {
         assert!(!with_zeros(WHOLE).check("a", Task::Look, "").0);
         let changed = String::from_utf8(write).unwrap().replace("hello", "hallo");
         assert!(with_zeros(changed.as_bytes()).check("a", Task::Fix, "y\n").1.contains("wrong checksum"));
+    }
+
+    #[test]
+    fn whichever_sectors_of_the_last_write_are_missing_a_fix_keeps_all_of_it_or_nothing() {
+        let sealed = |requests: &[u8], synced: usize, end: usize| {
+            let mut unsealed = quorate_formats::aof::Unsealed::default();
+            unsealed.add(requests);
+            let mut write = [format!("#SYNCED:{synced}\r\n").as_bytes(), requests].concat();
+            Annotation::Seal(unsealed.seal(quorate_stdx::Offset(end as u64))).write(&mut write);
+            write
+        };
+        let mut requests = Vec::new();
+        for length in [1300, 1100] {
+            quorate_resp::encode_request(&mut requests, &["SET", "doc", &"n".repeat(length)]);
+        }
+        let first = sealed(WHOLE, 0, WHOLE.len());
+        let whole = [&first[..], &sealed(&requests, first.len(), WHOLE.len() + requests.len())].concat();
+        let sectors = whole.len().div_ceil(512);
+        for missing in 0..1 << sectors {
+            let mut bytes = [&whole[..], &[0; 2000]].concat();
+            for sector in (0..sectors).filter(|sector| missing >> sector & 1 == 1) {
+                bytes[first.len().max(sector * 512)..(sector + 1) * 512].fill(0);
+            }
+            let stand = Stand::new(&[("a", &bytes)]);
+            let is_whole_or_gone = missing == 0 || missing == (1 << sectors) - 1;
+            assert_eq!(stand.check("a", Task::Look, "").0, is_whole_or_gone, "{missing:b}");
+            assert!(stand.check("a", Task::Fix, "y\n").0 && stand.check("a", Task::Look, "").0, "{missing:b}");
+            let kept = fs::read(stand.directory.path().join("a")).unwrap();
+            let has_last_write = kept.windows(3).any(|word| word == b"doc");
+            assert!(kept.starts_with(&first) && (kept == whole || !has_last_write), "{missing:b}");
+        }
     }
 
     #[test]

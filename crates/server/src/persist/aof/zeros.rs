@@ -14,6 +14,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 
 use quorate_config::Config;
+pub(super) use quorate_formats::aof::filled_length;
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 
 use super::space::{self, Space};
@@ -120,21 +121,6 @@ impl Zeros {
 /// Whether the settings allow zeros in a file with seals.
 pub(super) fn are_allowed(config: &Config) -> bool {
     waits_for_disk(config) && config.append_only.load_truncated
-}
-
-/// The length of a file without the zeros at its end. They are prepared, or stand for writes that never reached the disk.
-pub(super) fn filled_length(file: &File, mut length: u64) -> io::Result<u64> {
-    let mut buffer = [0; PAGE];
-    while length > 0 {
-        let start = length.saturating_sub(buffer.len() as u64);
-        let piece = &mut buffer[..(length - start) as usize];
-        file.read_exact_at(piece, start)?;
-        if let Some(last) = piece.iter().rposition(|byte| *byte != 0) {
-            return Ok(start + last as u64 + 1);
-        }
-        length = start;
-    }
-    Ok(0)
 }
 
 impl Aof {
