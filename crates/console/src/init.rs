@@ -3,6 +3,7 @@
 //! Each new directory is written under another name first, so a failure leaves nothing behind. `upkeep.rs` keeps them current.
 
 mod application;
+mod audit;
 mod certificates;
 mod copies;
 pub(crate) mod departure;
@@ -156,7 +157,7 @@ fn create(options: &Options) -> Result<String> {
 fn create_from_copies(options: &Options, plan: &Plan, certificates: &Certificates) -> Result<String> {
     let sources = copies::choose(&options.from, options.hosts.len())?;
     let site = write_site(options, plan, certificates)?;
-    copies::write(site.path(), &options.hosts, &sources)?;
+    copies::write(site.path(), &options.hosts, &sources, 16)?;
     site.finish()?;
     Ok(copies::summary(&options.hosts, &sources) + &plan.next_steps(&options.directory, &options.hosts))
 }

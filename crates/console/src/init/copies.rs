@@ -15,7 +15,7 @@ use quorate_stdx::{Merit, Order, Slots, best_copy, file};
 use super::directory::{Access, create, read};
 use super::host::Host;
 use super::log_end::LogEnd;
-use super::{random_word, users};
+use super::{audit, random_word, users};
 
 /// The server gives the data a new lineage when it finds this file.
 const NEW_DATASET: &str = "new-dataset";
@@ -89,7 +89,7 @@ fn best_of_first_shard(sources: &[Source]) -> Option<usize> {
 }
 
 /// Adds the data and a nodes.conf to the hosts' directories in `site`. The nodes find each other's addresses through their seeds.
-pub(super) fn write(site: &Path, hosts: &[Host], sources: &[Source]) -> Result<()> {
+pub(super) fn write(site: &Path, hosts: &[Host], sources: &[Source], databases: u32) -> Result<()> {
     let ids = Vec::from_iter(hosts.iter().map(|_| random_word()));
     let cluster = format!("{:016x}", rand::random::<u64>().max(1));
     let settings = if sources[0].path.is_dir() { users::settings_from(&sources[0].path)? } else { None };
@@ -110,7 +110,7 @@ pub(super) fn write(site: &Path, hosts: &[Host], sources: &[Source]) -> Result<(
         let directory = site.join(host.name());
         if let Some(source) = sources.get(own) {
             source
-                .copy_data(&directory)
+                .copy_data(&directory, databases)
                 .with_context(|| format!("can't take the data of {}", source.path.display()))?;
             if !source.shard.dirty.is_empty() {
                 text += &format!(" dirty {}", source.shard.dirty.to_words(","));
@@ -139,7 +139,6 @@ pub(super) fn summary(hosts: &[Host], sources: &[Source]) -> String {
 impl Source {
     fn open(path: &Path) -> Result<Source> {
         if path.is_file() {
-            super::snapshot::check(path)?;
             let shard = Shard { slots: Slots::all(), epoch: 0, is_replica: false, cluster: None, dirty: Slots::none() };
             return Ok(Source { path: path.to_owned(), shard, end: LogEnd::default(), _locks: Vec::new() });
         }
@@ -149,7 +148,7 @@ impl Source {
         for conf in files_ending_in(path, "conf")? {
             let file = File::open(&conf).with_context(|| format!("can't read {}", conf.display()))?;
             if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
-                bail!("a server runs in this directory. Name a copy of it, or stop the server");
+                bail!("a server runs in this directory. Stop it, or name a snapshot of its volume");
             }
             locks.push(file);
             let text = read(&conf).unwrap_or_default();
@@ -173,7 +172,7 @@ impl Source {
     }
 
     /// Copies the append-only file. Without one, the snapshot becomes its base.
-    fn copy_data(&self, host_directory: &Path) -> Result<()> {
+    fn copy_data(&self, host_directory: &Path, databases: u32) -> Result<()> {
         let is_snapshot = self.path.is_file();
         let manifests = if is_snapshot { Vec::new() } else { manifests_in(&self.path)? };
         let snapshots = if is_snapshot { vec![self.path.clone()] } else { files_ending_in(&self.path, "rdb")? };
@@ -184,6 +183,11 @@ impl Source {
             _ => bail!("it has several append-only files or snapshots; keep only the right one"),
         };
         manifest.history.clear();
+        if manifests.is_empty() {
+            super::snapshot::check(beside, databases)?;
+        } else {
+            audit::check(&manifest, beside, databases)?;
+        }
         let target = host_directory.join("appendonlydir");
         fs::create_dir(&target)?;
         for part in manifest.parts() {
