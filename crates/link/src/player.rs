@@ -25,6 +25,8 @@ use crate::timing::{HEARTBEAT, LastingError, TIMEOUT};
 pub(crate) const SPANS_SLOTS_ERROR: &str = "the source has run a command on keys of several slots, which only a target with one shard \
                                       can replay. Use one shard, and add the others afterwards";
 
+pub(crate) const EMPTYING_ADVICE: &str = "Name another deployment, or run FLUSHALL there if nobody needs these keys";
+
 struct Shard {
     primary: Arc<Facts>,
     connection: Connection,
@@ -129,14 +131,13 @@ impl Player {
         bail!(LastingError(format!("{} has too few databases. {remedy}", primary.address)))
     }
 
-    /// Fails if a shard is open, and has keys.
-    pub(crate) fn require_empty(&mut self) -> Result<()> {
+    /// Fails with `remedy` if a shard is open, and has keys.
+    pub(crate) fn require_empty(&mut self, remedy: &str) -> Result<()> {
         self.refresh_if_needed()?;
         let is_used = |shard: &&Shard| shard.is_open() && shard.primary.info.keys() > 0;
         if let Some(Shard { primary, .. }) = self.shards.iter().find(is_used) {
             let address = &primary.address;
             let keys = primary.info.keys();
-            let remedy = "Name another deployment, or run FLUSHALL there if nobody needs these keys";
             bail!(LastingError(format!("{address} has {keys} keys, and the target must be empty. {remedy}")));
         }
         Ok(())

@@ -57,14 +57,20 @@ fn flush_times(archive: &Archive, journals: &[Journal]) -> Vec<i64> {
     Vec::from_iter(times)
 }
 
+/// Like [`flush_times`], without those that stand for a break.
+pub(super) fn flushes_of_clients(archive: &Archive, journals: &[Journal]) -> Result<Vec<i64>> {
+    let mut flushes = flush_times(archive, journals);
+    let marks = Break::stored(archive)?;
+    flushes.retain(|time| marks.iter().all(|found| found.at.0 != *time));
+    Ok(flushes)
+}
+
 pub(super) fn list(archive: &Archive, as_json: bool) -> Result<()> {
     let journals = Journal::usable(archive)?;
     let breaks = Break::all(archive)?;
     let ranges = restorable_periods(&journals, &breaks);
     let bytes = journals.iter().map(|journal| journal.bytes).sum();
-    let mut flushes = flush_times(archive, &journals);
-    let marks = Break::stored(archive)?;
-    flushes.retain(|time| marks.iter().all(|found| found.at.0 != *time));
+    let flushes = flushes_of_clients(archive, &journals)?;
     let closed = Vec::from_iter(journals.iter().flat_map(Journal::closed_periods));
     let missing = Vec::from_iter(journals.iter().flat_map(Journal::gaps).map(|gap| gap.text));
     if as_json {

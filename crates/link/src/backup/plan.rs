@@ -26,6 +26,8 @@ pub(super) struct Plan {
     pub(super) later_writes: u64,
     /// A flush was asked for, but the journal has only a break.
     pub(super) takes_break_for_flush: bool,
+    /// The beginning of the flush that it undoes.
+    pub(super) flushed_at: Option<UnixMs>,
 }
 
 /// The end of a restore.
@@ -190,10 +192,12 @@ impl Scan {
     }
 
     fn into_plan(self, before_flush: bool) -> Option<Plan> {
+        let flushed_at = before_flush.then_some(self.last_flush.began_at);
         let mut plan = if before_flush { self.last_flush.plan_before? } else { self.last_whole? };
         let newest = self.catalogs.into_iter().rfind(|(batch, _)| *batch <= plan.last_batch);
         plan.header.catalog = newest.map(|(_, catalog)| catalog);
         plan.takes_break_for_flush = before_flush && !self.has_client_flush;
+        plan.flushed_at = flushed_at;
         Some(plan)
     }
 }

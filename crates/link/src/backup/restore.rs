@@ -12,7 +12,7 @@ use quorate_journal::{Batch, Position};
 use quorate_stdx::UnixMs;
 
 use super::breaks::Break;
-use super::inspection::restorable_periods;
+use super::inspection::{flushes_of_clients, restorable_periods};
 use super::listing::{Journal, PIN_PREFIX, instants_before_unseen_writes, path, start_of};
 use super::objects::Objects;
 use super::plan::{self, Goal, Plan};
@@ -20,7 +20,7 @@ use super::upload::is_gap;
 use super::{Restore, resumption};
 use crate::deployment::Deployment;
 use crate::frame::Frame;
-use crate::player::{KeyCount, Player};
+use crate::player::{EMPTYING_ADVICE, KeyCount, Player};
 use crate::timing::{HEARTBEAT, LastingError, TIMEOUT, now, retry};
 use crate::units::{shown_size, shown_time};
 
@@ -55,9 +55,13 @@ pub(super) fn run(options: &Restore) -> Result<()> {
         }
         Start::Play { chosen_end } => chosen_end,
     };
-    player.require_empty()?;
     let Prepared { journal, plan, pin } = prepare(&archive, &journals, options, chosen_end)?;
     retry(TIMEOUT, || player.require_support(plan.header.database_count, plan.header.spans_slots))?;
+    // Only a restore that can succeed may advise a FLUSHALL.
+    if let Err(error) = player.require_empty(&advice_for_used_target(&plan, options)) {
+        let _ = archive.delete(&pin);
+        return Err(error);
+    }
     announce(&archive, &journals, &plan, options)?;
     if options.dry_run {
         return Ok(());
@@ -96,6 +100,28 @@ pub(super) fn run(options: &Restore) -> Result<()> {
     open(&target, &mut player, journal.id)
 }
 
+/// A running backup records the advised FLUSHALL too, so the next run must name its instant.
+fn advice_for_used_target(plan: &Plan, options: &Restore) -> String {
+    if options.at.is_some() {
+        return EMPTYING_ADVICE.to_owned();
+    }
+    let time = shown_time(plan.flushed_at.unwrap_or(plan.header.time));
+    format!("{EMPTYING_ADVICE}. After a FLUSHALL, repeat this command with --at {time}")
+}
+
+/// Warns if the last flush may not be the one that the operator means. Returns whether it has.
+fn warn_of_earlier_flush(archive: &Archive, journals: &[Journal], plan: &Plan) -> Result<bool> {
+    let Some(last) = plan.flushed_at else { return Ok(false) };
+    let flushes = flushes_of_clients(archive, journals)?;
+    let Some(earlier) = flushes.into_iter().rfind(|time| *time < last.0) else { return Ok(false) };
+    let earlier = shown_time(UnixMs(earlier));
+    eprintln!(
+        "Warning: this undoes only the flush of {}. For the keys that the flush of {earlier} has removed, add --at {earlier}",
+        shown_time(last)
+    );
+    Ok(true)
+}
+
 /// Tells the operator all that may be unexpected about the instant, and asks if it may be the wrong one.
 fn announce(archive: &Archive, journals: &[Journal], plan: &Plan, options: &Restore) -> Result<()> {
     let time = shown_time(plan.header.time);
@@ -108,7 +134,9 @@ fn announce(archive: &Archive, journals: &[Journal], plan: &Plan, options: &Rest
             plan.header.spread_ms
         );
     }
+    let mut has_earlier_flush = false;
     if options.before_flush && options.at.is_none() {
+        has_earlier_flush = warn_of_earlier_flush(archive, journals, plan)?;
         // A later flush may have been in an object that is lost.
         let later = journals.iter().filter(|journal| journal.end_time() >= plan.header.time);
         for gap in later.flat_map(Journal::gaps) {
@@ -146,7 +174,7 @@ fn announce(archive: &Archive, journals: &[Journal], plan: &Plan, options: &Rest
         println!("Would restore the state of {time}: {}", shown_size(plan.entry_bytes));
         println!("  {} keys of a full copy, and {} later writes", plan.copied_keys, plan.later_writes);
         println!("  {} function libraries, and {} users", catalog.functions.len(), catalog.users.len());
-    } else if (!breaks.is_empty() || !unseen.is_empty()) && std::io::stdin().is_terminal() {
+    } else if (has_earlier_flush || !breaks.is_empty() || !unseen.is_empty()) && std::io::stdin().is_terminal() {
         // The target is empty, so a script loses nothing by a wrong instant.
         let mut gate = Gate::default();
         gate.add_loss("An earlier instant may have keys that this one lacks.");

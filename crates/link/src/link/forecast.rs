@@ -7,7 +7,7 @@ use quorate_stdx::SLOTS;
 
 use super::readiness::outline;
 use crate::deployment::Deployment;
-use crate::player::Player;
+use crate::player::{EMPTYING_ADVICE, Player};
 use crate::timing::LastingError;
 
 /// Each side is some of its servers, and their login.
@@ -35,7 +35,7 @@ pub fn check(old: (&[Address], &Login), new: (&[Address], &Login)) -> Result<Fin
     let database_count = dbs.map(|(db, _)| db + 1).max().unwrap_or(0);
     let spans_slots = false;
     let mut player = Player::new(&target);
-    for tried in [player.require_empty(), player.require_support(database_count, spans_slots)] {
+    for tried in [player.require_empty(EMPTYING_ADVICE), player.require_support(database_count, spans_slots)] {
         match tried {
             Err(error) if error.is::<LastingError>() => findings.blockers.push(format!("{error:#}")),
             tried => tried?,

@@ -26,7 +26,7 @@ use super::state::{Charge, Link, Problems, Saved, State};
 use super::{Serve, admission, orders, peer, readiness};
 use crate::connection::with_certificate_warning;
 use crate::deployment::Deployment;
-use crate::player::Player;
+use crate::player::{EMPTYING_ADVICE, Player};
 use crate::process::{ProblemLog, lock_directory, log, spawn, stop_flag};
 use crate::spool::Spool;
 use crate::timing::{GRACE, HEARTBEAT, LastingError, pause, retry};
@@ -239,7 +239,7 @@ fn prepare_servers(local: &Arc<Deployment>, foreign: Option<&Deployment>, role: 
     let mut player = Player::new(local);
     retry(GRACE, || {
         require_no_rival(local)?;
-        match player.require_empty() {
+        match player.require_empty(EMPTYING_ADVICE) {
             Err(error) if foreign.is_none() && error.is::<LastingError>() => return Err(error.context(FIRST_ROLE_TEXT)),
             checked => checked?,
         }

@@ -118,6 +118,31 @@ fn a_break_after_a_flush_does_not_hide_that_flush() {
 }
 
 #[test]
+fn the_advised_flush_of_a_used_target_spoils_no_restore() {
+    side_by_side(["", " --before-flush"], |option| {
+        let tools = Tools::new();
+        let server = Server::start(&[]);
+        server.order("SET order paid");
+        let _backup = tools.start(&format!("backup run {} archive --dir spool --upload-every 100ms", server.address()));
+        await_upload(&tools, "archive");
+        if !option.is_empty() {
+            server.order("FLUSHALL; SET session new");
+            await_upload(&tools, "archive");
+        }
+        let restore = format!("backup restore archive {}{option}", server.address());
+        let refusal = tools.run(&restore).said();
+        let advice = refusal.split("repeat this command with ").nth(1).expect(&refusal).trim();
+        server.order("FLUSHALL");
+        await_upload(&tools, "archive");
+        if !option.is_empty() {
+            assert!(tools.must(&format!("{restore} --dry-run")).contains(&format!("has removed, add {advice}")));
+        }
+        tools.must(&format!("{restore} {advice}"));
+        assert_eq!(server.ask("MGET order session"), "[paid nil]");
+    });
+}
+
+#[test]
 fn a_migration_sets_late_writes_aside_also_after_a_break() {
     let Some(mut old) = Server::of(Make::Redis88, &["--repl-diskless-sync-delay", "0", "--save", ""]) else { return };
     let tools = Tools::new();
