@@ -64,15 +64,21 @@ pub(super) struct Channel {
 }
 
 impl Security {
+    pub(super) fn find_secret(secret_file: Option<&Path>) -> Result<Option<String>> {
+        let secret = secret_file.map(secret_in).transpose()?.or_else(|| secret(SECRET_VARIABLE));
+        Ok(secret.filter(|secret| !secret.trim().is_empty()))
+    }
+
     pub(super) fn new(
         secret_file: Option<&Path>,
         outgoing: Option<Outgoing>,
         incoming: Option<Contexts>,
     ) -> Result<Security> {
-        let secret = secret_file.map(secret_in).transpose()?.or_else(|| secret(SECRET_VARIABLE));
-        let secret = secret.filter(|secret| !secret.trim().is_empty());
-        let secret = secret.with_context(|| {
-            format!("set {SECRET_VARIABLE} to a long random text, the same for both links and all commands")
+        let secret = Security::find_secret(secret_file)?.with_context(|| {
+            format!(
+                "set {SECRET_VARIABLE} to a long random text, the same for both links and all commands. For a link of quorate init \
+                 or of a migration, name its directory instead"
+            )
         })?;
         let is_secret_short = secret.trim().len() < MIN_SECRET_BYTES;
         Ok(Security {
@@ -130,7 +136,9 @@ impl Security {
             format!("{address} doesn't answer as a link. Check the port, TLS, and the log of the link")
         })?;
         let proven = channel.write_proof().and_then(|()| channel.read_proof());
-        proven.map_err(|_| anyhow!("the link at {address} has another {SECRET_VARIABLE}"))?;
+        proven.map_err(|_| {
+            anyhow!("the link at {address} has another {SECRET_VARIABLE}, or a secret in its directory. Name that")
+        })?;
         channel.connection.set_timeout(GRACE)?;
         Ok(channel)
     }

@@ -18,6 +18,7 @@ use quorate_tls::{Contexts, Encryption};
 use quorate_topology::part;
 
 use super::channel::Security;
+use super::directory::{own_secret, store_address};
 use super::disk::Disk;
 use super::message::{Progress, Servers};
 use super::registry::{Memo, Registry};
@@ -36,11 +37,15 @@ const MAX_STRANGERS: usize = 256;
 const FIRST_ROLE_TEXT: &str =
     "if this site is the source, leave --standby out, or set first_role to source in link.json. Otherwise";
 
-pub(super) fn run(options: Serve) -> Result<()> {
-    let security = load_security(&options)?;
+pub(super) fn run(mut options: Serve) -> Result<()> {
     let directory = options.dir.clone();
-    let listen = &options.listen;
     let lock = lock_directory(&directory)?;
+    // A migration has no second link, with which it would have to agree on a secret.
+    if options.migration.from.is_some() && options.secret_file.is_none() {
+        options.secret_file = own_secret(&directory)?;
+    }
+    let security = load_security(&options)?;
+    let listen = &options.listen;
     let lock_id = lock_id(&lock)?;
     let stop = stop_flag()?;
     let loaded = Saved::load(&directory)?;
@@ -54,6 +59,9 @@ pub(super) fn run(options: Serve) -> Result<()> {
     );
     let listener = TcpListener::bind((&*listen.host, listen.port))
         .with_context(|| format!("can't listen at {listen}; see --listen"))?;
+    if saved.is_migration {
+        store_address(&directory, listen)?;
+    }
     let mut local = watch_local(&options, &saved.link_name)?;
     let foreign = watch_foreign(&options, &saved.link_name)?;
     // A start with an empty directory shows mistakes at once. Any other must outlast an outage.
@@ -68,6 +76,12 @@ pub(super) fn run(options: Serve) -> Result<()> {
         }
     }
     log(format_args!("Listening at {listen} as the {}, in term {}", saved.site.role.name(), saved.site.term));
+    if saved.is_migration {
+        log(format_args!(
+            "The other commands of quorate link take the directory {}",
+            std::path::absolute(&directory)?.display()
+        ));
+    }
     let spool = Spool::open(&directory, saved.journal_id(), options.max_journal)?;
     let state = State {
         charge: Charge::Wanted,
