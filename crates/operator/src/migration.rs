@@ -151,10 +151,11 @@ fn check(line: CommandLine, target: &dyn Target) -> Result<Option<Severity>> {
         });
     }
     let names: Vec<String> = servers.iter().map(|server| server.node.address.to_string()).collect();
+    let calls = Vec::from_iter(servers.iter_mut().map(|server| examination::count_calls(&mut server.node, target)));
     // This comes first, because a server may close an idle connection during the scan of another one.
     let mut of_link = link::examine(&mut servers, login.user.as_deref().unwrap_or("default"));
-    for mut server in servers {
-        findings.extend(examination::examine(&mut server, target, max_keys.unwrap_or(u64::MAX)));
+    for (mut server, calls) in servers.into_iter().zip(calls) {
+        findings.extend(examination::examine(&mut server, target, max_keys.unwrap_or(u64::MAX), calls));
     }
     of_link.extend(new.examine((&server.addresses, &login), target));
     for list in [&mut findings, &mut of_link] {

@@ -145,6 +145,20 @@ fn the_check_lists_what_blocks_a_migration_and_changes_nothing() {
 }
 
 #[test]
+fn the_check_tells_an_old_call_from_a_present_one() {
+    let Some(server) = Server::of(Make::Redis88, &[]) else { return };
+    let check = || tool(&format!("migrate check {}", server.address()));
+    std::thread::scope(|scope| {
+        let checking = scope.spawn(check);
+        await_that("the check ends", || server.ask("ARLEN none") == "0" && checking.is_finished());
+        checking.join().unwrap().require(1, "lacks ARLEN, which clients use now");
+    });
+    check().require(1, "not during this check. If no client uses it any more, send CONFIG RESETSTAT");
+    server.order("CONFIG RESETSTAT");
+    check().must();
+}
+
+#[test]
 fn the_check_examines_every_node_of_a_cluster() {
     let Some([first, second]) = valkey_with_databases(["2", "2"]) else { return };
     let check = || tool(&format!("migrate check {} --json", second.address()));

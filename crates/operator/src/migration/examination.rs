@@ -18,22 +18,21 @@ const SHOWN: usize = 80;
 /// Lists the indexes of the search module. This check sends it, so it does not count as in use.
 const INDEXES: &str = "ft._list";
 
+/// By the name of the command.
+pub(super) type Calls = BTreeMap<String, u64>;
 pub(super) type Found = Result<Vec<(Severity, String)>>;
 
-/// Examines a server. Of each database it looks at about `max_keys` keys.
-pub(super) fn examine(server: &mut Server, target: &dyn Target, max_keys: u64) -> Vec<Finding> {
+/// Examines a server. Of each database it looks at about `max_keys` keys. `calls` are those at the start of the check.
+pub(super) fn examine(server: &mut Server, target: &dyn Target, max_keys: u64, calls: Result<Calls>) -> Vec<Finding> {
     let node = &mut server.node;
-    let mut topics = vec![
-        ("commands", commands(node, target)),
-        ("directives", directives(node, target)),
-        ("users", users(node, target)),
-        ("modules", modules(node)),
-    ];
+    let mut topics =
+        vec![("directives", directives(node, target)), ("users", users(node, target)), ("modules", modules(node))];
     // Replicas have the same data.
     if server.is_primary {
         topics.push(("functions", functions(node, target)));
         topics.push(("keys", keys(node, server.is_cluster_node, max_keys)));
     }
+    topics.insert(0, ("commands", calls.and_then(|before| commands(node, target, &before))));
     findings(node, topics)
 }
 
@@ -63,16 +62,33 @@ fn list_if_known(node: &mut Connection, words: &[&str]) -> Result<Vec<Reply>> {
     })
 }
 
-/// The commands that clients have called since the server's start or CONFIG RESETSTAT, and that the target lacks.
-fn commands(node: &mut Connection, target: &dyn Target) -> Found {
-    let finding = |(field, value): (&str, &str)| {
+/// The calls of each command that the target lacks, since the server's start or CONFIG RESETSTAT.
+pub(super) fn count_calls(node: &mut Connection, target: &dyn Target) -> Result<Calls> {
+    let entry = |(field, value): (&str, &str)| {
         let name = field.strip_prefix("cmdstat_")?;
-        let calls = quorate_topology::part(value, "calls")?;
-        let is_lacking = calls != "0" && !name.eq_ignore_ascii_case(INDEXES) && !target.has_command(name);
-        let name = name.to_uppercase().replace('|', " ");
-        is_lacking.then(|| (Severity::Blocker, format!("Quorate lacks {name}, which was called {calls} times")))
+        let calls = quorate_topology::part(value, "calls")?.parse().ok()?;
+        let is_lacking = calls > 0 && !name.eq_ignore_ascii_case(INDEXES) && !target.has_command(name);
+        is_lacking.then(|| (name.to_uppercase().replace('|', " "), calls))
     };
-    Ok(node.info("INFO commandstats")?.fields().filter_map(finding).collect())
+    Ok(node.info("INFO commandstats")?.fields().filter_map(entry).collect())
+}
+
+/// An old call blocks, too, because a job may run only once a night.
+fn commands(node: &mut Connection, target: &dyn Target, before: &Calls) -> Found {
+    let mut found = Vec::new();
+    for (name, calls) in count_calls(node, target)? {
+        let text = match calls.saturating_sub(before.get(&name).copied().unwrap_or(0)) {
+            0 => format!(
+                "Quorate lacks {name}, which was called {calls} times in the past, but not during this check. If no client uses it any \
+                 more, send CONFIG RESETSTAT to this server, and check again when each of your jobs has run"
+            ),
+            recent => format!(
+                "Quorate lacks {name}, which clients use now: {recent} of its {calls} calls came during this check"
+            ),
+        };
+        found.push((Severity::Blocker, text));
+    }
+    Ok(found)
 }
 
 fn directives(node: &mut Connection, target: &dyn Target) -> Found {
