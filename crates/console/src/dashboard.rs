@@ -10,6 +10,7 @@
 //! loop through `gate`, which checks their rights. Without `--actions` it refuses them all. Requests about a single node, such as
 //! its slow log or its keys, don't need the loop: `inspector` asks the node.
 
+mod advice;
 mod assets;
 mod board;
 mod colours;
@@ -93,10 +94,11 @@ pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
     });
     println!("The page is at http://{place}");
     let gate = gate::Gate { names: options.names, token };
+    let login_words = advice::login_words(&options.access.login, &target);
     // The first process of a container ignores signals without a handler.
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
-        () = serve(listener, Watch::following(&target, roster, options.access.login(&target)?), gate) => {}
+        () = serve(listener, Watch::following(&target, roster, options.access.login(&target)?), gate, login_words) => {}
         _ = terminate.recv() => {}
     }
     Ok(0)
@@ -110,15 +112,15 @@ pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
 pub fn start(address: SocketAddr, node: SocketAddr, password: Option<String>) -> std::io::Result<SocketAddr> {
     let login = Login { passwords: password.into_iter().collect(), ..Login::default() };
     quorate_http::spawn("dashboard", address, async move |listener| {
-        serve(listener, Watch::new(&[node.into()], login), gate::Gate::default()).await;
+        serve(listener, Watch::new(&[node.into()], login), gate::Gate::default(), Vec::new()).await;
     })
 }
 
 /// Serves the page forever.
-async fn serve(listener: TcpListener, watch: Watch, gate: gate::Gate) {
+async fn serve(listener: TcpListener, watch: Watch, gate: gate::Gate, login_words: Vec<String>) {
     let mut watch = watch.with_records();
     let login = watch.login().clone();
-    let (board, mut requests) = Board::new();
+    let (board, mut requests) = Board::new(login_words);
     let may_act = gate.token.is_some();
     let mut jobs = Jobs::new(login.clone());
     let local = tokio::task::LocalSet::new();

@@ -48,12 +48,16 @@ pub(super) struct Board {
     state: watch::Sender<Bytes>,
     records: RefCell<Records>,
     requests: mpsc::Sender<Request>,
+    login_words: Vec<String>,
 }
 
 impl Board {
-    pub(super) fn new() -> (Rc<Board>, mpsc::Receiver<Request>) {
+    pub(super) fn new(login_words: Vec<String>) -> (Rc<Board>, mpsc::Receiver<Request>) {
         let (requests, received) = mpsc::channel(REQUESTS);
-        (Rc::new(Board { state: watch::Sender::default(), records: RefCell::default(), requests }), received)
+        (
+            Rc::new(Board { state: watch::Sender::default(), records: RefCell::default(), requests, login_words }),
+            received,
+        )
     }
 
     /// Publishes the state to all readers. `is_sample` is true once a second, and adds the figures to the history.
@@ -70,6 +74,7 @@ impl Board {
         *directory = Rc::new(Directory::of(topology, &groups));
         colours.update(&groups);
         let mut state = state(watch.explorer(), now, jobs.json(), may_act, watch.seeds());
+        super::advice::complete(&mut state, &self.login_words);
         state["colours"] = colours.json();
         // A slow page gets only the latest state. With a counter it still notices that it has missed a sample; a flag could get lost.
         state["samples"] = json!(samples);
