@@ -20,9 +20,9 @@ pub use url::percent_decoded;
 pub const TARGET_HELP: &str = "The deployment: a directory of quorate init or up, a host's directory or config file, a redis:// or \
                                rediss:// URL, or HOST:PORT of any of its nodes, with commas or spaces.";
 
-/// The ports of a node with a profile.
-pub(crate) const PLAIN_PORT: u16 = 6379;
-pub(crate) const OWN_PORT: u16 = 6380;
+/// The usual ports of a node with a profile.
+pub const PLAIN_PORT: u16 = 6379;
+pub const OWN_PORT: u16 = 6380;
 
 /// Some nodes of one deployment, and all that their directory, file or URL tells about the login.
 #[derive(Clone, Default)]

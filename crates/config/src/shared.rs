@@ -116,8 +116,8 @@ impl Setting {
         }
         let own = Rules::of(own);
         let shared = Rules::of(&self.value);
-        let has_known_rights = own.rights == shared.rights
-            || earlier.iter().flatten().any(|value| Rules::of(value).rights == own.rights);
+        let has_known_rights =
+            own.rights == shared.rights || earlier.iter().flatten().any(|value| Rules::of(value).rights == own.rights);
         has_known_rights && own.passwords.iter().all(|password| shared.passwords.contains(password))
     }
 

@@ -7,25 +7,32 @@ mod audit;
 mod certificates;
 mod copies;
 pub(crate) mod departure;
+mod directives;
 mod directory;
 mod haproxy;
 mod host;
 mod log_end;
 pub(crate) mod password;
+mod plan;
+mod ports;
 mod snapshot;
 mod standby;
 mod upkeep;
 mod users;
+mod zones;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
-use quorate_access::{InitFile, password_in};
-use serde_json::{Value, json};
+use quorate_access::APPLICATION;
 
 use self::certificates::{Authority, Identity};
+use self::directives::{Directive, Metrics};
 use self::directory::{Access, NewDirectory, read};
-use self::host::Host;
+use self::host::{Host, List};
+use self::plan::Plan;
+use self::ports::Ports;
+use self::zones::{Placed, Zones};
 use crate::text::{random_word, shell_path};
 
 /// The copies of a shard in a profile.
@@ -42,27 +49,31 @@ const PASSWORD: &str = "password";
     override_usage = "quorate init [OPTIONS] <DIRECTORY> --hosts <HOST>...\n       \
                       quorate init [OPTIONS] <DIRECTORY> --add <HOST>...\n       \
                       quorate init <DIRECTORY> --remove <HOST>...\n       \
-                      quorate init <DIRECTORY> --renew",
-    group = clap::ArgGroup::new("task").required(true).args(["hosts", "add", "remove", "renew"]),
-    after_help = "Examples:\n  quorate init shop --hosts db1 db2 db3     writes shop/db1, shop/db2 and shop/db3\n  \
-                  quorate init shop --add db4 db5 db6       three more hosts make a second shard\n  \
-                  quorate init shop --remove db2            db2 is gone for good\n  \
-                  quorate init shop --renew                 new certificates for all hosts\n  \
+                      quorate init <DIRECTORY> --renew\n       \
+                      quorate init <DIRECTORY> [--metrics <ADDRESS>] [--set <DIRECTIVE>]...",
+    group = clap::ArgGroup::new("task").args(["hosts", "add", "remove", "renew"]),
+    group = clap::ArgGroup::new("work").required(true).multiple(true).args(["hosts", "add", "remove", "renew", "metrics", "set"]),
+    after_help = "Examples:\n  quorate init shop --hosts db1=a db2=b db3=c     writes shop/db1 to shop/db3, for the zones a, b and c\n  \
+                  quorate init shop --add db4=a db5=b db6=c       three more hosts make a second shard\n  \
+                  quorate init shop --metrics ::                  lets other machines read the metrics\n  \
+                  quorate init shop --remove db2                  db2 is gone for good\n  \
+                  quorate init shop --renew                       new certificates for all hosts\n  \
+                  quorate init shop --hosts db1,db2,db3 --port 6479 --set 'memory-limit 4gb'\n  \
                   quorate init shop --hosts db1 db2 db3 --from dump.rdb\n  \
                   quorate init staging --hosts st1 st2 st3 --from copy-of-db1"
 )]
 pub(crate) struct Options {
     /// Directory for the deployment. Keep it: it has the key that signs further certificates.
     directory: PathBuf,
-    /// Names or IP addresses of at least three hosts.
-    #[arg(long, value_name = "HOST", num_args = 1.., value_parser = Host::parse)]
-    hosts: Vec<Host>,
-    /// Write the directories of further hosts.
-    #[arg(long, value_name = "HOST", num_args = 1.., value_parser = Host::parse)]
-    add: Vec<Host>,
+    /// Names or IP addresses of at least three hosts, with commas or spaces. Give each its zone, as HOST=ZONE.
+    #[arg(long, value_name = "HOST", num_args = 1.., value_parser = parse_placed)]
+    hosts: Vec<List<Placed>>,
+    /// Write the directories of further hosts, each as HOST=ZONE. They get the ports and directives of the others.
+    #[arg(long, value_name = "HOST", num_args = 1.., value_parser = parse_placed)]
+    add: Vec<List<Placed>>,
     /// Take hosts that are gone out of the directory. For a host that still runs, use quorate cluster leave DIRECTORY/HOST.
-    #[arg(long, value_name = "HOST", num_args = 1.., value_parser = Host::parse)]
-    remove: Vec<Host>,
+    #[arg(long, value_name = "HOST", num_args = 1.., value_parser = parse_hosts)]
+    remove: Vec<List<Host>>,
     /// Write new certificates for all hosts that are not gone.
     #[arg(long)]
     renew: bool,
@@ -70,9 +81,21 @@ pub(crate) struct Options {
     #[arg(long, default_value = "store", value_parser = ["store", "cache"], requires = "hosts")]
     profile: String,
     /// A further name in each certificate, such as that of a load balancer.
-    #[arg(long, value_name = "HOST", value_parser = Host::parse, conflicts_with_all = ["add", "remove", "renew"])]
-    alias: Vec<Host>,
-    /// The name of the primary for which Sentinel clients ask at port 26379 (default: mymaster).
+    #[arg(long, value_name = "HOST", value_parser = parse_hosts, conflicts_with_all = ["add", "remove", "renew"])]
+    alias: Vec<List<Host>>,
+    /// The client port (default: 6379). All other ports move by the same amount.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(ports::CLIENT_MAX)), conflicts_with_all = ["add", "remove", "renew"])]
+    port: Option<u16>,
+    /// The data port (default: the client port plus 1). The cluster bus is 10000 above it.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=i64::from(ports::DATA_MAX)), conflicts_with_all = ["add", "remove", "renew"])]
+    data_port: Option<u16>,
+    /// Serve metrics at this IP address, port, or both. :: is all addresses (default: 127.0.0.1:9121).
+    #[arg(long, value_name = "ADDRESS", value_parser = Metrics::parse, conflicts_with_all = ["add", "remove", "renew"])]
+    metrics: Option<Metrics>,
+    /// A further directive for all present and later hosts, such as 'memory-limit 4gb'. May be repeated.
+    #[arg(long, value_name = "DIRECTIVE", value_parser = Directive::parse, conflicts_with_all = ["add", "remove", "renew"])]
+    set: Vec<Directive>,
+    /// The name of the primary for which Sentinel clients ask (default: mymaster).
     #[arg(long, value_name = "NAME", value_parser = parse_sentinel_name, conflicts_with_all = ["add", "remove", "renew", "standby_of"])]
     sentinel_name: Option<String>,
     /// Use your own certificates from this directory: ca.crt, and HOST.crt and HOST.key for each host.
@@ -89,20 +112,6 @@ pub(crate) struct Options {
     from: Vec<PathBuf>,
 }
 
-/// All that the hosts of a deployment share.
-#[derive(Clone)]
-struct Plan {
-    profile: String,
-    secret: String,
-    password: String,
-    aliases: Vec<Host>,
-    /// The hosts at which a new node looks for the cluster.
-    seeds: Vec<Host>,
-    has_tls: bool,
-    /// `None` in the directory of an earlier release.
-    sentinel_name: Option<String>,
-}
-
 /// The source of the hosts' certificates.
 enum Certificates {
     None,
@@ -113,12 +122,63 @@ enum Certificates {
 pub(crate) async fn run(options: Options) -> Result<u8> {
     let text = match &options {
         Options { renew: true, .. } => renew(&options.directory)?,
-        Options { remove, .. } if !remove.is_empty() => departure::remove(&options.directory, remove)?,
-        Options { hosts, .. } if hosts.is_empty() => add(&options)?,
-        _ => create(&options)?,
+        Options { remove, .. } if !remove.is_empty() => departure::remove(&options.directory, &List::join(remove))?,
+        Options { add: hosts, .. } if !hosts.is_empty() => add(&options)?,
+        Options { hosts, .. } if !hosts.is_empty() => create(&options)?,
+        _ => change(&options)?,
     };
     print!("{text}");
     Ok(0)
+}
+
+fn parse_hosts(text: &str) -> Result<List<Host>, String> {
+    List::parse(text, Host::parse)
+}
+
+fn parse_placed(text: &str) -> Result<List<Placed>, String> {
+    List::parse(text, Placed::parse)
+}
+
+impl Options {
+    fn names_what_is_fixed(&self) -> bool {
+        let names_ports = self.port.is_some() || self.data_port.is_some();
+        let names_tls = self.no_tls || self.certificates.is_some() || !self.alias.is_empty();
+        names_ports || names_tls || self.sentinel_name.is_some() || self.standby_of.is_some() || !self.from.is_empty()
+    }
+
+    /// A path may have a comma itself.
+    fn sources(&self) -> Vec<PathBuf> {
+        let mut sources = Vec::new();
+        for path in &self.from {
+            match path.to_str() {
+                Some(list) if list.contains(',') && !path.exists() => {
+                    sources.extend(list.split(',').filter(|part| !part.is_empty()).map(PathBuf::from));
+                }
+                _ => sources.push(path.clone()),
+            }
+        }
+        sources
+    }
+
+    /// Adds all that these options say about the deployment.
+    fn apply_to(&self, plan: &mut Plan) -> Result<()> {
+        let placed = [List::join(&self.hosts), List::join(&self.add)].concat();
+        plan.seeds.extend(placed.iter().map(|placed| placed.host.clone()));
+        host::require_distinct(&plan.seeds)?;
+        zones::add(&mut plan.zones, &placed)?;
+        plan.aliases.extend(List::join(&self.alias));
+        if let Some(client) = self.port {
+            plan.ports = Ports::around(client);
+        }
+        plan.ports.data = self.data_port.unwrap_or(plan.ports.data);
+        if let Some(metrics) = self.metrics {
+            plan.metrics_bind = metrics.bind.or(plan.metrics_bind);
+            plan.ports.metrics = metrics.port.unwrap_or(plan.ports.metrics);
+        }
+        plan.ports.require_distinct()?;
+        plan.directives = directives::merged(&plan.directives, &self.set);
+        directives::load(&plan.profile, &plan.directives).map(drop)
+    }
 }
 
 fn parse_sentinel_name(name: &str) -> Result<String> {
@@ -128,20 +188,25 @@ fn parse_sentinel_name(name: &str) -> Result<String> {
 }
 
 fn create(options: &Options) -> Result<String> {
-    ensure!(options.hosts.len() >= FEWEST_HOSTS, "name at least {FEWEST_HOSTS} hosts, so that one of them may fail");
-    host::require_distinct(&options.hosts)?;
+    let count = List::join(&options.hosts).len();
+    ensure!(count >= FEWEST_HOSTS, "name at least {FEWEST_HOSTS} hosts, so that one of them may fail");
     if let Some(source_directory) = &options.standby_of {
         return standby::create(options, source_directory);
     }
-    let plan = Plan {
+    let mut plan = Plan {
         profile: options.profile.clone(),
         secret: random_word(),
         password: random_word(),
-        aliases: options.alias.clone(),
-        seeds: options.hosts.clone(),
+        aliases: Vec::new(),
+        seeds: Vec::new(),
+        zones: Zones::new(),
         has_tls: !options.no_tls,
         sentinel_name: Some(options.sentinel_name.as_deref().unwrap_or("mymaster").to_owned()),
+        ports: Ports::USUAL,
+        metrics_bind: None,
+        directives: Vec::new(),
     };
+    options.apply_to(&mut plan)?;
     let certificates = match &options.certificates {
         _ if options.no_tls => Certificates::None,
         Some(directory) => Certificates::InDirectory(directory.clone()),
@@ -151,15 +216,16 @@ fn create(options: &Options) -> Result<String> {
         return create_from_copies(options, &plan, &certificates);
     }
     write_site(options, &plan, &certificates)?.finish()?;
-    Ok(plan.next_steps(&options.directory, &options.hosts))
+    Ok(first_steps(&options.directory, &plan))
 }
 
 fn create_from_copies(options: &Options, plan: &Plan, certificates: &Certificates) -> Result<String> {
-    let sources = copies::choose(&options.from, options.hosts.len())?;
+    let sources = copies::choose(&options.sources(), plan.seeds.len())?;
+    let databases = directives::load(&plan.profile, &plan.directives)?.cluster.databases;
     let site = write_site(options, plan, certificates)?;
-    copies::write(site.path(), &options.hosts, &sources, 16)?;
+    copies::write(site.path(), &plan.seeds, &sources, databases)?;
     site.finish()?;
-    Ok(copies::summary(&options.hosts, &sources) + &plan.next_steps(&options.directory, &options.hosts))
+    Ok(copies::summary(&plan.seeds, &sources) + &first_steps(&options.directory, plan))
 }
 
 fn write_site(options: &Options, plan: &Plan, certificates: &Certificates) -> Result<NewDirectory> {
@@ -172,9 +238,9 @@ fn write_site(options: &Options, plan: &Plan, certificates: &Certificates) -> Re
         directory.write("ca.crt", authority, Access::All)?;
     }
     directory.write(PASSWORD, &format!("{}\n", plan.password), Access::Owner)?;
-    directory.write(HOSTS, &host::lines(&options.hosts), Access::All)?;
-    directory.write(PLAN, &format!("{:#}\n", plan.to_json()), Access::Owner)?;
-    for host in &options.hosts {
+    directory.write(HOSTS, &host::lines(&plan.seeds), Access::All)?;
+    directory.write(PLAN, &plan.text(), Access::Owner)?;
+    for host in &plan.seeds {
         let new = plan.write_host(&directory.path().join(host.name()), host, certificates, authority.as_deref())?;
         let trusted = options.certificates.as_deref().unwrap_or(directory.path());
         certificates.check(&new, trusted, host, &plan.aliases)?;
@@ -186,8 +252,12 @@ fn write_site(options: &Options, plan: &Plan, certificates: &Certificates) -> Re
 
 fn add(options: &Options) -> Result<String> {
     let directory = &options.directory;
-    let plan = Plan::read(&options.directory)?;
-    host::require_distinct(&[&plan.seeds[..], &options.add].concat())?;
+    let present = Plan::read(directory)?;
+    let mut grown = present.clone();
+    options.apply_to(&mut grown)?;
+    let new_hosts = &grown.seeds[present.seeds.len()..];
+    ensure!(!new_hosts.is_empty(), "--add names no host");
+    let plan = Plan { seeds: present.seeds, ..grown.clone() };
     let certificates = match &options.certificates {
         Some(_) if !plan.has_tls => bail!("this deployment has no TLS; leave --certificates out"),
         None if !plan.has_tls => Certificates::None,
@@ -203,7 +273,7 @@ fn add(options: &Options) -> Result<String> {
         }
     }
     let mut written = Vec::new();
-    for host in &options.add {
+    for host in new_hosts {
         let name = host.name();
         ensure!(
             !directory.join(name).join(CONFIG).exists(),
@@ -214,11 +284,41 @@ fn add(options: &Options) -> Result<String> {
         written.push(new);
     }
     // The new directories don't exist yet, so they keep the present hosts as their seeds, and never found a cluster among themselves.
-    upkeep::set_hosts(directory, &[&plan.seeds[..], &options.add].concat())?;
+    grown.store(directory)?;
+    upkeep::set_hosts(directory, &grown.seeds)?;
     for new in written {
         new.finish()?;
     }
-    Ok(plan.next_steps(directory, &options.add))
+    Ok(start_steps(directory, &grown, new_hosts))
+}
+
+/// `--metrics` and `--set` for a deployment that exists.
+fn change(options: &Options) -> Result<String> {
+    ensure!(
+        !options.names_what_is_fixed(),
+        "only --metrics and --set can change a deployment; the others need --hosts"
+    );
+    let directory = &options.directory;
+    let mut plan = Plan::read(directory)?;
+    options.apply_to(&mut plan)?;
+    plan.store(directory)?;
+    let mut text = String::new();
+    for host in &plan.seeds {
+        let mut lines = directives::lines(&options.set);
+        if options.metrics.is_some() {
+            lines += &plan.metrics_lines(host);
+        }
+        let path = directory.join(host.name()).join(CONFIG);
+        if path.exists() {
+            directory::replace(&path, &directives::with_lines(&read(&path)?, &lines), Access::Owner)?;
+            text += &format!("Changed {}.\n", path.display());
+        } else {
+            text += &format!("{} is missing, so put these lines into the file on that host:\n{lines}", path.display());
+        }
+    }
+    Ok(
+        text + "Copy each file over the one on its host, and restart one server after the other. Later hosts get these lines, too.\n"
+    )
 }
 
 fn renew(directory: &Path) -> Result<String> {
@@ -308,88 +408,29 @@ impl Certificates {
     }
 }
 
-impl Plan {
-    fn to_json(&self) -> Value {
-        let aliases = Vec::from_iter(self.aliases.iter().map(Host::name));
-        json!({
-            "profile": self.profile, "secret": self.secret, "aliases": aliases, "tls": self.has_tls,
-            "sentinel_name": self.sentinel_name,
-        })
+/// Also warns of zones.
+fn start_steps(directory: &Path, plan: &Plan, hosts: &[Host]) -> String {
+    if let Some(warning) = zones::warning(&plan.zones, &plan.seeds) {
+        eprintln!("warning: {warning}");
     }
+    let mut text =
+        "Wrote a directory for each host. Copy it to its host, where it will also hold the data, and start the server:\n\n".to_owned();
+    for host in hosts {
+        text += &format!("  quorate server {}\n", shell_path(&directory.join(host.name()).join(CONFIG)));
+    }
+    text += &format!("\nIts ports are {}.\nThen check the deployment:\n\n", plan.ports.summary());
+    text + &format!("  quorate status {0}\n  quorate cli {0}\n", shell_path(directory))
+}
 
-    fn read(directory: &Path) -> Result<Plan> {
-        ensure!(
-            directory.join(PLAN).exists() || !(directory.join(CONFIG).exists() || directory.ends_with(CONFIG)),
-            "{} belongs to one host; name the directory of the whole deployment, which has {PLAN}",
-            directory.display()
-        );
-        ensure!(
-            !matches!(directory.join(PLAN).try_exists(), Ok(false)),
-            "{} has no {PLAN}, so quorate init has not written it; begin with --hosts",
-            directory.display()
-        );
-        let stored = InitFile::read(&directory.join(PLAN))?;
-        let text = |value: &Value| value.as_str().map(str::to_owned);
-        let hosts = |value: &Value| value.as_array()?.iter().map(|host| Host::parse(host.as_str()?).ok()).collect();
-        let optional_text = |value: &Value| if value.is_null() { Some(None) } else { text(value).map(Some) };
-        let profile = |value: &Value| text(value).filter(|name| name == "store" || name == "cache");
-        let list = directory.join(HOSTS);
-        let seed =
-            |name| Host::parse(name).map_err(|why| anyhow::anyhow!("can't use '{name}' in {}: {why}", list.display()));
-        let names = read(&list)?;
-        Ok(Plan {
-            profile: stored.field("profile", "\"store\" or \"cache\"", profile)?,
-            secret: stored.field("secret", "the hosts' cluster-secret in quotes", text)?,
-            password: password_in(&directory.join(PASSWORD))?,
-            aliases: stored.field("aliases", "a list of host names, or []", hosts)?,
-            seeds: names.split_whitespace().map(seed).collect::<Result<_>>()?,
-            has_tls: stored.has_tls()?,
-            sentinel_name: stored.field("sentinel_name", "a name in quotes", optional_text)?,
-        })
-    }
-
-    fn write_host(
-        &self,
-        path: &Path,
-        host: &Host,
-        certificates: &Certificates,
-        authority: Option<&str>,
-    ) -> Result<NewDirectory> {
-        let directory = NewDirectory::begin(path)?;
-        let seeds = host::seeds(&self.seeds);
-        let mut lines = format!("profile {}\ndir $CONFIG_DIR\ncluster-join {seeds}\n", self.profile);
-        lines.extend(host.directive());
-        if let Some(name) = &self.sentinel_name {
-            lines += &format!("plain-sentinel-name {}\n", crate::local::quoted(name));
-        }
-        for (name, value) in [("cluster-secret", &self.secret), ("requirepass", &self.password)] {
-            lines += &format!("{name} {}\n", crate::local::quoted(value));
-        }
-        if let (Some(identity), Some(authority)) = (certificates.of(host, &self.aliases)?, authority) {
-            lines += "tls-cert-file node.crt\ntls-key-file node.key\n";
-            write_identity(&directory, &identity)?;
-            directory.write("ca.crt", authority, Access::All)?;
-        }
-        directory.write(CONFIG, &lines, Access::Owner)?;
-        Ok(directory)
-    }
-
-    fn next_steps(&self, directory: &Path, hosts: &[Host]) -> String {
-        let first = &hosts[0];
-        let scheme = if self.has_tls { "rediss" } else { "redis" };
-        let starts = String::from_iter(
-            hosts
-                .iter()
-                .map(|host| format!("  quorate server {}\n", shell_path(&directory.join(host.name()).join(CONFIG)))),
-        );
-        format!(
-            "Wrote a directory for each host. Copy it to its host, where it will also hold the data, and start the server:\n\n{starts}\n\
-             Then check the deployment, and connect to any host:\n\n  \
-             quorate status {directory}\n  \
-             quorate cli {directory}\n\n\
-             In a program: {scheme}://default:PASSWORD@{address}:6379\n",
-            directory = shell_path(directory),
-            address = first.in_address(),
-        )
-    }
+fn first_steps(directory: &Path, plan: &Plan) -> String {
+    format!(
+        "{steps}\nCopy {application} to the host of each application, and run the proxy there. It hides the failure of a host:\n\n  \
+         quorate proxy {application} --listen 127.0.0.1:{port}\n\n\
+         In a program: redis://default:PASSWORD@127.0.0.1:{port}\n\
+         The password is in {password}.\n",
+        steps = start_steps(directory, plan, &plan.seeds),
+        application = shell_path(&directory.join(APPLICATION)),
+        port = plan.ports.proxy(),
+        password = directory.join(APPLICATION).join(PASSWORD).display(),
+    )
 }

@@ -88,19 +88,21 @@ fn read_list(path: &Path) -> Result<Vec<String>> {
     Ok(hosts)
 }
 
-/// The data port of the node with this directory, or that of a profile if the directory has moved to its host.
-pub fn port_of_host(directory: &Path) -> u16 {
-    load(&directory.join(CONFIG)).map_or(OWN_PORT, |config| own_port(&config))
+/// The data port of the node with this directory, or `planned` if the directory has moved to its host.
+pub fn port_of_host(directory: &Path, planned: u16) -> u16 {
+    load(&directory.join(CONFIG)).map_or(planned, |config| own_port(&config))
 }
 
 fn of_deployment(directory: &Path) -> Result<Target> {
     let mut target = Target { directory: Some(directory.to_owned()), ..Target::default() };
+    let plan = InitFile::read(&directory.join(PLAN))?;
+    let planned = plan.port("data_port", OWN_PORT, u16::MAX)?;
     for host in hosts_in(directory)? {
-        let port = port_of_host(&directory.join(&host));
+        let port = port_of_host(&directory.join(&host), planned);
         target.addresses.push(Address { host, port });
     }
     target.passwords = passwords_in(&directory.join("password"))?;
-    if InitFile::read(&directory.join(PLAN))?.has_tls()? {
+    if plan.has_tls()? {
         target.encryption = Encryption { tls: true, cacert: Some(directory.join("ca.crt")), ..Encryption::default() };
     }
     Ok(target)

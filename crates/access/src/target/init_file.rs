@@ -25,6 +25,21 @@ impl InitFile {
             .with_context(|| format!("the field \"{name}\" in {} {flaw}; it must be {expected}", self.path.display()))
     }
 
+    /// Like [`InitFile::field`], for one that an earlier release has not written.
+    pub fn optional_field<'f, T>(
+        &'f self,
+        name: &str,
+        expected: &str,
+        read: impl FnOnce(&'f Value) -> Option<T>,
+    ) -> Result<Option<T>> {
+        if self.fields[name].is_null() { Ok(None) } else { self.field(name, expected, read).map(Some) }
+    }
+
+    pub fn port(&self, name: &str, usual: u16, max: u16) -> Result<u16> {
+        let read = |value: &Value| u16::try_from(value.as_u64()?).ok().filter(|port| (1..=max).contains(port));
+        Ok(self.optional_field(name, &format!("a port up to {max}"), read)?.unwrap_or(usual))
+    }
+
     pub fn has_tls(&self) -> Result<bool> {
         self.field("tls", "true or false", Value::as_bool)
     }

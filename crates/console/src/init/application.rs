@@ -35,7 +35,8 @@ fn write(directory: &Path, path: &Path, plan: &Plan) -> Result<()> {
     let scheme = if plan.has_tls { "rediss" } else { "redis" };
     let mut lines = String::new();
     for host in &plan.seeds {
-        lines += &format!("{scheme}://{}:{}\n", host.in_address(), port_of_host(&directory.join(host.name())));
+        let port = port_of_host(&directory.join(host.name()), plan.ports.data);
+        lines += &format!("{scheme}://{}:{port}\n", host.in_address());
     }
     replace(&path.join(ADDRESSES), &lines, Access::All)
 }

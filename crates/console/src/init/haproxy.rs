@@ -19,12 +19,14 @@ const BY_DNS: &str = "_dns";
 pub(super) fn update(directory: &Path, plan: &Plan) -> Result<()> {
     let path = directory.join(HAPROXY);
     let old = if path.exists() { read(&path)? } else { head(plan) };
-    replace(&path, &with_hosts(&old, &plan.seeds), Access::All)
+    replace(&path, &with_hosts(&old, &plan.seeds, plan.ports.client), Access::All)
 }
 
 fn head(plan: &Plan) -> String {
     let address = if plan.seeds.iter().all(Host::is_loopback) { "127.0.0.1" } else { "" };
     let tls = if plan.has_tls { " check-ssl verify none" } else { "" };
+    let port = plan.ports.proxy();
+    let sentinel_port = plan.ports.sentinel();
     format!(
         "\
 # Start it with: haproxy -f haproxy.cfg
@@ -36,7 +38,7 @@ resolvers quorate
     parse-resolv-conf
 
 listen quorate
-    bind {address}:7000
+    bind {address}:{port}
     # TLS passes through, so clients must use a name of quorate init --alias.
     mode tcp
     balance leastconn
@@ -52,7 +54,7 @@ listen quorate
     tcp-check send PING\\r\\n
     tcp-check expect string +PONG
     timeout check 1s
-    default-server check port 26379 inter 500ms fastinter 100ms fall 2 rise 2{tls}
+    default-server check port {sentinel_port} inter 500ms fastinter 100ms fall 2 rise 2{tls}
     # Without this, many libraries wait for minutes at a silent host.
     default-server on-marked-down shutdown-sessions
     default-server init-addr libc,none
@@ -65,16 +67,16 @@ fn host_of(line: &str) -> Option<&str> {
     Some(name.trim_end_matches(BY_DNS))
 }
 
-fn with_hosts(old: &str, hosts: &[Host]) -> String {
+fn with_hosts(old: &str, hosts: &[Host], port: u16) -> String {
     let mut lines = Vec::from_iter(old.lines().map(str::to_owned));
     for host in hosts {
         if !lines.iter().any(|line| host_of(line) == Some(host.name())) {
             let place = lines.iter().rposition(|line| host_of(line).is_some()).map_or(lines.len(), |last| last + 1);
             let name = host.name();
-            lines.insert(place, format!("    server {PREFIX}{name} {}:6379", host.in_address()));
+            lines.insert(place, format!("    server {PREFIX}{name} {}:{port}", host.in_address()));
             if name.parse::<IpAddr>().is_err() {
                 let options = "resolvers quorate resolve-prefer ipv4 init-addr none";
-                lines.insert(place + 1, format!("    server {PREFIX}{name}{BY_DNS} {name}:6379 {options}"));
+                lines.insert(place + 1, format!("    server {PREFIX}{name}{BY_DNS} {name}:{port} {options}"));
             }
         }
     }
@@ -88,15 +90,15 @@ mod tests {
 
     #[test]
     fn a_host_with_a_name_has_a_second_server_that_leaves_with_it() {
-        let text = with_hosts("listen a\n", &[Host::parse("db1").unwrap()]);
+        let text = with_hosts("listen a\n", &[Host::parse("db1").unwrap()], 6379);
         assert!(text.contains("db1 db1:6379\n    server quorate-db1_dns db1:6379 resolvers"), "{text}");
-        assert_eq!(with_hosts(&text, &[]), "listen a\n");
+        assert_eq!(with_hosts(&text, &[], 6379), "listen a\n");
     }
 
     #[test]
     fn a_change_of_hosts_keeps_the_edits_of_the_operator() {
         let old = "listen a\n server quorate-a a:1\n server quorate-b b:1\nlisten web\n server w w:80\n";
         let new = "listen a\n server quorate-a a:1\n    server quorate-::1 [::1]:6379\nlisten web\n server w w:80\n";
-        assert_eq!(with_hosts(old, &["a", "::1"].map(|name| Host::parse(name).unwrap())), new);
+        assert_eq!(with_hosts(old, &["a", "::1"].map(|name| Host::parse(name).unwrap()), 6379), new);
     }
 }

@@ -31,7 +31,7 @@ impl Host {
             && !RESERVED.contains(&&*name)
         {
             true => Ok(Host(name)),
-            false => Err("expected a host name or an IP address, without a port".to_owned()),
+            false => Err("expected a host name or an IP address, without a port; see --port".to_owned()),
         }
     }
 
@@ -54,6 +54,21 @@ impl Host {
             Ok(address) => address.is_loopback().then(|| format!("bind {address}\n")),
             Err(_) => Some(format!("cluster-announce-hostname {}\n", self.0)),
         }
+    }
+}
+
+/// The items of one argument, with commas or spaces between them.
+#[derive(Debug, Clone)]
+pub(super) struct List<T>(Vec<T>);
+
+impl<T: Clone> List<T> {
+    pub(super) fn parse(text: &str, item: fn(&str) -> Result<T, String>) -> Result<List<T>, String> {
+        let words = text.split([',', ' ', '\t', '\r', '\n']).filter(|word| !word.is_empty());
+        words.map(item).collect::<Result<_, _>>().map(List)
+    }
+
+    pub(super) fn join(lists: &[List<T>]) -> Vec<T> {
+        lists.iter().flat_map(|List(items)| items.clone()).collect()
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use futures_util::future::join_all;
-use quorate_access::{APPLICATION, AsyncConnection, Login, password_in, passwords_in};
+use quorate_access::{APPLICATION, AsyncConnection, Login, PLAIN_PORT, password_in, passwords_in};
 use quorate_stdx::file;
 use quorate_topology::{Address, Fault, Info, Proxy};
 
@@ -40,8 +40,8 @@ pub(crate) struct Options {
     /// Make no new password, and end all but the one in the directory.
     #[arg(long, conflicts_with = "stdin")]
     end_old: bool,
-    /// Port of the applications on the hosts.
-    #[arg(long, default_value_t = 6379)]
+    /// Port of the applications on the hosts. That of quorate init --port replaces the default.
+    #[arg(long, default_value_t = PLAIN_PORT)]
     port: u16,
 }
 
@@ -50,7 +50,8 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
     let plan = Plan::read(&options.directory)?;
     let current = directory.join(PASSWORD);
     let next = directory.join(NEXT);
-    let mut connection = connect(directory, &plan, options.port).await?;
+    let port = if options.port == PLAIN_PORT { plan.ports.client } else { options.port };
+    let mut connection = connect(directory, &plan, port).await?;
     if options.end_old {
         ensure!(!next.exists(), "a change is not complete; run quorate password {} first", shell_path(directory));
         order(&mut connection, &["CONFIG", "SET", "requirepass", &plan.password]).await?;
@@ -62,7 +63,7 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
         println!("Open connections stay. A proxy closes its clients that have an old password.");
         let heading =
             "These proxies have logged in with a password that has ended, and may not reach a host that restarts:";
-        name_stranded_proxies(directory, &plan, options.port, heading).await;
+        name_stranded_proxies(directory, &plan, port, heading).await;
         return Ok(0);
     }
     let wanted = options.stdin.then(from_stdin).transpose()?;
@@ -88,7 +89,7 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
     println!(
         "\nBefore that, restart each running backup and link that has the password from a URL, an option or a variable."
     );
-    name_stranded_proxies(directory, &plan, options.port, "These proxies would be stranded by --end-old:").await;
+    name_stranded_proxies(directory, &plan, port, "These proxies would be stranded by --end-old:").await;
     let link = directory.join(super::standby::LINK);
     if link.exists() {
         println!("For the link to the other site, copy {} to its host first.", link.join(PASSWORD).display());

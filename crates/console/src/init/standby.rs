@@ -8,15 +8,16 @@ use serde_json::json;
 
 use super::certificates::Authority;
 use super::directory::{Access, NewDirectory, read, replace};
-use super::host::Host;
-use super::{Certificates, Options, PASSWORD, Plan, host, random_word, upkeep, write_identity, write_site};
+use super::zones::Zones;
+use super::{
+    Certificates, Options, PASSWORD, Plan, first_steps, host, random_word, upkeep, write_identity, write_site,
+};
 use crate::text::shell_path;
 
 /// The directory of a site's link, beside those of its hosts. `quorate link` reads its files.
 pub(super) const LINK: &str = "link";
 pub(super) const LINK_SETTINGS: &str = "link.json";
 const SECRET: &str = "secret";
-const LINK_PORT: u16 = 7400;
 
 /// The parts that both links share.
 struct Pair<'p> {
@@ -27,9 +28,9 @@ struct Pair<'p> {
 
 pub(super) fn create(options: &Options, source_directory: &Path) -> Result<String> {
     let source = Plan::read(source_directory)?;
-    host::require_distinct(&[&source.seeds[..], &options.hosts].concat())?;
-    let aliases = [&source.aliases[..], &options.alias].concat();
-    let standby = Plan { secret: random_word(), aliases, seeds: options.hosts.clone(), ..source.clone() };
+    let mut standby = Plan { secret: random_word(), seeds: Vec::new(), zones: Zones::new(), ..source.clone() };
+    options.apply_to(&mut standby)?;
+    host::require_distinct(&[&source.seeds[..], &standby.seeds].concat())?;
     let certificates = match &options.certificates {
         Some(_) if !source.has_tls => bail!("{} has no TLS; leave --certificates out", source_directory.display()),
         None if !source.has_tls => Certificates::None,
@@ -43,14 +44,14 @@ pub(super) fn create(options: &Options, source_directory: &Path) -> Result<Strin
     let pair = Pair { source_directory, certificates, secret };
     let directory = write_site(options, &standby, &pair.certificates)?;
     pair.write_link(&directory.path().join(LINK), &standby, &source, "standby")?.finish()?;
-    let mut text = standby.next_steps(&options.directory, &options.hosts);
+    let mut text = first_steps(&options.directory, &standby);
     text += "\nCopy the directory of each link to the first host of its site, and start it there:\n\n";
     if has_link {
         begin_as_source(source_directory)?;
         text += &format!(
             "  quorate link serve {} --peer {}\n",
             shell_path(&source_link),
-            quorate_advice::shell_word(&link_address(&standby.seeds[0]))
+            quorate_advice::shell_word(&link_address(&standby))
         );
     } else {
         pair.write_link(&source_link, &source, &standby, "source")?.finish()?;
@@ -68,12 +69,12 @@ fn begin_as_source(site: &Path) -> Result<()> {
     replace(&site.join(LINK).join(LINK_SETTINGS), &format!("{settings:#}\n"), Access::All)
 }
 
-pub(super) fn servers(hosts: &[Host]) -> String {
-    Vec::from_iter(hosts.iter().map(|host| format!("{}:6380", host.in_address()))).join(",")
+pub(super) fn servers(plan: &Plan) -> String {
+    Vec::from_iter(plan.seeds.iter().map(|host| format!("{}:{}", host.in_address(), plan.ports.data))).join(",")
 }
 
-pub(super) fn link_address(host: &Host) -> String {
-    format!("{}:{LINK_PORT}", host.in_address())
+fn link_address(plan: &Plan) -> String {
+    format!("{}:{}", plan.seeds[0].in_address(), plan.ports.link())
 }
 
 impl Pair<'_> {
@@ -81,11 +82,11 @@ impl Pair<'_> {
         let directory = NewDirectory::begin(path)?;
         let host = &own.seeds[0];
         let listen = match host.name().parse::<IpAddr>() {
-            Ok(address) if address.is_loopback() || address.is_ipv6() => link_address(host),
-            _ => format!("0.0.0.0:{LINK_PORT}"),
+            Ok(address) if address.is_loopback() || address.is_ipv6() => link_address(own),
+            _ => format!("0.0.0.0:{}", own.ports.link()),
         };
         let settings = json!({
-            "servers": servers(&own.seeds), "address": link_address(host), "listen": listen, "peer": link_address(&other.seeds[0]),
+            "servers": servers(own), "address": link_address(own), "listen": listen, "peer": link_address(other),
             "first_role": first_role, "tls": own.has_tls,
         });
         directory.write(LINK_SETTINGS, &format!("{settings:#}\n"), Access::All)?;

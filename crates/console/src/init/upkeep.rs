@@ -41,13 +41,14 @@ pub(super) fn set_hosts(directory: &Path, hosts: &[Host]) -> Result<()> {
     for host in hosts {
         set_directive(&directory.join(host.name()), "cluster-join", &host::seeds(hosts), is_ours)?;
     }
+    let plan = Plan { seeds: hosts.to_vec(), ..Plan::read(directory)? };
     if let Some(mut settings) = link_settings(directory)?
-        && settings["servers"].as_str().is_some_and(|servers| servers.ends_with(":6380"))
+        && settings["servers"].as_str().is_some_and(|servers| servers.ends_with(&format!(":{}", plan.ports.data)))
     {
-        settings["servers"] = json!(standby::servers(hosts));
+        settings["servers"] = json!(standby::servers(&plan));
         replace(&directory.join(LINK).join(LINK_SETTINGS), &format!("{settings:#}\n"), Access::All)?;
     }
-    update_for_clients(directory, &Plan { seeds: hosts.to_vec(), ..Plan::read(directory)? })?;
+    update_for_clients(directory, &plan)?;
     replace(&directory.join(HOSTS), &host::lines(hosts), Access::All)
 }
 

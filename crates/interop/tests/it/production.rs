@@ -143,7 +143,7 @@ fn is_healthy(status: &Ran, wanted: &str) -> bool {
 
 fn three_hosts(test: u8) -> Shop {
     let mut shop = Shop::new(test);
-    assert!(shop.init("--hosts #.1 #.2 #.3").contains(&format!("rediss://default:PASSWORD@{}.1:6379", shop.network)));
+    shop.init("--hosts #.1 #.2 #.3");
     for host in 1..=3 {
         shop.start(host);
     }

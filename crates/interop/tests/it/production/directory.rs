@@ -2,10 +2,10 @@
 
 use std::process::{Command, Stdio};
 
-use quorate_interop::{Process, Ran, await_that, binary};
+use quorate_interop::{Process, Ran, await_that, binary, free_port, http};
 
 use super::guides::{await_output, shell};
-use super::{Shop, is_healthy};
+use super::{Shop, is_healthy, three_hosts};
 
 fn read(shop: &Shop, name: &str) -> String {
     std::fs::read_to_string(shop.path(name)).unwrap()
@@ -98,4 +98,68 @@ fn a_command_that_gets_the_wrong_kind_of_directory_names_the_right_one() {
     shop.init("--hosts #.1 #.2 #.3");
     shop.run(binary(), "set-aside list shop").require_refusal("on each host");
     shop.run(binary(), "password shop/#.1").require_refusal("the whole deployment");
+}
+
+#[test]
+fn ports_zones_and_directives_reach_each_later_host_and_mistakes_are_named() {
+    let shop = Shop::new(144);
+    let said = shop.init("--hosts db1=a, db2=b,db3=c --port 6479 --set hz=11 --set timeout=5");
+    assert!(said.contains("redis://default:PASSWORD@127.0.0.1:7100") && !said.contains("warning"), "{said}");
+    shop.init("--metrics :: --set hz=12");
+    assert!(shop.init("--add db4=a").contains("2 of 4 hosts are in the zone a"));
+    shop.run(binary(), "init west --hosts w1,w2,w3 --standby-of shop").require(0, "no host has a zone");
+    for host in ["shop/db1", "shop/db4", "west/w1"] {
+        let config = read(&shop, &format!("{host}/quorate.conf"));
+        for line in
+            ["hz 12", "timeout 5", "plain-tls-port 6479", "tls-port 6480", "metrics-port 9221", "metrics-bind ::"]
+        {
+            let name = line.split(' ').next();
+            assert_eq!(Vec::from_iter(config.lines().filter(|it| it.split(' ').next() == name)), [line], "{config}");
+        }
+        assert_eq!(config.contains("availability-zone a\n"), host.starts_with("shop"), "{config}");
+    }
+    for (name, part) in [
+        ("shop/application/addresses", "db4:6480"),
+        ("shop/haproxy.cfg", "db4:6479"),
+        ("shop/haproxy.cfg", "check port 26479"),
+        ("shop/link/link.json", "w1:7500"),
+        ("west/link/link.json", "w3:6480"),
+    ] {
+        assert!(read(&shop, name).contains(part), "{name} lacks {part}");
+    }
+    let plan = read(&shop, "shop/init.json");
+    for (line, error) in [
+        ("shop --add db5", "db5 has no zone"),
+        ("shop --add db5=A", "differ only in their case"),
+        ("shop --set maxmemroy=1", "Did you mean 'maxmemory'"),
+        ("shop --set tls-port=1", "use --data-port"),
+        ("shop --set hz=1 --port 7000", "need --hosts"),
+        ("shop --metrics 6480", "for both data and metrics"),
+        ("shop --metrics 10.0.0.1", "only one host has this address"),
+        ("other --hosts a=x b c", "b has no zone"),
+        ("other --hosts a b c --port 50000", "not in 1..="),
+    ] {
+        shop.run(binary(), &format!("init {line}")).require_refusal(error);
+    }
+    assert_eq!(read(&shop, "shop/init.json"), plan);
+}
+
+#[test]
+fn the_advice_of_the_dashboard_works_in_another_directory() {
+    let mut shop = three_hosts(146);
+    let port = free_port();
+    let _dashboard =
+        Process::start(&mut shell(&shop, &format!("exec quorate dashboard shop --listen 127.0.0.1:{port}")));
+    shop.roles();
+    shop.kill(2);
+    shop.kill(3);
+    let mut advice = None;
+    await_that("the page advises a recovery", || {
+        let problems = http::json(port, "/api/state").unwrap_or_default()["problems"].to_string();
+        advice = problems.split_once("quorate cluster recover ").map(|(_, rest)| rest.to_owned());
+        advice.is_some()
+    });
+    let advice = advice.unwrap();
+    let arguments = &advice[..advice.find(":6380").expect(&advice) + ":6380".len()];
+    await_output(&shop, &format!("cd / && quorate cluster recover {arguments} --dry-run"), "");
 }

@@ -1,8 +1,8 @@
-//! Tests the files that a user brings to `quorate init`: a dump.rdb, and an edited password file or init.json.
+//! Tests the files that a user brings to `quorate init`: a dump.rdb, a damaged copy, and an edited password file or init.json.
 
 use std::fs;
 
-use quorate_interop::{Make, Server, binary};
+use quorate_interop::{Make, Server, await_that, binary};
 
 use super::Shop;
 
@@ -34,4 +34,33 @@ fn a_snapshot_of_redis_becomes_a_store_whose_password_file_may_end_in_blanks() {
         shop.run(binary(), "status shop").require_refusal(cause);
         shop.run(binary(), "init shop --add #.5").require_refusal(cause);
     }
+}
+
+#[test]
+fn a_copy_with_a_hole_is_refused_and_its_advice_keeps_the_earlier_writes() {
+    let lines = "appendonly yes\nappendfsync always\nsync-replication yes";
+    let mut original = Server::configured(Make::Ours, lines);
+    await_that("it leads", || original.ask("SYNCSET FORCE") == "OK");
+    await_that("it takes writes", || original.ask("SET order paid") == "OK");
+    for _ in 0..3 {
+        original.order(&format!("SET page {}", "v".repeat(2000)));
+    }
+    original.kill();
+    let mut files = fs::read_dir(original.directory().join("appendonlydir")).unwrap().map(|it| it.unwrap().path());
+    let log = files.find(|path| path.to_string_lossy().ends_with(".incr.aof")).unwrap();
+    let mut bytes = fs::read(&log).unwrap();
+    let start = bytes.windows(9).position(|word| word == b"vvvvvvvvv").unwrap();
+    bytes[start..start + 1000].fill(0);
+    fs::write(log, bytes).unwrap();
+
+    let mut shop = Shop::new(145);
+    let options = format!("--hosts #.1 #.2 #.3 --from {}", original.directory().display());
+    let refusal = shop.run(binary(), &format!("init shop {options}"));
+    refusal.require_refusal("is damaged from byte");
+    super::guides::await_output(&shop, refusal.said().lines().last().unwrap(), "");
+    shop.init(&options);
+    for host in 1..=3 {
+        shop.start(host);
+    }
+    super::guides::await_output(&shop, "quorate cli shop mget order page", "paid\n\n");
 }

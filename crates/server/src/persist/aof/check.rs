@@ -158,10 +158,14 @@ impl Check<'_> {
             if is_torn {
                 writeln!(self.out, "0x{at:16x}: The write that begins here is unfinished")?;
             } else if found.complaint.is_some() {
-                writeln!(self.out, "0x{at:16x}: The write that begins here is damaged, and may have been acknowledged")?;
+                writeln!(
+                    self.out,
+                    "0x{at:16x}: The write that begins here is damaged, and may have been acknowledged"
+                )?;
             } else {
                 // A cut here would hide from the server that it has lost writes.
-                let remedy = "A server with sync-replication cuts it there at its start, and gets the rest from its peers.";
+                let remedy =
+                    "A server with sync-replication cuts it there at its start, and gets the rest from its peers.";
                 return Ok(Verdict::Invalid(format!(
                     "AOF {name} is not valid: the write at byte {at} has a wrong checksum. {remedy}"
                 )));
