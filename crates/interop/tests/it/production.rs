@@ -27,10 +27,12 @@ mod page;
 mod proxy;
 mod reads;
 mod restarts;
+mod shared_hosts;
 mod slow_disks;
 mod standby;
 mod targets;
 mod verdicts;
+mod way_back;
 mod withdrawal;
 
 use std::collections::BTreeMap;

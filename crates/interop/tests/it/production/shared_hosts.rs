@@ -1,0 +1,209 @@
+//! Two stores and a Redis with Sentinels share three hosts. An operator follows the guide: migrates, monitors, adds a host, and goes back
+//! to Redis, without editing a file. A client counts all the time, and the test prints its pauses.
+
+use std::net::SocketAddr;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use quorate_interop::{Make, Process, Ran, await_that, is_redis_installed, try_ask};
+
+use super::Shop;
+use super::guides::{await_output, commands, shell};
+
+const OLD_PASSWORD: &str = "old-secret";
+
+/// The last acknowledged INCR of the application.
+struct Counter {
+    value: u64,
+    acknowledged_at: Instant,
+}
+
+/// An address for the application, with its password.
+struct Door {
+    address: SocketAddr,
+    password: String,
+}
+
+impl Counter {
+    /// Returns the time since the last acknowledged write, if this one succeeds.
+    fn increment(&mut self, door: &Door) -> Option<Duration> {
+        let replies = try_ask(door.address, &format!("AUTH {}; INCR counter", door.password));
+        let value = replies.strip_prefix("OK; ")?.parse().ok()?;
+        assert!(value > self.value, "an acknowledged write is lost: {value} follows {}", self.value);
+        self.value = value;
+        Some(std::mem::replace(&mut self.acknowledged_at, Instant::now()).elapsed())
+    }
+
+    /// Writes during `work`, and returns the longest pause.
+    fn during(&mut self, door: &Door, work: impl FnOnce() + Send) -> Duration {
+        let mut longest = Duration::ZERO;
+        std::thread::scope(|scope| {
+            let working = scope.spawn(work);
+            await_that("the operator's step ends", || {
+                longest = longest.max(self.increment(door).unwrap_or_default());
+                working.is_finished()
+            });
+        });
+        longest
+    }
+
+    /// Returns the pause.
+    fn move_to(&mut self, door: &Door) -> Duration {
+        let mut pause = None;
+        await_that("the application writes again", || {
+            pause = self.increment(door);
+            pause.is_some()
+        });
+        pause.unwrap()
+    }
+}
+
+fn address(shop: &Shop, host: u8, port: u16) -> SocketAddr {
+    format!("{}.{host}:{port}", shop.network).parse().unwrap()
+}
+
+/// The operator's machine is host 9. Other tests share the real one, so nothing may listen at all addresses.
+fn localized(line: &str) -> String {
+    let line = line.replace("OLD-PASSWORD", OLD_PASSWORD).replace("old-1", "#.1");
+    let line = line.replace("relay:7777", "#.9:7777").replace("relay 7777", "#.9 7777");
+    let line = line.replace("127.0.0.1:", "#.9:").replace("quorate server --port", "quorate server --bind #.9 --port");
+    let listen = if line.contains("link serve") { " --listen #.9:7400" } else { "" };
+    format!("export QUORATE_AUTH={OLD_PASSWORD} QUORATE_FROM_AUTH={OLD_PASSWORD}; {line}{listen}")
+}
+
+#[track_caller]
+fn run(shop: &Shop, line: &str) -> String {
+    Ran::of(&mut shell(shop, &localized(line))).must()
+}
+
+fn start(shop: &Shop, line: &str) -> Process {
+    let (before, command) = line.rsplit_once("quorate ").unwrap();
+    Process::start(shell(shop, &localized(&format!("{before}exec quorate {command}"))).stdout(Stdio::null()))
+}
+
+/// The directories move to their hosts, so the commands can't read the ports there.
+fn start_hosts(shop: &Shop, name: &str, hosts: &[u8]) -> Vec<Process> {
+    let line = |host| format!("mv {name}/#.{host} {name}{host}; quorate server {name}{host}/quorate.conf");
+    hosts.iter().map(|host| start(shop, &line(host))).collect()
+}
+
+/// Writes the config files of the old deployment on a host.
+fn prepare_redis(shop: &Shop, host: u8) {
+    let primary = if host > 1 { "replicaof #.1 6379" } else { "" };
+    let server = format!(
+        "bind #.{host}\nreplica-announce-ip #.{host}\ndbfilename {host}.rdb\nrepl-diskless-sync-delay 0\n\
+         requirepass {OLD_PASSWORD}\nmasterauth {OLD_PASSWORD}\n{primary}\n"
+    );
+    let sentinel = format!(
+        "bind #.{host}\nsentinel announce-ip #.{host}\nsentinel monitor m #.1 6379 2\nsentinel auth-pass m {OLD_PASSWORD}\n"
+    );
+    for (name, text) in [("redis", server), ("sentinel", sentinel)] {
+        std::fs::write(shop.path(&format!("{name}{host}.conf")), text.replace('#', &shop.network)).unwrap();
+    }
+}
+
+fn start_redis(shop: &Shop, arguments: &str) -> Process {
+    let line = format!("exec {} {arguments}", Make::Redis88.program().unwrap().display());
+    Process::start(shell(shop, &line).stdout(Stdio::null()))
+}
+
+fn start_sentinels(shop: &Shop) -> [Process; 3] {
+    [1, 2, 3].map(|host| start_redis(shop, &format!("sentinel{host}.conf --sentinel")))
+}
+
+fn migrate(shop: &Shop, counter: &mut Counter, redis: &Door) {
+    // The guide says to name a Sentinel.
+    let steps = |heading: &str| {
+        Vec::from_iter(commands(&format!("migrate#{heading}")).iter().map(|line| line.replace(":6379", ":26379")))
+    };
+    let [serve, verify] = &steps("Copy and follow")[..] else { panic!("the guide has changed") };
+    run(shop, &steps("Check first").join("; "));
+    let mut link = start(shop, serve);
+    counter.during(redis, || {
+        await_output(shop, "quorate link status link", "");
+        assert!(run(shop, verify).contains("No differences"));
+    });
+    for line in steps("Switch over") {
+        run(shop, &line);
+    }
+    assert_eq!(link.await_end(), Some(0));
+}
+
+fn go_back(shop: &Shop, counter: &mut Counter, proxy: &Door) {
+    let steps = commands("migrate#Go back to Redis");
+    let [relay, link, password, follow, rest @ ..] = &steps[..] else { panic!("the guide has changed") };
+    let _relay = start(shop, relay);
+    await_output(shop, &localized("quorate cli relay:7777 ping"), "PONG");
+    let _link = start(shop, link);
+    counter.during(proxy, || {
+        await_output(shop, "quorate link status back", "");
+        run(shop, password);
+        run(shop, follow);
+        await_output(shop, &localized("quorate status relay:7777 | grep -F old-1:6379"), " 0 B behind");
+    });
+    // Nobody stops the application.
+    counter.during(proxy, || {
+        for line in rest {
+            run(shop, line);
+        }
+    });
+}
+
+#[test]
+fn two_stores_share_their_hosts_with_redis_and_one_takes_its_data_and_gives_them_back() {
+    if !is_redis_installed() || Make::Redis88.program().is_none() {
+        return;
+    }
+    let shop = &Shop::new(142);
+    let _old = [1, 2, 3].map(|host| {
+        prepare_redis(shop, host);
+        start_redis(shop, &format!("redis{host}.conf"))
+    });
+    let sentinels = start_sentinels(shop);
+    let options = "--hosts #.1=a,#.2=b,#.3=c --metrics :: --set 'memory-limit 1gb' --set network-threads=1";
+    let steps = run(shop, &format!("quorate init shop {options} --port 6479"));
+    run(shop, &format!("quorate init pages {options} --port 6579 --profile cache --no-tls"));
+    let mut hosts = start_hosts(shop, "shop", &[1, 2, 3]);
+    hosts.extend(start_hosts(shop, "pages", &[1, 2, 3]));
+    for name in ["shop", "pages"] {
+        await_output(shop, &format!("quorate status {name}"), "sync set of 3");
+    }
+    await_output(shop, "quorate cli pages set page 1", "OK");
+    run(shop, "quorate password shop && quorate password shop --end-old");
+    let _proxy = start(shop, steps.lines().find(|line| line.starts_with("  quorate proxy ")).unwrap());
+    let proxy = Door { address: address(shop, 9, 7100), password: shop.password() };
+    let redis = Door { address: address(shop, 1, 6379), password: OLD_PASSWORD.to_owned() };
+    let mut counter = Counter { value: 0, acknowledged_at: Instant::now() };
+    counter.move_to(&redis);
+    await_output(shop, &localized("quorate status old-1:26379"), "");
+
+    migrate(shop, &mut counter, &redis);
+    println!("the migration pauses writes for {:.2?}", counter.move_to(&proxy));
+
+    let pause = counter.during(&proxy, || {
+        run(shop, "quorate init shop --add #.4=a");
+        hosts.extend(start_hosts(shop, "shop", &[4]));
+        await_output(shop, "quorate status shop", "4 nodes");
+    });
+    println!("a further host pauses writes for {pause:.2?}");
+    let settings = run(shop, "quorate cli --login shop #.4:6480 config get availability-zone network-threads");
+    assert!(settings.contains("availability-zone\na\n") && settings.contains("network-threads\n1\n"), "{settings}");
+    for (host, port) in [(1, 9221), (4, 9221), (1, 9321)] {
+        assert!(metrics(address(shop, host, port)).contains("redis_up 1"));
+    }
+
+    drop(sentinels);
+    go_back(shop, &mut counter, &proxy);
+    let _sentinels = start_sentinels(shop);
+    println!("the way back pauses writes for {:.2?}", counter.move_to(&redis));
+    await_output(shop, &localized("quorate status old-1:26379"), "");
+    await_output(shop, &localized("quorate cli #.3:6379 get counter"), &format!("{}\n", counter.value));
+    assert_eq!(run(shop, "quorate cli pages dbsize"), "1\n");
+}
+
+fn metrics(address: SocketAddr) -> String {
+    use std::io::Write as _;
+    let mut socket = std::net::TcpStream::connect(address).unwrap();
+    socket.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
+    std::io::read_to_string(socket).unwrap()
+}
