@@ -84,10 +84,10 @@ pub(crate) struct Options {
     #[arg(long, value_name = "HOST", value_parser = parse_hosts, conflicts_with_all = ["add", "remove", "renew"])]
     alias: Vec<List<Host>>,
     /// The client port (default: 6379). All other ports move by the same amount.
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(ports::CLIENT_MAX)), conflicts_with_all = ["add", "remove", "renew"])]
+    #[arg(long, value_parser = port_up_to(ports::CLIENT_MAX), conflicts_with_all = ["add", "remove", "renew"])]
     port: Option<u16>,
     /// The data port (default: the client port plus 1). The cluster bus is 10000 above it.
-    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=i64::from(ports::DATA_MAX)), conflicts_with_all = ["add", "remove", "renew"])]
+    #[arg(long, value_name = "PORT", value_parser = port_up_to(ports::DATA_MAX), conflicts_with_all = ["add", "remove", "renew"])]
     data_port: Option<u16>,
     /// Serve metrics at this IP address, port, or both. :: is all addresses (default: 127.0.0.1:9121).
     #[arg(long, value_name = "ADDRESS", value_parser = Metrics::parse, conflicts_with_all = ["add", "remove", "renew"])]
@@ -129,6 +129,10 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
     };
     print!("{text}");
     Ok(0)
+}
+
+fn port_up_to(max: u16) -> clap::builder::RangedI64ValueParser<u16> {
+    clap::value_parser!(u16).range(1..=i64::from(max))
 }
 
 fn parse_hosts(text: &str) -> Result<List<Host>, String> {

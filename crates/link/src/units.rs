@@ -39,7 +39,7 @@ pub(crate) fn time(text: &str) -> Result<UnixMs, String> {
 pub(crate) fn address(text: &str) -> Result<Address, String> {
     let address = Address::parse(text).filter(|address| !address.host.contains(['/', '@']));
     address.ok_or_else(|| {
-        "expected HOST:PORT, such as west:7400, a directory with a link of quorate init --standby-of, or the --dir of a migration".to_owned()
+        "expected HOST:PORT, such as west:7400, or the directory of a link, from quorate init --standby-of or a migration".to_owned()
     })
 }
 

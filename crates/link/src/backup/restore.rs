@@ -41,14 +41,7 @@ pub(super) fn run(options: &Restore) -> Result<()> {
     let wish = Wish { at: options.at, is_before_flush: options.before_flush };
     let ids = Vec::from_iter(journals.iter().map(|journal| journal.id));
     let chosen_end = match wish.start(&ids, &positions, &resumption::recall(&target)) {
-        Start::Refuse if target.primaries().iter().any(|primary| primary.is_closed_by_link()) => {
-            bail!(
-                "the target is a standby or a fenced site. Restore at the site that takes the writes, or into a new deployment"
-            )
-        }
-        Start::Refuse => bail!(
-            "the target was a standby, or has a part of another backup. To reuse it, send JOURNAL RELEASE and FLUSHALL to each primary"
-        ),
+        Start::Refuse => bail!(refusal(&target)),
         Start::Open { journal } => {
             println!("An earlier restore had all data already.");
             return if options.dry_run { Ok(()) } else { open(&target, &mut player, journal) };
@@ -98,6 +91,14 @@ pub(super) fn run(options: &Restore) -> Result<()> {
     let _ = archive.delete(&pin);
     println!("Restored the state of {time}, with its functions and users. The password of `default` is unchanged.");
     open(&target, &mut player, journal.id)
+}
+
+fn refusal(target: &Deployment) -> &'static str {
+    if target.primaries().iter().any(|primary| primary.is_closed_by_link()) {
+        "the target is a standby or a fenced site. Restore at the site that takes the writes, or into a new deployment"
+    } else {
+        "the target was a standby, or has a part of another backup. To reuse it, send JOURNAL RELEASE and FLUSHALL to each primary"
+    }
 }
 
 /// A running backup records the advised FLUSHALL too, so the next run must name its instant.

@@ -15,6 +15,7 @@ use quorate_topology::Address;
 use serde_json::Value;
 
 use super::channel::Security;
+use crate::process::log;
 
 const SETTINGS_FILE: &str = "link.json";
 const SECRET_FILE: &str = "own-secret";
@@ -37,7 +38,7 @@ pub(super) fn own_secret(directory: &Path) -> Result<Option<PathBuf>> {
 }
 
 /// Tells the commands on this machine where the link of `directory` listens.
-pub(super) fn store_address(directory: &Path, listen: &Address) -> Result<()> {
+pub(super) fn publish_address(directory: &Path, listen: &Address) -> Result<()> {
     let host = match listen.host.parse() {
         Ok(IpAddr::V4(ip)) if ip.is_unspecified() => "127.0.0.1",
         Ok(IpAddr::V6(ip)) if ip.is_unspecified() => "::1",
@@ -45,7 +46,12 @@ pub(super) fn store_address(directory: &Path, listen: &Address) -> Result<()> {
     };
     let path = directory.join(ADDRESS_FILE);
     let address = Address { host: host.to_owned(), port: listen.port };
-    fs::write(&path, format!("{address}\n")).with_context(|| format!("can't write {}", path.display()))
+    fs::write(&path, format!("{address}\n")).with_context(|| format!("can't write {}", path.display()))?;
+    log(format_args!(
+        "The other commands of quorate link take the directory {}",
+        std::path::absolute(directory)?.display()
+    ));
+    Ok(())
 }
 
 /// Like [`expand`], for the `--dir` of a migration.

@@ -18,7 +18,7 @@ use quorate_tls::{Contexts, Encryption};
 use quorate_topology::part;
 
 use super::channel::Security;
-use super::directory::{own_secret, store_address};
+use super::directory::{own_secret, publish_address};
 use super::disk::Disk;
 use super::message::{Progress, Servers};
 use super::registry::{Memo, Registry};
@@ -60,7 +60,7 @@ pub(super) fn run(mut options: Serve) -> Result<()> {
     let listener = TcpListener::bind((&*listen.host, listen.port))
         .with_context(|| format!("can't listen at {listen}; see --listen"))?;
     if saved.is_migration {
-        store_address(&directory, listen)?;
+        publish_address(&directory, listen)?;
     }
     let mut local = watch_local(&options, &saved.link_name)?;
     let foreign = watch_foreign(&options, &saved.link_name)?;
@@ -76,12 +76,6 @@ pub(super) fn run(mut options: Serve) -> Result<()> {
         }
     }
     log(format_args!("Listening at {listen} as the {}, in term {}", saved.site.role.name(), saved.site.term));
-    if saved.is_migration {
-        log(format_args!(
-            "The other commands of quorate link take the directory {}",
-            std::path::absolute(&directory)?.display()
-        ));
-    }
     let spool = Spool::open(&directory, saved.journal_id(), options.max_journal)?;
     let state = State {
         charge: Charge::Wanted,
@@ -106,17 +100,21 @@ pub(super) fn run(mut options: Serve) -> Result<()> {
         state: Mutex::new(state),
         changed: Condvar::new(),
     });
+    run_threads(&link, saved, listener, &stop)
+}
+
+fn run_threads(link: &Arc<Link>, saved: Saved, listener: TcpListener, stop: &AtomicBool) -> Result<()> {
     let (requests, receiver) = crossbeam_channel::unbounded();
-    let listening = Arc::clone(&link);
-    let sending = Arc::clone(&link);
-    let worker = Worker::new(Arc::clone(&link), saved);
+    let listening = Arc::clone(link);
+    let sending = Arc::clone(link);
+    let worker = Worker::new(Arc::clone(link), saved);
     let (end, outcome) = crossbeam_channel::bounded(1);
     let worker = spawn(move || _ = end.send(worker.run(&receiver)));
     spawn(move || accept(&listening, &listener, &requests));
     spawn(move || peer::keep_sending(&sending));
-    let checking = Arc::clone(&link);
+    let checking = Arc::clone(link);
     spawn(move || readiness::keep_checking(&checking));
-    keep_reporting(&link, &stop, &worker);
+    keep_reporting(link, stop, &worker);
     outcome.try_recv().unwrap_or(Ok(()))
 }
 
