@@ -5,7 +5,7 @@ use std::io::Read as _;
 
 use quorate_gateway::{
     AclUser, Batch, BatchOutcome, ClientLogin, End, Finding, Grant, Inbox, Message, Outbox, Profile, Proxied,
-    StatusQuery, Stop, Tag, Topic, Tracking,
+    StatusQuery, Stop, Tag, Topic, TrackingOptions,
 };
 use quorate_interop::{Talk, Wire, await_that};
 
@@ -130,7 +130,7 @@ fn batch(requests: &'static str) -> Batch<'static> {
 fn require_rights(link: &mut Link) {
     let reader = profile(Some(("reader", "word")));
     let boastful = Profile { user: Some(AclUser { name: b"default", rules: b"+@all ~*" }), ..profile(None) };
-    let tracker = Profile { tracking: Some(Tracking { noloop: false, prefixes: vec![b""] }), ..reader.clone() };
+    let tracker = Profile { tracking: Some(TrackingOptions { noloop: false, prefixes: vec![b""] }), ..reader.clone() };
     let get = batch("GET open:a\r\n");
     let evalsha = batch("EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0\r\n");
     for (profile, batch, expected) in [
