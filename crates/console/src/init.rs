@@ -225,9 +225,10 @@ fn create(options: &Options) -> Result<String> {
 
 fn create_from_copies(options: &Options, plan: &Plan, certificates: &Certificates) -> Result<String> {
     let sources = copies::choose(&options.sources(), plan.seeds.len())?;
-    let databases = directives::load(&plan.profile, &plan.directives)?.cluster.databases;
+    let config = directives::load(&plan.profile, &plan.directives)?;
+    copies::require_usual_files(&config)?;
     let site = write_site(options, plan, certificates)?;
-    copies::write(site.path(), &plan.seeds, &sources, databases)?;
+    copies::write(site.path(), &plan.seeds, &sources, config.cluster.databases)?;
     site.finish()?;
     Ok(copies::summary(&plan.seeds, &sources) + &first_steps(&options.directory, plan))
 }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use quorate_cluster::{DataOrigin, NodeFlags, NodesConf};
+use quorate_config::{Config, directives};
 use quorate_formats::aof::Manifest;
 use quorate_stdx::{Merit, Order, Slots, best_copy, file};
 
@@ -86,6 +87,20 @@ fn best_of_first_shard(sources: &[Source]) -> Option<usize> {
         offset: sources[index].end.offset().redis_rank(),
     };
     best_copy(&copies, is_ahead, merit)
+}
+
+/// With other directives, the servers would not find the files of [`write`], and would start empty.
+pub(super) fn require_usual_files(config: &Config) -> Result<()> {
+    for (name, usual) in [
+        ("appendonly", "yes"),
+        ("appenddirname", "appendonlydir"),
+        ("appendfilename", "appendonly.aof"),
+        ("cluster-config-file", "nodes.conf"),
+    ] {
+        let spec = directives::find(name.as_bytes()).expect("it is a directive");
+        ensure!(spec.get(config) == usual.as_bytes(), "--from needs '{name} {usual}'; leave that --set out");
+    }
+    Ok(())
 }
 
 /// Adds the data and a nodes.conf to the hosts' directories in `site`. The nodes find each other's addresses through their seeds.

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::{Result, bail};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::certificates::Authority;
 use super::directory::{Access, NewDirectory, read, replace};
@@ -47,7 +47,7 @@ pub(super) fn create(options: &Options, source_directory: &Path) -> Result<Strin
     let mut text = first_steps(&options.directory, &standby);
     text += "\nCopy the directory of each link to the first host of its site, and start it there:\n\n";
     if has_link {
-        begin_as_source(source_directory)?;
+        begin_as_source(source_directory, &standby)?;
         text += &format!(
             "  quorate link serve {} --peer {}\n",
             shell_path(&source_link),
@@ -62,9 +62,9 @@ pub(super) fn create(options: &Options, source_directory: &Path) -> Result<Strin
 }
 
 /// The site may have begun as a standby. If that link has ended, its servers no longer know their role.
-fn begin_as_source(site: &Path) -> Result<()> {
-    let settings = upkeep::link_settings(site)?;
-    let Some(mut settings) = settings.filter(|settings| settings["first_role"] == "standby") else { return Ok(()) };
+fn begin_as_source(site: &Path, standby: &Plan) -> Result<()> {
+    let Some(mut settings) = upkeep::link_settings(site)?.filter(Value::is_object) else { return Ok(()) };
+    settings["peer"] = json!(link_address(standby));
     settings["first_role"] = json!("source");
     replace(&site.join(LINK).join(LINK_SETTINGS), &format!("{settings:#}\n"), Access::All)
 }

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use quorate_interop::{Process, Ran, await_that, binary, free_port, http};
+use quorate_interop::{Process, Ran, await_that, binary, free_port, http, is_redis_installed};
 
 use super::guides::{await_output, shell};
 use super::{Shop, is_healthy, three_hosts};
@@ -48,6 +48,7 @@ fn a_former_standby_that_gets_a_standby_begins_as_the_source() {
     shop.run(binary(), "init west --hosts #.4 #.5 #.6 --standby-of east").must();
     shop.run(binary(), "init north --hosts #.7 #.8 #.9 --standby-of west").must();
     assert!(read(&shop, "west/link/link.json").contains(r#""first_role": "source""#));
+    assert!(read(&shop, "west/link/link.json").contains(&format!(r#""peer": "{}.7:7400""#, shop.network)));
 }
 
 #[test]
@@ -146,6 +147,9 @@ fn ports_zones_and_directives_reach_each_later_host_and_mistakes_are_named() {
 
 #[test]
 fn the_advice_of_the_dashboard_works_in_another_directory() {
+    if !is_redis_installed() {
+        return;
+    }
     let mut shop = three_hosts(146);
     let port = free_port();
     let _dashboard =
@@ -162,4 +166,34 @@ fn the_advice_of_the_dashboard_works_in_another_directory() {
     let advice = advice.unwrap();
     let arguments = &advice[..advice.find(":6380").expect(&advice) + ":6380".len()];
     await_output(&shop, &format!("cd / && quorate cluster recover {arguments} --dry-run"), "");
+}
+
+#[test]
+fn no_version_of_the_config_file_ends_or_revives_a_password() {
+    if !is_redis_installed() {
+        return;
+    }
+    let mut shop = Shop::new(147);
+    shop.init("--hosts #.1 #.2 #.3");
+    let original = read(&shop, "shop/#.1/quorate.conf");
+    let old = shop.password();
+    for host in 1..=3 {
+        start_copy(&mut shop, host);
+    }
+    let accepts_old_with = |shop: &mut Shop, config: &str| {
+        shop.servers[&1].signal("-TERM");
+        shop.servers.get_mut(&1).unwrap().await_end();
+        std::fs::write(shop.path("host1/quorate.conf"), config).unwrap();
+        shop.start(1);
+        shop.roles();
+        shop.ask(1, 6380, &format!("auth {old}")) == "OK"
+    };
+    shop.roles();
+    shop.run(binary(), "password shop").must();
+    await_that("the host has saved it", || shop.path("host1/shared-settings.conf").exists());
+    let newest = read(&shop, "shop/#.1/quorate.conf");
+    assert!(accepts_old_with(&mut shop, &newest));
+    shop.run(binary(), "password shop --end-old").must();
+    assert_eq!(shop.ask(1, 6379, "config rewrite"), "OK");
+    assert!(!accepts_old_with(&mut shop, &original));
 }

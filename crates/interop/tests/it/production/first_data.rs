@@ -15,6 +15,7 @@ fn a_snapshot_of_redis_becomes_a_store_whose_password_file_may_end_in_blanks() {
     fs::write(shop.path("dump.rdb"), &snapshot[..snapshot.len() - 12]).unwrap();
     shop.run(binary(), "init shop --hosts a b c --from dump.rdb").require_refusal("no snapshot that Quorate can load");
     fs::write(shop.path("dump.rdb"), snapshot).unwrap();
+    shop.run(binary(), "init shop --hosts a b c --from dump.rdb --set appendonly=no").require_refusal("appendonly yes");
     shop.init("--hosts #.1 #.2 #.3 --from dump.rdb");
     for host in 1..=3 {
         shop.start(host);
