@@ -138,6 +138,16 @@ fn announce(archive: &Archive, journals: &[Journal], plan: &Plan, options: &Rest
     let mut has_earlier_flush = false;
     if options.before_flush && options.at.is_none() {
         has_earlier_flush = warn_of_earlier_flush(archive, journals, plan)?;
+        if let Some(flush) = plan.flushed_at
+            && let Some(end) = journals.iter().map(Journal::end_time).max()
+        {
+            // The backup may have stopped before the flush that the operator means.
+            println!(
+                "The last flush in the backup is at {}, and the backup ends at {}. To undo a later one, leave --before-flush out.",
+                shown_time(flush),
+                shown_time(end)
+            );
+        }
         // A later flush may have been in an object that is lost.
         let later = journals.iter().filter(|journal| journal.end_time() >= plan.header.time);
         for gap in later.flat_map(Journal::gaps) {

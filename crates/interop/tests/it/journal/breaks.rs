@@ -197,7 +197,8 @@ fn a_restore_names_the_instant_before_a_flush_that_the_backup_may_have_missed() 
     assert_eq!(source.ask("SET a old; FLUSHALL; SET a new"), "OK; OK; OK");
     backup.stop();
     let dry_run = "backup restore archive --before-flush --dry-run";
-    assert!(!tools.must(dry_run).contains("Warning"));
+    let said = tools.must(dry_run);
+    assert!(!said.contains("Warning") && said.contains("To undo a later one, leave --before-flush out"), "{said}");
     let offset = source.figure("master_repl_offset");
     await_that("the backlog has moved on", || {
         source.order(&format!("SET filler {}", "x".repeat(60_000)));
