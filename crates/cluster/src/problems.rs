@@ -26,6 +26,7 @@ impl Cluster {
         let separation = self.second_founding_problem().or_else(|| self.majority_problem());
         let problems = [self.founding_problem(), self.membership_problem(), self.restart_problem(), separation];
         let mut found = Problems { problems: problems.into_iter().flatten().collect(), warnings: Vec::new() };
+        found.problems.extend(self.name_problem());
         found.warnings.extend(self.idleness());
         self.add_refusals(&mut found);
         self.add_balance_problems(&mut found);

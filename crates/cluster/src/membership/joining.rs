@@ -193,6 +193,24 @@ impl Cluster {
         Some(text)
     }
 
+    /// Whether this node's name in `cluster-join` leads only to another node, as a sentence without its subject.
+    pub(crate) fn name_problem(&self) -> Option<String> {
+        let me = self.myself();
+        let is_my_word = |seed: &&Seed| {
+            let has_my_name = seed.name.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(&me.hostname));
+            has_my_name && seed.address.bus_port == me.address.bus_port
+        };
+        let seeds = self.joining.seeds.iter().filter(is_my_word);
+        let bearers = BTreeSet::from_iter(seeds.filter_map(|seed| self.node_at(&seed.address)));
+        let other = bearers.first().filter(|_| !bearers.contains(&self.me))?;
+        Some(format!(
+            "has the name {name}, which leads to {}, so clients that use names miss this host. If it runs with the directory of \
+             {name}, copy the files of its own directory over those, and restart it. Otherwise correct the address of {name}",
+            self.name_of(*other),
+            name = me.hostname
+        ))
+    }
+
     pub(crate) fn is_seed(&self, address: &Address) -> bool {
         self.joining.seeds.iter().any(|seed| seed.address.ip == address.ip && seed.address.bus_port == address.bus_port)
     }

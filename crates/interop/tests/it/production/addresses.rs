@@ -1,4 +1,4 @@
-//! Hosts whose names have several addresses.
+//! Hosts whose names have several addresses, or lead to another host.
 
 use std::fs::{self, File};
 use std::process::Command;
@@ -11,7 +11,9 @@ use super::Shop;
 /// The server listens at two of its three addresses.
 fn start(shop: &mut Shop, host: u8) {
     let home = shop.path(&format!("host{host}"));
-    fs::rename(shop.path(&format!("shop/db{host}")), &home).unwrap();
+    if !home.exists() {
+        fs::rename(shop.path(&format!("shop/db{host}")), &home).unwrap();
+    }
     let script = format!(
         "mount --bind ../hosts /etc/hosts; exec \"$0\" server quorate.conf --network-threads 1 \
          --bind #.{host} #.1{host} --bind-source-addr #.{host} --metrics-bind #.{host}"
@@ -40,4 +42,32 @@ fn a_host_counts_once_whether_its_further_addresses_answer_or_not() {
     assert!(known.contains(&format!("{}.{primary}:6380", shop.network)), "the leader has a wrong address: {known}");
     shop.kill(primary);
     await_that("another host takes a write", || shop.ask(primary % 3 + 1, 6379, "set key 1") == "OK");
+}
+
+#[test]
+fn hosts_with_the_directories_of_others_are_named_until_they_get_their_own_files() {
+    if !are_possible() {
+        return;
+    }
+    let mut shop = Shop::new(38);
+    shop.init("--hosts db1 db2 db3");
+    fs::write(shop.path("hosts"), "#.1 db1\n#.2 db2\n#.3 db3\n".replace('#', &shop.network)).unwrap();
+    for (host, directory) in [(1, "db1"), (2, "db1"), (3, "db2")] {
+        shop.run("cp", &format!("-a shop/{directory} host{host}")).must();
+        start(&mut shop, host);
+    }
+    let status = |shop: &Shop| shop.run(binary(), "status --tls --cacert shop/ca.crt #.1:6380");
+    await_that("status names both hosts", || {
+        let said = status(&shop).out;
+        let are_named = said.contains("has the name db1") && said.contains("has the name db2");
+        are_named
+            && said.contains("sync set of 3")
+            && said.ends_with("2 problems. Not every host serves applications\n")
+    });
+    for host in [2, 3] {
+        shop.run("cp", &format!("-a shop/db{host}/. host{host}")).must();
+        shop.kill(host);
+        start(&mut shop, host);
+    }
+    shop.await_health("3 nodes");
 }
