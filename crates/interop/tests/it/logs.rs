@@ -26,6 +26,7 @@ fn every_line_is_an_object_whatever_is_logged() {
     await_that("the server reports that it is ready", || {
         messages(&server).iter().any(|message| message == "Ready to accept connections tcp")
     });
+    assert_eq!(messages(&server)[0], format!("Quorate {} is starting as a server", env!("CARGO_PKG_VERSION")));
     let watch = format!("log-format json\nsentinel monitor m 127.0.0.1 {} 1", server.port());
     let sentinel = Server::sentinel(Make::Ours, &watch);
     await_that("the Sentinel logs its primary", || {

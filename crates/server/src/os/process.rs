@@ -30,7 +30,12 @@ pub fn plain(error: &io::Error) -> String {
     text.split(" (os error").next().unwrap_or_default().to_owned()
 }
 
-/// Logs the start of the process, in the lines that scripts expect.
+/// Logs the first line of a process. `part` is `server`, `Sentinel` or `proxy`.
+pub fn name_program(part: &str) {
+    log::warning(&format!("Quorate {} is starting as a {part}", crate::VERSION));
+}
+
+/// Logs the start of the process, in the lines that scripts for Redis expect.
 pub fn greet() {
     log::warning("oO0OoO0OoO0Oo Redis is starting oO0OoO0OoO0Oo");
     log::warning(&format!(

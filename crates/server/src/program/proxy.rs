@@ -60,6 +60,7 @@ fn serve(settings: Settings, mut config: Config) -> anyhow::Result<()> {
     let network_threads = 1;
     let seed = rand::random();
     log::set_role(b'P');
+    process::name_program("proxy");
     Supervisor::find(config.general.supervised);
     descriptors::fit_clients(&mut config, Process::Server { network_threads });
     let proxy = shared_part(&settings, &config);

@@ -115,6 +115,7 @@ fn rename_commands(renames: &[Rename]) -> Result<(), ParseError> {
 
 fn serve(options: &Options, mut config: Config, besides: Besides) -> anyhow::Result<()> {
     log::set_role(b'C');
+    process::name_program("server");
     process::greet();
     let names_a_file = options.file.is_some() || options.from_stdin || !options.lines.is_empty();
     log::warning(if names_a_file {

@@ -64,6 +64,7 @@ fn configuration(options: &Options) -> Result<(Loaded, Saved), ParseError> {
 fn serve(options: &Options, loaded: Loaded, saved: Saved) -> anyhow::Result<()> {
     let mut config = loaded.config;
     log::set_role(b'X');
+    process::name_program("Sentinel");
     process::greet();
     log::warning("Configuration loaded");
     crate::program::start::clean_texts(options, &config);
