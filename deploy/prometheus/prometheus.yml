@@ -1,4 +1,4 @@
-# Scrapes servers and Sentinels that have the directive `metrics-port 9121`.
+# Scrapes servers and Sentinels that have the directive `metrics-port 9121`. Add each proxy with the address of its `--metrics`.
 global:
   scrape_interval: 10s
 rule_files: [alerts.yml]

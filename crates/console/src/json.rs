@@ -1,8 +1,8 @@
 //! A topology as JSON, for `quorate status --json` and the page. Fields may be added, but never removed.
 
 use quorate_topology::{
-    Address, Cluster, Facts, Group, Health, HealthVerdict, Journal, Make, Node, Part, Problem, Proxy, ReadOnly, Role,
-    State, Topology, Watched, Work,
+    Address, Cluster, Facts, Group, Health, Journal, Make, Node, Part, Problem, Proxy, ReadOnly, Role, State, Topology,
+    Watched, Work,
 };
 use serde_json::{Value, json};
 
@@ -11,11 +11,11 @@ pub(crate) fn topology(topology: &Topology, health: &Health) -> Value {
     let warning =
         |warning: &Problem| json!({ "node": warning.node.as_ref().map(Address::to_string), "text": warning.text });
     json!({
-        "verdict": verdict(health.verdict),
+        "verdict": health.verdict.word(),
         "experience": topology.experience(health),
         "warnings": health.warnings.iter().map(warning).collect::<Vec<_>>(),
         "problems": health.problems.iter().map(|problem| json!({
-            "verdict": verdict(problem.verdict),
+            "verdict": problem.verdict.word(),
             "node": problem.node.as_ref().map(Address::to_string),
             "text": problem.text,
         })).collect::<Vec<_>>(),
@@ -49,15 +49,6 @@ fn journal(journal: &Journal) -> Value {
         "stalled": journal.is_stalled(),
         "summary": journal.summary(),
     })
-}
-
-pub(crate) fn verdict(verdict: HealthVerdict) -> &'static str {
-    match verdict {
-        HealthVerdict::Healthy => "healthy",
-        HealthVerdict::Degraded => "degraded",
-        HealthVerdict::Down => "down",
-        HealthVerdict::Unreachable => "unreachable",
-    }
 }
 
 pub(crate) fn make(make: Make) -> &'static str {

@@ -59,7 +59,7 @@ pub(crate) fn report(topology: &Topology, health: &Health) -> String {
             plain(&topology.with_names(&problem.text)),
         ]
     };
-    let judged = |problem: &Problem| [vec![json::verdict(problem.verdict).to_owned()], row(problem)].concat();
+    let judged = |problem: &Problem| [vec![problem.verdict.word().to_owned()], row(problem)].concat();
     add(&mut text, "problems", health.problems.iter().map(judged).collect());
     add(&mut text, "warnings", health.warnings.iter().map(row).collect());
     if topology.is_on_one_host() {
@@ -104,8 +104,8 @@ pub(crate) fn conclusion(topology: &Topology, health: &Health) -> String {
         (HealthVerdict::Healthy, _) if !health.warnings.is_empty() => format!("healthy: {nodes}, with warnings"),
         (HealthVerdict::Healthy, _) if experience.is_some() => format!("healthy: {nodes}"),
         (HealthVerdict::Healthy, _) => format!("healthy: {nodes}, nothing is wrong"),
-        (verdict, 1) => format!("{}: {nodes}, one problem", json::verdict(verdict)),
-        (verdict, count) => format!("{}: {nodes}, {count} problems", json::verdict(verdict)),
+        (verdict, 1) => format!("{}: {nodes}, one problem", verdict.word()),
+        (verdict, count) => format!("{}: {nodes}, {count} problems", verdict.word()),
     };
     match experience {
         Some(experience) => format!("{verdict}. {experience}"),

@@ -78,12 +78,7 @@ pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
             println!("{}", text::plain("The report is incomplete: nodes are too slow (see --timeout) or too many."));
         }
     }
-    Ok(match health.verdict {
-        HealthVerdict::Healthy => 0,
-        HealthVerdict::Degraded => 1,
-        HealthVerdict::Down => 2,
-        HealthVerdict::Unreachable => UNKNOWN,
-    })
+    Ok(health.verdict.exit_status())
 }
 
 /// The hosts of a deployment's directory that neither answer nor are members. The cluster does not miss them, so these are warnings.

@@ -6,25 +6,25 @@ use serde_json::{Value, json};
 
 use crate::{Ran, repository};
 
+const RULES: &str = "deploy/prometheus/alerts.yml";
 /// How long the metrics keep their values, in minutes. No rule waits longer before it fires.
 const MINUTES: usize = 15;
+/// A page is due within a minute. A scrape, its time limit and the evaluations take up to half of that.
+const PAGE_WITHIN: &str = "30s";
+const CRITICAL: &str = r#"group(ALERTS{alertstate="firing", severity="critical"})"#;
 
-/// Checks that exactly the alerts in `names` fire, and with `wakes` that one of them is critical. `scrapes` has the address of each
-/// target, with its page of metrics if it has answered.
+/// The address of a target, with its page of metrics if it has answered.
+pub type Scrape = (String, Option<String>);
+
+/// Checks that exactly the alerts in `names` fire, and with `wakes` that a critical one does so in time.
 ///
 /// # Errors
 /// promtool's report, if other alerts fire.
 ///
 /// # Panics
 /// If promtool is not installed.
-pub fn check(scrapes: &[(String, Option<String>)], names: &[&str], wakes: bool) -> Result<(), String> {
-    let mut input = Vec::new();
-    for (instance, page) in scrapes {
-        let up = format!("up {}", u8::from(page.is_some()));
-        let lines = page.iter().flat_map(|page| page.lines()).filter(|line| !line.starts_with('#'));
-        input.extend(lines.chain([up.as_str()]).filter_map(|line| with_target(line, instance)));
-    }
-    check_series(&input, names, wakes)
+pub fn check(scrapes: &[Scrape], names: &[&str], wakes: bool) -> Result<(), String> {
+    check_series(&series(scrapes), names, wakes)
 }
 
 /// Like [`check`], for series that have all their labels. Each line is a series and its constant value.
@@ -35,20 +35,59 @@ pub fn check(scrapes: &[(String, Option<String>)], names: &[&str], wakes: bool) 
 /// # Panics
 /// If promtool is not installed.
 pub fn check_series(lines: &[String], names: &[&str], wakes: bool) -> Result<(), String> {
+    let firing = Vec::from_iter(names.iter().map(|name| format!("{{alertname={name:?}}}")));
+    let mut expected = vec![at_end(r#"group by (alertname) (ALERTS{alertstate="firing"})"#, &firing)];
+    if wakes {
+        expected.push(page_in_time());
+    }
+    evaluate(lines, &expected)
+}
+
+/// Checks the alerts against the verdict of `quorate status`: a deployment that is down pages in time, and a healthy one never.
+///
+/// # Errors
+/// promtool's report, if they disagree.
+///
+/// # Panics
+/// If promtool is not installed.
+pub fn check_verdict(scrapes: &[Scrape], verdict: &str) -> Result<(), String> {
+    match verdict {
+        "down" => evaluate(&series(scrapes), &[page_in_time()]),
+        "healthy" => evaluate(&series(scrapes), &[at_end(CRITICAL, &[])]),
+        _ => Ok(()),
+    }
+}
+
+fn page_in_time() -> Value {
+    json!({ "expr": CRITICAL, "eval_time": PAGE_WITHIN, "exp_samples": [{ "labels": "{}", "value": 1 }] })
+}
+
+fn at_end(expression: &str, labels: &[String]) -> Value {
+    let samples = Vec::from_iter(labels.iter().map(|labels| json!({ "labels": labels, "value": 1 })));
+    json!({ "expr": expression, "eval_time": format!("{MINUTES}m"), "exp_samples": samples })
+}
+
+/// The samples of the metrics that the rules name. The others would only cost time.
+fn series(scrapes: &[Scrape]) -> Vec<String> {
+    let rules = std::fs::read_to_string(repository(RULES)).expect("the rules are there");
+    let is_used =
+        |line: &&str| !line.starts_with('#') && line.split(['{', ' ']).next().is_some_and(|it| rules.contains(it));
+    let mut input = Vec::new();
+    for (instance, page) in scrapes {
+        let up = format!("up {}", u8::from(page.is_some()));
+        let lines = page.iter().flat_map(|page| page.lines()).filter(is_used);
+        input.extend(lines.chain([up.as_str()]).filter_map(|line| with_target(line, instance)));
+    }
+    input
+}
+
+fn evaluate(lines: &[String], expected: &[Value]) -> Result<(), String> {
     let constant =
         |(series, value): (&str, &str)| json!({ "series": series, "values": vec![value; MINUTES + 1].join(" ") });
     let input: Vec<Value> = lines.iter().filter_map(|line| line.rsplit_once(' ')).map(constant).collect();
-    let expect = |expression: &str, labels: Vec<String>| {
-        let samples: Vec<Value> = labels.iter().map(|labels| json!({ "labels": labels, "value": 1 })).collect();
-        json!({ "expr": expression, "eval_time": format!("{MINUTES}m"), "exp_samples": samples })
-    };
-    let firing = names.iter().map(|name| format!("{{alertname={name:?}}}")).collect();
-    let mut expected = vec![expect(r#"group by (alertname) (ALERTS{alertstate="firing"})"#, firing)];
-    if wakes {
-        expected.push(expect(r#"group(ALERTS{severity="critical"})"#, vec!["{}".to_owned()]));
-    }
     let test = json!({
-        "rule_files": [repository("deploy/prometheus/alerts.yml")],
+        "rule_files": [repository(RULES)],
+        "evaluation_interval": PAGE_WITHIN,
         "tests": [{ "interval": "1m", "input_series": input, "promql_expr_test": expected }],
     });
     // JSON is also YAML.

@@ -45,6 +45,7 @@ pub mod metrics;
 mod nodes;
 pub mod numbers;
 pub mod peers;
+pub mod prometheus;
 pub mod pseudo_terminal;
 pub mod router;
 pub mod s3;

@@ -8,8 +8,13 @@ mod encoder;
 mod endpoint;
 mod table;
 
+use std::collections::BTreeSet;
+
+use quorate_resp::Reply;
 use quorate_topology::recovery::Copy;
-use quorate_topology::{Info, Journal, JournalKind, Reach, ReadOnly, Watched, part};
+use quorate_topology::{
+    Facts, Health, HealthVerdict, Info, Journal, JournalKind, Question, Reach, ReadOnly, Watched, part,
+};
 
 pub(crate) use endpoint::{Told, start};
 
@@ -32,8 +37,27 @@ pub(crate) struct Said {
     pub(crate) info: Info,
     /// The reply to CLUSTER INFO. None if the server is no cluster node.
     pub(crate) cluster: Option<Info>,
-    /// The primaries that a Sentinel watches; empty for a server.
-    pub(crate) watched: Vec<Watched>,
+    /// The answers that `quorate status` would get. None for a proxy.
+    pub(crate) facts: Option<Facts>,
+}
+
+/// The replies of a node to CLUSTER INFO and CLUSTER NODES.
+pub(crate) struct ClusterReplies {
+    pub(crate) info: String,
+    pub(crate) nodes: String,
+}
+
+impl Said {
+    pub(crate) fn of_server(info: &str, cluster: Option<&ClusterReplies>) -> Said {
+        let reply = |question: &Question| match (question, cluster) {
+            (Question::Info, _) => Reply::Bulk(info.into()),
+            (Question::ClusterInfo, Some(cluster)) => Reply::Bulk(cluster.info.as_str().into()),
+            (Question::ClusterNodes, Some(cluster)) => Reply::Bulk(cluster.nodes.as_str().into()),
+            _ => Reply::Null,
+        };
+        let facts = Facts::ask(|questions| Some(questions.iter().map(reply).collect())).map(|(_, facts)| facts);
+        Said { info: Info::of(info), cluster: cluster.map(|cluster| Info::of(&cluster.info)), facts }
+    }
 }
 
 /// Writes all metrics.
@@ -42,10 +66,8 @@ fn page(said: &Said, format: Format) -> String {
     let info = &said.info;
     page.gauge("redis_up", "1 if the process reports its state.").sample(&[], 1.0);
     instance(info, &mut page);
-    if info.is_primary() {
-        let takes_writes = f64::from(endpoint::unfit_to_write(said).is_none());
-        page.gauge("quorate_takes_writes", "Whether this primary takes writes.").sample(&[], takes_writes);
-    }
+    verdict(said, &mut page);
+    memory(info, &mut page);
     fixed(info, FIELDS, &[], &mut page);
     sync_set(info, &mut page);
     reach(info, &mut page);
@@ -65,9 +87,45 @@ fn page(said: &Said, format: Format) -> String {
     }
     if info.get("redis_mode") == Some("sentinel") {
         fixed(info, table::SENTINEL, &[], &mut page);
-        watched(&said.watched, &mut page);
+        watched(said.facts.as_ref().map_or(&[], |facts| &facts.watched), &mut page);
     }
     page.finish()
+}
+
+/// Writes the problems that this process can see, as `quorate status` judges them.
+fn verdict(said: &Said, page: &mut Encoder) {
+    let health = Health::seen_by(&said.info, said.facts.as_ref());
+    let help = "The verdict of quorate status on what this process sees: 0 is healthy, 1 degraded, 2 down.";
+    page.gauge("quorate_verdict", help).sample(&[], f64::from(health.verdict.exit_status()));
+    // The texts may quote keys, and their figures would begin a new series at each scrape.
+    let mut series = BTreeSet::new();
+    for problem in &health.problems {
+        let node = problem.node.as_ref().map(ToString::to_string).unwrap_or_default();
+        for kind in problem.kinds() {
+            series.insert((problem.verdict.word(), kind, node.clone()));
+        }
+    }
+    let mut family = page.gauge("quorate_problem", "A problem of this process, or of the node in the label; always 1.");
+    for (verdict, kind, node) in series {
+        family.sample(&[("verdict", verdict), ("kind", kind), ("node", &node)], 1.0);
+    }
+    if said.info.is_primary() {
+        let mut own = health.problems.iter().filter(|problem| problem.node.is_none());
+        let takes_writes = own.all(|problem| problem.verdict < HealthVerdict::Down);
+        page.gauge("quorate_takes_writes", "0 if this primary has a problem that stops writes.")
+            .sample(&[], f64::from(takes_writes));
+    }
+}
+
+/// The usual rules for redis_exporter divide the used memory by `maxmemory`, so it leaves out what that limit doesn't count.
+fn memory(info: &Info, page: &mut Encoder) {
+    let Some(allocated) = info.parsed::<u64>("used_memory") else { return };
+    let used = info.counted_memory();
+    page.gauge("redis_memory_used_bytes", "Bytes that count towards maxmemory; without one, all allocated bytes.")
+        .sample(&[], used as f64);
+    let uncounted = info.number("mem_not_counted_for_evict").saturating_sub(allocated - used);
+    let help = "The part of the used bytes that maxmemory would not count; 0 with that limit.";
+    page.gauge("redis_mem_not_counted_for_eviction_bytes", help).sample(&[], uncounted as f64);
 }
 
 fn instance(info: &Info, page: &mut Encoder) {
@@ -177,6 +235,14 @@ fn journals(info: &Info, page: &mut Encoder) {
     for it in &journals {
         family.sample(&[("name", &it.name), ("kind", it.kind.word())], it.silence.as_secs_f64());
     }
+    let mut family = page.gauge("quorate_journal_stalled", "Whether its lag or its silence is above the limit.");
+    for it in &journals {
+        for (by, is_stalled) in [("lag", it.is_late()), ("silence", Some(it.is_silent()))] {
+            if let Some(is_stalled) = is_stalled {
+                family.sample(&[("name", &it.name), ("kind", it.kind.word()), ("by", by)], f64::from(is_stalled));
+            }
+        }
+    }
     let mut family = page.gauge("quorate_journal_problem", "Why the age or lag grows, as a label; always 1.");
     for (it, problem) in journals.iter().filter_map(|it| Some((it, it.problem.as_ref()?))) {
         // This port needs no password, so the text ends before the name of a key.
@@ -285,7 +351,6 @@ fn up(peers: &[quorate_topology::WatchedPeer]) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeSet;
 
     const INFO: &str = "# Server\r\nredis_version:7.2.4\r\nquorate_version:0.1.0\r\nredis_mode:standalone\r\nuptime_in_seconds:9\r\n\
         # Memory\r\nused_memory:1024\r\nmem_fragmentation_ratio:1.5\r\n# Stats\r\ntotal_commands_processed:7\r\n\
@@ -299,7 +364,7 @@ mod tests {
         # Keyspace\r\ndb0:keys=5,expires=1,avg_ttl=1500\r\n";
 
     fn told(info: &str, format: Format) -> String {
-        page(&Said { info: Info::of(info), ..Said::default() }, format)
+        page(&Said::of_server(info, None), format)
     }
 
     /// Checks that each line is valid in the format.
@@ -341,6 +406,20 @@ mod tests {
         for format in [Format::Open, Format::Plain] {
             check(&told(INFO, format), format);
             check(&told("", format), format);
+        }
+    }
+
+    #[test]
+    fn a_full_primary_is_down_and_its_memory_is_that_which_maxmemory_counts() {
+        let memory = "role:master\r\nused_memory:1500\r\nmaxmemory:1000\r\nmaxmemory_policy:noeviction";
+        let has_room = ["quorate_verdict 0", "quorate_takes_writes 1", "redis_memory_used_bytes 600"];
+        let problem = "quorate_problem{verdict=\"down\",kind=\"takes_no_writes\",node=\"\"} 1";
+        let is_full = ["quorate_verdict 2", "quorate_takes_writes 0", problem];
+        for (backlog, lines) in [(900, has_room), (500, is_full)] {
+            let text = told(&format!("{memory}\r\nmem_not_counted_for_evict:{backlog}\r\n"), Format::Plain);
+            for line in lines.into_iter().chain(["redis_mem_not_counted_for_eviction_bytes 0"]) {
+                assert!(text.lines().any(|other| other == line), "{line} is not in\n{text}");
+            }
         }
     }
 

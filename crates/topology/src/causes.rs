@@ -8,7 +8,7 @@ use quorate_advice::{Advice, THIS_SERVER};
 
 use crate::Address;
 use crate::disk;
-use crate::facts::{Facts, LOADS, Role};
+use crate::facts::{Facts, LOADS, Part, Role};
 use crate::health::HealthVerdict::{self, Degraded, Down, Healthy};
 use crate::health::{Health, Problem};
 use crate::node::{Fault, Node, Topology};
@@ -16,6 +16,8 @@ use crate::refusal::Limit;
 
 /// The beginning of a node's own complaint about a lost majority.
 const NO_MAJORITY: &str = "reaches only ";
+/// The beginning of its complaint that its name leads to another host.
+const WRONG_NAME: &str = "has the name ";
 /// A commit on disks that are not slow takes less than half of this.
 const LONG_WAIT_MICROS: u64 = 4 * disk::SLOW_FSYNC.as_micros() as u64;
 
@@ -127,11 +129,7 @@ impl Findings {
             let effects = String::from_iter(cause.effects.iter().map(|effect| format!("; {effect}")));
             self.add(cause.verdict, Some(&node), format!("{finding}{effects}{advice}"));
         }
-        let (warnings, mut problems): (Vec<Problem>, Vec<Problem>) =
-            self.others.into_iter().partition(|problem| problem.verdict == Healthy);
-        problems.sort_by(|a, b| b.verdict.cmp(&a.verdict).then_with(|| a.cmp(b)));
-        let verdict = problems.first().map_or(Healthy, |worst| worst.verdict);
-        Health { verdict, problems, warnings }
+        Health::of(self.others)
     }
 }
 
@@ -226,6 +224,8 @@ impl Topology {
             None
         } else if self.live().any(|(_, facts)| self.fails_its_clients(facts)) {
             Some("Not every host serves applications")
+        } else if self.has_lost_all_sentinels() {
+            Some("Applications that ask the Sentinels find no primary")
         } else if health.verdict == Degraded && self.proxies().iter().any(|proxy| !proxy.is_ready) {
             Some("Not every proxy serves applications")
         } else if self.live().any(|(node, facts)| self.delays_writes(&node.address, facts)) {
@@ -252,8 +252,14 @@ impl Topology {
             && primaries.into_iter().chain(followed).chain(named).all(takes_writes)
     }
 
+    fn has_lost_all_sentinels(&self) -> bool {
+        let mut sentinels = self.nodes.values().filter(|node| node.part() == Some(Part::Sentinel)).peekable();
+        sentinels.peek().is_some() && !sentinels.any(Node::may_answer)
+    }
+
     fn fails_its_clients(&self, facts: &Facts) -> bool {
-        facts.turns_clients_away || facts.reach.unreached_primary.is_some() || self.has_failed(facts)
+        let has_wrong_name = facts.complaints.iter().any(|text| text.starts_with(WRONG_NAME));
+        facts.turns_clients_away || facts.reach.unreached_primary.is_some() || self.has_failed(facts) || has_wrong_name
     }
 
     fn delays_writes(&self, node: &Address, facts: &Facts) -> bool {

@@ -6,6 +6,8 @@ use crate::Address;
 use crate::info::Info;
 use crate::node::Topology;
 
+pub(crate) const FULL_FINDING: &str = "its disk is full";
+pub(crate) const CANNOT_APPEND: &str = "it can't write its append-only file";
 pub(crate) const FULL: &str = "its disk is full. Free space, or enlarge the disk";
 pub(crate) const HANGS: &str = "its disk hangs. Repair the disk, or move this server to another one";
 
@@ -66,7 +68,7 @@ pub(crate) fn complaints(info: &Info) -> Vec<String> {
         complaints.push(format!("its files no longer follow its data: {problem}"));
     }
     if complaints.is_empty() && info.says("aof_last_write_status", "err") {
-        complaints.push("it can't write its append-only file".to_owned());
+        complaints.push(CANNOT_APPEND.to_owned());
     }
     complaints
 }

@@ -96,7 +96,7 @@ pub struct Load {
     pub proxy_clients: u64,
     /// Clients that wait in a blocking command.
     pub blocked: u64,
-    /// Used memory in bytes.
+    /// Used memory in bytes, as `maxmemory` counts it.
     pub memory: u64,
     /// `maxmemory` in bytes; 0 is no limit.
     pub max_memory: u64,
@@ -171,8 +171,10 @@ pub struct Facts {
     pub reply_delay: Option<u64>,
     /// The present time of an fsync. `None` unless writes wait for it.
     pub fsync: Option<Duration>,
-    /// It is at `maxclients`, or its client port can't serve.
+    /// It is at `maxclients`, its certificate has expired, or its client port can't serve.
     pub turns_clients_away: bool,
+    /// A primary of a cluster lets writes wait, because it may be cut off.
+    pub holds_writes: bool,
     /// The limit at which a primary rejects writes.
     pub limit: Option<Limit>,
     /// Why its sync set holds writes back, or would after one more failure. It is among the complaints, too.
@@ -195,6 +197,9 @@ pub struct Facts {
 }
 
 pub(crate) const LOADS: &str = "is loading its dataset";
+pub(crate) const ONLY_COPY: &str = "no replica has its acknowledged writes";
+pub(crate) const MAXCLIENTS: &str = "it refuses new applications at maxclients";
+pub(crate) const CERTIFICATE_EXPIRED: &str = "its certificate has expired";
 pub(crate) const NEARLY_FULL: &str =
     "it uses more than 90 % of maxmemory, and evicts no keys. Delete keys, raise maxmemory, or add a shard";
 pub(crate) const OVERCOMMITTED: &str =
@@ -241,7 +246,10 @@ impl Facts {
             sync_set: sync_set(&info),
             reply_delay: info.parsed("sync_repl_recent_wait_usec").filter(|micros| *micros > 0),
             fsync: info.parsed("aof_recent_fsync_usec").map(Duration::from_micros),
-            turns_clients_away: info.flag("maxclients_reached") || info.get("plain_obstacle").is_some(),
+            turns_clients_away: info.flag("maxclients_reached")
+                || info.get("plain_obstacle").is_some()
+                || certificate_lasts(&info) == Some(0),
+            holds_writes: info.flag("unreplicated_writes_held"),
             limit: Limit::of(&info),
             sync_obstacle: info.get("sync_repl_obstacle").map(str::to_owned),
             copy: Copy::read(&info),
@@ -333,6 +341,11 @@ impl Facts {
         self.part != Part::Sentinel
     }
 
+    /// Whether its `cluster-join` leads to another cluster.
+    pub(crate) fn has_second_cluster(&self) -> bool {
+        self.complaints.iter().any(|text| text.starts_with("shares cluster-join"))
+    }
+
     /// A cluster node's own line of CLUSTER NODES.
     pub fn myself(&self) -> Option<&Member> {
         self.cluster.as_ref()?.myself()
@@ -406,7 +419,7 @@ fn load(info: &Info) -> Load {
         proxies: info.number("plain_proxies"),
         proxy_clients: info.number("plain_proxy_guests"),
         blocked: info.number("blocked_clients"),
-        memory: info.number("used_memory"),
+        memory: info.counted_memory(),
         max_memory: info.number("maxmemory"),
         disk_total: info.number("disk_total_bytes"),
         disk_free: info.number("disk_free_bytes"),
@@ -476,7 +489,7 @@ fn complaints(info: &Info) -> Vec<String> {
     if info.get("disk_status").is_some_and(|status| status != "ok") {
         complaints.push(crate::disk::HANGS.to_owned());
     }
-    let used = info.number("used_memory").saturating_sub(info.number("mem_not_counted_for_evict"));
+    let used = info.counted_memory();
     let most = info.number("maxmemory");
     // A cache that evicts keys is always nearly full.
     if most > 0 && used > most / 10 * 9 && info.get("maxmemory_policy") == Some("noeviction") {
@@ -487,7 +500,7 @@ fn complaints(info: &Info) -> Vec<String> {
         complaints.push(OVERCOMMITTED.to_owned());
     }
     if info.number("sync_repl_members") == 1 {
-        complaints.push("no replica has its acknowledged writes: it is alone in its sync set".to_owned());
+        complaints.push(format!("{ONLY_COPY}: it is alone in its sync set"));
     }
     if let Some(skew) = info.parsed::<i64>("clock_skew_ms").filter(|skew| *skew != 0) {
         let seconds = (skew.unsigned_abs() + 500) / 1000;
@@ -503,12 +516,12 @@ fn complaints(info: &Info) -> Vec<String> {
     }
     if info.flag("maxclients_reached") {
         complaints.push(format!(
-            "it refuses new applications at maxclients {}. Look for leaks with CLIENT LIST, or raise maxclients and ulimit -n",
+            "{MAXCLIENTS} {}. Look for leaks with CLIENT LIST, or raise maxclients and ulimit -n",
             info.number("maxclients")
         ));
     }
     if certificate_lasts(info) == Some(0) {
-        complaints.push(format!("its certificate has expired. {}", renewal_advice(info)));
+        complaints.push(format!("{CERTIFICATE_EXPIRED}. {}", renewal_advice(info)));
     }
     complaints.extend(info.get("sync_repl_obstacle").map(str::to_owned));
     complaints.extend(info.numbered("cluster_problem").take(MOST_TEXTS).map(|(_, text)| text.to_owned()));

@@ -1,4 +1,4 @@
-//! Finds the problems of a topology and their severity, for `quorate status` and its exit status.
+//! Finds the problems of a topology and their severity, for `quorate status`, `top`, the dashboard and the metrics.
 //!
 //! It judges only what was observed. It can't know a Sentinel that no node reports, or the network between clients and servers.
 
@@ -10,7 +10,7 @@ use self::HealthVerdict::{Degraded, Down, Healthy, Unreachable};
 use crate::Address;
 use crate::causes::{CauseKind, Findings};
 use crate::cluster::{Cluster, SLOTS};
-use crate::facts::{Attached, Facts, Make, NEARLY_FULL, OVERCOMMITTED, Part, Role};
+use crate::facts::{Attached, Facts, Make, NEARLY_FULL, ONLY_COPY, OVERCOMMITTED, Part, Role};
 use crate::groups::{Group, Shard};
 use crate::node::{Fault, Node, State, Topology};
 use crate::reach::{LACKS_WRITES, OUTSIDE};
@@ -21,8 +21,11 @@ use crate::sentinel::Watched;
 /// The problem of a cluster's primary without a replica. A cluster with too few nodes for replicas always has it.
 pub(crate) const NO_REPLICA: &str = "has no replica that could take over";
 
-/// A replica that is more bytes behind than this would lose many writes in a failover. The alert has the same limit.
+/// A replica that is more bytes behind than this would lose many writes in a failover.
 const FAR_BEHIND: u64 = 64 << 20;
+pub(crate) const FAR_BEHIND_TEXT: &str = "is more than 64 MiB behind its primary";
+pub(crate) const CLUSTER_DOWN: &str = "the cluster is down";
+pub(crate) const WRITES_HELD: &str = "holds writes back, because it may be cut off from the cluster";
 
 /// The state of a topology, from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,6 +38,28 @@ pub enum HealthVerdict {
     Down,
     /// No node answered, so the state is unknown.
     Unreachable,
+}
+
+impl HealthVerdict {
+    /// The word in reports, JSON and metrics.
+    pub fn word(self) -> &'static str {
+        match self {
+            Healthy => "healthy",
+            Degraded => "degraded",
+            Down => "down",
+            Unreachable => "unreachable",
+        }
+    }
+
+    /// The exit status of `quorate status`.
+    pub fn exit_status(self) -> u8 {
+        match self {
+            Healthy => 0,
+            Degraded => 1,
+            Down => 2,
+            Unreachable => 3,
+        }
+    }
 }
 
 /// A problem of a deployment.
@@ -51,7 +76,7 @@ pub struct Problem {
 impl Problem {
     /// Whether a primary merely has no replica. A deployment with too few nodes for replicas always has such problems.
     pub fn lacks_only_a_replica(&self) -> bool {
-        let beginnings = [NO_REPLICA, "knows no replica of ", "no replica has its acknowledged writes"];
+        let beginnings = [NO_REPLICA, "knows no replica of ", ONLY_COPY];
         beginnings.iter().any(|beginning| self.text.starts_with(beginning))
     }
 
@@ -69,6 +94,22 @@ pub struct Health {
     pub problems: Vec<Problem>,
     /// Conditions that an operator may have intended. Their verdict is `Healthy`.
     pub warnings: Vec<Problem>,
+}
+
+impl Health {
+    pub(crate) fn of(findings: impl IntoIterator<Item = Problem>) -> Health {
+        let (warnings, mut problems): (Vec<Problem>, Vec<Problem>) =
+            findings.into_iter().partition(|problem| problem.verdict == Healthy);
+        problems.sort_by(|a, b| b.verdict.cmp(&a.verdict).then_with(|| a.cmp(b)));
+        let verdict = problems.first().map_or(Healthy, |worst| worst.verdict);
+        Health { verdict, problems, warnings }
+    }
+
+    /// The worst problem of a node, without its advice.
+    pub fn finding_at(&self, node: &Address) -> Option<&str> {
+        let problem = self.problems.iter().find(|problem| problem.node.as_ref() == Some(node))?;
+        problem.text.split(". ").next()
+    }
 }
 
 impl Topology {
@@ -178,8 +219,10 @@ impl Topology {
                 "has sync-replication, but its primary does not: writes are not durable. Hand over to this replica";
             found.add(Degraded, address, text);
         }
-        if self.lag(&node.address).is_some_and(|(bytes, _)| bytes > FAR_BEHIND) {
-            found.add(Degraded, address, "is more than 64 MiB behind its primary");
+        for replica in facts.replicas.iter().filter(|it| facts.offset.saturating_sub(it.offset) > FAR_BEHIND) {
+            if let Some(replica) = self.node(&replica.address).filter(|replica| replica.may_answer()) {
+                found.add(Degraded, Some(&replica.address), FAR_BEHIND_TEXT);
+            }
         }
         for watched in &facts.watched {
             self.judge_watched(node, watched, found);
@@ -193,8 +236,8 @@ impl Topology {
                 let mut suspects =
                     [&node.address].into_iter().chain(failed.filter_map(|member| member.address.as_ref()));
                 match suspects.find(|suspect| found.explains(suspect)) {
-                    Some(suspect) => found.add_effect(suspect, verdict, &node.address, "the cluster is down"),
-                    None => found.add(verdict, address, "says that the cluster is down"),
+                    Some(suspect) => found.add_effect(suspect, verdict, &node.address, CLUSTER_DOWN),
+                    None => found.add(verdict, address, format!("says that {CLUSTER_DOWN}")),
                 }
             }
             judge_view(self, &node.address, cluster, found);
@@ -251,7 +294,7 @@ impl Topology {
         } else if watched.has("o_down") {
             found.add(Down, address, format!("finds {name} down, and a quorum of Sentinels agrees"));
         } else if watched.has("s_down") {
-            found.add_effect(primary, Degraded, &node.address, format!("finds {name} down"));
+            found.add_effect(primary, Degraded, &node.address, format!("finds {name} down, but no quorum agrees"));
         }
         if watched.has("failover_in_progress") {
             found.add(Degraded, address, format!("a failover of {name} is under way"));
@@ -262,7 +305,7 @@ impl Topology {
         }
         for peer in watched.replicas.iter().chain(&watched.sentinels).filter(|peer| peer.is_down()) {
             // A peer that doesn't answer us either has a problem of its own in the list.
-            if self.facts_of(&peer.address).is_some() {
+            if self.node(&peer.address).is_some_and(Node::may_answer) {
                 found.add(Degraded, address, format!("does not reach {} of {name}", peer.address));
             }
         }
@@ -277,6 +320,7 @@ impl Topology {
         match node.live() {
             None if node.state == State::Unknown || node.denies_access() => {}
             None => found.add_effect(top, Down, top, format!("{what} takes no writes: its primary does not answer")),
+            Some(facts) if name.is_none() && facts.primary().is_some_and(|of| self.is_unasked(of)) => {}
             // A replica outside of a cluster may follow one of its nodes, which is judged there.
             Some(facts) if facts.primary().and_then(|of| self.node(of)?.part()) == Some(Part::ClusterNode) => {}
             Some(Facts { role: Role::Replica { of, .. }, .. })
@@ -367,7 +411,16 @@ impl Topology {
 
     /// Checks that a majority of independent servers can grant a lock. A single missing server is reported as a problem of its own.
     fn judge_majority(&self, nodes: &[Address], found: &mut Findings) {
-        let works = |node: &Node| node.live().is_some_and(|facts| facts.refusal.is_none()) || node.denies_access();
+        for address in nodes {
+            let Some(facts) = self.facts_of(address) else { continue };
+            if let Some(refusal) = facts.refusal {
+                found.add_effect(address, Degraded, address, format!("grants no lock: it {refusal}"));
+            } else if let Some(limit) = facts.limit {
+                found.add(Degraded, Some(address), limit.problem());
+            }
+        }
+        let takes_writes = |facts: &Facts| facts.refusal.is_none() && facts.limit.is_none();
+        let works = |node: &Node| node.live().is_some_and(takes_writes) || node.denies_access();
         let lives = |address: &&Address| self.nodes.get(*address).is_some_and(works);
         let live = nodes.iter().filter(lives).count();
         let majority = nodes.len() / 2 + 1;
@@ -403,7 +456,10 @@ impl Topology {
             if let Some(limit) = node.and_then(|node| node.live()?.limit) {
                 found.add(Down, primary, limit.problem());
             }
-            let live = |address: &&Address| self.nodes.get(*address).is_some_and(|node| node.live().is_some());
+            if let Some(node) = node.filter(|node| node.live().is_some_and(|facts| facts.holds_writes)) {
+                found.add_effect(&node.address, Down, &node.address, WRITES_HELD);
+            }
+            let live = |address: &&Address| self.nodes.get(*address).is_some_and(Node::may_answer);
             if shard.replicas.is_empty() {
                 // A primary that was replaced becomes the missing replica when it returns.
                 let mut replaced =
@@ -506,8 +562,7 @@ fn judge_members(views: &[(&Node, &Cluster)], found: &mut Findings) {
             let without_it = views.iter().filter(|(_, other)| other.member(&me.id).is_none());
             let Some((entry, members)) = without_it.max_by_key(|(_, other)| other.members.len()) else { continue };
             let keys = node.live().map_or(0, |facts| facts.load.keys);
-            let mut complaints = node.live().into_iter().flat_map(|facts| &facts.complaints);
-            if is_apart && complaints.any(|text| text.starts_with("shares cluster-join")) {
+            if is_apart && node.live().is_some_and(Facts::has_second_cluster) {
                 found.add(Down, Some(address), recovery::plan_of_second_founding(address).to_string());
                 continue;
             }

@@ -79,6 +79,12 @@ impl Info {
         self.number(if self.primary().is_some() { "slave_repl_offset" } else { "master_repl_offset" })
     }
 
+    /// The bytes that count towards `maxmemory`. Without that limit, all allocated bytes.
+    pub fn counted_memory(&self) -> u64 {
+        let uncounted = if self.number("maxmemory") > 0 { self.number("mem_not_counted_for_evict") } else { 0 };
+        self.number("used_memory").saturating_sub(uncounted)
+    }
+
     /// The number of keys in all databases.
     pub fn keys(&self) -> u64 {
         self.numbered("db").filter_map(|(_, value)| part(value, "keys")?.parse().ok()).fold(0, u64::saturating_add)

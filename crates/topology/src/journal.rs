@@ -10,7 +10,7 @@ use quorate_advice::Advice;
 use crate::info::{Info, part};
 use crate::node::Topology;
 
-/// The limits above which a backup or a link has stalled. The alerts have the same.
+/// The limits above which a backup or a link has stalled.
 const OLDEST_BACKUP: Duration = Duration::from_secs(60);
 const LONGEST_LAG: Duration = Duration::from_secs(30);
 const LONGEST_SILENCE: Duration = Duration::from_secs(15);
@@ -73,13 +73,18 @@ impl Journal {
         })
     }
 
-    fn is_silent(&self) -> bool {
+    pub fn is_silent(&self) -> bool {
         self.silence > LONGEST_SILENCE
     }
 
-    pub fn is_stalled(&self) -> bool {
+    /// `None` if the server has had no report since its start.
+    pub fn is_late(&self) -> Option<bool> {
         let limit = if self.kind == JournalKind::Backup { OLDEST_BACKUP } else { LONGEST_LAG };
-        self.is_silent() || self.lag.is_some_and(|lag| lag > limit)
+        Some(self.lag? > limit)
+    }
+
+    pub fn is_stalled(&self) -> bool {
+        self.is_silent() || self.is_late() == Some(true)
     }
 
     /// The age or the lag, and why it grows.

@@ -110,6 +110,11 @@ impl Node {
         matches!(self.fault(), Some(Fault::Denied(_)))
     }
 
+    /// Whether it has answered, or was not asked yet.
+    pub(crate) fn may_answer(&self) -> bool {
+        self.fault().is_none()
+    }
+
     /// The node's kind: server, cluster node or Sentinel. None if it is unknown.
     pub fn part(&self) -> Option<Part> {
         self.facts.as_ref().map(|facts| facts.part)
@@ -136,6 +141,10 @@ impl Topology {
     /// The last answers of a node that is up, by any of its addresses.
     pub fn facts_of(&self, address: &Address) -> Option<&Facts> {
         self.node(address)?.live()
+    }
+
+    pub(crate) fn is_unasked(&self, address: &Address) -> bool {
+        self.node(address).is_some_and(|node| node.state == State::Unknown)
     }
 
     /// The main address of a node.

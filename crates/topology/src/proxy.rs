@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::facts::LONGEST_LIST;
-use crate::health::HealthVerdict::{self, Degraded, Healthy};
+use crate::health::HealthVerdict::{self, Degraded, Down, Healthy};
 use crate::info::{Info, part};
 use crate::node::Topology;
 
@@ -115,8 +115,18 @@ impl Proxy {
         self.login != Login::Lasting
     }
 
+    /// The worst problem of the proxy with this INFO. `None` for a server, too.
+    pub(crate) fn problem_of_itself(info: &Info) -> Option<ProxyProblem> {
+        let is_ready = info.get("proxy_ready")? == "1";
+        let [detours, refused_links] = ["proxy_detours", "proxy_refused_links"].map(|field| info.number(field));
+        let problem = problem_of_links(is_ready, refused_links, detours)?;
+        // Its own clients have no other way to the store.
+        Some(if is_ready { problem } else { ProxyProblem { verdict: Down, ..problem } })
+    }
+
     /// The worst one.
     pub fn problem(&self) -> Option<ProxyProblem> {
+        let of_links = problem_of_links(self.is_ready, self.refused_links, self.detours);
         let (verdict, text) = match self.login {
             // It may have read a new password from its directory since.
             Login::Ended if self.id.is_none() => {
@@ -125,18 +135,26 @@ impl Proxy {
             Login::Ended => {
                 (Degraded, format!("has no valid password, so it can't reach a host that restarts. {NEW_PASSWORD}"))
             }
-            _ if !self.is_ready => {
-                (Degraded, "doesn't reach all primaries, or one doesn't serve. See its log".to_owned())
+            Login::Old if of_links.as_ref().is_none_or(|problem| problem.verdict == Healthy) => {
+                (Healthy, format!("logs in with an old password. {NEW_PASSWORD}"))
             }
-            _ if self.refused_links > 0 => (Degraded, "is refused by a host. See its log".to_owned()),
-            Login::Old => (Healthy, format!("logs in with an old password. {NEW_PASSWORD}")),
-            _ if self.detours > 0 => {
-                (Healthy, "reaches a primary only through another host. Check its network".to_owned())
-            }
-            Login::Lasting => return None,
+            Login::Old | Login::Lasting => return of_links,
         };
         Some(ProxyProblem { verdict, text })
     }
+}
+
+fn problem_of_links(is_ready: bool, refused_links: u64, detours: u64) -> Option<ProxyProblem> {
+    let (verdict, text) = if !is_ready {
+        (Degraded, "doesn't reach all primaries, or one doesn't serve. See its log")
+    } else if refused_links > 0 {
+        (Degraded, "is refused by a host. See its log")
+    } else if detours > 0 {
+        (Healthy, "reaches a primary only through another host. Check its network")
+    } else {
+        return None;
+    };
+    Some(ProxyProblem { verdict, text: text.to_owned() })
 }
 
 impl Topology {

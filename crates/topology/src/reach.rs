@@ -8,11 +8,12 @@ use crate::facts::{Facts, LONGEST_LIST, Role};
 use crate::groups::Shard;
 use crate::health::HealthVerdict::{Degraded, Healthy};
 use crate::info::{Info, part};
-use crate::node::Topology;
+use crate::node::{Node, Topology};
 
 /// The obstacle that `survival` explains.
 const TOO_FEW_VOTERS: &str = "too_few_voters";
 pub(crate) const LACKS_WRITES: &str = "lacks_writes";
+const FORBIDDEN: &str = "forbidden";
 pub(crate) const OUTSIDE: &str = "it is outside of the sync set";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -22,6 +23,8 @@ pub struct Reach {
     pub peers: Vec<PeerReach>,
     /// A primary to which its gateway can't open a link.
     pub unreached_primary: Option<Address>,
+    /// Its client port turns applications away, because the node is cut off.
+    is_port_cut_off: bool,
 }
 
 /// Whether the ports of another node answer. `None` until the first attempt has ended.
@@ -46,6 +49,7 @@ impl Reach {
                 .map(str::to_owned),
             peers: peers.take(LONGEST_LIST).collect(),
             unreached_primary: info.get("plain_unreached_primary").and_then(Address::parse),
+            is_port_cut_off: info.says("plain_obstacle", "cut_off"),
         }
     }
 }
@@ -69,8 +73,13 @@ impl PeerReach {
 }
 
 impl Topology {
-    /// The reason that a replica gives why it could not take over.
+    /// The reason that a replica gives why it could not take over. Before its answer, only its flags in the cluster tell.
     pub(crate) fn obstacle_of(&self, replica: &Address) -> Option<&str> {
+        if self.is_unasked(replica) {
+            let mut members = self.views().flat_map(|(_, view)| &view.members);
+            let member = members.find(|member| member.address.as_ref() == Some(replica))?;
+            return member.has("nofailover").then_some(FORBIDDEN);
+        }
         self.facts_of(replica)?.reach.obstacle.as_deref()
     }
 
@@ -82,7 +91,7 @@ impl Topology {
         let mut complaints = Vec::new();
         let mut complain = |text: String| complaints.push(text);
         // A peer that doesn't answer us either, or is cut off from all, has a problem of its own in the list.
-        let answers_us = |peer: &Address| self.node(peer).is_none_or(|node| node.live().is_some()) && !is_cut_off(peer);
+        let answers_us = |peer: &Address| self.node(peer).is_none_or(Node::may_answer) && !is_cut_off(peer);
         for PeerReach { address: peer, bus, data, error } in &facts.reach.peers {
             if !answers_us(peer) {
                 continue;
@@ -101,6 +110,8 @@ impl Topology {
         }
         if let Some(primary) = facts.reach.unreached_primary.as_ref().filter(|primary| answers_us(primary)) {
             complain(format!("its client port does not reach the primary {primary}. Send its clients to another host"));
+        } else if facts.reach.is_port_cut_off && facts.reach.unreached_primary.is_none() && !found.explains(address) {
+            complain("its client port is cut off from most other hosts. Send its clients to another host".to_owned());
         }
         for text in complaints {
             found.add(Degraded, Some(address), text);
@@ -108,7 +119,7 @@ impl Topology {
         let is_linked = matches!(facts.role, Role::Replica { is_linked: true, .. });
         let (verdict, reason) = match facts.reach.obstacle.as_deref() {
             None | Some(TOO_FEW_VOTERS) => return,
-            Some("forbidden") => (Healthy, "it has cluster-replica-no-failover yes"),
+            Some(FORBIDDEN) => (Healthy, "it has cluster-replica-no-failover yes"),
             Some(_) if found.explains(address) => return,
             Some("cut_off") if facts.reach.peers.iter().any(|peer| found.explains(self.known_as(&peer.address))) => {
                 return;
@@ -123,9 +134,9 @@ impl Topology {
         found.add(verdict, Some(address), format!("could not take over: {reason}"));
     }
 
-    /// Whether each replica of the shard that answers says that it could not take over.
+    /// Whether each replica of the shard that may answer says that it could not take over.
     pub(crate) fn lacks_successor(&self, shard: &Shard) -> bool {
-        let mut live = shard.replicas.iter().filter(|replica| self.facts_of(replica).is_some());
+        let mut live = shard.replicas.iter().filter(|replica| self.node(replica).is_some_and(Node::may_answer));
         live.all(|replica| self.obstacle_of(replica).is_some_and(|obstacle| obstacle != TOO_FEW_VOTERS))
     }
 }

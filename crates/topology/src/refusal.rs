@@ -101,7 +101,7 @@ impl Limit {
         }
     }
 
-    pub(crate) fn problem(self) -> &'static str {
+    pub(crate) const fn problem(self) -> &'static str {
         match self {
             Limit::Memory => "refuses writes that need memory: it is at maxmemory, and has no key to evict",
             Limit::Replicas => "refuses writes: it has fewer good replicas than min-replicas-to-write",
@@ -110,11 +110,10 @@ impl Limit {
 }
 
 fn is_at_maxmemory(info: &Info) -> bool {
-    let counted = info.number("used_memory").saturating_sub(info.number("mem_not_counted_for_evict"));
     let most = info.number("maxmemory");
     // Small buffers come and go, so a full server stays a little below its limit at times.
     let margin = (most / 50).min(1 << 20);
-    most > 0 && counted >= most - margin
+    most > 0 && info.counted_memory() >= most - margin
 }
 
 fn can_evict(info: &Info) -> bool {
@@ -123,7 +122,7 @@ fn can_evict(info: &Info) -> bool {
         Some(policy) if policy.starts_with("volatile") => {
             info.numbered("db").any(|(_, counts)| part(counts, "expires") != Some("0"))
         }
-        _ => true,
+        _ => info.keys() > 0,
     }
 }
 
@@ -138,7 +137,8 @@ mod tests {
             ("used_memory:999900000 maxmemory_policy:noeviction", Some(Limit::Memory)),
             ("used_memory:990000000 maxmemory_policy:noeviction", None),
             ("used_memory:1100000000 mem_not_counted_for_evict:200000000 maxmemory_policy:noeviction", None),
-            ("used_memory:1000000001 maxmemory_policy:allkeys-lru", None),
+            ("used_memory:1000000001 maxmemory_policy:allkeys-lru db0:keys=9,expires=0", None),
+            ("used_memory:1000000001 maxmemory_policy:allkeys-lru", Some(Limit::Memory)),
             ("used_memory:1000000001 maxmemory_policy:volatile-lru db0:keys=9,expires=1", None),
             ("used_memory:1000000001 maxmemory_policy:volatile-lru db0:keys=9,expires=0", Some(Limit::Memory)),
             ("min_slaves_good_slaves:1 min_slaves_to_write:2", Some(Limit::Replicas)),

@@ -87,7 +87,7 @@ fn draw_head(frame: &mut Frame<'_>, area: Rect, scene: &Scene<'_>) {
         bytes(sum(|facts| facts.load.memory)),
         counted(keys, "key")
     );
-    let verdict = if scene.explorer.is_settled() { json::verdict(health.verdict) } else { "exploring" };
+    let verdict = if scene.explorer.is_settled() { health.verdict.word() } else { "exploring" };
     let style = Style::new().fg(colour(health.verdict)).add_modifier(Modifier::BOLD);
     let said = conclusion(topology, &health);
     let said = said.split_once(": ").map_or(said.as_str(), |(_, said)| said).to_owned();

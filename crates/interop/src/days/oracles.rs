@@ -30,6 +30,8 @@ pub enum Oracle {
     Copies,
     /// `quorate status` tells the truth.
     Status,
+    /// The shipped rules page while `quorate status` says down, and not while it says healthy.
+    Alerts,
     /// `quorate events` has each failover and each restart, and no other.
     Events,
     /// While `quorate status` reports health, writes go on without any one machine.

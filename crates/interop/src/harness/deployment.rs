@@ -21,6 +21,8 @@ use crate::router::{Directory, Discovery, Limits, text};
 use crate::{Shared, binary, is_redis_installed};
 
 pub(crate) const SERVER_PORT: u16 = 6379;
+const METRICS_PORT: u16 = 9121;
+const SCRAPE_TIME: Duration = Duration::from_secs(2);
 /// The distance from the normal port of a server to its client port.
 pub(crate) const PLAIN_OFFSET: u16 = 21;
 /// The distance between the ports of two servers on one machine.
@@ -282,6 +284,14 @@ impl Deployment {
         SocketAddr::new(self.address(host).ip(), self.address(host).port() + PLAIN_OFFSET)
     }
 
+    /// The page of metrics of a store's host, if it answers.
+    pub(crate) fn metrics(&self, host: usize) -> Option<String> {
+        let port = METRICS_PORT + self.port_offset(host);
+        let answer = self.hosts.lan.within(host, || crate::http::get_within(SCRAPE_TIME, port, "/metrics"));
+        let (status, page) = answer.ok()??;
+        (status == 200).then_some(page)
+    }
+
     fn port_offset(&self, host: usize) -> u16 {
         if self.hosts.lan.machine(host) == host { 0 } else { NEIGHBOUR_OFFSET }
     }
@@ -353,7 +363,7 @@ impl Deployment {
         let join = format!("cluster-join {seeds}\ncluster-replicas 1\ncluster-balance yes\ncluster-shards");
         let profile = |shards| {
             let plain = self.plain_address(host).port();
-            let metrics = 9121 + self.port_offset(host);
+            let metrics = METRICS_PORT + self.port_offset(host);
             format!(
                 "profile store\ncluster-join {seeds}\ncluster-shards {shards}\nplain-port {plain}\nmetrics-port {metrics}\n"
             )

@@ -24,6 +24,7 @@ mod old_disks;
 mod one_server;
 mod other_clients;
 mod page;
+mod paging;
 mod proxy;
 mod reads;
 mod restarts;

@@ -40,16 +40,17 @@ fn alerts_judge_each_deployment_by_its_newest_report() {
     if !peers::has_program("promtool") {
         return;
     }
-    let server = |labels: &str, seconds: [u32; 3], reason: &str| {
-        let names = ["backup_age", "link_lag", "journal_silent"];
-        let line = |(name, value)| format!("quorate_{name}_seconds{{{labels},name='n'}} {value}");
-        let read_only = format!("quorate_journal_read_only{{{labels},reason='{reason}'}} 1");
-        Vec::from_iter(names.into_iter().zip(seconds).map(line).chain([read_only]))
+    let server = |labels: &str, is_stalled: u8| {
+        let ages = ["backup_age", "link_lag", "journal_silent"];
+        let ages = ages.map(|name| format!("quorate_{name}_seconds{{{labels},name='n'}} 99"));
+        let flags =
+            ["lag", "silence"].map(|by| format!("quorate_journal_stalled{{{labels},name='n',by='{by}'}} {is_stalled}"));
+        [&ages[..], &flags].concat()
     };
-    let all = ["QuorateBackupStalled", "QuorateLinkStalled", "QuorateJournalSilent", "QuorateReadOnly"];
-    for (other, reason, firing) in [("job='a',instance='2'", "standby", &[][..]), ("job='b'", "restore", &all)] {
-        let lines = [server("job='a'", [60, 30, 15], "standby"), server(other, [61, 31, 16], reason)].concat();
-        alerts::check_series(&lines, firing, !firing.is_empty()).unwrap();
+    let all = ["QuorateBackupStalled", "QuorateLinkStalled", "QuorateJournalSilent"];
+    for (other, firing) in [("job='a',instance='2'", &[][..]), ("job='b'", &all)] {
+        let lines = [server("job='a'", 0), server(other, 1)].concat();
+        alerts::check_series(&lines, firing, false).unwrap();
     }
 }
 

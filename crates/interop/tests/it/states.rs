@@ -32,7 +32,7 @@ const fn state(
     State { name, make, verdict, ready, alerts }
 }
 
-static STATES: [State; 28] = [
+static STATES: [State; 35] = [
     state("a single server", || vec![server("")], "healthy", &[200], &[]),
     state("a server with a password", locked, "healthy", &[200], &[]),
     state("a primary and its replica", || pair("", ""), "healthy", &[200, 200], &[]),
@@ -40,7 +40,13 @@ static STATES: [State; 28] = [
     state("the replica hangs", || stopped(pair("", ""), &[1]), "degraded", &[200, 0], &["RedisTargetGone"]),
     state("the replica is cut off", cut_off, "degraded", &[200, 503], &["RedisReplicaBroken"]),
     state("the replica has a wrong password", refused, "degraded", &[200, 503], &["RedisReplicaBroken"]),
-    state("the replica copies the dataset", copying, "degraded", &[200, 503], &["RedisReplicaBroken"]),
+    state(
+        "the replica copies the dataset",
+        copying,
+        "degraded",
+        &[200, 503],
+        &["RedisReplicaBroken", "QuorateDegraded"],
+    ),
     state(
         "the primary has lost its data",
         emptied,
@@ -77,6 +83,43 @@ static STATES: [State; 28] = [
     ),
     state("a primary is alone in its sync set", forced, "degraded", &[200], &["RedisAloneInSyncSet"]),
     state("the memory is nearly full", full_memory, "degraded", &[200], &["RedisMemoryNearlyFull"]),
+    state(
+        "the memory is full",
+        || after(vec![server("")], "CONFIG SET maxmemory 1"),
+        "down",
+        &[200],
+        &["RedisTakesNoWrites", "RedisMemoryNearlyFull"],
+    ),
+    state(
+        "a cache has nothing to evict",
+        || after(vec![server("maxmemory-policy allkeys-lru")], "CONFIG SET maxmemory 1"),
+        "down",
+        &[200],
+        &["RedisTakesNoWrites"],
+    ),
+    state(
+        "too few replicas are good",
+        || pair("min-replicas-to-write 2", ""),
+        "down",
+        &[200; 2],
+        &["RedisTakesNoWrites"],
+    ),
+    state("the primary runs a long script", busy, "down", &[503, 200], &["RedisDown", "RedisTakesNoWrites"]),
+    state(
+        "maxmemory leaves no room",
+        || vec![server("maxmemory 1gb\nmemory-limit 1gb")],
+        "degraded",
+        &[200],
+        &["QuorateDegraded"],
+    ),
+    state("a cluster with a node that is idle", idle_node, "healthy", &[200; 3], &[]),
+    state(
+        "the primary of a cluster has ended",
+        || killed(cluster(2), &[0]),
+        "down",
+        &[0, 503],
+        &["RedisTargetGone", "RedisReplicaBroken", "RedisClusterDown"],
+    ),
     state("a cluster", || cluster(2), "healthy", &[200, 200], &[]),
     state("a shard without a replica", || cluster(1), "degraded", &[200], &["RedisNoReplica"]),
     state(
@@ -92,21 +135,21 @@ static STATES: [State; 28] = [
         || killed(watched(), &[3, 4]),
         "degraded",
         &[200, 200, 200, 0, 0],
-        &["RedisTargetGone", "SentinelWithoutQuorum"],
+        &["RedisTargetGone", "SentinelWithoutQuorum", "QuorateDegraded"],
     ),
     state(
         "two of three Sentinels hang",
         || stopped(watched(), &[3, 4]),
         "degraded",
         &[200, 200, 200, 0, 0],
-        &["RedisTargetGone", "SentinelWithoutQuorum"],
+        &["RedisTargetGone", "SentinelWithoutQuorum", "QuorateDegraded"],
     ),
     state(
         "two of three Sentinels and the replica hang",
         || stopped(watched(), &[1, 3, 4]),
         "down",
         &[503, 0, 200, 0, 0],
-        &["RedisTargetGone", "RedisTakesNoWrites", "SentinelWithoutQuorum"],
+        &["RedisTargetGone", "RedisTakesNoWrites", "SentinelWithoutQuorum", "QuorateDegraded"],
     ),
     state("a Sentinel without a replica", alone, "degraded", &[200, 200], &["SentinelKnowsNoReplica"]),
 ];
@@ -216,6 +259,14 @@ fn forced() -> Vec<Server> {
     after(vec![server("sync-replication yes")], "SYNCSET FORCE")
 }
 
+fn busy() -> Vec<Server> {
+    let nodes = pair("busy-reply-threshold 1", "");
+    let mut caller = nodes[0].connect();
+    caller.push(&["EVAL", "while true do redis.call('TIME') end", "0"]);
+    caller.flush().unwrap();
+    nodes
+}
+
 fn full_memory() -> Vec<Server> {
     let server = server("");
     server.order("DEBUG POPULATE 50000 key 1000");
@@ -224,10 +275,21 @@ fn full_memory() -> Vec<Server> {
     vec![server]
 }
 
+fn node() -> Server {
+    let bus = format!("cluster-port {}\ncluster-announce-ip 127.0.0.1", free_port());
+    server(&format!("cluster-enabled yes\ncluster-node-timeout 5000\n{bus}"))
+}
+
+fn idle_node() -> Vec<Server> {
+    let mut nodes = cluster(2);
+    nodes.push(node());
+    nodes[2].meet(&nodes[0]);
+    nodes
+}
+
 /// A shard with this number of nodes.
 fn cluster(count: usize) -> Vec<Server> {
-    let node = |_| server(&format!("cluster-enabled yes\ncluster-port {}\ncluster-announce-ip 127.0.0.1", free_port()));
-    let nodes = Vec::from_iter((0..count).map(node));
+    let nodes = Vec::from_iter((0..count).map(|_| node()));
     nodes[0].order("CLUSTER ADDSLOTSRANGE 0 16383");
     for replica in &nodes[1..] {
         replica.meet(&nodes[0]);
@@ -315,4 +377,41 @@ fn status_dashboard_probes_and_alerts_agree_in_each_state() {
     }
     let found = Vec::from_iter(in_parallel(AT_ONCE, STATES.iter().collect(), disagreement).into_iter().flatten());
     assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+/// Some rules read a flag that Redis has too, so that metric stands beside the problem.
+fn series_of(kind: &str, verdict: &str) -> String {
+    let flag = match kind {
+        "takes_no_writes" => "quorate_takes_writes 0",
+        "read_only" => "quorate_journal_read_only{reason=\"restore\"} 1",
+        "sentinel_finds_down" => "redis_sentinel_master_status{master_status=\"odown\"} 0",
+        _ => "",
+    };
+    format!("quorate_problem{{verdict={verdict:?},kind={kind:?},node=\"\"}} 1\n{flag}")
+}
+
+#[test]
+fn each_kind_of_problem_pages_if_it_stops_writes() {
+    if !peers::has_program("promtool") {
+        return;
+    }
+    for kind in quorate_topology::Problem::all_kinds() {
+        let scrape = ("a".to_owned(), Some(series_of(kind, "down")));
+        alerts::check_verdict(&[scrape], "down").unwrap_or_else(|report| panic!("{kind}: {report}"));
+    }
+}
+
+#[test]
+fn redis_behind_its_exporter_raises_alerts_without_a_verdict() {
+    if !peers::has_program("promtool") {
+        return;
+    }
+    let page = "redis_instance_info{role=\"master\",redis_mode=\"cluster\",maxmemory_policy=\"noeviction\"} 1\n\
+        redis_connected_slaves 0\nredis_memory_used_bytes 95\nredis_memory_max_bytes 100\nredis_cluster_state 0\n\
+        redis_cluster_slots_fail 1\nredis_rdb_last_bgsave_status 0\nredis_aof_last_write_status 0\n";
+    let all = "RedisNoReplica RedisMemoryNearlyFull RedisClusterDown RedisClusterSlotsFailed RedisSnapshotFailed \
+        RedisAppendOnlyFileFailed";
+    let scrape = |page: &str| [("a".to_owned(), Some(page.to_owned()))];
+    alerts::check(&scrape(page), &Vec::from_iter(all.split(' ')), true).unwrap();
+    alerts::check(&scrape(&format!("{page}quorate_verdict 0")), &[], false).unwrap();
 }

@@ -67,7 +67,7 @@ fn needs_restart(said: &Said) -> Option<String> {
 }
 
 /// The reason why clients can't write here. None for a primary that takes writes.
-pub(super) fn unfit_to_write(said: &Said) -> Option<String> {
+fn unfit_to_write(said: &Said) -> Option<String> {
     if !said.info.is_primary() {
         return Some("This server is not a primary.".to_owned());
     }
@@ -142,7 +142,7 @@ mod tests {
         let [info, cluster] = [info, cluster].map(|text| text.map(str::to_owned));
         let told = move || {
             let cluster = cluster.as_ref().map(|text| Info::of(text));
-            info.as_ref().map(|text| Said { info: Info::of(text), cluster, watched: Vec::new() })
+            info.as_ref().map(|text| Said { info: Info::of(text), cluster, facts: None })
         };
         let [get, head, options] = [Request::get(path), Request::head(path), Request::options(path)]
             .map(|request| answer(&request.body(()).unwrap(), &told).status().as_u16());

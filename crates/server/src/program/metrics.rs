@@ -19,7 +19,7 @@ use quorate_topology::{Facts, Info, Question};
 
 use crate::admin;
 use crate::control::server::Server;
-use crate::metrics::{self, Said, Told};
+use crate::metrics::{self, ClusterReplies, Said, Told};
 use crate::os::dial::own_address;
 use crate::os::log;
 
@@ -32,9 +32,11 @@ pub(crate) const OWN_USER: &[u8] = b"quorate-metrics";
 pub fn of_server(server: &Arc<Server>) -> anyhow::Result<()> {
     let told = Arc::clone(server);
     let told = move || {
-        let info = Info::of(&admin::info::everything(&told));
-        let cluster = told.node().map(|node| Info::of(&admin::cluster::read::info_of(&told, node)));
-        Some(Said { info, cluster, watched: Vec::new() })
+        let cluster = told.node().map(|node| ClusterReplies {
+            info: admin::cluster::read::info_of(&told, node),
+            nodes: node.look(|machine| machine.lines()).iter().map(|line| line.to_line() + "\n").collect(),
+        });
+        Some(Said::of_server(&admin::info::everything(&told), cluster.as_ref()))
     };
     start(&server.config.load(), Arc::new(told))
 }
@@ -83,5 +85,5 @@ fn ask(address: SocketAddr, context: Option<&Outgoing>, password: &[u8]) -> io::
         questions.iter().map(|_| client.receive().ok()).collect()
     };
     let (info, facts) = Facts::ask(ask).ok_or_else(|| io::Error::other("no valid answer"))?;
-    Ok(Said { info, cluster: None, watched: facts.watched })
+    Ok(Said { info, cluster: None, facts: Some(facts) })
 }

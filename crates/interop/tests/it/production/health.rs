@@ -105,7 +105,7 @@ fn a_missing_successor_and_a_gateway_that_is_cut_off_are_reported() {
     order(replica, &format!("debug drop-from #.{primary}"));
     order(primary, &format!("debug drop-from #.{replica}"));
     await_that("the gateway is not ready", || page(&shop, replica, "/ready").contains("does not reach the primary"));
-    let firing = ["QuorateCannotTakeOver", "QuoratePeerUnreachable", "QuorateGatewayCutOff"];
+    let firing = ["QuorateCannotTakeOver", "QuoratePeerUnreachable", "QuorateGatewayCutOff", "QuorateDegraded"];
     let between_replicas = format!("data port of {}.{replica}:6380: it refuses masterauth", shop.network);
     await_report(&shop, 1, &between_replicas, &firing);
     for host in [primary, other] {
