@@ -69,7 +69,9 @@ function render() {
     opened = view;
     view.begin?.(state);
   }
-  by("shard").hidden = !state.shard || view !== VIEWS.overview;
+  by("shard").hidden = !state.cluster || view !== VIEWS.overview;
+  by("hosts").hidden = !state.shard;
+  by("copies").hidden = by("shard").hidden || Boolean(state.shard);
   view.draw(state);
   panels.drawer(view === VIEWS.overview ? node : null, state, actions.of, () => choose(chosen));
   if (isFresh) by("drawer").querySelector("button")?.focus();
@@ -82,16 +84,17 @@ function totals() {
   const sum = (of) => servers.reduce((total, node) => total + of(node), 0);
   const nodes = live.length === state.nodes.length ? number(live.length) : `${number(live.length)} of ${number(state.nodes.length)}`;
   const ops = sum((node) => node.load.ops);
-  const keys = sum((node) => (node.role === "primary" ? node.load.keys : 0));
-  const list = [[nodes, plural(state.nodes.length, "node")], [number(ops), `${plural(ops, "command")}/s`], [bytes(sum((node) => node.load.memory)), "memory"],
-    [number(keys), plural(keys, "key")]];
+  const list = [[nodes, plural(state.nodes.length, "node")]];
+  if (servers.length) list.push([number(ops), `${plural(ops, "command")}/s`], [bytes(sum((node) => node.load.memory)), "memory"]);
+  if (state.keys) list.push([number(state.keys.count), `${plural(state.keys.count, "key")}${state.keys.current ? "" : ", last known"}`]);
   show(by("figures"), list, list.map(([value, name]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
 }
 
 function overview() {
   const short = shorter(state.nodes);
-  if (state.shard) shard.draw(state, short, chosen, choose);
-  else picture(short);
+  if (state.cluster) shard.draw(state, short, chosen, choose);
+  by("topology").hidden = Boolean(state.cluster) && state.groups.length === 1;
+  if (!by("topology").hidden) picture(short);
   charts(short);
   panels.timeline(state, short, allEvents, () => {
     allEvents = !allEvents;

@@ -109,13 +109,18 @@ export function table(name, columns, rows) {
     h("tbody", {}, rows.map((row) => h("tr", {}, columns.map(([, cell, kind = ""]) => h("td", { class: kind }, cell(row))))))));
 }
 
+// Why a node that answers is impaired; null if it is not. The problem of another node may explain the last two.
+export function reason(node) {
+  if (node.finding) return node.finding;
+  if (node.role === "replica" && !node.linked) return "has no link to its primary";
+  return node.cluster && !node.cluster.ok ? "says that the cluster is down" : null;
+}
+
 // The class that decides the colour of a node.
 export function tone(node) {
   if (!node || node.state === "unknown") return "unknown";
   if (node.state === "down") return "down";
-  if (node.complaints?.length || (node.role === "replica" && !node.linked)) return "warning";
-  if (node.cluster && !node.cluster.ok) return "warning";
-  return "up";
+  return reason(node) ? "warning" : "up";
 }
 
 export function role(node) {

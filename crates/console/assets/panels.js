@@ -1,6 +1,6 @@
 // The parts with text: problems, running actions, the table of nodes, the timeline, one node, and the steps of a failover.
 
-import { by, bytes, clock, counted, dated, duration, h, label, number, percent, role, shorten, show, span, tone } from "./dom.js";
+import { by, bytes, clock, counted, dated, duration, h, label, number, percent, reason, role, shorten, show, span, tone } from "./dom.js";
 
 const SHOWN = 5;
 
@@ -35,18 +35,21 @@ export function proxies(state) {
   ]));
 }
 
+const isCoordinator = (report) => !["coordinated", "no-coordinator"].includes(report.state);
+
 // The automatic balance, as its coordinator reports it. `request` plans an action.
 export function balance(state, request) {
   const reports = state.nodes.filter((node) => node.state === "up").map((node) => node.cluster?.balance).filter(Boolean);
-  const report = reports.find((one) => !["coordinated", "no-coordinator"].includes(one.state)) ?? reports[0];
+  const report = reports.find(isCoordinator) ?? reports[0];
   by("balance").hidden = !report;
   if (!report) return;
-  by("balance-state").textContent = report.state;
+  by("balance-state").textContent = isCoordinator(report) ? report.state : "unknown";
+  const idle = isCoordinator(report) ? "No change is planned." : "No node that coordinates the balance has answered.";
   const limit = (kind) => `${report.forbidden.includes(kind) ? "Allow" : "Forbid"} ${kind}`;
   const orders = state.actions ? [report.state === "paused" ? "Resume" : "Pause", limit("slots"), limit("replicas")] : [];
   const button = (name) => h("button", { class: "button", type: "button", onclick: () => request({ action: "balance", order: name.toLowerCase() }) }, `${name}…`);
   show(by("balance-plan"), [report, orders],
-    h("p", {}, report.change ? `Now: ${report.change}.` : report.next ? `Next: ${report.next}.` : "No change is planned."),
+    h("p", {}, report.change ? `Now: ${report.change}.` : report.next ? `Next: ${report.next}.` : idle),
     report.forbidden.map((kind) => h("p", {}, `Moves of ${kind} are forbidden.`)),
     orders.map(button));
 }
@@ -90,11 +93,14 @@ function figure(node, text) {
 
 const isData = (node) => node.load && node.role !== "sentinel";
 
-const STATES = { up: "up", down: "down", warning: "impaired", unknown: "unknown" };
+function stateOf(node) {
+  if (node.state === "down") return `down since ${clock(node.since)}: ${node.fault}`;
+  return node.state === "up" ? reason(node) ?? "up" : "not asked yet";
+}
 
 const COLUMNS = [
   { name: "Node", of: (node) => node.address, cell: (node) => h("span", { class: "name", title: node.address }, label(node)) },
-  { name: "State", of: (node) => tone(node), cell: (node) => h("span", { class: "state" }, node.state === "down" ? `down since ${clock(node.since)}` : STATES[tone(node)]) },
+  { name: "State", of: (node) => `${tone(node)} ${stateOf(node)}`, cell: (node) => h("span", { class: "state" }, stateOf(node)) },
   { name: "Role", of: (node) => role(node), cell: (node) => figure(node, role(node)) },
   { name: "Program", optional: true, of: (node) => `${node.make} ${node.version}`, cell: (node) => (node.make ? `${node.make} ${node.version}` : "–") },
   { name: "Follows", optional: true, of: (node) => node.of ?? "", cell: (node) => h("span", { class: "name" }, node.of ?? "–") },
@@ -198,6 +204,7 @@ export function drawer(node, state, act, close) {
   const facts = [];
   const fact = (name, value) => value !== null && value !== undefined && value !== "" && facts.push([name, value]);
   fact("Program", node.make && `${node.make} ${node.version}`);
+  fact("Zone", node.zone);
   fact("Running for", node.uptime && span(node.uptime));
   if (node.load && node.role !== "sentinel") {
     fact("Commands per second", number(node.load.ops));
@@ -228,10 +235,11 @@ export function drawer(node, state, act, close) {
   const places = () => [...parent.querySelectorAll("button, summary, pre")];
   const focused = places().indexOf(document.activeElement);
   const unfolded = [...parent.querySelectorAll("details")].map((part) => part.open);
-  const isNew = show(parent, [node, state.actions],
+  const problems = state.problems.filter((problem) => problem.node === node.address);
+  const isNew = show(parent, [node, problems, state.actions],
     h("header", {}, h("div", {}, h("h2", {}, label(node)), h("p", { class: "what" }, node.role ? `${node.role}${node.part === "cluster node" ? " in a cluster" : ""}` : "unknown node"), state_),
       h("button", { class: "button ghost", type: "button", "aria-label": "Close", onclick: close }, "✕")),
-    node.complaints?.length ? h("p", { class: "bad" }, node.complaints.join("; ")) : null,
+    node.state === "up" && problems.map((problem) => h("p", { class: "bad" }, problem.text)),
     isOld ? h("p", { class: "caution" }, `These are its last figures, from before ${clock(node.since)}.`) : null,
     facts.length ? h("dl", { class: `facts ${isOld ? "old" : ""}` }, facts.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)])) : null,
     (node.watched ?? []).map((watched) => h("section", {},
@@ -246,11 +254,22 @@ export function drawer(node, state, act, close) {
   places()[focused]?.focus();
 }
 
+// Where the time of a failover went.
+function phases(all) {
+  const total = all.reduce((sum, phase) => sum + phase.millis, 0);
+  return total > 0 && h("dl", { class: "phases", "aria-label": "Time of each phase" }, all.map((phase) => [
+    h("dt", {}, phase.name),
+    h("dd", { class: "gauge" }, h("progress", { max: total, value: phase.millis, "aria-hidden": "true" })),
+    h("dd", {}, `${(phase.millis / 1000).toFixed(3)} s`),
+  ]));
+}
+
 export function story(story, explanations, short) {
-  const start = story.steps[0]?.at ?? story.at;
+  const start = story.began;
   return [
     h("h2", { id: "dialog-title" }, "Course of the failover"),
-    h("p", { class: "lead" }, shorten(story.summary, short)),
+    story.sentences[0] !== `${story.summary}.` && h("p", { class: "lead" }, shorten(story.summary, short)),
+    phases(story.phases),
     h("ol", { class: "sentences" }, story.sentences.map((sentence) => h("li", {}, shorten(sentence, short)))),
     h("details", {}, h("summary", {}, story.steps.length === 1 ? "The event behind this" : `The ${story.steps.length} events behind this`),
       h("ol", { class: "steps", tabindex: "0", "aria-label": "Steps" }, story.steps.map((step) => h("li", { class: step.milestone ? "milestone" : "" },

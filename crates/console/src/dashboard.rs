@@ -146,9 +146,10 @@ async fn serve(listener: TcpListener, watch: Watch, gate: gate::Gate, login_word
             let age = published.elapsed();
             // A client that has started a job must find it in the next state.
             if age >= LONGEST_PUBLISH_PAUSE || has_news && (age >= SHORTEST_PUBLISH_PAUSE || was_asked) {
-                published = Instant::now();
                 last_event = newest;
                 board.publish(&watch, &mut jobs, may_act, age >= LONGEST_PUBLISH_PAUSE);
+                // The pause begins afterwards, so that a slow judgement leaves time for answers and requests.
+                published = Instant::now();
             }
         }
     };

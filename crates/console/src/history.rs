@@ -1,9 +1,9 @@
-//! The figures of the last 5 minutes, for pages that are opened later.
+//! The figures of the last 5 minutes, for pages that are opened later, and the last known number of keys.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_stdx::UnixMs;
-use quorate_topology::{Address, Topology};
+use quorate_topology::{Address, Group, Topology};
 use serde_json::{Value, json};
 
 /// The number of samples to keep, one per second.
@@ -16,8 +16,48 @@ struct Sample {
     lag: Option<u64>,
 }
 
+/// The keys of a deployment, without their copies.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct KeyCount {
+    pub(crate) count: u64,
+    /// Otherwise a primary is missing or can't serve, and the count is the last known one.
+    pub(crate) is_current: bool,
+}
+
+impl KeyCount {
+    /// The largest copy stands in for a primary. `None` if no server has ever answered.
+    fn of(topology: &Topology) -> Option<KeyCount> {
+        let mut total = None;
+        let mut is_current = true;
+        for copies in topology.groups().into_iter().flat_map(datasets) {
+            let first = copies.first().and_then(|primary| topology.facts_of(primary));
+            let primary = first.filter(|facts| facts.is_primary() && facts.refusal.is_none());
+            is_current &= primary.is_some();
+            let known = copies.iter().filter_map(|copy| topology.node(copy)?.facts.as_ref());
+            if let Some(facts) = primary.or_else(|| known.max_by_key(|facts| facts.load.keys)) {
+                total = Some(facts.load.keys.saturating_add(total.unwrap_or(0)));
+            }
+        }
+        total.map(|count| KeyCount { count, is_current })
+    }
+}
+
+/// The copies of each dataset of a group, the primary first.
+fn datasets(group: Group) -> Vec<Vec<Address>> {
+    match group {
+        Group::Tree { branches, .. } => vec![branches.into_iter().map(|branch| branch.address).collect()],
+        Group::Independent { nodes } => nodes.into_iter().map(|node| vec![node]).collect(),
+        Group::Cluster { shards } => {
+            let serving = shards.into_iter().filter(|shard| !shard.slots.is_empty());
+            serving.map(|shard| shard.primary.into_iter().chain(shard.replicas).collect()).collect()
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct History {
+    /// The count of the last sample in which it was current.
+    keys: Option<u64>,
     times: VecDeque<UnixMs>,
     /// Each node has as many samples as `times` has entries.
     nodes: BTreeMap<Address, VecDeque<Sample>>,
@@ -25,6 +65,9 @@ pub(crate) struct History {
 
 impl History {
     pub(crate) fn add(&mut self, at: UnixMs, topology: &Topology) {
+        if let Some(KeyCount { count, is_current: true }) = KeyCount::of(topology) {
+            self.keys = Some(count);
+        }
         self.times.push_back(at);
         self.nodes.retain(|address, _| topology.nodes.contains_key(address));
         for node in topology.nodes.values() {
@@ -42,6 +85,16 @@ impl History {
             for samples in self.nodes.values_mut() {
                 samples.pop_front();
             }
+        }
+    }
+
+    /// In an outage, servers forget their counts when they restart, so an earlier sample knows better.
+    pub(crate) fn keys(&self, topology: &Topology) -> Option<KeyCount> {
+        match (KeyCount::of(topology), self.keys) {
+            (Some(KeyCount { is_current: false, .. }) | None, Some(count)) => {
+                Some(KeyCount { count, is_current: false })
+            }
+            (present, _) => present,
         }
     }
 

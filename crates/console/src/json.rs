@@ -19,7 +19,7 @@ pub(crate) fn topology(topology: &Topology, health: &Health) -> Value {
             "node": problem.node.as_ref().map(Address::to_string),
             "text": problem.text,
         })).collect::<Vec<_>>(),
-        "nodes": topology.nodes.values().map(|one| node(topology, one)).collect::<Vec<_>>(),
+        "nodes": topology.nodes.values().map(|one| node(topology, health, one)).collect::<Vec<_>>(),
         "groups": topology.groups().iter().map(group).collect::<Vec<_>>(),
         "read_only": topology.read_only().map(ReadOnly::word),
         "journals": topology.journals().into_iter().map(journal).collect::<Vec<_>>(),
@@ -59,13 +59,14 @@ pub(crate) fn make(make: Make) -> &'static str {
     }
 }
 
-fn node(topology: &Topology, node: &Node) -> Value {
+fn node(topology: &Topology, health: &Health, node: &Node) -> Value {
     let (state, fault, since) = match &node.state {
         State::Unknown => ("unknown", None, None),
         State::Up => ("up", None, None),
         State::Down { fault, since } => ("down", Some(fault.to_string()), Some(since.0)),
     };
     let mut value = json!({ "address": node.address.to_string(), "state": state, "fault": fault, "since": since });
+    value["finding"] = json!(health.finding_at(&node.address).map(|text| topology.with_names(text)));
     if let Some(name) = topology.names.get(&node.address) {
         value["name"] = json!(name);
     }
@@ -106,6 +107,7 @@ fn said(topology: &Topology, node: &Node, facts: &Facts) -> Value {
         "sync_members": facts.sync_members,
         "sync_lagging": facts.sync_lagging,
         "complaints": facts.complaints,
+        "zone": facts.zone,
         "has_plain_port": facts.plain_ports != [0, 0],
         "load": {
             "ops": load.ops,

@@ -2,6 +2,23 @@
 
 use quorate_stdx::UnixMs;
 
+/// Breaks a text at its spaces into lines of at most `width` characters. A longer word is split.
+pub(crate) fn wrapped(text: &str, width: usize) -> Vec<String> {
+    let width = width.max(1);
+    let mut lines = Vec::new();
+    let mut rest = text;
+    while let Some((end, next)) = rest.char_indices().nth(width) {
+        let last_space = rest[..end + next.len_utf8()].rfind(' ').filter(|at| *at > 0);
+        let (line, further) = rest.split_at(last_space.unwrap_or(end));
+        lines.push(line.trim_end().to_owned());
+        rest = further.trim_start();
+    }
+    if !rest.is_empty() || lines.is_empty() {
+        lines.push(rest.to_owned());
+    }
+    lines
+}
+
 /// Replaces control characters in a text from a server, so that it can't move the cursor, change colours or ring the bell.
 pub(crate) fn plain(text: &str) -> String {
     text.chars().map(|c| if quorate_stdx::printable::is_control(c) { '\u{fffd}' } else { c }).collect()

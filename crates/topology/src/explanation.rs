@@ -1,7 +1,7 @@
 //! Explains a failover in at most eight plain sentences.
 //!
 //! Sentinels announce every step, and cluster nodes change their views one by one. So a failover has dozens of events. Each function
-//! here draws one conclusion from them, or none if no event supports it. All times count from the first event.
+//! here draws one conclusion from them, or none if no event supports it. All times count from the first sign.
 
 use std::collections::BTreeSet;
 

@@ -36,6 +36,13 @@ pub struct Failover {
     pub events: Vec<Event>,
 }
 
+/// A part of the time that a failover has taken.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Phase {
+    pub name: &'static str,
+    pub millis: i64,
+}
+
 /// The latest failovers, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Failovers(VecDeque<Failover>);
@@ -108,9 +115,52 @@ impl Failover {
         }
     }
 
-    /// The time of the first event. All times of the summary, of the sentences and of the steps count from it.
+    /// The time of the first sign of the failure. All times of the summary, of the sentences and of the steps count from it.
     pub fn began(&self) -> UnixMs {
-        self.events.first().map_or(self.at, |event| event.at)
+        let first = self.events.first().map_or(self.at, |event| event.at);
+        self.paused_since().map_or(first, |since| since.min(first))
+    }
+
+    /// The new primary's record that it takes writes.
+    fn pause(&self) -> Option<&Event> {
+        let mut own = self.events.iter().skip_while(|event| event.number != self.number);
+        own.find(|event| event.kind == EventKind::Recorded(RecordKind::Pause) && event.node == self.to)
+    }
+
+    /// The record has the length of the pause only in its text.
+    fn paused_since(&self) -> Option<UnixMs> {
+        let pause = self.pause()?;
+        let (_, seconds) = pause.text.strip_suffix(" s")?.rsplit_once(' ')?;
+        let millis = (seconds.parse::<f64>().ok()? * 1000.0).round() as i64;
+        Some(UnixMs(pause.at.0.saturating_sub(millis.clamp(0, pause.at.0.max(0)))))
+    }
+
+    /// The phases whose ends are known, in their order. Together they last as long as the recorded pause, if there is one.
+    pub fn phases(&self) -> Vec<Phase> {
+        let is_agreement = |event: &&Event| match &event.kind {
+            EventKind::Failed => event.others.contains(&self.from),
+            EventKind::Announced(channel) => channel == "+odown",
+            _ => false,
+        };
+        // The clocks of hosts differ, so the new primary's own record counts first.
+        let agreements = self.events.iter().filter(is_agreement).filter(|event| event.at <= self.at);
+        let agreed = agreements.min_by_key(|event| event.node != self.to).map(|event| event.at);
+        let switched = self.events.iter().rfind(|event| event.kind == EventKind::Switched);
+        let ends = [
+            ("Detecting the failure", agreed),
+            (if agreed.is_some() { "Electing the new primary" } else { "Changing the roles" }, Some(self.at)),
+            ("Getting ready for writes", self.pause().map(|event| event.at)),
+            ("Redirecting the clients", switched.map(|event| event.at)),
+        ];
+        let mut start = self.paused_since().unwrap_or(self.began());
+        let mut phases = Vec::new();
+        for (name, end) in ends {
+            if let Some(end) = end {
+                phases.push(Phase { name, millis: (end - start).max(0) });
+                start = start.max(end);
+            }
+        }
+        phases
     }
 
     /// The time since the beginning in tenths of a second, such as `0.4 s`. None if it is shorter than one.
@@ -141,10 +191,9 @@ impl Failover {
 
     /// The cause and the pause in the words of the new primary. `None` if the failover is inferred.
     pub(crate) fn as_recorded(&self) -> Option<String> {
-        let mut own = self.events.iter().skip_while(|event| event.number != self.number);
-        let promotion = own.next().filter(|event| event.record.is_some())?;
-        let pause = own.find(|event| event.kind == EventKind::Recorded(RecordKind::Pause) && event.node == self.to);
-        let pause = pause.map(|event| format!(", and {}", event.text)).unwrap_or_default();
+        let promotion = self.events.iter().find(|event| event.number == self.number);
+        let promotion = promotion.filter(|event| event.record.is_some())?;
+        let pause = self.pause().map(|event| format!(", and {}", event.text)).unwrap_or_default();
         Some(format!("{} {}{pause}", self.to, promotion.text))
     }
 
@@ -186,6 +235,23 @@ mod tests {
         assert_eq!(failover.summary(), "b:1 took over 0.5 s after a:1 stopped answering (connection refused)");
         let events: Vec<_> = failover.events.iter().map(|event| (event.at.0, event.is_milestone())).collect();
         assert_eq!(events, [(100_000, true), (100_100, true), (100_500, true), (101_000, false)]);
+    }
+
+    #[test]
+    fn the_phases_add_up_to_the_recorded_pause() {
+        let text = "took writes after a pause of about 0.52 s".to_owned();
+        let failover = told(&[
+            event(10_390, EventKind::Failed, "c:1", "a:1"),
+            event(10_400, EventKind::Failed, "b:1", "a:1"),
+            event(10_420, EventKind::Promoted, "b:1", "a:1"),
+            Event { text, ..event(10_520, EventKind::Recorded(RecordKind::Pause), "b:1", "") },
+        ]);
+        let phases = Vec::from_iter(failover.phases().into_iter().map(|phase| (phase.name, phase.millis)));
+        assert_eq!(
+            phases,
+            [("Detecting the failure", 400), ("Electing the new primary", 20), ("Getting ready for writes", 100)]
+        );
+        assert_eq!(failover.began(), UnixMs(10_000));
     }
 
     fn told(events: &[Event]) -> Failover {

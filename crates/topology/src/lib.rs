@@ -56,7 +56,7 @@ pub use effect::{Change, Effect, NEWCOMER};
 pub use events::{Event, EventKind, Tone};
 pub use explorer::{Explorer, Input, Output, Timer};
 pub use facts::{Attached, Facts, Load, Make, Part, Planned, Role};
-pub use failover::Failover;
+pub use failover::{Failover, Phase};
 pub use groups::{Branch, Group, Shard};
 pub use health::{Health, HealthVerdict, Problem};
 pub use info::{Info, part};

@@ -75,6 +75,7 @@ impl Board {
         colours.update(&groups);
         let mut state = state(watch.explorer(), now, jobs.json(), may_act, watch.seeds());
         super::advice::complete(&mut state, &self.login_words);
+        state["keys"] = json!(history.keys(topology).map(|it| json!({ "count": it.count, "current": it.is_current })));
         state["colours"] = colours.json();
         // A slow page gets only the latest state. With a counter it still notices that it has missed a sample; a flag could get lost.
         state["samples"] = json!(samples);

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use quorate_stdx::UnixMs;
-use quorate_topology::{Address, Event, EventKind, Explorer, Failover, Group, Survival, Tone, Topology};
+use quorate_topology::{
+    Address, Event, EventKind, Explorer, Failover, Group, Health, Shard, State, Survival, Tone, Topology,
+};
 use serde_json::{Value, json};
 
 use crate::json;
@@ -11,12 +13,13 @@ use crate::json;
 /// The number of events and failovers that each state includes; the newest are taken.
 const EVENTS: usize = 120;
 const FAILOVERS: usize = 20;
-/// The cards of more nodes would not fit on a screen.
+/// The large cards of more nodes would not fit on a screen.
 const MOST_CARDS: usize = 9;
 
 pub(super) fn state(explorer: &Explorer, now: UnixMs, jobs: Value, may_act: bool, seeds: &[Address]) -> Value {
     let topology = explorer.topology();
-    let mut state = json::topology(topology, &topology.health());
+    let health = topology.health();
+    let mut state = json::topology(topology, &health);
     let events = explorer.events();
     let newest = events.iter().skip(events.len().saturating_sub(EVENTS));
     let mut failovers: Vec<&Failover> = explorer.failovers().collect();
@@ -31,34 +34,60 @@ pub(super) fn state(explorer: &Explorer, now: UnixMs, jobs: Value, may_act: bool
     state["events"] = newest.map(|one| event(one, steps.get(&one.number).copied())).collect();
     state["stories"] = failovers.into_iter().map(|one| failover(one, topology)).collect();
     state["jobs"] = jobs;
-    state["shard"] = json!(only_shard(topology));
+    let groups = topology.groups();
+    state["cluster"] = json!(cluster(topology, &health, &groups));
+    let is_small = topology.nodes.len() <= MOST_CARDS && groups.len() == 1;
+    state["shard"] = if is_small { json!(only_shard(&state["cluster"])) } else { Value::Null };
     state
 }
 
-/// The facts for the first screen of a small cluster with one shard. `None` for any other deployment.
-fn only_shard(topology: &Topology) -> Option<Value> {
-    if topology.nodes.len() > MOST_CARDS {
-        return None;
-    }
-    let groups = topology.groups();
-    let [Group::Cluster { shards }] = &groups[..] else { return None };
-    let [shard] = Vec::from_iter(shards.iter().filter(|shard| !shard.slots.is_empty()))[..] else { return None };
-    let (survives, reason) = match topology.survival()? {
-        Survival::Survives if topology.is_on_one_host() => {
+/// The facts for the first screen of a cluster. `None` for any other deployment.
+fn cluster(topology: &Topology, health: &Health, groups: &[Group]) -> Option<Value> {
+    let shards = groups.iter().find_map(|group| match group {
+        Group::Cluster { shards } => Some(shards),
+        Group::Tree { .. } | Group::Independent { .. } => None,
+    })?;
+    // A fatal loss would be a problem or a warning, and a second judgement of a large cluster takes long.
+    let is_flawless = health.problems.is_empty() && health.warnings.is_empty() && groups.len() == 1;
+    let survival = if is_flawless { Some(Survival::Survives) } else { topology.survival() };
+    let (survives, reason) = match survival {
+        _ if topology.nodes.values().any(|node| node.state == State::Unknown) => {
+            (None, "not all nodes were asked yet".to_owned())
+        }
+        Some(Survival::Survives) if topology.is_on_one_host() => {
             (Some(true), "any one process may fail, but all share one machine".to_owned())
         }
-        Survival::Survives => (Some(true), "any one host may fail".to_owned()),
-        Survival::Fails(reason) => (Some(false), reason),
-        Survival::Uncertain => (None, "enough nodes would remain, but there are problems".to_owned()),
+        Some(Survival::Survives) => (Some(true), "any one host may fail".to_owned()),
+        Some(Survival::Fails(reason)) => (Some(false), reason),
+        Some(Survival::Uncertain) => (None, "enough nodes would remain, but there are problems".to_owned()),
+        None => (None, "some servers are outside of the cluster".to_owned()),
     };
-    let members = topology.nodes.keys().map(|node| (node.to_string(), topology.is_in_sync_set(shard, node)));
-    Some(json!({
-        "primary": shard.primary.as_ref().map(Address::to_string),
-        "replicas": Vec::from_iter(shard.replicas.iter().map(Address::to_string)),
-        "in_sync_set": BTreeMap::from_iter(members),
-        "survives": survives,
-        "reason": reason,
-    }))
+    let serving = Vec::from_iter(shards.iter().filter(|shard| !shard.slots.is_empty()));
+    let describe = |shard: &&Shard| {
+        let mut nodes = Vec::from_iter(shard.primary.iter().chain(&shard.replicas));
+        if serving.len() == 1 {
+            // A replaced primary is no copy at present, but belongs to the only shard.
+            nodes.extend(topology.nodes.keys());
+        }
+        let members = nodes.into_iter().map(|node| (node.to_string(), topology.is_in_sync_set(shard, node)));
+        json!({
+            "primary": shard.primary.as_ref().map(Address::to_string),
+            "replicas": Vec::from_iter(shard.replicas.iter().map(Address::to_string)),
+            "in_sync_set": BTreeMap::from_iter(members),
+            "slots": shard.slots.iter().map(|range| range.count()).sum::<u32>(),
+        })
+    };
+    Some(json!({ "survives": survives, "reason": reason, "shards": Vec::from_iter(serving.iter().map(describe)) }))
+}
+
+/// The shard of a cluster that has only one, with the cluster's answer about the next failure.
+fn only_shard(cluster: &Value) -> Option<Value> {
+    let [shard] = &cluster["shards"].as_array()?[..] else { return None };
+    let mut shard = shard.clone();
+    for field in ["survives", "reason"] {
+        shard[field] = cluster[field].clone();
+    }
+    Some(shard)
 }
 
 /// An event. `story` is the number of the failover to which it belongs.
@@ -106,6 +135,8 @@ fn failover(failover: &Failover, topology: &Topology) -> Value {
     json!({
         "number": failover.number,
         "at": failover.at.0,
+        "began": failover.began().0,
+        "phases": Vec::from_iter(failover.phases().iter().map(|it| json!({ "name": it.name, "millis": it.millis }))),
         "from": failover.from.to_string(),
         "to": failover.to.to_string(),
         "summary": failover.summary(),

@@ -1,10 +1,12 @@
 //! Draws the screen as a function of the scene and the state of the user interface.
 //!
-//! Every text from a server passes through `plain`. The terminal may have any size: on a narrow one the least important columns are
-//! left out first.
+//! Every text from a server passes through `plain`. The terminal may have any size: on a narrow one texts wrap, and the least important
+//! columns are left out first.
 
 use quorate_stdx::UnixMs;
-use quorate_topology::{Address, Event, Explorer, Facts, Failover, HealthVerdict, Role, State, Tone, Topology};
+use quorate_topology::{
+    Address, Event, Explorer, Facts, Failover, Health, HealthVerdict, Phase, Role, State, Tone, Topology,
+};
 use ratatui::Frame;
 use ratatui::layout::{Alignment, Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style, Stylize as _};
@@ -13,10 +15,10 @@ use ratatui::widgets::{Block, Borders, Cell, Paragraph, Row as TableRow, Sparkli
 
 use super::rows::{self, Row};
 use super::ui_state::{Page, Sort, UiState};
-use crate::history::History;
+use crate::history::{History, KeyCount};
 use crate::json;
 use crate::report::{conclusion, ranges, sync_set};
-use crate::text::{bytes, clock, counted, dated, day, plain, span, thousands};
+use crate::text::{bytes, clock, counted, dated, day, plain, span, thousands, wrapped};
 
 /// The data to show.
 pub(super) struct Scene<'a> {
@@ -29,20 +31,24 @@ pub(super) struct Scene<'a> {
 const ROOM_FOR_EVENTS: u16 = 16;
 /// The minimum width for charts beside the events, in columns.
 const ROOM_FOR_CHARTS: u16 = 100;
+const ROLE_WIDTH: u16 = 9;
 
 /// Draws the screen, and stores in `ui` which lines can be selected.
 pub(super) fn draw(frame: &mut Frame<'_>, ui: &mut UiState, scene: &Scene<'_>) {
+    let health = scene.explorer.topology().health();
+    let lines = head_lines(scene, &health, usize::from(frame.area().width));
+    let height = u16::try_from(lines.len()).unwrap_or(u16::MAX).min((frame.area().height / 3).max(2));
     let [head, body, foot] =
-        Layout::vertical([Constraint::Length(2), Constraint::Min(1), Constraint::Length(1)]).areas(frame.area());
+        Layout::vertical([Constraint::Length(height), Constraint::Min(1), Constraint::Length(1)]).areas(frame.area());
     ui.leap = usize::from(body.height.max(2)) / 2;
     let events: Vec<&Event> = scene.explorer.events().iter().rev().collect();
     ui.events = events.iter().map(|event| event.number).collect();
     ui.failovers = scene.explorer.failovers().map(|failover| failover.number).collect();
-    draw_head(frame, head, scene);
+    frame.render_widget(Paragraph::new(lines), head);
     match ui.page() {
-        Page::Nodes => draw_nodes(frame, body, ui, scene, &events),
+        Page::Nodes => draw_nodes(frame, body, ui, scene, &health, &events),
         Page::Node(address) => {
-            let lines = node_lines(scene, &address, &events);
+            let lines = node_lines(scene, &health, &address, &events);
             draw_text(frame, body, ui, &plain(&scene.explorer.topology().label(&address)), lines);
         }
         Page::Events => draw_events(frame, body, ui, scene, &events),
@@ -75,35 +81,45 @@ fn tone(tone: Tone) -> Color {
 }
 
 /// The verdict with the totals of the deployment, and the worst problem.
-fn draw_head(frame: &mut Frame<'_>, area: Rect, scene: &Scene<'_>) {
+fn head_lines(scene: &Scene<'_>, health: &Health, width: usize) -> Vec<Line<'static>> {
     let topology = scene.explorer.topology();
-    let health = topology.health();
-    let servers = || topology.live().filter(|(_, facts)| facts.holds_data()).map(|(_, facts)| facts);
-    let sum = |of: fn(&Facts) -> u64| servers().map(of).sum::<u64>();
-    let keys: u64 = servers().filter(|facts| facts.is_primary()).map(|facts| facts.load.keys).sum();
-    let figures = format!(
-        "  {} commands/s  {}  {}",
-        thousands(sum(|facts| facts.load.ops)),
-        bytes(sum(|facts| facts.load.memory)),
-        counted(keys, "key")
-    );
     let verdict = if scene.explorer.is_settled() { health.verdict.word() } else { "exploring" };
-    let style = Style::new().fg(colour(health.verdict)).add_modifier(Modifier::BOLD);
-    let said = conclusion(topology, &health);
-    let said = said.split_once(": ").map_or(said.as_str(), |(_, said)| said).to_owned();
-    let first = Line::from(vec![Span::styled(verdict, style), Span::raw("  "), Span::raw(said), Span::raw(figures)]);
-    let second = match health.problems.first().or(health.warnings.first()) {
-        None => Line::default(),
-        Some(problem) => {
-            let node = problem.node.as_ref().map(|node| format!("{} ", topology.label(node))).unwrap_or_default();
-            Line::from(plain(&format!("{node}{}", problem.text))).fg(colour(problem.verdict))
-        }
-    };
+    let said = conclusion(topology, health);
+    let said = format!("{verdict}  {}", said.split_once(": ").map_or(said.as_str(), |(_, said)| said));
+    let totals = totals(scene);
     let time = clock(scene.now);
-    let width = u16::try_from(time.len()).unwrap_or(0) + 1;
-    let [left, right] = Layout::horizontal([Constraint::Min(1), Constraint::Length(width)]).areas(area);
-    frame.render_widget(Paragraph::new(vec![first, second]), left);
-    frame.render_widget(Paragraph::new(time).alignment(Alignment::Right).dim(), right);
+    let room = width.saturating_sub(time.len() + 1);
+    let mut texts = wrapped(&format!("{said}  {totals}"), room);
+    if texts.len() > 1 {
+        texts = [wrapped(&said, room), wrapped(&totals, width)].concat();
+    }
+    let first = format!("{:room$} ", texts.remove(0));
+    let (word, rest) = first.split_at(first.find(' ').unwrap_or(0));
+    let word = word.to_owned().fg(colour(health.verdict)).bold();
+    let mut lines = vec![Line::from(vec![word, Span::raw(rest.to_owned()), time.dim()])];
+    lines.extend(texts.into_iter().map(Line::from));
+    if let Some(problem) = health.problems.first().or(health.warnings.first()) {
+        let node = problem.node.as_ref().map(|node| format!("{} ", topology.name(node))).unwrap_or_default();
+        let text = plain(&format!("{node}{}", topology.with_names(&problem.text)));
+        lines.extend(wrapped(&text, width).into_iter().map(|line| Line::from(line).fg(colour(problem.verdict))));
+    } else if lines.len() == 1 {
+        lines.push(Line::default());
+    }
+    lines
+}
+
+fn totals(scene: &Scene<'_>) -> String {
+    let topology = scene.explorer.topology();
+    let loads = Vec::from_iter(topology.live().filter(|(_, facts)| facts.holds_data()).map(|(_, facts)| facts.load));
+    let mut totals = Vec::new();
+    if !loads.is_empty() {
+        totals.push(format!("{} commands/s", thousands(loads.iter().map(|load| load.ops).sum())));
+        totals.push(bytes(loads.iter().map(|load| load.memory).sum()));
+    }
+    if let Some(KeyCount { count, is_current }) = scene.history.keys(topology) {
+        totals.push(counted(count, "key") + if is_current { "" } else { ", last known" });
+    }
+    totals.join("  ")
 }
 
 fn draw_foot(frame: &mut Frame<'_>, area: Rect, ui: &UiState) {
@@ -134,7 +150,14 @@ fn draw_foot(frame: &mut Frame<'_>, area: Rect, ui: &UiState) {
     frame.render_widget(Paragraph::new(line), area);
 }
 
-fn draw_nodes(frame: &mut Frame<'_>, area: Rect, ui: &mut UiState, scene: &Scene<'_>, events: &[&Event]) {
+fn draw_nodes(
+    frame: &mut Frame<'_>,
+    area: Rect,
+    ui: &mut UiState,
+    scene: &Scene<'_>,
+    health: &Health,
+    events: &[&Event],
+) {
     let topology = scene.explorer.topology();
     let rows = rows::rows(topology, ui.sort, ui.is_reversed, &ui.filter);
     ui.nodes = rows.iter().filter_map(Row::address).cloned().collect();
@@ -143,13 +166,14 @@ fn draw_nodes(frame: &mut Frame<'_>, area: Rect, ui: &mut UiState, scene: &Scene
     }
     let below = if area.height < ROOM_FOR_EVENTS { 0 } else { (area.height / 3).clamp(6, 12) };
     let [list, rest] = Layout::vertical([Constraint::Min(1), Constraint::Length(below)]).areas(area);
-    draw_table(frame, list, ui, topology, &rows);
+    draw_table(frame, list, ui, topology, health, &rows);
     if below == 0 {
         return;
     }
     let charts = if area.width < ROOM_FOR_CHARTS { 0 } else { area.width / 3 };
     let [left, right] = Layout::horizontal([Constraint::Min(1), Constraint::Length(charts)]).areas(rest);
-    let lines: Vec<Line<'_>> = events.iter().take(usize::from(below)).map(|event| event_line(scene, event)).collect();
+    let newest = events.iter().take(usize::from(below));
+    let lines = Vec::from_iter(newest.flat_map(|event| event_lines(scene, event, "", left.width)));
     frame.render_widget(Paragraph::new(lines).block(Block::new().borders(Borders::TOP).title("events")), left);
     if charts > 0 {
         let [ops, lag] = Layout::vertical([Constraint::Fill(1), Constraint::Fill(1)]).areas(right);
@@ -210,7 +234,7 @@ fn behind(topology: &Topology, address: &Address, facts: &Facts) -> String {
     }
 }
 
-fn draw_table(frame: &mut Frame<'_>, area: Rect, ui: &UiState, topology: &Topology, rows: &[Row]) {
+fn draw_table(frame: &mut Frame<'_>, area: Rect, ui: &UiState, topology: &Topology, health: &Health, rows: &[Row]) {
     let columns: Vec<&Column> = COLUMNS.iter().filter(|column| area.width >= column.from).collect();
     let arrow = if ui.is_reversed { " ^" } else { " v" };
     let mark = |sort: Option<Sort>| if sort == Some(ui.sort) { arrow } else { "" };
@@ -218,11 +242,15 @@ fn draw_table(frame: &mut Frame<'_>, area: Rect, ui: &UiState, topology: &Topolo
     names.extend(columns.iter().map(|column| {
         Cell::from(Line::from(format!("{}{}", column.name, mark(column.sort))).alignment(Alignment::Right))
     }));
-    let mut widths = vec![Constraint::Min(12), Constraint::Length(9)];
+    let mut widths = vec![Constraint::Min(12), Constraint::Length(ROLE_WIDTH)];
     widths.extend(columns.iter().map(|column| Constraint::Length(column.width)));
+    let taken: u16 = columns.iter().map(|column| column.width + 1).sum();
+    let room = usize::from(area.width.saturating_sub(taken + ROLE_WIDTH + 1));
     let table_rows = rows.iter().map(|row| match row {
         Row::Title(title) => TableRow::new([Cell::from(plain(title).bold().cyan())]),
-        Row::Node { address, depth } => node_row(topology, address, *depth, &columns),
+        Row::Node { address, depth } => {
+            node_row(topology, health, address, place(topology, address, *depth, room), &columns)
+        }
     });
     let table = Table::new(table_rows, widths)
         .header(TableRow::new(names).style(Style::new().add_modifier(Modifier::DIM | Modifier::UNDERLINED)))
@@ -231,17 +259,33 @@ fn draw_table(frame: &mut Frame<'_>, area: Rect, ui: &UiState, topology: &Topolo
     frame.render_stateful_widget(table, area, &mut TableState::default().with_selected(chosen));
 }
 
-fn node_row<'a>(topology: &Topology, address: &Address, depth: usize, columns: &[&Column]) -> TableRow<'a> {
-    let place = format!(" {}{}", "  ".repeat(depth), plain(&topology.label(address)));
+/// The indented label of a node in at most `room` characters. Nodes differ at both ends of their names, so the middle goes last.
+fn place(topology: &Topology, address: &Address, depth: usize, room: usize) -> String {
+    let indented = |text: String| Vec::from_iter(format!(" {}{}", "  ".repeat(depth), plain(&text)).chars());
+    let mut letters = indented(topology.label(address));
+    if letters.len() > room {
+        letters = indented(topology.name(address));
+    }
+    if letters.len() > room {
+        letters.splice(room / 2..=letters.len() - room.div_ceil(2).max(1), ['…']);
+    }
+    String::from_iter(letters)
+}
+
+fn node_row<'a>(
+    topology: &Topology,
+    health: &Health,
+    address: &Address,
+    place: String,
+    columns: &[&Column],
+) -> TableRow<'a> {
     let Some(node) = topology.node(address) else {
         return TableRow::new([Cell::from(place), Cell::from("not found")]).style(Style::new().red());
     };
-    let is_impaired =
-        |facts: &Facts| !facts.complaints.is_empty() || matches!(facts.role, Role::Replica { is_linked: false, .. });
     let (role, style) = match node.state {
         State::Unknown => ("asking", Style::new().dim()),
         State::Down { .. } => ("down", Style::new().red()),
-        State::Up if node.live().is_some_and(is_impaired) => (rows::role(node), Style::new().yellow()),
+        State::Up if health.finding_at(address).is_some() => (rows::role(node), Style::new().yellow()),
         State::Up => (rows::role(node), Style::new()),
     };
     let mut cells = vec![Cell::from(place), Cell::from(role)];
@@ -257,9 +301,18 @@ fn told(scene: &Scene<'_>, event: &Event) -> String {
     plain(&scene.explorer.topology().with_names(&format!("{} {}", event.node, event.text)))
 }
 
-fn event_line(scene: &Scene<'_>, event: &Event) -> Line<'static> {
+/// An event and a hint behind it, wrapped to this width.
+fn event_lines(scene: &Scene<'_>, event: &Event, hint: &str, width: u16) -> Vec<Line<'static>> {
     let time = if day(event.at) == day(scene.now) { clock(event.at) } else { dated(event.at) };
-    Line::from(vec![Span::raw(time).dim(), Span::raw(" "), Span::raw(told(scene, event)).fg(tone(event.tone))])
+    let room = usize::from(width).saturating_sub(time.len() + 1);
+    let indent = " ".repeat(time.len());
+    let mut lines = Vec::new();
+    for text in wrapped(&told(scene, event), room.saturating_sub(hint.len())) {
+        let margin = if lines.is_empty() { &time } else { &indent };
+        lines.push(Line::from(vec![margin.clone().dim(), Span::raw(" "), text.fg(tone(event.tone))]));
+    }
+    lines[0].push_span(hint.to_owned().cyan());
+    lines
 }
 
 fn draw_events(frame: &mut Frame<'_>, area: Rect, ui: &mut UiState, scene: &Scene<'_>, events: &[&Event]) {
@@ -267,11 +320,10 @@ fn draw_events(frame: &mut Frame<'_>, area: Rect, ui: &mut UiState, scene: &Scen
         ui.event = ui.events.first().copied();
     }
     let lines = events.iter().map(|event| {
-        let mut line = event_line(scene, event);
-        if ui.failovers.contains(&event.number) {
-            line.push_span(Span::raw("  [Enter explains]").cyan());
-        }
-        TableRow::new([Cell::from(line)])
+        let hint = if ui.failovers.contains(&event.number) { "  [Enter explains]" } else { "" };
+        let lines = event_lines(scene, event, hint, area.width);
+        let height = u16::try_from(lines.len()).unwrap_or(u16::MAX).min(area.height / 2).max(1);
+        TableRow::new([Cell::from(lines)]).height(height)
     });
     let table = Table::new(lines, [Constraint::Min(1)])
         .block(Block::new().borders(Borders::TOP).title("events"))
@@ -295,7 +347,7 @@ fn fact(name: &str, value: impl AsRef<str>) -> Line<'static> {
     Line::from(vec![Span::raw(format!("{name:<12}")).dim(), Span::raw(plain(value.as_ref()))])
 }
 
-fn node_lines(scene: &Scene<'_>, address: &Address, events: &[&Event]) -> Vec<Line<'static>> {
+fn node_lines(scene: &Scene<'_>, health: &Health, address: &Address, events: &[&Event]) -> Vec<Line<'static>> {
     let topology = scene.explorer.topology();
     let Some(node) = topology.node(address) else { return vec![Line::from("No node reports this node any more.")] };
     let mut lines = Vec::new();
@@ -306,19 +358,20 @@ fn node_lines(scene: &Scene<'_>, address: &Address, events: &[&Event]) -> Vec<Li
             fact("state", format!("{fault}, for {} s", (scene.now - *since) / 1000)).fg(Color::Red)
         }
     });
+    let problems = health.problems.iter().filter(|problem| problem.node.as_ref() == Some(address));
+    lines.extend(problems.map(|problem| fact("problem", &problem.text).fg(colour(problem.verdict))));
     if let Some(facts) = &node.facts {
         said_lines(topology, address, facts, &mut lines);
     }
     let own = events.iter().filter(|event| event.node == *address || event.others.contains(address));
     lines.extend([Line::default(), Line::from("Events").bold()]);
-    lines.extend(own.take(100).map(|event| event_line(scene, event)));
+    lines.extend(own.take(100).flat_map(|event| event_lines(scene, event, "", u16::MAX)));
     lines
 }
 
 fn said_lines(topology: &Topology, address: &Address, facts: &Facts, lines: &mut Vec<Line<'static>>) {
     let load = &facts.load;
     let work = &facts.totals.work;
-    lines.extend(facts.complaints.iter().map(|text| fact("problem", text).fg(Color::Yellow)));
     lines.push(fact("program", format!("{} {}, up for {}", json::make(facts.make), facts.version, span(facts.uptime))));
     match &facts.role {
         Role::Primary => lines.push(match sync_set(facts) {
@@ -374,6 +427,10 @@ fn said_lines(topology: &Topology, address: &Address, facts: &Facts, lines: &mut
 fn failover_lines(scene: &Scene<'_>, failover: &Failover) -> Vec<Line<'static>> {
     let named = |text: &str| plain(&scene.explorer.topology().with_names(text));
     let mut lines = vec![Line::from(named(&failover.summary())).bold(), Line::default()];
+    for Phase { name, millis } in failover.phases() {
+        lines.push(Line::from(format!("{:8.2} s  {name}", millis as f64 / 1000.0)));
+    }
+    lines.push(Line::default());
     let sentences = failover.sentences(scene.explorer.topology());
     lines.extend(sentences.iter().map(|sentence| Line::from(named(sentence))).chain([Line::default()]));
     for event in &failover.events {

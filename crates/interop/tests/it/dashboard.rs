@@ -43,12 +43,11 @@ fn follow_a_cluster(make: Make) {
     browser.open(&dashboard.url());
     browser.await_count("#table tbody tr", 6);
     browser.await_that("return document.querySelector('#verdict').textContent === 'healthy'");
-    browser.await_count(".graph .node", 6);
+    browser.await_count("#copies .host", 6);
     browser.await_text("#throughput-now", "/s");
-    let colours = "return Object.fromEntries([...document.querySelectorAll('.graph .node')]
-        .map(node => [node.dataset.address, node.querySelector('.body').className.baseVal]))";
+    let colours = "return [...document.querySelectorAll('.shard-name[class*=\" c\"]')].map(head => head.className)";
     let before = browser.run(colours);
-    assert!(before.as_object().unwrap().values().all(|class| class.as_str().unwrap().contains(" c")), "{before}");
+    assert_eq!(before.as_array().unwrap().len(), 3, "{before}");
     browser.save_picture(&format!("{make:?}-cluster.png"));
     browser.require_no_barriers();
 
@@ -60,7 +59,7 @@ fn follow_a_cluster(make: Make) {
     browser.await_that("return document.querySelectorAll('.steps li').length >= 2");
     browser.await_text("#dialog", "took over");
     browser.await_that("const told = document.querySelectorAll('.sentences li').length; return told >= 2 && told <= 8");
-    await_that("each node has its colour from before the failover", || browser.run(colours) == before);
+    await_that("each shard has its colour from before the failover", || browser.run(colours) == before);
     browser.await_that("return document.querySelector('.steps li.milestone')");
     browser.save_picture(&format!("{make:?}-story.png"));
     browser.run("document.querySelector('#dialog').close()");
@@ -200,7 +199,7 @@ fn two_hundred_nodes_are_drawn_fast_enough() {
     }
     let dashboard = Dashboard::watch(&[localhost(ports[0])], &[]);
     browser.open(&dashboard.url());
-    browser.await_count(".graph .node", 200);
+    browser.await_count("#copies .host", 200);
     browser.await_count("#table tbody tr", 200);
     browser.await_that("return document.querySelector('#verdict').textContent === 'healthy'");
     // CI runs no other test meanwhile. Other processes may still slow the page down, so one good measurement is enough.

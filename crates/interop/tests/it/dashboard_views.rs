@@ -291,14 +291,12 @@ pub(crate) fn await_points(port: u16, wanted: usize) {
     }
 }
 
-/// Whether each label of the graphs has at least 10 pixels, and covers no other.
+/// Whether each text of the cards has at least 10 pixels, and stays inside its card.
 const READABLE: &str = "
-    const labels = [...document.querySelectorAll('.graph text')];
-    const size = (text) => text.getScreenCTM().a * parseFloat(getComputedStyle(text).fontSize);
-    const boxes = [...document.querySelectorAll('.graph .node text')].map((text) => text.getBoundingClientRect());
-    const apart = (a, b) => a.right <= b.left || b.right <= a.left || a.bottom <= b.top || b.bottom <= a.top;
-    return boxes.length > 0 && labels.every((text) => size(text) >= 10)
-        && boxes.every((a, index) => boxes.slice(index + 1).every((b) => apart(a, b)))";
+    const cards = [...document.querySelectorAll('#copies .host')];
+    const size = (text) => parseFloat(getComputedStyle(text).fontSize);
+    return cards.length === 6 && cards.every((card) => card.scrollWidth <= card.clientWidth
+        && [...card.querySelectorAll('span, b')].every((text) => size(text) >= 10))";
 
 #[test]
 fn a_cluster_at_work_is_readable_on_a_desktop_and_a_phone() {

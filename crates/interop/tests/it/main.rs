@@ -35,6 +35,7 @@ mod connections;
 mod containers;
 mod dashboard;
 mod dashboard_node;
+mod dashboard_safety;
 mod dashboard_status;
 mod dashboard_views;
 mod days;

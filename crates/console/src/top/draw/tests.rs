@@ -104,6 +104,27 @@ fn eighty_columns_have_room_for_what_matters() {
 }
 
 #[test]
+fn eighty_columns_cut_off_no_verdict_no_problem_no_port_and_no_event() {
+    const LONG: &str = "cache-0.cache-nodes.shop.svc.cluster.local";
+    let name = format!("{LONG}:6380");
+    let replica = REPLICA.replace("p.x master_port:1", &format!("{LONG} master_port:6380"));
+    let mut world = World::of(&[(&name, PRIMARY), ("r.x:2", &replica)]);
+    world.answers.remove(&name);
+    world.round();
+    let words = |lines: &[String]| Vec::from_iter(lines.join(" ").split_whitespace()).join(" ");
+    let lines = world.seen(&mut ui(), STANDARD, &[]);
+    let problem = &world.explorer.topology().health().problems[0].text;
+    for text in ["Writes fail or wait", "77 keys, last known", problem] {
+        assert!(words(&lines).contains(text), "{text} is not in {lines:#?}");
+    }
+    assert!(line(&lines, " cache-0.cache…").contains(".local:6380 down"), "{lines:#?}");
+    let lines = world.seen(&mut ui(), STANDARD, &[KeyCode::Tab]);
+    for event in world.explorer.events() {
+        assert!(words(&lines).contains(&event.text), "{} is not in {lines:#?}", event.text);
+    }
+}
+
+#[test]
 fn every_size_is_drawn() {
     let world = pair();
     let everywhere = [&[][..], &[KeyCode::Enter], &[KeyCode::Tab], &[KeyCode::Char('?')], &[KeyCode::Char('/')]];
@@ -151,7 +172,7 @@ fn a_failover_is_told_and_explained() {
     let mut ui = ui();
     let lines = world.seen(&mut ui, STANDARD, &[]);
     assert!(lines[0].starts_with("down") && lines[0].contains("Writes fail or wait"), "{lines:#?}");
-    assert!(lines[1].starts_with("p.x:1 does not answer"), "{lines:#?}");
+    assert!(lines[1].contains("77 keys, last known") && lines[2].starts_with("p.x:1 does not answer"), "{lines:#?}");
     assert!(line(&lines, " p.x:1 ").contains("down"), "{lines:#?}");
     world.answers.insert("r.x:2".to_owned(), "redis_version:7.2.4\r\nrole:master".to_owned());
     world.round();
@@ -165,6 +186,7 @@ fn a_failover_is_told_and_explained() {
     }
     let lines = world.seen(&mut ui, STANDARD, &[KeyCode::Enter]);
     line(&lines, "r.x:2 took over");
+    line(&lines, "1.00 s  Changing the roles");
     line(&lines, "has become a primary");
 }
 

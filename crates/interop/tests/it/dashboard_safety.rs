@@ -1,0 +1,167 @@
+//! Tests that the dashboard answers "am I safe?" for one shard and for six: healthy, degraded and down, on a desktop and on a phone.
+//!
+//! With `UPDATE_DOCS=1`, the screenshots are saved in `target/dashboard`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use quorate_interop::browser::Browser;
+use quorate_interop::dashboard::Dashboard;
+use quorate_interop::joined::Joined;
+use quorate_interop::{await_that, fake, free_port, localhost};
+
+const ZONES: [&str; 3] = ["eu-a", "eu-b", "eu-c"];
+const SURVIVES: &str = "#survival .word";
+const KEYS: (&str, &str) = ("#figures", "300");
+const LAST_KNOWN: (&str, &str) = ("#figures", "keys, last known");
+const REASON: (&str, &str) = ("#problems", "does not answer: connection");
+
+/// Waits at both widths until the page has this verdict, these texts, and both bars for each running host.
+fn await_page(browser: &Browser, name: &str, verdict: &str, running_count: usize, texts: &[(&str, &str)]) {
+    let texts = serde_json::json!(texts);
+    let is_shown = format!(
+        "const text = (selector) => document.querySelector(selector)?.innerText ?? '';
+        const bars = [...document.querySelectorAll('.host progress')].filter((bar) => bar.clientWidth > 40);
+        const page = document.documentElement;
+        return text('#verdict') === '{verdict}' && {texts}.every(([selector, part]) => text(selector).includes(part))
+            && bars.length === 2 * {running_count} && page.scrollWidth <= page.clientWidth
+            && document.querySelector('#survival').getBoundingClientRect().bottom <= innerHeight
+            && [...document.querySelectorAll('.host.warning')].every((card) => card.querySelector('.finding').innerText)"
+    );
+    browser.emulate_phone();
+    browser.await_that(&is_shown);
+    browser.save_picture(&format!("safety-{name}-{verdict}-phone.png"));
+    browser.end_emulation();
+    browser.await_that(&is_shown);
+    browser.save_picture(&format!("safety-{name}-{verdict}.png"));
+}
+
+fn kill_primary(store: &mut Joined) {
+    let mut primaries = Vec::new();
+    await_that("one host leads", || {
+        (primaries, _) = store.roles();
+        primaries.len() == 1
+    });
+    store.kill(&primaries);
+}
+
+#[test]
+fn one_shard_is_shown_healthy_degraded_and_down() {
+    let Some(browser) = Browser::start(1440, 1150) else { return };
+    let mut store = Joined::new(3, "--profile store --metrics-port 0 --maxmemory 64mb");
+    for (host, zone) in ZONES.iter().enumerate() {
+        store.start_with(host, &format!("--availability-zone {zone} --plain-port {}", free_port()));
+    }
+    let dashboard = Dashboard::watch(&[store.running[&0].address()], &[]);
+    browser.open(&dashboard.url());
+    store.await_whole();
+    browser.await_text("#leader", "Sync set of 3");
+    store.running[&0].write_keys(300);
+    await_page(&browser, "one", "healthy", 3, &[(SURVIVES, "Yes"), KEYS, ("#hosts", "eu-c")]);
+
+    kill_primary(&mut store);
+    await_page(&browser, "one", "degraded", 2, &[(SURVIVES, "No"), KEYS, REASON]);
+    browser.await_that(
+        "document.querySelector('.explain')?.click();
+        return document.querySelector('.phases')?.textContent.includes('Getting ready for writes')",
+    );
+    browser.save_picture("safety-one-explain.png");
+    browser.run("document.querySelector('#dialog').close()");
+
+    kill_primary(&mut store);
+    await_page(&browser, "one", "down", 1, &[(SURVIVES, "No"), KEYS, LAST_KNOWN, REASON]);
+    store.kill(&store.hosts());
+    await_page(&browser, "one", "unreachable", 0, &[KEYS, LAST_KNOWN]);
+    assert_eq!(browser.console_errors(), [""; 0]);
+}
+
+/// A store with six shards of three hosts, whose first hosts are dead. So many real ones would need the machine for themselves.
+struct Played {
+    ports: Vec<u16>,
+    dead_count: AtomicUsize,
+}
+
+impl Played {
+    fn is_dead(&self, host: usize) -> bool {
+        host < self.dead_count.load(Ordering::Relaxed)
+    }
+
+    /// The second host replaces the first, and has no successor.
+    fn primary_of(&self, host: usize) -> usize {
+        if host < 3 && self.is_dead(0) { 1 } else { host / 3 * 3 }
+    }
+
+    fn info(&self, own: usize) -> String {
+        let primary = self.primary_of(own);
+        let mut fields = format!(
+            "quorate_version:1 redis_mode:cluster run_id:{own} cluster_vote:always cluster_profile:1 db0:keys=50 \
+             availability_zone:{} used_memory:{} maxmemory:{} disk_total_bytes:{} disk_free_bytes:{} ",
+            ZONES[(own + own / 3) % 3],
+            (300 + 20 * primary) << 20,
+            1 << 30,
+            20_u64 << 30,
+            14_u64 << 30
+        );
+        if own == primary {
+            fields += "role:master";
+            for member in (own / 3 * 3..own / 3 * 3 + 3).filter(|member| !self.is_dead(*member)) {
+                fields += &format!(" sync_repl_member{member}:ip=127.0.0.1,port={}", self.ports[member]);
+            }
+        } else {
+            let link = if self.is_dead(primary) { "down" } else { "up" };
+            fields += &format!("role:slave master_host:127.0.0.1 master_port:{} ", self.ports[primary]);
+            fields += &format!("master_link_status:{link}");
+        }
+        fields.replace(' ', "\r\n")
+    }
+
+    fn member(&self, own: usize, host: usize) -> String {
+        let myself = if host == own { "myself," } else { "" };
+        let fail = if self.is_dead(host) { ",fail" } else { "" };
+        let primary = self.primary_of(host);
+        let slots = format!("{}-{}", host / 3 * 16384 / 6, (host / 3 + 1) * 16384 / 6 - 1);
+        let part = match host.cmp(&primary) {
+            std::cmp::Ordering::Less => format!("master{fail} - 0 0 0 connected"),
+            std::cmp::Ordering::Equal => format!("master{fail} - 0 0 1 connected {slots}"),
+            std::cmp::Ordering::Greater => format!("slave{fail} {primary:040} 0 0 1 connected"),
+        };
+        format!("{host:040} 127.0.0.1:{}@1 {myself}{part}\n", self.ports[host])
+    }
+
+    fn answer(&self, own: usize, words: &[String], caller: &mut fake::Caller) {
+        match (words[0].as_str(), words.get(1).map(String::as_str)) {
+            _ if self.is_dead(own) => caller.close(),
+            ("INFO", _) => caller.send_bulk(&self.info(own)),
+            (_, Some("NODES")) => caller.send_bulk(&String::from_iter((0..18).map(|host| self.member(own, host)))),
+            _ if self.is_dead(1) => caller.send_bulk("cluster_state:fail"),
+            _ => caller.send_bulk("cluster_state:ok"),
+        }
+    }
+}
+
+#[test]
+fn six_shards_are_shown_by_zone_healthy_degraded_and_down() {
+    let Some(browser) = Browser::start(1440, 1300) else { return };
+    let (listeners, ports): (Vec<_>, Vec<_>) =
+        (0..18).map(|_| fake::listen()).map(|(listener, at)| (listener, at.port())).unzip();
+    let store = Arc::new(Played { ports, dead_count: AtomicUsize::new(0) });
+    for (own, listener) in listeners.into_iter().enumerate() {
+        let store = Arc::clone(&store);
+        fake::serve(listener, move |words, caller| store.answer(own, words, caller));
+    }
+    let dashboard = Dashboard::watch(&[localhost(store.ports[17])], &[]);
+    browser.open(&dashboard.url());
+    await_page(&browser, "six", "healthy", 18, &[(SURVIVES, "Yes"), ("#leader", "6 of 6"), KEYS]);
+    browser.await_count(".cell[aria-label=eu-b] .host", 6);
+    browser.await_count(&format!(".cell[aria-label=eu-b] [data-address$=':{}']", store.ports[3]), 1);
+
+    store.dead_count.store(1, Ordering::Relaxed);
+    await_page(&browser, "six", "degraded", 17, &[("#leader", "6 of 6"), ("#copies", "no copy"), KEYS, REASON]);
+    browser.await_that("return document.querySelector('#survival .word').innerText !== 'Yes'");
+
+    store.dead_count.store(2, Ordering::Relaxed);
+    let texts = [(SURVIVES, "No"), ("#leader", "5 of 6"), ("#copies", "no primary"), KEYS, LAST_KNOWN, REASON];
+    await_page(&browser, "six", "down", 16, &texts);
+    browser.require_no_barriers();
+    assert_eq!(browser.console_errors(), [""; 0]);
+}
