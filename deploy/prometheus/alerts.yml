@@ -54,6 +54,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is a primary that takes no writes"
           description: "It is full, loads its dataset, can't save to its disk, is paused, or is cut off. quorate status names the reason."
+      - alert: QuorateTwoPrimaries
+        expr: count by (job, namespace, app_kubernetes_io_instance, dataset) (quorate_primary_of_dataset) > 1
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} servers of {{ $labels.job }} are primaries of the same data"
+          description: "Neither gets the writes of the other. quorate status names the way out if it gets both addresses."
       - alert: RedisReplicaBroken
         expr: redis_master_link_up == 0
         for: 2m

@@ -115,6 +115,15 @@ fn verdict(said: &Said, page: &mut Encoder) {
         page.gauge("quorate_takes_writes", "0 if this primary has a problem that stops writes.")
             .sample(&[], f64::from(takes_writes));
     }
+    // Two such primaries know nothing of each other, so only a rule can compare them.
+    let lone_primary = said.facts.as_ref().filter(|facts| facts.is_primary() && facts.cluster.is_none());
+    if let Some(dataset) = lone_primary.and_then(|facts| facts.copy.lineage.as_ref()?.dataset()) {
+        page.gauge(
+            "quorate_primary_of_dataset",
+            "The dataset of a primary outside of a cluster, as a label; always 1.",
+        )
+        .sample(&[("dataset", dataset.as_str())], 1.0);
+    }
 }
 
 /// The usual rules for redis_exporter divide the used memory by `maxmemory`, so it leaves out what that limit doesn't count.

@@ -32,7 +32,7 @@ const fn state(
     State { name, make, verdict, ready, alerts }
 }
 
-static STATES: [State; 35] = [
+static STATES: [State; 36] = [
     state("a single server", || vec![server("")], "healthy", &[200], &[]),
     state("a server with a password", locked, "healthy", &[200], &[]),
     state("a primary and its replica", || pair("", ""), "healthy", &[200, 200], &[]),
@@ -61,6 +61,7 @@ static STATES: [State; 35] = [
         &[0, 503],
         &["RedisTargetGone", "RedisReplicaBroken"],
     ),
+    state("both servers are primaries", split, "down", &[200, 200], &["QuorateTwoPrimaries"]),
     state("the primary hangs", || stopped(pair("", ""), &[0]), "down", &[0, 200], &["RedisTargetGone"]),
     state("the primary loads its dataset", loading, "down", &[503], &["RedisTakesNoWrites"]),
     state("writes are paused", || paused("WRITE"), "down", &[503, 200], &["RedisTakesNoWrites"]),
@@ -223,6 +224,13 @@ fn emptied() -> Vec<Server> {
     await_data("the replica has the key", || nodes[1].ask("EXISTS key") == "1");
     nodes[0].restart();
     nodes[1].await_log("Full resync refused");
+    nodes
+}
+
+fn split() -> Vec<Server> {
+    let nodes = after(pair("", ""), "SET key value");
+    await_data("the replica has the key", || nodes[1].ask("EXISTS key") == "1");
+    nodes[1].order("REPLICAOF NO ONE");
     nodes
 }
 
