@@ -8,8 +8,8 @@ groups:
       - alert: QuorateDown
         # These kinds have critical alerts of their own.
         expr: >-
-          quorate_problem{verdict="down",
-            kind!~"unresponsive|takes_no_writes|writes_held|read_only|cluster_down|slots_failed|keeps_data|refuses_clients|sentinel_finds_down"}
+          quorate_problem{verdict="down", kind!~"unresponsive|takes_no_writes|writes_held|read_only|cluster_down|slots_failed",
+          kind!~"keeps_data|refuses_clients|sentinel_finds_down"}
         for: 20s
         labels: { severity: critical }
         annotations:
@@ -105,7 +105,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} does not reach a port of another node"
-          description: "The next failover may need this connection. quorate status names it. Check the firewall, the certificates and the secrets."
+          description: "The next failover may need it. quorate status names the port. Check the firewall, certificates and secrets."
       - alert: QuorateGatewayCutOff
         expr: quorate_problem{kind="gateway_cut_off"}
         for: 30s

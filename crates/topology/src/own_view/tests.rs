@@ -1,3 +1,5 @@
+//! Tests the problems that a single process sees, and their kinds.
+
 use quorate_resp::Reply;
 
 use super::*;
