@@ -17,6 +17,7 @@
 #![forbid(unsafe_code)]
 
 mod client;
+mod planted;
 mod primary;
 mod timers;
 mod wire;
@@ -33,7 +34,7 @@ pub use client::flow::{Admission, Flow, InFlight, Next, Settlement, Timing};
 pub use client::forwarder::{Effect, Forwarder, PendingDecision, Sent};
 pub use client::host::{Audience, Gateway, Host};
 pub use client::lateness::{Age, Lateness};
-pub use client::links::{Action, Level, Links, OWN, PING_STREAM, QUERY_STREAM, Settings};
+pub use client::links::{Action, Level, Links, OWN, Settings};
 pub use client::merge::{Answer, Coverage, Merge};
 pub use client::pipeline::SessionRequest;
 pub use client::policy::{Policy, is_about_one_node, is_member_read, policy_at_proxy, policy_of};
@@ -43,11 +44,20 @@ pub use client::session::ClientSession;
 pub use client::subscribing::{Push, Subscription};
 pub use client::topology::{Basis, Standing, address_of};
 pub use client::transaction::{Queued, Transaction};
+pub use planted::{Bugs, Planted};
+pub use primary::batches::ShortReplies;
+pub use primary::driver::{
+    Check, Commit, Execution, Listening, Log, LogState, Node, Notice, Order, Owner, Permission, Progress, RemoteWait,
+    Rest,
+};
 pub use primary::full_disk::FullDisk;
-pub use primary::grant::{Grantor, Incarnation, Incarnations};
-pub use timers::{DRAIN_LIMIT, GATEWAY_SILENCE_MAX, POLL_INTERVAL, SWEEP_INTERVAL, WATCH_INTERVAL};
+pub use primary::grant::Incarnations;
+pub use primary::links::{Availability, LinkId, Primary};
+pub use primary::session::{BegunRequest, RemoteSession, WriteRight};
+pub use primary::turn::STATE_FORBIDDEN;
+pub use timers::{DRAIN_LIMIT, GATEWAY_SILENCE_MAX, SWEEP_INTERVAL, WATCH_INTERVAL};
 pub use wire::cursor::{cursor_after, cursor_from, slot_of_cursor};
-pub use wire::frame::{FEED_STREAM, Inbox, Malformed, Outbox};
+pub use wire::frame::{FEED_STREAM, Inbox, Malformed, Outbox, PING_STREAM};
 pub use wire::layout::{Layout, LayoutNode};
 pub use wire::message::{
     AclUser, Address, Batch, BatchKind, CHECK, ClientLogin, End, Message, PROXY_PASSWORDS_MAX, PROXY_VERSION, Profile,
@@ -64,7 +74,6 @@ pub use primary::watch;
 pub mod feed {
     pub use crate::client::feeds::pending::Pending;
     pub use crate::client::feeds::receiver::{Output, Primaries, Receiver};
-    pub use crate::primary::feeds::sender::{Log, Round, Sender};
     pub use crate::wire::feed::record::{Excerpt, RecordWriter, is_stored_record, read_messages};
     pub use crate::wire::feed::{Ending, LoggedMessage, Reply, Request, Start};
 }

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 /// The time between two regular sweeps while requests wait.
 pub const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
+/// A longer time between two sweeps means that the thread has stood still, which says nothing about a gateway.
+pub(crate) const SWEEP_GAP_MAX: Duration = Duration::from_secs(2);
 /// The longest turn during a drain or a status query. They are short, and clients wait for them.
-pub const POLL_INTERVAL: Duration = Duration::from_millis(2);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// A script that has become busy answers pings within this time.
 pub(crate) const BUSY_MARGIN: Duration = Duration::from_secs(1);
 /// A request that waits for a barrier looks at its time limit so often.

@@ -7,7 +7,6 @@
 
 pub(crate) mod clients;
 mod faults;
-pub(crate) mod mistake;
 mod oracles;
 mod session_oracles;
 mod tests;
@@ -110,10 +109,11 @@ impl Store {
         self.await_ok(Store::check_whole)?;
         self.world.narrate(|| "the cluster is whole".to_owned());
         for host in 0..self.hosts {
-            self.world.at_server(host, |server, _| server.open_client_port());
+            self.world.at_server(host, |server, env| server.open_client_port(env));
         }
         if self.way == Way::Proxy {
-            self.world.proxy = Some(Proxy::new(self.world.draw(self.hosts)));
+            let seed = self.world.draw(self.hosts);
+            self.world.proxy = Some(Proxy::new(&self.world.env, seed));
             self.world.at_proxy(|_, _| ());
             // Until its seed has answered, that host is the only one that it knows.
             self.world.pass(50 * MS)?;

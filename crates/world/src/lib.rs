@@ -49,7 +49,7 @@ enum Bug {
     Node(quorate_node::Planted),
     /// Both ends of a replication link guard against the fault, so it takes two bugs.
     Link(quorate_node::Planted, quorate_replication::Planted),
-    Gateway(client_port::mistake::Mistake),
+    Gateway(quorate_gateway::Planted),
     Reads(registers::ReadMistake),
     /// Sentinels get no lineages, so they neither compare a primary nor recognise a stranger.
     SentinelsSeeNoLineage,

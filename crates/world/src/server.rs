@@ -66,7 +66,7 @@ impl Server {
         let lineage = Lineage::of_file(image.lineage, image.position, !image.keys.is_empty());
         let follow = directory.settings.replica_of.map(primary_at);
         let cluster = ClusterNode::open(env, &directory);
-        let client_port = directory.settings.has_client_port.then(Box::default);
+        let client_port = directory.settings.has_client_port.then(|| client_port::ClientPort::open(env));
         let mut data = Data::new(env, directory, sync_set.as_ref().map(|thread| (thread.id, thread.shard)));
         let start = Start { saved, lineage, follow, ..Start::default() };
         let machine = Replication::new(data.replication_config(env), start, env.dice.next_u64(), env.clock());

@@ -15,6 +15,7 @@ use crate::client::placement::Placement;
 use crate::client::policy::Policy;
 use crate::client::session::{RemoteHandle, RequestOutcome, SentBatch, Task};
 use crate::client::transaction::Transaction;
+use crate::planted::Planted;
 use crate::wire::message::{Batch, BatchKind, End, Message, Stop};
 
 /// No further request joins a batch of this size, in bytes.
@@ -143,7 +144,7 @@ impl<S: SessionDriver> Client<'_, S> {
         let Some(command) = S::Command::resolve(&words) else { return batch };
         batch.input_len = bytes.len();
         batch.request_count = 1;
-        batch.effect = self.driver.effect(command);
+        batch.effect = self.effect_of(command);
         batch.is_blocking = command.is_blocking();
         batch.is_exec = command.role() == Role::Exec;
         self.driver.note_command(command);
@@ -199,7 +200,7 @@ impl<S: SessionDriver> Client<'_, S> {
         let command = S::Command::resolve(&words).filter(|command| self.driver.is_admitted(*command, &words))?;
         if self.driver.policy(command, &words) == Policy::Keys {
             let may_follow = !command.is_blocking() && self.runs_at(remote, command, &words);
-            let effect = self.driver.effect(command);
+            let effect = self.effect_of(command);
             return may_follow.then_some(Follower { command, request_count: 1, effect, is_about_session: false });
         }
         let is_valid = match SessionRequest::of(command, &words, self.driver.database_count())? {
@@ -222,9 +223,17 @@ impl<S: SessionDriver> Client<'_, S> {
         let request_count = transaction.queue.len() as u64 + 2;
         *self.driver.transaction_mut() = Some(Box::new(transaction));
         let may_follow = self.runs_at(remote, exec, &[b"EXEC"]);
-        let effect = self.driver.effect(exec);
+        let effect = self.effect_of(exec);
         *self.driver.transaction_mut() = None;
         may_follow.then_some(Follower { command: exec, request_count, effect, is_about_session: true })
+    }
+
+    #[inline]
+    fn effect_of(&self, command: S::Command) -> Effect {
+        if self.links.bugs.has(Planted::ExecCountsAsRead) && command.role() == Role::Exec {
+            return Effect::None;
+        }
+        self.driver.effect(command)
     }
 
     /// Whether a state applies only to the next request, so that no other one may join its batch.

@@ -8,6 +8,7 @@ use crate::client::drain_rule::{Drain, Unanswered};
 use crate::client::driver::{SessionDriver, Wait};
 use crate::client::host::{Gateway, Host};
 use crate::client::session::Task;
+use crate::planted::Planted;
 use crate::wire::message::Message;
 
 impl<H: Host> Gateway<'_, H> {
@@ -43,6 +44,9 @@ impl<S: SessionDriver> Client<'_, S> {
 
     fn unanswered(&self) -> Unanswered {
         if self.session.is_blocked() {
+            if self.links.bugs.has(Planted::DrainsWithoutRecall) {
+                return Unanswered::None;
+            }
             return Unanswered::Blocked;
         }
         let is_at_several_nodes = matches!(self.session.task, Task::Gather(_) | Task::Scatter(_) | Task::Bundle { .. });

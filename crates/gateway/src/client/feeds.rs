@@ -5,9 +5,10 @@ pub(crate) mod receiver;
 
 use crate::client::context::Client;
 use crate::client::host::{Audience, Gateway, Host};
-use crate::client::links::{FEED_STREAM, Links, OWN};
+use crate::client::links::{Links, OWN};
 use crate::client::subscribing::Push;
 use crate::feed::{LoggedMessage, Output, Primaries, Reply};
+use crate::wire::frame::FEED_STREAM;
 use crate::wire::message::Message;
 
 /// A turn writes about this many messages to subscribers, and each of them counts once more for each KiB.

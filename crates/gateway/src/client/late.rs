@@ -5,6 +5,7 @@ use crate::client::driver::{Command, SessionDriver, Wait};
 use crate::client::flow::Admission;
 use crate::client::host::{Gateway, Host};
 use crate::client::session::Task;
+use crate::planted::Planted;
 use crate::wire::message::Message;
 
 impl<H: Host> Gateway<'_, H> {
@@ -13,6 +14,9 @@ impl<H: Host> Gateway<'_, H> {
     pub fn note_stall(&mut self) {
         let now = self.host.now().mono;
         let links = self.host.links();
+        if links.bugs.has(Planted::IgnoresStalls) {
+            return;
+        }
         links.lateness.on_turn(now);
         let Some(woke_at) = links.lateness.woke_at() else { return };
         if links.noted_stall == Some(woke_at) {

@@ -14,19 +14,15 @@ use crate::client::proxy::path::{Plan, Target};
 use crate::client::session::ClientSession;
 use crate::client::topology::Topology;
 use crate::feed;
+use crate::planted::{Bugs, Planted};
 use crate::timers::WATCH_INTERVAL;
 use crate::timers::{LOGIN_TIMEOUT, POLL_INTERVAL, RETRY_MAX, RETRY_MIN, REUSED_AFTER, SWEEP_INTERVAL};
-use crate::wire::frame::{Inbox, Outbox};
+use crate::wire::frame::{Inbox, Outbox, PING_STREAM};
 use crate::wire::layout::Directory;
 use crate::wire::message::{Address, Message, Welcome};
 
 /// The number of a thread's link to itself, at both ends.
 pub const OWN: usize = 0;
-/// The stream of status queries and their answers, which may be large.
-pub const QUERY_STREAM: u64 = u64::MAX;
-pub(crate) use crate::wire::frame::FEED_STREAM;
-/// The stream of messages about the link itself.
-pub const PING_STREAM: u64 = 0;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Settings {
@@ -182,6 +178,7 @@ pub struct Links {
     pub(crate) noted_stall: Option<Mono>,
     /// Client sessions whose input has a delay.
     pub(crate) delayed_clients: BTreeSet<ClientId>,
+    pub(crate) bugs: Bugs,
     last_number: u64,
 }
 
@@ -295,6 +292,11 @@ impl Links {
             outgoing: vec![Outgoing::new(Target::Own, now)],
             ..Links::default()
         }
+    }
+
+    pub fn plant(&mut self, bugs: Bugs) {
+        self.bugs = bugs;
+        self.feed_receiver.bugs = bugs;
     }
 
     #[inline]
@@ -461,6 +463,7 @@ impl Links {
         match &link.target {
             Target::Own => None,
             Target::At(address) => Some(address),
+            Target::Detour(_) if self.bugs.has(Planted::NoDetour) => None,
             Target::Detour(_) => {
                 let may_carry = |other: &&Outgoing| matches!(other.target, Target::At(_)) && other.answers();
                 let carriers = Vec::from_iter(self.outgoing.iter().filter(may_carry));

@@ -9,9 +9,10 @@ use crate::client::flow::{Next, Settlement};
 use crate::client::forwarder::{Effect, Sent};
 use crate::client::forwarder::{Input, Output};
 use crate::client::host::{Gateway, Host};
-use crate::client::links::QUERY_STREAM;
 use crate::client::pipeline;
 use crate::client::session::{BlockedRequest, SentBatch, Task};
+use crate::planted::Planted;
+use crate::wire::frame::QUERY_STREAM;
 use crate::wire::message::{Message, TimeLeft};
 use crate::wire::query::BatchOutcome;
 
@@ -27,6 +28,7 @@ impl<H: Host> Gateway<'_, H> {
         }
         while let Some(output) = self.host.links().forwarder.poll_output() {
             match output {
+                Output::Ask { .. } if self.host.links().bugs.has(Planted::NeverAsks) => {}
                 Output::Ask { link, query } => {
                     self.host.links().outgoing[link].send(QUERY_STREAM, &Message::Ask(query));
                 }

@@ -8,11 +8,11 @@ use crate::client::context::Client;
 use crate::client::driver::SessionDriver;
 use crate::client::forwarder::Input;
 use crate::client::host::{Gateway, Host};
-use crate::client::links::{FEED_STREAM, Links, OWN, PING_STREAM, QUERY_STREAM, Settings, Timer};
+use crate::client::links::{Links, OWN, Settings, Timer};
 use crate::client::liveness::{Health, OwnerState, SilenceLimits, short_wait};
 use crate::client::session::Task;
 use crate::timers::BUSY_MARGIN;
-use crate::wire::frame::Malformed;
+use crate::wire::frame::{FEED_STREAM, Malformed, PING_STREAM, QUERY_STREAM};
 use crate::wire::message::{End, Message, Stop};
 
 /// Whether an owner also sends such a message while it hears nothing.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use quorate_stdx::Mono;
@@ -16,13 +16,13 @@ use crate::wire::receipt::Tag;
 
 /// Everything that can still run a request of an incarnation has an `Arc` of it. So it has ended when the last one is dropped.
 #[derive(Debug)]
-pub struct Incarnation {
+pub(crate) struct Incarnation {
     id: u64,
     is_fenced: AtomicBool,
 }
 
 impl Incarnation {
-    pub fn is_fenced(&self) -> bool {
+    pub(crate) fn is_fenced(&self) -> bool {
         self.is_fenced.load(Ordering::Acquire)
     }
 
@@ -34,34 +34,39 @@ impl Incarnation {
 /// The incarnations of all links of a server.
 #[derive(Debug, Default)]
 pub struct Incarnations {
-    by_id: BTreeMap<u64, Weak<Incarnation>>,
+    by_id: Mutex<BTreeMap<u64, Weak<Incarnation>>>,
 }
 
 impl Incarnations {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Weak<Incarnation>>> {
+        self.by_id.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// `id` is a random number.
-    pub fn open(&mut self, id: u64) -> Arc<Incarnation> {
-        self.by_id.retain(|_, known| !is_dropped(known));
+    pub(crate) fn open(&self, id: u64) -> Arc<Incarnation> {
+        let mut by_id = self.lock();
+        by_id.retain(|_, known| !is_dropped(known));
         let incarnation = Arc::new(Incarnation { id, is_fenced: AtomicBool::new(false) });
-        self.by_id.insert(id, Arc::downgrade(&incarnation));
+        by_id.insert(id, Arc::downgrade(&incarnation));
         incarnation
     }
 
-    pub fn fence(&self, id: u64) {
-        if let Some(incarnation) = self.by_id.get(&id).and_then(Weak::upgrade) {
+    pub(crate) fn fence(&self, id: u64) {
+        if let Some(incarnation) = self.lock().get(&id).and_then(Weak::upgrade) {
             incarnation.fence();
         }
     }
 
-    /// The server's role or replication id has changed.
+    /// The server's role or replication id has changed. All threads need a turn afterwards.
     pub fn fence_all(&self) {
-        for id in self.by_id.keys() {
-            self.fence(*id);
+        for incarnation in self.lock().values().filter_map(Weak::upgrade) {
+            incarnation.fence();
         }
     }
 
     /// Whether no request of this incarnation can run here any more.
-    pub fn has_ended(&self, id: u64) -> bool {
-        self.by_id.get(&id).is_none_or(is_dropped)
+    pub(crate) fn has_ended(&self, id: u64) -> bool {
+        self.lock().get(&id).is_none_or(is_dropped)
     }
 }
 
@@ -77,7 +82,7 @@ fn is_dropped(incarnation: &Weak<Incarnation>) -> bool {
 
 /// Keeps the grant of one link. Dropping it fences the incarnation.
 #[derive(Debug)]
-pub struct Grantor {
+pub(crate) struct Grantor {
     incarnation: Option<Arc<Incarnation>>,
     receipts_from: Option<LogPosition>,
     /// The grant that the gateway has.
@@ -89,7 +94,7 @@ pub struct Grantor {
 }
 
 impl Grantor {
-    pub fn new(now: Mono) -> Grantor {
+    pub(crate) fn new(now: Mono) -> Grantor {
         Grantor {
             incarnation: None,
             receipts_from: None,
@@ -101,7 +106,7 @@ impl Grantor {
     }
 
     /// Bytes of the gateway have come. Call it before their messages are handled.
-    pub fn on_heard(&mut self, now: Mono) {
+    pub(crate) fn on_heard(&mut self, now: Mono) {
         if now.since(self.heard_at) >= STALE_SILENCE {
             self.fence();
         }
@@ -111,12 +116,12 @@ impl Grantor {
     }
 
     /// The owner has run a slow command, and has told the gateway that it lives. Batches have only waited, as at one server.
-    pub fn on_busy(&mut self, busy_for: Duration) {
+    pub(crate) fn on_busy(&mut self, busy_for: Duration) {
         self.heard_at = self.heard_at + busy_for;
     }
 
     /// Call it at least every [`WATCH_INTERVAL`] while a request of the link is blocked.
-    pub fn on_blocked(&mut self, now: Mono) {
+    pub(crate) fn on_blocked(&mut self, now: Mono) {
         self.silent_for += now.since(self.listened_at).min(WATCH_INTERVAL);
         self.listened_at = now;
         if self.silent_for >= BLOCKED_SILENCE {
@@ -125,24 +130,24 @@ impl Grantor {
     }
 
     /// The incarnation in which a batch runs; `None` if the batch must go back.
-    pub fn admit(&self, tag: Tag) -> Option<Arc<Incarnation>> {
+    pub(crate) fn admit(&self, tag: Tag) -> Option<Arc<Incarnation>> {
         let incarnation = self.incarnation.as_ref()?;
         let is_open = incarnation.id == tag.incarnation && !incarnation.is_fenced();
         is_open.then(|| Arc::clone(incarnation))
     }
 
     /// Whether batches get receipts.
-    pub fn has_receipts(&self) -> bool {
+    pub(crate) fn has_receipts(&self) -> bool {
         self.receipts_from.is_some()
     }
 
     /// Whether [`Grantor::renew`] must come before the next batch.
-    pub fn is_fenced(&self) -> bool {
+    pub(crate) fn is_fenced(&self) -> bool {
         self.incarnation.as_ref().is_none_or(|incarnation| incarnation.is_fenced())
     }
 
     /// Opens a new incarnation if the last one is fenced, or belongs to another branch. `log_end` is `None` without durable writes.
-    pub fn renew(&mut self, log_end: Option<LogPosition>, open: impl FnOnce() -> Arc<Incarnation>) {
+    pub(crate) fn renew(&mut self, log_end: Option<LogPosition>, open: impl FnOnce() -> Arc<Incarnation>) {
         let history = |position: LogPosition| (position.shard, position.branch);
         if log_end.map(history) != self.receipts_from.map(history) {
             self.fence();
@@ -154,14 +159,14 @@ impl Grantor {
     }
 
     /// No batch has a receipt before `offset`, except those whose end the gateway will get before the next grant.
-    pub fn advance(&mut self, offset: u64) {
+    pub(crate) fn advance(&mut self, offset: u64) {
         if let Some(position) = &mut self.receipts_from {
             position.offset = position.offset.max(offset);
         }
     }
 
     /// The grant to send, if it has changed.
-    pub fn take_news(&mut self) -> Option<Grant> {
+    pub(crate) fn take_news(&mut self) -> Option<Grant> {
         let grant = Grant { incarnation: self.incarnation.as_ref()?.id, receipts_from: self.receipts_from };
         let before = self.sent.replace(grant);
         (before != Some(grant)).then_some(grant)

@@ -10,6 +10,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 const PIECE: usize = 64 << 10;
 /// The stream of the link's feed, and of `Message::Forget`.
 pub const FEED_STREAM: u64 = u64::MAX - 1;
+/// The stream of status queries and their answers, which may be large.
+pub(crate) const QUERY_STREAM: u64 = u64::MAX;
+/// The stream of messages about the link itself.
+pub const PING_STREAM: u64 = 0;
 const HEADER: usize = 12;
 const MORE: u32 = 1 << 31;
 /// Pieces of large messages that one call of [`Outbox::take`] returns.

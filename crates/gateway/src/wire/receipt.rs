@@ -13,6 +13,7 @@
 
 use quorate_resp::{encode_request, push_bulk};
 
+use crate::planted::{Bugs, Planted};
 use crate::wire::message::{Reader, Writer};
 
 /// Begins the text of a receipt. It is short, because each forwarded write has one. The number is the version of its form.
@@ -101,16 +102,21 @@ pub struct Recorder {
     /// A reply since the last receipt is missing in `text`.
     has_gap: bool,
     receipt_count: u64,
+    bugs: Bugs,
 }
 
 impl Recorder {
     pub fn new(tag: Tag) -> Recorder {
+        Recorder::with_bugs(tag, Bugs::default())
+    }
+
+    pub(crate) fn with_bugs(tag: Tag, bugs: Bugs) -> Recorder {
         let mut text = Vec::with_capacity(64);
         text.extend_from_slice(PREFIX);
         text.extend_from_slice(&tag.incarnation.to_le_bytes());
         Writer(&mut text).number(tag.number);
         text.push(0);
-        Recorder { head_len: text.len(), text, has_gap: false, receipt_count: 0 }
+        Recorder { head_len: text.len(), text, has_gap: false, receipt_count: 0, bugs }
     }
 
     /// Whether a further write can get a receipt. Otherwise the batch must end before it.
@@ -139,6 +145,9 @@ impl Recorder {
     /// Appends the receipt of a request with this reply to `out`.
     pub fn write(&mut self, reply: &[u8], follows: Follows, out: &mut Vec<u8>) {
         let mut flags = if follows == Follows::Effects { HAS_EFFECTS } else { 0 };
+        if self.bugs.has(Planted::ReceiptHidesEffects) {
+            flags = 0;
+        }
         if self.has_gap || reply.len() > REPLY_MAX_BYTES {
             flags |= LACKS_REPLY;
             self.text.truncate(self.head_len);

@@ -60,7 +60,7 @@ pub(super) fn adopt(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 /// Refuses clients. The rules of users don't apply to the commands that call this.
 pub(super) fn require_node(cx: &Cx<'_, '_>) -> Outcome {
     // The client port refuses this command, so only a gateway can give it to a remote session.
-    if !cx.session.is_peer() && !cx.session.remote().is_some_and(|remote| remote.is_for_any_node) {
+    if !cx.session.is_peer() && !cx.session.remote().is_some_and(|remote| remote.is_for_any_node()) {
         return Err(NO_NODE);
     }
     Ok(())

@@ -1,15 +1,14 @@
 //! The client port: a primary with replicas, or a whole cluster, looks like one standalone server there.
 //!
-//! A client's session on that port is a *client session*, and its node is the *gateway*. `quorate-gateway` decides what becomes of its
-//! requests. This module drives that machine: it gives it the thread (`host.rs`), the sockets (`outgoing.rs`) and the sessions
-//! (`connection.rs`, `session.rs`), and performs its decisions (`client_session.rs`). A request on keys of several shards is coordinated by
-//! the gateway's node or by a remote session (`spanning.rs`).
+//! `quorate-gateway` has both ends of its protocol. This module drives them on each network thread (`turn.rs`), and moves their bytes.
 //!
-//! The owner runs a batch in a *remote session*: an ordinary session without a socket (`remote_session.rs`). So gates, blocking, WATCH,
-//! scripts, tracking and the exit of durable writes work as for any client. Each network thread also has a link to itself, in memory.
-//! The owner answers status queries about lost batches (`queries.rs`), and sends the logged messages (`feed_sender.rs`).
+//! | end | files |
+//! | --- | --- |
+//! | the client's | `host.rs` gives it the thread, and `connection.rs` and `session.rs` a client. `client_session.rs` performs its decisions |
+//! | the primary's | `node.rs` gives it the thread, and `log.rs` the log. `orders.rs` and `remote_session.rs` perform its decisions |
 //!
-//! A *proxy* is a gateway beside the application. The hosts don't trust it (`proxied.rs`).
+//! A remote session is an ordinary session without a socket. So gates, blocking, WATCH, scripts, tracking and the exit of durable
+//! writes work as for any client. `spanning.rs` coordinates requests on several shards. The hosts don't trust a proxy (`proxied.rs`).
 
 mod adoption;
 mod bundle;
@@ -18,24 +17,24 @@ pub mod by_slot;
 mod client_session;
 mod connection;
 pub mod drain;
-mod feed_sender;
-mod grants;
 mod host;
 pub mod links;
+mod log;
 pub mod login;
 mod member_reads;
+mod node;
+mod orders;
 mod outgoing;
 mod pipeline;
 pub mod placement;
 mod proxied;
-mod queries;
 mod remote_session;
 mod reporting;
 mod scripts;
 mod session;
 pub mod spanning;
 pub mod topology;
+mod transport;
 mod turn;
 pub mod walks;
 mod watching;
-mod wire;

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -13,7 +14,7 @@ const POSITION_LIFE: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub struct Grants {
-    pub incarnations: Mutex<Incarnations>,
+    pub incarnations: Arc<Incarnations>,
     positions: Mutex<HashMap<SocketAddr, Heard>>,
 }
 

@@ -9,14 +9,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use quorate_acl::User;
 use quorate_commands::{Args, Block, CommandError, Group, Timeout};
-use quorate_gateway::TimeLeft;
+use quorate_gateway::{TimeLeft, WriteRight};
 use quorate_keyspace::{Db, Holder, KeyView, SlotSet, Ticket};
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_stdx::UnixMs;
 use quorate_values::ValueRef;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Session};
-use crate::data::clients::client_port::WriteRight;
 use crate::data::clients::output_limit;
 use crate::data::mailbox::ThreadMessage;
 use crate::data::published::Role;

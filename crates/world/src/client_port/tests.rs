@@ -1,9 +1,9 @@
 //! The seeds must pass, reach the hard cases, and find each planted mistake.
 
+use quorate_gateway::Planted;
 use quorate_sim::{assert_all_pass, assert_caught_among, assert_reached, assert_replays};
 use quorate_stdx::seeds;
 
-use super::mistake::Mistake;
 use super::{Way, play, play_by};
 use crate::Bug;
 
@@ -34,7 +34,7 @@ fn each_request_of_a_proxy_runs_once_on_three_shards() {
 
 #[test]
 fn a_proxy_without_detours_or_queries_is_caught() {
-    for mistake in [Mistake::NoDetour, Mistake::NeverAsks] {
+    for mistake in [Planted::NoDetour, Planted::NeverAsks] {
         assert_caught_among(Bug::Gateway(mistake), 0..500, "notices the fault", |seed, bug| {
             let (verdict, _) = play_by(Way::Proxy, 2 * seed, 1, bug, false);
             verdict
@@ -44,7 +44,7 @@ fn a_proxy_without_detours_or_queries_is_caught() {
 
 #[test]
 fn a_proxy_that_repeats_a_write_because_of_a_transaction_or_a_script_is_caught() {
-    for mistake in [Mistake::ExecCountsAsRead, Mistake::ReceiptsLackIdleScripts] {
+    for mistake in [Planted::ExecCountsAsRead, Planted::ReceiptsLackIdleScripts] {
         assert_caught_among(Bug::Gateway(mistake), 0..500, "the log has", |seed, bug| {
             let (verdict, _) = play_by(Way::Proxy, seed, 1, bug, false);
             verdict.err().filter(|why| why.contains("the log has")).map_or(Ok(()), Err)
@@ -87,27 +87,26 @@ fn the_seeds_reach_the_hard_cases() {
 #[test]
 fn each_planted_mistake_is_caught() {
     for (mistake, first, property) in [
-        (Mistake::NoFence, 81, "the log has 2 runs"),
-        (Mistake::FenceSparesWaiters, 121, "the log has 2 runs"),
-        (Mistake::NoCoverageRule, 21, "the log has 2 runs"),
-        (Mistake::NoBranchRule, 35, "the log has 0 runs"),
-        (Mistake::AnswersBeforeCommit, 127, "the log has 0 runs"),
-        (Mistake::ReceiptFollowsEffects, 4, "the log has 2 runs"),
-        (Mistake::ReceiptsLackReads, 6, "the log has 2 runs"),
-        (Mistake::GrantPassesReceipts, 35, "the log has 2 runs"),
-        (Mistake::SearchesBeforeEnd, 121, "the log has 2 runs"),
-        (Mistake::IgnoresStalls, 11, "runs late"),
-        (Mistake::DrainsWithoutRecall, 170, "fate: Drained"),
-        (Mistake::NeverAsks, 2, "notices the fault"),
-        (Mistake::NoReplay, 3, "misses a message"),
-        (Mistake::FeedSkipsGap, 5, "misses a message"),
-        (Mistake::FeedIgnoresCuts, 88, "no write of its own"),
-        (Mistake::FeedPrecedesCommit, 9, "no write of its own"),
-        (Mistake::MessagesFollowEffects, 3, "misses a message"),
-        (Mistake::BarrierOvertakes, 16, "older than its subscription"),
-        (Mistake::WatchMissesGap, 3, "EXEC runs although"),
-        (Mistake::WatchLacksPosition, 0, "EXEC fails although"),
-        (Mistake::MessagesLackOffsets, 227, "comes twice"),
+        (Planted::NoFence, 81, "the log has 2 runs"),
+        (Planted::FenceSparesWaiters, 121, "the log has 2 runs"),
+        (Planted::NoCoverageRule, 21, "the log has 2 runs"),
+        (Planted::NoBranchRule, 35, "the log has 0 runs"),
+        (Planted::AnswersBeforeCommit, 127, "the log has 0 runs"),
+        (Planted::ReceiptHidesEffects, 4, "the log has 0 runs"),
+        (Planted::ReceiptsLackReads, 6, "the log has 2 runs"),
+        (Planted::GrantPassesReceipts, 35, "the log has 2 runs"),
+        (Planted::SearchesBeforeEnd, 121, "the log has 2 runs"),
+        (Planted::IgnoresStalls, 11, "runs late"),
+        (Planted::DrainsWithoutRecall, 170, "fate: Drained"),
+        (Planted::NeverAsks, 2, "notices the fault"),
+        (Planted::NoReplay, 3, "misses a message"),
+        (Planted::FeedSkipsGap, 5, "misses a message"),
+        (Planted::FeedIgnoresCuts, 88, "no write of its own"),
+        (Planted::FeedPrecedesCommit, 9, "no write of its own"),
+        (Planted::BarrierOvertakes, 16, "older than its subscription"),
+        (Planted::WatchMissesGap, 3, "EXEC runs although"),
+        (Planted::WatchLacksPosition, 0, "EXEC fails although"),
+        (Planted::KeepsRepeatedMessages, 227, "comes twice"),
     ] {
         // Other checks catch the same mistake in other seeds.
         assert_caught_among(Bug::Gateway(mistake), first..3000, property, |seed, bug| {

@@ -1,27 +1,25 @@
-//! The client port of a node, with one network thread. Its gateway is the machine that ships, and its links carry real frames.
-//!
-//! The owner's side stands for the server's remote sessions. A node's own clients always use a remote session here; in the server, most do
-//! without.
+//! The client port of a node, with one network thread. Both of its ends are the machines that ship, and its links carry real frames.
 
 mod backlog;
-mod feeds;
+mod commands;
 mod host;
-mod owner;
+mod log;
+mod node;
 mod proxied;
-mod remote_session;
 mod session;
 
 use std::sync::Arc;
 
 pub(crate) use host::Proxy;
-use quorate_gateway::{Basis, Drain, OWN, Outbox, SWEEP_INTERVAL, Standing};
+use quorate_gateway::{Basis, Bugs, Drain, Inbox, OWN, Outbox, PING_STREAM, SWEEP_INTERVAL, Standing};
 use quorate_sim::End;
 use quorate_stdx::Mono;
 
 use self::host::Thread;
-use self::owner::{OWN_CONN, Owner};
+use self::node::{OWN_LINK, PrimaryThread, Turn};
 use self::proxied::Proxies;
 use super::Server;
+use crate::Bug;
 use crate::env::{Env, Message, Purpose, Socket};
 
 /// The traffic on the connection of a link.
@@ -39,35 +37,58 @@ fn send_frames(env: &mut Env, conn: u64, from: End, outbox: &mut Outbox) {
     while !outbox.is_empty() {
         let mut frames = Vec::new();
         outbox.take(&mut frames);
+        env.note(|| format!("sends on {conn}: {}", describe(&frames)));
         send(env, conn, from, Forwarded::Frames(frames));
     }
 }
 
+fn describe(frames: &[u8]) -> String {
+    let mut inbox = Inbox::default();
+    inbox.bytes = frames.to_vec();
+    let mut text = String::new();
+    let described = inbox.drain(|stream, bytes| {
+        if stream != PING_STREAM {
+            text += &format!("\n    stream {stream}: {:?}", quorate_gateway::Message::decode(bytes)?);
+        }
+        Ok(())
+    });
+    described.expect("both ends send valid messages");
+    text
+}
+
+fn bugs_of(env: &Env) -> Bugs {
+    if let Some(Bug::Gateway(planted)) = env.bug { Bugs(Some(planted)) } else { Bugs(None) }
+}
+
 pub(super) struct ClientPort {
     thread: Thread,
-    owner: Owner,
+    primary: PrimaryThread,
     proxies: Proxies,
     sweeps_at: Mono,
 }
 
-impl Default for ClientPort {
-    fn default() -> ClientPort {
-        let seed = None;
-        ClientPort { thread: Thread::new(seed), owner: Owner::new(), proxies: Proxies::default(), sweeps_at: Mono(0) }
-    }
-}
-
 impl ClientPort {
+    pub(super) fn open(env: &Env) -> Box<ClientPort> {
+        let seed = None;
+        let thread = Thread::new(env, seed);
+        Box::new(ClientPort {
+            thread,
+            primary: PrimaryThread::new(env),
+            proxies: Proxies::default(),
+            sweeps_at: Mono(0),
+        })
+    }
+
     pub(super) fn wakes_at(&self) -> Mono {
-        self.owner.wakes_at().unwrap_or(self.sweeps_at).min(self.sweeps_at).min(self.thread.wakes_at)
+        self.primary.wakes_at().unwrap_or(self.sweeps_at).min(self.sweeps_at).min(self.thread.wakes_at)
     }
 }
 
 impl Server {
     /// A running server opens its client port.
-    pub(crate) fn open_client_port(&mut self) {
+    pub(crate) fn open_client_port(&mut self, env: &Env) {
         self.data.directory.settings.has_client_port = true;
-        self.client_port = Some(Box::default());
+        self.client_port = Some(ClientPort::open(env));
     }
 
     pub(crate) fn begin_drain(&mut self, env: &Env) {
@@ -89,37 +110,40 @@ impl Server {
     }
 
     pub(super) fn on_forwarded(&mut self, env: &mut Env, socket: Socket, message: Option<Message>) {
-        let Some(port) = &mut self.client_port else { return };
+        let Some(mut port) = self.client_port.take() else { return };
         match (socket.purpose, socket.end) {
-            (Purpose::Proxy { far_host: None }, End::Server) => port.proxies.on_link(socket.conn, message.as_ref()),
-            (Purpose::Proxy { .. }, _) => return port.proxies.on_detour(env, socket, message),
-            _ => {}
+            (Purpose::Proxy { far_host: Some(_) }, _) | (Purpose::Proxy { .. }, End::Client) => {
+                port.proxies.on_detour(env, socket, message)
+            }
+            (_, End::Client) => port.thread.on_socket(env, socket.conn, message),
+            (_, End::Server) => Turn { thread: &mut port.primary, env, server: self }.on_socket(socket, message),
         }
-        match socket.end {
-            End::Client => port.thread.on_socket(env, socket.conn, message),
-            End::Server => port.owner.on_socket(env, socket.conn, message),
-        }
+        self.client_port = Some(port);
     }
 
-    /// Runs turns of the network thread until its link to itself is empty.
+    /// Runs turns of the network thread until it has nothing more to do at once.
     pub(super) fn run_client_port(&mut self, env: &mut Env) {
         let Some(mut port) = self.client_port.take() else { return };
-        let ClientPort { thread, owner, proxies, sweeps_at } = &mut *port;
+        let ClientPort { thread, primary, proxies, sweeps_at } = &mut *port;
         let map = Arc::clone(&self.node().map);
         let standing = if self.data.state.leads() { Standing::Primary } else { Standing::Replica };
         thread.links.topology.follow(Basis { map: Some(&map), standing }, || None);
-        proxies.tell(env, owner, self.cluster().expect("it has a map"), &map);
-        if env.mono() >= *sweeps_at {
-            *sweeps_at = env.mono() + SWEEP_INTERVAL;
-            owner.sweep(env, self);
+        proxies.tell(env, primary, self.cluster().expect("it has a map"), &map);
+        let mut turn = Turn { thread: primary, env, server: self };
+        turn.follow_role();
+        if turn.env.mono() >= *sweeps_at {
+            *sweeps_at = turn.env.mono() + SWEEP_INTERVAL;
+            turn.sweep();
         }
         loop {
-            thread.turn(env);
+            thread.turn(turn.env);
             let own = &mut thread.links.outgoing[OWN];
-            own.outbox.pass_to(&mut owner.link(OWN_CONN).inbox);
-            owner.turn(env, self);
-            owner.link(OWN_CONN).outbox.pass_to(&mut own.inbox);
-            if own.inbox.bytes.is_empty() {
+            turn.receive(OWN_LINK, |inbox| own.outbox.pass_to(inbox));
+            turn.run();
+            if let Some(outbox) = turn.thread.primary.outbox_mut(OWN_LINK) {
+                outbox.pass_to(&mut own.inbox);
+            }
+            if !std::mem::take(&mut turn.thread.needs_turn) {
                 break;
             }
         }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quorate_stdx::{Mono, ReplId};
 
+use crate::planted::{Bugs, Planted};
 use crate::timers::FEED_RETRY_INTERVAL;
 use crate::wire::feed::{Ending, LoggedMessage, Reply, Request, Start};
 use crate::wire::query::LogPosition;
@@ -70,6 +71,7 @@ pub struct Receiver {
     /// The last barrier that has come from all shards; `None` before the first.
     passed_barrier: Option<u64>,
     outputs: VecDeque<Output>,
+    pub(crate) bugs: Bugs,
 }
 
 impl Receiver {
@@ -235,7 +237,9 @@ impl Receiver {
             return;
         }
         // The former feed may have gone on after this one had started.
-        messages.retain(|message| message.offset.0 > shard.position.offset);
+        if !self.bugs.has(Planted::KeepsRepeatedMessages) {
+            messages.retain(|message| message.offset.0 > shard.position.offset);
+        }
         if !messages.is_empty() {
             self.outputs.push_back(Output::Deliver { messages, barrier: shard.barrier });
         }

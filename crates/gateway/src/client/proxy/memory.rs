@@ -6,10 +6,10 @@
 use crate::client::context::Client;
 use crate::client::driver::{Command, SessionDriver};
 use crate::client::host::{Gateway, Host};
-use crate::client::links::{Action, FEED_STREAM, Level, Links, PING_STREAM, QUERY_STREAM};
+use crate::client::links::{Action, Level, Links};
 use crate::client::policy::Policy;
 use crate::client::session::{ClientSession, RequestOutcome, Task};
-use crate::wire::frame::Unfinished;
+use crate::wire::frame::{FEED_STREAM, PING_STREAM, QUERY_STREAM, Unfinished};
 
 pub(crate) const TOO_LARGE: &str = "ERR The request is too large for --max-memory of the proxy";
 /// Copies of a byte that is parsed, merged and written anew: the reply of several nodes, or a message for subscribers.

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use quorate_stdx::{Lineage, Offset};
 
+use crate::planted::{Bugs, Planted};
 use crate::wire::feed::record::Excerpt;
 use crate::wire::feed::{Ending, LoggedMessage, Reply, Request, Start};
 use crate::wire::query::LogPosition;
@@ -15,7 +16,7 @@ const REPLY_BYTES: usize = 32 << 10;
 const BARRIERS_MAX: usize = 1024;
 
 /// A node's log and its subscribers.
-pub trait Log {
+pub(crate) trait Source {
     /// `None` unless the node is a primary with durable writes.
     fn end(&self) -> Option<LogPosition>;
     fn committed(&self) -> Offset;
@@ -38,7 +39,7 @@ pub trait Log {
 
 /// A wait like that of a reply: until the log is committed up to `end`, and the node has its lease.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Round {
+pub(crate) struct Round {
     number: u64,
     pub end: Offset,
 }
@@ -63,7 +64,7 @@ struct Feed {
 
 /// The feeds of one network thread, by their links.
 #[derive(Debug, Default)]
-pub struct Sender {
+pub(crate) struct Sender {
     feeds: BTreeMap<u64, Feed>,
     /// The shard and the branch of all feeds.
     history: Option<LogPosition>,
@@ -75,15 +76,16 @@ pub struct Sender {
     /// A recent end of the log. Unlike the commit point, it is certainly between two appends.
     recent_end: Offset,
     replies: VecDeque<(u64, Reply)>,
+    pub(crate) bugs: Bugs,
 }
 
 impl Sender {
     #[inline]
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.feeds.is_empty() && self.replies.is_empty()
     }
 
-    pub fn on_request(&mut self, link: u64, request: Request, log: &impl Log) {
+    pub(crate) fn on_request(&mut self, link: u64, request: Request, log: &impl Source) {
         match request {
             Request::Start { start } => self.start(link, &start, log),
             Request::Barrier { number } => self.add_barrier(link, number, log),
@@ -91,11 +93,11 @@ impl Sender {
         }
     }
 
-    pub fn on_link_down(&mut self, link: u64) {
+    pub(crate) fn on_link_down(&mut self, link: u64) {
         self.feeds.remove(&link);
     }
 
-    fn start(&mut self, link: u64, start: &Start, log: &impl Log) {
+    fn start(&mut self, link: u64, start: &Start, log: &impl Source) {
         self.feeds.remove(&link);
         let end = self.follow_role(log);
         let known = end.and_then(|end| start.positions.iter().find(|known| known.shard == end.shard));
@@ -106,7 +108,11 @@ impl Sender {
         let lineage = log.lineage();
         let earlier = Vec::from_iter(lineage.branch_ends().filter(|(id, _)| *id != end.branch));
         self.cuts = earlier.iter().map(|(_, cut)| *cut).collect();
+        if self.bugs.has(Planted::FeedIgnoresCuts) {
+            self.cuts.clear();
+        }
         let cursor = match known {
+            _ if self.bugs.has(Planted::NoReplay) => Some(Offset(end.offset)),
             Some(known) => {
                 let is_ours = known.branch == end.branch && known.offset <= end.offset;
                 let is_inherited = earlier.iter().any(|(id, cut)| *id == known.branch && known.offset <= cut.0);
@@ -124,15 +130,19 @@ impl Sender {
         self.add_barrier(link, start.barrier, log);
     }
 
-    fn add_barrier(&mut self, link: u64, number: u64, log: &impl Log) {
+    fn add_barrier(&mut self, link: u64, number: u64, log: &impl Source) {
         let Some(feed) = self.feeds.get_mut(&link) else { return };
         feed.barriers.truncate(BARRIERS_MAX - 1);
-        feed.barriers.push_back(Barrier { number, offset: log.messages_end(), round: self.begun.number + 1 });
+        let mut offset = log.messages_end();
+        if self.bugs.has(Planted::BarrierOvertakes) {
+            offset = Offset(0);
+        }
+        feed.barriers.push_back(Barrier { number, offset, round: self.begun.number + 1 });
         self.needs_round = true;
     }
 
     /// Ends all feeds if the node no longer writes their branch. Returns the end of the log.
-    fn follow_role(&mut self, log: &impl Log) -> Option<LogPosition> {
+    fn follow_role(&mut self, log: &impl Source) -> Option<LogPosition> {
         let end = log.end();
         let history = end.map(|end| LogPosition { offset: 0, ..end });
         if history != self.history {
@@ -143,7 +153,7 @@ impl Sender {
         end
     }
 
-    fn end_drained(&mut self, log: &impl Log) {
+    fn end_drained(&mut self, log: &impl Source) {
         let is_drained =
             |feed: &Feed| feed.first_round <= self.confirmed.number && feed.cursor >= Some(log.messages_end());
         for (link, feed) in self.feeds.extract_if(.., |_, feed| is_drained(feed)) {
@@ -152,7 +162,7 @@ impl Sender {
     }
 
     /// Returns the round for new messages and barriers. Call it in each turn, before [`Sender::send`].
-    pub fn begin_round(&mut self, log: &impl Log) -> Option<Round> {
+    pub(crate) fn begin_round(&mut self, log: &impl Source) -> Option<Round> {
         let end = self.follow_role(log)?;
         self.pass_writes(Offset(end.offset), log);
         let has_messages = log.messages_end() > self.begun.end;
@@ -168,7 +178,7 @@ impl Sender {
     }
 
     /// Committed writes without messages need no round.
-    fn pass_writes(&mut self, end: Offset, log: &impl Log) {
+    fn pass_writes(&mut self, end: Offset, log: &impl Source) {
         let committed = log.committed();
         if committed < self.recent_end {
             return;
@@ -181,18 +191,18 @@ impl Sender {
     }
 
     /// Whether the feeds for which a round has begun may still need it.
-    pub fn awaits(&self, round: Round) -> bool {
+    pub(crate) fn awaits(&self, round: Round) -> bool {
         round.number > self.confirmed.number
     }
 
     /// Rounds end in their order.
-    pub fn on_round_confirmed(&mut self, round: Round) {
+    pub(crate) fn on_round_confirmed(&mut self, round: Round) {
         if self.awaits(round) {
             self.confirmed = Round { number: round.number, end: round.end.max(self.confirmed.end) };
         }
     }
 
-    pub fn on_round_failed(&mut self) {
+    pub(crate) fn on_round_failed(&mut self) {
         for (link, feed) in std::mem::take(&mut self.feeds) {
             self.replies.push_back((link, Reply::End { feed: feed.number, why: Ending::NotLeading }));
         }
@@ -202,7 +212,7 @@ impl Sender {
     }
 
     /// Moves each ready feed one step on. Returns whether a further step can follow at once.
-    pub fn send(&mut self, log: &impl Log) -> bool {
+    pub(crate) fn send(&mut self, log: &impl Source) -> bool {
         // Most feeds stand at the same offset, so the log is read once for all.
         let mut steps: BTreeMap<(Offset, Offset), Vec<u64>> = BTreeMap::new();
         let mut gaps = Vec::new();
@@ -223,7 +233,11 @@ impl Sender {
         }
         let mut has_more = false;
         for ((start, end), links) in steps {
-            match log.read(start..end, &self.cuts) {
+            let mut excerpt = log.read(start..end, &self.cuts);
+            if self.bugs.has(Planted::FeedSkipsGap) {
+                excerpt.get_or_insert(Excerpt { messages: Vec::new(), end });
+            }
+            match excerpt {
                 Some(excerpt) => {
                     has_more |= excerpt.end < end;
                     has_more |= self.distribute(&excerpt, &links, log);
@@ -242,7 +256,7 @@ impl Sender {
     }
 
     /// Sends an excerpt to these links, which are sorted. Returns whether a barrier has passed.
-    fn distribute(&mut self, excerpt: &Excerpt, links: &[u64], log: &impl Log) -> bool {
+    fn distribute(&mut self, excerpt: &Excerpt, links: &[u64], log: &impl Source) -> bool {
         assert!(excerpt.end <= self.confirmed.end, "only committed messages leave");
         let mut wanted = vec![Vec::new(); links.len()];
         let mut found = Vec::new();
@@ -284,7 +298,7 @@ impl Sender {
     }
 
     /// Tells each link its position, so that it stays within the backlog while nothing is published. Call it at each sweep.
-    pub fn report_positions(&mut self, log: &impl Log) {
+    pub(crate) fn report_positions(&mut self, log: &impl Source) {
         let mut advanced = Vec::new();
         for (&link, feed) in &self.feeds {
             if let Some(cursor) = feed.cursor
@@ -309,12 +323,12 @@ impl Sender {
     }
 
     /// The offset from which the log must be kept, even beyond the backlog. A link that takes nothing can't hold memory.
-    pub fn needed_from(&self, log: &impl Log) -> Option<Offset> {
+    pub(crate) fn needed_from(&self, log: &impl Source) -> Option<Offset> {
         self.feeds.iter().filter(|(link, _)| log.is_ready(**link)).filter_map(|(_, feed)| feed.cursor).min()
     }
 
     /// The next reply, with its link.
-    pub fn poll_reply(&mut self) -> Option<(u64, Reply)> {
+    pub(crate) fn poll_reply(&mut self) -> Option<(u64, Reply)> {
         self.replies.pop_front()
     }
 }

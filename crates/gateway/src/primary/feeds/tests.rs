@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use quorate_stdx::{Lineage, Mono, Offset, ReplId, Rng};
 
+use super::sender::{Sender, Source};
 use crate::feed::*;
 use crate::{Follows, LogPosition};
 
@@ -50,7 +51,7 @@ struct Shard {
     is_from_files: bool,
 }
 
-impl Log for Shard {
+impl Source for Shard {
     fn end(&self) -> Option<LogPosition> {
         Some(LogPosition { shard: id(self.number), branch: id(self.ends.len() as u64), offset: *self.ends.last()? })
     }

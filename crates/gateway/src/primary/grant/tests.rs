@@ -18,7 +18,7 @@ fn tag(incarnation: u64) -> Tag {
 
 /// A link with incarnation 1, at offset 100 of branch 1.
 fn granted() -> (Grantor, Incarnations) {
-    let mut incarnations = Incarnations::default();
+    let incarnations = Incarnations::default();
     let mut grantor = Grantor::new(at(0));
     assert!(grantor.is_fenced() && grantor.take_news().is_none());
     grantor.renew(position(1, 100), || incarnations.open(1));
@@ -29,7 +29,7 @@ fn granted() -> (Grantor, Incarnations) {
 #[test]
 fn a_fenced_incarnation_admits_nothing_and_ends_with_its_last_batch() {
     for fence in [Incarnations::fence_all, |incarnations: &Incarnations| incarnations.fence(1)] {
-        let (mut grantor, mut incarnations) = granted();
+        let (mut grantor, incarnations) = granted();
         incarnations.fence(2);
         let batch = grantor.admit(tag(1)).expect("it is open");
         fence(&incarnations);
@@ -52,7 +52,7 @@ fn the_end_of_a_link_fences_its_batches() {
 
 #[test]
 fn a_new_incarnation_keeps_the_position_for_the_batches_of_the_last_one() {
-    let (mut grantor, mut incarnations) = granted();
+    let (mut grantor, incarnations) = granted();
     incarnations.fence_all();
     grantor.renew(position(1, 200), || incarnations.open(2));
     assert_eq!(grantor.take_news(), Some(Grant { incarnation: 2, receipts_from: position(1, 100) }));
@@ -65,7 +65,7 @@ fn a_new_incarnation_keeps_the_position_for_the_batches_of_the_last_one() {
 #[test]
 fn an_incarnation_has_one_branch() {
     for receipts_from in [position(2, 30), None] {
-        let (mut grantor, mut incarnations) = granted();
+        let (mut grantor, incarnations) = granted();
         let batch = grantor.admit(tag(1)).expect("it is open");
         grantor.renew(receipts_from, || incarnations.open(2));
         assert!(batch.is_fenced());

@@ -18,7 +18,7 @@ fn each(cx: &mut Cx<'_, '_>, filter: &Filter<'_>, mut work: impl FnMut(&Arc<Clie
     // A Sentinel closes clients so that they look for the new primary. Those of the client port need not.
     let sees_port_clients = is_plain || !cx.session.is_observer;
     let leads = cx.local.published.leads();
-    let own_link = cx.session.remote().map(|remote| (cx.client.worker, remote.link));
+    let own_link = cx.session.remote().map(|remote| (cx.client.worker, remote.link()));
     let clients = cx.data.clients.all();
     let mut everyone = cx.everyone();
     for client in clients {
@@ -26,7 +26,7 @@ fn each(cx: &mut Cx<'_, '_>, filter: &Filter<'_>, mut work: impl FnMut(&Arc<Clie
         // The client port knows only its own clients. A remote session is a part of one of them.
         let is_known = match session.remote() {
             // A primary stands in for the proxies, except for the one that asks.
-            Some(remote) => remote.proxied.is_some() && leads && own_link != Some((client.worker, remote.link)),
+            Some(remote) => session.proxied().is_some() && leads && own_link != Some((client.worker, remote.link())),
             None if session.client_session().is_some() => sees_port_clients,
             None => !is_plain,
         };
@@ -75,9 +75,9 @@ fn end(cx: &mut Cx<'_, '_>, filter: &Filter<'_>, spares_me: bool) -> usize {
     let mut killed = 0;
     each(cx, filter, |client, session| {
         if client.id != own {
-            if let Some(proxied) = session.proxied_mut() {
-                proxied.dismissal = Some("");
-                keys_at_proxies.extend(proxied.key);
+            keys_at_proxies.extend(session.proxied().and_then(|proxied| proxied.key));
+            if let Some(remote) = session.remote_mut() {
+                remote.dismiss("");
             }
             client.condemn();
             // The client's thread may be busy, but the other end must notice at once.

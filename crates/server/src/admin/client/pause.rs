@@ -53,7 +53,7 @@ fn blocked_remote(cx: &mut Cx<'_, '_>, client_key: ClientId) -> Option<ClientId>
     let clients = cx.data.clients.all();
     let mut everyone = cx.everyone();
     let waits = |session: &Session| {
-        session.blocked.is_some() && session.remote().is_some_and(|remote| remote.client_id == client_key.0)
+        session.blocked.is_some() && session.remote().is_some_and(|remote| remote.client_id() == client_key.0)
     };
     clients.iter().find(|client| waits(&everyone.session(client))).map(|client| client.id)
 }

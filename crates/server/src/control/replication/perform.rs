@@ -311,7 +311,7 @@ impl Inner {
 
 /// A forwarded write may run only in the branch that its gateway will ask about.
 fn fence_grants(server: &Server) {
-    server.grants.incarnations.lock().fence_all();
+    server.grants.incarnations.fence_all();
     server.send_to_all(|| ThreadMessage::Fenced);
 }
 

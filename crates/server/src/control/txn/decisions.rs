@@ -53,8 +53,8 @@ impl Node {
     pub(super) fn complete(&mut self, coordinator: &Coordinator, request: RequestId) -> Ran {
         let Some(work) = self.works.get(&request) else { return Ran::Complete };
         let Some(right) = &work.job.write_right else { return Ran::Complete };
-        let is_fenced = right.incarnation.is_fenced();
-        let lacks_write = right.recorder.is_some() && coordinator.decides_elsewhere(self, request);
+        let is_fenced = right.is_fenced();
+        let lacks_write = right.recorder().is_some() && coordinator.decides_elsewhere(self, request);
         if !is_fenced && !lacks_write {
             return Ran::Complete;
         }

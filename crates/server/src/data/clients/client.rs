@@ -10,13 +10,13 @@ use parking_lot::Mutex;
 use quorate_acl::User;
 use quorate_cluster::TransferId;
 use quorate_commands::Spec;
-use quorate_gateway::{ClientSession, Recorder};
+use quorate_gateway::{ClientSession, Recorder, RemoteSession, WriteRight};
 use quorate_keyspace::{Db, SlotSet, Ticket, WatchFlag};
 use quorate_replication::Introduction;
 use quorate_resp::{Lent, Limits, Protocol, ReplyWriter, RequestParser};
 use quorate_stdx::{Mono, Offset};
 
-use crate::data::clients::client_port::{Detour, PortClient, PortSession, ProxiedRemote, RemoteSession, WriteRight};
+use crate::data::clients::client_port::{Detour, PortClient, PortRemote, PortSession, ProxiedRemote};
 use crate::data::clients::durability::Durability;
 pub use crate::data::clients::id::ClientId;
 use crate::data::clients::permit::ConnectionPermit;
@@ -510,21 +510,37 @@ impl Session {
 
     /// Set if it runs the requests of a client that is connected to a client port.
     pub fn remote(&self) -> Option<&RemoteSession> {
-        if let Some(PortSession::Remote(remote)) = self.port_session.as_deref() { Some(remote) } else { None }
+        if let Some(PortSession::Remote(PortRemote { remote, .. })) = self.port_session.as_deref() {
+            Some(remote)
+        } else {
+            None
+        }
     }
 
     pub fn remote_mut(&mut self) -> Option<&mut RemoteSession> {
-        if let Some(PortSession::Remote(remote)) = self.port_session.as_deref_mut() { Some(remote) } else { None }
+        if let Some(PortSession::Remote(PortRemote { remote, .. })) = self.port_session.as_deref_mut() {
+            Some(remote)
+        } else {
+            None
+        }
     }
 
     /// Set for the remote session of a proxy.
     #[inline]
     pub fn proxied(&self) -> Option<&ProxiedRemote> {
-        self.remote()?.proxied.as_ref()
+        if let Some(PortSession::Remote(remote)) = self.port_session.as_deref() {
+            remote.proxied.as_ref()
+        } else {
+            None
+        }
     }
 
     pub fn proxied_mut(&mut self) -> Option<&mut ProxiedRemote> {
-        self.remote_mut()?.proxied.as_mut()
+        if let Some(PortSession::Remote(remote)) = self.port_session.as_deref_mut() {
+            remote.proxied.as_mut()
+        } else {
+            None
+        }
     }
 
     /// The words of the blocking request with which a client of the client port waits elsewhere; none if it doesn't.
@@ -672,13 +688,13 @@ impl Session {
 
     #[inline]
     pub fn write_right(&self) -> Option<&WriteRight> {
-        self.remote()?.write_right.as_ref()
+        self.remote()?.write_right()
     }
 
     /// `None` unless it is a remote session whose batch gets receipts.
     #[inline]
     pub fn recorder(&mut self) -> Option<&mut Recorder> {
-        self.remote_mut()?.write_right.as_mut()?.recorder.as_mut()
+        self.remote_mut()?.recorder()
     }
 
     /// Records that all present output may be sent.

@@ -7,8 +7,9 @@ use parking_lot::Mutex;
 use quorate_gateway::{Message, ProxyReport};
 
 use crate::data::clients::client::{Client, ClientId, NodeLogin, Peer, Socket};
-use crate::data::forward::links::{Ends, Incoming, Links, ProxyLink};
+use crate::data::forward::links::{Accepted, Ends, Links};
 use crate::data::forward::proxied::detour;
+use crate::data::forward::transport::Transport;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::os::link::Link;
@@ -34,12 +35,7 @@ fn adopt(thread: &mut Thread, client: &Client) -> io::Result<()> {
     let socket = std::mem::replace(&mut session.socket, absent);
     let proxy = match std::mem::take(&mut session.node_login) {
         NodeLogin::Open => None,
-        NodeLogin::Proxy(login) => Some(ProxyLink {
-            report: Arc::new(ProxyReport { login: *login, ..ProxyReport::default() }),
-            permit: session.permit.take(),
-            is_encrypted: socket.is_encrypted(),
-            ..ProxyLink::default()
-        }),
+        NodeLogin::Proxy(login) => Some(ProxyReport { login: *login, ..ProxyReport::default() }),
         NodeLogin::Detour(far_end) => {
             detour::start(data, socket, session.permit.take(), *far_end);
             return Ok(());
@@ -48,16 +44,22 @@ fn adopt(thread: &mut Thread, client: &Client) -> io::Result<()> {
     };
 
     net.links.is_used = true;
-    let number = net.links.next_number();
+    let permit = if proxy.is_some() { session.permit.take() } else { None };
+    let id = net.links.primary.open_link(proxy);
+    let is_encrypted = socket.is_encrypted();
     let is_open = true;
-    let mut link = Link::new(socket, is_open, net.poll.registry(), Links::token_of_incoming(number))?;
+    let link = Link::new(socket, is_open, net.poll.registry(), Links::token_of_incoming(id));
+    let mut link = link.inspect_err(|_| net.links.primary.break_link(id))?;
     link.output.extend_from_slice(&session.out[session.sent_len..]);
     let link = Arc::new(Mutex::new(link));
     net.links.heartbeat.register(&link, &Message::Pong);
-    let mut incoming = Incoming { ends: Some(Ends { own: local, gateway: remote }), proxy, ..Incoming::default() };
-    incoming.wire.transport.link = Some(link);
-    incoming.wire.transport.is_readable = true;
-    incoming.wire.inbox.bytes = std::mem::take(&mut session.input);
-    net.links.incoming.insert(number, incoming);
+    let accepted = Accepted {
+        transport: Transport { link: Some(link), is_readable: true, ..Transport::default() },
+        ends: Ends { own: local, gateway: remote },
+        is_encrypted,
+        early_input: std::mem::take(&mut session.input),
+        _permit: permit,
+    };
+    net.links.accepted.insert(id, accepted);
     Ok(())
 }

@@ -74,7 +74,7 @@ pub(super) fn end_at_remote(session: &mut Session, end: BundleEnd) {
             session.input.clear();
             session.db = Db(db);
             if let Some(remote) = session.remote_mut() {
-                remote.span = Some(Span { has_written, reads: Reads::None });
+                remote.note_span(Span { has_written, reads: Reads::None });
             }
         }
         BundleEnd::NotDone => pipeline::cut_short(session),

@@ -2,11 +2,11 @@
 //!
 //! Both ends must hear that the other lives, or they would close the link. New batches get BUSY, and SCRIPT KILL works.
 
-use quorate_gateway::{Batch, End, Message, Stop};
+use quorate_gateway::Availability;
 use quorate_resp::Requests;
 use quorate_stdx::Mono;
 
-use crate::data::forward::links::{Incoming, Links};
+use crate::data::forward::links::Links;
 use crate::data::scripts::{Kill, Kind};
 use crate::data::state::Data;
 
@@ -17,39 +17,13 @@ impl Links {
         }
         self.gateway.ping_while_busy(now);
         self.flush_outgoing();
-        for link in self.incoming.values_mut() {
-            link.wire.transport.is_readable = true;
+        for link in self.accepted.values_mut() {
+            link.transport.is_readable = true;
         }
-        self.read_incoming(|| now, || Message::Pong);
-        for arrived in std::mem::take(&mut self.arrived_messages) {
-            if let Ok(Message::Run(batch)) = Message::decode(&arrived.message)
-                && let Some(link) = self.incoming.get_mut(&arrived.link)
-            {
-                answer_busy(data, link, arrived.stream, &batch);
-            } else {
-                self.arrived_messages.push_back(arrived);
-            }
-        }
-        for link in self.incoming.values_mut() {
-            link.flush();
-        }
+        self.read_incoming(|| now, || Availability::IsBusy);
+        self.primary.answer_while_busy(|requests| kill_script(data, requests).map(|()| &b"+OK\r\n"[..]));
+        self.flush_incoming();
     }
-}
-
-/// Refuses a batch, unless it kills the busy script.
-fn answer_busy(data: &Data, link: &mut Incoming, stream: u64, batch: &Batch<'_>) {
-    let mut end = End { db: batch.db, ..End::default() };
-    // A proxy's client may not kill the script, because its rights can't be checked here.
-    let requests = if link.proxy.is_some() { &[] } else { batch.requests };
-    let wire = &mut link.wire;
-    match kill_script(data, requests) {
-        Ok(()) => wire.send(stream, &Message::Output { has_pushes: false, bytes: b"+OK\r\n" }),
-        Err(error) => {
-            end.stop = Some(Stop::Refused(error));
-            end.rest = batch.requests.len() as u64;
-        }
-    }
-    wire.send(stream, &Message::End(end));
 }
 
 /// # Errors

@@ -15,7 +15,7 @@ use crate::data::clients::client::Socket;
 use crate::data::forward::links::{Dialed, FIRST_OUTGOING_TOKEN, Links};
 use crate::data::forward::login::{Login, Next, Purpose};
 use crate::data::forward::topology::check_process;
-use crate::data::forward::wire::Transport;
+use crate::data::forward::transport::Transport;
 use crate::data::mailbox::ThreadMessage;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use quorate_commands::Args;
-use quorate_gateway::{BatchKind, SessionRequest};
+use quorate_gateway::SessionRequest;
 use quorate_keyspace::Db;
 
 use crate::data::clients::client::{Blocked, Client, Session};
-use crate::data::clients::tracking::Mode;
 use crate::data::forward::proxied::rights;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
@@ -16,7 +15,7 @@ use crate::data::request::dispatch::{Step, resolve};
 use crate::data::stats::Verdict;
 
 impl Worker {
-    /// Runs a request of a batch of the kind [`BatchKind::Session`].
+    /// Runs a request of a batch of the kind `BatchKind::Session`.
     pub(super) fn run_in_session(
         &mut self,
         client: &Arc<Client>,
@@ -48,7 +47,7 @@ impl Worker {
             }
             Some(_) => {
                 cut_short(&mut session);
-                net.links.touched_remotes.push(client.id);
+                net.links.primary.note_progress(client.id);
                 Step::Postponed
             }
         };
@@ -56,12 +55,8 @@ impl Worker {
         if step == Step::Done
             && session.transaction.is_none()
             && let Some(remote) = session.remote_mut()
-            && let BatchKind::Session { caches_by_default } = remote.batch_kind
         {
-            remote.caches_reads = match request {
-                Some(SessionRequest::Caching(mode)) => mode == Mode::OptIn,
-                _ => caches_by_default,
-            };
+            remote.note_session_request(request);
         }
         step
     }
@@ -71,6 +66,6 @@ impl Worker {
 pub(super) fn cut_short(session: &mut Session) {
     session.blocked = Some(Blocked::OnLink);
     if let Some(remote) = session.remote_mut() {
-        remote.is_cut_short = true;
+        remote.cut_short();
     }
 }

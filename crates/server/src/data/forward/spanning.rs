@@ -7,12 +7,12 @@ use quorate_acl::Context;
 use quorate_commands::{Args, CommandError, Flags};
 use quorate_gateway::forwarder::Input;
 use quorate_gateway::{BatchKind, BatchOutcome, ClientSession, Span, Stop};
-use quorate_keyspace::{Slot, SlotSet};
+use quorate_keyspace::{Db, Slot, SlotSet};
 use quorate_resp::ReplyWriter;
 use quorate_stdx::Machine;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Closing, Session};
-use crate::data::clients::client_port::{PortClient, PortSession};
+use crate::data::clients::client_port::{PortClient, PortRemote, PortSession};
 use crate::data::clients::output_limit;
 use crate::data::forward::{bundle, host, pipeline, placement, remote_session};
 use crate::data::network::thread::Thread;
@@ -37,12 +37,12 @@ pub(super) fn must_coordinate(published: &Published, session: &Session, command:
     if is_broken || !placement::cluster_policy(command, args).may_span() {
         return false;
     }
-    let watches_elsewhere = remote.watched_keys.iter().any(|(_, key)| !is_here(published, Slot::of(key)));
+    let watches_elsewhere = remote.watched_keys().iter().any(|(_, key)| !is_here(published, Slot::of(key)));
     if watches_elsewhere || placement::needs(session, command, args).all_shards {
         return true;
     }
     let Some(routing) = &published.cluster else { return false };
-    let watched = SlotSet::of_keys(remote.watched_keys.iter().map(|(_, key)| &**key));
+    let watched = SlotSet::of_keys(remote.watched_keys().iter().map(|(_, key)| &**key));
     let slots = placement::slots(session, command, args).union(watched);
     // With one slot, the gateway only has an old map.
     let has_several = slots.iter().nth(1).is_some();
@@ -57,7 +57,7 @@ pub fn on_request(thread: &mut Thread, client: &Arc<Client>, command: &'static C
     if session.write_right().is_some() && command.spec.flags.has(Flags::BLOCKING) && session.proxied().is_none() {
         // The gateway coordinates it as soon as it has our slot map.
         remote_session::hand_back(&mut session, Stop::Wait);
-        net.links.touched_remotes.push(client.id);
+        net.links.primary.note_progress(client.id);
         return Step::Postponed;
     }
     local.stats.gateway.spanning.add(1);
@@ -128,8 +128,9 @@ fn take_watched(session: &mut Session) -> Result<Option<Watched>, WatchBroken> {
             Watched { number: client_session.watch_number, keys }
         }
         // A remote session's own watch must last until the owners have checked it. Its next batch ends it.
-        PortSession::Remote(remote) => {
-            Watched { number: remote.watch_number, keys: std::mem::take(&mut remote.watched_keys) }
+        PortSession::Remote(PortRemote { remote, .. }) => {
+            let keys = remote.take_watched_keys().into_iter().map(|(db, key)| (Db(db), key)).collect();
+            Watched { number: remote.watch_number(), keys }
         }
     };
     if has_changed {
@@ -147,9 +148,9 @@ pub(super) fn submit(
     watched: Option<Watched>,
 ) {
     let alive = Arc::new(());
-    let client_key = session.remote().map_or(client.id.0, |remote| remote.client_key);
+    let client_key = session.remote().map_or(client.id.0, |remote| remote.client_key());
     let caches = match session.remote() {
-        Some(remote) => remote.caches_reads,
+        Some(remote) => remote.caches_reads(),
         None => session.tracking.as_ref().is_some_and(|tracking| tracking.remembers_reads()),
     };
     let noloop = session.tracking.as_ref().is_some_and(|tracking| tracking.noloop);
@@ -231,9 +232,9 @@ impl Worker {
             self.queue_write(&client);
             return;
         }
-        if session.remote().is_some_and(|remote| remote.batch_kind == BatchKind::Bundle) {
+        if session.remote().is_some_and(|remote| remote.batch_kind() == BatchKind::Bundle) {
             bundle::end_at_remote(&mut session, bundle::end_of(spanned));
-            self.thread.net.links.touched_remotes.push(client.id);
+            self.thread.net.links.primary.note_progress(client.id);
             self.queue_write(&client);
             return;
         }
@@ -246,7 +247,7 @@ impl Worker {
                 session.db = db;
                 let span = Span { has_written, reads };
                 if let Some(remote) = session.remote_mut() {
-                    remote.span = Some(remote.span.map_or(span, |earlier| earlier.and(span)));
+                    remote.note_span(span);
                 }
                 host::with(&mut self.thread, &client, |gateway| gateway.after_span(span));
             }
@@ -265,7 +266,7 @@ impl Worker {
             }
         }
         host::with(&mut self.thread, &client, |gateway| gateway.count_answered(0));
-        self.thread.net.links.touched_remotes.push(client.id);
+        self.thread.net.links.primary.note_progress(client.id);
         self.resume_requests(&client);
     }
 }

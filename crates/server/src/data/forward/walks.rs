@@ -77,7 +77,7 @@ impl Worker {
         let mut session = self.thread.presence.session(client);
         if !is_complete(&self.thread.local.published, first) {
             if let Some(remote) = session.remote_mut() {
-                remote.stop = Some(Stop::Wait);
+                remote.hand_back(Stop::Wait);
             }
             return Step::Postponed;
         }
@@ -105,7 +105,7 @@ impl Worker {
 
         let covered = Coverage::of((0..SLOTS as u16).filter(|slot| is_complete(*slot)));
         if let Some(remote) = session.remote_mut() {
-            remote.coverage = covered;
+            remote.note_coverage(covered);
         }
         if kind == Shards::Names {
             restrict_keys(&mut session.out, start, is_complete);

@@ -394,7 +394,7 @@ impl Worker {
             | ThreadMessage::Fenced
             | ThreadMessage::Logged
             | ThreadMessage::Room => {}
-            ThreadMessage::ForgetLink(key) => self.thread.net.links.forget_incoming(key),
+            ThreadMessage::ForgetLink(key) => self.thread.net.links.primary.forget_link(key),
             ThreadMessage::Durable => self.release_held_replies(),
             ThreadMessage::Turn { client, turn } => self.retry_postponed(client, turn),
             ThreadMessage::Spanned { client, spanned } => self.on_spanned(client, spanned),

@@ -23,7 +23,7 @@ use quorate_values::{Case, glob_matches};
 use smallvec::SmallVec;
 
 use crate::data::clients::client::{ClientId, Session};
-use crate::data::clients::client_port::PortSession;
+use crate::data::clients::client_port::{PortRemote, PortSession};
 use crate::data::clients::sessions::Everyone;
 use crate::data::clients::subscriptions::Kind;
 use crate::data::mailbox::ThreadMessage;
@@ -90,7 +90,7 @@ impl Subscribers {
 }
 
 fn connection_of(session: &Session, client: ClientId) -> u64 {
-    session.remote().map_or(client.0, |remote| remote.client_key)
+    session.remote().map_or(client.0, |remote| remote.client_key())
 }
 
 /// A subscriber.
@@ -184,7 +184,7 @@ impl PubSub {
         }
         let way = match session.port_session.as_deref() {
             Some(PortSession::Client(_)) => Way::OwnFeed,
-            Some(PortSession::Remote(remote)) if remote.has_feed => Way::Link(remote.link),
+            Some(PortSession::Remote(PortRemote { remote, .. })) if remote.has_feed() => Way::Link(remote.link()),
             _ => Way::ThreadMessage,
         };
         let connection = connection_of(session, listener.client);

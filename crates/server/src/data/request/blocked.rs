@@ -203,7 +203,7 @@ fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter
     }
     // Even a request that waits on may have changed something (a consumer of a group).
     let raw = None;
-    match waiter.write_right.as_ref().and_then(|right| right.recorder.clone()) {
+    match waiter.write_right.as_ref().and_then(|right| right.recorder().cloned()) {
         Some(mut recorder) if !matches!(end, End::Blocks(_)) => {
             receipts::log_command(data, view, local, &mut recorder, &Answered { db, args, raw, reply: &reply });
         }

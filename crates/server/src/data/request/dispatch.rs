@@ -482,7 +482,7 @@ pub(crate) fn send_elsewhere(local: &mut Local, session: &mut Session, command: 
         session.transaction = None;
     }
     if let Some(remote) = session.remote_mut() {
-        remote.stop = Some(quorate_gateway::Stop::Wait);
+        remote.hand_back(quorate_gateway::Stop::Wait);
     }
     answer_error(local, session, Some(command), &error.wire());
 }

@@ -103,7 +103,7 @@ pub fn postpone(data: &Data, client: &Client, session: &mut Session, slots: Opti
 pub fn coordinate(session: &mut Session) {
     session.blocked = Some(Blocked::OnPause);
     if let Some(remote) = session.remote_mut() {
-        remote.stop = Some(quorate_gateway::Stop::Spans);
+        remote.hand_back(quorate_gateway::Stop::Spans);
     }
 }
 

@@ -5,13 +5,12 @@ use std::sync::{Arc, Weak};
 
 use quorate_acl::User;
 use quorate_commands::{Args, Flags};
-use quorate_gateway::{PendingDecision, Reads};
+use quorate_gateway::{PendingDecision, Reads, WriteRight};
 use quorate_keyspace::Db;
 use quorate_resp::Protocol;
 use quorate_stdx::wire;
 
 use crate::data::clients::client::{ClientId, Peer};
-use crate::data::clients::client_port::WriteRight;
 use crate::data::table::Command;
 
 #[derive(Clone)]
@@ -104,7 +103,7 @@ pub struct InDoubt {
 impl Job {
     /// Set if its receipt is that of a remote session's batch.
     pub fn recorder(&self) -> Option<&quorate_gateway::Recorder> {
-        self.write_right.as_ref()?.recorder.as_ref()
+        self.write_right.as_ref()?.recorder()
     }
 
     /// Whether it is a blocking command whose client is gone. Other requests run even then, as on one server.

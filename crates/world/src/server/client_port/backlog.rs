@@ -8,7 +8,6 @@ use quorate_resp::encode_request;
 use quorate_stdx::{Lineage, Offset, ReplId};
 
 use crate::client_port::clients::{Clients, TOPICS, topic_of};
-use crate::client_port::mistake::Mistake;
 use crate::env::Env;
 use crate::server::Entry;
 use crate::server::data::Data;
@@ -66,27 +65,20 @@ impl Rendering {
     }
 }
 
-pub(super) fn search(env: &mut Env, data: &Data, mut query: StatusQuery) -> Vec<BatchOutcome> {
-    let lineage = data.lineage();
+pub(super) fn search(env: &mut Env, data: &Data, lineage: &Lineage, mut query: StatusQuery) -> Vec<BatchOutcome> {
     let rendering = data
         .backlog()
-        .and_then(|all| Rendering::new(data, all, &lineage, &env.clients))
+        .and_then(|all| Rendering::new(data, all, &data.lineage(), &env.clients))
         .expect("a durable primary has a log");
     let mut in_bytes = Lineage::default();
-    for (id, mut end) in lineage.branch_ends() {
+    for (id, end) in lineage.branch_ends() {
         if id == query.from.branch && is_torn_at(data, end) {
             env.note(|| "searches a branch that ends with a record".to_owned());
-        }
-        if Mistake::NoBranchRule.is_in(env.bug) {
-            end = data.end();
         }
         in_bytes.begin(id, Offset(0));
         in_bytes.advance(rendering.in_bytes(end), Offset(0));
     }
     query.from.offset = rendering.in_bytes(Offset(query.from.offset)).0;
-    if Mistake::NoCoverageRule.is_in(env.bug) {
-        query.from.offset = query.from.offset.max(rendering.start.0);
-    }
     let piece_len = 1 + env.dice.below(200) as usize;
     query.search(&in_bytes, |from| {
         let skipped = from.0.checked_sub(rendering.start.0)?;

@@ -13,9 +13,8 @@ use quorate_sim::End;
 use quorate_stdx::{Mono, Now};
 
 use super::session::{SessionState, WorldSession};
-use super::{Forwarded, send_frames};
+use super::{Forwarded, bugs_of, send_frames};
 use crate::client_port::clients::{Clients, Fate};
-use crate::client_port::mistake::Mistake;
 use crate::env::{Env, Message, PORT, Purpose, Socket, host_at, ip_of};
 
 /// The defaults of the directives.
@@ -49,9 +48,10 @@ fn address_of(host: usize) -> Address {
 
 impl Thread {
     /// A proxy has a `seed`.
-    pub(super) fn new(seed: Option<usize>) -> Thread {
+    pub(super) fn new(env: &Env, seed: Option<usize>) -> Thread {
         let settings = Settings { is_clustered: seed.is_none(), ..SETTINGS };
         let mut links = Links::new(settings, seed.map(|host| vec![address_of(host)]), Mono(0));
+        links.plant(bugs_of(env));
         links.welcome.has_feed = seed.is_none();
         Thread { links, wakes_at: Mono(0), conns: BTreeMap::new(), clients: BTreeMap::new() }
     }
@@ -105,8 +105,8 @@ pub(crate) struct Proxy {
 
 impl Proxy {
     /// `seed` is the only host that its target names.
-    pub(crate) fn new(seed: usize) -> Proxy {
-        Proxy { thread: Thread::new(Some(seed)), planned: u64::MAX }
+    pub(crate) fn new(env: &Env, seed: usize) -> Proxy {
+        Proxy { thread: Thread::new(env, Some(seed)), planned: u64::MAX }
     }
 
     pub(crate) fn on_message(&mut self, env: &mut Env, socket: Socket, message: Option<Message>) {
@@ -132,9 +132,7 @@ impl Turn<'_> {
     }
 
     fn run(&mut self) {
-        if !Mistake::IgnoresStalls.is_in(self.env.bug) {
-            self.gateway().note_stall();
-        }
+        self.gateway().note_stall();
         self.read_clients();
         for link in 0..self.thread.links.outgoing.len() {
             let has_new_bytes = !self.thread.links.outgoing[link].inbox.bytes.is_empty();
@@ -160,12 +158,11 @@ impl Turn<'_> {
         for connection in readable {
             self.with_client(ClientId(connection as u64), run_requests);
         }
-        let drops_blocked = self.thread.links.drain.is_some() && Mistake::DrainsWithoutRecall.is_in(self.env.bug);
-        for (connection, (front, session)) in &mut self.thread.clients {
+        for (connection, (client_session, session)) in &mut self.thread.clients {
             session.has_input_ended = self.env.clients.connections[*connection].is_closed;
             // Requests that will be answered soon run even if their client has closed its side.
-            let is_forwarding = session.is_blocked && !front.is_blocked();
-            session.is_closing |= (session.has_input_ended && !is_forwarding) || (drops_blocked && front.is_blocked());
+            let is_forwarding = session.is_blocked && !client_session.is_blocked();
+            session.is_closing |= session.has_input_ended && !is_forwarding;
         }
     }
 
@@ -180,8 +177,10 @@ impl Turn<'_> {
                 env.fail(why);
             }
         }
-        for (connection, (front, session)) in thread.clients.extract_if(.., |_, (_, session)| session.is_closing) {
-            thread.links.on_client_closed(ClientId(connection as u64), &front);
+        for (connection, (client_session, session)) in
+            thread.clients.extract_if(.., |_, (_, session)| session.is_closing)
+        {
+            thread.links.on_client_closed(ClientId(connection as u64), &client_session);
             let is_drained = thread.links.drain.is_some() && !session.has_unknown_outcome;
             let fate = if is_drained { Fate::Drained } else { Fate::Unknown };
             env.note(|| format!("closes {connection}: {fate:?}, has left: {}", session.has_input_ended));
@@ -196,7 +195,6 @@ impl Turn<'_> {
             match action {
                 Action::Dial { link, address } => {
                     let purpose = match &links.outgoing[link].target {
-                        Target::Detour(_) if Mistake::NoDetour.is_in(env.bug) => continue,
                         Target::Detour(node) => Purpose::Proxy { far_host: Some(host_at(&node.host)) },
                         _ if links.is_proxy() => Purpose::Proxy { far_host: None },
                         _ => Purpose::Gateway,
@@ -261,11 +259,11 @@ impl Host for Turn<'_> {
 
     fn with_client<R>(&mut self, id: ClientId, work: impl FnOnce(&mut Client<'_, WorldSession<'_>>) -> R) -> Option<R> {
         let connection = id.0 as usize;
-        let (front, state) = self.thread.clients.get_mut(&connection)?;
+        let (client_session, state) = self.thread.clients.get_mut(&connection)?;
         let now = self.env.clock();
         let has_left = self.env.clients.connections[connection].is_closed;
-        let session = WorldSession { connection, state, now, has_left, dice: &mut self.env.dice, bug: self.env.bug };
-        Some(work(&mut Client::new(id, now.mono, &mut self.thread.links, front, session)))
+        let session = WorldSession { connection, state, now, has_left, dice: &mut self.env.dice };
+        Some(work(&mut Client::new(id, now.mono, &mut self.thread.links, client_session, session)))
     }
 
     fn serve_client<R>(

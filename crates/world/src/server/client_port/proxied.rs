@@ -4,28 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_cluster::{Cluster, Map};
-use quorate_gateway::{Layout, LayoutNode, PING_STREAM};
+use quorate_gateway::{Layout, LayoutNode};
 
-use super::owner::Owner;
+use super::node::PrimaryThread;
 use crate::env::{Env, Message, Purpose, Socket, ip_of};
 
 #[derive(Default)]
 pub(super) struct Proxies {
-    /// Each link with the map of its last layout.
-    links: BTreeMap<u64, Option<Arc<Map>>>,
+    /// The map of the last layout, and the links that have got it.
+    told_map: Option<Arc<Map>>,
+    told_links: Vec<u64>,
     /// Both connections of each detour, each with the other one.
     detours: BTreeMap<u64, u64>,
 }
 
 impl Proxies {
-    pub(super) fn on_link(&mut self, conn: u64, message: Option<&Message>) {
-        match message {
-            Some(Message::Open) => _ = self.links.insert(conn, None),
-            None => _ = self.links.remove(&conn),
-            Some(_) => {}
-        }
-    }
-
     pub(super) fn on_detour(&mut self, env: &mut Env, socket: Socket, message: Option<Message>) {
         if let (Some(Message::Open), Purpose::Proxy { far_host: Some(host) }) = (&message, socket.purpose) {
             let onward = env.dial(host, Purpose::Proxy { far_host: None });
@@ -43,12 +36,15 @@ impl Proxies {
         }
     }
 
-    pub(super) fn tell(&mut self, env: &mut Env, owner: &mut Owner, cluster: &Cluster, map: &Arc<Map>) {
-        for (conn, told) in &mut self.links {
-            if !told.as_ref().is_some_and(|told| Arc::ptr_eq(told, map)) {
-                *told = Some(Arc::clone(map));
-                let layout = layout(cluster, map, env.host);
-                owner.link(*conn).send(env, PING_STREAM, &quorate_gateway::Message::Layout(layout));
+    pub(super) fn tell(&mut self, env: &Env, thread: &mut PrimaryThread, cluster: &Cluster, map: &Arc<Map>) {
+        if !self.told_map.as_ref().is_some_and(|told| Arc::ptr_eq(told, map)) {
+            self.told_map = Some(Arc::clone(map));
+            self.told_links.clear();
+        }
+        for &link in thread.links.values() {
+            if thread.primary.proxy_of(link).is_some() && !self.told_links.contains(&link) {
+                self.told_links.push(link);
+                thread.primary.follow_layout(link, layout(cluster, map, env.host));
             }
         }
     }

@@ -10,9 +10,7 @@ use quorate_gateway::{
 use quorate_resp::{Limits, Protocol, ReplyWriter};
 use quorate_stdx::{Mono, Now, Offset, Rng};
 
-use crate::Bug;
 use crate::client_port::clients::{Command, number, slots_of};
-use crate::client_port::mistake::Mistake;
 
 #[derive(Default)]
 pub(super) struct SessionState {
@@ -41,7 +39,6 @@ pub(super) struct WorldSession<'s> {
     pub(super) now: Now,
     pub(super) has_left: bool,
     pub(super) dice: &'s mut Rng,
-    pub(super) bug: Option<Bug>,
 }
 
 impl SessionState {
@@ -306,8 +303,7 @@ impl SessionDriver for WorldSession<'_> {
     }
 
     fn effect(&self, command: Command) -> Effect {
-        let is_misjudged = command == Command::Exec && Mistake::ExecCountsAsRead.is_in(self.bug);
-        if command == Command::Get || is_misjudged { Effect::None } else { Effect::Logged }
+        if command == Command::Get { Effect::None } else { Effect::Logged }
     }
 
     fn note_together(&self, _: &Option<u16>) {}

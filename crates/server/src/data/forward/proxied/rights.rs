@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use quorate_acl::{Context, Reason};
 use quorate_commands::{Args, CommandError, Flags, Special};
-use quorate_gateway::{Batch, CHECK, Policy, Profile, Stop, Topic};
+use quorate_gateway::{Batch, CHECK, Policy, Profile, STATE_FORBIDDEN, Stop, Topic};
 
 use crate::data::clients::client::{Client, Session};
 use crate::data::clients::client_list::is_printable;
-use crate::data::forward::placement::{leads, proxy_policy, refusal_of_config_set};
+use crate::data::forward::placement::{proxy_policy, refusal_of_config_set};
 use crate::data::forward::remote_session::{hand_back, stop_unless_leading};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
@@ -19,8 +19,6 @@ use crate::data::state::Data;
 use crate::data::table::Command;
 
 const LOGIN_ENDED: &str = "WRONGPASS The password or the user of this connection is no longer valid. Connect again";
-pub(in crate::data::forward) const STATE_FORBIDDEN: &str =
-    "NOPERM The user may no longer have the database, subscriptions or options of this connection";
 const NOT_FORWARDED: CommandError = CommandError::text("ERR A proxy may not forward this command");
 
 /// Whether the user of a session may send this request.
@@ -63,12 +61,15 @@ pub(in crate::data::forward) fn log_in(
     if may_track && is_printable(profile.name) { Ok(()) } else { Err(STATE_FORBIDDEN) }
 }
 
-pub(in crate::data::forward) fn may_listen(session: &Session, topic: Topic, names: &[&[u8]]) -> bool {
-    let command: &[u8] = match topic {
-        Topic::Channel => b"SUBSCRIBE",
-        Topic::Pattern => b"PSUBSCRIBE",
-        Topic::ShardChannel => b"SSUBSCRIBE",
-        Topic::Commands => b"MONITOR",
+pub(in crate::data::forward) fn may_listen(session: &Session, topic: Topic, is_on: bool, names: &[&[u8]]) -> bool {
+    let command: &[u8] = match (topic, is_on) {
+        (Topic::Channel, true) => b"SUBSCRIBE",
+        (Topic::Channel, false) => b"UNSUBSCRIBE",
+        (Topic::Pattern, true) => b"PSUBSCRIBE",
+        (Topic::Pattern, false) => b"PUNSUBSCRIBE",
+        (Topic::ShardChannel, true) => b"SSUBSCRIBE",
+        (Topic::ShardChannel, false) => b"SUNSUBSCRIBE",
+        (Topic::Commands, _) => b"MONITOR",
     };
     may_send(session, &[&[command], names].concat())
 }
@@ -117,7 +118,7 @@ impl Applicant<'_> {
     /// A request on several shards never meets the gates, so its rights are checked here.
     fn require_forwardable(&mut self, command: &Command, args: Args<'_>) -> Result<(), CommandError> {
         self.require_right(command, args)?;
-        let is_for_any_node = self.session.remote().is_some_and(|remote| remote.is_for_any_node);
+        let is_for_any_node = self.session.remote().is_some_and(|remote| remote.is_for_any_node());
         match proxy_policy(command) {
             Policy::EachNode(_) if command.spec.special == Special::ConfigSet => {
                 refusal_of_config_set(self.data, args).map_or(Ok(()), Err)
@@ -172,7 +173,7 @@ impl Worker {
             Ok(step) => Some(step),
             Err(stop) => {
                 hand_back(&mut self.thread.presence.session(client), stop);
-                self.thread.net.links.touched_remotes.push(client.id);
+                self.thread.net.links.primary.note_progress(client.id);
                 Some(Step::Postponed)
             }
         }
@@ -195,16 +196,6 @@ impl Worker {
         }
         session.reply().simple("OK");
         Ok(Step::Done)
-    }
-
-    /// Closes the remote session of a proxy. Only a primary also ends its client, because another node may have outdated users.
-    pub(in crate::data::forward) fn dismiss_proxied(&mut self, client: &Arc<Client>, error: &'static str) {
-        if leads(&self.thread.local.published)
-            && let Some(proxied) = self.thread.presence.session(client).proxied_mut()
-        {
-            proxied.dismissal = Some(error);
-        }
-        self.close(client);
     }
 }
 

@@ -325,7 +325,7 @@ fn void_held_replies(data: &Data, stats: &Statistics, session: &mut Session) {
 #[cold]
 fn void_replies_of_former_role(data: &Data, stats: &Statistics, session: &mut Session) {
     let is_let_go = session.client_session().is_some() && data.config.load().has_profile();
-    if is_let_go || session.remote().is_some_and(|remote| remote.is_recoverable) {
+    if is_let_go || session.remote().is_some_and(|remote| remote.is_recoverable()) {
         session.take_uncleared();
         session.mark_output_cleared();
         session.closing.get_or_insert(Closing::AfterReplies);
@@ -344,7 +344,7 @@ fn replace_uncleared_by_errors(stats: &Statistics, session: &mut Session) {
     let has_messages = session.is_subscriber() && session.protocol == Protocol::Resp2;
     // A gateway takes each answered request about the session as done.
     let has_session_requests =
-        session.remote().is_some_and(|remote| matches!(remote.batch_kind, BatchKind::Session { .. }));
+        session.remote().is_some_and(|remote| matches!(remote.batch_kind(), BatchKind::Session { .. }));
     let reply_count = if has_messages || has_session_requests { None } else { count_replies(&output) };
     for _ in 0..reply_count.unwrap_or(0) {
         stats.error(UNCOMMITTED.as_bytes());

@@ -52,7 +52,7 @@ fn pause(session: &mut Session, input_len: usize) -> bool {
         return false;
     }
     if let Some(remote) = session.remote_mut() {
-        remote.is_cut_short = true;
+        remote.cut_short();
         session.blocked = Some(Blocked::OnLink);
     } else {
         session.is_paced = true;

@@ -99,7 +99,7 @@ impl Worker {
         request.append(&mut session.input);
         session.input = request;
         if let Some(remote) = session.remote_mut() {
-            remote.has_new_request = true;
+            remote.note_new_request();
         }
         // It may have begun to read the next request.
         session.parser = RequestParser::default();

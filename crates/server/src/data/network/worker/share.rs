@@ -211,8 +211,8 @@ fn awaits_commit(data: &Data, local: &Local) -> bool {
 
 /// Whether this is a remote session whose link has many earlier replies to send.
 fn awaits_link(links: &Links, session: &Session) -> bool {
-    let link = session.remote().and_then(|remote| links.incoming.get(&remote.link));
-    link.is_some_and(|link| link.wire.outbox.has_replies_of(BACKLOG_BYTES))
+    let outbox = session.remote().and_then(|remote| links.primary.outbox(remote.link()));
+    outbox.is_some_and(|outbox| outbox.has_replies_of(BACKLOG_BYTES))
 }
 
 pub(super) fn is_held(session: &Session) -> bool {

@@ -1,10 +1,10 @@
-//! One end of a link: its socket and the frames on their way.
+//! The socket of a link.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_gateway::{Inbox, Message, Outbox};
+use quorate_gateway::{Inbox, Outbox};
 
 use crate::os::link::Link;
 
@@ -14,15 +14,7 @@ const READ_BYTES: usize = 64 << 10;
 const TURN_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
-pub struct Wire {
-    pub transport: Transport,
-    pub outbox: Outbox,
-    pub inbox: Inbox,
-}
-
-/// The socket of a link.
-#[derive(Default)]
-pub struct Transport {
+pub(crate) struct Transport {
     /// `None` for a thread's link to itself, and while a link is down. `heartbeat.rs` adds whole frames to its output.
     pub link: Option<Arc<Mutex<Link>>>,
     /// The capacity of that output at the last flush, in bytes.
@@ -34,26 +26,9 @@ pub struct Transport {
     pub has_ended: bool,
 }
 
-impl Wire {
-    pub fn send(&mut self, stream: u64, message: &Message<'_>) {
-        self.outbox.send(stream, |out| message.encode(out));
-    }
-
-    pub fn heap_bytes(&self) -> usize {
-        self.inbox.heap_bytes() + self.outbox.heap_bytes() + self.transport.output_bytes
-    }
-
-    /// Whether it has more memory than a link needs whose messages have at most this many bytes.
-    pub fn exceeds(&self, largest_message: usize) -> bool {
-        // A buffer that grows may have twice the memory that it uses.
-        let limit = largest_message.saturating_add(Outbox::FULL_BYTES).saturating_mul(2);
-        self.inbox.heap_bytes() > limit || self.outbox.len() > limit
-    }
-}
-
 impl Transport {
     /// Whether there is something to read or to write that no event will announce.
-    pub fn has_work(&self, outbox: &Outbox) -> bool {
+    pub(crate) fn has_work(&self, outbox: &Outbox) -> bool {
         self.is_readable || (!outbox.is_empty() && !self.waits_for_socket())
     }
 
@@ -63,7 +38,7 @@ impl Transport {
     }
 
     /// Reads into the inbox. After an error, the inbox has everything that came before it.
-    pub fn read(&mut self, inbox: &mut Inbox) -> io::Result<()> {
+    pub(crate) fn read(&mut self, inbox: &mut Inbox) -> io::Result<()> {
         if !self.is_readable {
             return Ok(());
         }
@@ -91,7 +66,7 @@ impl Transport {
     }
 
     /// Writes as much as the socket takes.
-    pub fn flush(&mut self, outbox: &mut Outbox) -> io::Result<()> {
+    pub(crate) fn flush(&mut self, outbox: &mut Outbox) -> io::Result<()> {
         let Some(link) = &self.link else { return Ok(()) };
         let mut link = link.lock();
         link.flush()?;

@@ -1,17 +1,20 @@
-//! Deliberate bugs in the drivers of the gateway and of the owner.
-
-use crate::Bug;
+//! Deliberate bugs, with which the simulations show that they would notice a broken rule. Only builds with debug assertions have them.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mistake {
+pub enum Planted {
+    /// A status query leaves the incarnation open.
     NoFence,
+    /// A fence doesn't wait for blocked requests.
     FenceSparesWaiters,
-    /// The search is content with the part of the log that the backlog has.
+    /// The search follows the fence at once, while a waiter can still be served.
+    SearchesBeforeEnd,
+    /// A backlog that is too short counts as the proof that nothing has run.
     NoCoverageRule,
     /// The search doesn't learn where a branch ends.
     NoBranchRule,
     AnswersBeforeCommit,
-    ReceiptFollowsEffects,
+    /// A receipt doesn't say that effects follow, so it counts although a failover has cut them off.
+    ReceiptHidesEffects,
     ReceiptsLackReads,
     /// The same for the replies of scripts that have not written.
     ReceiptsLackIdleScripts,
@@ -19,8 +22,6 @@ pub(crate) enum Mistake {
     ExecCountsAsRead,
     /// A grant moves on although a batch with earlier receipts has not ended.
     GrantPassesReceipts,
-    /// The search follows the fence at once, while a waiter can still be served.
-    SearchesBeforeEnd,
     IgnoresStalls,
     NeverAsks,
     /// A proxy waits for a primary that only the other hosts reach.
@@ -29,14 +30,13 @@ pub(crate) enum Mistake {
     DrainsWithoutRecall,
     /// A new feed begins at the end of the log.
     NoReplay,
-    /// A feed is content with the part of the log that the backlog has.
+    /// A feed passes over the part of the log that the backlog lacks.
     FeedSkipsGap,
     /// A feed sends the messages of a request whose effects a failover has cut off.
     FeedIgnoresCuts,
     FeedPrecedesCommit,
-    MessagesFollowEffects,
-    /// The gateway can't tell that it has seen a message.
-    MessagesLackOffsets,
+    /// The gateway doesn't drop the messages that it has seen.
+    KeepsRepeatedMessages,
     /// A barrier doesn't wait for the messages before it.
     BarrierOvertakes,
     /// The next primary doesn't search for changes of a watched key.
@@ -44,8 +44,13 @@ pub(crate) enum Mistake {
     WatchLacksPosition,
 }
 
-impl Mistake {
-    pub(crate) fn is_in(self, bug: Option<Bug>) -> bool {
-        bug == Some(Bug::Gateway(self))
+/// The planted bug of this run, if there is one.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Bugs(pub Option<Planted>);
+
+impl Bugs {
+    #[inline]
+    pub(crate) fn has(self, bug: Planted) -> bool {
+        cfg!(any(test, debug_assertions)) && self.0 == Some(bug)
     }
 }

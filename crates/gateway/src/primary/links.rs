@@ -1,0 +1,347 @@
+//! The links that one thread serves as an owner, and the state that their remote sessions share. The driver moves their bytes.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use quorate_stdx::{Mono, Offset};
+
+use crate::client::driver::ClientId;
+use crate::planted::Bugs;
+use crate::primary::feeds::sender::{Round, Sender};
+use crate::primary::grant::{Grantor, Incarnations};
+use crate::timers::{POLL_INTERVAL, SWEEP_INTERVAL, WATCH_INTERVAL};
+use crate::wire::frame::{Inbox, Malformed, Outbox, PING_STREAM};
+use crate::wire::layout::Layout;
+use crate::wire::message::{End, Message, Stop, Welcome};
+use crate::wire::query::{BatchOutcome, StatusQuery};
+use crate::wire::report::ProxyReport;
+
+/// No other link of the thread ever has the same one.
+pub type LinkId = u64;
+
+/// A thread's link to itself.
+pub(super) const OWN_LINK: LinkId = 0;
+/// A longer report of a proxy counts as a ping, in bytes.
+const REPORT_MAX_BYTES: usize = 16 << 10;
+
+/// The state of the primary's end on one thread. `W` is the driver's wait for a commit.
+pub struct Primary<W> {
+    pub(super) links: BTreeMap<LinkId, Link>,
+    pub(super) incarnations: Arc<Incarnations>,
+    pub(super) incarnation_of: fn(u64) -> u64,
+    pub(super) welcome: Welcome,
+    /// Messages that were read and not handled yet.
+    pub(super) arrived: VecDeque<Arrived>,
+    /// Remote sessions whose batch may have ended.
+    pub(super) touched: Vec<ClientId>,
+    pub(super) queries: Vec<OpenQuery<W>>,
+    pub(super) feeds: Feeds<W>,
+    /// The time of the last regular sweep.
+    pub(super) swept_at: Option<Mono>,
+    /// The end of the log when the grants were last checked.
+    pub(super) swept_log_end: Offset,
+    /// A request of another node's client waits for keys here.
+    pub(super) has_blocked: bool,
+    /// The log has grown, and the granted positions must stay within the backlog.
+    pub(super) needs_early_sweep: bool,
+    pub(super) bugs: Bugs,
+    last_link: LinkId,
+}
+
+/// A link from a gateway.
+#[derive(Default)]
+pub(super) struct Link {
+    pub(super) inbox: Inbox,
+    pub(super) outbox: Outbox,
+    /// The time for which this thread has listened in vain.
+    pub(super) silent_for: Duration,
+    pub(super) is_broken: bool,
+    /// The remote session of each stream.
+    pub(super) remotes: BTreeMap<u64, ClientId>,
+    /// Those whose output waits for room.
+    pub(super) stalled: Vec<ClientId>,
+    /// `None` for a gateway of 0.2.0.
+    pub(super) grantor: Option<Grantor>,
+    /// That of `Message::Hello`; `None` for a gateway of an earlier release.
+    pub(super) key: Option<u64>,
+    /// The gateway has sent `Message::CarryMessages`.
+    carries_messages: bool,
+    /// `None` for the link of a node.
+    pub(super) proxy: Option<ProxyLink>,
+}
+
+#[derive(Default)]
+pub(super) struct ProxyLink {
+    /// The last one that the proxy was sent.
+    layout: Layout,
+    report: Arc<ProxyReport>,
+    /// The id of its present incarnation, which is the hash of `secret`.
+    pub(super) incarnation: u64,
+    pub(super) secret: u64,
+}
+
+/// A message from a gateway.
+pub(super) struct Arrived {
+    pub(super) link: LinkId,
+    pub(super) stream: u64,
+    pub(super) message: Vec<u8>,
+}
+
+/// A status query that this thread has to answer.
+pub(super) struct OpenQuery<W> {
+    pub(super) link: LinkId,
+    pub(super) query: StatusQuery,
+    pub(super) stage: QueryStage<W>,
+}
+
+pub(super) enum QueryStage<W> {
+    /// Other threads may still run its requests. `aborts` is dead when the driver of transactions has ended its attempts.
+    Fencing { aborts: Weak<()> },
+    /// The fence is in the log.
+    Committing { wait: W, outcomes: Vec<BatchOutcome> },
+}
+
+/// The feeds that this thread sends.
+pub(super) struct Feeds<W> {
+    pub(super) sender: Sender,
+    /// The oldest comes first.
+    pub(super) rounds: VecDeque<(Round, W)>,
+    /// The driver keeps a part of the log for them.
+    pub(super) keeps_log: bool,
+    /// A further step can follow at once.
+    pub(super) has_more: bool,
+    pub(super) reports_positions: bool,
+}
+
+/// The state of a node, as the answer to a ping tells it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Availability {
+    Serves,
+    /// A request about data would go back for this reason.
+    Stops(Stop),
+    /// A script keeps the thread from its turns.
+    IsBusy,
+}
+
+impl Link {
+    pub(super) fn send(&mut self, stream: u64, message: &Message<'_>) {
+        self.outbox.send(stream, |out| message.encode(out));
+    }
+
+    /// Handles a message about the link itself.
+    fn on_link_message(&mut self, bytes: &[u8], now: Mono, welcome: Welcome, availability: impl Fn() -> Availability) {
+        match Message::decode(bytes) {
+            Ok(greeting @ (Message::Open | Message::Hello { .. })) => {
+                if let Message::Hello { key } = greeting {
+                    self.key = Some(key);
+                    self.send(PING_STREAM, &Message::Welcome(welcome));
+                }
+                self.grantor = Some(Grantor::new(now));
+                // The first grant answers it. During a busy script, that has to wait.
+                if availability() == Availability::IsBusy {
+                    self.send(PING_STREAM, &Message::Pong);
+                }
+            }
+            Ok(Message::CarryMessages) => {
+                self.carries_messages = true;
+                self.send(PING_STREAM, &Message::CarryMessages);
+            }
+            Ok(Message::Report(report))
+                if let Some(proxy) = &mut self.proxy
+                    && bytes.len() <= REPORT_MAX_BYTES =>
+            {
+                proxy.report = report.into();
+            }
+            _ => {
+                let answer = match availability() {
+                    Availability::Serves => Message::End(End::default()),
+                    Availability::Stops(stop) => Message::End(End { stop: Some(stop), ..End::default() }),
+                    Availability::IsBusy => Message::Pong,
+                };
+                self.send(PING_STREAM, &answer);
+            }
+        }
+    }
+}
+
+/// Has no link, and stands in until the thread starts.
+impl<W> Default for Primary<W> {
+    fn default() -> Primary<W> {
+        let feeds = Feeds {
+            sender: Sender::default(),
+            rounds: VecDeque::new(),
+            keeps_log: false,
+            has_more: false,
+            reports_positions: false,
+        };
+        Primary {
+            links: BTreeMap::new(),
+            incarnations: Arc::default(),
+            incarnation_of: std::convert::identity,
+            welcome: Welcome::default(),
+            arrived: VecDeque::new(),
+            touched: Vec::new(),
+            queries: Vec::new(),
+            feeds,
+            swept_at: None,
+            swept_log_end: Offset(0),
+            has_blocked: false,
+            needs_early_sweep: false,
+            bugs: Bugs::default(),
+            last_link: OWN_LINK,
+        }
+    }
+}
+
+impl<W> Primary<W> {
+    /// The link to the thread's own gateway.
+    pub const OWN_LINK: LinkId = OWN_LINK;
+
+    /// All threads of a process share the `incarnations`.
+    ///
+    /// Receipts contain replies, and all readers of the log see the ids of their incarnations. So a proxy is granted a secret, and
+    /// `incarnation_of` is the one-way function that makes the id of it. Only the holder of the secret can fence or ask.
+    pub fn new(now: Mono, incarnations: Arc<Incarnations>, incarnation_of: fn(u64) -> u64, bugs: Bugs) -> Primary<W> {
+        let mut primary = Primary { incarnations, incarnation_of, bugs, ..Primary::default() };
+        primary.feeds.sender.bugs = bugs;
+        primary.links.insert(OWN_LINK, Link { grantor: Some(Grantor::new(now)), ..Link::default() });
+        primary
+    }
+
+    /// A gateway has logged in. `proxy` describes it if it is a proxy.
+    pub fn open_link(&mut self, proxy: Option<ProxyReport>) -> LinkId {
+        let proxy = proxy.map(|report| ProxyLink { report: Arc::new(report), ..ProxyLink::default() });
+        self.last_link += 1;
+        self.links.insert(self.last_link, Link { proxy, ..Link::default() });
+        self.last_link
+    }
+
+    /// The socket of a link has failed. The messages that have arrived still count.
+    pub fn break_link(&mut self, id: LinkId) {
+        if let Some(link) = self.links.get_mut(&id) {
+            link.is_broken = true;
+        }
+    }
+
+    /// Closes a link that its gateway has given up, so that its remote sessions count no longer.
+    pub fn forget_link(&mut self, key: u64) {
+        for link in self.links.values_mut() {
+            link.is_broken |= link.key == Some(key);
+        }
+    }
+
+    /// Lets `read` add the bytes of a link to its inbox. Answers pings, and keeps all other messages for [`Owner::run`](crate::Owner::run).
+    #[inline]
+    pub fn receive(
+        &mut self,
+        id: LinkId,
+        read: impl FnOnce(&mut Inbox),
+        clock: impl Fn() -> Mono,
+        availability: impl Fn() -> Availability,
+    ) {
+        let Some(link) = self.links.get_mut(&id) else { return };
+        let len_before = link.inbox.bytes.len();
+        read(&mut link.inbox);
+        if link.inbox.bytes.is_empty() {
+            return;
+        }
+        if link.inbox.bytes.len() > len_before && id != OWN_LINK {
+            link.silent_for = Duration::ZERO;
+            if let Some(grantor) = &mut link.grantor {
+                grantor.on_heard(clock());
+            }
+        }
+        let mut inbox = std::mem::take(&mut link.inbox);
+        let drained = inbox.drain(|stream, message| {
+            match stream {
+                PING_STREAM => link.on_link_message(message, clock(), self.welcome, &availability),
+                _ => self.arrived.push_back(Arrived { link: id, stream, message: message.to_vec() }),
+            }
+            Ok(())
+        });
+        link.inbox = inbox;
+        link.is_broken |= drained == Err(Malformed);
+    }
+
+    /// The messages that wait for the socket of a link; `None` if it is closed.
+    #[inline]
+    pub fn outbox(&self, id: LinkId) -> Option<&Outbox> {
+        self.links.get(&id).map(|link| &link.outbox)
+    }
+
+    #[inline]
+    pub fn outbox_mut(&mut self, id: LinkId) -> Option<&mut Outbox> {
+        self.links.get_mut(&id).map(|link| &mut link.outbox)
+    }
+
+    /// Whether the gateway of a link wants all messages that are published at this node, and not only those that no bus carries.
+    pub fn carries_messages(&self, id: LinkId) -> bool {
+        self.links.get(&id).is_some_and(|link| link.carries_messages)
+    }
+
+    /// The batch of a remote session may have ended, or has begun to wait for keys.
+    #[inline]
+    pub fn note_progress(&mut self, id: ClientId) {
+        self.touched.push(id);
+    }
+
+    /// Tells the gateways of a change of this node's settings.
+    pub fn follow_settings(&mut self, welcome: Welcome) {
+        if self.welcome == welcome {
+            return;
+        }
+        self.welcome = welcome;
+        for link in self.links.values_mut().filter(|link| link.key.is_some()) {
+            link.send(PING_STREAM, &Message::Welcome(welcome));
+        }
+    }
+
+    /// Sends a proxy the layout, unless it has it.
+    pub fn follow_layout(&mut self, id: LinkId, layout: Layout) {
+        let Some(link) = self.links.get_mut(&id) else { return };
+        if let Some(proxy) = link.proxy.as_mut().filter(|proxy| proxy.layout != layout) {
+            proxy.layout = layout.clone();
+            link.send(PING_STREAM, &Message::Layout(layout));
+        }
+    }
+
+    /// The last report of a proxy, and the number of its remote sessions. `None` for the link of a node.
+    pub fn proxy_of(&self, id: LinkId) -> Option<(&Arc<ProxyReport>, usize)> {
+        let link = self.links.get(&id)?;
+        Some((&link.proxy.as_ref()?.report, link.remotes.len()))
+    }
+
+    /// The thread has run a slow command, and has told the gateways that it lives.
+    pub fn on_busy(&mut self, busy_for: Duration) {
+        for grantor in self.links.values_mut().filter_map(|link| link.grantor.as_mut()) {
+            grantor.on_busy(busy_for);
+        }
+    }
+
+    /// Memory of the requests and replies on their way, in bytes.
+    pub fn heap_bytes(&self) -> usize {
+        let of_links: usize = self.links.values().map(|link| link.inbox.heap_bytes() + link.outbox.heap_bytes()).sum();
+        let arrived: usize = self.arrived.iter().map(|arrived| arrived.message.len()).sum();
+        of_links + arrived
+    }
+
+    /// The longest time until the next turn, if no bytes come or wait for a socket.
+    pub fn timeout(&self) -> Duration {
+        let has_work = |(id, link): (&LinkId, &Link)| {
+            let has_room = !link.stalled.is_empty() && !link.outbox.is_full();
+            link.is_broken || has_room || (*id == OWN_LINK && !link.outbox.is_empty())
+        };
+        if !self.arrived.is_empty() || self.feeds.has_more || self.links.iter().any(has_work) {
+            Duration::ZERO
+        } else if !self.queries.is_empty() {
+            POLL_INTERVAL
+        } else if self.needs_early_sweep {
+            SWEEP_INTERVAL
+        } else if self.has_blocked {
+            WATCH_INTERVAL
+        } else {
+            Duration::MAX
+        }
+    }
+}
