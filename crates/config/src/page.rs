@@ -109,6 +109,7 @@ fn meaning(spec: &Spec) -> String {
         Meaning::ToCome(why) => format!("*No effect yet:* {why}."),
         Meaning::Live => {
             let restart = if spec.is_immutable() { " *Needs a restart.*" } else { "" };
+            let proxies = if spec.applies_at_proxies() { " *Proxies follow it.*" } else { "" };
             let protected = match spec.flags.has(Flags::PROTECTED) {
                 true => " *CONFIG SET needs `enable-protected-configs`.*",
                 false => "",
@@ -118,7 +119,7 @@ fn meaning(spec: &Spec) -> String {
                 Origin::Later => " *Not in Redis 7.2.*",
                 Origin::Redis => "",
             };
-            [&spec.summary(), restart, protected, origin].concat()
+            [&spec.summary(), restart, proxies, protected, origin].concat()
         }
     }
 }

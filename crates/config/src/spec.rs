@@ -128,6 +128,8 @@ impl Flags {
     pub(crate) const NOT_WHILE_LOADING: Flags = Flags(1 << 5);
     /// Applied even if the value is unchanged, because the file that it names may have changed.
     pub(crate) const ALWAYS_APPLIED: Flags = Flags(1 << 6);
+    /// It concerns the connections of clients, so each proxy follows the value of its hosts.
+    pub(crate) const AT_PROXIES: Flags = Flags(1 << 7);
 
     pub(crate) const fn and(self, other: Flags) -> Flags {
         Flags(self.0 | other.0)
@@ -214,6 +216,11 @@ impl Spec {
     /// Whether only a file or the command line can set it.
     pub fn is_immutable(&self) -> bool {
         self.flags.has(Flags::IMMUTABLE)
+    }
+
+    /// Whether each proxy follows the value of its hosts.
+    pub fn applies_at_proxies(&self) -> bool {
+        self.flags.has(Flags::AT_PROXIES)
     }
 
     /// Whether its value must be kept out of logs.

@@ -34,14 +34,14 @@ pub use client::flow::{Admission, Flow, InFlight, Next, Settlement, Timing};
 pub use client::forwarder::{Effect, Forwarder, PendingDecision, Sent};
 pub use client::host::{Audience, Gateway, Host};
 pub use client::lateness::{Age, Lateness};
-pub use client::links::{Action, Level, Links, OWN, Settings};
+pub use client::links::{Action, Level, LinkFailure, Links, OWN, Settings};
 pub use client::merge::{Answer, Coverage, Merge};
+pub use client::messages::Push;
 pub use client::pipeline::SessionRequest;
 pub use client::policy::{Policy, is_about_one_node, is_member_read, policy_at_proxy, policy_of};
 pub use client::proxy::path::Target;
 pub use client::replies::texts_of;
 pub use client::session::ClientSession;
-pub use client::subscribing::{Push, Subscription};
 pub use client::topology::{Basis, Standing, address_of};
 pub use client::transaction::{Queued, Transaction};
 pub use planted::{Bugs, Planted};
@@ -52,7 +52,7 @@ pub use primary::driver::{
 };
 pub use primary::full_disk::FullDisk;
 pub use primary::grant::Incarnations;
-pub use primary::links::{Availability, LinkId, Primary};
+pub use primary::links::{Availability, LinkId, NodeSettings, Primary};
 pub use primary::session::{BegunRequest, RemoteSession, WriteRight};
 pub use primary::turn::STATE_FORBIDDEN;
 pub use timers::{DRAIN_LIMIT, GATEWAY_SILENCE_MAX, SWEEP_INTERVAL, WATCH_INTERVAL};
@@ -60,8 +60,8 @@ pub use wire::cursor::{cursor_after, cursor_from, slot_of_cursor};
 pub use wire::frame::{FEED_STREAM, Inbox, Malformed, Outbox, PING_STREAM};
 pub use wire::layout::{Layout, LayoutNode};
 pub use wire::message::{
-    AclUser, Address, Batch, BatchKind, CHECK, ClientLogin, End, Message, PROXY_PASSWORDS_MAX, PROXY_VERSION, Profile,
-    Proxied, Reads, Span, Stop, TimeLeft, Topic, TrackingOptions, Welcome,
+    AclUser, Address, Batch, BatchKind, CHECK, ClientLogin, Directive, End, LinkVersion, Message, PROXY_PASSWORDS_MAX,
+    PROXY_VERSION, Profile, Proxied, Reads, Span, Stop, TimeLeft, Topic, TrackingOptions, Welcome,
 };
 pub use wire::query::{BatchOutcome, Finding, Grant, LogPosition, StatusQuery};
 pub use wire::receipt::{FENCE_TEXT, Follows, Recorder, STORED_RECEIPT_MAX_BYTES, Tag, fence_record, follows_record};
@@ -74,6 +74,7 @@ pub use primary::watch;
 pub mod feed {
     pub use crate::client::feeds::pending::Pending;
     pub use crate::client::feeds::receiver::{Output, Primaries, Receiver};
+    pub use crate::primary::feeds::uncommitted::Uncommitted;
     pub use crate::wire::feed::record::{Excerpt, RecordWriter, is_stored_record, read_messages};
     pub use crate::wire::feed::{Ending, LoggedMessage, Reply, Request, Start};
 }

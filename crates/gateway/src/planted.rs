@@ -39,6 +39,14 @@ pub enum Planted {
     KeepsRepeatedMessages,
     /// A barrier doesn't wait for the messages before it.
     BarrierOvertakes,
+    /// A subscription starts behind the messages that wait for their commit.
+    SubscriptionStartsAtEnd,
+    /// A subscription starts at the barrier behind its names, although PUBLISH counts it from their arrival on.
+    CountsBeforeStart,
+    /// A subscription ends before the messages that have counted it are committed.
+    EndsBeforeCommit,
+    /// The gateway reads a change of subscriptions only when the one before it is confirmed.
+    ReadsNoChangeAhead,
     /// The next primary doesn't search for changes of a watched key.
     WatchMissesGap,
     WatchLacksPosition,

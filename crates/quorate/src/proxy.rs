@@ -45,7 +45,7 @@ struct Options {
     /// Serve /metrics, /live and /ready at this HOST:PORT.
     #[arg(long, value_name = "ADDRESS", value_parser = socket_address)]
     metrics: Option<SocketAddr>,
-    /// Answer LOADING to a request that has found no primary for this long.
+    /// Answer LOADING to a request that has found no primary for this long. Without it, the hosts' plain-wait-limit counts.
     #[arg(long, value_name = "DURATION", default_value = "4s", value_parser = quorate_grammar::duration)]
     wait_limit: Duration,
     /// Refuse further clients beyond this number.
@@ -82,7 +82,9 @@ pub(crate) fn command() -> clap::Command {
 
 pub fn run(words: &[OsString]) -> ExitCode {
     let options: Options = quorate_grammar::parse("quorate proxy", words);
-    match settings(&options) {
+    // The default of the option is that of the hosts' directive, which counts unless the option is given.
+    let has_own_wait_limit = words.iter().any(|word| word.as_encoded_bytes().starts_with(b"--wait-limit"));
+    match settings(&options, has_own_wait_limit) {
         Ok(settings) => quorate_server::program::proxy::run(settings, directives(&options)),
         Err(error) => {
             eprintln!("quorate proxy: {error:#}");
@@ -91,7 +93,7 @@ pub fn run(words: &[OsString]) -> ExitCode {
     }
 }
 
-fn settings(options: &Options) -> Result<Settings> {
+fn settings(options: &Options, has_own_wait_limit: bool) -> Result<Settings> {
     if let Listener::Tcp(address) = options.listen {
         ensure!(
             address.ip().to_canonical().is_loopback() || options.allow_remote_clients,
@@ -118,7 +120,7 @@ fn settings(options: &Options) -> Result<Settings> {
         Listener::Unix(path) => path.clone(),
     };
     let max_memory = options.max_memory.unwrap_or_else(|| default_memory(quorate_config::machine::memory()));
-    Ok(Settings { seeds, login, listener, max_memory, remember })
+    Ok(Settings { seeds, login, listener, max_memory, has_own_wait_limit, remember })
 }
 
 /// `available` is the memory of the container or the machine. The buffers of sockets count against it, too.

@@ -15,6 +15,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quorate_cluster::{Announce, Config, VotePolicy};
+use quorate_gateway::LinkVersion;
 use quorate_sim::{MS, Outcome, SECOND};
 use quorate_stdx::Rng;
 use quorate_syncset::Policy;
@@ -39,6 +40,8 @@ const RECOVERY: u64 = 90 * SECOND;
 /// The longest time between two pipelines: around a fault, and otherwise.
 const RUSH: u64 = MS;
 const LULL: u64 = 200 * MS;
+/// A backlog that holds all that a replica or a subscriber can miss in a run.
+const FULL_BACKLOG: u64 = 1000;
 
 struct Store {
     world: World,
@@ -48,9 +51,12 @@ struct Store {
     /// The present connection of each client.
     connections: Vec<usize>,
     is_storm: bool,
+    backlog: u64,
     way: Way,
     /// The first topic was told to move to another shard.
     has_moved: bool,
+    /// The proxy speaks as one of the last release.
+    has_old_proxy: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -81,11 +87,12 @@ fn play_by(way: Way, seed: u64, shards: usize, bug: Option<Bug>, is_traced: bool
         announce: Announce { port: PORT, bus_port: PORT, ..Config::default().announce },
         ..Config::default()
     };
+    let backlog = if is_storm { world.pick(&[8, 40, FULL_BACKLOG, FULL_BACKLOG]) } else { FULL_BACKLOG };
     let settings = Settings {
         persistence: Persistence::Always,
         is_durable: true,
         policy: Policy { min_replicas: 0, requires_second_copy: true, accepts_loss: false },
-        backlog: if is_storm { world.pick(&[8, 40, 1000, 1000]) } else { 1000 },
+        backlog,
         cluster: Some(cluster),
         ..Settings::default()
     };
@@ -95,7 +102,18 @@ fn play_by(way: Way, seed: u64, shards: usize, bug: Option<Bug>, is_traced: bool
         world.start(host);
     }
     let topics = [world.draw(TOPICS), world.draw(TOPICS)];
-    let mut store = Store { world, hosts, topics, connections: Vec::new(), is_storm, way, has_moved: false };
+    let has_old_proxy = way == Way::Proxy && world.one_in(4);
+    let mut store = Store {
+        world,
+        hosts,
+        topics,
+        connections: Vec::new(),
+        is_storm,
+        backlog,
+        way,
+        has_moved: false,
+        has_old_proxy,
+    };
     for client in 0..CLIENTS {
         let host = store.host_of(client);
         store.connections.push(store.world.env.clients.connect(host));
@@ -112,13 +130,16 @@ impl Store {
             self.world.at_server(host, |server, env| server.open_client_port(env));
         }
         if self.way == Way::Proxy {
+            let version = if self.has_old_proxy { LinkVersion::FEEDS } else { LinkVersion::NEWEST };
             let seed = self.world.draw(self.hosts);
-            self.world.proxy = Some(Proxy::new(&self.world.env, seed));
+            self.world.proxy = Some(Proxy::new(&self.world.env, seed, version));
             self.world.at_proxy(|_, _| ());
             // Until its seed has answered, that host is the only one that it knows.
             self.world.pass(50 * MS)?;
         }
         self.work_some(300 * MS, LULL)?;
+        self.work(30 * MS, RUSH / 4)?;
+        let calm_until = self.world.env.now;
         let first_syncs = self.full_syncs();
         let victim = self.suffer()?;
         if self.is_storm {
@@ -135,6 +156,10 @@ impl Store {
         self.replay()?.check()?;
         ending?;
         self.replay()?.check_sessions(self.has_moved.then_some(self.topics[0]), self.is_storm)?;
+        // A short backlog is a fault from the start: a subscriber that falls behind it is closed, as on Redis at its buffer's limit.
+        if !self.has_old_proxy && self.backlog == FULL_BACKLOG {
+            self.replay()?.check_edges(calm_until)?;
+        }
         if self.is_storm { Ok(()) } else { oracles::check_unnoticed(&self.world.env.clients, victim) }
     }
 
@@ -169,13 +194,19 @@ impl Store {
     }
 
     fn is_idle(&self, client: usize) -> bool {
-        self.world.env.clients.connections[self.connections[client]].awaited.is_empty()
+        self.awaited_count(client) == 0
+    }
+
+    fn awaited_count(&self, client: usize) -> usize {
+        self.world.env.clients.connections[self.connections[client]].awaited.len()
     }
 
     /// An idle client sends its next pipeline.
     fn send(&mut self, client: usize) {
         let host = self.host_of(client);
-        if !self.is_idle(client) || (host != PROXY_HOST && !self.world.is_up(host)) {
+        // Subscribers don't wait for their confirmations.
+        let may_send = self.is_idle(client) || (SUBSCRIBERS.contains(&client) && self.awaited_count(client) < 4);
+        if !may_send || (host != PROXY_HOST && !self.world.is_up(host)) {
             return;
         }
         let world = &mut self.world;
@@ -201,10 +232,14 @@ impl Store {
             return vec![(topic, Pop)];
         }
         if SUBSCRIBERS.contains(&client) {
-            if !world.env.clients.connections[connection].subscriptions.contains_key(&topic) {
+            let mut calls = world.env.clients.calls.iter();
+            let last = calls.rfind(|call| call.connection == connection && call.request.topic == topic);
+            if last.is_none_or(|call| call.request.command == Unsubscribe) {
                 return vec![(topic, Subscribe)];
             }
-            return if world.one_in(3) { vec![(topic, Unsubscribe)] } else { Vec::new() };
+            let ending: &[Command] =
+                world.pick(&[&[][..], &[], &[], &[Unsubscribe], &[Unsubscribe], &[Unsubscribe, Subscribe]]);
+            return ending.iter().map(|command| (topic, *command)).collect();
         }
         if WATCHERS.contains(&client) {
             // This topic shares the shard of the first one, and mostly has no other writers.

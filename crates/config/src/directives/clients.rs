@@ -25,19 +25,19 @@ directives! {
     ///
     /// In bytes.
     pub query_buffer_max: u64 = 1 << 30,
-        number("client-query-buffer-limit", memory(MEGABYTE, LONG));
+        number("client-query-buffer-limit", memory(MEGABYTE, LONG)).is(Flags::AT_PROXIES);
 
     /// The largest argument of a request, and the longest string value.
     ///
     /// In bytes.
     pub bulk_len_max: u64 = 512 << 20,
-        number("proto-max-bulk-len", memory(MEGABYTE, LONG));
+        number("proto-max-bulk-len", memory(MEGABYTE, LONG)).is(Flags::AT_PROXIES);
 
     /// Close a client whose unread replies exceed HARD bytes, or SOFT bytes for SECONDS. The classes are `normal`,
     /// `replica` and `pubsub`. 0 is no limit.
     pub output_buffer: OutputBufferLimits = OutputBufferLimits::default(),
         special("client-output-buffer-limit", get_output_buffer, set_output_buffer, Lines::As(output_buffer_lines))
-            .is(Flags::MANY)
+            .is(Flags::MANY.and(Flags::AT_PROXIES))
             .takes("`CLASS HARD SOFT SECONDS` ...");
 
     /// The most keys that CLIENT TRACKING remembers. Beyond that, it invalidates some. 0 is no limit.

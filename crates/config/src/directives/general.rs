@@ -127,7 +127,7 @@ directives! {
     /// The version of Redis that INFO, HELLO and scripts [report](differences.md#the-version). It changes no command.
     pub reported_version: RedisVersion = RedisVersion::NEWEST,
         special("reported-version", |c| c.general.reported_version.to_string().into_bytes(), set_version, Lines::Words)
-            .ours()
+            .ours().is(Flags::AT_PROXIES)
             .takes("version, such as `7.2.4`");
 
     kept("ignore-warnings", Form::Text, "", "warnings at the start are logged, and never stop the server");

@@ -53,13 +53,13 @@ directives! {
     ///
     /// `None` is never.
     pub timeout: Option<Duration> = None,
-        seconds("timeout", 0, INT);
+        seconds("timeout", 0, INT).is(Flags::AT_PROXIES);
 
     /// Probe a connection that is silent for this time, to notice a dead peer. 0 is off.
     ///
     /// It is also the time between probes. `None` is off.
     pub keepalive: Option<Duration> = Some(Duration::from_secs(300)),
-        seconds("tcp-keepalive", 0, INT);
+        seconds("tcp-keepalive", 0, INT).is(Flags::AT_PROXIES);
 
     /// Mark the packets of the listening sockets (`SO_MARK`), for routing and filters. 0 is no mark.
     pub mark: u32 = 0,

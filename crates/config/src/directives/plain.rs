@@ -29,7 +29,7 @@ directives! {
     ///
     /// The default is below the 5 s after which redis-py gives up.
     pub wait_limit: Duration = Duration::from_secs(4),
-        milliseconds("plain-wait-limit", 100, 3_600_000).ours();
+        milliseconds("plain-wait-limit", 100, 3_600_000).ours().is(Flags::AT_PROXIES);
 
     /// Let the replicas of a cluster with one durable shard [answer reads](durable.md#reads-from-replicas) on their client ports.
     pub replica_reads: bool = false,
@@ -37,7 +37,7 @@ directives! {
 
     /// The order in which a pipeline takes effect in a cluster. With `key`, its shards work at the same time.
     pub order: PipelineOrder = PipelineOrder::Connection,
-        choice("plain-pipeline-order").ours();
+        choice("plain-pipeline-order").ours().is(Flags::AT_PROXIES);
 
     /// Answer [the clients of Sentinels](applications.md#sentinel-clients), which ask for a primary of this name. Empty is off.
     pub sentinel_name: Option<Text> = None,

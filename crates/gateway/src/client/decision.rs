@@ -37,7 +37,7 @@ pub enum Decision<C> {
 impl<S: SessionDriver> Client<'_, S> {
     /// Closes all remote sessions, and makes those anew that the client needs to listen.
     pub fn renew_remotes(&mut self) {
-        self.finish_change(&[]);
+        self.finish_change();
         // No write is lost here. WAIT can ask the primaries about their whole logs.
         for remote in &mut self.session.remotes {
             self.session.has_written_anywhere |= remote.has_written;
@@ -52,7 +52,11 @@ impl<S: SessionDriver> Client<'_, S> {
 
     /// Decides about the client's first unanswered request.
     pub fn decide(&mut self, words: &[&[u8]]) -> Decision<S::Command> {
-        let Some(command) = S::Command::resolve(words) else { return Decision::Run };
+        let command = S::Command::resolve(words);
+        if self.session.changes.is_some() && !command.is_some_and(|command| self.is_next_change(command, words)) {
+            self.drop_changes();
+        }
+        let Some(command) = command else { return Decision::Run };
         let is_queued = self.driver.transaction().is_some() && !command.is_never_queued();
         // A batch can fail before a request that needs no owner. Behind a refused MULTI, its commands would run one by one.
         let needs_no_owner = is_queued || command.role() == Role::Multi;
@@ -61,7 +65,7 @@ impl<S: SessionDriver> Client<'_, S> {
         {
             return self.conclude(command, words, outcome);
         }
-        if self.session.subscription_change.is_some() {
+        if self.session.changes.is_some() {
             return self.decide_subscriptions(command, words);
         }
         if !self.driver.is_admitted(command, words) {
@@ -150,7 +154,7 @@ impl<S: SessionDriver> Client<'_, S> {
     }
 
     fn decide_subscriptions(&mut self, command: S::Command, words: &[&[u8]]) -> Decision<S::Command> {
-        let is_ready = self.prepare_subscriptions(command, words);
+        let is_ready = self.prepare_change(command, words);
         match command.role() {
             _ if !is_ready => Decision::Postponed,
             Role::Reset => Decision::RunAndStartOver,
@@ -174,6 +178,9 @@ impl<S: SessionDriver> Client<'_, S> {
                 Decision::Answered
             }
             RequestOutcome::Refused(error) => {
+                if self.session.changes.is_some() {
+                    self.refuse_change();
+                }
                 let has_certain_part =
                     self.queue().iter().any(|queued| self.is_certain(queued.command, &queued.words()));
                 if (has_certain_part || self.is_certain(command, words)) && error.starts_with(b"LOADING") {

@@ -9,6 +9,7 @@ use crate::client::destination::Needs;
 use crate::client::forwarder::Effect;
 use crate::client::policy::Policy;
 use crate::client::transaction::Transaction;
+use crate::primary::driver::Listening;
 use crate::wire::message::{Address, Proxied, Topic};
 
 /// No other client gets the same one while the process runs.
@@ -81,6 +82,8 @@ pub struct State {
     pub tracking: Option<Tracking>,
     /// The end of the last write that it has run at this node without a remote session; 0 if there is none.
     pub last_write_end: Offset,
+    /// The replies to requests that it has run at this node wait for their commit.
+    pub awaits_commit: bool,
     pub wait: Wait,
     /// This node coordinates its request over shards.
     pub is_spanning: bool,
@@ -178,6 +181,8 @@ pub trait Connection {
 
     fn subscriptions(&self, topic: Topic) -> Vec<&[u8]>;
     fn is_subscribed(&self, topic: Topic, name: &[u8]) -> bool;
+    /// Decides whether the client is in the audience of a name at this node, while a request changes that subscription.
+    fn listen(&mut self, topic: Topic, name: &[u8], listening: Listening);
 
     /// Sets [`Tracking::has_sent_caching`].
     fn note_caching(&mut self, has_sent: bool);

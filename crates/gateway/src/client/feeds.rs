@@ -6,15 +6,41 @@ pub(crate) mod receiver;
 use crate::client::context::Client;
 use crate::client::host::{Audience, Gateway, Host};
 use crate::client::links::{Links, OWN};
-use crate::client::subscribing::Push;
-use crate::feed::{LoggedMessage, Output, Primaries, Reply};
+use crate::client::messages::Push;
+use crate::feed::{LoggedMessage, Output, Primaries, Reply, Request};
 use crate::wire::frame::FEED_STREAM;
-use crate::wire::message::Message;
+use crate::wire::message::{LinkVersion, Message};
 
 /// A turn writes about this many messages to subscribers, and each of them counts once more for each KiB.
 const TURN_DELIVERIES: usize = 20_000;
 
 impl Links {
+    /// Adds a barrier, and sends it behind all that the links have so far.
+    pub(crate) fn send_barrier(&mut self) {
+        self.feed_receiver.add_barrier();
+        self.send_last_barrier();
+    }
+
+    fn send_last_barrier(&mut self) {
+        let Links { feed_receiver, outgoing, .. } = self;
+        feed_receiver.send_barriers(|link| outgoing[link].outbox.is_past_marks());
+        while let Some((link, request)) = self.feed_receiver.poll_request() {
+            self.send_feed_request(link, request);
+        }
+    }
+
+    fn send_feed_request(&mut self, link: usize, mut request: Request) {
+        let link = &mut self.outgoing[link];
+        if let Request::BarrierAtEnd { number } = request
+            && link.version < LinkVersion::CHANGES
+        {
+            request = Request::Barrier { number };
+        }
+        if link.is_ready() {
+            link.send(FEED_STREAM, &Message::FeedRequest(request));
+        }
+    }
+
     fn primaries_with_feeds(&self) -> Primaries {
         let mut primaries =
             Primaries { links: Vec::new(), lacks_link: self.welcome.has_feed && self.topology.primaries.is_empty() };
@@ -48,8 +74,7 @@ impl<H: Host> Gateway<'_, H> {
                 links.feed_receiver.start(link);
             }
         }
-        let Links { feed_receiver, outgoing, .. } = self.host.links();
-        feed_receiver.send_barriers(|link| outgoing[link].outbox.is_past_marks());
+        self.host.links().send_last_barrier();
         self.perform_feed_outputs();
     }
 
@@ -72,12 +97,7 @@ impl<H: Host> Gateway<'_, H> {
     pub(crate) fn perform_feed_outputs(&mut self) {
         while let Some(output) = self.host.links().feed_receiver.poll_output() {
             match output {
-                Output::Send { link, request } => {
-                    let link = &mut self.host.links().outgoing[link];
-                    if link.is_ready() {
-                        link.send(FEED_STREAM, &Message::FeedRequest(request));
-                    }
-                }
+                Output::Send { link, request } => self.host.links().send_feed_request(link, request),
                 Output::Deliver { messages, barrier } => {
                     for message in &messages {
                         self.deliver(message, barrier);
@@ -103,11 +123,10 @@ impl<H: Host> Gateway<'_, H> {
         for Audience { pattern, clients } in self.host.audiences(logged) {
             self.host.links().deliveries += clients.len() * (1 + logged.payload.len() / 1024);
             for id in clients {
-                self.host.serve_client(id, |client| client.write_message(Push::of(logged, pattern.as_deref())));
+                self.host.serve_client(id, |client| {
+                    client.on_published(Push::of(logged, pattern.as_deref()), Some(barrier))
+                });
             }
-        }
-        for id in self.host.links().changing_subscribers.clone() {
-            self.host.serve_client(id, |client| client.keep_if_subscribing(logged, barrier));
         }
     }
 }

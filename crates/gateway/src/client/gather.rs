@@ -466,7 +466,7 @@ impl<S: SessionDriver> Client<'_, S> {
         match gather.kind {
             GatherKind::Scripts => return self.finish_sharing_scripts(&gather),
             GatherKind::Check => return self.finish_check(&gather),
-            GatherKind::Listen => return self.route_again(),
+            GatherKind::Listen => return self.finish_asking_nodes(&gather),
             GatherKind::WatchAgain { first, count } => {
                 return self.finish_watching_again(&gather, first..first + count);
             }

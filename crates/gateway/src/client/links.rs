@@ -1,6 +1,7 @@
 //! The links that one thread has opened as a gateway, and the state that its clients share. The driver moves their bytes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
 use std::time::Duration;
 
 use quorate_stdx::{Machine, Mono};
@@ -10,7 +11,7 @@ use crate::client::driver::ClientId;
 use crate::client::forwarder::Forwarder;
 use crate::client::lateness::Lateness;
 use crate::client::liveness::{Health, Liveness};
-use crate::client::proxy::path::{Plan, Target};
+use crate::client::proxy::path::Target;
 use crate::client::session::ClientSession;
 use crate::client::topology::Topology;
 use crate::feed;
@@ -19,7 +20,7 @@ use crate::timers::WATCH_INTERVAL;
 use crate::timers::{LOGIN_TIMEOUT, POLL_INTERVAL, RETRY_MAX, RETRY_MIN, REUSED_AFTER, SWEEP_INTERVAL};
 use crate::wire::frame::{Inbox, Outbox, PING_STREAM};
 use crate::wire::layout::Directory;
-use crate::wire::message::{Address, Message, Welcome};
+use crate::wire::message::{Address, Directive, LinkVersion, Message, Proxied, Welcome};
 
 /// The number of a thread's link to itself, at both ends.
 pub const OWN: usize = 0;
@@ -50,6 +51,47 @@ pub enum Action {
         was_open: bool,
     },
     Log(Level, String),
+    /// A proxy puts these directives of its hosts in force.
+    Configure(Vec<Directive>),
+}
+
+/// The reason why a link is down.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LinkFailure {
+    /// The text is the reply.
+    WrongPassword(String),
+    /// The login has failed for another reason.
+    Login(String),
+    OtherDeployment,
+    Unneeded,
+    Other(String),
+}
+
+impl LinkFailure {
+    pub fn other(why: impl ToString) -> LinkFailure {
+        LinkFailure::Other(why.to_string())
+    }
+
+    /// Whether only an operator can end it.
+    fn is_refusal(&self) -> bool {
+        matches!(self, LinkFailure::WrongPassword(_) | LinkFailure::Login(_) | LinkFailure::OtherDeployment)
+    }
+}
+
+impl fmt::Display for LinkFailure {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            LinkFailure::WrongPassword(why) | LinkFailure::Login(why) => {
+                write!(formatter, "the login has failed: {why}")
+            }
+            LinkFailure::OtherDeployment => formatter.write_str(
+                "the login has found another deployment, or a host that has not joined yet. \
+                 If you have replaced the whole deployment, restart the proxy",
+            ),
+            LinkFailure::Unneeded => formatter.write_str("it is no longer needed"),
+            LinkFailure::Other(why) => formatter.write_str(why),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,7 +129,7 @@ pub struct Outgoing {
     /// Tries that have failed since it was last open.
     pub failure_count: u32,
     /// The reason of the last failure.
-    pub(crate) last_failure: String,
+    pub(crate) last_failure: Option<LinkFailure>,
     pub(crate) liveness: Liveness,
     pub(crate) health: Health,
     /// The other end is this process, under an address that another node has named.
@@ -96,6 +138,9 @@ pub struct Outgoing {
     pub(crate) is_greeted: bool,
     /// `None` for an owner of an earlier release.
     pub(crate) welcome: Option<Welcome>,
+    pub(crate) version: LinkVersion,
+    /// At a proxy: those of the owner.
+    pub(crate) directives: Vec<Directive>,
     /// Its name at the owner; see `Message::Hello`.
     pub(crate) key: u64,
     /// The owner has been a primary since the link last opened.
@@ -105,7 +150,7 @@ pub struct Outgoing {
     /// The owner has once agreed to `Message::CarryMessages`.
     pub(crate) carries_messages: bool,
     /// The reason to close it, which one of its messages has shown.
-    pub(crate) refusal: Option<&'static str>,
+    pub(crate) refusal: Option<LinkFailure>,
     /// The client of each remote session.
     pub(crate) clients: BTreeMap<u64, ClientId>,
 }
@@ -137,6 +182,10 @@ pub struct Links {
     pub gauges: Gauges,
     /// This node's own. A proxy takes that of its first primary.
     pub welcome: Welcome,
+    /// At a proxy: those that the driver has got.
+    directives: Vec<Directive>,
+    /// The one with which it greets owners.
+    version: LinkVersion,
     /// The site was a standby at the last sweep.
     pub(crate) was_standby: bool,
     /// The key of the last link to each node that has failed, until the next one opens.
@@ -145,6 +194,7 @@ pub struct Links {
     pub(crate) subscribers: BTreeSet<ClientId>,
     /// Those whose request changes their subscriptions.
     pub(crate) changing_subscribers: BTreeSet<ClientId>,
+    pub(crate) has_unsent_changes: bool,
     pub(crate) feed_receiver: feed::Receiver,
     pub(crate) pending_feeds: feed::Pending,
     /// The messages that this turn has written to subscribers, as `feeds.rs` counts them.
@@ -192,11 +242,13 @@ impl Outgoing {
             inbox: Inbox::default(),
             phase_since: now,
             failure_count: 0,
-            last_failure: String::new(),
+            last_failure: None,
             liveness: Liveness::new(now),
             health: Health::Fine,
             is_loop: false,
             welcome: None,
+            version: LinkVersion::NEWEST,
+            directives: Vec::new(),
             key: 0,
             has_led: false,
             serves: false,
@@ -223,7 +275,7 @@ impl Outgoing {
 
     /// Whether its last try has failed at the login, which needs an operator.
     pub(crate) fn is_refused(&self) -> bool {
-        self.last_failure.starts_with("the login")
+        self.last_failure.as_ref().is_some_and(LinkFailure::is_refusal)
     }
 
     pub(crate) fn is_login_overdue(&self, now: Mono) -> bool {
@@ -289,9 +341,15 @@ impl Links {
             // A proxy opens its links at once.
             has_link_changed: seeds.is_some(),
             seeds,
+            version: LinkVersion::NEWEST,
             outgoing: vec![Outgoing::new(Target::Own, now)],
             ..Links::default()
         }
+    }
+
+    /// Lets a simulation play a gateway of an earlier release.
+    pub fn limit_version(&mut self, version: LinkVersion) {
+        self.version = version;
     }
 
     pub fn plant(&mut self, bugs: Bugs) {
@@ -313,12 +371,14 @@ impl Links {
         link.phase_since = now;
         link.is_greeted = false;
         link.welcome = None;
+        link.version = LinkVersion::FEEDS;
+        link.directives = Vec::new();
         link.has_led = false;
         link.serves = false;
         link.key = key;
         link.liveness = Liveness::new(now);
         link.health = Health::Fine;
-        link.send(PING_STREAM, &Message::Hello { key });
+        link.send(PING_STREAM, &Message::Hello { key, version: self.version });
         link.send(PING_STREAM, &Message::CarryMessages);
         self.has_link_changed = true;
     }
@@ -342,18 +402,18 @@ impl Links {
         }
         link.is_greeted = true;
         link.failure_count = 0;
-        link.last_failure = String::new();
+        link.last_failure = None;
         self.has_link_changed = true;
     }
 
     /// Closes a link, and returns the client session of each remote session that it had.
-    pub(crate) fn close(&mut self, index: usize, why: String, now: Mono) -> BTreeMap<u64, ClientId> {
+    pub(crate) fn close(&mut self, index: usize, why: LinkFailure, now: Mono) -> BTreeMap<u64, ClientId> {
         assert!(index != OWN, "a link in memory never fails");
         // The log of a proxy names each failure, because no other process knows of it. At a node, only a refusal needs an operator.
-        let is_noteworthy = why.starts_with("the login") || (self.is_proxy() && why != Plan::UNNEEDED);
+        let is_noteworthy = why.is_refusal() || (self.is_proxy() && why != LinkFailure::Unneeded);
         let link = &mut self.outgoing[index];
         self.topology.has_lost_primary |= link.is_ready() && self.topology.primaries.contains(&link.target);
-        if why != link.last_failure {
+        if Some(&why) != link.last_failure.as_ref() {
             let level = if is_noteworthy { Level::Warning } else { Level::Verbose };
             self.actions.push_back(Action::Log(
                 level,
@@ -374,13 +434,19 @@ impl Links {
         link.phase_since = now;
         link.health = Health::Fine;
         link.failure_count = link.failure_count.saturating_add(1);
-        link.last_failure = why;
+        link.last_failure = Some(why);
         self.directory.on_link_down(index);
         self.feed_receiver.on_link_down(index);
         if self.topology.primaries.contains(&link.target) {
             self.topology.forget_chain();
         }
         std::mem::take(&mut link.clients)
+    }
+
+    /// The session of a new client. `random` draws its key at a proxy.
+    pub fn new_session(&self, random: impl FnOnce() -> u64) -> ClientSession {
+        let proxied = self.is_proxy().then(|| Proxied { key: random(), login: None });
+        ClientSession { proxied, ..ClientSession::default() }
     }
 
     /// A client's connection has ended.
@@ -504,26 +570,20 @@ impl Links {
         self.welcome_of(link).is_some_and(|welcome| welcome.has_feed)
     }
 
-    /// The directive `timeout` of a proxy's hosts, in seconds.
-    pub fn client_timeout(&self) -> Option<u64> {
-        self.is_proxy().then_some(self.welcome.timeout_secs)
-    }
-
-    /// The directive `reported-version` of a proxy's hosts, if the host at this link decides it.
-    pub fn reported_version(&self, link: usize) -> Option<u32> {
-        let Outgoing { target, welcome, .. } = &self.outgoing[link];
-        let decides = self.is_proxy() && self.topology.primaries.first().is_none_or(|primary| primary == target);
-        if decides { welcome.map(|welcome| welcome.reported_version) } else { None }
-    }
-
     /// A proxy follows the settings of its first primary.
     pub(crate) fn follow_welcome(&mut self) {
         let link = self.topology.primaries.first().and_then(|primary| self.find(primary));
-        if let Some(link) = link
-            && self.is_proxy()
-            && self.outgoing[link].is_ready()
-        {
-            self.welcome = self.outgoing[link].welcome.unwrap_or_default();
+        let Some(link) = link.map(|link| &self.outgoing[link]).filter(|link| self.is_proxy() && link.is_ready()) else {
+            return;
+        };
+        self.welcome = link.welcome.unwrap_or_default();
+        let directives = match link.welcome {
+            Some(welcome) if link.version < LinkVersion::CHANGES => welcome.directives(),
+            _ => link.directives.clone(),
+        };
+        if directives != self.directives {
+            self.directives.clone_from(&directives);
+            self.actions.push_back(Action::Configure(directives));
         }
     }
 
@@ -537,7 +597,8 @@ impl Links {
         let has_ready = !self.ready_clients.is_empty() || !self.returning_waiters.is_empty();
         let has_clients = has_ready || !self.resumed_clients.is_empty();
         let has_work = has_clients || !self.actions.is_empty() || !self.pending_feeds.is_empty();
-        if has_work || self.has_link_changed || self.topology.have_keys_moved {
+        let has_changes = self.has_unsent_changes && !self.changing_subscribers.is_empty();
+        if has_work || has_changes || self.has_link_changed || self.topology.have_keys_moved {
             return Duration::ZERO;
         }
         let asks_again = self.forwarder.poll_timeout().is_some() || self.feed_receiver.poll_timeout().is_some();

@@ -15,7 +15,7 @@ use crate::client::context::Client;
 use crate::client::driver::{Counter, SessionDriver};
 use crate::client::links::{Links, OWN, Reach};
 use crate::client::proxy::path::Target;
-use crate::client::session::RemoteHandle;
+use crate::client::session::{RemoteHandle, Stage};
 use crate::wire::message::{Message, Topic};
 
 impl Links {
@@ -138,9 +138,13 @@ impl<S: SessionDriver> Client<'_, S> {
         if is_monitor {
             outgoing.send(remote.number, &Message::Listen { topic: Topic::Commands, is_on: true, names: Vec::new() });
         }
-        for listen in self.session.subscription_change.iter().flat_map(|change| &change.told) {
-            outgoing.send(remote.number, &listen.message());
+        if let Some(mut changes) = self.session.changes.take() {
+            for change in changes.queue.iter_mut().filter(|change| change.stage != Stage::Unsent) {
+                self.send_change(remote, change);
+            }
+            self.session.changes = Some(changes);
         }
+        let outgoing = &mut self.links.outgoing[remote.link];
         if is_late && can_tell {
             outgoing.send(remote.number, &Message::AskUnlogged);
         }
@@ -152,8 +156,7 @@ impl<S: SessionDriver> Client<'_, S> {
 
     /// Whether the client has a subscription, or already a message for its first one.
     fn has_listened(&self) -> bool {
-        let has_message =
-            self.session.subscription_change.as_ref().is_some_and(|change| !change.later_output.is_empty());
+        let has_message = self.session.changes.as_ref().is_some_and(|changes| !changes.held.is_empty());
         self.state().is_subscriber || self.state().is_monitor || has_message
     }
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use quorate_resp::{Framer, Reply, ReplyWriter, parse_reply};
 
 use crate::client::context::Client;
-use crate::client::driver::SessionDriver;
+use crate::client::driver::{SessionDriver, Wait};
+use crate::client::messages::Push;
 use crate::client::session::{PartState, SentBatch, Task};
-use crate::client::subscribing::Push;
 use crate::wire::frame::Malformed;
 use crate::wire::message::Message;
 
@@ -37,6 +37,7 @@ impl<S: SessionDriver> Client<'_, S> {
                     gather.parts[at].watched_since = Some(position);
                 }
             }
+            Message::ChangeRefused { number } => self.on_change_refused(remote, number),
             Message::Close => self.on_lost(remote),
             _ => return Err(Malformed),
         }
@@ -113,13 +114,13 @@ impl<S: SessionDriver> Client<'_, S> {
             _ if self.is_at_former_primary(remote) => self.close_subscriber(),
             [b"monitor", line] if self.state().is_monitor => self.driver.output().extend_from_slice(line),
             [b"message", channel, payload] => {
-                self.on_carried(Push { is_sharded: false, pattern: None, channel, payload })
+                self.on_published(Push { is_sharded: false, pattern: None, channel, payload }, None)
             }
             [b"smessage", channel, payload] => {
-                self.on_carried(Push { is_sharded: true, pattern: None, channel, payload })
+                self.on_published(Push { is_sharded: true, pattern: None, channel, payload }, None)
             }
             [b"pmessage", pattern, channel, payload] => {
-                self.on_carried(Push { is_sharded: false, pattern: Some(pattern), channel, payload })
+                self.on_published(Push { is_sharded: false, pattern: Some(pattern), channel, payload }, None)
             }
             _ => {}
         }
@@ -152,6 +153,9 @@ impl<S: SessionDriver> Client<'_, S> {
             Task::Scatter(scatter) => self.sweep_scattered(scatter),
             Task::Batch(sent) if !self.links.outgoing[sent.remote.link].answers() => self.on_silent_owner(sent),
             task => self.session.task = task,
+        }
+        if self.state().wait == Wait::None && self.driver.input().is_empty() {
+            self.drop_changes();
         }
         self.keep_listening();
         self.note_wait();

@@ -124,10 +124,10 @@ impl<S: SessionDriver> Client<'_, S> {
             Some(Stop::Ask(address)) if let Some(&first) = share.unanswered.front() => {
                 scatter.moved_request = Some(MovedRequest { index: first, address });
             }
-            Some(Stop::Refused(error)) => {
-                for &index in &share.unanswered {
-                    scatter.refuse(index, &error);
-                }
+            // The client may have the right to the other requests.
+            Some(Stop::Refused(error)) if let Some(&first) = share.unanswered.front() => {
+                scatter.refuse(first, &error);
+                scatter.began_at = self.now;
             }
             Some(_) => scatter.must_wait = true,
             // The owner has paused after long replies. The other requests have not waited in vain.

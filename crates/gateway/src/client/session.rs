@@ -1,6 +1,6 @@
 //! The state that the gateway keeps for a client.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use quorate_stdx::Mono;
@@ -27,8 +27,8 @@ pub struct ClientSession {
     pub(crate) attempt: Attempt,
     pub(crate) flow: Flow,
     pub(crate) remotes: Vec<RemoteHandle>,
-    /// Set while a request changes its subscriptions.
-    pub(crate) subscription_change: Option<Box<SubscriptionChange>>,
+    /// Set while requests change its subscriptions.
+    pub(crate) changes: Option<Box<Changes>>,
     /// Since when it has had subscriptions.
     pub(crate) subscribed_at: Mono,
     /// The message that describes the client to its remote sessions.
@@ -92,8 +92,22 @@ impl ClientSession {
     pub fn held_bytes(&self) -> usize {
         match &self.task {
             Task::Scatter(scatter) => scatter.replies.capacity(),
-            _ => self.subscription_change.as_ref().map_or(0, |change| change.later_output.capacity()),
+            _ => self
+                .changes
+                .as_ref()
+                .map_or(0, |changes| changes.held_bytes + changes.queue.len() * size_of::<Change>()),
         }
+    }
+
+    /// Whether requests are changing its subscriptions, so that each message must go through
+    /// [`Client::on_published`](crate::Client::on_published).
+    pub fn is_changing_subscriptions(&self) -> bool {
+        self.changes.is_some()
+    }
+
+    /// The names that the driver may have got by `Connection::listen`, and that are no subscriptions yet.
+    pub fn pending_subscriptions(&self) -> impl Iterator<Item = (Topic, &[u8])> {
+        self.changes.iter().flat_map(|changes| changes.starts.keys()).map(|pending| (pending.topic, &*pending.name))
     }
 
     /// Whether the next request has neither waited nor been at another node.
@@ -229,19 +243,112 @@ pub(crate) struct Gather {
     pub(crate) parts: Vec<Part>,
 }
 
-/// A request that changes subscriptions, until it has run.
-pub(crate) struct SubscriptionChange {
-    pub(crate) began_at: Mono,
-    /// The request runs behind this barrier of the feeds.
-    pub(crate) barrier: u64,
-    /// The changes that the remote sessions have got.
-    pub(crate) told: Vec<Listen>,
-    /// The nodes have confirmed them, or need not.
-    pub(crate) is_confirmed: bool,
-    /// Messages that belong behind the reply, in RESP.
-    pub(crate) later_output: Vec<u8>,
+/// The requests at the start of a client's input that change its subscriptions, or must follow its messages.
+#[derive(Default)]
+pub(crate) struct Changes {
+    /// One for each request, in their order.
+    pub(crate) queue: VecDeque<Change>,
+    /// The length of those requests, in bytes; 0 until they are read ahead.
+    pub(crate) input_len: usize,
+    /// A request of another kind follows them.
+    pub(crate) is_closed: bool,
+    /// For each name that they add, the barrier at which each of its additions starts.
+    pub(crate) starts: BTreeMap<Subscription, VecDeque<u64>>,
+    /// The messages that belong behind a confirmation.
+    pub(crate) held: VecDeque<HeldMessage>,
+    pub(crate) held_bytes: usize,
+    /// No message in `held` has an earlier barrier.
+    pub(crate) least_held_barrier: u64,
 }
 
+impl Changes {
+    /// Whether a message behind this barrier is for a subscription that is being added.
+    pub(crate) fn has_started(&self, subscription: &Subscription, barrier: Option<u64>) -> bool {
+        let start = self.starts.get(subscription).and_then(VecDeque::front);
+        start.is_some_and(|start| barrier.is_none_or(|barrier| barrier >= *start))
+    }
+
+    pub(crate) fn end_addition(&mut self, subscription: &Subscription) {
+        let Some(starts) = self.starts.get_mut(subscription) else { return };
+        starts.pop_front();
+        if starts.is_empty() {
+            self.starts.remove(subscription);
+        }
+    }
+}
+
+/// One of these requests, until it has run.
+pub(crate) struct Change {
+    /// A later change of the thread has a greater one.
+    pub(crate) number: u64,
+    pub(crate) began_at: Mono,
+    pub(crate) listens: Vec<Listen>,
+    /// The length of the request, in bytes; 0 until it is read ahead.
+    pub(crate) input_len: usize,
+    pub(crate) stage: Stage,
+    pub(crate) right: Right,
+    /// The request runs behind this barrier of the feeds; 0 until it is sent.
+    pub(crate) ready_barrier: u64,
+    /// The subscriptions that the request may end without naming them.
+    pub(crate) at_stake: Vec<Subscription>,
+}
+
+impl Change {
+    pub(crate) fn new(number: u64, began_at: Mono, listens: Vec<Listen>, right: Right) -> Change {
+        Change {
+            number,
+            began_at,
+            listens,
+            input_len: 0,
+            stage: Stage::Unsent,
+            right,
+            ready_barrier: 0,
+            at_stake: Vec::new(),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stage {
+    Unsent,
+    Sent,
+    /// The nodes were asked to confirm it.
+    Asked,
+    Confirmed,
+}
+
+/// The right of a client to a change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Right {
+    /// The hosts refuse the change if the client lacks it.
+    Assumed,
+    /// A primary must check the request before it runs.
+    Doubted,
+    Checked,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Subscription {
+    pub(crate) topic: Topic,
+    pub(crate) name: Box<[u8]>,
+}
+
+pub(crate) struct HeldMessage {
+    pub(crate) subscription: Subscription,
+    /// The last one before it in its feed.
+    pub(crate) barrier: Option<u64>,
+    /// In RESP.
+    pub(crate) bytes: Vec<u8>,
+}
+
+impl HeldMessage {
+    pub(crate) fn heap_bytes(&self) -> usize {
+        size_of::<HeldMessage>() + self.subscription.name.len() + self.bytes.capacity()
+    }
+}
+
+/// For a removal, no name means all names.
+#[derive(PartialEq, Eq)]
 pub(crate) struct Listen {
     pub(crate) topic: Topic,
     pub(crate) is_on: bool,

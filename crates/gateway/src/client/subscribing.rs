@@ -1,110 +1,136 @@
-//! Changes the subscriptions of a client session, so that it gets exactly the messages that one server would send.
+//! Changes the subscriptions of a client, so that it gets exactly the messages that one server would send.
 //!
-//! New names reach the remote sessions before a barrier of the feeds. Their messages behind that barrier wait for the request's reply.
-//! Old names leave the remote sessions only after the barrier has come back, so earlier messages still arrive.
+//! Libraries publish without waiting for the confirmation of a SUBSCRIBE. So a change travels in the turn in which it was read, before
+//! the batches of that turn, and with all changes behind it in the input. Only the request itself, and so its confirmation, waits.
+//!
+//! ```text
+//!   to each node:   barrier ─► new names ─► barrier        the first one starts the subscription, and the second one confirms it
+//!                   old names ─► barrier at the end        they no longer count, but get their messages until that barrier
+//! ```
+//!
+//! So PUBLISH counts a subscriber only between the barriers that enclose its messages. The hosts check the rights of a proxy's client
+//! when they get a change. If one refuses it or is of an earlier release, the request takes the way of `proxy/checks.rs` first.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use quorate_resp::{Protocol, ReplyWriter};
+use quorate_resp::{Request, Requests};
 
 use crate::client::context::Client;
-use crate::client::driver::SessionDriver;
+use crate::client::driver::{Command, Role, SessionDriver, Wait};
+use crate::client::host::{Gateway, Host};
 use crate::client::links::{OWN, Timer};
 use crate::client::merge::Merge;
 use crate::client::policy::Policy;
 use crate::client::proxy::path::Target;
-use crate::client::session::{GatherKind, Listen, SubscriptionChange, Task};
-use crate::feed::LoggedMessage;
+use crate::client::session::{
+    Change, Changes, Gather, GatherKind, HeldMessage, Listen, PartState, RemoteHandle, Right, Stage, Subscription, Task,
+};
+use crate::planted::Planted;
+use crate::primary::driver::Listening;
 use crate::timers::CHECK_INTERVAL;
-use crate::wire::message::{Message, Topic};
+use crate::wire::message::{LinkVersion, Message, Topic};
 
-/// A client with more messages behind an unanswered request is closed, in bytes. It is the default limit of a subscriber.
-const LATER_OUTPUT_MAX_BYTES: usize = 32 << 20;
+/// A client's further requests are read when fewer of its changes wait. Each needs some hundred bytes.
+const CHANGES_MAX: usize = 10_000;
 
-impl Listen {
-    pub(crate) fn message(&self) -> Message<'_> {
-        Message::Listen { topic: self.topic, is_on: self.is_on, names: self.names.iter().map(|name| &**name).collect() }
-    }
-}
-
-impl SubscriptionChange {
-    fn new_names(&self, topic: Topic) -> impl Iterator<Item = &[u8]> {
-        let additions = self.told.iter().filter(move |listen| listen.is_on && listen.topic == topic);
-        additions.flat_map(|listen| &listen.names).map(|name| &**name)
-    }
-}
-
-pub struct Subscription {
-    topic: Topic,
-    name: Box<[u8]>,
-}
-
-/// A message, in its form for one subscription.
-#[derive(Clone, Copy)]
-pub struct Push<'p> {
-    pub is_sharded: bool,
-    pub pattern: Option<&'p [u8]>,
-    pub channel: &'p [u8],
-    pub payload: &'p [u8],
-}
-
-impl<'p> Push<'p> {
-    pub(crate) fn of(logged: &'p LoggedMessage, pattern: Option<&'p [u8]>) -> Push<'p> {
-        Push { is_sharded: logged.is_sharded, pattern, channel: &logged.channel, payload: &logged.payload }
-    }
-
-    fn subscription(self) -> (Topic, &'p [u8]) {
-        match self.pattern {
-            Some(pattern) => (Topic::Pattern, pattern),
-            None if self.is_sharded => (Topic::ShardChannel, self.channel),
-            None => (Topic::Channel, self.channel),
+impl<H: Host> Gateway<'_, H> {
+    /// Sends the changes of subscriptions that clients have asked for. It runs before the batches of the turn.
+    pub(crate) fn send_changes(&mut self) {
+        let mut with_news = Vec::new();
+        self.host.links().has_unsent_changes = false;
+        for id in self.host.links().changing_subscribers.clone() {
+            if self.host.with_client(id, |client| client.read_changes()) == Some(true) {
+                with_news.push(id);
+            }
         }
-    }
-
-    pub fn write(self, out: &mut Vec<u8>, protocol: Protocol) {
-        let mut reply = ReplyWriter::new(out, protocol);
-        if let Some(pattern) = self.pattern {
-            reply.push(4);
-            reply.bulk(b"pmessage");
-            reply.bulk(pattern);
-        } else {
-            reply.push(3);
-            reply.bulk(if self.is_sharded { b"smessage" } else { b"message" });
+        if with_news.is_empty() {
+            return;
         }
-        reply.bulk(self.channel);
-        reply.bulk(self.payload);
+        self.host.links().feed_receiver.add_barrier();
+        self.run_feed_receiver();
+        for &id in &with_news {
+            self.host.serve_client(id, |client| client.send_unsent_changes());
+        }
+        self.host.links().send_barrier();
+        for id in with_news {
+            self.host.resume(id);
+        }
     }
 }
 
 impl<S: SessionDriver> Client<'_, S> {
+    /// Whether the hosts check the right to a request when they get its change.
+    pub(crate) fn is_checked_as_change(&self, policy: Policy) -> bool {
+        matches!(policy, Policy::Listen { topic, is_on } if topic != Topic::Commands && (is_on || self.state().is_subscriber))
+    }
+
     /// Takes the next step for a request or a transaction that may change subscriptions. Returns whether it can run now.
-    pub(crate) fn prepare_subscriptions(&mut self, command: S::Command, words: &[&[u8]]) -> bool {
-        let listen = self.listen_of(command, words);
-        let removal = listen.filter(|listen| !listen.is_on);
-        if self.session.subscription_change.is_none() {
-            let additions = self.additions(command, words);
-            if additions.is_empty() && !self.state().is_subscriber && !self.follows_messages(command) {
-                return true;
-            }
-            self.begin_change(additions);
-        }
-        let Some(change) = &mut self.session.subscription_change else { return true };
-        let has_passed = self.links.feed_receiver.has_passed(change.barrier);
-        if !change.is_confirmed && (removal.is_none() || has_passed) {
-            change.is_confirmed = true;
-            self.ask_nodes(removal);
-            return false;
-        }
-        if has_passed {
+    pub(crate) fn prepare_change(&mut self, command: S::Command, words: &[&[u8]]) -> bool {
+        if self.session.changes.is_none() && !self.begin_changes(command, words) {
             return true;
         }
-        if self.now.since(change.began_at) >= self.wait_limit() && self.links.feed_receiver.is_failing() {
-            self.close_subscriber();
-            return false;
+        let is_checked = self.session.attempt.is_checked;
+        let Some(change) = self.session.changes.as_mut().and_then(|changes| changes.queue.front_mut()) else {
+            return true;
+        };
+        if change.right == Right::Doubted && change.stage != Stage::Unsent {
+            if !is_checked {
+                self.check(words);
+                return false;
+            }
+            change.right = Right::Checked;
+            if !change.listens.is_empty() {
+                change.stage = Stage::Unsent;
+            }
         }
-        self.links.timers.insert(Timer { at: self.now + CHECK_INTERVAL, client: self.id });
+        let is_late = self.now.since(change.began_at) >= self.links.settings.wait_limit;
+        match change.stage {
+            Stage::Unsent => self.links.has_unsent_changes = true,
+            Stage::Sent | Stage::Asked => {
+                self.ask_nodes();
+                return false;
+            }
+            Stage::Confirmed if self.links.feed_receiver.has_passed(change.ready_barrier) => {
+                self.note_subscriptions_at_stake();
+                return true;
+            }
+            Stage::Confirmed if is_late && self.links.feed_receiver.is_failing() => {
+                self.close_subscriber();
+                return false;
+            }
+            Stage::Confirmed => _ = self.links.timers.insert(Timer { at: self.now + CHECK_INTERVAL, client: self.id }),
+        }
         self.begin_task(Task::Waiting);
         false
+    }
+
+    /// Returns whether the request needs other nodes, or the feeds.
+    fn begin_changes(&mut self, command: S::Command, words: &[&[u8]]) -> bool {
+        let listens = self.listens_of(command, words);
+        let adds = listens.iter().any(|listen| listen.is_on);
+        if !adds && !self.state().is_subscriber && !self.follows_messages(command) {
+            return false;
+        }
+        if self.links.subscribers.insert(self.id) {
+            self.session.subscribed_at = self.now;
+            self.session.unreached_primaries.clear();
+        }
+        let topology = &self.links.topology;
+        let is_alone =
+            topology.primaries == [Target::Own] && topology.replicas.is_empty() && !self.links.welcome.has_feed;
+        if adds && is_alone {
+            return false;
+        }
+        self.links.changing_subscribers.insert(self.id);
+        let is_checked = !self.links.is_proxy() || !self.is_checked_as_change(self.driver.policy(command, words));
+        let change = Change::new(
+            self.links.next_number(),
+            self.now,
+            listens,
+            if is_checked { Right::Checked } else { Right::Assumed },
+        );
+        self.session.changes.insert(Box::default()).queue.push_back(change);
+        true
     }
 
     fn listen_of(&self, command: S::Command, words: &[&[u8]]) -> Option<Listen> {
@@ -115,166 +141,294 @@ impl<S: SessionDriver> Client<'_, S> {
         Some(Listen { topic, is_on, names })
     }
 
-    fn additions(&self, command: S::Command, words: &[&[u8]]) -> Vec<Listen> {
-        let queued = self.queue().iter();
-        let of_queue = queued.filter_map(|queued| self.listen_of(queued.command, &queued.words()));
-        of_queue.chain(self.listen_of(command, words)).filter(|listen| listen.is_on).collect()
+    /// The changes that the nodes get before a request runs. Only its reply tells which removals a transaction has made.
+    fn listens_of(&self, command: S::Command, words: &[&[u8]]) -> Vec<Listen> {
+        let queued = self.queue().iter().filter_map(|queued| self.listen_of(queued.command, &queued.words()));
+        queued.filter(|listen| listen.is_on).chain(self.listen_of(command, words)).collect()
     }
 
-    fn begin_change(&mut self, additions: Vec<Listen>) {
-        if self.links.subscribers.insert(self.id) {
-            self.session.subscribed_at = self.now;
-            self.session.unreached_primaries.clear();
+    /// Whether a request is the one of the oldest change. A busy script lets the driver answer requests without the gateway.
+    pub(crate) fn is_next_change(&self, command: S::Command, words: &[&[u8]]) -> bool {
+        let next = self.session.changes.as_ref().and_then(|changes| changes.queue.front());
+        let may_be_other =
+            |next: &Change| next.listens.is_empty() && next.input_len > 0 && command.role() != Role::Echo;
+        next.is_some_and(|next| next.listens == self.listens_of(command, words) && !may_be_other(next))
+    }
+
+    /// Adds the changes that follow the known ones in the input. Returns whether some are unsent.
+    fn read_changes(&mut self) -> bool {
+        let Some(mut changes) = self.session.changes.take() else { return false };
+        let mut may_read = self.state().wait == Wait::Gateway && self.driver.transaction().is_none();
+        may_read &= !self.links.bugs.has(Planted::ReadsNoChangeAhead);
+        let input = std::mem::take(self.driver.input_mut());
+        let mut requests = Requests::new(input.get(changes.input_len..).unwrap_or_default());
+        requests.limits = self.driver.limits();
+        while may_read
+            && !changes.is_closed
+            && changes.queue.len() < CHANGES_MAX
+            && let Some(Request { words, bytes }) = requests.read()
+        {
+            let Some((listens, right)) = self.read_change(&words) else {
+                changes.is_closed = true;
+                break;
+            };
+            // The first request has its change already.
+            if changes.input_len > 0 {
+                changes.queue.push_back(Change::new(self.links.next_number(), self.now, listens, right));
+            }
+            changes.queue.back_mut().expect("changes end with their last request").input_len = bytes.len();
+            changes.input_len += bytes.len();
         }
-        self.links.changing_subscribers.insert(self.id);
-        for listen in &additions {
-            self.tell_remotes(listen);
-        }
-        self.session.subscription_change = Some(Box::new(SubscriptionChange {
-            began_at: self.now,
-            barrier: self.links.feed_receiver.add_barrier(),
-            told: additions,
-            is_confirmed: false,
-            later_output: Vec::new(),
-        }));
+        *self.driver.input_mut() = input;
+        let is_unsent = |change: Option<&Change>| change.is_some_and(|change| change.stage == Stage::Unsent);
+        let has_unsent = is_unsent(changes.queue.front()) || is_unsent(changes.queue.back());
+        self.session.changes = Some(changes);
+        has_unsent
+    }
+
+    /// `None` unless later changes may travel before this request has run.
+    fn read_change(&self, words: &[&[u8]]) -> Option<(Vec<Listen>, Right)> {
+        let command = S::Command::resolve(words).filter(|command| self.driver.is_admitted(*command, words))?;
+        let policy = self.driver.policy(command, words);
+        let right = match policy {
+            Policy::Listen { topic: Topic::Commands, .. } => return None,
+            Policy::Listen { .. } if !self.is_too_large(command, policy, words) => Right::Assumed,
+            // Libraries check their connections with PING.
+            Policy::Here if command.role() == Role::Echo => Right::Doubted,
+            _ => return None,
+        };
+        Some((self.listens_of(command, words), if self.links.is_proxy() { right } else { Right::Checked }))
+    }
+
+    fn send_unsent_changes(&mut self) {
+        self.keep_listening();
         for link in OWN + 1..self.links.outgoing.len() {
             if self.links.feed_receiver.has_feed(link) {
                 self.ensure_remote_at(link);
             }
         }
+        let remotes = self.remotes_at_other_nodes();
+        // The client's own messages come before its subscription, although they may not be committed yet.
+        if self.state().awaits_commit {
+            self.links.feed_receiver.require_end();
+        }
+        let Some(mut changes) = self.session.changes.take() else { return };
+        self.drop_messages_with_holes(&mut changes);
+        for change in changes.queue.iter_mut().filter(|change| change.stage == Stage::Unsent) {
+            for listen in &change.listens {
+                if listen.is_on {
+                    let start = self.start_barrier();
+                    for name in &listen.names {
+                        let subscription = Subscription { topic: listen.topic, name: name.clone() };
+                        let starts = changes.starts.entry(subscription).or_default();
+                        match starts.front_mut() {
+                            Some(first_start) if change.ready_barrier > 0 => *first_start = start,
+                            _ => starts.push_back(start),
+                        }
+                    }
+                }
+                if !listen.is_on && !self.links.bugs.has(Planted::EndsBeforeCommit) {
+                    self.links.feed_receiver.require_end();
+                }
+                self.listen_here_uncounted(listen);
+            }
+            for &remote in &remotes {
+                self.send_change(remote, change);
+            }
+            change.stage = Stage::Sent;
+            change.ready_barrier = self.links.feed_receiver.last_barrier() + 1;
+        }
+        self.session.changes = Some(changes);
     }
 
-    fn tell_remotes(&mut self, listen: &Listen) {
-        for remote in self.session.remotes.clone().into_iter().filter(|remote| remote.link != OWN) {
-            // The remote session checks the rights of the present login.
-            self.ensure_remote_at(remote.link);
-            let outgoing = &mut self.links.outgoing[remote.link];
-            outgoing.send(remote.number, &listen.message());
-            outgoing.outbox.mark(remote.number);
+    /// A change is sent again because some node has lacked its names. So its subscriptions start anew.
+    fn drop_messages_with_holes(&self, changes: &mut Changes) {
+        let is_sent_again = |change: &&Change| change.stage == Stage::Unsent && change.ready_barrier > 0;
+        let Some(change) = changes.queue.front().filter(is_sent_again) else { return };
+        changes.held.retain(|message| {
+            let Subscription { topic, name } = &message.subscription;
+            let adds =
+                |listen: &Listen| listen.is_on && listen.topic == *topic && listen.names.binary_search(name).is_ok();
+            self.driver.is_subscribed(*topic, name) || !change.listens.iter().any(adds)
+        });
+        changes.held_bytes = changes.held.iter().map(HeldMessage::heap_bytes).sum();
+    }
+
+    /// The barrier at which new names start. It lies behind the end of each removal before them.
+    fn start_barrier(&mut self) -> u64 {
+        if self.links.feed_receiver.awaits_end_barrier() {
+            self.links.send_barrier();
+        }
+        self.links.feed_receiver.last_barrier() + u64::from(self.links.bugs.has(Planted::CountsBeforeStart))
+    }
+
+    /// The client's remote sessions, with its present login. It listens at this node itself.
+    fn remotes_at_other_nodes(&mut self) -> Vec<RemoteHandle> {
+        let links = Vec::from_iter(self.session.remotes.iter().map(|remote| remote.link).filter(|link| *link != OWN));
+        links.into_iter().map(|link| self.ensure_remote_at(link)).collect()
+    }
+
+    /// This node counts a name from the confirmation of its addition until the beginning of its removal.
+    fn listen_here_uncounted(&mut self, listen: &Listen) {
+        let all_names: Vec<Box<[u8]>>;
+        let mut names = &listen.names;
+        if !listen.is_on && names.is_empty() {
+            all_names = self.driver.subscriptions(listen.topic).into_iter().map(Box::from).collect();
+            names = &all_names;
+        }
+        for name in names {
+            if self.driver.is_subscribed(listen.topic, name) != listen.is_on {
+                self.driver.listen(listen.topic, name, Listening::Uncounted);
+            }
         }
     }
 
-    /// Waits until the nodes have the change. A removal concerns only the counts of the primaries.
-    fn ask_nodes(&mut self, removal: Option<Listen>) {
+    pub(crate) fn send_change(&mut self, remote: RemoteHandle, change: &mut Change) {
+        let link = &mut self.links.outgoing[remote.link];
+        for Listen { topic, is_on, names } in &change.listens {
+            let names = names.iter().map(|name| &**name).collect();
+            if *is_on && change.right == Right::Checked {
+                link.send(remote.number, &Message::Listen { topic: *topic, is_on: true, names });
+            } else if link.version >= LinkVersion::CHANGES {
+                link.send(
+                    remote.number,
+                    &Message::Change { number: change.number, topic: *topic, is_on: *is_on, names },
+                );
+            } else if change.right == Right::Assumed {
+                change.right = Right::Doubted;
+            }
+        }
+        link.outbox.mark(remote.number);
+    }
+
+    pub(crate) fn on_change_refused(&mut self, remote: u64, number: u64) {
+        let queue = self.session.changes.as_mut().map(|changes| &mut changes.queue);
+        let change = queue.and_then(|queue| {
+            let place = queue.binary_search_by_key(&number, |change| change.number).ok()?;
+            queue.get_mut(place)
+        });
+        match change {
+            Some(change) if change.right == Right::Assumed => change.right = Right::Doubted,
+            Some(_) => {}
+            // The request has run, so a new remote session must get all subscriptions.
+            None => self.on_lost(remote),
+        }
+    }
+
+    /// Waits until the nodes have all changes that are sent.
+    fn ask_nodes(&mut self) {
+        for change in self.session.changes.iter_mut().flat_map(|changes| &mut changes.queue) {
+            if change.stage == Stage::Sent {
+                change.stage = Stage::Asked;
+            }
+        }
         let mut targets = self.links.topology.primaries.clone();
-        if let Some(removal) = removal {
-            self.tell_remotes(&removal);
-            if let Some(change) = &mut self.session.subscription_change {
-                change.told.push(removal);
-            }
-        } else {
-            // The barrier confirms an addition, but invalidations come through the remote sessions.
-            if self.state().tracking.is_none() {
-                targets.retain(|primary| !self.links.find(primary).is_some_and(|link| self.links.offers_feed(link)));
-            }
-            targets.extend(self.links.topology.replicas.iter().cloned());
+        // The barrier confirms a change. But invalidations come through the remote sessions, and a proxy needs a judge of the rights.
+        if self.state().tracking.is_none() && !self.links.is_proxy() {
+            targets.retain(|primary| !self.links.find(primary).is_some_and(|link| self.links.offers_feed(link)));
         }
+        targets.extend(self.links.topology.replicas.iter().cloned());
         let mut gather = self.new_gather(GatherKind::Listen, Merge::First, &[]);
         gather.add(targets.into_iter().filter(|target| *target != Target::Own));
         self.advance_gather(Box::new(gather));
     }
 
-    /// The subscriptions that the request may end unknown to the remote sessions. Only a transaction does that.
-    pub fn subscriptions_at_stake(&self) -> Vec<Subscription> {
-        let mut all = Vec::new();
-        if self.driver.transaction().is_some() {
-            for topic in Topic::NAMED {
-                all.extend(
+    pub(crate) fn finish_asking_nodes(&mut self, gather: &Gather) {
+        let primaries = &self.links.topology.primaries;
+        let has_judge =
+            gather.parts.iter().any(|part| part.state == PartState::Answered && primaries.contains(&part.target));
+        for change in self.session.changes.iter_mut().flat_map(|changes| &mut changes.queue) {
+            if change.stage != Stage::Asked {
+                continue;
+            }
+            change.stage = Stage::Confirmed;
+            if change.right == Right::Assumed && !has_judge {
+                change.right = Right::Doubted;
+            }
+        }
+        self.route_again();
+    }
+
+    /// Records the subscriptions that the next request may end without naming them.
+    fn note_subscriptions_at_stake(&mut self) {
+        let Some(change) = self.session.changes.as_mut().and_then(|changes| changes.queue.front_mut()) else { return };
+        change.at_stake.clear();
+        for topic in Topic::NAMED {
+            let removes_all = change.listens.iter().any(|listen| listen.topic == topic && listen.names.is_empty());
+            if removes_all || self.driver.transaction().is_some() {
+                change.at_stake.extend(
                     self.driver.subscriptions(topic).into_iter().map(|name| Subscription { topic, name: name.into() }),
                 );
             }
         }
-        all
     }
 
-    /// The request has run or was refused. The remote sessions drop those of its names and of `before` that the client doesn't have.
-    pub fn finish_change(&mut self, before: &[Subscription]) {
+    /// The request of the oldest change has run or was refused.
+    pub fn finish_change(&mut self) {
         self.session.is_profile_current = false;
-        self.links.changing_subscribers.remove(&self.id);
-        if let Some(change) = self.session.subscription_change.take() {
-            let mut has_missed = false;
-            for topic in Topic::NAMED {
-                for removal in change.told.iter().filter(|listen| !listen.is_on && listen.topic == topic) {
-                    let removes_all = removal.names.is_empty();
-                    has_missed |= (removes_all && !self.driver.subscriptions(topic).is_empty())
-                        || removal.names.iter().any(|name| self.driver.is_subscribed(topic, name));
-                }
-                let known = change
-                    .new_names(topic)
-                    .chain(before.iter().filter(|known| known.topic == topic).map(|known| &*known.name));
-                let names = Vec::from_iter(known.filter(|name| !self.driver.is_subscribed(topic, name)).map(Box::from));
-                if !names.is_empty() {
-                    has_missed |= !change.later_output.is_empty();
-                    self.tell_remotes(&Listen { topic, is_on: false, names });
-                }
-            }
-            if has_missed {
-                self.close_subscriber();
-            } else {
-                self.driver.output().extend_from_slice(&change.later_output);
-            }
+        if let Some(changes) = &mut self.session.changes
+            && let Some(change) = changes.queue.pop_front()
+        {
+            changes.input_len -= change.input_len;
+            self.settle_names(change);
+            self.release_messages();
         }
+        if self.session.changes.as_ref().is_some_and(|changes| !changes.queue.is_empty()) {
+            return;
+        }
+        self.session.changes = None;
+        self.links.changing_subscribers.remove(&self.id);
         if !self.state().is_subscriber && !self.state().is_monitor {
             self.links.subscribers.remove(&self.id);
         }
         self.keep_listening();
     }
 
-    /// Writes a message for one of the client's subscriptions. It overtakes none that waits for a reply.
-    pub(crate) fn write_message(&mut self, message: Push<'_>) {
-        let protocol = self.state().protocol;
-        match &self.session.subscription_change {
-            _ if self.state().is_closing => {}
-            Some(change) if !change.later_output.is_empty() => self.write_later(message),
-            _ => message.write(self.driver.output(), protocol),
+    /// Forgets the changes whose requests are no longer in the input.
+    pub(crate) fn drop_changes(&mut self) {
+        while self.session.changes.is_some() {
+            self.refuse_change();
         }
     }
 
-    fn write_later(&mut self, message: Push<'_>) {
-        let protocol = self.state().protocol;
-        let Some(change) = &mut self.session.subscription_change else { return };
-        if change.later_output.len() > LATER_OUTPUT_MAX_BYTES {
-            self.close_subscriber();
-        } else {
-            message.write(&mut change.later_output, protocol);
-        }
+    /// The request of the oldest change doesn't run.
+    pub(crate) fn refuse_change(&mut self) {
+        self.note_subscriptions_at_stake();
+        self.finish_change();
     }
 
-    /// Whether the current request adds this subscription.
-    fn is_subscribing(&self, topic: Topic, name: &[u8]) -> bool {
-        let mut told = self.session.subscription_change.iter().flat_map(|change| &change.told);
-        told.any(|listen| {
-            listen.is_on && listen.topic == topic && listen.names.binary_search_by(|known| (**known).cmp(name)).is_ok()
-        })
-    }
-
-    /// Takes a message that a remote session has brought.
-    pub(crate) fn on_carried(&mut self, message: Push<'_>) {
-        let (topic, name) = message.subscription();
-        if self.driver.is_subscribed(topic, name) {
-            self.write_message(message);
-        } else if self.is_subscribing(topic, name) {
-            self.write_later(message);
-        }
-    }
-
-    /// Keeps a message from a feed if it is for a new subscription. It has come behind `barrier`.
-    pub(crate) fn keep_if_subscribing(&mut self, logged: &LoggedMessage, barrier: u64) {
-        let Some(change) = self.session.subscription_change.as_ref().filter(|change| change.barrier <= barrier) else {
-            return;
-        };
-        let matching = change
-            .new_names(Topic::Pattern)
-            .filter(|pattern| !logged.is_sharded && S::matches(pattern, &logged.channel));
-        let patterns = BTreeSet::from_iter(matching.map(<[u8]>::to_vec));
-        let mut messages = vec![Push::of(logged, None)];
-        messages.extend(patterns.iter().map(|pattern| Push::of(logged, Some(pattern))));
-        for message in messages {
-            let (topic, name) = message.subscription();
-            if !self.is_subscribing(topic, name) || self.driver.is_subscribed(topic, name) {
-                continue;
+    /// Lets all nodes follow the outcome of a change: they drop the names that the client lacks, and count those that it has kept.
+    fn settle_names(&mut self, change: Change) {
+        let Some(changes) = &mut self.session.changes else { return };
+        let is_removal = change.listens.iter().any(|listen| !listen.is_on);
+        let mut touched = change.at_stake;
+        for Listen { topic, is_on, names } in change.listens {
+            for name in names {
+                let subscription = Subscription { topic, name };
+                if is_on && change.ready_barrier > 0 {
+                    changes.end_addition(&subscription);
+                }
+                touched.push(subscription);
             }
-            self.write_later(message);
+        }
+        // By the topic, and by whether the client has them.
+        let mut news: BTreeMap<(Topic, bool), Vec<&[u8]>> = BTreeMap::new();
+        for subscription @ Subscription { topic, name } in &touched {
+            let is_subscribed = self.driver.is_subscribed(*topic, name);
+            if !is_subscribed && changes.starts.contains_key(subscription) {
+                self.driver.listen(*topic, name, Listening::Uncounted);
+            } else if !is_subscribed || is_removal {
+                self.driver.listen(*topic, name, if is_subscribed { Listening::On } else { Listening::Off });
+                news.entry((*topic, is_subscribed)).or_default().push(name);
+            }
+        }
+        for ((topic, is_on), names) in news {
+            let message = Message::Listen { topic, is_on, names };
+            for remote in self.session.remotes.iter().filter(|remote| remote.link != OWN) {
+                let link = &mut self.links.outgoing[remote.link];
+                link.send(remote.number, &message);
+                link.outbox.mark(remote.number);
+            }
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::client::context::Client;
 use crate::client::driver::SessionDriver;
 use crate::client::forwarder::Input;
 use crate::client::host::{Gateway, Host};
-use crate::client::links::{Links, OWN, Settings, Timer};
+use crate::client::links::{LinkFailure, Links, OWN, Settings, Timer};
 use crate::client::liveness::{Health, OwnerState, SilenceLimits, short_wait};
 use crate::client::session::Task;
 use crate::timers::BUSY_MARGIN;
@@ -19,7 +19,11 @@ use crate::wire::message::{End, Message, Stop};
 fn comes_unasked(message: &Message<'_>) -> bool {
     matches!(
         message,
-        Message::Grant(_) | Message::Layout(_) | Message::FeedReply(_) | Message::Output { has_pushes: true, .. }
+        Message::Grant(_)
+            | Message::Layout(_)
+            | Message::Directives(_)
+            | Message::FeedReply(_)
+            | Message::Output { has_pushes: true, .. }
     )
 }
 
@@ -46,9 +50,9 @@ impl<H: Host> Gateway<'_, H> {
         let link = &mut links.outgoing[index];
         link.inbox = inbox;
         if let Some(why) = link.refusal.take() {
-            self.fail_link(index, why.to_owned());
+            self.fail_link(index, why);
         } else if drained.is_err() {
-            self.fail_link(index, "the other node has sent an invalid message".to_owned());
+            self.fail_link(index, LinkFailure::other("the other node has sent an invalid message"));
         } else if let Some(limit) = links.buffer_limit {
             self.charge_unfinished(index, limit);
         }
@@ -71,20 +75,27 @@ impl<H: Host> Gateway<'_, H> {
         let links = self.host.links();
         let greets = match message {
             Message::Grant(_) => true,
-            Message::CarryMessages | Message::Welcome(_) => false,
+            Message::CarryMessages | Message::Welcome { .. } | Message::Directives(_) => false,
             // Only a node meets owners that grant nothing.
             _ => !links.is_proxy(),
         };
         if greets && !links.outgoing[link].is_greeted && links.outgoing[link].refusal.is_none() {
             links.on_greeted(link);
         }
-        let Links { topology, outgoing, forwarder, .. } = links;
+        let Links { topology, outgoing, forwarder, has_link_changed, .. } = links;
         if let Message::End(end) = &message {
             outgoing[link].serves = end.stop.is_none();
         }
         match message {
             Message::CarryMessages => outgoing[link].carries_messages = true,
-            Message::Welcome(welcome) => outgoing[link].welcome = Some(welcome),
+            Message::Welcome { welcome, version } => {
+                outgoing[link].welcome = Some(welcome);
+                outgoing[link].version = version;
+            }
+            Message::Directives(directives) => {
+                outgoing[link].directives = directives;
+                *has_link_changed = true;
+            }
             Message::Layout(layout) => self.on_layout(link, layout),
             Message::End(End { stop: None, .. }) => topology.on_leads(&outgoing[link].target),
             Message::End(End { stop: Some(Stop::Follows(primary)), .. }) => {
@@ -98,7 +109,7 @@ impl<H: Host> Gateway<'_, H> {
     }
 
     /// Closes a link that has failed, or that could not be opened.
-    pub fn fail_link(&mut self, index: usize, why: String) {
+    pub fn fail_link(&mut self, index: usize, why: LinkFailure) {
         let now = self.host.now();
         for (remote, id) in self.host.links().close(index, why, now.mono) {
             self.host.serve_client(id, |client| client.on_lost(remote));
@@ -122,6 +133,9 @@ impl<H: Host> Gateway<'_, H> {
         }
         for id in std::mem::take(&mut links.resumed_clients) {
             self.host.resume(id);
+        }
+        if !self.host.links().changing_subscribers.is_empty() {
+            self.send_changes();
         }
         let links = self.host.links();
         let mut ready = std::mem::take(&mut links.ready_clients);
@@ -238,7 +252,7 @@ impl<H: Host> Gateway<'_, H> {
             }
         }
         for (index, why) in failed {
-            self.fail_link(index, why.to_owned());
+            self.fail_link(index, LinkFailure::other(why));
         }
         let links = self.host.links();
         links.gauges.open_links = links.outgoing.iter().skip(OWN + 1).filter(|link| link.is_open()).count();

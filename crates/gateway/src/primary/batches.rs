@@ -179,6 +179,13 @@ impl<W> Primary<W> {
         }
     }
 
+    pub(super) fn refuse_change(&mut self, remote: &RemoteSession, number: u64) {
+        let Some(link) = self.links.get_mut(&remote.link) else { return };
+        link.send(remote.stream, &Message::ChangeRefused { number });
+        // The gateway must hear of it before the barrier that would confirm the change.
+        link.outbox.mark(remote.stream);
+    }
+
     /// Tells the gateway that a remote session is closed. `has_overflowed` says that its output has exceeded a limit.
     pub fn on_remote_closed(&mut self, remote: &RemoteSession, has_overflowed: bool) {
         let Some(link) = self.links.get_mut(&remote.link) else { return };

@@ -46,7 +46,7 @@ pub struct Owner<'n, N> {
 pub enum Order<'o> {
     /// Take the login, the name and the tracking of the client.
     Describe(&'o Profile<'o>),
-    /// No name means all names.
+    /// No name means all names. [`Listening::Uncounted`] adds none.
     Listen { topic: Topic, listening: Listening, names: &'o [&'o [u8]] },
     /// Take the state of the batch, and run its requests between [`RemoteSession::begin_request`] and [`RemoteSession::end_request`].
     Run(&'o Batch<'o>),
@@ -65,6 +65,8 @@ pub enum Order<'o> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Listening {
     On,
+    /// The session gets the messages, but PUBLISH and PUBSUB don't count it.
+    Uncounted,
     Off,
 }
 
@@ -159,6 +161,8 @@ pub trait Log {
     fn committed(&self) -> Offset;
     /// No record of messages ends behind this offset.
     fn messages_end(&self) -> Offset;
+    /// See [`Uncommitted::start`](crate::feed::Uncommitted::start).
+    fn uncommitted_start(&self) -> Option<Offset>;
     /// The time since the node has last published a message that is in no log.
     fn unlogged_message_age(&self) -> Option<Duration>;
     fn lineage(&self) -> Lineage;

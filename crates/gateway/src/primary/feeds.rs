@@ -3,6 +3,7 @@
 pub(crate) mod sender;
 #[cfg(test)]
 mod tests;
+pub(crate) mod uncommitted;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -43,6 +44,10 @@ impl<W> Source for ThreadSource<'_, W> {
 
     fn messages_end(&self) -> Offset {
         self.log.messages_end()
+    }
+
+    fn uncommitted_start(&self) -> Option<Offset> {
+        self.log.uncommitted_start()
     }
 
     fn takes_messages(&self) -> bool {

@@ -13,7 +13,7 @@ use crate::primary::grant::{Grantor, Incarnations};
 use crate::timers::{POLL_INTERVAL, SWEEP_INTERVAL, WATCH_INTERVAL};
 use crate::wire::frame::{Inbox, Malformed, Outbox, PING_STREAM};
 use crate::wire::layout::Layout;
-use crate::wire::message::{End, Message, Stop, Welcome};
+use crate::wire::message::{Directive, End, LinkVersion, Message, Stop, Welcome};
 use crate::wire::query::{BatchOutcome, StatusQuery};
 use crate::wire::report::ProxyReport;
 
@@ -30,7 +30,7 @@ pub struct Primary<W> {
     pub(super) links: BTreeMap<LinkId, Link>,
     pub(super) incarnations: Arc<Incarnations>,
     pub(super) incarnation_of: fn(u64) -> u64,
-    pub(super) welcome: Welcome,
+    settings: NodeSettings,
     /// Messages that were read and not handled yet.
     pub(super) arrived: VecDeque<Arrived>,
     /// Remote sessions whose batch may have ended.
@@ -49,6 +49,13 @@ pub struct Primary<W> {
     last_link: LinkId,
 }
 
+/// The settings of a node that its gateways must know.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NodeSettings {
+    pub welcome: Welcome,
+    pub directives: Vec<Directive>,
+}
+
 /// A link from a gateway.
 #[derive(Default)]
 pub(super) struct Link {
@@ -65,6 +72,7 @@ pub(super) struct Link {
     pub(super) grantor: Option<Grantor>,
     /// That of `Message::Hello`; `None` for a gateway of an earlier release.
     pub(super) key: Option<u64>,
+    version: LinkVersion,
     /// The gateway has sent `Message::CarryMessages`.
     carries_messages: bool,
     /// `None` for the link of a node.
@@ -129,13 +137,27 @@ impl Link {
         self.outbox.send(stream, |out| message.encode(out));
     }
 
+    fn send_settings(&mut self, settings: &NodeSettings) {
+        self.send(PING_STREAM, &Message::Welcome { welcome: settings.welcome, version: self.version });
+        if self.proxy.is_some() && self.version >= LinkVersion::CHANGES {
+            self.send(PING_STREAM, &Message::Directives(settings.directives.clone()));
+        }
+    }
+
     /// Handles a message about the link itself.
-    fn on_link_message(&mut self, bytes: &[u8], now: Mono, welcome: Welcome, availability: impl Fn() -> Availability) {
+    fn on_link_message(
+        &mut self,
+        bytes: &[u8],
+        now: Mono,
+        settings: &NodeSettings,
+        availability: impl Fn() -> Availability,
+    ) {
         match Message::decode(bytes) {
             Ok(greeting @ (Message::Open | Message::Hello { .. })) => {
-                if let Message::Hello { key } = greeting {
+                if let Message::Hello { key, version } = greeting {
                     self.key = Some(key);
-                    self.send(PING_STREAM, &Message::Welcome(welcome));
+                    self.version = version.min(LinkVersion::NEWEST);
+                    self.send_settings(settings);
                 }
                 self.grantor = Some(Grantor::new(now));
                 // The first grant answers it. During a busy script, that has to wait.
@@ -179,7 +201,7 @@ impl<W> Default for Primary<W> {
             links: BTreeMap::new(),
             incarnations: Arc::default(),
             incarnation_of: std::convert::identity,
-            welcome: Welcome::default(),
+            settings: NodeSettings::default(),
             arrived: VecDeque::new(),
             touched: Vec::new(),
             queries: Vec::new(),
@@ -255,7 +277,7 @@ impl<W> Primary<W> {
         let mut inbox = std::mem::take(&mut link.inbox);
         let drained = inbox.drain(|stream, message| {
             match stream {
-                PING_STREAM => link.on_link_message(message, clock(), self.welcome, &availability),
+                PING_STREAM => link.on_link_message(message, clock(), &self.settings, &availability),
                 _ => self.arrived.push_back(Arrived { link: id, stream, message: message.to_vec() }),
             }
             Ok(())
@@ -287,13 +309,13 @@ impl<W> Primary<W> {
     }
 
     /// Tells the gateways of a change of this node's settings.
-    pub fn follow_settings(&mut self, welcome: Welcome) {
-        if self.welcome == welcome {
+    pub fn follow_settings(&mut self, settings: NodeSettings) {
+        if self.settings == settings {
             return;
         }
-        self.welcome = welcome;
+        self.settings = settings;
         for link in self.links.values_mut().filter(|link| link.key.is_some()) {
-            link.send(PING_STREAM, &Message::Welcome(welcome));
+            link.send_settings(&self.settings);
         }
     }
 

@@ -71,6 +71,9 @@ impl<N: Node> Owner<'_, N> {
             (Message::Profile(profile), Some(id)) => self.describe(id, &profile),
             (Message::Profile(profile), None) => self.open_remote(link, stream, &profile),
             (Message::Listen { topic, is_on, names }, Some(id)) => self.on_listen(id, topic, is_on, &names),
+            (Message::Change { number, topic, is_on, names }, Some(id)) => {
+                self.on_change(id, number, topic, is_on, &names)
+            }
             (Message::Ask(query), None) => self.on_query(link, query)?,
             (Message::FeedRequest(request), None) => {
                 self.node.with_log(|primary, log| primary.on_feed_request(link, request, log))
@@ -83,7 +86,10 @@ impl<N: Node> Owner<'_, N> {
             (Message::Recall, Some(id)) => self.node.order(id, Order::Recall),
             (Message::Close, Some(id)) => self.node.order(id, Order::Close),
             // The gateway has not heard yet that the session is closed.
-            (Message::Listen { .. } | Message::Run(_) | Message::Recall | Message::Close, None) => {}
+            (
+                Message::Listen { .. } | Message::Change { .. } | Message::Run(_) | Message::Recall | Message::Close,
+                None,
+            ) => {}
             _ => return Err(Malformed),
         }
         Ok(())
@@ -129,6 +135,21 @@ impl<N: Node> Owner<'_, N> {
         });
         if self.enforce(id, permission) {
             let listening = if is_on { Listening::On } else { Listening::Off };
+            self.node.order(id, Order::Listen { topic, listening, names });
+        }
+    }
+
+    fn on_change(&mut self, id: ClientId, number: u64, topic: Topic, is_on: bool, names: &[&[u8]]) {
+        let permission = self.node.with_remote(id, |primary, remote, execution| {
+            remote.has_pushes = true;
+            let permission = execution.check(Check::Listen { topic, is_on, names });
+            if permission == Permission::Forbidden {
+                primary.refuse_change(remote, number);
+            }
+            permission
+        });
+        if permission != Some(Permission::Forbidden) && self.enforce(id, permission) {
+            let listening = if is_on { Listening::On } else { Listening::Uncounted };
             self.node.order(id, Order::Listen { topic, listening, names });
         }
     }

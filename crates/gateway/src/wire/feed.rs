@@ -5,7 +5,8 @@
 //! continues from there on whichever link reaches that shard next (`client/feeds/receiver.rs`). If no log covers that position, it closes
 //! its subscribers.
 //!
-//! A *barrier* travels through all feeds behind the messages that were logged before it. A change of subscriptions takes effect there.
+//! A *barrier* travels through all feeds behind the messages that were acknowledged before it. A change of subscriptions takes effect
+//! there.
 
 pub(crate) mod record;
 
@@ -29,7 +30,12 @@ pub enum Request {
     Start {
         start: Start,
     },
+    /// It lies behind all acknowledged messages, and before the others. At an owner of 0.5.0, it lies behind all.
     Barrier {
+        number: u64,
+    },
+    /// It lies behind all logged messages. Needs `LinkVersion::CHANGES`.
+    BarrierAtEnd {
         number: u64,
     },
     Stop,
@@ -78,6 +84,7 @@ wire!(enum Request {
     0 => Start { start },
     1 => Barrier { number },
     2 => Stop {},
+    3 => BarrierAtEnd { number },
 });
 wire!(enum Reply {
     0 => Messages { feed, messages, position, barrier },

@@ -42,6 +42,18 @@ pub enum Message<'a> {
         is_on: bool,
         names: Vec<&'a [u8]>,
     },
+    /// The client is about to add or remove these subscriptions. New ones count from now on. The others no longer count for PUBLISH,
+    /// but get their messages until `Listen` removes them. Needs [`LinkVersion::CHANGES`].
+    Change {
+        number: u64,
+        topic: Topic,
+        is_on: bool,
+        names: Vec<&'a [u8]>,
+    },
+    /// The client may not send the request of this `Change`, which has had no effect.
+    ChangeRefused {
+        number: u64,
+    },
     /// A remote session has at most one batch at a time.
     Run(Batch<'a>),
     /// Whole replies in RESP. With `has_pushes`, there may be pushes among them, which are always in RESP3.
@@ -86,9 +98,16 @@ pub enum Message<'a> {
     /// `Open` with a secret name for the link. An owner of 0.4.0 takes it for `Open`, and so never gets or sends one of the following.
     Hello {
         key: u64,
+        version: LinkVersion,
     },
     /// On stream 0: the first answer to `Hello`, and again whenever it has changed.
-    Welcome(Welcome),
+    Welcome {
+        welcome: Welcome,
+        /// The highest that both ends know.
+        version: LinkVersion,
+    },
+    /// To a proxy, on stream 0: behind `Welcome`, and whenever they have changed. Needs [`LinkVersion::CHANGES`].
+    Directives(Vec<Directive>),
     /// The gateway has given up its earlier link with this key, which the owner may not have noticed.
     Forget {
         key: u64,
@@ -107,16 +126,48 @@ pub enum Message<'a> {
     },
 }
 
+/// Tells which messages a link may carry.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LinkVersion(u8);
+
+impl LinkVersion {
+    /// That of 0.5.0, whose greetings name no version.
+    pub const FEEDS: LinkVersion = LinkVersion(0);
+    /// Adds `Change`, `Directives`, and the barrier at the end of the log.
+    pub const CHANGES: LinkVersion = LinkVersion(1);
+    pub const NEWEST: LinkVersion = LinkVersion::CHANGES;
+}
+
+/// A directive of the hosts that concerns clients, with its value as in CONFIG GET.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Directive {
+    pub name: String,
+    pub value: Vec<u8>,
+}
+
+wire!(struct Directive { name, value });
+
 /// The settings of an owner that concern the clients of its gateways.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Welcome {
     /// As a primary, it has durable writes and offers a feed.
     pub has_feed: bool,
     pub is_standby: bool,
-    /// The directive `timeout`; 0 is never.
+    /// The directive `timeout`; 0 is never. Only a proxy without `Directives` uses this field and the next.
     pub timeout_secs: u64,
     /// The directive `reported-version`, with one byte for each of its numbers.
     pub reported_version: u32,
+}
+
+impl Welcome {
+    /// The directives that a host of 0.5.0 tells.
+    pub(crate) fn directives(self) -> Vec<Directive> {
+        let [_, major, minor, patch] = self.reported_version.to_be_bytes();
+        vec![
+            Directive { name: "timeout".to_owned(), value: self.timeout_secs.to_string().into_bytes() },
+            Directive { name: "reported-version".to_owned(), value: format!("{major}.{minor}.{patch}").into_bytes() },
+        ]
+    }
 }
 
 wire!(struct Welcome { has_feed, is_standby, timeout_secs, reported_version });
@@ -364,6 +415,10 @@ impl Writer<'_> {
         }
     }
 
+    fn version(&mut self, version: LinkVersion) -> &mut Self {
+        if version == LinkVersion::FEEDS { self } else { self.number(version.0) }
+    }
+
     fn address(&mut self, address: &Address) -> &mut Self {
         self.text(address.host.as_bytes()).number(address.port)
     }
@@ -454,6 +509,10 @@ impl<'a> Reader<'a> {
     /// A field that earlier versions lack, so that the message ends before it.
     fn added<T>(&mut self, read: impl FnOnce(&mut Self) -> Read<T>) -> Read<Option<T>> {
         (!self.0.is_empty()).then(|| read(self)).transpose()
+    }
+
+    fn version(&mut self) -> Read<LinkVersion> {
+        Ok(self.added(Reader::number)?.map_or(LinkVersion::FEEDS, LinkVersion))
     }
 
     fn span(&mut self) -> Read<Span> {
@@ -565,8 +624,13 @@ impl<'a> Message<'a> {
             Message::Layout(layout) => writer.kind(15).value(layout),
             Message::Report(report) => writer.kind(26).value(&**report),
             Message::Dismiss { error } => writer.kind(16).text(error),
-            Message::Hello { key } => writer.kind(9).value(key),
-            Message::Welcome(welcome) => writer.kind(17).value(welcome),
+            Message::Hello { key, version } => writer.kind(9).value(key).version(*version),
+            Message::Welcome { welcome, version } => writer.kind(17).value(welcome).version(*version),
+            Message::Change { number, topic, is_on, names } => {
+                writer.kind(27).number(*number).kind(*topic as u8).number(*is_on).texts(names)
+            }
+            Message::ChangeRefused { number } => writer.kind(28).number(*number),
+            Message::Directives(directives) => writer.kind(29).value(directives),
             Message::Forget { key } => writer.kind(18).value(key),
             Message::FeedRequest(request) => writer.kind(19).value(request),
             Message::FeedReply(reply) => writer.kind(20).value(reply),
@@ -589,7 +653,10 @@ impl<'a> Message<'a> {
             6 => Message::End(reader.end()?),
             7 => Message::Close,
             8 => Message::Recall,
-            9 => reader.value().map_or(Message::Open, |key| Message::Hello { key }),
+            9 => match reader.value() {
+                Ok(key) => Message::Hello { key, version: reader.version()? },
+                Err(Malformed) => Message::Open,
+            },
             10 => Message::Grant(reader.value()?),
             11 => Message::Blocked { request: reader.text()?, time_left: reader.value()? },
             12 => Message::Ask(reader.value()?),
@@ -597,7 +664,7 @@ impl<'a> Message<'a> {
             14 => Message::CarryMessages,
             15 => Message::Layout(reader.value()?),
             16 => Message::Dismiss { error: reader.text()? },
-            17 => Message::Welcome(reader.value()?),
+            17 => Message::Welcome { welcome: reader.value()?, version: reader.version()? },
             18 => Message::Forget { key: reader.value()? },
             19 => Message::FeedRequest(reader.value()?),
             20 => Message::FeedReply(reader.value()?),
@@ -610,6 +677,14 @@ impl<'a> Message<'a> {
             24 => Message::Watching(reader.value()?),
             25 => Message::AskInvalidation,
             26 => Message::Report(Box::new(reader.value()?)),
+            27 => Message::Change {
+                number: reader.number()?,
+                topic: reader.topic()?,
+                is_on: reader.flag()?,
+                names: reader.list(Reader::text)?,
+            },
+            28 => Message::ChangeRefused { number: reader.number()? },
+            29 => Message::Directives(reader.value()?),
             _ => return Err(Malformed),
         })
     }
@@ -631,8 +706,13 @@ mod tests {
             channel: vec![1],
             payload: vec![2],
         };
+        let welcome = Welcome { has_feed: true, is_standby: false, timeout_secs: 3, reported_version: 4 };
         vec![
-            Message::Welcome(Welcome { has_feed: true, is_standby: false, timeout_secs: 3, reported_version: 4 }),
+            Message::Welcome { welcome, version: LinkVersion::FEEDS },
+            Message::Change { number: 300, topic: Topic::Pattern, is_on: true, names: vec![b"a*"] },
+            Message::ChangeRefused { number: 300 },
+            Message::Directives(vec![Directive { name: "timeout".to_owned(), value: vec![b'5'] }]),
+            Message::FeedRequest(feed::Request::BarrierAtEnd { number: 3 }),
             Message::Forget { key: 4 },
             Message::Report(Box::new(ProxyReport { machine: "web1".to_owned(), ..ProxyReport::default() })),
             Message::FeedRequest(feed::Request::Start { start }),
@@ -733,8 +813,12 @@ mod tests {
         let span = Some(Span { has_written: true, reads: Reads::Untracked });
         let tag = Some(Tag { incarnation: u64::MAX, number: 300 });
         let proxied = Some(Proxied { key: 5, login: Some(ClientLogin { user: vec![1], password: vec![2] }) });
+        let hello = |version| Message::Hello { key: 6, version };
+        let welcome = |version| Message::Welcome { welcome: Welcome::default(), version };
         for (new, old) in [
-            (Message::Hello { key: 6 }, Message::Open),
+            (hello(LinkVersion::FEEDS), Message::Open),
+            (hello(LinkVersion::NEWEST), hello(LinkVersion::FEEDS)),
+            (welcome(LinkVersion::NEWEST), welcome(LinkVersion::FEEDS)),
             (Message::Profile(Profile { proxied, ..Profile::default() }), Message::Profile(Profile::default())),
             (Message::Run(Batch { tag, ..Batch::default() }), Message::Run(Batch::default())),
             (Message::Run(Batch { is_repeatable: true, ..Batch::default() }), Message::Run(Batch::default())),

@@ -31,6 +31,7 @@ mod restarts;
 mod shared_hosts;
 mod slow_disks;
 mod standby;
+mod subscriptions;
 mod targets;
 mod verdicts;
 mod way_back;

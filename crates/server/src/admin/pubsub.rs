@@ -126,7 +126,9 @@ fn send(cx: &mut Cx<'_, '_>, args: Args<'_>, is_sharded: bool) -> Outcome {
         _ if args.at(1) == CHANNEL.as_bytes() => Source::Hello,
         _ => cx.local.message_source(cx.data),
     };
+    let mut count_before = usize::MAX;
     if source == Source::Logged {
+        count_before = cx.data.pubsub.receivers(args.at(1), is_sharded);
         cx.local.messages.add_message(is_sharded, args.at(1), args.at(2));
     }
     if cx.origin == Origin::Client {
@@ -135,7 +137,8 @@ fn send(cx: &mut Cx<'_, '_>, args: Args<'_>, is_sharded: bool) -> Outcome {
     let count = cx.data.pubsub.publish_as(cx.data, source, is_sharded, args.at(1), args.at(2));
     pass_on(cx, args, is_sharded);
     cx.session.has_published = true;
-    cx.count(count)
+    // Other threads change subscriptions meanwhile. Only one that has counted on both sides of the append is sure to get the message.
+    cx.count(count.min(count_before))
 }
 
 /// The request must be in the log before a subscriber's thread has the message.

@@ -47,6 +47,10 @@ impl Drivers for Arc<Server> {
         self.shared.await_saved()
     }
 
+    fn shares_user(&self, name: &[u8]) -> bool {
+        self.shared.has_user(name)
+    }
+
     fn accept(&self, listener: mio::Token) {
         self.acceptor.accept_for_network_thread(self, listener);
     }

@@ -144,6 +144,10 @@ impl Shared {
         lines
     }
 
+    pub fn has_user(&self, name: &[u8]) -> bool {
+        self.state.lock().settings.get(&Subject::User(name.to_vec())).is_some_and(|(_, effect)| effect.is_in_force())
+    }
+
     /// The lines for another node; `None` if our settings have its digest.
     pub fn lines_unless(&self, server: &Server, digest: u64) -> Option<Vec<Vec<u8>>> {
         let settings = &self.lock(server).settings;

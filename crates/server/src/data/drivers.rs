@@ -47,6 +47,9 @@ pub trait Drivers: Any + Send + Sync {
     /// Returns false if the disk has no room for them.
     fn await_saved_settings(&self) -> bool;
 
+    /// Whether this user was changed or deleted on the client port, so that all nodes get the same one.
+    fn shares_user(&self, name: &[u8]) -> bool;
+
     /// Has the log written to the append-only file, or synced. A network thread calls this before it sends replies.
     fn write_log(&self);
 

@@ -32,6 +32,7 @@ mod remote_session;
 mod reporting;
 mod scripts;
 mod session;
+mod settings;
 pub mod spanning;
 pub mod topology;
 mod transport;

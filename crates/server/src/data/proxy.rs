@@ -15,6 +15,8 @@ pub struct Proxy {
     pub login: Login,
     /// The limit for the buffers of all clients, in bytes.
     pub buffer_limit: usize,
+    /// `--wait-limit`, if it was given. Otherwise the proxy follows its hosts.
+    pub own_wait_limit: Option<std::time::Duration>,
     /// The network thread adds the state of the links. It must read no files, so another thread keeps the login current.
     pub report: Mutex<ProxyReport>,
     /// The hosts that the network thread knows.

@@ -576,17 +576,6 @@ impl Data {
         socket::outgoing(self.tls.load().as_deref(), stream, encrypted)
     }
 
-    /// Lets a proxy report the version of its hosts.
-    pub fn report_version(&self, version: quorate_config::RedisVersion) {
-        if self.config.load().general.reported_version != version {
-            self.config.rcu(|config| {
-                let mut config = Config::clone(config);
-                config.general.reported_version = version;
-                config
-            });
-        }
-    }
-
     /// Puts a changed configuration in force, publishes it to the network threads, and calls the listeners. The calling
     /// thread must have exclusive access, or the other threads not started yet.
     pub fn configure(&self, change: &Change) {

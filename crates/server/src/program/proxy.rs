@@ -38,6 +38,8 @@ pub struct Settings {
     pub listener: String,
     /// In bytes.
     pub max_memory: u64,
+    /// The directives have a wait limit that an operator has chosen.
+    pub has_own_wait_limit: bool,
     pub remember: Remember,
 }
 
@@ -105,6 +107,7 @@ fn shared_part(settings: &Settings, config: &Config) -> Proxy {
         seeds: settings.seeds.clone(),
         login: settings.login.clone(),
         buffer_limit: buffer_limit(settings.max_memory),
+        own_wait_limit: settings.has_own_wait_limit.then_some(config.plain.wait_limit),
         report: Mutex::new(report),
         hosts: Mutex::default(),
         has_reached_store: AtomicBool::new(false),

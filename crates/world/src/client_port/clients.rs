@@ -201,6 +201,8 @@ pub(crate) struct Clients {
     /// The requests in the sockets of each host.
     pub(crate) unread: BTreeMap<usize, Vec<Request>>,
     pub(crate) subscriptions: Vec<Subscription>,
+    /// For the last run of each request with a message: the connections that PUBLISH would count.
+    pub(crate) counted: BTreeMap<usize, Vec<usize>>,
     pub(crate) runs: [Vec<Run>; TOPICS],
 }
 

@@ -1,7 +1,12 @@
 //! Compares subscriptions and watches with those of one server that has the surviving log.
 
+use quorate_sim::MS;
+
 use super::clients::{Call, Command, Fate, Subscription};
 use super::oracles::Replay;
+
+/// Without a fault, a subscriber has a message this long after the reply to its publisher.
+const DELIVERY_TIME: u64 = 10 * MS;
 
 impl Replay<'_> {
     /// A topic that has `moved` has had two logs, and there is no order between logs.
@@ -17,6 +22,48 @@ impl Replay<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Before the first fault, a subscription begins when its request is sent, and lasts for as long as PUBLISH counts it.
+    pub(super) fn check_edges(&self, calm_until: u64) -> Result<(), String> {
+        let calls = &self.clients.calls;
+        for write in calls.iter().filter(|call| call.request.command.publishes() && self.logged(call).is_some()) {
+            let topic = write.request.topic;
+            for connection in 0..self.clients.connections.len() {
+                let is_change = |call: &&Call| {
+                    let is_about_topic = call.connection == connection && call.request.topic == topic;
+                    is_about_topic && matches!(call.request.command, Command::Subscribe | Command::Unsubscribe)
+                };
+                let changes =
+                    Vec::from_iter(calls.iter().filter(is_change).take_while(|call| call.sent_at <= write.ended_at));
+                // The subscriber must have had the time to get the message.
+                let is_calm = write.ended_at.saturating_add(DELIVERY_TIME) < calm_until;
+                if changes.is_empty() || !is_calm || self.has_heard(connection, write) {
+                    continue;
+                }
+                if self.clients.counted[&write.request.id].contains(&connection) {
+                    return Err(format!(
+                        "a message has counted connection {connection}, and doesn't reach it: {write:?}"
+                    ));
+                }
+                if let Some(last) = changes.last().filter(|last| last.request.command == Command::Subscribe)
+                    && last.sent_at < write.sent_at
+                {
+                    return Err(format!("a message overtakes a subscription: {write:?} after {last:?}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn has_heard(&self, connection: usize, write: &Call) -> bool {
+        let is_of_connection =
+            |subscription: &&Subscription| self.clients.calls[subscription.first_call].connection == connection;
+        self.clients
+            .subscriptions
+            .iter()
+            .filter(is_of_connection)
+            .any(|subscription| subscription.heard.contains(&write.request.id))
     }
 
     /// The requests that have written to a topic, in their order.

@@ -68,6 +68,8 @@ pub struct Receiver {
     retries: BTreeMap<usize, Mono>,
     last_feed: u64,
     last_barrier: u64,
+    /// The last barrier that must lie behind all logged messages. It may be the next one.
+    last_end_barrier: u64,
     /// The last barrier that has come from all shards; `None` before the first.
     passed_barrier: Option<u64>,
     outputs: VecDeque<Output>,
@@ -85,6 +87,20 @@ impl Receiver {
         self.is_on = true;
         self.last_barrier += 1;
         self.last_barrier
+    }
+
+    pub fn last_barrier(&self) -> u64 {
+        self.last_barrier
+    }
+
+    /// Lets the next barrier lie behind the messages that wait for their commit, too.
+    pub fn require_end(&mut self) {
+        self.last_end_barrier = self.last_barrier + 1;
+    }
+
+    /// Whether [`Receiver::require_end`] has come since the last barrier.
+    pub fn awaits_end_barrier(&self) -> bool {
+        self.last_end_barrier > self.last_barrier
     }
 
     /// Whether all messages are delivered that were acknowledged before this barrier was added.
@@ -187,8 +203,11 @@ impl Receiver {
     pub fn send_barriers(&mut self, has_subscriptions: impl Fn(usize) -> bool) {
         for (&link, feed) in &mut self.feeds {
             if feed.sent_barrier < self.last_barrier && has_subscriptions(link) {
-                feed.sent_barrier = self.last_barrier;
-                self.outputs.push_back(Output::Send { link, request: Request::Barrier { number: self.last_barrier } });
+                let number = self.last_barrier;
+                let is_at_end = self.last_end_barrier > feed.sent_barrier;
+                let request = if is_at_end { Request::BarrierAtEnd { number } } else { Request::Barrier { number } };
+                feed.sent_barrier = number;
+                self.outputs.push_back(Output::Send { link, request });
             }
         }
     }
@@ -262,6 +281,14 @@ impl Receiver {
     fn on_gap(&mut self) {
         self.switch_off();
         self.outputs.push_back(Output::CloseSubscribers);
+    }
+
+    /// The next output, if it is a request for a link.
+    pub fn poll_request(&mut self) -> Option<(usize, Request)> {
+        match self.outputs.pop_front_if(|output| matches!(output, Output::Send { .. }))? {
+            Output::Send { link, request } => Some((link, request)),
+            _ => None,
+        }
     }
 
     pub fn poll_output(&mut self) -> Option<Output> {

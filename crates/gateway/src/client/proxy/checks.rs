@@ -17,14 +17,14 @@ impl<S: SessionDriver> Client<'_, S> {
         }
         // The primary checks a transaction at its EXEC. The others only give something up.
         let needs_no_right = matches!(command.role(), Role::Multi | Role::Release | Role::Reset);
-        if needs_no_right {
+        if needs_no_right || self.is_checked_as_change(policy) {
             return false;
         }
         self.check(words);
         true
     }
 
-    fn check(&mut self, words: &[&[u8]]) {
+    pub(crate) fn check(&mut self, words: &[&[u8]]) {
         // A primary that is cut off still has a link. So each further try goes to the next one.
         let primaries = &self.links.topology.primaries;
         let next = primaries.iter().cycle().nth(self.session.attempt.check_count).cloned();

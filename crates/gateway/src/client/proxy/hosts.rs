@@ -5,14 +5,11 @@ use std::time::Duration;
 use quorate_stdx::Mono;
 
 use crate::client::host::{Gateway, Host};
-use crate::client::links::{Action, Level, Links, OWN, Phase};
+use crate::client::links::{Action, Level, LinkFailure, Links, OWN, Phase};
 use crate::client::liveness::short_wait;
-use crate::client::proxy::path::{LinkState, Plan, Target};
+use crate::client::proxy::path::{Closing, LinkState, Plan, Target};
 use crate::wire::layout::{Layout, LayoutNode};
 use crate::wire::message::Address;
-
-const OTHER_DEPLOYMENT: &str = "the login has found another deployment, or a host that has not joined yet. \
-                                If you have replaced the whole deployment, restart the proxy";
 
 impl Links {
     fn state_of(&self, target: &Target, now: Mono, timeout: Duration) -> LinkState {
@@ -43,7 +40,9 @@ impl Links {
 
     /// Whether waiting is in vain: no primary serves, and a host rejects the password or belongs to another deployment.
     pub fn is_locked_out(&self) -> bool {
-        let is_lasting = |failure: &str| failure == OTHER_DEPLOYMENT || failure.contains("WRONGPASS");
+        let is_lasting = |failure: &Option<LinkFailure>| {
+            matches!(failure, Some(LinkFailure::OtherDeployment | LinkFailure::WrongPassword(_)))
+        };
         self.gauges.refused_links > 0
             && self.outgoing.iter().any(|link| is_lasting(&link.last_failure))
             && !self.has_any_serving_primary()
@@ -62,7 +61,7 @@ impl<H: Host> Gateway<'_, H> {
         let links = self.host.links();
         links.has_link_changed = true;
         if links.directory.on_layout(link, layout).is_err() {
-            links.outgoing[link].refusal = Some(OTHER_DEPLOYMENT);
+            links.outgoing[link].refusal = Some(LinkFailure::OtherDeployment);
         }
     }
 
@@ -101,7 +100,11 @@ impl<H: Host> Gateway<'_, H> {
             }
         }
         for (index, why) in replaced {
-            self.fail_link(index, why.to_owned());
+            let failure = match why {
+                Closing::AnswersOnlyOnDetour => LinkFailure::other("the other node answers only on a detour"),
+                Closing::Unneeded => LinkFailure::Unneeded,
+            };
+            self.fail_link(index, failure);
         }
     }
 }

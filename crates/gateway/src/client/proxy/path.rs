@@ -54,10 +54,15 @@ pub(crate) struct Plan {
     pub detoured: Vec<Address>,
 }
 
+/// The reason why a proxy closes a link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Closing {
+    AnswersOnlyOnDetour,
+    Unneeded,
+}
+
 impl Plan {
     /// The one reason to close a link that is no fault. The links to the seeds end so after each start.
-    pub(crate) const UNNEEDED: &str = "it is no longer needed";
-
     pub(crate) fn new(layout: &Layout, seeds: &[Address], state_of: impl Fn(&Target) -> LinkState) -> Plan {
         let mut wanted = Vec::from_iter(layout.nodes.iter().map(LayoutNode::address).map(Target::At));
         // The hosts may have new addresses, or only the ports of the seeds may be open to this machine.
@@ -81,11 +86,11 @@ impl Plan {
     }
 
     /// Why a link must be closed, if it must. A subscriber with two links to one node would get its messages twice.
-    pub(crate) fn reason_to_close(&self, link: &Target, health: Health) -> Option<&'static str> {
+    pub(crate) fn reason_to_close(&self, link: &Target, health: Health) -> Option<Closing> {
         let is_detoured = matches!(link, Target::At(node) if self.detoured.contains(node));
         if is_detoured && health != Health::Fine {
-            return Some("the other node answers only on a detour");
+            return Some(Closing::AnswersOnlyOnDetour);
         }
-        (!self.wanted.contains(link)).then_some(Plan::UNNEEDED)
+        (!self.wanted.contains(link)).then_some(Closing::Unneeded)
     }
 }

@@ -22,6 +22,7 @@ pub(crate) trait Source {
     fn committed(&self) -> Offset;
     /// No record of messages ends behind this offset.
     fn messages_end(&self) -> Offset;
+    fn uncommitted_start(&self) -> Option<Offset>;
     /// Whether further messages enter the log. They don't at a primary without slots.
     fn takes_messages(&self) -> bool;
     /// The end of the log when the shard got its first slot, if this node has led since.
@@ -88,7 +89,8 @@ impl Sender {
     pub(crate) fn on_request(&mut self, link: u64, request: Request, log: &impl Source) {
         match request {
             Request::Start { start } => self.start(link, &start, log),
-            Request::Barrier { number } => self.add_barrier(link, number, log),
+            Request::Barrier { number } => self.add_barrier(link, number, self.acknowledged_end(log)),
+            Request::BarrierAtEnd { number } => self.add_barrier(link, number, log.messages_end()),
             Request::Stop => self.on_link_down(link),
         }
     }
@@ -111,6 +113,7 @@ impl Sender {
         if self.bugs.has(Planted::FeedIgnoresCuts) {
             self.cuts.clear();
         }
+        let uncommitted_start = log.uncommitted_start();
         let cursor = match known {
             _ if self.bugs.has(Planted::NoReplay) => Some(Offset(end.offset)),
             Some(known) => {
@@ -119,7 +122,7 @@ impl Sender {
                 (is_ours || (is_inherited && !log.is_from_files())).then_some(Offset(known.offset))
             }
             None if start.has_subscribers => log.first_slot_at(),
-            None => Some(Offset(end.offset)),
+            None => Some(uncommitted_start.unwrap_or(Offset(end.offset)).min(Offset(end.offset))),
         };
         let first_round = self.begun.number + 1;
         self.begun.end = Offset(end.offset);
@@ -127,13 +130,21 @@ impl Sender {
             link,
             Feed { number: start.feed, cursor, reported: Offset(0), first_round, barriers: VecDeque::new() },
         );
-        self.add_barrier(link, start.barrier, log);
+        self.add_barrier(link, start.barrier, self.acknowledged_end(log));
     }
 
-    fn add_barrier(&mut self, link: u64, number: u64, log: &impl Source) {
+    /// No message that its publisher has had a reply for ends behind this offset.
+    fn acknowledged_end(&self, log: &impl Source) -> Offset {
+        let messages_end = log.messages_end();
+        if self.bugs.has(Planted::SubscriptionStartsAtEnd) {
+            return messages_end;
+        }
+        log.uncommitted_start().map_or(messages_end, |start| start.min(messages_end))
+    }
+
+    fn add_barrier(&mut self, link: u64, number: u64, mut offset: Offset) {
         let Some(feed) = self.feeds.get_mut(&link) else { return };
         feed.barriers.truncate(BARRIERS_MAX - 1);
-        let mut offset = log.messages_end();
         if self.bugs.has(Planted::BarrierOvertakes) {
             offset = Offset(0);
         }
@@ -274,9 +285,12 @@ impl Sender {
         for (&link, messages) in links.iter().zip(wanted) {
             let feed = self.feeds.get_mut(&link).expect("it has a step");
             feed.cursor = Some(excerpt.end);
-            let barrier = feed
-                .barriers
-                .pop_front_if(|barrier| barrier.offset <= excerpt.end && barrier.round <= self.confirmed.number);
+            let has_come =
+                |barrier: &mut Barrier| barrier.offset <= excerpt.end && barrier.round <= self.confirmed.number;
+            let mut barrier = None;
+            while let Some(next) = feed.barriers.pop_front_if(has_come) {
+                barrier = Some(next);
+            }
             has_passed |= barrier.is_some();
             let mut batch = Vec::new();
             let mut batch_bytes = 0;

@@ -64,6 +64,10 @@ impl Source for Shard {
         Offset(*self.ends.last().unwrap())
     }
 
+    fn uncommitted_start(&self) -> Option<Offset> {
+        None
+    }
+
     fn takes_messages(&self) -> bool {
         !self.lacks_slots
     }

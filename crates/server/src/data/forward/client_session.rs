@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_commands::{Args, CommandError, Special};
-use quorate_gateway::{Decision, Policy};
+use quorate_gateway::{Decision, Policy, Push};
 use quorate_keyspace::Place;
 
 use crate::data::clients::client::{Client, Excess, ReplyMode};
@@ -109,13 +109,18 @@ impl Worker {
     }
 
     fn change_subscriptions(&mut self, client: &Arc<Client>, words: &[&[u8]]) -> Step {
-        let before =
-            host::with(&mut self.thread, client, |gateway| gateway.subscriptions_at_stake()).unwrap_or_default();
         let step = self.run_words_here(client, words);
         if step == Step::Done {
-            host::with(&mut self.thread, client, |gateway| gateway.finish_change(&before));
+            host::with(&mut self.thread, client, |gateway| gateway.finish_change());
         }
         step
+    }
+
+    /// Gives the gateway a message from the mailbox, for a client whose subscriptions are changing.
+    #[cold]
+    pub(crate) fn pass_to_gateway(&mut self, client: &Client, message: Push<'_>) {
+        let barrier = None;
+        host::with(&mut self.thread, client, |gateway| gateway.on_published(message, barrier));
     }
 
     /// Runs a request in the client's own session.

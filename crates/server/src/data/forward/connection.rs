@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quorate_gateway::{AclUser, Connection, Message, Profile, Proxied, State, Topic, Wait};
+use quorate_gateway::{AclUser, Connection, Listening, Message, Profile, Proxied, State, Topic, Wait};
 use quorate_keyspace::{Db, Place};
 use quorate_stdx::Offset;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -13,6 +13,7 @@ use crate::data::clients::subscriptions;
 use crate::data::clients::tracking::Tracking;
 use crate::data::clients::transaction::Transaction;
 use crate::data::forward::watching;
+use crate::data::push::pubsub::Listener;
 use crate::data::push::tracking;
 use crate::data::request::call::Local;
 use crate::data::state::Data;
@@ -65,6 +66,7 @@ impl Connection for ClientDriver<'_> {
             waits_for_replicas: session.durability.waits_for_replicas,
             tracking: session.tracking.as_deref().map(tracking_of),
             last_write_end: session.last_write_end,
+            awaits_commit: session.durability.shows_data || session.durability.held.is_some(),
             wait: match session.blocked {
                 None => Wait::None,
                 Some(Blocked::OnLink) => Wait::Gateway,
@@ -187,6 +189,15 @@ impl Connection for ClientDriver<'_> {
 
     fn is_subscribed(&self, topic: Topic, name: &[u8]) -> bool {
         subscriptions::Kind::of(topic).is_some_and(|kind| self.session.subscriptions.of(kind).contains(name))
+    }
+
+    fn listen(&mut self, topic: Topic, name: &[u8], listening: Listening) {
+        self.data.pubsub.listen_ahead(
+            topic,
+            name,
+            Listener { client: self.client.id, worker: self.client.worker },
+            listening,
+        );
     }
 
     fn note_caching(&mut self, has_sent: bool) {

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quorate_config::RedisVersion;
 use quorate_gateway::feed::LoggedMessage;
 use quorate_gateway::{Audience, BatchOutcome, Gateway, Host, Target};
 use quorate_stdx::Now;
@@ -133,9 +132,6 @@ impl Host for Worker {
     /// Tells the coordinator of transactions where that owner stands.
     fn on_owner_heard(&mut self, link: usize) {
         let Thread { data, net, now, .. } = &self.thread;
-        if let Some(version) = net.links.gateway.reported_version(link) {
-            data.report_version(RedisVersion(version));
-        }
         if data.is_clustered
             && let Target::At(address) = &net.links.gateway.outgoing[link].target
             && let Ok(ip) = address.host.parse()

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use foldhash::HashMap;
 use mio::Token;
 use mio::event::Event;
-use quorate_config::PipelineOrder;
-use quorate_gateway::{Availability, Bugs, LinkId, OWN, Primary, ProxyReport, Settings, Target, Welcome};
+use quorate_config::{Config, PipelineOrder};
+use quorate_gateway::{Availability, Bugs, LinkId, NodeSettings, OWN, Primary, ProxyReport, Settings, Target, Welcome};
 use quorate_stdx::Mono;
 
 use crate::data::clients::client::ClientId;
@@ -16,6 +16,7 @@ use crate::data::clients::durability::Held;
 use crate::data::clients::permit::ConnectionPermit;
 use crate::data::forward::login::Login;
 use crate::data::forward::proxied::incarnation_of;
+use crate::data::forward::settings::directives_for_proxies;
 use crate::data::forward::transport::Transport;
 use crate::data::heartbeat::Heartbeat;
 use crate::data::published::Published;
@@ -67,6 +68,8 @@ pub struct Links {
     /// The socket of each link of the primary's end, but for the one in memory.
     pub(super) accepted: HashMap<LinkId, Accepted>,
     pub(super) log_reader: Option<Arc<quorate_replog::Position>>,
+    /// The one from which the gateways have their settings.
+    told_config: Option<Arc<Config>>,
     pub heartbeat: Arc<Heartbeat>,
     /// While the server stops, the main thread waits until this is dropped.
     pub unfinished_drain: Option<crossbeam_channel::Sender<()>>,
@@ -95,10 +98,9 @@ impl Links {
         self.gateway = quorate_gateway::Links::new(settings_of(data), seeds, now);
         self.gateway.buffer_limit = data.proxy.get().map(|proxy| proxy.buffer_limit);
         self.gateway.welcome.has_feed = data.has_feed();
-        self.gateway.welcome.reported_version = data.config.load().general.reported_version.0;
         self.is_used = self.gateway.settings.is_on;
         self.primary = Primary::new(now, Arc::clone(&data.grants.incarnations), incarnation_of, Bugs::default());
-        self.primary.follow_settings(self.gateway.welcome);
+        self.update_settings(data, &data.published());
     }
 
     /// Whether a client session or a remote session takes a message that has come through the mailbox.
@@ -182,16 +184,23 @@ impl Links {
     }
 
     /// Tells the gateways of a change of this node's settings.
-    pub fn update_welcome(&mut self, published: &Published) {
-        if !self.gateway.is_proxy() {
-            self.gateway.welcome = Welcome {
-                timeout_secs: published.timeout,
-                is_standby: published.is_standby,
-                reported_version: published.reported_version.0,
-                ..self.gateway.welcome
-            };
-            self.primary.follow_settings(self.gateway.welcome);
+    pub(super) fn update_settings(&mut self, data: &Data, published: &Published) {
+        let config = data.config.load_full();
+        let has_same_config = self.told_config.as_ref().is_some_and(|told| Arc::ptr_eq(told, &config));
+        if self.gateway.is_proxy() || (has_same_config && self.gateway.welcome.is_standby == published.is_standby) {
+            return;
         }
+        self.gateway.welcome = Welcome {
+            timeout_secs: config.network.timeout.map_or(0, |timeout| timeout.as_secs()),
+            is_standby: published.is_standby,
+            reported_version: config.general.reported_version.0,
+            ..self.gateway.welcome
+        };
+        self.primary.follow_settings(NodeSettings {
+            welcome: self.gateway.welcome,
+            directives: directives_for_proxies(&config),
+        });
+        self.told_config = Some(config);
     }
 
     /// Memory of the requests and replies on their way, in bytes.

@@ -64,6 +64,11 @@ impl Log for OwnLog<'_> {
         self.data.replog.messages_end()
     }
 
+    fn uncommitted_start(&self) -> Option<Offset> {
+        let committed = self.committed();
+        self.data.pubsub.uncommitted.lock().start(committed)
+    }
+
     fn unlogged_message_age(&self) -> Option<Duration> {
         self.data.pubsub.unlogged_at().map(|at| self.data.mono().since(at))
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_gateway::{
     Check, Execution, Log, Node, Notice, Order, Owner, Permission, Primary, Profile, Progress, RemoteSession,
-    RemoteWait, Rest, TimeLeft,
+    RemoteWait, Rest, TimeLeft, Topic,
 };
 use quorate_stdx::{Mono, Now};
 use quorate_txn::TxnId;
@@ -13,6 +13,7 @@ use quorate_txn::TxnId;
 use crate::data::clients::client::{Blocked, Client, ClientId, Peer, Session, Socket};
 use crate::data::clients::client_port::{PortRemote, PortSession, ProxiedRemote};
 use crate::data::clients::durability::Held;
+use crate::data::clients::subscriptions::Kind;
 use crate::data::forward::log::OwnLog;
 use crate::data::forward::orders;
 use crate::data::forward::proxied::rights;
@@ -162,6 +163,17 @@ struct RemoteExecution<'e> {
     now: Now,
 }
 
+impl RemoteExecution<'_> {
+    /// A gateway decides about the users of its clients. But it may have missed a change on the client port, which all nodes share.
+    #[cold]
+    fn has_lost_right(&self, topic: Topic, names: &[&[u8]]) -> bool {
+        let (Some(described), Some(kind)) = (&self.session.user, Kind::of(topic)) else { return false };
+        let user = self.published.users.get(described.name());
+        let may_listen = user.is_some_and(|user| names.iter().all(|name| user.may_listen(name, kind == Kind::Pattern)));
+        !may_listen && self.data.drivers().shares_user(described.name())
+    }
+}
+
 impl Execution for RemoteExecution<'_> {
     #[inline]
     fn progress(&self) -> Progress {
@@ -189,7 +201,9 @@ impl Execution for RemoteExecution<'_> {
     #[inline]
     fn check(&self, check: Check<'_>) -> Permission {
         if !self.is_proxied {
-            return Permission::Allowed;
+            let is_outdated =
+                matches!(check, Check::Listen { topic, is_on: true, names } if self.has_lost_right(topic, names));
+            return if is_outdated { Permission::Forbidden } else { Permission::Allowed };
         }
         if self.client.is_condemned.load(Ordering::Acquire) {
             return Permission::Ended;

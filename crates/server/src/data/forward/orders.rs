@@ -161,6 +161,7 @@ pub(super) fn listen(thread: &mut Thread, client: &Client, topic: Topic, listeni
     for name in names {
         match listening {
             Listening::On => data.pubsub.subscribe(&mut session, kind, &name, listener),
+            Listening::Uncounted => data.pubsub.stop_counting(&session, kind, &name, client.id),
             Listening::Off => _ = pubsub::leave(data, client.id, &mut session, kind, &name),
         }
     }

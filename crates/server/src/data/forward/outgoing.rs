@@ -7,7 +7,7 @@ use std::sync::Arc;
 use mio::{Registry, Token};
 use parking_lot::Mutex;
 use quorate_config::Config;
-use quorate_gateway::{Action, Address, Level, Message, Target};
+use quorate_gateway::{Action, Address, Level, LinkFailure, Message, Target};
 use quorate_resp::parse_reply;
 use quorate_stdx::Mono;
 
@@ -40,32 +40,32 @@ impl Links {
     }
 
     /// Reads the socket of a link, and goes on with the login if it is under way.
-    fn read_socket(&mut self, index: usize, data: &Data, now: Mono) -> Result<(), String> {
+    fn read_socket(&mut self, index: usize, data: &Data, now: Mono) -> Result<(), LinkFailure> {
         let Dialed { transport, login: opening, .. } = &mut self.dialed[index];
         let link = &mut self.gateway.outgoing[index];
         let (Some(login), Some(socket)) = (opening.as_mut(), &transport.link) else {
-            return transport.read(&mut link.inbox).map_err(|error| error.to_string());
+            return transport.read(&mut link.inbox).map_err(LinkFailure::other);
         };
         let socket = Arc::clone(socket);
-        socket.lock().try_open().map_err(|error| error.to_string())?;
+        socket.lock().try_open().map_err(LinkFailure::other)?;
         // Replies that came before an error still count.
-        let result = transport.read(&mut link.inbox).map_err(|error| error.to_string());
+        let result = transport.read(&mut link.inbox).map_err(LinkFailure::other);
         let bytes = &mut link.inbox.bytes;
         loop {
             let (reply, len) = match parse_reply(bytes) {
                 Ok(Some(parsed)) => parsed,
                 Ok(None) if bytes.len() < LOGIN_REPLY_MAX_BYTES => return result,
-                _ => return Err("the login has failed: the other end doesn't speak RESP".to_owned()),
+                _ => return Err(LinkFailure::Login("the other end doesn't speak RESP".to_owned())),
             };
             bytes.drain(..len);
-            match login.on_reply(&reply).map_err(|why| format!("the login has failed: {why}"))? {
+            match login.on_reply(&reply).map_err(failure_of_login)? {
                 Next::Send(request) => socket.lock().output.extend_from_slice(&request),
                 Next::Wait => {}
                 Next::Done => break,
             }
         }
         if let Target::At(address) = &link.target {
-            check_process(data, address, &login.run_id)?;
+            check_process(data, address, &login.run_id).map_err(LinkFailure::other)?;
         }
         let is_loop = login.run_id == data.run_id.as_bytes();
         *opening = None;
@@ -86,7 +86,7 @@ impl Worker {
         let mut failure = links.read_socket(index, data, now.mono).err();
         let link = &links.gateway.outgoing[index];
         if link.has_write_failed() {
-            failure.get_or_insert_with(|| "a write has failed".to_owned());
+            failure.get_or_insert_with(|| LinkFailure::other("a write has failed"));
         }
         if link.is_open() {
             let has_new_bytes = link.inbox.bytes.len() > len_before;
@@ -112,6 +112,7 @@ impl Worker {
                     links.dialed[link] = Dialed::default();
                     self.thread.local.stats.gateway.broken_links.add(was_open.into());
                 }
+                Action::Configure(directives) => self.follow_directives(&directives),
                 Action::Log(Level::Verbose, text) => log::verbose(&text),
                 Action::Log(Level::Notice, text) => log::notice(&text),
                 Action::Log(Level::Warning, text) => log::warning(&text),
@@ -150,7 +151,7 @@ impl Worker {
         let token = Token(FIRST_OUTGOING_TOKEN + index);
         let mut socket = match found.and_then(|address| connect(data, &config, address, net.poll.registry(), token)) {
             Ok(socket) => socket,
-            Err(error) => return self.gateway().fail_link(index, error.to_string()),
+            Err(error) => return self.gateway().fail_link(index, LinkFailure::other(error)),
         };
         let login = match (data.proxy.get(), &link.target) {
             (None, _) => Login::new(&config, Purpose::Link),
@@ -162,6 +163,10 @@ impl Worker {
         let transport = Transport { link: Some(Arc::new(Mutex::new(socket))), ..Transport::default() };
         net.links.dialed[index] = Dialed { transport, login: Some(Box::new(login)), report_number: 0 };
     }
+}
+
+fn failure_of_login(why: String) -> LinkFailure {
+    if why.starts_with("WRONGPASS") { LinkFailure::WrongPassword(why) } else { LinkFailure::Login(why) }
 }
 
 /// Begins to connect a socket.

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use quorate_gateway::{Host as _, OWN, Primary};
+use quorate_gateway::{Host as _, Listening, OWN, Primary};
 
 use crate::data::clients::client::Client;
 use crate::data::clients::client_port::{PortClient, PortRemote, PortSession};
@@ -15,6 +15,7 @@ use crate::data::forward::placement::basis;
 use crate::data::forward::{remote_session, topology};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
+use crate::data::push::pubsub::Listener;
 
 impl Worker {
     /// Longest wait for events that the links allow.
@@ -115,7 +116,7 @@ impl Worker {
     fn sweep_incoming(&mut self) {
         let published = &self.thread.local.published;
         let largest_message = published.client_memory.map_or(published.query_limit, |limit| limit as usize);
-        self.thread.net.links.update_welcome(published);
+        self.thread.net.links.update_settings(&self.thread.data, published);
         self.list_proxies();
         self.owner().sweep(largest_message);
     }
@@ -128,6 +129,14 @@ impl Worker {
         match port_session {
             PortSession::Client(PortClient { client_session, .. }) => {
                 stats.clients.add(-1);
+                for (topic, name) in client_session.pending_subscriptions() {
+                    self.thread.data.pubsub.listen_ahead(
+                        topic,
+                        name,
+                        Listener { client: client.id, worker: client.worker },
+                        Listening::Off,
+                    );
+                }
                 links.gateway.on_client_closed(client.id, client_session);
             }
             PortSession::Remote(PortRemote { remote, is_monitor, .. }) => {

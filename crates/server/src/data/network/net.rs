@@ -18,7 +18,6 @@ use std::sync::Arc;
 
 use mio::{Interest, Poll, Token};
 use quorate_commands::{Args, Flags, Group, Origin, Special};
-use quorate_gateway::Proxied;
 use quorate_keyspace::Scope;
 use quorate_resp::Parsed;
 use quorate_stdx::Now;
@@ -137,9 +136,8 @@ impl Net {
     /// Makes the session of a connection to the client port a client session.
     pub fn make_client_session(&mut self, session: &mut Session, local: &Local) {
         self.links.is_used = true;
-        let mut client = PortClient::default();
-        client.client_session.proxied =
-            self.links.gateway.is_proxy().then(|| Proxied { key: rand::random(), login: None });
+        let client =
+            PortClient { client_session: self.links.gateway.new_session(rand::random), ..PortClient::default() };
         session.port_session = Some(Box::new(PortSession::Client(client)));
         local.stats.gateway.clients.add(1);
     }

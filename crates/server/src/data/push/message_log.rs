@@ -2,6 +2,8 @@
 //!
 //! Subscribers of client ports and proxies get them from there (`quorate_gateway::feed`).
 
+use std::ops::Range;
+
 use quorate_commands::{Class, Event, Events};
 use quorate_gateway::feed::RecordWriter;
 use quorate_gateway::{Follows, STORED_RECEIPT_MAX_BYTES};
@@ -56,8 +58,9 @@ pub fn append<'r>(
     let mut bytes = Vec::new();
     let is_stored = record.finish(receipt.len(), Follows::Effects, &mut bytes);
     let both = Head::Messages { record: &head(&bytes, is_stored), receipt: &receipt_head };
+    let start = data.replog.end();
     let end = data.replog.append_behind(both, slots, effects);
-    data.pubsub.wake_feeds(data);
+    on_appended(data, start..end);
     end
 }
 
@@ -67,11 +70,19 @@ pub fn append_alone(data: &Data, record: &mut RecordWriter, receipt: &[u8]) {
     if !record.is_empty() {
         let mut bytes = Vec::new();
         record.finish(receipt.len(), Follows::Nothing, &mut bytes);
-        data.replog.append_head(Head::Messages { record: &Head::Aside(&bytes), receipt: &Head::Aside(receipt) });
-        data.pubsub.wake_feeds(data);
+        let start = data.replog.end();
+        let end =
+            data.replog.append_head(Head::Messages { record: &Head::Aside(&bytes), receipt: &Head::Aside(receipt) });
+        on_appended(data, start..end);
     } else if !receipt.is_empty() {
         data.replog.append_aside(receipt);
     }
+}
+
+fn on_appended(data: &Data, append: Range<Offset>) {
+    let committed = data.commit_point.committed_offset().unwrap_or(append.end);
+    data.pubsub.uncommitted.lock().add(append, committed);
+    data.pubsub.wake_feeds(data);
 }
 
 fn head(bytes: &[u8], is_stored: bool) -> Head<'_> {

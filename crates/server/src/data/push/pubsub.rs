@@ -8,14 +8,14 @@
 
 use std::cell::LazyCell;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
 use quorate_cluster::{NodeId, packet};
 use quorate_commands::{Class, Events};
-use quorate_gateway::feed::LoggedMessage;
-use quorate_gateway::{Audience, Push};
+use quorate_gateway::feed::{LoggedMessage, Uncommitted};
+use quorate_gateway::{Audience, Listening, Push, Topic};
 use quorate_keyspace::{Db, Slot};
 use quorate_resp::Protocol;
 use quorate_stdx::Mono;
@@ -37,6 +37,9 @@ type Name = Box<[u8]>;
 pub struct PubSub {
     /// By [`Kind`].
     tables: [RwLock<HashMap<Name, Subscribers>>; 3],
+    /// The names in each table that have only uncounted subscribers. It changes under the lock of the table.
+    uncounted_names: [AtomicUsize; 3],
+    pub uncommitted: parking_lot::Mutex<Uncommitted>,
     /// The network threads whose feeds wait for the next logged message.
     waiting_feeds: parking_lot::Mutex<Vec<usize>>,
     /// When a message was last published here that is in no log; 0 if none was.
@@ -51,7 +54,7 @@ pub struct PubSub {
 struct Subscribers {
     /// Sorted by [`Subscriber::rank`].
     list: Vec<Subscriber>,
-    /// The number of connections. One may have two remote sessions here while its gateway changes the link.
+    /// The number of counted connections. One may have two remote sessions here while its gateway changes the link.
     connection_count: usize,
 }
 
@@ -61,6 +64,8 @@ struct Subscriber {
     /// Its own ID, or that of a remote session's client.
     connection: u64,
     way: Way,
+    /// A subscription that is being added or removed gets messages without being counted.
+    is_counted: bool,
 }
 
 /// The way of logged messages to a subscriber.
@@ -84,8 +89,16 @@ impl Subscribers {
         self.list.binary_search_by_key(&(connection_of(session, client), client), Subscriber::rank)
     }
 
-    fn has_connection(&self, connection: u64) -> bool {
-        self.list.binary_search_by_key(&connection, |subscriber| subscriber.connection).is_ok()
+    fn counts(&self, connection: u64) -> bool {
+        let first = self.list.partition_point(|subscriber| subscriber.connection < connection);
+        self.list[first..]
+            .iter()
+            .take_while(|subscriber| subscriber.connection == connection)
+            .any(|subscriber| subscriber.is_counted)
+    }
+
+    fn is_uncounted(&self) -> bool {
+        self.connection_count == 0 && !self.list.is_empty()
     }
 }
 
@@ -152,6 +165,15 @@ impl Message {
         self.channel.starts_with(b"__keyspace@") || self.channel.starts_with(b"__keyevent@")
     }
 
+    pub fn push(&self) -> Push<'_> {
+        Push {
+            is_sharded: self.is_sharded,
+            pattern: self.pattern.as_deref(),
+            channel: &self.channel,
+            payload: &self.payload,
+        }
+    }
+
     /// Appends the message in the form of this protocol.
     pub fn write(&self, out: &mut Vec<u8>, protocol: Protocol) {
         let written = match protocol {
@@ -160,13 +182,7 @@ impl Message {
         };
         out.extend_from_slice(written.get_or_init(|| {
             let mut bytes = Vec::new();
-            let push = Push {
-                is_sharded: self.is_sharded,
-                pattern: self.pattern.as_deref(),
-                channel: &self.channel,
-                payload: &self.payload,
-            };
-            push.write(&mut bytes, protocol);
+            self.push().write(&mut bytes, protocol);
             bytes.into()
         }));
     }
@@ -177,22 +193,72 @@ impl PubSub {
         &self.tables[kind as usize]
     }
 
-    /// Adds a subscription, unless the client has it already.
+    /// Adds a subscription, or lets one count again that the client has.
     pub fn subscribe(&self, session: &mut Session, kind: Kind, name: &[u8], listener: Listener) {
-        if !session.subscriptions.insert(kind, name) {
-            return;
-        }
+        let is_new = session.subscriptions.insert(kind, name);
         let way = match session.port_session.as_deref() {
+            None if !is_new => return,
             Some(PortSession::Client(_)) => Way::OwnFeed,
             Some(PortSession::Remote(PortRemote { remote, .. })) if remote.has_feed() => Way::Link(remote.link()),
             _ => Way::ThreadMessage,
         };
         let connection = connection_of(session, listener.client);
+        let subscriber = Subscriber { listener, connection, way, is_counted: true };
+        self.change(kind, name, subscriber.rank(), |_| Some(subscriber));
+    }
+
+    /// Lets a subscription that is about to end get its last messages.
+    pub fn stop_counting(&self, session: &Session, kind: Kind, name: &[u8], client: ClientId) {
+        let rank = (connection_of(session, client), client);
+        self.change(kind, name, rank, |known| known.map(|known| Subscriber { is_counted: false, ..known }));
+    }
+
+    /// Decides about the messages for a client of this node's gateway, before its request changes the subscription.
+    pub fn listen_ahead(&self, topic: Topic, name: &[u8], listener: Listener, listening: Listening) {
+        let Some(kind) = Kind::of(topic) else { return };
+        let subscriber = Subscriber {
+            listener,
+            connection: listener.client.0,
+            way: Way::OwnFeed,
+            is_counted: listening == Listening::On,
+        };
+        self.change(kind, name, subscriber.rank(), |_| (listening != Listening::Off).then_some(subscriber));
+    }
+
+    /// Replaces, adds or removes the subscriber with this rank.
+    fn change(
+        &self,
+        kind: Kind,
+        name: &[u8],
+        rank: (u64, ClientId),
+        change: impl FnOnce(Option<Subscriber>) -> Option<Subscriber>,
+    ) {
+        let (connection, _) = rank;
         let mut table = self.table(kind).write();
-        let subscribers = table.entry(name.into()).or_default();
-        subscribers.connection_count += usize::from(!subscribers.has_connection(connection));
-        let (Ok(place) | Err(place)) = subscribers.place_of(session, listener.client);
-        subscribers.list.insert(place, Subscriber { listener, connection, way });
+        if !table.contains_key(name) {
+            table.insert(name.into(), Subscribers::default());
+        }
+        let subscribers = table.get_mut(name).expect("it was just added");
+        let was_uncounted = subscribers.is_uncounted();
+        subscribers.connection_count -= usize::from(subscribers.counts(connection));
+        let found = subscribers.list.binary_search_by_key(&rank, Subscriber::rank);
+        let before = found.ok().map(|place| subscribers.list[place]);
+        let after = change(before);
+        match (found, after) {
+            (Ok(place), Some(subscriber)) => subscribers.list[place] = subscriber,
+            (Ok(place), None) => _ = subscribers.list.remove(place),
+            (Err(place), Some(subscriber)) => subscribers.list.insert(place, subscriber),
+            (Err(_), None) => {}
+        }
+        subscribers.connection_count += usize::from(subscribers.counts(connection));
+        match (was_uncounted, subscribers.is_uncounted()) {
+            (false, true) => _ = self.uncounted_names[kind as usize].fetch_add(1, Ordering::Relaxed),
+            (true, false) => _ = self.uncounted_names[kind as usize].fetch_sub(1, Ordering::Relaxed),
+            _ => {}
+        }
+        if subscribers.list.is_empty() {
+            table.remove(name);
+        }
     }
 
     /// Sends the messages for this client to another thread from now on.
@@ -207,16 +273,7 @@ impl PubSub {
     }
 
     fn unsubscribe(&self, session: &Session, kind: Kind, name: &[u8], client: ClientId) {
-        let mut table = self.table(kind).write();
-        if let Some(subscribers) = table.get_mut(name)
-            && let Ok(place) = subscribers.place_of(session, client)
-        {
-            let gone = subscribers.list.remove(place);
-            subscribers.connection_count -= usize::from(!subscribers.has_connection(gone.connection));
-            if subscribers.list.is_empty() {
-                table.remove(name);
-            }
-        }
+        self.change(kind, name, (connection_of(session, client), client), |_| None);
     }
 
     /// Calls `visit` for the subscribers of a channel, and for those of each pattern that matches it.
@@ -321,7 +378,8 @@ impl PubSub {
 
     /// The names that have a subscriber.
     pub fn names(&self, kind: Kind) -> Vec<Name> {
-        self.table(kind).read().keys().cloned().collect()
+        let table = self.table(kind).read();
+        table.iter().filter(|(_, subscribers)| !subscribers.is_uncounted()).map(|(name, _)| name.clone()).collect()
     }
 
     /// Number of clients that subscribe to `name`.
@@ -331,7 +389,8 @@ impl PubSub {
 
     /// Number of names that have a subscriber.
     pub fn len(&self, kind: Kind) -> usize {
-        self.table(kind).read().len()
+        let table = self.table(kind).read();
+        table.len() - self.uncounted_names[kind as usize].load(Ordering::Relaxed)
     }
 }
 

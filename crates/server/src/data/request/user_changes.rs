@@ -25,9 +25,36 @@ use crate::data::table::table;
 /// On the client port, the same holds for a blocked request.
 pub fn put_in_force(data: &Data, everyone: &mut Everyone<'_, '_>, own: ClientId, users: Users) {
     record_changes(data, &data.published().users, &users);
+    close_remote_subscribers(data, everyone, &users);
     let users = Arc::new(users);
     data.publish(|published| published.users = Arc::clone(&users));
     bring_up_to_date(data, everyone, own);
+}
+
+/// Ends the subscriptions that lose their right with `users`, for the clients of other nodes. Such a node may learn of the change only
+/// after later messages.
+fn close_remote_subscribers(data: &Data, everyone: &mut Everyone<'_, '_>, users: &Users) {
+    let published = data.published();
+    let mut victims = Vec::new();
+    for client in &data.clients.all() {
+        let mut session = everyone.session(client);
+        if session.remote().is_none() || session.proxied().is_some() || session.subscriptions.is_empty() {
+            continue;
+        }
+        let may_stay = |users: &Users| {
+            let user = session.user.as_ref().and_then(|described| users.get(described.name()));
+            user.is_some_and(|user| !has_forbidden_subscription(&session, user))
+        };
+        if !may_stay(&published.users) || may_stay(users) {
+            continue;
+        }
+        if let Some(remote) = session.remote_mut().filter(|_| published.leads()) {
+            remote.dismiss("");
+        }
+        client.condemn();
+        victims.push(client.id);
+    }
+    data.dismiss(victims);
 }
 
 /// The names stay out, as in the slow log: a mistyped command may have a password in their place.

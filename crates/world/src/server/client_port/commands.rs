@@ -1,9 +1,10 @@
 //! Runs the commands of remote sessions, and holds their replies until the commit.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_gateway::feed::RecordWriter;
+use quorate_gateway::feed::{RecordWriter, Uncommitted};
 use quorate_gateway::{
     Batch, CHECK, Check, Execution, Follows, Listening, Permission, Progress, Recorder, RemoteSession, RemoteWait,
     Rest, Stop, TimeLeft,
@@ -25,6 +26,9 @@ pub(super) struct Shared {
     pub(super) scripts: BTreeSet<usize>,
     /// No record of messages ends behind this offset.
     pub(super) messages_end: Offset,
+    pub(super) uncommitted: RefCell<Uncommitted>,
+    /// Each topic with a connection that PUBLISH would count.
+    pub(super) counted: BTreeSet<(usize, usize)>,
     pub(super) role_changes: u64,
 }
 
@@ -98,6 +102,7 @@ impl Commands {
         for &name in names {
             match listening {
                 Listening::Off => _ = self.channels.remove(name),
+                Listening::Uncounted if !self.channels.contains_key(name) => {}
                 _ => _ = self.channels.insert(name.to_vec(), listening),
             }
         }
@@ -252,7 +257,11 @@ impl Store<'_> {
             writer.add_event(request.topic.to_string().as_bytes(), request.id.to_string().as_bytes());
             writer.finish(receipt.len(), Follows::Effects, &mut record);
             entries.insert(0, Entry::Record(record.into()));
-            shared.messages_end = server.data.end().advance(1);
+            let start = server.data.end();
+            shared.messages_end = start.advance(1);
+            shared.uncommitted.get_mut().add(start..start.advance(entries.len()), Offset(0));
+            let counted = shared.counted.iter().filter(|(topic, _)| *topic == request.topic);
+            env.clients.counted.insert(request.id, counted.map(|(_, connection)| *connection).collect());
         }
         for entry in entries {
             server.change(env, entry);

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quorate_gateway::feed::LoggedMessage;
 use quorate_gateway::{
-    Action, Address, Audience, BatchOutcome, Client, ClientId, ClientSession, Decision, Gateway, Host, Links, OWN,
-    Settings, Target,
+    Action, Address, Audience, BatchOutcome, Client, ClientId, ClientSession, Decision, Gateway, Host, LinkFailure,
+    LinkVersion, Links, OWN, Settings, Target,
 };
 use quorate_resp::Requests;
 use quorate_sim::End;
@@ -72,7 +72,7 @@ impl Thread {
                 Forwarded::Frames(bytes) => self.links.outgoing[link].inbox.bytes.extend(bytes),
             },
             None | Some(Message::Refused) => {
-                Turn { thread: self, env }.gateway().fail_link(link, "it is closed".to_owned())
+                Turn { thread: self, env }.gateway().fail_link(link, LinkFailure::other("it is closed"))
             }
             Some(_) => {}
         }
@@ -105,8 +105,10 @@ pub(crate) struct Proxy {
 
 impl Proxy {
     /// `seed` is the only host that its target names.
-    pub(crate) fn new(env: &Env, seed: usize) -> Proxy {
-        Proxy { thread: Thread::new(env, Some(seed)), planned: u64::MAX }
+    pub(crate) fn new(env: &Env, seed: usize, version: LinkVersion) -> Proxy {
+        let mut thread = Thread::new(env, Some(seed));
+        thread.links.limit_version(version);
+        Proxy { thread, planned: u64::MAX }
     }
 
     pub(crate) fn on_message(&mut self, env: &mut Env, socket: Socket, message: Option<Message>) {
@@ -150,7 +152,12 @@ impl Turn<'_> {
         let mut readable = BTreeSet::new();
         for request in self.env.clients.unread.remove(&self.env.host).unwrap_or_default() {
             let connection = self.env.clients.calls[request.id].connection;
-            let (_, session) = self.thread.clients.entry(connection).or_default();
+            let links = &self.thread.links;
+            let (_, session) = self
+                .thread
+                .clients
+                .entry(connection)
+                .or_insert_with(|| (links.new_session(|| connection as u64), SessionState::default()));
             Clients::write(request, &mut session.input);
             session.read_at = self.env.mono();
             readable.insert(connection);
@@ -207,6 +214,7 @@ impl Turn<'_> {
                         env.close(conn, End::Client);
                     }
                 }
+                Action::Configure(_) => {}
                 Action::Log(_, text) => env.note(|| text),
             }
         }
@@ -228,7 +236,7 @@ fn run_requests(client: &mut Client<'_, WorldSession<'_>>) {
             Decision::Run | Decision::Queue(_) => client.driver.state.run(&request.words),
             Decision::RunSubscriptions => {
                 client.driver.state.run(&request.words);
-                client.finish_change(&[]);
+                client.finish_change();
             }
             Decision::Refuse(command, error) => {
                 client.driver.state.refuse(command, &error);
@@ -285,8 +293,9 @@ impl Host for Turn<'_> {
     }
 
     fn audiences(&self, message: &LoggedMessage) -> Vec<Audience> {
-        let subscribers =
-            self.thread.clients.iter().filter(|(_, (_, session))| session.channels.contains(&message.channel));
+        let subscribers = self.thread.clients.iter().filter(|(_, (_, session))| {
+            session.channels.contains(&message.channel) || session.pending_channels.contains(&message.channel)
+        });
         vec![Audience {
             pattern: None,
             clients: subscribers.map(|(connection, _)| ClientId(*connection as u64)).collect(),

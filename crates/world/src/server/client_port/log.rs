@@ -84,6 +84,10 @@ impl Log for WorldLog<'_> {
         self.shared.messages_end
     }
 
+    fn uncommitted_start(&self) -> Option<Offset> {
+        self.shared.uncommitted.borrow_mut().start(self.committed())
+    }
+
     fn unlogged_message_age(&self) -> Option<Duration> {
         None
     }

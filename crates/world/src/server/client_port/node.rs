@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_gateway::{
-    Availability, ClientId, Commit, Execution, Inbox, Incarnations, LinkId, Log, Node, Notice, Order, Owner, Primary,
-    Profile, ProxyReport, RemoteSession, ShortReplies, Stop, Welcome,
+    Availability, ClientId, Commit, Execution, Inbox, Incarnations, LinkId, Listening, Log, Node, NodeSettings, Notice,
+    Order, Owner, Primary, Profile, ProxyReport, RemoteSession, ShortReplies, Stop, Welcome,
 };
 use quorate_sim::{End, MS};
 use quorate_stdx::{Mono, ReplId};
@@ -44,7 +44,8 @@ impl PrimaryThread {
         let incarnations = Arc::default();
         let incarnation_of = |secret: u64| !secret;
         let mut primary = Primary::new(env.mono(), Arc::clone(&incarnations), incarnation_of, bugs_of(env));
-        primary.follow_settings(Welcome { has_feed: true, ..Welcome::default() });
+        let welcome = Welcome { has_feed: true, ..Welcome::default() };
+        primary.follow_settings(NodeSettings { welcome, directives: Vec::new() });
         PrimaryThread {
             primary,
             incarnations,
@@ -54,6 +55,15 @@ impl PrimaryThread {
             role: None,
             shared: Shared::default(),
             needs_turn: false,
+        }
+    }
+
+    fn count_subscribers(&mut self) {
+        self.shared.counted.clear();
+        for Remote { session, commands } in self.remotes.values() {
+            for (channel, _) in commands.channels.iter().filter(|(_, listening)| **listening == Listening::On) {
+                self.shared.counted.insert((number(channel), session.client_id() as usize));
+            }
         }
     }
 
@@ -121,6 +131,7 @@ impl Turn<'_> {
         }
         self.thread.role = role;
         self.thread.shared.role_changes += 1;
+        self.thread.shared.uncommitted = Default::default();
         if leads {
             self.thread.shared.messages_end = data.end();
         }
@@ -212,7 +223,10 @@ impl Node for Turn<'_> {
     fn order(&mut self, id: ClientId, order: Order<'_>) {
         let Some(remote) = self.thread.remotes.get_mut(&id) else { return };
         match order {
-            Order::Listen { listening, names, .. } => remote.commands.listen(listening, names),
+            Order::Listen { listening, names, .. } => {
+                remote.commands.listen(listening, names);
+                self.thread.count_subscribers();
+            }
             Order::Run(batch) => {
                 self.thread.shared.scripts.extend(batch.scripts.iter().flatten().map(|source| number(source)));
                 remote.begin(batch);
@@ -228,6 +242,7 @@ impl Node for Turn<'_> {
                 let has_overflowed = false;
                 self.thread.primary.on_remote_closed(&remote.session, has_overflowed);
                 self.thread.remotes.remove(&id);
+                self.thread.count_subscribers();
             }
             Order::Describe(_) | Order::Flush => {}
             Order::EndPause | Order::Dismiss(_) => {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_gateway::{
-    Address, Call, Connection, Counter, Effect, Needs, Policy, Profile, Proxied, Role, SessionDriver, State, Topic,
-    Transaction, Wait,
+    Address, Call, Connection, Counter, Effect, Listening, Needs, Policy, Profile, Proxied, Role, SessionDriver, State,
+    Topic, Transaction, Wait,
 };
 use quorate_resp::{Limits, Protocol, ReplyWriter};
 use quorate_stdx::{Mono, Now, Offset, Rng};
@@ -22,6 +22,8 @@ pub(super) struct SessionState {
     pub(super) is_closing: bool,
     pub(super) has_unknown_outcome: bool,
     pub(super) channels: BTreeSet<Vec<u8>>,
+    /// The channels that it is about to get.
+    pub(super) pending_channels: BTreeSet<Vec<u8>>,
     command_count: u64,
     transaction: Option<Box<Transaction<Command>>>,
     watch: Option<Watch>,
@@ -133,6 +135,7 @@ impl Connection for WorldSession<'_> {
             waits_for_replicas: None,
             tracking: None,
             last_write_end: Offset(0),
+            awaits_commit: false,
             wait: if state.is_blocked { Wait::Gateway } else { Wait::None },
             is_spanning: false,
         }
@@ -183,9 +186,9 @@ impl Connection for WorldSession<'_> {
 
     fn forget_own_writes(&mut self) {}
 
-    fn profile(&self, _: Option<Proxied>) -> Vec<u8> {
+    fn profile(&self, proxied: Option<Proxied>) -> Vec<u8> {
         let mut bytes = Vec::new();
-        quorate_gateway::Message::Profile(Profile { id: self.connection as u64, ..Profile::default() })
+        quorate_gateway::Message::Profile(Profile { id: self.connection as u64, proxied, ..Profile::default() })
             .encode(&mut bytes);
         bytes
     }
@@ -228,6 +231,14 @@ impl Connection for WorldSession<'_> {
 
     fn is_subscribed(&self, topic: Topic, name: &[u8]) -> bool {
         topic == Topic::Channel && self.state.channels.contains(name)
+    }
+
+    fn listen(&mut self, _: Topic, name: &[u8], listening: Listening) {
+        if listening == Listening::Off {
+            self.state.pending_channels.remove(name);
+        } else {
+            self.state.pending_channels.insert(name.to_vec());
+        }
     }
 
     fn note_caching(&mut self, _: bool) {}

@@ -33,7 +33,8 @@ impl Worker {
                 continue;
             }
             let protocol = if session.remote().is_some() { Protocol::Resp3 } else { session.protocol };
-            if protocol == Protocol::Resp2 && !session.is_subscriber() {
+            let is_changing = session.client_session().is_some_and(|client| client.is_changing_subscriptions());
+            if protocol == Protocol::Resp2 && !session.is_subscriber() && !is_changing {
                 continue;
             }
             if session.port_session.is_some() {
@@ -43,7 +44,11 @@ impl Worker {
             if !session.hears_only_hellos() {
                 session.durability.shows_data = true;
             }
-            message.write(&mut session.out, protocol);
+            if is_changing {
+                self.pass_to_gateway(&client, message.push());
+            } else {
+                message.write(&mut session.out, protocol);
+            }
             self.on_output(&client);
         }
     }

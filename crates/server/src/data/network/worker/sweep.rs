@@ -32,7 +32,7 @@ impl Worker {
         self.commands_at_sweep = self.thread.local.stats.processed.get();
         let published = &self.thread.local.published;
         self.needs_early_sweep = published.client_memory.is_some() && !published.isolates_clients;
-        let timeout_secs = self.thread.net.links.gateway.client_timeout().unwrap_or(published.timeout);
+        let timeout_secs = published.timeout;
         let is_paused = self.thread.local.published.pauses_writes();
         if !self.held_clients.is_empty() || !self.held_messages.is_empty() {
             // If nothing more is acknowledged, no message tells that replies have waited for too long.

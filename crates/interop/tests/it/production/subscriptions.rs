@@ -1,0 +1,135 @@
+//! A subscription begins where its gateway has read it, and ends with its right. Proxies follow the settings of their hosts.
+
+use quorate_client::Client;
+use quorate_interop::{Nodes, Server, TIMEOUT, Talk, Wire, await_that, localhost};
+use quorate_stdx::Rng;
+
+use super::Shop;
+use super::proxy::Proxy;
+
+/// Publishes right behind each SUBSCRIBE, as redis-py's users do. Returns the number of messages that don't arrive.
+fn greet_rooms(subscriber: &mut Client, publisher: &mut Client) -> usize {
+    let mut missed_count = 0;
+    for room in 0..100 {
+        assert_eq!(publisher.ask(&format!("PUBLISH room{room} early")), "0");
+        subscriber.send(&format!("SUBSCRIBE room{room}"));
+        let count = publisher.ask(&format!("PUBLISH room{room} joined"));
+        assert_eq!(subscriber.hear(), format!("[subscribe room{room} 1]"));
+        assert_eq!(publisher.ask(&format!("PUBLISH room{room} confirmed")), "1");
+        let mut heard = subscriber.hear();
+        if heard == format!("[message room{room} joined]") {
+            heard = subscriber.hear();
+        } else {
+            assert_eq!(count, "0", "PUBLISH has counted a subscriber that doesn't get the message");
+            missed_count += 1;
+        }
+        assert_eq!(heard, format!("[message room{room} confirmed]"));
+
+        subscriber.send("UNSUBSCRIBE");
+        let count = publisher.ask(&format!("PUBLISH room{room} leaving"));
+        let mut heard = subscriber.hear();
+        if count == "1" || heard.starts_with("[message") {
+            assert_eq!(heard, format!("[message room{room} leaving]"));
+            heard = subscriber.hear();
+        }
+        assert_eq!(heard, format!("[unsubscribe room{room} 0]"));
+    }
+    missed_count
+}
+
+#[test]
+fn a_message_behind_a_subscription_reaches_it_and_no_earlier_one_does() {
+    let shop = Shop::unencrypted(66);
+    let [primary, replica, _] = shop.unencrypted_roles();
+    let proxy = shop.proxy("");
+    let [mut subscriber, mut publisher] = [(); 2].map(|()| proxy.log_in(&shop.password()));
+    assert_eq!(greet_rooms(&mut subscriber, &mut publisher), 0);
+    // On a busy machine, the thread of a host may read the SUBSCRIBE after the commit of the message. So only the counts are checked.
+    for host in [primary, replica] {
+        greet_rooms(&mut shop.client_at(host, 6379), &mut shop.client_at(host, 6379));
+    }
+    let mut client = shop.client_at(primary, 6379);
+    client.ask("HELLO 3");
+    assert_eq!(client.ask("PUBLISH own early; SUBSCRIBE own; PING"), "0; [subscribe own 1]; PONG");
+}
+
+#[test]
+fn pipelined_changes_get_the_replies_of_one_server_with_its_rights() {
+    const USER: &str = "ACL SETUSER reader on >secret +@all -punsubscribe &a &b &c &a*";
+    let shop = Shop::unencrypted(67);
+    let [primary, replica, _] = shop.unencrypted_roles();
+    let proxy = shop.proxy("");
+    let alone = Server::start(&[]);
+    let mut operators = [alone.connect(), shop.client_at(primary, 6379)];
+    for operator in &mut operators {
+        operator.order(USER);
+    }
+    let mut rng = Rng::new(1);
+    let requests = [
+        "SUBSCRIBE a",
+        "SUBSCRIBE b",
+        "SUBSCRIBE c",
+        "SUBSCRIBE forbidden",
+        "UNSUBSCRIBE a",
+        "UNSUBSCRIBE b",
+        "PSUBSCRIBE a*",
+        "PUNSUBSCRIBE a*",
+        "SSUBSCRIBE b",
+        "SUNSUBSCRIBE",
+        "PING",
+    ];
+    for mut client in [proxy.log_in(&shop.password()), shop.client_at(primary, 6379), shop.client_at(replica, 6379)] {
+        let mut model = alone.connect();
+        assert_eq!(client.ask("AUTH reader secret"), model.ask("AUTH reader secret"));
+        for _ in 0..20 {
+            let pipeline =
+                Vec::from_iter((0..=rng.below(12)).map(|_| requests[rng.below(requests.len() as u64) as usize]))
+                    .join("; ");
+            assert_eq!(client.ask(&pipeline), model.ask(&pipeline), "{pipeline}");
+            let counts = operators
+                .each_mut()
+                .map(|operator| operator.ask("PUBSUB NUMSUB a b c forbidden; PUBSUB NUMPAT; PUBSUB SHARDCHANNELS"));
+            assert_eq!(counts[1], counts[0], "{pipeline}");
+        }
+        drop((client, model));
+        for operator in &mut operators {
+            await_that("the subscriber is gone", || {
+                operator.ask("PUBSUB CHANNELS; PUBSUB NUMPAT; PUBSUB SHARDCHANNELS") == "[]; 0; []"
+            });
+        }
+    }
+}
+
+#[test]
+fn a_host_that_has_missed_the_end_of_a_right_gives_its_subscriber_no_later_message() {
+    let shop = Shop::unencrypted(68);
+    let [primary, replica, _] = shop.unencrypted_roles();
+    let mut operator = shop.client_at(primary, 6379);
+    operator.order("ACL SETUSER partner on >secret +subscribe &prices");
+    let [mut partner, mut other] = [(); 2].map(|()| shop.client_at(replica, 6379));
+    assert_eq!(partner.ask("AUTH partner secret; SUBSCRIBE prices"), "OK; [subscribe prices 1]");
+    other.ask("SUBSCRIBE prices");
+    shop.servers[&replica].signal("-STOP");
+    assert_eq!(operator.ask("ACL DELUSER partner"), "1");
+    operator.ask("PUBLISH prices 5");
+    shop.servers[&replica].signal("-CONT");
+    assert_eq!(other.hear(), "[message prices 5]");
+    assert_eq!(partner.hear(), "closed");
+}
+
+#[test]
+fn a_proxy_follows_the_directives_of_its_hosts() {
+    let nodes = Nodes::cluster(3, 0, &["--plain-pipeline-order", "key"]);
+    let proxy = Proxy::start(&nodes.node(0).address().to_string());
+    let mut client = Client::connect(localhost(proxy.port()), TIMEOUT).unwrap();
+    client.order(&["SET a 1; SET b 1; SET c 1"; 10].join("; "));
+    assert_eq!((0..3).map(|node| nodes.figure(node, "plain_spanning_requests")).sum::<u64>(), 0);
+
+    client.order("CONFIG SET proto-max-bulk-len 1mb");
+    await_that("the proxy refuses a long argument", || {
+        let mut wire = Wire::to(localhost(proxy.port()));
+        wire.send("*2\r\n$4\r\nECHO\r\n$2000000\r\n");
+        wire.close_side();
+        wire.rest_or_reset().contains("invalid bulk length")
+    });
+}
