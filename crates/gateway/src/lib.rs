@@ -67,7 +67,7 @@ pub use wire::query::{BatchOutcome, Finding, Grant, LogPosition, StatusQuery};
 pub use wire::receipt::{FENCE_TEXT, Follows, Recorder, STORED_RECEIPT_MAX_BYTES, Tag, fence_record, follows_record};
 pub use wire::report::{ProxyLogin, ProxyReport};
 
-pub use client::{forwarder, info};
+pub use client::info;
 pub use primary::watch;
 
 /// The messages for subscribers, from the log to the gateways.

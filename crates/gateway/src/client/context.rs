@@ -21,7 +21,7 @@ pub struct Client<'c, S> {
     pub(crate) id: ClientId,
     pub(crate) now: Mono,
     pub(crate) links: &'c mut Links,
-    pub session: &'c mut ClientSession,
+    pub(crate) session: &'c mut ClientSession,
     pub driver: S,
 }
 

@@ -119,7 +119,8 @@ impl<S: SessionDriver> Client<'_, S> {
             Policy::Info if self.driver.has_obstacle() => Decision::Run,
             // A proxy has none of the hosts' settings.
             Policy::EachNode(_) if self.links.is_proxy() && command.role() == Role::ConfigSet => {
-                self.spread(policy, words, b"+OK\r\n".to_vec());
+                let closes_after_reply = false;
+                self.spread(policy, words, b"+OK\r\n".to_vec(), closes_after_reply);
                 Decision::Postponed
             }
             Policy::EachNode(_) if self.links.is_proxy() && command.role() == Role::ScriptLoad => {

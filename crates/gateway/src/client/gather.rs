@@ -252,8 +252,9 @@ impl<S: SessionDriver> Client<'_, S> {
         Some(gather)
     }
 
-    /// Goes on with a request that has run here, and got this reply.
-    pub fn spread(&mut self, policy: Policy, words: &[&[u8]], reply: Vec<u8>) {
+    /// Goes on with a request that has run here, and got this reply. It may have closed its own connection.
+    pub fn spread(&mut self, policy: Policy, words: &[&[u8]], reply: Vec<u8>, closes_after_reply: bool) {
+        self.session.closes_after_reply = closes_after_reply;
         self.session.is_profile_current = false;
         let has_failed = reply.starts_with(b"-");
         let mut targets = self.links.topology.primaries.clone();

@@ -120,14 +120,14 @@ pub(crate) enum Phase {
 
 /// A link to an owner.
 pub struct Outgoing {
-    pub target: Target,
-    pub outbox: Outbox,
-    pub inbox: Inbox,
+    pub(crate) target: Target,
+    pub(crate) outbox: Outbox,
+    pub(crate) inbox: Inbox,
     pub(crate) phase: Phase,
     /// When the phase last changed.
     pub(crate) phase_since: Mono,
     /// Tries that have failed since it was last open.
-    pub failure_count: u32,
+    pub(crate) failure_count: u32,
     /// The reason of the last failure.
     pub(crate) last_failure: Option<LinkFailure>,
     pub(crate) liveness: Liveness,
@@ -173,15 +173,15 @@ pub(crate) enum Reach {
 
 #[derive(Default)]
 pub struct Links {
-    pub settings: Settings,
+    pub(crate) settings: Settings,
     /// The first addresses of a proxy; `None` at a node.
-    pub seeds: Option<Vec<Address>>,
+    pub(crate) seeds: Option<Vec<Address>>,
     /// At a proxy: the limit for the buffers of all clients, in bytes.
-    pub buffer_limit: Option<usize>,
-    pub actions: VecDeque<Action>,
-    pub gauges: Gauges,
+    pub(crate) buffer_limit: Option<usize>,
+    pub(crate) actions: VecDeque<Action>,
+    pub(crate) gauges: Gauges,
     /// This node's own. A proxy takes that of its first primary.
-    pub welcome: Welcome,
+    pub(crate) welcome: Welcome,
     /// At a proxy: those that the driver has got.
     directives: Vec<Directive>,
     /// The one with which it greets owners.
@@ -200,11 +200,11 @@ pub struct Links {
     /// The messages that this turn has written to subscribers, as `feeds.rs` counts them.
     pub(crate) deliveries: usize,
 
-    pub topology: Topology,
+    pub(crate) topology: Topology,
     /// Only a proxy has layouts.
     pub(crate) directory: Directory,
 
-    pub outgoing: Vec<Outgoing>,
+    pub(crate) outgoing: Vec<Outgoing>,
     index_of_target: BTreeMap<Target, usize>,
     /// Client sessions whose next requests go to a link.
     pub(crate) ready_clients: Vec<ClientId>,
@@ -218,12 +218,12 @@ pub struct Links {
     /// A link has opened or failed, so waiting requests may go on.
     pub(crate) has_link_changed: bool,
     /// A request may need a timeout, so the thread sweeps often.
-    pub needs_early_sweep: bool,
+    pub(crate) needs_early_sweep: bool,
     pub(crate) swept_at: Option<Mono>,
     /// Set while the process stops.
-    pub drain: Option<Drain>,
-    pub forwarder: Forwarder,
-    pub lateness: Lateness,
+    pub(crate) drain: Option<Drain>,
+    pub(crate) forwarder: Forwarder,
+    pub(crate) lateness: Lateness,
     /// The end of the last stall that the client sessions know of.
     pub(crate) noted_stall: Option<Mono>,
     /// Client sessions whose input has a delay.

@@ -11,7 +11,7 @@ use crate::client::forwarder::{Effect, Sent};
 use crate::client::merge::{Answer, Merge};
 use crate::client::proxy::path::Target;
 use crate::wire::frame::Unfinished;
-use crate::wire::message::{Address, BatchKind, Proxied, TimeLeft, Topic};
+use crate::wire::message::{Address, BatchKind, ClientLogin, Proxied, TimeLeft, Topic};
 use crate::wire::query::LogPosition;
 
 /// A client on the client port.
@@ -19,7 +19,7 @@ use crate::wire::query::LogPosition;
 pub struct ClientSession {
     pub(crate) task: Task,
     /// The words of its last request that has left for another node or the driver. Empty unless that may block.
-    pub blocking_request: Box<[Vec<u8>]>,
+    pub(crate) blocking_request: Box<[Vec<u8>]>,
     /// The keys that were invalidated since then; `None` stands for all. They may belong behind its reply, if it spans shards.
     pub(crate) invalidated_keys: Option<Vec<Box<[u8]>>>,
     /// The requests up to this value of `State::command_count` don't run as one transaction.
@@ -36,9 +36,9 @@ pub struct ClientSession {
     /// Number of changes of `profile`.
     pub(crate) profile_version: u32,
     /// No command has changed the session since `profile` was made.
-    pub is_profile_current: bool,
+    pub(crate) is_profile_current: bool,
     /// A random number for the current set of watched keys; never 0.
-    pub watch_number: u64,
+    pub(crate) watch_number: u64,
     /// The name by which it has called WATCH, which may be renamed.
     pub(crate) watch_command: Vec<u8>,
     /// The origin of each key in `Connection::watched_keys`, in the same order.
@@ -56,13 +56,11 @@ pub struct ClientSession {
     /// A request on several shards has written, so WAIT asks each primary about its whole log.
     pub(crate) has_written_anywhere: bool,
     /// The current request has closed its own connection, which ends behind the reply.
-    pub closes_after_reply: bool,
+    pub(crate) closes_after_reply: bool,
     /// The directives and users that the current request has changed, as arguments of GATEWAY ADOPT.
-    pub changed_settings: Box<[Vec<u8>]>,
-    /// Its socket may hold input that was not read.
-    pub has_unread_input: bool,
+    pub(crate) changed_settings: Box<[Vec<u8>]>,
     /// Set at a proxy.
-    pub proxied: Option<Proxied>,
+    pub(crate) proxied: Option<Proxied>,
     /// At a proxy: the large messages of its remote sessions that have arrived in part.
     pub(crate) arriving: Vec<Unfinished>,
     /// At a proxy: set while its batch may have scripts.
@@ -70,6 +68,48 @@ pub struct ClientSession {
 }
 
 impl ClientSession {
+    /// The words of its last request that has left this thread. Empty unless that may block.
+    pub fn blocking_request(&self) -> &[Vec<u8>] {
+        &self.blocking_request
+    }
+
+    /// A random number for the current set of watched keys.
+    pub fn watch_number(&self) -> u64 {
+        self.watch_number
+    }
+
+    /// Whether its gateway is a proxy.
+    #[inline]
+    pub fn is_proxied(&self) -> bool {
+        self.proxied.is_some()
+    }
+
+    /// At a proxy: the login that a primary has accepted.
+    pub fn login(&self) -> Option<&ClientLogin> {
+        self.proxied.as_ref()?.login.as_ref()
+    }
+
+    /// Only a proxy keeps it.
+    pub fn set_login(&mut self, login: Option<ClientLogin>) {
+        if let Some(proxied) = &mut self.proxied {
+            proxied.login = login;
+        }
+    }
+
+    /// The client has another user, or its user has other rules.
+    pub fn on_user_changed(&mut self) {
+        self.is_profile_current = false;
+    }
+
+    /// The current request has changed these directives and users, given as arguments of GATEWAY ADOPT.
+    pub fn on_settings_changed(&mut self, arguments: Vec<Vec<u8>>) {
+        self.changed_settings = arguments.into();
+    }
+
+    pub fn has_changed_settings(&self) -> bool {
+        !self.changed_settings.is_empty()
+    }
+
     /// Whether it refers to no request in the client's input.
     pub fn is_idle(&self) -> bool {
         matches!(self.task, Task::None)

@@ -30,14 +30,14 @@ pub enum Standing {
 }
 
 #[derive(Default)]
-pub struct Topology {
+pub(crate) struct Topology {
     /// The slot map from which it was made, and whether this node was a primary.
     map: Option<Arc<Map>>,
     standing: Standing,
     /// The primaries that have slots. Outside of a cluster there is one.
-    pub primaries: Vec<Target>,
+    pub(crate) primaries: Vec<Target>,
     /// The other nodes of a cluster, but for this one.
-    pub replicas: Vec<Target>,
+    pub(crate) replicas: Vec<Target>,
     /// The nodes that the cluster has found failed.
     failed: Vec<Target>,
     /// At a proxy: the layout from which it was made, and the primaries behind a detour.
@@ -48,11 +48,11 @@ pub struct Topology {
     /// Outside of a cluster: this node or the one that it follows, and then the primary of each, as far as known.
     chain: Vec<Target>,
     /// Some keys have a new primary since the thread last cleared this flag.
-    pub have_keys_moved: bool,
+    pub(crate) have_keys_moved: bool,
     /// Since the last sweep, a primary was replaced or its link broke.
     pub(crate) has_lost_primary: bool,
     /// The same for any change of the slot map.
-    pub has_new_map: bool,
+    pub(crate) has_new_map: bool,
 }
 
 /// The address at which other nodes reach a node of a cluster; `None` if it is unknown.
@@ -63,7 +63,7 @@ pub fn address_of(node: &NodeEndpoint) -> Option<Address> {
 
 impl Topology {
     #[inline]
-    pub fn is_made_from(&self, basis: Basis<'_>) -> bool {
+    pub(crate) fn is_made_from(&self, basis: Basis<'_>) -> bool {
         self.has_map(basis.map) && self.standing == basis.standing
     }
 
@@ -73,7 +73,7 @@ impl Topology {
     }
 
     /// Without a slot map, `first_of_chain` gives this server or the one that it follows.
-    pub fn follow(&mut self, basis: Basis<'_>, first_of_chain: impl FnOnce() -> Option<Target>) {
+    pub(crate) fn follow(&mut self, basis: Basis<'_>, first_of_chain: impl FnOnce() -> Option<Target>) {
         let has_changed = !self.is_made_from(basis);
         self.map = basis.map.cloned();
         self.standing = basis.standing;
@@ -123,7 +123,7 @@ impl Topology {
     }
 
     /// The same at a proxy.
-    pub fn follow_layout(&mut self, layout: &Layout, detoured: &[Address]) {
+    pub(crate) fn follow_layout(&mut self, layout: &Layout, detoured: &[Address]) {
         if *layout == self.layout && detoured == self.detoured {
             return;
         }
@@ -164,7 +164,7 @@ impl Topology {
     }
 
     /// A server of the chain is a replica itself, so requests go further up.
-    pub fn on_follows(&mut self, replica: &Target, primary: Address) {
+    pub(crate) fn on_follows(&mut self, replica: &Target, primary: Address) {
         if *replica == Target::Own {
             return;
         }
@@ -182,7 +182,7 @@ impl Topology {
     }
 
     /// A server is a primary, so the chain ends there.
-    pub fn on_leads(&mut self, primary: &Target) {
+    pub(crate) fn on_leads(&mut self, primary: &Target) {
         if let Some(at) = self.place_in_chain(primary) {
             self.chain.truncate(at + 1);
             self.use_end_of_chain();
@@ -190,7 +190,7 @@ impl Topology {
     }
 
     /// Begins again with the server that this one follows.
-    pub fn forget_chain(&mut self) {
+    pub(crate) fn forget_chain(&mut self) {
         self.chain.truncate(1);
         self.use_end_of_chain();
     }
@@ -207,34 +207,34 @@ impl Topology {
     }
 
     #[inline]
-    pub fn owner(&self, slot: u16) -> Option<&Target> {
+    pub(crate) fn owner(&self, slot: u16) -> Option<&Target> {
         self.number_of_owner(slot).map(|number| &self.primaries[number])
     }
 
     /// The index of a slot's owner in `primaries`.
     #[inline]
-    pub fn number_of_owner(&self, slot: u16) -> Option<usize> {
+    pub(crate) fn number_of_owner(&self, slot: u16) -> Option<usize> {
         // Outside of a cluster, the only primary has all slots.
         let number = self.owners.get(usize::from(slot)).map_or(0, |index| usize::from(*index));
         (number < self.primaries.len()).then_some(number)
     }
 
     /// Whether each slot has an owner.
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         !self.primaries.is_empty() && !self.owners.contains(&NOBODY)
     }
 
     /// Whether the cluster has found a node failed.
-    pub fn has_failed(&self, node: &Target) -> bool {
+    pub(crate) fn has_failed(&self, node: &Target) -> bool {
         self.failed.contains(node)
     }
 
-    pub fn address_of_node(&self, id: NodeId) -> Option<Address> {
+    pub(crate) fn address_of_node(&self, id: NodeId) -> Option<Address> {
         address_of(self.map.as_ref()?.node(id)?)
     }
 
     /// All nodes of the cluster but this one.
-    pub fn other_nodes(&self) -> Vec<Address> {
+    pub(crate) fn other_nodes(&self) -> Vec<Address> {
         let Some(map) = &self.map else { return Vec::new() };
         map.other_nodes().filter_map(address_of).collect()
     }

@@ -130,8 +130,8 @@ fn quit(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 /// Authenticates the client if name and password are right. `word` is the name of its command, for the ACL log.
 pub(super) fn let_in(cx: &mut Cx<'_, '_>, word: &[u8], user: &[u8], password: &[u8]) -> Outcome {
     // At a proxy, a primary has just accepted them.
-    if let Some(proxied) = cx.session.client_session_mut().and_then(|client| client.proxied.as_mut()) {
-        proxied.login = Some(ClientLogin { user: user.to_vec(), password: password.to_vec() });
+    if let Some(client_session) = cx.session.client_session_mut().filter(|client| client.is_proxied()) {
+        client_session.set_login(Some(ClientLogin { user: user.to_vec(), password: password.to_vec() }));
         return Ok(());
     }
     if user == NODE_USER && cx.data.is_clustered && Secrets::of(&cx.data.config.load()).accept_password(password) {
@@ -287,8 +287,8 @@ fn reset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         session.kind = Kind::Normal;
         cx.data.monitors.remove(cx.client.id);
     }
-    if let Some(proxied) = session.client_session_mut().and_then(|client| client.proxied.as_mut()) {
-        proxied.login = None;
+    if let Some(client_session) = session.client_session_mut() {
+        client_session.set_login(None);
     }
     session.become_default_user(&cx.data.published());
     cx.simple("RESET")

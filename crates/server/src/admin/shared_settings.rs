@@ -14,7 +14,7 @@ const NO_NODE: CommandError = CommandError::text("NOPERM Only other nodes may se
 pub(super) fn share(cx: &mut Cx<'_, '_>, subjects: impl IntoIterator<Item = Subject>) {
     let server = cx.server();
     if let Some(client_session) = cx.session.client_session_mut() {
-        client_session.changed_settings = server.shared.record(server, subjects).into();
+        client_session.on_settings_changed(server.shared.record(server, subjects));
     } else if cx.session.proxied().is_some() {
         // The proxy sends the same command to the other nodes.
         server.shared.record(server, subjects);

@@ -11,7 +11,7 @@ mod session;
 use std::sync::Arc;
 
 pub(crate) use host::Proxy;
-use quorate_gateway::{Basis, Bugs, Drain, Inbox, OWN, Outbox, PING_STREAM, SWEEP_INTERVAL, Standing};
+use quorate_gateway::{Basis, Bugs, Inbox, OWN, Outbox, PING_STREAM, SWEEP_INTERVAL, Standing};
 use quorate_sim::End;
 use quorate_stdx::Mono;
 
@@ -38,6 +38,11 @@ fn send_frames(env: &mut Env, conn: u64, from: End, outbox: &mut Outbox) {
         let mut frames = Vec::new();
         outbox.take(&mut frames);
         env.note(|| format!("sends on {conn}: {}", describe(&frames)));
+        // TCP may cut the bytes of one write anywhere.
+        let cut = if env.dice.below(4) == 0 { env.dice.below(frames.len() as u64) as usize } else { 0 };
+        if cut > 0 {
+            send(env, conn, from, Forwarded::Frames(frames.drain(..cut).collect()));
+        }
         send(env, conn, from, Forwarded::Frames(frames));
     }
 }
@@ -93,7 +98,7 @@ impl Server {
 
     pub(crate) fn begin_drain(&mut self, env: &Env) {
         if let Some(port) = &mut self.client_port {
-            port.thread.links.drain = Some(Drain::new(env.mono()));
+            port.thread.links.begin_drain(env.mono());
             port.thread.wakes_at = env.mono();
         }
     }
@@ -127,7 +132,7 @@ impl Server {
         let ClientPort { thread, primary, proxies, sweeps_at } = &mut *port;
         let map = Arc::clone(&self.node().map);
         let standing = if self.data.state.leads() { Standing::Primary } else { Standing::Replica };
-        thread.links.topology.follow(Basis { map: Some(&map), standing }, || None);
+        thread.links.follow_topology(Basis { map: Some(&map), standing }, || None);
         proxies.tell(env, primary, self.cluster().expect("it has a map"), &map);
         let mut turn = Turn { thread: primary, env, server: self };
         turn.follow_role();
@@ -137,11 +142,11 @@ impl Server {
         }
         loop {
             thread.turn(turn.env);
-            let own = &mut thread.links.outgoing[OWN];
-            turn.receive(OWN_LINK, |inbox| own.outbox.pass_to(inbox));
+            let own = &mut thread.links.outgoing_mut()[OWN];
+            turn.receive(OWN_LINK, |inbox| own.outbox_mut().pass_to(inbox));
             turn.run();
             if let Some(outbox) = turn.thread.primary.outbox_mut(OWN_LINK) {
-                outbox.pass_to(&mut own.inbox);
+                outbox.pass_to(own.inbox_mut());
             }
             if !std::mem::take(&mut turn.thread.needs_turn) {
                 break;

@@ -547,7 +547,7 @@ impl Session {
     pub fn awaited_request(&self) -> &[Vec<u8>] {
         match self.client_session() {
             Some(client_session) if client_session.is_blocked() || self.spanning.is_some() => {
-                &client_session.blocking_request
+                client_session.blocking_request()
             }
             _ => &[],
         }
@@ -599,7 +599,7 @@ impl Session {
 
     pub fn user_name(&self) -> &[u8] {
         // A proxy has no users.
-        if let Some(login) = self.client_session().and_then(|client| client.proxied.as_ref()?.login.as_ref()) {
+        if let Some(login) = self.client_session().and_then(ClientSession::login) {
             return &login.user;
         }
         self.user.as_ref().map_or(b"(superuser)", |user| user.name())

@@ -163,18 +163,15 @@ impl Worker {
         // The request counts when it is answered.
         session.command_count -= 1;
         let mut reply = session.out.split_off(start);
-        if session.client_session().is_some_and(|client_session| !client_session.changed_settings.is_empty()) {
+        if session.client_session().is_some_and(|client_session| client_session.has_changed_settings()) {
             let has_room = self.thread.data.drivers().await_saved_settings();
             if !has_room {
                 reply = UNSAVED.to_vec();
             }
         }
         // A client that has closed itself gets its reply afterwards.
-        let closing = session.closing.take();
-        host::with(&mut self.thread, client, |gateway| {
-            gateway.session.closes_after_reply = closing.is_some();
-            gateway.spread(policy, words, reply);
-        });
+        let closes_after_reply = session.closing.take().is_some();
+        host::with(&mut self.thread, client, |gateway| gateway.spread(policy, words, reply, closes_after_reply));
         Step::Postponed
     }
 }

@@ -1,7 +1,7 @@
 //! Lets the gateway of each thread end its connections when the server stops.
 
 use crossbeam_channel::Sender;
-use quorate_gateway::{DRAIN_LIMIT, Drain};
+use quorate_gateway::DRAIN_LIMIT;
 
 use crate::data::mailbox::ThreadMessage;
 use crate::data::network::worker::Worker;
@@ -22,7 +22,7 @@ impl Worker {
         let now = self.thread.now.mono;
         let links = &mut self.thread.net.links;
         if links.is_used {
-            links.gateway.drain = Some(Drain::new(now));
+            links.gateway.begin_drain(now);
             links.unfinished_drain = Some(unfinished);
         }
     }

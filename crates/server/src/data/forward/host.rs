@@ -26,14 +26,14 @@ pub(super) fn with<R>(
     let mut session = presence.session(client);
     let mut plain = session.port_session.take()?;
     let result = match &mut *plain {
-        PortSession::Client(PortClient { client_session, profile_user }) => {
+        PortSession::Client(PortClient { client_session, profile_user, .. }) => {
             let links = &mut net.links.gateway;
-            if !links.topology.is_made_from(basis(&local.published)) {
+            if !links.is_topology_from(basis(&local.published)) {
                 topology::follow(links, data, &local.published);
             }
             if profile_user.as_ref().map(Arc::as_ptr) != session.user.as_ref().map(Arc::as_ptr) {
                 profile_user.clone_from(&session.user);
-                client_session.is_profile_current = false;
+                client_session.on_user_changed();
             }
             session.durability.outlast_role(data.commit_point.role_changes());
             let session = ClientDriver { data, local, client, session: &mut session, place: None };
@@ -100,12 +100,12 @@ impl Host for Worker {
     fn resume(&mut self, id: ClientId) {
         let Some(client) = self.thread.client(id) else { return };
         let mut session = self.thread.presence.session(&client);
-        let Some(client_session) = session.client_session_mut() else { return };
-        let may_go_on = client_session.end_wait();
+        let Some(PortSession::Client(port_client)) = session.port_session.as_deref_mut() else { return };
+        let may_go_on = port_client.client_session.end_wait();
         if !may_go_on {
             return;
         }
-        let has_unread = std::mem::take(&mut client_session.has_unread_input);
+        let has_unread = std::mem::take(&mut port_client.has_unread_input);
         if matches!(session.blocked, Some(Blocked::OnLink)) {
             session.blocked = None;
         }
@@ -133,14 +133,10 @@ impl Host for Worker {
     fn on_owner_heard(&mut self, link: usize) {
         let Thread { data, net, now, .. } = &self.thread;
         if data.is_clustered
-            && let Target::At(address) = &net.links.gateway.outgoing[link].target
+            && let Target::At(address) = net.links.gateway.outgoing()[link].target()
             && let Ok(ip) = address.host.parse()
         {
-            data.grants.note_position(
-                SocketAddr::new(ip, address.port),
-                net.links.gateway.forwarder.position(link),
-                now.mono,
-            );
+            data.grants.note_position(SocketAddr::new(ip, address.port), net.links.gateway.position(link), now.mono);
         }
     }
 }

@@ -95,10 +95,13 @@ impl Links {
     pub fn configure(&mut self, data: &Data, worker: usize, now: Mono) {
         self.heartbeat = data.heartbeats.of(worker);
         let seeds = data.proxy.get().map(|proxy| proxy.seeds.clone());
-        self.gateway = quorate_gateway::Links::new(settings_of(data), seeds, now);
-        self.gateway.buffer_limit = data.proxy.get().map(|proxy| proxy.buffer_limit);
-        self.gateway.welcome.has_feed = data.has_feed();
-        self.is_used = self.gateway.settings.is_on;
+        let settings = settings_of(data);
+        self.gateway = quorate_gateway::Links::new(settings, seeds, now);
+        if let Some(proxy) = data.proxy.get() {
+            self.gateway.limit_buffers(proxy.buffer_limit);
+        }
+        self.gateway.set_welcome(Welcome { has_feed: data.has_feed(), ..Welcome::default() });
+        self.is_used = settings.is_on;
         self.primary = Primary::new(now, Arc::clone(&data.grants.incarnations), incarnation_of, Bugs::default());
         self.update_settings(data, &data.published());
     }
@@ -112,10 +115,8 @@ impl Links {
                 return carries_all || message.is_sharded || message.is_event();
             }
             (Source::RepeatedEvent, _) | (_, PortSession::Remote(_)) => return false,
-            (Source::Stream, _) => self.gateway.topology.primaries.first().cloned(),
-            (Source::Bus { sender }, _) => {
-                sender.and_then(|node| self.gateway.topology.address_of_node(node)).map(Target::At)
-            }
+            (Source::Stream, _) => self.gateway.primaries().first().cloned(),
+            (Source::Bus { sender }, _) => sender.and_then(|node| self.gateway.address_of_node(node)).map(Target::At),
         };
         !message.is_sharded && origin.is_some_and(|origin| self.gateway.carries_no_messages(&origin))
     }
@@ -124,7 +125,7 @@ impl Links {
     #[inline]
     pub fn note_busy_time(&mut self) {
         let Some(busy_for) = self.heartbeat.take_busy_time() else { return };
-        self.gateway.lateness.on_busy(busy_for);
+        self.gateway.on_busy(busy_for);
         self.primary.on_busy(busy_for);
     }
 
@@ -187,19 +188,17 @@ impl Links {
     pub(super) fn update_settings(&mut self, data: &Data, published: &Published) {
         let config = data.config.load_full();
         let has_same_config = self.told_config.as_ref().is_some_and(|told| Arc::ptr_eq(told, &config));
-        if self.gateway.is_proxy() || (has_same_config && self.gateway.welcome.is_standby == published.is_standby) {
+        if self.gateway.is_proxy() || (has_same_config && self.gateway.welcome().is_standby == published.is_standby) {
             return;
         }
-        self.gateway.welcome = Welcome {
+        let welcome = Welcome {
             timeout_secs: config.network.timeout.map_or(0, |timeout| timeout.as_secs()),
             is_standby: published.is_standby,
             reported_version: config.general.reported_version.0,
-            ..self.gateway.welcome
+            ..self.gateway.welcome()
         };
-        self.primary.follow_settings(NodeSettings {
-            welcome: self.gateway.welcome,
-            directives: directives_for_proxies(&config),
-        });
+        self.gateway.set_welcome(welcome);
+        self.primary.follow_settings(NodeSettings { welcome, directives: directives_for_proxies(&config) });
         self.told_config = Some(config);
     }
 
@@ -212,12 +211,12 @@ impl Links {
 
     /// Whether there are bytes for which the next turn must follow at once.
     pub fn has_work(&self) -> bool {
-        let outgoing = &self.gateway.outgoing;
+        let outgoing = self.gateway.outgoing();
         let has_work = |(id, link): (&LinkId, &Accepted)| {
             self.primary.outbox(*id).is_some_and(|outbox| link.transport.has_work(outbox))
         };
-        !outgoing[OWN].outbox.is_empty()
-            || self.dialed.iter().zip(outgoing).any(|(dialed, link)| dialed.transport.has_work(&link.outbox))
+        !outgoing[OWN].outbox().is_empty()
+            || self.dialed.iter().zip(outgoing).any(|(dialed, link)| dialed.transport.has_work(link.outbox()))
             || self.accepted.iter().any(has_work)
     }
 }

@@ -28,7 +28,7 @@ const MOST_REPLY_BYTES: usize = 1 << 20;
 /// Returns false, with nothing done, if the request must take the usual way. `place` is that of its first argument.
 #[inline]
 pub(super) fn try_answer(thread: &mut Thread, client: &Arc<Client>, args: Args<'_>, place: Option<Place>) -> bool {
-    if !is_reading_member(&thread.local.published) || thread.net.links.gateway.topology.primaries.len() != 1 {
+    if !is_reading_member(&thread.local.published) || thread.net.links.gateway.primaries().len() != 1 {
         return false;
     }
     let Some(command) = table().find(args.at(0)) else { return false };

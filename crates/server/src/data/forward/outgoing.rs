@@ -29,9 +29,9 @@ const LOGIN_REPLY_MAX_BYTES: usize = 16 << 10;
 
 impl Links {
     pub(super) fn flush_outgoing(&mut self) {
-        for (Dialed { transport, .. }, link) in self.dialed.iter_mut().zip(&mut self.gateway.outgoing) {
+        for (Dialed { transport, .. }, link) in self.dialed.iter_mut().zip(self.gateway.outgoing_mut()) {
             // The next turn first reads the replies that came before the error.
-            if transport.flush(&mut link.outbox).is_err() {
+            if transport.flush(link.outbox_mut()).is_err() {
                 transport.is_readable = true;
                 transport.has_ended = true;
                 link.on_write_failed();
@@ -42,15 +42,15 @@ impl Links {
     /// Reads the socket of a link, and goes on with the login if it is under way.
     fn read_socket(&mut self, index: usize, data: &Data, now: Mono) -> Result<(), LinkFailure> {
         let Dialed { transport, login: opening, .. } = &mut self.dialed[index];
-        let link = &mut self.gateway.outgoing[index];
+        let link = &mut self.gateway.outgoing_mut()[index];
         let (Some(login), Some(socket)) = (opening.as_mut(), &transport.link) else {
-            return transport.read(&mut link.inbox).map_err(LinkFailure::other);
+            return transport.read(link.inbox_mut()).map_err(LinkFailure::other);
         };
         let socket = Arc::clone(socket);
         socket.lock().try_open().map_err(LinkFailure::other)?;
         // Replies that came before an error still count.
-        let result = transport.read(&mut link.inbox).map_err(LinkFailure::other);
-        let bytes = &mut link.inbox.bytes;
+        let result = transport.read(link.inbox_mut()).map_err(LinkFailure::other);
+        let bytes = &mut link.inbox_mut().bytes;
         loop {
             let (reply, len) = match parse_reply(bytes) {
                 Ok(Some(parsed)) => parsed,
@@ -64,7 +64,7 @@ impl Links {
                 Next::Done => break,
             }
         }
-        if let Target::At(address) = &link.target {
+        if let Target::At(address) = link.target() {
             check_process(data, address, &login.run_id).map_err(LinkFailure::other)?;
         }
         let is_loop = login.run_id == data.run_id.as_bytes();
@@ -82,16 +82,16 @@ impl Worker {
         if !links.dialed[index].transport.is_readable {
             return;
         }
-        let len_before = links.gateway.outgoing[index].inbox.bytes.len();
+        let len_before = links.gateway.outgoing()[index].inbox().bytes.len();
         let mut failure = links.read_socket(index, data, now.mono).err();
-        let link = &links.gateway.outgoing[index];
+        let link = &links.gateway.outgoing()[index];
         if link.has_write_failed() {
             failure.get_or_insert_with(|| LinkFailure::other("a write has failed"));
         }
         if link.is_open() {
-            let has_new_bytes = link.inbox.bytes.len() > len_before;
+            let has_new_bytes = link.inbox().bytes.len() > len_before;
             self.gateway().receive(index, has_new_bytes);
-            if !self.thread.net.links.gateway.outgoing[index].is_open() {
+            if !self.thread.net.links.gateway.outgoing()[index].is_open() {
                 return;
             }
         }
@@ -103,9 +103,9 @@ impl Worker {
     /// It must run before the sockets are used, because the gateway may have closed some.
     #[inline]
     pub(super) fn perform_link_actions(&mut self) {
-        while let Some(action) = self.thread.net.links.gateway.actions.pop_front() {
+        while let Some(action) = self.thread.net.links.gateway.poll_action() {
             let links = &mut *self.thread.net.links;
-            links.dialed.resize_with(links.gateway.outgoing.len(), Dialed::default);
+            links.dialed.resize_with(links.gateway.outgoing().len(), Dialed::default);
             match action {
                 Action::Dial { link, address } => self.dial(link, address),
                 Action::Close { link, was_open } => {
@@ -128,7 +128,7 @@ impl Worker {
         }
         let data = Arc::clone(&self.thread.data);
         let worker = self.thread.net.index;
-        let failures = self.thread.net.links.gateway.outgoing[index].failure_count;
+        let failures = self.thread.net.links.gateway.outgoing()[index].failure_count();
         let look_up = move || {
             // A server may listen on only one of its name's addresses.
             let addresses = dial::resolve(&address.host, address.port);
@@ -143,7 +143,7 @@ impl Worker {
     /// Connects a link whose host has been resolved.
     pub(crate) fn on_resolved(&mut self, index: usize, found: io::Result<SocketAddr>) {
         let Thread { data, net, now, .. } = &mut self.thread;
-        let link = &mut net.links.gateway.outgoing[index];
+        let link = &mut net.links.gateway.outgoing_mut()[index];
         if !link.is_resolving() {
             return;
         }
@@ -153,7 +153,7 @@ impl Worker {
             Ok(socket) => socket,
             Err(error) => return self.gateway().fail_link(index, LinkFailure::other(error)),
         };
-        let login = match (data.proxy.get(), &link.target) {
+        let login = match (data.proxy.get(), link.target()) {
             (None, _) => Login::new(&config, Purpose::Link),
             (Some(proxy), Target::Detour(node)) => Login::of_proxy(&proxy.login, Some(node)),
             (Some(proxy), _) => Login::of_proxy(&proxy.login, None),

@@ -26,7 +26,6 @@ impl Worker {
     pub(super) fn tell_proxies(&mut self) {
         let Thread { data, net, .. } = &mut self.thread;
         let links = &mut *net.links;
-        links.gateway.topology.has_new_map = false;
         for (&id, link) in &links.accepted {
             if links.primary.proxy_of(id).is_some() {
                 links.primary.follow_layout(id, data.drivers().layout(link.ends.own.ip(), link.is_encrypted));

@@ -18,18 +18,19 @@ impl Links {
         let report = ProxyReport {
             number: self.own_report.number,
             is_ready: gateway.has_only_serving_primaries(),
-            detours: gateway.gauges.detours as u64,
-            refused_links: gateway.gauges.refused_links as u64,
+            detours: gateway.gauges().detours as u64,
+            refused_links: gateway.gauges().refused_links as u64,
             ..proxy.report.lock().clone()
         };
         if report != self.own_report {
             self.own_report = ProxyReport { number: report.number + 1, ..report };
         }
-        for (dialed, link) in self.dialed.iter_mut().zip(&mut gateway.outgoing) {
+        for (dialed, link) in self.dialed.iter_mut().zip(gateway.outgoing_mut()) {
             let is_due = dialed.transport.link.is_some() && dialed.report_number != self.own_report.number;
             if is_due && link.is_open() {
                 dialed.report_number = self.own_report.number;
-                link.outbox.send(PING_STREAM, |out| Message::Report(Box::new(self.own_report.clone())).encode(out));
+                link.outbox_mut()
+                    .send(PING_STREAM, |out| Message::Report(Box::new(self.own_report.clone())).encode(out));
             }
         }
     }

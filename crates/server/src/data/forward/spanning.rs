@@ -5,11 +5,9 @@ use std::sync::atomic::Ordering;
 
 use quorate_acl::Context;
 use quorate_commands::{Args, CommandError, Flags};
-use quorate_gateway::forwarder::Input;
 use quorate_gateway::{BatchKind, BatchOutcome, ClientSession, Span, Stop};
 use quorate_keyspace::{Db, Slot, SlotSet};
 use quorate_resp::ReplyWriter;
-use quorate_stdx::Machine;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Closing, Session};
 use crate::data::clients::client_port::{PortClient, PortRemote, PortSession};
@@ -61,7 +59,7 @@ pub fn on_request(thread: &mut Thread, client: &Arc<Client>, command: &'static C
         return Step::Postponed;
     }
     local.stats.gateway.spanning.add(1);
-    net.links.gateway.needs_early_sweep = true;
+    net.links.gateway.on_spanning();
     session.command_count += 1;
     session.last_command = Some(command);
     if let Some(client_session) = session.client_session_mut() {
@@ -125,7 +123,7 @@ fn take_watched(session: &mut Session) -> Result<Option<Watched>, WatchBroken> {
                 Some(watch) => watch.keys.into_iter().map(|watched| (watched.db, watched.key)).collect(),
                 None => Vec::new(),
             };
-            Watched { number: client_session.watch_number, keys }
+            Watched { number: client_session.watch_number(), keys }
         }
         // A remote session's own watch must last until the owners have checked it. Its next batch ends it.
         PortSession::Remote(PortRemote { remote, .. }) => {
@@ -219,10 +217,7 @@ impl Worker {
         if let Spanned::InDoubt(doubt) = spanned {
             let Thread { data, net, now, .. } = &mut self.thread;
             let wait_limit = data.config.load().plain.wait_limit;
-            net.links
-                .gateway
-                .forwarder
-                .handle(*now, Input::LostDecision { client: client.id.0, decision: doubt.decision, wait_limit });
+            net.links.gateway.ask_about_decision(*now, client.id, doubt.decision, wait_limit);
             net.links.decisions.insert(client.id, doubt);
             return;
         }

@@ -9,7 +9,7 @@ use crate::data::state::Data;
 
 pub(super) fn follow(links: &mut quorate_gateway::Links, data: &Data, published: &Published) {
     let basis = basis(published);
-    links.topology.follow(basis, || {
+    links.follow_topology(basis, || {
         let config = data.config.load();
         match basis.standing {
             Standing::Primary if !config.cluster.enabled => Some(Target::Own),

@@ -31,7 +31,7 @@ impl Worker {
     #[inline(never)]
     pub(crate) fn note_stall(&mut self) {
         let links = &mut *self.thread.net.links;
-        links.gateway.settings = settings_of(&self.thread.data);
+        links.gateway.follow_settings(settings_of(&self.thread.data));
         links.note_busy_time();
         self.gateway().note_stall();
     }
@@ -43,13 +43,13 @@ impl Worker {
         let Thread { data, local, net, now, .. } = &mut self.thread;
         let links = &mut *net.links;
         let is_regular = links.gateway.is_sweep_due(now.mono);
-        if is_regular || !links.gateway.topology.is_made_from(basis(&local.published)) {
+        if is_regular || !links.gateway.is_topology_from(basis(&local.published)) {
             topology::follow(&mut links.gateway, data, &local.published);
         }
         if let Some(own) = links.primary.outbox_mut(Primary::<Held>::OWN_LINK)
             && !own.is_empty()
         {
-            own.pass_to(&mut links.gateway.outgoing[OWN].inbox);
+            own.pass_to(links.gateway.outgoing_mut()[OWN].inbox_mut());
             let has_new_bytes = true;
             self.gateway().receive(OWN, has_new_bytes);
         }
@@ -65,7 +65,7 @@ impl Worker {
             }
             self.sweep_incoming();
         }
-        if self.thread.net.links.gateway.topology.has_new_map {
+        if self.thread.net.links.gateway.take_new_map() {
             self.tell_proxies();
         }
         self.weigh_links();
@@ -80,11 +80,11 @@ impl Worker {
     fn publish_gauges(&self) {
         let stats = &self.thread.local.stats.gateway;
         let gateway = &self.thread.net.links.gateway;
-        stats.waiting.set(gateway.gauges.waiting_clients as i64);
-        stats.links.set(gateway.gauges.open_links as i64);
+        stats.waiting.set(gateway.gauges().waiting_clients as i64);
+        stats.links.set(gateway.gauges().open_links as i64);
         if gateway.is_proxy() {
-            stats.detours.set(gateway.gauges.detours as i64);
-            stats.refused_links.set(gateway.gauges.refused_links as i64);
+            stats.detours.set(gateway.gauges().detours as i64);
+            stats.refused_links.set(gateway.gauges().refused_links as i64);
             stats.ready_threads.set(gateway.has_only_serving_primaries().into());
             stats.locked_out_threads.set(gateway.is_locked_out().into());
         }
@@ -94,7 +94,7 @@ impl Worker {
         let Thread { data, local, net, .. } = &mut self.thread;
         let links = &mut *net.links;
         let availability = || remote_session::availability(data, &local.published);
-        let own = &mut links.gateway.outgoing[OWN].outbox;
+        let own = links.gateway.outgoing_mut()[OWN].outbox_mut();
         if !own.is_empty() {
             links.primary.receive(Primary::<Held>::OWN_LINK, |inbox| own.pass_to(inbox), || data.mono(), availability);
         }

@@ -60,7 +60,7 @@ fn is_evictable(client: &Client, session: &Session) -> bool {
 
 /// A proxy spares no client, because its buffers are all of its memory.
 fn is_at_proxy(session: &Session) -> bool {
-    session.client_session().is_some_and(|client| client.proxied.is_some())
+    session.client_session().is_some_and(|client| client.is_proxied())
 }
 
 /// Memory of all clients as last reported by their threads, bytes.
@@ -162,7 +162,7 @@ fn hidden_bytes(session: &Session) -> usize {
         bytes += allocated(client_session.held_bytes());
     }
     if let Some(client_session) = session.client_session()
-        && client_session.proxied.is_some()
+        && client_session.is_proxied()
     {
         bytes += client_session.further_bytes() + copied_bytes(session);
     }

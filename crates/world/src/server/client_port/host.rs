@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_gateway::feed::LoggedMessage;
 use quorate_gateway::{
     Action, Address, Audience, BatchOutcome, Client, ClientId, ClientSession, Decision, Gateway, Host, LinkFailure,
-    LinkVersion, Links, OWN, Settings, Target,
+    LinkVersion, Links, OWN, Settings, Target, Welcome,
 };
 use quorate_resp::Requests;
 use quorate_sim::End;
@@ -52,7 +52,7 @@ impl Thread {
         let settings = Settings { is_clustered: seed.is_none(), ..SETTINGS };
         let mut links = Links::new(settings, seed.map(|host| vec![address_of(host)]), Mono(0));
         links.plant(bugs_of(env));
-        links.welcome.has_feed = seed.is_none();
+        links.set_welcome(Welcome { has_feed: seed.is_none(), ..Welcome::default() });
         Thread { links, wakes_at: Mono(0), conns: BTreeMap::new(), clients: BTreeMap::new() }
     }
 
@@ -69,7 +69,7 @@ impl Thread {
                     let is_loop = false;
                     self.links.on_opened(link, env.mono(), env.dice.next_u64(), is_loop);
                 }
-                Forwarded::Frames(bytes) => self.links.outgoing[link].inbox.bytes.extend(bytes),
+                Forwarded::Frames(bytes) => self.links.outgoing_mut()[link].inbox_mut().bytes.extend(bytes),
             },
             None | Some(Message::Refused) => {
                 Turn { thread: self, env }.gateway().fail_link(link, LinkFailure::other("it is closed"))
@@ -80,16 +80,18 @@ impl Thread {
 
     pub(super) fn break_link(&mut self, env: &mut Env, host: usize) {
         let target = Target::At(address_of(host));
-        if let Some((_, &conn)) = self.conns.iter().find(|(link, _)| self.links.outgoing[**link].target == target) {
+        if let Some((_, &conn)) = self.conns.iter().find(|(link, _)| *self.links.outgoing()[**link].target() == target)
+        {
             self.on_socket(env, conn, None);
         }
     }
 
     pub(super) fn turn(&mut self, env: &mut Env) {
         let now = env.mono();
-        let has_input = env.clients.unread.contains_key(&env.host) || !self.links.outgoing[OWN].inbox.bytes.is_empty();
+        let has_input =
+            env.clients.unread.contains_key(&env.host) || !self.links.outgoing()[OWN].inbox().bytes.is_empty();
         let has_left = self.clients.keys().any(|connection| env.clients.connections[*connection].is_closed);
-        if now >= self.wakes_at || has_input || has_left || self.links.topology.have_keys_moved {
+        if now >= self.wakes_at || has_input || has_left || self.links.have_keys_moved() {
             Turn { thread: self, env }.run();
             self.wakes_at = now + self.links.timeout(now).min(IDLE_INTERVAL);
         }
@@ -136,8 +138,8 @@ impl Turn<'_> {
     fn run(&mut self) {
         self.gateway().note_stall();
         self.read_clients();
-        for link in 0..self.thread.links.outgoing.len() {
-            let has_new_bytes = !self.thread.links.outgoing[link].inbox.bytes.is_empty();
+        for link in 0..self.thread.links.outgoing().len() {
+            let has_new_bytes = !self.thread.links.outgoing()[link].inbox().bytes.is_empty();
             if has_new_bytes {
                 self.gateway().receive(link, has_new_bytes);
             }
@@ -188,7 +190,7 @@ impl Turn<'_> {
             thread.clients.extract_if(.., |_, (_, session)| session.is_closing)
         {
             thread.links.on_client_closed(ClientId(connection as u64), &client_session);
-            let is_drained = thread.links.drain.is_some() && !session.has_unknown_outcome;
+            let is_drained = thread.links.is_draining() && !session.has_unknown_outcome;
             let fate = if is_drained { Fate::Drained } else { Fate::Unknown };
             env.note(|| format!("closes {connection}: {fate:?}, has left: {}", session.has_input_ended));
             env.clients.connections[connection].is_dropped = !is_drained && !session.has_input_ended;
@@ -198,16 +200,16 @@ impl Turn<'_> {
 
     fn write_links(&mut self) {
         let Turn { thread: Thread { links, conns, .. }, env } = self;
-        while let Some(action) = links.actions.pop_front() {
+        while let Some(action) = links.poll_action() {
             match action {
                 Action::Dial { link, address } => {
-                    let purpose = match &links.outgoing[link].target {
+                    let purpose = match links.outgoing()[link].target() {
                         Target::Detour(node) => Purpose::Proxy { far_host: Some(host_at(&node.host)) },
                         _ if links.is_proxy() => Purpose::Proxy { far_host: None },
                         _ => Purpose::Gateway,
                     };
                     conns.insert(link, env.dial(host_at(&address.host), purpose));
-                    links.outgoing[link].on_connecting(env.mono());
+                    links.outgoing_mut()[link].on_connecting(env.mono());
                 }
                 Action::Close { link, .. } => {
                     if let Some(conn) = conns.remove(&link) {
@@ -219,7 +221,7 @@ impl Turn<'_> {
             }
         }
         for (link, conn) in conns {
-            send_frames(env, *conn, End::Client, &mut links.outgoing[*link].outbox);
+            send_frames(env, *conn, End::Client, links.outgoing_mut()[*link].outbox_mut());
         }
     }
 }
@@ -283,13 +285,12 @@ impl Host for Turn<'_> {
     }
 
     fn resume(&mut self, id: ClientId) {
-        self.with_client(id, |client| {
-            let may_go_on = client.session.end_wait();
-            if may_go_on {
-                client.driver.state.is_blocked = false;
-                run_requests(client);
-            }
-        });
+        let Some((client_session, state)) = self.thread.clients.get_mut(&(id.0 as usize)) else { return };
+        let may_go_on = client_session.end_wait();
+        if may_go_on {
+            state.is_blocked = false;
+            self.with_client(id, run_requests);
+        }
     }
 
     fn audiences(&self, message: &LoggedMessage) -> Vec<Audience> {

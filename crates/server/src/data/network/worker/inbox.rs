@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 use quorate_stdx::Now;
 
 use crate::data::clients::client::{Blocked, Client, Closing, Kind, PeerSide, Session};
+use crate::data::clients::client_port::PortSession;
 use crate::data::network::inbox::{Arrival, INBOX_BYTES, Inbox};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::{LONG_READ_BYTES, READ_BYTES, Worker};
@@ -209,8 +210,8 @@ impl Worker {
             let is_backed_up = !is_fresh
                 && matches!(session.blocked, Some(Blocked::OnLink))
                 && session.input.len() >= FORWARDED_MAX_BYTES;
-            if is_backed_up && let Some(client_session) = session.client_session_mut() {
-                client_session.has_unread_input = true;
+            if is_backed_up && let Some(PortSession::Client(port_client)) = session.port_session.as_deref_mut() {
+                port_client.has_unread_input = true;
                 self.put_off_read(client, side);
                 return;
             }

@@ -139,7 +139,7 @@ impl Worker {
     /// Keeps a proxy within its memory between two steps of a turn. One message from a link may grow any number of clients.
     #[inline]
     pub(crate) fn limit_proxy(&mut self) {
-        let Some(limit) = self.thread.net.links.gateway.buffer_limit else { return };
+        let Some(limit) = self.thread.net.links.gateway.buffer_limit() else { return };
         if self.grown_bytes >= STEP {
             self.evict_clients();
         }
@@ -157,7 +157,7 @@ impl Worker {
     /// Takes the memory that belongs to no client of a proxy from the limit for all. It has no copy, so half of it counts.
     pub(crate) fn weigh_shared(&mut self) {
         let Thread { data, local, net, .. } = &self.thread;
-        let Some(limit) = net.links.gateway.buffer_limit else { return };
+        let Some(limit) = net.links.gateway.buffer_limit() else { return };
         // Small clients must keep some room.
         let bytes = (net.links.gateway.abandoned_bytes().min(limit) + data.scripts.cache.bytes() as usize) / 2;
         let bytes_before = std::mem::replace(&mut self.buffers.shared_bytes, bytes);
