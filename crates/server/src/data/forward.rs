@@ -4,8 +4,8 @@
 //!
 //! | end | files |
 //! | --- | --- |
-//! | the client's | `host.rs` gives it the thread, and `connection.rs` and `session.rs` a client. `client_session.rs` performs its decisions |
-//! | the primary's | `node.rs` gives it the thread, and `log.rs` the log. `orders.rs` and `remote_session.rs` perform its decisions |
+//! | the client's | `host.rs` gives it the thread, and `connection.rs` and `session.rs` a client. `client_session.rs` acts for it |
+//! | the primary's | `node.rs` gives it the thread, and `log.rs` the log. `orders.rs` and `remote_session.rs` act for it |
 //!
 //! A remote session is an ordinary session without a socket. So gates, blocking, WATCH, scripts, tracking and the exit of durable
 //! writes work as for any client. `spanning.rs` coordinates requests on several shards. The hosts don't trust a proxy (`proxied.rs`).

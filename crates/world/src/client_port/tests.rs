@@ -87,6 +87,10 @@ fn the_seeds_reach_the_hard_cases() {
 #[test]
 fn each_planted_mistake_is_caught() {
     for (mistake, first, property) in [
+        (Planted::SubscriptionStartsAtEnd, 3, "overtakes a subscription"),
+        (Planted::CountsBeforeStart, 0, "has counted"),
+        (Planted::EndsBeforeCommit, 0, "has counted"),
+        (Planted::ReadsNoChangeAhead, 0, "overtakes a subscription"),
         (Planted::NoFence, 114, "the log has 2 runs"),
         (Planted::FenceSparesWaiters, 549, "the log has 2 runs"),
         (Planted::NoCoverageRule, 23, "the log has 2 runs"),
@@ -104,10 +108,6 @@ fn each_planted_mistake_is_caught() {
         (Planted::FeedIgnoresCuts, 163, "no write of its own"),
         (Planted::FeedPrecedesCommit, 16, "no write of its own"),
         (Planted::BarrierOvertakes, 18, "older than its subscription"),
-        (Planted::SubscriptionStartsAtEnd, 3, "overtakes a subscription"),
-        (Planted::CountsBeforeStart, 0, "has counted"),
-        (Planted::EndsBeforeCommit, 0, "has counted"),
-        (Planted::ReadsNoChangeAhead, 0, "overtakes a subscription"),
         (Planted::WatchMissesGap, 3, "EXEC runs although"),
         (Planted::WatchLacksPosition, 0, "EXEC fails although"),
         (Planted::KeepsRepeatedMessages, 227, "comes twice"),

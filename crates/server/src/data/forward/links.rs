@@ -3,11 +3,14 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use foldhash::HashMap;
 use mio::Token;
 use mio::event::Event;
-use quorate_config::{Config, PipelineOrder};
-use quorate_gateway::{Availability, Bugs, LinkId, NodeSettings, OWN, Primary, ProxyReport, Settings, Target, Welcome};
+use quorate_config::{Config, PipelineOrder, directives};
+use quorate_gateway::{
+    Availability, Bugs, Directive, LinkId, NodeSettings, OWN, Primary, ProxyReport, Settings, Target, Welcome,
+};
 use quorate_stdx::Mono;
 
 use crate::data::clients::client::ClientId;
@@ -15,8 +18,6 @@ use crate::data::clients::client_port::{PortRemote, PortSession};
 use crate::data::clients::durability::Held;
 use crate::data::clients::permit::ConnectionPermit;
 use crate::data::forward::login::Login;
-use crate::data::forward::proxied::incarnation_of;
-use crate::data::forward::settings::directives_for_proxies;
 use crate::data::forward::transport::Transport;
 use crate::data::heartbeat::Heartbeat;
 use crate::data::published::Published;
@@ -219,4 +220,15 @@ impl Links {
             || self.dialed.iter().zip(outgoing).any(|(dialed, link)| dialed.transport.has_work(link.outbox()))
             || self.accepted.iter().any(has_work)
     }
+}
+
+/// The id of a proxy's incarnation with this secret.
+fn incarnation_of(secret: u64) -> u64 {
+    let hash = digest(&SHA256, &secret.to_le_bytes());
+    u64::from_le_bytes(*hash.as_ref().first_chunk().expect("the hash has 32 bytes"))
+}
+
+fn directives_for_proxies(config: &Config) -> Vec<Directive> {
+    let specs = directives::all().filter(|spec| spec.applies_at_proxies());
+    specs.map(|spec| Directive { name: spec.name.to_owned(), value: spec.get(config) }).collect()
 }

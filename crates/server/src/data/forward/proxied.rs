@@ -8,17 +8,9 @@ pub(super) mod rights;
 
 use std::sync::Arc;
 
-use aws_lc_rs::digest::{SHA256, digest};
-
 use crate::data::clients::proxies::LinkedProxy;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
-
-/// The id of a proxy's incarnation with this secret.
-pub(super) fn incarnation_of(secret: u64) -> u64 {
-    let hash = digest(&SHA256, &secret.to_le_bytes());
-    u64::from_le_bytes(*hash.as_ref().first_chunk().expect("the hash has 32 bytes"))
-}
 
 impl Worker {
     /// Sends the layout to each proxy that doesn't have it yet.

@@ -1,16 +1,11 @@
-//! Brings the directives that concern clients from the hosts to each proxy. Their declarations say which these are.
+//! Lets a proxy follow the directives of its hosts that concern clients. Their declarations say which these are.
 
-use quorate_config::{Change, Conditions, Config, directives};
+use quorate_config::{Change, Conditions, directives};
 use quorate_gateway::Directive;
 
 use crate::data::network::thread::OnBusyScript;
 use crate::data::network::worker::Worker;
 use crate::os::log;
-
-pub(super) fn directives_for_proxies(config: &Config) -> Vec<Directive> {
-    let specs = directives::all().filter(|spec| spec.applies_at_proxies());
-    specs.map(|spec| Directive { name: spec.name.to_owned(), value: spec.get(config) }).collect()
-}
 
 impl Worker {
     /// Puts the directives of a proxy's hosts in force, as far as its own options allow.
