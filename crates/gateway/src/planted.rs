@@ -41,7 +41,7 @@ pub enum Planted {
     BarrierOvertakes,
     /// A subscription starts behind the messages that wait for their commit.
     SubscriptionStartsAtEnd,
-    /// A subscription starts at the barrier behind its names, although PUBLISH counts it from their arrival on.
+    /// A subscription starts with its confirmation, although PUBLISH counts it from the arrival of its names on.
     CountsBeforeStart,
     /// A subscription ends before the messages that have counted it are committed.
     EndsBeforeCommit,

@@ -259,7 +259,7 @@ impl<S: SessionDriver> Client<'_, S> {
         if self.links.feed_receiver.awaits_end_barrier() {
             self.links.send_barrier();
         }
-        self.links.feed_receiver.last_barrier() + u64::from(self.links.bugs.has(Planted::CountsBeforeStart))
+        if self.links.bugs.has(Planted::CountsBeforeStart) { u64::MAX } else { self.links.feed_receiver.last_barrier() }
     }
 
     /// The client's remote sessions, with its present login. It listens at this node itself.

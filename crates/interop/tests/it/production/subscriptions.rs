@@ -50,7 +50,7 @@ fn a_message_behind_a_subscription_reaches_it_and_no_earlier_one_does() {
     }
     let mut client = shop.client_at(primary, 6379);
     client.ask("HELLO 3");
-    assert_eq!(client.ask("PUBLISH own early; SUBSCRIBE own; PING"), "0; [subscribe own 1]; PONG");
+    assert_eq!(client.ask("PUBLISH own early; SUBSCRIBE own; PING"), "0; >[subscribe own 1]; PONG");
 }
 
 #[test]
