@@ -1,18 +1,20 @@
 //! `cargo xtask check`: the checks for every edit.
 //!
 //! It checks the format, the house rules and the lints. Then it runs a few outside tests of each feature, which the profile `check`
-//! in `.config/nextest.toml` selects, and the tests of the packages whose files have changed.
+//! in `.config/nextest.toml` selects, and the tests of the changed packages and of all that depend on them.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
+use serde::Deserialize;
 
 use crate::ci::runner::{Suite, has_nextest, run_libtest};
 use crate::ci::tally::Tally;
 use crate::ci::{build, steps};
-use crate::{git, simulations, tidy, workspace};
+use crate::{git, tidy, workspace};
 
 pub(crate) fn run() -> Result<ExitCode> {
     let start = Instant::now();
@@ -44,25 +46,67 @@ fn run_quick_outside_tests() -> Result<Tally> {
 }
 
 fn run_unit_tests() -> Result<Tally> {
-    let mut tally = Tally::default();
-    for package in packages_of(&git::changed_files()?) {
-        tally.add(run_libtest(&package, workspace::cargo().args(["test", "--tests", "--package", &package]))?);
+    let affected = affected_by(&git::changed_files()?, &members()?);
+    if affected.is_empty() {
+        return Ok(Tally::default());
     }
-    Ok(tally)
+    let mut cargo_test = workspace::cargo();
+    cargo_test.args(["test", "--tests"]);
+    for package in &affected {
+        cargo_test.args(["--package", package]);
+    }
+    run_libtest("test", &mut cargo_test)
 }
 
-/// The packages to which these files belong, if they still exist.
-fn packages_of(files: &[String]) -> BTreeSet<String> {
-    let package = |file: &String| match file.split('/').collect::<Vec<_>>()[..] {
-        ["crates", directory, _, ..] => {
-            let manifest = workspace::root().join("crates").join(directory).join("Cargo.toml");
-            manifest.is_file().then(|| simulations::package(directory))
+/// A member of the workspace, as `cargo metadata` describes it.
+#[derive(Deserialize)]
+struct Package {
+    name: String,
+    manifest_path: PathBuf,
+    dependencies: Vec<Dependency>,
+}
+
+#[derive(Deserialize)]
+struct Dependency {
+    name: String,
+    /// `dev` if only the tests use it.
+    kind: Option<String>,
+}
+
+fn members() -> Result<Vec<Package>> {
+    serde_json::from_value(workspace::metadata()?["packages"].take()).context("can't read the output of cargo metadata")
+}
+
+impl Package {
+    fn is_made_of(&self, file: &str) -> bool {
+        matches!(file, "Cargo.toml" | "Cargo.lock")
+            || workspace::root().join(file).starts_with(self.manifest_path.with_file_name(""))
+            || (self.name == "xtask" && file.starts_with("tests/"))
+    }
+}
+
+/// The packages whose tests a change of these files can break.
+fn affected_by(files: &[String], packages: &[Package]) -> BTreeSet<String> {
+    let mut changed =
+        Vec::from_iter(packages.iter().filter(|package| files.iter().any(|file| package.is_made_of(file))));
+    let mut affected = BTreeSet::new();
+    let mut rebuilt = BTreeSet::new();
+    while let Some(Package { name, .. }) = changed.pop() {
+        affected.insert(name.clone());
+        if !rebuilt.insert(name) {
+            continue;
         }
-        ["bench", ..] => Some("quorate-bench".to_owned()),
-        ["xtask" | "tests", ..] => Some("xtask".to_owned()),
-        _ => None,
-    };
-    files.iter().filter_map(package).collect()
+        for user in packages {
+            for dependency in user.dependencies.iter().filter(|dependency| dependency.name == *name) {
+                if dependency.kind.as_deref() == Some("dev") {
+                    affected.insert(user.name.clone());
+                } else {
+                    changed.push(user);
+                }
+            }
+        }
+    }
+    affected
 }
 
 #[cfg(test)]
@@ -70,16 +114,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_select_their_packages() {
-        let files = [
-            "README.md",
-            "crates/quorate/src/a.rs",
-            "crates/server/src/a.rs",
-            "crates/resp/Cargo.toml",
-            "crates/gone/src/a.rs",
-            "xtask/src/a.rs",
-        ];
-        let packages = Vec::from_iter(packages_of(&files.map(str::to_owned)));
-        assert_eq!(packages, ["quorate", "quorate-resp", "quorate-server", "xtask"]);
+    fn a_file_selects_its_package_and_all_that_depend_on_it() {
+        let packages = members().unwrap();
+        let affected = |file: &str| affected_by(&[file.to_owned()], &packages);
+        for machine in ["gateway", "syncset", "sentinel"] {
+            let affected = affected(&format!("crates/{machine}/src/lib.rs"));
+            for package in [&format!("quorate-{machine}"), "quorate-world", "quorate-server", "quorate"] {
+                assert!(affected.contains(package), "{machine}: {package}");
+            }
+            assert!(!affected.contains("quorate-values"), "{machine}");
+        }
+        // Only tests use the simulator, so its change ends at these.
+        let of_sim = affected("crates/sim/src/lib.rs");
+        assert!(of_sim.contains("quorate-redlock") && !of_sim.contains("quorate-lock"), "{of_sim:?}");
+        assert_eq!(Vec::from_iter(affected("tests/long.toml")), ["xtask"]);
+        assert_eq!(affected("Cargo.lock").len(), packages.len());
+        assert!(affected("README.md").is_empty() && affected("crates/gone/src/a.rs").is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask ci`: the checks that `cargo test` leaves out, because they need other programs. `.ci/run` runs both.
+//! `cargo xtask ci`: the checks that `cargo xtask test` leaves out, because they need other programs. `.ci/run` runs both.
 //!
 //! Tests of whole deployments mostly wait, and compilers and simulations only compute. So the steps run in three lanes at the same
 //! time, and the lane that computes gets only the processor time that the others leave. Each step is a process of its own. A step
@@ -27,7 +27,7 @@ use self::steps::{Lane, STEPS, Step};
 use self::tally::Tally;
 use crate::workspace;
 
-/// Run the checks that cargo test leaves out; needs root, and installs other programs
+/// Run the checks that cargo xtask test leaves out; needs root, and installs other programs
 #[derive(clap::Args)]
 pub(crate) struct Options {
     /// Run only these steps, and those that they need

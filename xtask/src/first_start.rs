@@ -50,7 +50,7 @@ enum Way {
 }
 
 /// README's command for the tests.
-const CHECKS: &str = "cargo test";
+const CHECKS: &str = "cargo xtask test";
 /// The ways in which README calls the program of a clone.
 const IN_A_CLONE: [&str; 2] = ["cargo run --release -- ", "target/release/quorate "];
 /// The variables that a new user has, too. Everything else, such as cargo's own settings, is left out.

@@ -26,6 +26,7 @@ mod process;
 mod release;
 mod sbom;
 mod simulations;
+mod test;
 mod tidy;
 mod workspace;
 
@@ -43,7 +44,9 @@ struct Line {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run the checks for every edit: format, lints, the tests of the changed packages, and a few outside tests
+    /// Run all tests that need no root and no other program, and print their total
+    Test,
+    /// Run the checks for every edit: format, lints, the tests of the packages that depend on it, and a few outside tests
     Check,
     Ci(ci::Options),
     Long(long::Options),
@@ -100,6 +103,7 @@ fn main() -> ExitCode {
 
 fn run(command: Command) -> Result<ExitCode> {
     match command {
+        Command::Test => test::run(),
         Command::Check => check::run(),
         Command::Ci(options) => ci::run(&options),
         Command::Long(options) => long::run(&options),

@@ -1,6 +1,6 @@
 //! The builds of the checks, and their lints.
 //!
-//! There are two builds. `cargo test` makes one with the profile `test`, which compiles quickly. The outside tests belong to it, but
+//! There are two builds. `cargo test` makes one with the profile `dev`, which compiles quickly. The outside tests belong to it, but
 //! their server has the profile `release`, which users build.
 
 use std::io::{BufRead, BufReader};
@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::tally::Tally;
 use crate::workspace::{self, cargo};
 
-/// The environment of CI's builds. It makes the profile `dev` equal to `test`, so that nothing is compiled for both.
+/// The environment of CI's builds, which are quicker from cold than incremental ones. `.ci/run` sets the same.
 pub(crate) const SETTINGS: [(&str, &str); 3] =
     [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1"), ("CARGO_PROFILE_DEV_DEBUG", "false")];
 

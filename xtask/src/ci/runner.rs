@@ -132,19 +132,50 @@ fn excuse(case: &TestCase) -> Option<String> {
     failure::reason_to_retry(&printed(case)).filter(|_| kind.starts_with("test failure")).map(str::to_owned)
 }
 
-/// Runs `cargo test` with libtest's own runner. Prints the output only if a test has failed.
+/// Runs `cargo test` with libtest's own runner. Prints the output of a test program only if it has failed.
 pub(crate) fn run_libtest(name: &str, cargo_test: &mut Command) -> Result<Tally> {
-    cargo_test.env(COUNT_SKIPS, "1").args(["--no-fail-fast", "--", "--show-output"]);
+    count_tests(name, cargo_test.env(COUNT_SKIPS, "1").args(["--no-fail-fast", "--", "--show-output"]))
+}
+
+/// The same for `cargo test --doc`. With `--show-output`, rustdoc would compile each example by itself.
+pub(crate) fn run_examples(cargo_test: &mut Command) -> Result<Tally> {
+    count_tests("examples", cargo_test.arg("--no-fail-fast"))
+}
+
+fn count_tests(name: &str, cargo_test: &mut Command) -> Result<Tally> {
     let ended = cargo_test.stderr(std::process::Stdio::inherit()).output().context("can't start cargo")?;
     let text = String::from_utf8_lossy(&ended.stdout);
-    let mut tally = read_libtest(&text);
-    if !ended.status.success() {
-        print!("{text}");
-        if tally.failed.is_empty() {
-            tally.failed.push(name.to_owned());
+    let mut tally = Tally::default();
+    for program in outputs_of_programs(&text) {
+        let mut counted = read_libtest(&program);
+        let has_crashed = !program.contains("\ntest result: ");
+        if !ended.status.success() && has_crashed {
+            counted.failed.push(format!("{name}: a test program has ended without its result"));
         }
+        if !counted.failed.is_empty() {
+            print!("{program}");
+        }
+        tally.add(counted);
+    }
+    if !ended.status.success() && tally.failed.is_empty() {
+        print!("{text}");
+        tally.failed.push(format!("{name}: cargo has ended with {}", ended.status));
     }
     Ok(tally)
+}
+
+/// Splits the output of `cargo test` before each line `running 7 tests`. Tests of different programs may have the same name.
+fn outputs_of_programs(text: &str) -> Vec<String> {
+    let mut outputs = Vec::new();
+    for line in text.split_inclusive('\n') {
+        if matches!(Vec::from_iter(line.split_whitespace())[..], ["running", _, "test" | "tests"]) {
+            outputs.push(String::new());
+        }
+        if let Some(output) = outputs.last_mut() {
+            output.push_str(line);
+        }
+    }
+    outputs
 }
 
 /// Reads the lines `test NAME ... ok`, and the outputs below `---- NAME stdout ----`.
@@ -170,6 +201,21 @@ mod tests {
                     ---- c stdout ----\nSKIPPED haproxy: missing\n\ntest result: FAILED. 2 passed; 1 failed\n";
         let skipped = vec![("c".to_owned(), vec!["haproxy: missing".to_owned()])];
         assert_eq!(read_libtest(text), Tally { passed: 1, failed: vec!["b".to_owned()], skipped, ..Tally::default() });
+    }
+
+    #[test]
+    fn the_total_has_the_tests_behind_a_failure_and_a_crash_and_a_skip_is_no_pass() {
+        let place = tempfile::tempdir().unwrap();
+        fs::write(place.path().join("Cargo.toml"), "[package]\nname = 'p'\nedition = '2024'\n[workspace]\n").unwrap();
+        fs::create_dir(place.path().join("tests")).unwrap();
+        for (program, body) in
+            [("a", "panic!()"), ("b", "std::process::exit(3)"), ("c", "println!(\"SKIPPED x\")"), ("d", "")]
+        {
+            fs::write(place.path().join(format!("tests/{program}.rs")), format!("#[test] fn t() {{ {body} }}"))
+                .unwrap();
+        }
+        let tally = run_libtest("p", workspace::cargo().current_dir(&place).args(["test", "--tests"])).unwrap();
+        assert_eq!((tally.passed, tally.failed.len(), tally.skipped.len()), (1, 2, 1), "{tally:?}");
     }
 
     /// A package with the tests of `xtask/planted.rs`, which use the real fixtures.

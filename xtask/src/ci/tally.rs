@@ -12,6 +12,7 @@ pub(crate) const SKIPPED: &str = "SKIPPED ";
 const ALLOWED_SKIPS: &[(&str, &str)] = &[
     ("instructions on this machine:", "other processors, compilers and libraries execute other instructions"),
     ("io_uring:", "container runtimes forbid it, and the server then uses epoll alone"),
+    ("DEBUG DROP-FROM:", "containers may forbid filters on TCP sockets even to root"),
     ("mount:", "containers may forbid mounts even to root"),
     ("dpkg --install: can't mount", "not every file system can be the base of an overlay"),
 ];
