@@ -81,16 +81,25 @@ fn measured_scale() -> Option<u64> {
     if source.trim() != "tsc" {
         return None;
     }
-    let began = Instant::now();
-    let first = count();
+    let (began, first) = read_both();
     while began.elapsed() < CALIBRATION {
         std::hint::spin_loop();
     }
-    let elapsed = began.elapsed();
-    let last = count();
+    let (ended, last) = read_both();
+    let elapsed = ended - began;
     let ticks = u128::from(last.checked_sub(first)?);
     let scale = (elapsed.as_nanos() << 32).checked_div(ticks)?;
     u64::try_from(scale).ok()
+}
+
+/// The system's clock and the TSC at one moment. A thread that is preempted between the two would spoil the scale for good, so the
+/// quickest of several readings counts.
+#[cfg(target_arch = "x86_64")]
+fn read_both() -> (Instant, u64) {
+    let readings = std::iter::repeat_with(|| (count(), Instant::now(), count())).take(8);
+    let quickest = readings.min_by_key(|(before, _, after)| after.wrapping_sub(*before));
+    let (_, instant, ticks) = quickest.expect("there are readings");
+    (instant, ticks)
 }
 
 #[cfg(not(target_arch = "x86_64"))]
