@@ -1,6 +1,7 @@
 //! Takes real processes of Quorate through a failover, a backup and a restore, with the commands of the manual.
 //!
 //! `cargo test` runs these tests, so they need no root and no other program. All other tests of the binary are in `it/`.
+//! On a busy machine, a request may reach its wait limit, and a primary may be replaced. The clients then repeat their requests.
 
 use std::process::Stdio;
 
@@ -27,24 +28,46 @@ impl Store {
         format!("127.0.0.1:{}", self.port)
     }
 
+    /// The replies to requests that may run twice.
+    fn ask(&self, requests: impl IntoIterator<Item = String>) -> Vec<String> {
+        let mut client = connect(self.port);
+        let mut replies = Vec::new();
+        for request in requests {
+            await_that("the store answers", || {
+                let reply = client.ask(&request);
+                if is_unanswered(&reply) {
+                    client = connect(self.port);
+                    return false;
+                }
+                replies.push(reply);
+                true
+            });
+        }
+        replies
+    }
+
     /// Returns when all writes are acknowledged.
     fn write(&self, round: &str) {
-        let mut client = connect(self.port);
-        for number in 0..KEYS {
-            assert_eq!(client.ask(&format!("SET {round}:{number} {number}")), "OK");
-        }
+        assert_eq!(self.ask((0..KEYS).map(|number| format!("SET {round}:{number} {number}"))), ["OK"; KEYS]);
     }
 
     /// Checks that the store has the keys of these rounds, and no others.
     #[track_caller]
     fn require(&self, rounds: &[&str]) {
-        let mut client = connect(self.port);
         for round in rounds {
-            for number in 0..KEYS {
-                assert_eq!(client.ask(&format!("GET {round}:{number}")), number.to_string(), "{round}");
-            }
+            let values = self.ask((0..KEYS).map(|number| format!("GET {round}:{number}")));
+            assert_eq!(values, Vec::from_iter((0..KEYS).map(|number| number.to_string())), "{round}");
         }
-        assert_eq!(client.ask("DBSIZE"), (rounds.len() * KEYS).to_string());
+        assert_eq!(self.ask(["DBSIZE".to_owned()]), [(rounds.len() * KEYS).to_string()]);
+    }
+
+    /// Flushes once, because a restore undoes only the last flush.
+    fn flush(&self) {
+        await_that("the store is empty", || {
+            let reply = connect(self.port).ask("FLUSHALL");
+            assert!(reply == "OK" || is_unanswered(&reply), "{reply}");
+            self.ask(["DBSIZE".to_owned()]) == ["0"]
+        });
     }
 
     /// Waits until the backup in the directory `archive` can restore the present.
@@ -56,6 +79,10 @@ impl Store {
             newest.is_some_and(|newest| newest > now)
         });
     }
+}
+
+fn is_unanswered(reply: &str) -> bool {
+    ["LOADING", "UNCOMMITTED", "NOREPLICAS", "closed"].iter().any(|word| reply.contains(word))
 }
 
 #[test]
@@ -79,7 +106,7 @@ fn a_backup_follows_a_failover_and_undoes_a_flush_in_a_new_store() {
     store.local.must("chaos kill primary");
     store.write("after-failover");
     store.await_backup();
-    connect(store.port).order("FLUSHALL");
+    store.flush();
     store.await_backup();
     backup.signal("-TERM");
     assert_eq!(backup.await_end(), Some(0));

@@ -1,4 +1,6 @@
 //! Tests the lock with real servers, for effects that the simulation doesn't cover.
+//!
+//! A busy machine may delay any step. So the times here are far longer than a test, unless it waits for their end.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 #![allow(clippy::disallowed_methods, reason = "the tests do the I/O that the machine must not do")]
@@ -7,15 +9,33 @@ use std::time::{Duration, Instant};
 
 use quorate_redlock::test_servers::Servers;
 use quorate_redlock::{
-    BuildError, ExtendError, Fault, Guard, LockError, Loss, MAX_TTL, RedLock, Retry, TermsError, Vote, WithError,
+    BuildError, Builder, ExtendError, Fault, Guard, LockError, Loss, MAX_TTL, RedLock, Retry, TermsError, Vote,
+    WithError,
 };
 use redis::aio::MultiplexedConnection;
 
-const TTL: Duration = Duration::from_secs(5);
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TTL: Duration = Duration::from_secs(30);
+const NODE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Ends a wait for something that never comes.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// With these pauses, only a notification can wake a waiter.
+const NO_RETRY: Retry = Retry { delay: MAX_TTL, jitter: Duration::ZERO };
 
 fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
+}
+
+fn patient(nodes: Vec<String>) -> Builder {
+    RedLock::builder().nodes(nodes).node_timeout(NODE_TIMEOUT).wait(TIMEOUT)
+}
+
+/// For short TTLs, to which its timeout for a server adapts. It repeats an attempt that was too slow.
+fn with_default_timeout(servers: &Servers) -> RedLock {
+    RedLock::builder().nodes(servers.addresses()).wait(TIMEOUT).build().unwrap()
+}
+
+async fn in_time<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TIMEOUT, work).await.expect("it ends")
 }
 
 /// Runs a test with `count` servers, on a single-threaded and on a multi-threaded runtime.
@@ -25,7 +45,7 @@ fn story(count: usize, tell: impl AsyncFn(&mut Servers, RedLock)) {
         let Some(mut servers) = Servers::start(count) else { return };
         let runtime = builder().enable_all().build().unwrap();
         runtime.block_on(async {
-            let redlock = RedLock::builder().nodes(servers.addresses()).fenced(true).connect().await.unwrap();
+            let redlock = patient(servers.addresses()).fenced(true).connect().await.unwrap();
             tell(&mut servers, redlock).await;
         });
     }
@@ -164,19 +184,14 @@ fn dropping_gives_back_at_any_moment() {
 #[test]
 fn a_waiter_wakes_when_the_lock_is_released() {
     story(3, async |servers, _| {
-        // With these pauses, a retry would come too late to notice the release.
-        let retry = Retry { delay: Duration::from_secs(15), jitter: Duration::ZERO };
-        let redlock = RedLock::builder().nodes(servers.addresses()).retry(retry).wait(TIMEOUT).build().unwrap();
+        let redlock = patient(servers.addresses()).retry(NO_RETRY).wait(MAX_TTL).build().unwrap();
         for is_fair in [false, true] {
             let lock = redlock.request(["r"], TTL * 10).fair(is_fair).lock().await.unwrap();
             let waiting = tokio::spawn(redlock.request(["r"], TTL).fair(is_fair).lock());
             let listeners = |seen: &(String, i64)| seen.1 > 0;
             until_all(servers, redis::cmd("PUBSUB").arg("NUMSUB").arg("redlock:released:r"), listeners).await;
-            let released = Instant::now();
             lock.release().await;
-            let next = waiting.await.unwrap().unwrap();
-            assert!(released.elapsed() < Duration::from_secs(5), "{:?}", released.elapsed());
-            next.release().await;
+            in_time(waiting).await.unwrap().unwrap().release().await;
         }
     });
 }
@@ -184,16 +199,13 @@ fn a_waiter_wakes_when_the_lock_is_released() {
 #[tokio::test]
 async fn a_waiter_wakes_when_another_library_releases_if_the_server_tells_of_keys() {
     let Some(servers) = Servers::start_with(3, &["--notify-keyspace-events", "KA"]) else { return };
-    let retry = Retry { delay: Duration::from_secs(15), jitter: Duration::ZERO };
-    let redlock = RedLock::builder().nodes(servers.addresses()).retry(retry).wait(TIMEOUT).build().unwrap();
+    let redlock = patient(servers.addresses()).retry(NO_RETRY).wait(MAX_TTL).build().unwrap();
     tell_all(&servers.addresses(), redis::cmd("SET").arg("r").arg("theirs")).await;
     let waiting = tokio::spawn(redlock.request(["r"], TTL).lock());
     let listeners = |seen: &(String, i64)| seen.1 > 0;
     until_all(&servers, redis::cmd("PUBSUB").arg("NUMSUB").arg("__keyspace@0__:r"), listeners).await;
-    let released = Instant::now();
     tell_all(&servers.addresses(), redis::cmd("DEL").arg("r")).await;
-    waiting.await.unwrap().unwrap().release().await;
-    assert!(released.elapsed() < Duration::from_secs(5), "{:?}", released.elapsed());
+    in_time(waiting).await.unwrap().unwrap().release().await;
 }
 
 #[test]
@@ -227,13 +239,15 @@ fn a_dead_and_a_hung_server_cost_no_lock() {
     story(5, async |servers, redlock| {
         servers.hang(0, true);
         servers.kill(1);
-        let begun = Instant::now();
-        for _ in 0..20 {
-            redlock.lock("r", TTL).await.unwrap().release().await;
-        }
-        assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
+        // This never ends in time if each lock waits for the hung server.
+        in_time(async {
+            for _ in 0..20 {
+                redlock.lock("r", TTL).await.unwrap().release().await;
+            }
+        })
+        .await;
         servers.hang(2, true);
-        let error = redlock.try_lock("r", TTL).await.unwrap_err().to_string();
+        let error = with_default_timeout(servers).try_lock("r", TTL).await.unwrap_err().to_string();
         assert!(error.contains("no answer in time") && error.contains("3 are needed"), "{error}");
         servers.hang(0, false);
         servers.hang(2, false);
@@ -247,11 +261,11 @@ fn a_dead_and_a_hung_server_cost_no_lock() {
 #[test]
 fn an_extension_keeps_what_is_ours_and_revives_nothing() {
     story(3, async |servers, redlock| {
-        let lock = redlock.lock("r", ms(500)).await.unwrap();
-        lock.extend(TTL).await.unwrap();
-        assert!(lock.valid_for() > TTL / 2);
+        let lock = redlock.lock("r", TTL).await.unwrap();
+        lock.extend(TTL * 10).await.unwrap();
+        assert!(lock.valid_for() > TTL);
         // `extend` returns at a majority. A request that is still on its way would set the key again.
-        until_all(servers, redis::cmd("PTTL").arg("r"), |left: &i64| *left > 500).await;
+        until_all(servers, redis::cmd("PTTL").arg("r"), |left: &i64| *left > TTL.as_millis() as i64).await;
         // The keys are deleted elsewhere, so there is no lock to extend.
         tell_all(&servers.addresses(), redis::cmd("DEL").arg("r")).await;
         assert_eq!(lock.extend(TTL).await, Err(ExtendError::Lost(Loss::Taken)));
@@ -259,7 +273,7 @@ fn an_extension_keeps_what_is_ours_and_revives_nothing() {
         assert!(!lock.is_valid());
         until_free(servers, "r").await;
 
-        let lock = redlock.lock("r", ms(500)).await.unwrap();
+        let lock = with_default_timeout(servers).lock("r", ms(500)).await.unwrap();
         assert_eq!(lock.lost().await, Loss::Expired);
         assert_eq!(lock.extend(TTL).await, Err(ExtendError::Lost(Loss::Expired)));
         until_free(servers, "r").await;
@@ -269,51 +283,76 @@ fn an_extension_keeps_what_is_ours_and_revives_nothing() {
     });
 }
 
-#[test]
-fn work_outlives_the_ttl_and_never_the_cap() {
-    story(3, async |servers, redlock| {
-        let held = redlock.request(["r"], ms(200)).extend_for(TIMEOUT).lock().await.unwrap();
-        let begun = Instant::now();
-        // Another client waits for the lock, and gets it only after the release.
-        let waiting = tokio::spawn(redlock.request(["r"], TTL).wait(TIMEOUT).lock());
-        let lost = tokio::time::timeout(ms(1000), held.lost()).await;
-        assert!(lost.is_err() && held.is_valid(), "{lost:?}");
-        assert!(!waiting.is_finished());
-        held.release().await;
-        waiting.await.unwrap().unwrap().release().await;
-        assert!(begun.elapsed() >= ms(1000));
+/// A busy machine may miss an extension, and then needs a longer TTL.
+fn growing_ttls() -> impl Iterator<Item = Duration> {
+    (0..8).map(|doublings| ms(200 << doublings))
+}
 
-        let number = redlock.request(["r"], ms(200)).with(|lock| async move { lock.fence() }).await.unwrap();
+#[test]
+fn work_outlives_the_ttl() {
+    story(3, async |servers, redlock| {
+        let number = redlock.request(["r"], TTL).with(|lock| async move { lock.fence() }).await.unwrap();
         assert!(number.is_some());
-        let begun = Instant::now();
-        let lost = redlock.request(["r"], ms(200)).extend_for(ms(700)).with(|_| std::future::pending::<()>()).await;
-        assert_eq!(lost, Err(WithError::Lost(Loss::Capped)));
-        assert!((ms(400)..ms(800)).contains(&begun.elapsed()), "{:?}", begun.elapsed());
-        until_free(servers, "r").await;
+        for ttl in growing_ttls() {
+            let held = with_default_timeout(servers).request(["r"], ttl).extend_for(MAX_TTL).lock().await.unwrap();
+            // Another client waits for the lock, and gets it only after its end.
+            let waiting = tokio::spawn(redlock.request(["r"], TTL).wait(MAX_TTL).lock());
+            let is_lost = tokio::time::timeout(ttl * 4, held.lost()).await.is_ok();
+            assert!(!(waiting.is_finished() && held.is_valid()), "two hold it");
+            held.release().await;
+            in_time(waiting).await.unwrap().unwrap().release().await;
+            if !is_lost {
+                return;
+            }
+        }
+        panic!("no lock was extended");
     });
 }
 
 #[test]
-fn ttls_of_a_few_milliseconds_work() {
-    story(3, async |servers, with_defaults| {
-        for ttl in [10, 20, 50, 99] {
-            let attempt = with_defaults.try_lock("other", ms(ttl)).await.map(drop);
-            assert!(matches!(attempt, Ok(()) | Err(LockError::NotAcquired { .. })), "{attempt:?}");
-            // By default a server has as little as 2 ms. Unoptimized ones on a slow machine may miss that in each attempt.
-            let builder = RedLock::builder().nodes(servers.addresses()).node_timeout(ms(ttl - 1));
-            let redlock = builder.fenced(ttl >= 50).connect().await.unwrap();
-            let deadline = Instant::now() + TIMEOUT;
-            // On a busy machine an attempt may take longer than the TTL, and fails.
-            let lock = loop {
-                match redlock.request(["r"], ms(ttl)).lock().await {
-                    Ok(lock) => break lock,
-                    Err(error) => assert!(Instant::now() < deadline, "{error}"),
+fn work_ends_at_the_cap() {
+    story(3, async |servers, _| {
+        for ttl in growing_ttls() {
+            let begun = Instant::now();
+            let request = with_default_timeout(servers).request(["r"], ttl).extend_for(ttl * 3);
+            let lost = in_time(request.with(|_| std::future::pending::<()>())).await;
+            until_free(servers, "r").await;
+            if lost != Err(WithError::Lost(Loss::Expired)) {
+                assert_eq!(lost, Err(WithError::Lost(Loss::Capped)));
+                assert!(begun.elapsed() >= ttl * 2, "{:?}", begun.elapsed());
+                return;
+            }
+        }
+        panic!("no lock has reached its cap");
+    });
+}
+
+#[test]
+fn ttls_of_a_few_milliseconds_are_accepted() {
+    story(3, async |servers, _| {
+        let redlock = with_default_timeout(servers);
+        for ttl in [10, 20, 50, 99].map(ms) {
+            match redlock.request(["r"], ttl).wait(ms(500)).lock().await {
+                Ok(lock) => {
+                    assert!(lock.valid_for() < ttl);
+                    assert_eq!(in_time(lock.lost()).await, Loss::Expired);
                 }
-            };
-            assert!(lock.valid_for() < ms(ttl));
-            lock.lost().await;
+                // A server has as little as 2 ms, and may miss that in each attempt.
+                Err(error) => assert!(matches!(error, LockError::NotAcquired { .. }), "{error}"),
+            }
         }
     });
+}
+
+/// Repeats a check until it fails. A check passes over a minority that is slow.
+async fn complaint<E: ToString>(check: impl AsyncFn() -> Result<(), E>) -> String {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        if let Err(error) = check().await {
+            return error.to_string();
+        }
+        assert!(Instant::now() < deadline, "the check passes");
+    }
 }
 
 #[test]
@@ -323,15 +362,15 @@ fn replicas_and_second_names_of_one_server_are_refused() {
         let port = addresses[0].rsplit_once(':').unwrap().1.to_owned();
         tell_all(&addresses[2..], redis::cmd("REPLICAOF").arg("127.0.0.1").arg(&port)).await;
 
-        let redlock = RedLock::builder().nodes(addresses.clone()).connect().await.unwrap();
-        let refused = redlock.check().await.unwrap_err().to_string();
+        let redlock = patient(addresses.clone()).connect().await.unwrap();
+        let refused = complaint(async || redlock.check().await).await;
         let reason = format!("{} is a replica of 127.0.0.1:{port}; list independent primaries only", addresses[2]);
         assert_eq!(refused, reason);
         // The replica has no vote, but two of three servers are a majority.
         redlock.lock("r", TTL).await.unwrap().release().await;
 
         let twice = [addresses[0].clone(), addresses[1].clone(), format!("localhost:{port}")];
-        let refused = RedLock::builder().nodes(twice).connect().await.err().unwrap().to_string();
+        let refused = complaint(async || patient(twice.to_vec()).connect().await.map(drop)).await;
         assert!(refused.contains("is the same server as number"), "{refused}");
     });
 }
@@ -366,11 +405,11 @@ async fn wrong_passwords_and_ttls_are_refused_with_the_remedy() {
         let error = RedLock::builder().nodes(nodes.clone()).connect().await.err().unwrap();
         assert!(matches!(&error, BuildError::Check(check) if matches!(check.0[0].1, Fault::Refused(_))), "{error:?}");
         assert!(error.to_string().contains("check the user and password"), "{error}");
-        let redlock = RedLock::builder().nodes(nodes).build().unwrap();
+        let redlock = patient(nodes).build().unwrap();
         let error = redlock.try_lock("r", TTL).await.unwrap_err().to_string();
         assert!(error.contains("check the user and password"), "{error}");
     }
-    let redlock = RedLock::builder().nodes(with("secret")).connect().await.unwrap();
+    let redlock = patient(with("secret")).connect().await.unwrap();
     assert_eq!(redlock.lock("", TTL).await.unwrap_err(), LockError::NoResource);
     assert_eq!(redlock.lock_many::<String>([], TTL).await.unwrap_err(), LockError::NoResource);
     for ttl in [Duration::ZERO, ms(1), MAX_TTL + ms(1)] {

@@ -83,27 +83,21 @@ mod tests {
 
     const CHILD: &str = "QUORATE_TEST_SCREEN";
 
-    /// The test below runs this in a terminal of its own.
     #[test]
-    fn panics_on_the_screen() {
+    fn a_panic_gives_the_terminal_back_before_it_is_reported() {
+        // The test starts itself again, in a terminal of its own.
         if std::env::var_os(CHILD).is_some() {
             let mut screen = FullScreen::enter().unwrap();
             screen.draw(|frame| frame.render_widget("Hamlet", frame.area())).unwrap();
             panic!("the play is over");
         }
-    }
-
-    #[test]
-    fn a_panic_gives_the_terminal_back_before_it_is_reported() {
         let own = std::env::current_exe().unwrap();
-        let play = format!(
-            "stty rows 24 cols 80; '{}' --exact --nocapture top::terminal::tests::panics_on_the_screen; stty -a",
-            own.display()
-        );
+        let play =
+            format!("stty rows 24 cols 80; '{}' --nocapture a_panic_gives_the_terminal_back; stty -a", own.display());
         let mut script = Command::new("script");
         script.args(["-qec", &play, "/dev/null"]).env(CHILD, "1").stdin(Stdio::null());
         let Ok(output) = script.output() else {
-            return quorate_stdx::skip_without("script");
+            return quorate_stdx::report_skip("script: not installed");
         };
         let text = String::from_utf8_lossy(&output.stdout);
         let find = |what: &str| text.find(what).unwrap_or_else(|| panic!("{what:?} is not in {text:?}"));

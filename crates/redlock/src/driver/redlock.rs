@@ -145,10 +145,10 @@ impl RedLock {
     /// # use std::time::Duration;
     /// # tokio::runtime::Runtime::new()?.block_on(async {
     /// # let Some(servers) = Servers::start(3) else { return Ok(()) };
-    /// # let redlock = RedLock::builder().nodes(servers.addresses()).connect().await?;
-    /// let both = redlock.lock_many(["account:1", "account:2"], Duration::from_secs(5)).await?;
-    /// assert!(redlock.try_lock("account:2", Duration::from_secs(5)).await.is_err());
-    /// both.extend(Duration::from_secs(20)).await?;
+    /// # let redlock = RedLock::builder().nodes(servers.addresses()).node_timeout(Duration::from_secs(20)).connect().await?;
+    /// let both = redlock.lock_many(["account:1", "account:2"], Duration::from_secs(30)).await?;
+    /// assert!(redlock.try_lock("account:2", Duration::from_secs(30)).await.is_err());
+    /// both.extend(Duration::from_secs(60)).await?;
     /// both.release().await;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # })?;
@@ -175,7 +175,7 @@ impl RedLock {
     /// # let Some(servers) = Servers::start(3) else { return Ok(()) };
     /// # let redlock = RedLock::builder().nodes(servers.addresses()).fenced(true).connect().await?;
     /// let written = redlock
-    ///     .with_lock("report", Duration::from_secs(2), |lock| async move {
+    ///     .with_lock("report", Duration::from_secs(30), |lock| async move {
     ///         // Takes as long as it needs, up to the limit; `lock.lost()` is the signal to stop at once.
     ///         format!("written with token {}", lock.fence().unwrap_or_default())
     ///     })
@@ -204,9 +204,9 @@ impl RedLock {
     /// # use std::time::Duration;
     /// # tokio::runtime::Runtime::new()?.block_on(async {
     /// # let Some(servers) = Servers::start(3) else { return Ok(()) };
-    /// # let redlock = RedLock::builder().nodes(servers.addresses()).connect().await?;
-    /// let ttl = Duration::from_millis(500);
-    /// let lock = redlock.request(["r"], ttl).fenced(true).fair(true).wait(Duration::from_secs(1)).lock().await?;
+    /// # let redlock = RedLock::builder().nodes(servers.addresses()).node_timeout(Duration::from_secs(20)).connect().await?;
+    /// let ttl = Duration::from_secs(30);
+    /// let lock = redlock.request(["r"], ttl).fenced(true).fair(true).wait(Duration::from_secs(60)).lock().await?;
     /// let error = redlock.try_lock("r", ttl).await.unwrap_err();
     /// assert!(error.to_string().starts_with("not locked after 1 attempts: no majority; 0 of 3 said yes"));
     /// drop(lock); // released in the background
