@@ -2,4 +2,5 @@
 
 pub(crate) mod heartbeat;
 pub(crate) mod links;
+pub(crate) mod messages;
 pub mod packet;

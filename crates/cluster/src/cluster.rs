@@ -11,6 +11,7 @@ use quorate_stdx::{CopyEnd, Machine, Mono, Now, Rng};
 
 use crate::balance::driver::Balance;
 use crate::bus::links::{Counts, Inbound};
+use crate::bus::messages::Messages;
 use crate::config::Config;
 use crate::event::Event;
 use crate::failover::data_port::DataPorts;
@@ -93,6 +94,7 @@ pub struct Cluster {
     /// The nodes at the other ends of the links that this node made.
     pub(crate) links: BTreeMap<LinkId, NodeId>,
     pub(crate) next_link: u64,
+    pub(crate) messages: Messages,
     pub(crate) state: State,
     pub(crate) election: Election,
     pub(crate) manual: Manual,
@@ -170,6 +172,7 @@ impl Cluster {
             inbound: BTreeMap::new(),
             links: BTreeMap::new(),
             next_link: 0,
+            messages: Messages::default(),
             election: Election::default(),
             manual: Manual::None,
             banned: BTreeMap::new(),
@@ -584,6 +587,7 @@ impl Machine for Cluster {
                 | Input::Lineage(_)
                 | Input::Wrote { .. }
                 | Input::Publish(_)
+                | Input::Subscribed(_)
                 | Input::PortProbed { fault: None, .. }
         );
         let is_timeout = matches!(input, Input::Timeout);
@@ -611,6 +615,7 @@ impl Machine for Cluster {
                 self.push(Output::Answer { by, answer });
             }
             Input::Publish(published) => self.on_publish(published),
+            Input::Subscribed(since) => self.on_subscribed(since),
             Input::ExportProgress { id, news } => self.on_export_progress(id, news),
             Input::SlotsHeld { id, offset } => self.on_slots_held(id, offset),
             Input::ImportClosed { id } => self.on_import_closed(id),

@@ -73,6 +73,8 @@ pub enum Input {
     },
     /// A client publishes to the whole cluster, or to a shard.
     Publish(Published),
+    /// Since when this node has subscribers that need the messages of the bus; `None` if it has none.
+    Subscribed(Option<Mono>),
     /// Progress of an export.
     ExportProgress {
         id: TransferId,

@@ -15,6 +15,8 @@ const CALM_TICK: Duration = Duration::from_millis(500);
 
 /// Interval at which one of a few random nodes is pinged before its time, as in Redis.
 pub(crate) const RANDOM_PING_PERIOD: Duration = Duration::from_secs(1);
+/// A message repeats the question for subscribers after this time. The other node then knows our clock to within 10 ms of drift.
+pub(crate) const SUBSCRIBER_QUESTION_PERIOD: Duration = Duration::from_secs(10);
 /// Shortest time limit of a handshake; otherwise it is the node timeout.
 pub(crate) const SHORTEST_HANDSHAKE: Duration = Duration::from_secs(1);
 /// How long a node that an operator has forgotten may not come back, as in Redis.

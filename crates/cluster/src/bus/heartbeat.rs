@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_stdx::{CopyEnd, Mono, Now, UnixMs};
 
+use crate::bus::messages::Signal;
 use crate::bus::packet::{Body, Extension, Gossip, Header, Heartbeat, Packet};
 use crate::cluster::Cluster;
 use crate::event::Event;
@@ -220,6 +221,7 @@ impl Cluster {
             Body::Module(data) if let Some(fault) = read_complaint(&data) => {
                 self.on_port_complaint(header.sender, fault)
             }
+            Body::Module(data) if let Some(signal) = Signal::decode(&data) => self.on_signal(link, signal),
             Body::Module(data) => self.on_module(header.sender, &data),
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_stdx::{Mono, Now};
 
+use crate::bus::messages::{self, Sending, Signal};
 use crate::bus::packet::{Body, Header, Heartbeat, Packet, Published};
 use crate::cluster::Cluster;
 use crate::event::Event;
@@ -190,12 +191,48 @@ impl Cluster {
         let lead = self.shard_primary().id;
         let sharded = published.sharded;
         let is_ours = move |node: &Node| node.shard() == shard || node.id == lead || node.primary() == Some(lead);
+        let bytes = messages::OVERHEAD_BYTES + published.channel.len() + published.message.len();
         let body = Body::Publish(published);
         let full = Arc::new(Packet::new(self.header(), body.clone()));
         let light = Arc::new(Packet { header: None, body });
         for id in self.linked(|node| !sharded || is_ours(node)) {
             let knows_light = self.nodes[id].told.any(crate::NodeFlags::LIGHT_PUBLISH);
-            self.send_packet(id, if knows_light { &light } else { &full });
+            let packet = Arc::clone(if knows_light { &light } else { &full });
+            let may_answer = self.config.is_durable && self.nodes[id].identity.is_some();
+            match self.nodes[id].link.filter(|_| may_answer && !self.health_check.data_plane_hangs) {
+                Some(link) => {
+                    self.messages.on_publish(link.id, messages::Outgoing { published_at: self.now.mono, packet, bytes })
+                }
+                None => self.send_packet(id, &packet),
+            }
+        }
+        self.send_message_outputs();
+    }
+
+    pub(crate) fn on_signal(&mut self, link: LinkId, signal: Signal) {
+        self.messages.on_signal(self.now.mono, link, signal);
+        self.send_message_outputs();
+    }
+
+    pub(crate) fn on_subscribed(&mut self, since: Option<quorate_stdx::Mono>) {
+        self.messages.on_subscribed(since);
+        self.send_message_outputs();
+    }
+
+    /// See [`Input::Subscribed`](crate::Input::Subscribed).
+    pub fn subscribed_since(&self) -> Option<quorate_stdx::Mono> {
+        self.messages.subscribed_since()
+    }
+
+    /// A node that hangs sends nothing, so they then wait for a later tick.
+    fn send_message_outputs(&mut self) {
+        while !self.health_check.data_plane_hangs
+            && let Some((link, sending)) = self.messages.poll_output()
+        {
+            match sending {
+                Sending::Signal(signal) => self.answer(link, signal.encode()),
+                Sending::Message(packet) => self.reply(link, packet),
+            }
         }
     }
 
@@ -206,6 +243,8 @@ impl Cluster {
     pub(crate) fn tend_links(&mut self, places: &[usize]) {
         let now = self.now.mono;
         let timeout = self.config.node_timeout;
+        self.messages.retain_links(|link| self.links.contains_key(link) || self.inbound.contains_key(link));
+        self.send_message_outputs();
         for &place in places {
             let node = self.nodes.at(place);
             let id = node.id;

@@ -20,6 +20,7 @@ mod guides;
 mod health;
 mod heavy_work;
 mod limits;
+mod messages;
 mod old_disks;
 mod one_server;
 mod other_clients;

@@ -87,6 +87,12 @@ fn subscribe(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
         cx.data.pubsub.subscribe(&mut cx.session, kind, name, listener);
         confirm_change(cx, kind, Some(name));
     }
+    if let Some(node) = cx.server().node()
+        && cx.session.port_session.is_none()
+        && cx.data.pubsub.begin_to_need_bus(cx.data.mono())
+    {
+        node.wake();
+    }
     Ok(())
 }
 

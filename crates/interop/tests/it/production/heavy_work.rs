@@ -65,6 +65,9 @@ fn a_flood_of_messages_deposes_nobody_and_passes_the_bus_completely() {
     const DEPTH: usize = 100;
     let shop = Shop::unencrypted(126);
     let [primary, replica, _] = shop.unencrypted_roles();
+    // Any subscriber makes the bus carry all messages to its node.
+    let mut subscriber = shop.client_at(replica, 6380);
+    subscriber.ask("SUBSCRIBE other");
     let text = "m".repeat(200);
     let publish = || {
         let mut client = shop.client_at(primary, 6379);

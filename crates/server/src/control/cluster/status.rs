@@ -46,6 +46,10 @@ pub(super) fn tell(server: &Server, inner: &mut Inner) {
         followers: isolation::followers(server),
     };
     inner.change(|part| part.report(now, &facts, || Storage::lineage(server)));
+    let subscribed_since = server.pubsub.bus_subscribed_since();
+    if inner.part.machine().subscribed_since() != subscribed_since {
+        inner.handle(now, Input::Subscribed(subscribed_since));
+    }
 }
 
 /// Tells the machine the lineage of the loaded files, if this server is a node of a cluster.

@@ -44,6 +44,16 @@ pub struct PubSub {
     /// This process has got the stream of a primary, so its log doesn't come from its files alone.
     pub has_followed: AtomicBool,
     pub bus_queue: super::bus_queue::BusQueue,
+    /// Lock it after a table.
+    census: parking_lot::Mutex<Census>,
+}
+
+/// The subscriptions by the way on which the messages of other nodes reach them.
+#[derive(Default)]
+struct Census {
+    at_data_port: usize,
+    /// Since when there are such; `None` if there are none.
+    at_data_port_since: Option<Mono>,
 }
 
 /// The subscribers of one name.
@@ -61,6 +71,7 @@ struct Subscriber {
     /// Its own ID, or that of a remote session's client.
     connection: u64,
     way: Way,
+    is_at_data_port: bool,
 }
 
 /// The way of logged messages to a subscriber.
@@ -192,7 +203,24 @@ impl PubSub {
         let subscribers = table.entry(name.into()).or_default();
         subscribers.connection_count += usize::from(!subscribers.has_connection(connection));
         let (Ok(place) | Err(place)) = subscribers.place_of(session, listener.client);
-        subscribers.list.insert(place, Subscriber { listener, connection, way });
+        let is_at_data_port = session.port_session.is_none();
+        subscribers.list.insert(place, Subscriber { listener, connection, way, is_at_data_port });
+        self.census.lock().at_data_port += usize::from(is_at_data_port);
+    }
+
+    /// Call it after subscriptions at the data port. Returns whether they are the first, of which the cluster bus must hear.
+    pub fn begin_to_need_bus(&self, now: Mono) -> bool {
+        let mut census = self.census.lock();
+        let is_first = census.at_data_port_since.is_none() && census.at_data_port > 0;
+        if is_first {
+            census.at_data_port_since = Some(now);
+        }
+        is_first
+    }
+
+    /// Since when the data port has subscribers.
+    pub fn bus_subscribed_since(&self) -> Option<Mono> {
+        self.census.lock().at_data_port_since
     }
 
     /// Sends the messages for this client to another thread from now on.
@@ -215,6 +243,11 @@ impl PubSub {
             subscribers.connection_count -= usize::from(!subscribers.has_connection(gone.connection));
             if subscribers.list.is_empty() {
                 table.remove(name);
+            }
+            let mut census = self.census.lock();
+            census.at_data_port -= usize::from(gone.is_at_data_port);
+            if census.at_data_port == 0 {
+                census.at_data_port_since = None;
             }
         }
     }
