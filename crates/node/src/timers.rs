@@ -35,6 +35,8 @@ pub(crate) const FORGOTTEN_FOR: Duration = Duration::from_secs(10);
 pub(crate) const UNCONFIRMED_WRITER_FOR: Duration = Duration::from_secs(10);
 /// The backlog shrinks in steps of this length, and keeps one more than inquiries need.
 pub(crate) const RETENTION_STEP: Duration = Duration::from_secs(1);
+/// A gateway that is silent for this long may miss messages. It pings each second.
+pub const GAP_AFTER: Duration = Duration::from_secs(2);
 /// The lease counts as unused after this time.
 pub(crate) const UNUSED_AFTER: Duration = Duration::from_millis(500);
 /// How often to look for witnesses. In a cluster, each look goes through all nodes.

@@ -3,6 +3,7 @@
 use quorate_interop::{Talk as _, await_that};
 
 use super::Shop;
+use super::proxy::Proxy;
 
 #[test]
 fn the_bus_carries_messages_only_to_a_data_port_with_subscribers() {
@@ -32,4 +33,28 @@ fn the_bus_carries_messages_only_to_a_data_port_with_subscribers() {
         // After so many bytes, the primary asks again.
         publisher.ask_words(&["PUBLISH", "unheard", &"x".repeat(1 << 20)]);
     }
+}
+
+#[test]
+fn the_backlog_keeps_the_messages_for_a_proxy_that_is_away() {
+    let shop = Shop::unencrypted(56);
+    let [primary, ..] = shop.unencrypted_roles();
+    let mut writer = shop.client_at(primary, 6379);
+    writer.order("CONFIG SET repl-backlog-size 100mb");
+    let proxy = Proxy::start(&shop.path("shop/application").display().to_string());
+    let mut subscriber = proxy.log_in(&shop.password());
+    subscriber.ask("SUBSCRIBE news");
+    proxy.process.signal("-STOP");
+    await_that("the primary gives the proxy up", || writer.ask("PUBSUB NUMSUB news") == "[news 0]");
+    writer.ask("PUBLISH news missed");
+    let value = "v".repeat(1_000_000);
+    for _ in 0..40 {
+        writer.ask_words(&["PUBLISH", "unheard", &value]);
+    }
+    // Otherwise the backlog would shrink to 32 MiB within this time.
+    let mut node = shop.client_at(primary, 6380);
+    let shrunk_at = node.figure("uptime_in_seconds") + 8;
+    await_that("the writes are old", || node.figure("uptime_in_seconds") >= shrunk_at);
+    proxy.process.signal("-CONT");
+    assert_eq!(subscriber.hear(), "[message news missed]");
 }

@@ -74,6 +74,9 @@ fn run(server: &Arc<Server>, thread: &SyncSetThread, store: Store, saved: Saved,
 fn shorten_backlog(server: &Server, retention: &mut Retention, has_all_nodes: bool) {
     let config = server.config.load();
     let is_store = config.general.profile == Profile::Store && server.disk.holds_replies_back();
+    if server.pubsub.take_gap() {
+        retention.on_gap(server.replog.end(), server.replog.backlog_size());
+    }
     if !is_store || !has_all_nodes || server.journal.is_recorded() {
         retention.on_absence();
         return;

@@ -166,6 +166,7 @@ impl Worker {
         let Some(link) = self.thread.net.links.incoming.remove(&number) else { return };
         assert!(number != OWN as u64, "a thread sends itself only valid messages");
         self.thread.net.links.feed_sender.machine.on_link_down(number);
+        self.thread.data.pubsub.on_link_lost(self.thread.net.index, number);
         for id in link.remotes.into_values() {
             if let Some(client) = self.thread.client(id) {
                 self.close(&client);
@@ -183,8 +184,11 @@ impl Worker {
             let links = &mut *self.thread.net.links;
             let now = self.thread.now.mono;
             let listened_for = links.swept_at.replace(now).map_or(Duration::ZERO, |at| now.since(at).min(STALL_AFTER));
-            for link in links.incoming.values_mut().filter(|link| link.ends.is_some()) {
+            for (number, link) in links.incoming.iter_mut().filter(|(_, link)| link.ends.is_some()) {
                 link.silent_for += listened_for;
+                if link.silent_for > quorate_node::retention::GAP_AFTER {
+                    self.thread.data.pubsub.on_link_lost(self.thread.net.index, *number);
+                }
                 link.is_broken |= link.silent_for > GATEWAY_SILENCE_MAX;
             }
             for id in Vec::from_iter(links.incoming.values().flat_map(|link| link.remotes.values().copied())) {

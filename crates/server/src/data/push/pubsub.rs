@@ -8,6 +8,7 @@
 
 use std::cell::LazyCell;
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -54,6 +55,10 @@ struct Census {
     at_data_port: usize,
     /// Since when there are such; `None` if there are none.
     at_data_port_since: Option<Mono>,
+    /// By the thread and the link of their feed.
+    by_link: HashMap<(usize, u64), usize>,
+    /// One of these links was silent or has ended since [`PubSub::take_gap`].
+    has_gap: bool,
 }
 
 /// The subscribers of one name.
@@ -205,7 +210,22 @@ impl PubSub {
         let (Ok(place) | Err(place)) = subscribers.place_of(session, listener.client);
         let is_at_data_port = session.port_session.is_none();
         subscribers.list.insert(place, Subscriber { listener, connection, way, is_at_data_port });
-        self.census.lock().at_data_port += usize::from(is_at_data_port);
+        let mut census = self.census.lock();
+        census.at_data_port += usize::from(is_at_data_port);
+        if let Way::Link(link) = way {
+            *census.by_link.entry((listener.worker, link)).or_default() += 1;
+        }
+    }
+
+    /// The gateway at this link may miss messages. Call it before the link's guests are closed.
+    pub fn on_link_lost(&self, worker: usize, link: u64) {
+        let mut census = self.census.lock();
+        census.has_gap |= census.by_link.contains_key(&(worker, link));
+    }
+
+    /// Whether a gateway with subscribers was lost since the last call.
+    pub fn take_gap(&self) -> bool {
+        std::mem::take(&mut self.census.lock().has_gap)
     }
 
     /// Call it after subscriptions at the data port. Returns whether they are the first, of which the cluster bus must hear.
@@ -248,6 +268,14 @@ impl PubSub {
             census.at_data_port -= usize::from(gone.is_at_data_port);
             if census.at_data_port == 0 {
                 census.at_data_port_since = None;
+            }
+            if let Way::Link(link) = gone.way
+                && let Entry::Occupied(mut count) = census.by_link.entry((gone.listener.worker, link))
+            {
+                *count.get_mut() -= 1;
+                if *count.get() == 0 {
+                    count.remove();
+                }
             }
         }
     }
