@@ -1,7 +1,6 @@
 //! Drives the feeds that a thread sends as an owner: gives `feed::Sender` the log, and waits for its rounds.
 
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 
 use foldhash::HashMap;
 use quorate_gateway::feed::{self, Excerpt, LoggedMessage, Request};
@@ -44,8 +43,8 @@ impl feed::Log for OwnLog<'_> {
         self.published.first_slot_at
     }
 
-    fn is_from_files(&self) -> bool {
-        !self.data.pubsub.has_followed.load(Ordering::Acquire)
+    fn is_from_files(&self, from: Offset) -> bool {
+        self.data.pubsub.may_lack_messages(from)
     }
 
     fn lineage(&self) -> Lineage {

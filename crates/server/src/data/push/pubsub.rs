@@ -19,7 +19,7 @@ use quorate_gateway::feed::LoggedMessage;
 use quorate_gateway::{Audience, Push};
 use quorate_keyspace::{Db, Slot};
 use quorate_resp::Protocol;
-use quorate_stdx::Mono;
+use quorate_stdx::{Mono, Offset};
 use quorate_values::{Case, glob_matches};
 use smallvec::SmallVec;
 
@@ -44,6 +44,8 @@ pub struct PubSub {
     unlogged_at: AtomicU64,
     /// This process has got the stream of a primary, so its log doesn't come from its files alone.
     pub has_followed: AtomicBool,
+    /// The end of the files that this process has loaded after a boot. A power failure may have taken each sign of later messages.
+    pub end_after_boot: OnceLock<Offset>,
     pub bus_queue: super::bus_queue::BusQueue,
     /// Lock it after a table.
     census: parking_lot::Mutex<Census>,
@@ -331,6 +333,11 @@ impl PubSub {
         let mut count = 0;
         self.find(is_sharded, channel, |_, subscribers| count += subscribers.connection_count);
         count
+    }
+
+    /// Whether the log that this node has inherited may lack messages behind `from` without a sign.
+    pub fn may_lack_messages(&self, from: Offset) -> bool {
+        !self.has_followed.load(Ordering::Acquire) || self.end_after_boot.get().is_some_and(|end| from <= *end)
     }
 
     pub fn unlogged_at(&self) -> Option<Mono> {

@@ -102,7 +102,7 @@ impl feed::Log for WorldLog<'_> {
     }
 
     /// The files of this world keep all records.
-    fn is_from_files(&self) -> bool {
+    fn is_from_files(&self, _: Offset) -> bool {
         false
     }
 
