@@ -11,6 +11,8 @@ const KEYS_PERCENT: u64 = 60;
 const CLIENTS_PERCENT: u64 = 15;
 /// Each replica may lag by this part, which holds the largest request that fits the buffers of clients.
 const LAG_DIVISOR: u64 = 12;
+/// A network thread takes 2 MiB by itself, and as much for the replies of a turn. That is a sixteenth of these bytes.
+const BYTES_FOR_THREAD: u64 = 64 << 20;
 
 /// The parts of `memory-limit`. All sizes are in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,6 +34,11 @@ impl MemoryBudget {
         self.part(CLIENTS_PERCENT)
     }
 
+    /// The most network threads that the server starts by itself.
+    pub fn threads(self) -> usize {
+        (self.limit / BYTES_FOR_THREAD).max(1) as usize
+    }
+
     /// Whether a server that uses `used` bytes in all can keep `unread` of them for a replica.
     pub fn has_room_for_replica(self, unread: u64, used: u64) -> bool {
         unread <= self.limit / LAG_DIVISOR || used <= self.keys() + self.clients()
@@ -45,6 +52,12 @@ impl MemoryBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_small_server_has_few_threads() {
+        let threads = |megabytes: u64| MemoryBudget::of(megabytes << 20).unwrap().threads();
+        assert_eq!([10, 256, 4096].map(threads), [1, 4, 64]);
+    }
 
     #[test]
     fn a_replica_may_take_what_keys_and_clients_leave() {

@@ -60,7 +60,7 @@ pub use directives::tls::{ClientAuthentication, Tls};
 pub use line::quoted;
 pub use page::reference;
 pub use parse::{Kept, Loaded, Mode, ParseError, Place, Rename, Source, load};
-pub use profile::Profile;
+pub use profile::{Profile, resized};
 pub use quantity::parse_memory;
 pub use redis_version::RedisVersion;
 pub use rewrite::{Scope, UserLines, rewrite, rewritten};

@@ -1,15 +1,27 @@
 //! The size of the machine, for the defaults of a profile.
 
 use std::path::Path;
-use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_stdx::file;
 
+/// 0 before the first measurement.
+static MEMORY: AtomicU64 = AtomicU64::new(0);
+
 /// The memory that this process may use, in bytes: that of the machine, or less by the limit of a cgroup.
+/// It is the result of the last [`measure_memory`].
 pub fn memory() -> Option<u64> {
-    static MEMORY: LazyLock<Option<u64>> =
-        LazyLock::new(|| memory_by(|path| String::from_utf8(file::read_text(path).ok()?).ok()));
-    *MEMORY
+    match MEMORY.load(Ordering::Relaxed) {
+        0 => measure_memory(),
+        bytes => Some(bytes),
+    }
+}
+
+/// Asks the kernel for [`memory`].
+pub fn measure_memory() -> Option<u64> {
+    let bytes = memory_by(|path| String::from_utf8(file::read_text(path).ok()?).ok())?;
+    MEMORY.store(bytes, Ordering::Relaxed);
+    Some(bytes)
 }
 
 fn memory_by(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {

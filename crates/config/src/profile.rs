@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use crate::budget::MemoryBudget;
 use crate::choice::Choice;
 use crate::config::Config;
-use crate::machine;
+use crate::{directives, machine};
 
 /// The value of the directive `profile`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,9 +116,32 @@ pub(crate) fn defaults(config: &Config) -> Vec<(&'static str, String)> {
     all
 }
 
+/// The directives that follow when the machine's memory changes from `old` to `new` bytes: `memory-limit` if it is all of that
+/// memory, and then those that have the default for that limit.
+pub fn resized(config: &Config, old: u64, new: u64) -> Vec<(&'static str, String)> {
+    let Some(budget) = MemoryBudget::of(old).filter(|_| config.memory.limit == old) else { return Vec::new() };
+    let defaults_at = |limit: u64| {
+        let mut config = config.clone();
+        config.memory.limit = limit;
+        if config.memory.max == budget.keys() {
+            config.memory.max = 0;
+        }
+        defaults(&config)
+    };
+    let mut changes = vec![("memory-limit", new.to_string())];
+    for ((name, old_default), (_, new_default)) in defaults_at(old).into_iter().zip(defaults_at(new)) {
+        let has_default =
+            directives::find(name.as_bytes()).is_some_and(|spec| spec.get(config) == old_default.as_bytes());
+        if name != "memory-limit" && new_default != old_default && has_default {
+            changes.push((name, new_default));
+        }
+    }
+    changes
+}
+
 #[cfg(test)]
 mod tests {
-    use crate::{Mode, Scope, Source, UserLines, directives, load, rewritten};
+    use crate::{Mode, Scope, Source, UserLines, load, rewritten};
 
     use super::*;
 
@@ -139,6 +162,24 @@ mod tests {
         assert_eq!(values(&read("profile store; profile cache"), names), "no 2 6379 6380 allkeys-lru");
         assert_eq!(read("profile none"), Config::default());
         assert!(read("profile cache").memory.max > 0);
+    }
+
+    #[test]
+    fn a_new_size_of_the_machine_changes_the_defaults_and_no_other_value() {
+        let resize = |text: &str| {
+            let changes = resized(&read(text), 1_000_000_000, 500_000_000);
+            Vec::from_iter(changes.iter().map(|(name, value)| format!("{name} {value}"))).join("; ")
+        };
+        assert_eq!(
+            resize("profile store; memory-limit 1g"),
+            "memory-limit 500000000; maxmemory 300000000; maxmemory-clients 75000000; repl-backlog-size 18750000"
+        );
+        assert_eq!(
+            resize("profile store; memory-limit 1g; maxmemory 200m"),
+            "memory-limit 500000000; maxmemory-clients 75000000"
+        );
+        assert_eq!(resize("memory-limit 1g"), "memory-limit 500000000");
+        assert_eq!(resize("profile store; memory-limit 400m"), "");
     }
 
     #[test]

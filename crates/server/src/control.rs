@@ -13,6 +13,7 @@ pub mod cluster;
 pub mod drivers;
 pub mod events;
 pub mod heartbeat;
+mod memory_watch;
 pub mod observers;
 pub mod presence;
 pub mod reach;

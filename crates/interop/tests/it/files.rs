@@ -235,3 +235,28 @@ fn a_start_removes_what_is_left_of_text_files_and_of_the_append_only_file() {
     let found: Vec<&str> = kept.iter().chain(&left).copied().filter(|name| place.join(name).exists()).collect();
     assert_eq!(found, [&kept[..], &["conf.tmp-12"]].concat());
 }
+
+#[test]
+fn the_threads_and_the_limits_follow_the_memory_of_the_machine() {
+    if !can_mount() {
+        return;
+    }
+    let server =
+        Server::configured(Ours, &format!("profile cache\nplain-port 0\nmetrics-port 0\ncluster-port {}", free_port()));
+    let meminfo = server.directory().join("meminfo");
+    // The file keeps its length, so the server never finds it empty.
+    let set_megabytes = |count: u64| {
+        let mut file = fs::File::options().create(true).truncate(false).write(true).open(&meminfo).unwrap();
+        file.write_all(format!("MemTotal: {} kB\n", count << 10).as_bytes()).unwrap();
+    };
+    set_megabytes(100);
+    let server = behind("mount --bind meminfo /proc/meminfo", server);
+    let tasks = fs::read_dir(format!("/proc/{}/task", server.pid())).unwrap();
+    let names = tasks.filter_map(|task| fs::read_to_string(task.unwrap().path().join("comm")).ok());
+    assert!(names.filter(|name| name.starts_with("net-")).count() <= 1);
+    for megabytes in [100, 200, 150] {
+        set_megabytes(megabytes);
+        await_that("the limit follows", || server.figure("memory_limit") == megabytes << 20);
+        assert_eq!(server.figure("maxmemory"), (megabytes << 20) / 100 * 60);
+    }
+}

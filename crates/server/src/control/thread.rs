@@ -9,6 +9,7 @@ use quorate_cluster::Input;
 use quorate_config::MemoryBudget;
 
 use crate::control::cluster::state::{Export, Node};
+use crate::control::memory_watch::MemoryWatch;
 use crate::control::replication::state::log_end;
 use crate::control::server::Server;
 use crate::control::{cluster, replication};
@@ -19,6 +20,7 @@ use crate::os::log;
 /// Runs until the server stops.
 pub fn run(server: &Arc<Server>) {
     let mut member = server.space.join();
+    let mut memory = MemoryWatch::start();
     while !server.stopping.load(Ordering::Acquire) {
         let is_drained = replication::turn(server, &mut member);
         if let Some(node) = server.node() {
@@ -31,6 +33,7 @@ pub fn run(server: &Arc<Server>) {
             }
         }
         drop_slow_replicas(server);
+        memory.look(server, &mut member);
         server.maintenance.catch_up(server);
     }
 }

@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 
 use anyhow::Context as _;
 use mio::Registry;
-use quorate_config::{Config, Kept, Mode, ParseError, Rename};
+use quorate_config::{Config, Kept, MemoryBudget, Mode, ParseError, Rename, machine};
 use quorate_stdx::{Evidence, Lineage};
 
 use crate::control::acceptor::Acceptor;
@@ -156,8 +156,11 @@ fn is_witness(config: &Config) -> bool {
 fn network_threads(config: &Config) -> usize {
     match config.network.threads {
         0 if is_witness(config) => 1,
-        // The number of CPUs that the process may use. The kernel is asked for it.
-        0 => std::thread::available_parallelism().map_or(1, |count| count.get()),
+        0 => {
+            let cpus = std::thread::available_parallelism().map_or(1, |count| count.get());
+            let budget = MemoryBudget::of(config.memory.limit).or_else(|| MemoryBudget::of(machine::memory()?));
+            budget.map_or(cpus, |budget| cpus.min(budget.threads()))
+        }
         threads => threads,
     }
 }
