@@ -56,6 +56,8 @@ pub enum ThreadMessage {
         ticket: Ticket,
         reply: Vec<u8>,
     },
+    /// The same with a large reply, which other clients may share.
+    ServedLarge { client: ClientId, ticket: Ticket, reply: Arc<Vec<u8>> },
     /// One of its clients was blocked on a command that its user may no longer run. The thread adds an entry to ACL
     /// LOG.
     Denied {

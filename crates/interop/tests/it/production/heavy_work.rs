@@ -86,6 +86,27 @@ fn a_flood_of_messages_deposes_nobody_and_passes_the_bus_completely() {
 }
 
 #[test]
+fn one_entry_for_many_readers_closes_none_of_them() {
+    const READERS: usize = 200;
+    let shop = Shop::unencrypted(58);
+    let [primary, ..] = shop.unencrypted_roles();
+    let mut writer = shop.client_at(primary, 6379);
+    writer.order("CONFIG SET maxmemory-clients 32mb");
+    let body = "b".repeat(500_000);
+    std::thread::scope(|scope| {
+        for number in 0..READERS {
+            let mut reader = shop.client_at(primary, [6379, 6380][number % 2]);
+            reader.send("XREAD BLOCK 0 STREAMS news 0");
+            let expected_len = body.len();
+            scope.spawn(move || assert!(reader.hear().len() > expected_len, "reader {number} is closed"));
+        }
+        let mut node = shop.client_at(primary, 6380);
+        await_that("all readers wait", || node.figure("blocked_clients") >= READERS as u64);
+        writer.ask_words(&["XADD", "news", "*", "body", &body]);
+    });
+}
+
+#[test]
 fn many_large_writes_enter_the_log_no_faster_than_the_members_commit() {
     const WRITERS: usize = 50;
     let shop = Shop::unencrypted(125);

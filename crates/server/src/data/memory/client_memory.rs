@@ -37,10 +37,10 @@ const TLS_UNSENT_BYTES: usize = 80 << 10;
 /// Estimated memory of a channel in the table of all subscribers, in bytes.
 const CHANNEL_BYTES: usize = 128;
 /// Time without progress after which a client has stalled.
-const STALLED_AFTER: Duration = Duration::from_secs(1);
+pub const STALLED_AFTER: Duration = Duration::from_secs(1);
 
 /// Whether the client has stopped reading its replies, or has stopped within a request or a transaction.
-fn has_stalled(session: &Session, now: Now) -> bool {
+pub fn has_stalled(session: &Session, now: Now) -> bool {
     let traffic = &session.traffic;
     let was_served = traffic.bytes_out != traffic.swept_bytes_out || now.mono.since(traffic.served_at) < STALLED_AFTER;
     if was_served || session.remote().is_some() {

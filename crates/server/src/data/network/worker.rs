@@ -32,6 +32,7 @@ mod spanned;
 mod sweep;
 mod tracked;
 mod weigh;
+mod woken;
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -92,6 +93,7 @@ pub struct Worker {
     held_clients: Vec<Arc<Client>>,
     share: share::Share,
     unfinished: share::Unfinished,
+    woken: woken::Woken,
     /// Messages for other nodes of the cluster that wait for replicas, turn by turn.
     held_messages: durable::HeldMessages,
     /// The last turn has left writes for the next group, which is due after this time.
@@ -144,6 +146,7 @@ impl Worker {
             held_clients: Vec::new(),
             share: share::Share::default(),
             unfinished: share::Unfinished::default(),
+            woken: woken::Woken::default(),
             held_messages: durable::HeldMessages::new(),
             group_delay: None,
             clients_with_early_notes: Vec::new(),
@@ -200,6 +203,9 @@ impl Worker {
         if let Some(delay) = self.group_delay.take() {
             longest_wait = delay;
         }
+        if let Some(timeout) = self.woken.timeout() {
+            longest_wait = longest_wait.min(timeout);
+        }
         if self.thread.net.links.is_used {
             longest_wait = longest_wait.min(self.timeout_of_links());
         }
@@ -220,6 +226,7 @@ impl Worker {
         let role_changes = self.thread.data.commit_point.role_changes();
         let unfinished_count = self.unfinished.clients.len();
         self.unfinished.grown_bytes = 0;
+        self.woken.begin_turn();
         self.deliver_all_messages();
         // An acknowledgement on one of these sockets then releases its replies in this turn, and without a system call.
         let expects_commit = !self.held_clients.is_empty();
@@ -232,6 +239,9 @@ impl Worker {
         }
         if unfinished_count > 0 {
             self.serve_unfinished(unfinished_count);
+        }
+        if !self.woken.is_empty() {
+            self.give_waiting_replies();
         }
         if let Some(client) = self.thread.net.unfinished_primary.take() {
             self.follow_primary(&client, PeerSide::Open);
@@ -370,6 +380,7 @@ impl Worker {
             }
             ThreadMessage::NoReplica { client, line } => self.refuse_replica(client, &line),
             ThreadMessage::Served { client, ticket, reply } => self.on_served(client, ticket, &reply),
+            ThreadMessage::ServedLarge { client, ticket, reply } => self.on_large_reply(client, ticket, reply),
             ThreadMessage::Cut(client) => {
                 let kept_len = 0;
                 self.write_to(client, |session| output_limit::on_cut(session, kept_len));

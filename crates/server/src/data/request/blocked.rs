@@ -19,6 +19,7 @@ use crate::data::mailbox::ThreadMessage;
 use crate::data::request::call::{Access, End, Job, Local, log_effects, log_notices, run_data};
 use crate::data::request::guard;
 use crate::data::request::receipts::{self, Answered};
+use crate::data::request::shared_replies::LARGE_REPLY_BYTES;
 use crate::data::request::slow;
 use crate::data::state::Data;
 use crate::data::stats::slot_load::Load;
@@ -224,9 +225,17 @@ fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter
         local.stats.failed_at_last(waiter.command);
     }
     data.waiters.remove(waiter.ticket);
-    let client = waiter.client;
-    let ticket = waiter.ticket;
-    let message =
-        if reply.len() > limit { ThreadMessage::Cut(client) } else { ThreadMessage::Served { client, ticket, reply } };
+    send_reply(data, local, waiter, reply);
+}
+
+fn send_reply(data: &Data, local: &mut Local, waiter: &Waiter, reply: Vec<u8>) {
+    let Waiter { client, ticket, limit, .. } = *waiter;
+    let message = if reply.len() > limit {
+        ThreadMessage::Cut(client)
+    } else if reply.len() >= LARGE_REPLY_BYTES && local.published.isolates_clients {
+        ThreadMessage::ServedLarge { client, ticket, reply: local.shared_replies.share(reply) }
+    } else {
+        ThreadMessage::Served { client, ticket, reply }
+    };
     data.send_to_worker(waiter.worker, message);
 }

@@ -71,6 +71,7 @@ pub struct Local {
     pub after_command: After,
     /// Messages of this turn for other nodes of the cluster. They wait like its replies.
     pub bus_messages: Vec<quorate_cluster::packet::Published>,
+    pub shared_replies: super::shared_replies::SharedReplies,
     /// A script was busy when the thread last checked.
     pub saw_busy_script: bool,
     /// Memory was over `maxmemory` before the current request, and there was nothing to evict.
@@ -228,6 +229,7 @@ impl Local {
             is_out_of_memory: false,
             logs_by_slot: false,
             outsiders: None,
+            shared_replies: Default::default(),
             is_reply_unread: false,
             remote: None,
             trial: None,

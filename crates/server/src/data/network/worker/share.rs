@@ -31,7 +31,7 @@ const READ_BYTES_MAX: usize = 1 << 20;
 const MOST_PARTS: usize = 16;
 /// Clients wait once their buffers have grown by this many bytes in one turn. A remote session also waits while its link has this much
 /// unsent.
-const BACKLOG_BYTES: usize = 2 << 20;
+pub(super) const BACKLOG_BYTES: usize = 2 << 20;
 /// An input of at least [`READ_BYTES`] waits while more of the log than this is not committed.
 const UNCOMMITTED_BYTES: u64 = 8 << 20;
 
