@@ -5,12 +5,14 @@
 //! | keys | 60 % |
 //! | buffers of clients | 15 % |
 //! | the backlog, and data that replicas have not read | all that keys and clients leave of their parts, and at least a twelfth |
+//! | messages for other nodes | a 32nd |
 //! | the program, fragmentation and the kernel | the rest |
 
 const KEYS_PERCENT: u64 = 60;
 const CLIENTS_PERCENT: u64 = 15;
 /// Each replica may lag by this part, which holds the largest request that fits the buffers of clients.
 const LAG_DIVISOR: u64 = 12;
+const BUS_DIVISOR: u64 = 32;
 /// A network thread takes 2 MiB by itself, and as much for the replies of a turn. That is a sixteenth of these bytes.
 const BYTES_FOR_THREAD: u64 = 64 << 20;
 
@@ -32,6 +34,10 @@ impl MemoryBudget {
 
     pub fn clients(self) -> u64 {
         self.part(CLIENTS_PERCENT)
+    }
+
+    pub fn bus(self) -> u64 {
+        self.limit / BUS_DIVISOR
     }
 
     /// The most network threads that the server starts by itself.

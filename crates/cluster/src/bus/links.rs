@@ -224,6 +224,11 @@ impl Cluster {
         self.messages.subscribed_since()
     }
 
+    /// The memory of the messages that other nodes may still ask for.
+    pub fn withheld_bytes(&self) -> usize {
+        self.messages.withheld_bytes()
+    }
+
     /// A node that hangs sends nothing, so they then wait for a later tick.
     fn send_message_outputs(&mut self) {
         while !self.health_check.data_plane_hangs

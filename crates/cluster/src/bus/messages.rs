@@ -120,6 +120,11 @@ impl Messages {
         self.subscribed_since
     }
 
+    /// The links share the messages, so the longest queue has about all of them.
+    pub(crate) fn withheld_bytes(&self) -> usize {
+        self.receivers.values().map(|receiver| receiver.withheld_bytes).max().unwrap_or(0)
+    }
+
     /// Sends a message on our link to a node that may answer questions, or withholds it.
     pub(crate) fn on_publish(&mut self, link: LinkId, message: Outgoing) {
         let now = message.published_at;

@@ -95,3 +95,25 @@ fn a_write_needs_an_fsync_and_a_message_none_of_its_own() {
     // The primary and at least one replica have synced each write.
     assert!(count_all() - after_messages >= 2 * 49);
 }
+
+#[test]
+fn messages_for_a_node_that_hangs_take_little_memory() {
+    let mut shop = Shop::new(59);
+    shop.init("--no-tls --hosts #.1 #.2 #.3");
+    for host in 1..=3 {
+        // Otherwise the links to the node would be closed meanwhile.
+        shop.configure(&format!("shop/#.{host}"), "memory-limit 256mb\ncluster-node-timeout 60000");
+        shop.start(host);
+    }
+    let [primary, replica, _] = shop.unencrypted_roles();
+    let mut subscriber = shop.client_at(replica, 6380);
+    subscriber.ask("SUBSCRIBE other");
+    shop.servers[&replica].signal("-STOP");
+    let mut publisher = shop.client_at(primary, 6379);
+    let text = "m".repeat(1 << 20);
+    for _ in 0..60 {
+        assert_eq!(publisher.ask_words(&["PUBLISH", "news", &text]), "0");
+    }
+    let in_links = shop.client_at(primary, 6380).figure("mem_cluster_links");
+    assert!(in_links < 30 << 20, "{in_links}");
+}

@@ -1,5 +1,8 @@
 //! The bus thread reads and writes the sockets of the cluster bus. It decides nothing, and never blocks: another thread
 //! writes nodes.conf.
+//!
+//! With a profile, the messages of clients have a part of `memory-limit`. Publishers wait for a node that is slow, and a node that
+//! takes nothing misses messages.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, Read as _};
@@ -14,6 +17,7 @@ use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token, Waker};
 use quorate_cluster::packet::{self, Body, Packet};
 use quorate_cluster::{CloseReason, ExportNews, Input, LinkId, NodeId, NodesConf, Output, TransferId};
+use quorate_config::MemoryBudget;
 use quorate_config::disk::is_out_of_space;
 use quorate_replication::primary;
 use quorate_stdx::{Machine as _, Offset};
@@ -39,6 +43,10 @@ const FIRST_LINK: usize = 1024;
 /// Bytes to read from one link before the others have their turn.
 const PORTION: usize = 256 << 10;
 const LONGEST_SLEEP: Duration = Duration::from_secs(1);
+/// A node whose full link takes no byte for this time gets no further messages.
+const HANGS_AFTER: Duration = Duration::from_secs(1);
+/// A larger output buffer is freed when it is empty.
+const KEPT_BYTES: usize = 1 << 20;
 /// A disk that hangs delays the exit by this time.
 const LAST_WRITE_WAIT: Duration = Duration::from_secs(2);
 
@@ -74,6 +82,9 @@ struct Peer {
     since: Instant,
     input: Vec<u8>,
     clocks: ClockExchange,
+    /// When its socket last took bytes, or had all.
+    progressed_at: Instant,
+    misses_messages: bool,
 }
 
 /// Starts the bus thread.
@@ -157,6 +168,7 @@ impl Bus {
             self.drop_the_slow();
             self.take_messages();
             self.perform();
+            self.report_memory();
         }
         self.send_last_packets();
     }
@@ -178,9 +190,34 @@ impl Bus {
 
     /// Gives the machine the next messages of our clients.
     fn take_messages(&mut self) {
+        if self.server.pubsub.bus_queue.is_empty() || self.awaits_slow_node() {
+            return;
+        }
         for published in self.server.pubsub.bus_queue.take_portion(&self.server) {
             self.hand(Input::Publish(published));
         }
+    }
+
+    /// The output of a link that leaves no room for messages, in bytes.
+    fn full_bytes(&self) -> usize {
+        let config = self.server.config.load();
+        let budget = MemoryBudget::of(config.memory.limit).filter(|_| config.has_profile());
+        // Half of the links are those of other nodes to us.
+        budget.map_or(usize::MAX, |budget| KEPT_BYTES.max(2 * budget.bus() as usize / self.links.len().max(2)))
+    }
+
+    fn awaits_slow_node(&self) -> bool {
+        let full_bytes = self.full_bytes();
+        self.links
+            .values()
+            .any(|peer| peer.link.output.len() > full_bytes && peer.progressed_at.elapsed() < HANGS_AFTER)
+    }
+
+    /// Publishes the memory of messages, which must cause no evictions.
+    fn report_memory(&self) {
+        let in_links: usize = self.links.values().map(|peer| peer.link.output.capacity()).sum();
+        let withheld = Bus::node(&self.server).inner.lock().part.machine().withheld_bytes();
+        self.server.pubsub.bus_queue.set_unsent_bytes(in_links + withheld);
     }
 
     /// Closes links whose TLS handshake has taken longer than its timeout.
@@ -198,7 +235,7 @@ impl Bus {
     }
 
     fn timeout(&self) -> Duration {
-        if !self.server.pubsub.bus_queue.is_empty() {
+        if !self.server.pubsub.bus_queue.is_empty() && !self.awaits_slow_node() {
             return Duration::ZERO;
         }
         let inner = Bus::node(&self.server).inner.lock();
@@ -334,7 +371,9 @@ impl Bus {
         let token = Token(self.next_token);
         self.next_token += 1;
         let link = Link::new(socket, is_open, self.poll.registry(), token)?;
-        let peer = Peer { id, link, since: Instant::now(), input: Vec::new(), clocks: ClockExchange::default() };
+        let since = Instant::now();
+        let clocks = ClockExchange::default();
+        let peer = Peer { id, link, since, input: Vec::new(), clocks, progressed_at: since, misses_messages: false };
         self.links.insert(token, peer);
         self.tokens.insert(id, token);
         Ok(())
@@ -348,8 +387,20 @@ impl Bus {
 
     fn send(&mut self, link: LinkId, packet: &Packet) {
         let Some(token) = self.tokens.get(&link).copied() else { return };
-        let Some(Peer { link, clocks, .. }) = self.links.get_mut(&token) else { return };
+        let full_bytes = self.full_bytes();
+        let Some(Peer { link, clocks, progressed_at, misses_messages, .. }) = self.links.get_mut(&token) else {
+            return;
+        };
         let start = link.output.len();
+        if start == 0 {
+            *progressed_at = Instant::now();
+        }
+        if matches!(packet.body, Body::Publish(_)) && start > full_bytes && progressed_at.elapsed() >= HANGS_AFTER {
+            if !std::mem::replace(misses_messages, true) {
+                log::warning("A node reads nothing from the cluster bus, so its data port misses Pub/Sub messages");
+            }
+            return;
+        }
         clocks.on_send(&self.server, packet).as_ref().unwrap_or(packet).encode(&mut link.output);
         Bus::node(&self.server).authenticator.load().put(&mut link.output[start..]);
         let limit = self.server.config.load().cluster.link_limit;
@@ -368,9 +419,17 @@ impl Bus {
 
     /// Writes as much as the socket takes, and records the size of the rest.
     fn flush(&mut self, token: Token) {
-        let Some(Peer { id, link, .. }) = self.links.get_mut(&token) else { return };
+        let Some(Peer { id, link, progressed_at, misses_messages, .. }) = self.links.get_mut(&token) else { return };
+        let unsent_before = link.unsent();
         if link.flush().is_err() {
             return self.close(token, CloseReason::Broken);
+        }
+        if link.unsent() < unsent_before {
+            *progressed_at = Instant::now();
+        }
+        if link.unsent() == 0 {
+            link.output.shrink_to(KEPT_BYTES);
+            *misses_messages = false;
         }
         let waiting = Waiting { allocated: link.output.capacity(), used: link.unsent() };
         Bus::node(&self.server).links.waiting.lock().insert(*id, waiting);

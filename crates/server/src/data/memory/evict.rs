@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quorate_commands::{Class, Events};
-use quorate_config::Policy;
+use quorate_config::{Policy, Profile};
 use quorate_gateway::feed::RecordWriter;
 use quorate_keyspace::{Db, Locker, Place, Record, Scope, SlotSet};
 use quorate_stdx::UnixMs;
@@ -230,7 +230,8 @@ pub fn make_room(data: &Data, locker: &mut Locker, caller: &mut Caller<'_>, scop
 pub fn uncounted(data: &Data, maxmemory: u64) -> u64 {
     // The backlog stays, so keys make room for it. But a large one must not displace them all.
     let mut counted_log = if maxmemory == 0 { u64::MAX } else { maxmemory / 3 };
-    if data.config.load().general.profile == quorate_config::Profile::Store {
+    let profile = data.config.load().general.profile;
+    if profile == Profile::Store {
         // Its backlog grows when a host fails. That must not stop writes, so it has its own part of `memory-limit`.
         counted_log = 0;
     }
@@ -241,7 +242,8 @@ pub fn uncounted(data: &Data, maxmemory: u64) -> u64 {
     let old_values = data.space.drafts().bytes() as u64;
     // Otherwise a client that connects for each request would evict keys.
     let tls_sessions = quorate_tls::session_bytes() as u64;
-    log + snapshot + invalidations + lazily_freed + old_values + tls_sessions + data.scripts.passing_bytes()
+    let bus = if profile == Profile::None { 0 } else { data.pubsub.bus_queue.heap_bytes() as u64 };
+    log + bus + snapshot + invalidations + lazily_freed + old_values + tls_sessions + data.scripts.passing_bytes()
 }
 
 /// Bytes in use over the limit.

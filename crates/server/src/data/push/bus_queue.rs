@@ -23,6 +23,8 @@ pub struct BusQueue {
     messages: Mutex<VecDeque<Published>>,
     /// The sum of their weights. It changes under that lock.
     bytes: AtomicUsize,
+    /// The memory of those that have left the queue, and not the process.
+    unsent_bytes: AtomicUsize,
 }
 
 fn weight(published: &Published) -> usize {
@@ -40,6 +42,15 @@ impl BusQueue {
 
     pub fn is_empty(&self) -> bool {
         self.messages.lock().is_empty()
+    }
+
+    pub fn set_unsent_bytes(&self, bytes: usize) {
+        self.unsent_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// The memory of all messages for other nodes.
+    pub fn heap_bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed) + self.unsent_bytes.load(Ordering::Relaxed)
     }
 
     pub fn is_full(&self) -> bool {
