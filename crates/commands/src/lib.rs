@@ -41,6 +41,7 @@ pub use effects::{Effects, Readers, file_only_request};
 pub use error::{CommandError, Outcome};
 pub use events::{Class, Event, Events};
 pub use exec::{Exec, Origin, Settings};
+pub use generic::dump::CommonDump;
 pub use generic::sort::{keys_of_patterns, slot_of_pattern};
 pub use inverse::add_inverses;
 pub use spec::{Access, Arity, Flags, Group, Indices, Keys, Run, Spec};

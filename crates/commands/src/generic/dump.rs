@@ -10,7 +10,7 @@ use quorate_formats::dump;
 use quorate_formats::rdb::{Checksums, ReadOptions, Sanitize, WriteOptions};
 use quorate_keyspace::{AccessPolicy, Entry, from_frequency, from_idle_seconds};
 use quorate_stdx::UnixMs;
-use quorate_values::{Value, ValueRef};
+use quorate_values::ValueRef;
 
 use super::{GENERIC, SERVER};
 use crate::Arity::{AtLeast, Exactly};
@@ -117,18 +117,18 @@ fn expiry(cx: &Exec<'_, '_>, text: &[u8], is_absolute: bool) -> Outcome<Option<U
 }
 
 /// A value in a form that all servers read.
-struct Common {
-    payload: Vec<u8>,
+pub struct CommonDump {
+    pub payload: Vec<u8>,
     /// When fields of a hash expire. The payload lacks this.
-    times: Vec<(UnixMs, Vec<u8>)>,
+    pub times: Vec<(UnixMs, Vec<u8>)>,
 }
 
-impl Common {
-    fn of(value: &Value) -> Common {
+impl CommonDump {
+    pub fn of(value: ValueRef<'_>) -> CommonDump {
         let mut payload = Vec::new();
         let mut times = Vec::new();
         match value {
-            Value::Hash(hash) if hash.expiring() > 0 => {
+            ValueRef::Hash(hash) if hash.expiring() > 0 => {
                 let mut lasting = hash.clone();
                 for (field, _) in hash.iter_all() {
                     let field = field.to_vec();
@@ -138,14 +138,14 @@ impl Common {
                 }
                 dump::encode(&mut payload, ValueRef::Hash(&lasting), &WriteOptions::default());
             }
-            value => dump::encode(&mut payload, value.as_ref(), &WriteOptions::default()),
+            value => dump::encode(&mut payload, value, &WriteOptions::default()),
         }
-        Common { payload, times }
+        CommonDump { payload, times }
     }
 }
 
 /// Propagates a RESTORE with its expiry as a point in time, and with the payload in its common form if there is one.
-fn pass_on(cx: &mut Exec<'_, '_>, args: Args<'_>, at: Option<UnixMs>, common: Option<&Common>) {
+fn pass_on(cx: &mut Exec<'_, '_>, args: Args<'_>, at: Option<UnixMs>, common: Option<&CommonDump>) {
     let mut buffer = itoa::Buffer::new();
     let mut words = args.words().to_vec();
     if let Some(at) = at {
@@ -191,7 +191,7 @@ fn restore(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         return Ok(());
     }
     let is_told = cx.origin != Origin::Replication && cx.effects.are_heard();
-    let common = (is_told && !dump::is_common(args.at(3))).then(|| Common::of(&value));
+    let common = (is_told && !dump::is_common(args.at(3))).then(|| CommonDump::of(value.as_ref()));
     cx.keys.settle(cx.db, key);
     let mut entry = Entry::new(key, value);
     entry.set_expiry(expiry);

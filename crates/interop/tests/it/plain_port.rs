@@ -220,9 +220,13 @@ fn a_cluster_is_one_server_and_logs_slot_by_slot() {
     let mut log = nodes.node(3).connect();
     assert_eq!((talk.ask("FLUSHALL; WAIT 1 0"), log.ask("MONITOR")), ("OK; 1".into(), "OK".into()));
     let requests = "MSET b 1 f 2; DEL b f; RPUSH b x y; LMOVE b f LEFT RIGHT; RPOPLPUSH b f; RENAME f b; SADD {b}s 1 2; SMOVE {b}s {f}s 1; \
-                    SUNIONSTORE {b}u {b}s {f}s; COPY b f DB 3; LMPOP 2 f b LEFT; ZADD {b}z 1 m 2 n; ZMPOP 2 {f}z {b}z MIN; SET b end";
+                    SUNIONSTORE {b}u {b}s {f}s; COPY b f DB 3; LMPOP 2 f b LEFT; ZADD {b}z 1 m 2 n; ZMPOP 2 {f}z {b}z MIN; \
+                    HSET {b}h x 1 y 2; HEXPIRE {b}h 999 FIELDS 1 x; RENAME {b}h {f}h; SET b end";
     assert!(!talk.ask(requests).contains("ERR"));
-    for line in std::iter::repeat_with(|| log.hear()).take_while(|line| !line.ends_with("\"end\"")) {
+    let lines = Vec::from_iter(std::iter::repeat_with(|| log.hear()).take_while(|line| !line.ends_with("\"end\"")));
+    // Valkey can't read a payload of ours with the expiry of a field.
+    assert!(lines.iter().any(|line| line.contains("\"HPEXPIREAT\" \"{f}h\"")), "{lines:?}");
+    for line in lines {
         let has = |tag: char| line.contains(&format!("\"{tag}\"")) || line.contains(&format!("\"{{{tag}}}"));
         assert!(!(has('b') && has('f')), "{line}");
     }

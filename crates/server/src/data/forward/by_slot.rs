@@ -2,9 +2,7 @@
 //!
 //! Journals and replicas of Redis rely on that. Without such readers, `request/call.rs` leaves a RENAME as it is.
 
-use quorate_commands::{Args, Effects, Indices, Keys, Spec, Special, Split, TABLE};
-use quorate_formats::dump;
-use quorate_formats::rdb::WriteOptions;
+use quorate_commands::{Args, CommonDump, Effects, Indices, Keys, Spec, Special, Split, TABLE};
 use quorate_keyspace::{Db, KeyView, Slot};
 use quorate_resp::{Request, Requests};
 use quorate_values::ValueRef;
@@ -94,14 +92,16 @@ fn record_move(view: &KeyView<'_>, effects: &mut Effects, db: Db, args: Args<'_>
     effects.record(db, &[push, args.at(2), element.text(&mut itoa::Buffer::new())]);
 }
 
-/// Records a key as it is now.
+/// Records a key as it is now, in a form that Redis and Valkey read.
 fn record_whole(view: &KeyView<'_>, effects: &mut Effects, db: Db, key: &[u8]) {
     let Some(entry) = view.peek_raw(db, key) else {
         effects.record(db, &[b"DEL", key]);
         return;
     };
-    let mut payload = Vec::new();
     let expiry = entry.expiry().map_or(0, |at| at.0).to_string();
-    dump::encode(&mut payload, entry.value(), &WriteOptions::default());
+    let CommonDump { payload, times } = CommonDump::of(entry.value());
     effects.record(db, &[b"RESTORE", key, expiry.as_bytes(), &payload, b"REPLACE", b"ABSTTL"]);
+    for (at, field) in times {
+        effects.record(db, &[b"HPEXPIREAT", key, at.0.to_string().as_bytes(), b"FIELDS", b"1", &field]);
+    }
 }
