@@ -30,6 +30,7 @@ mod decode;
 mod encode;
 mod error;
 mod expiring;
+mod pieces;
 mod reader;
 mod record;
 mod source;

@@ -58,10 +58,11 @@ pub(crate) fn value<R: BufRead>(source: &mut Source<R>, kind: Type, options: &Re
         Type::ZSetZiplist => packed(source, ziplist, |packed| zset_of(packed, options)),
         Type::ZSetListpack => packed(source, listpack, |packed| zset_of(packed, options)),
         Type::Hash => plain_hash(source, options),
-        Type::HashMetadata | Type::HashListpackEx | Type::HashMetadataEarly | Type::HashListpackExEarly => {
-            expiring::read(source, kind, options)
-        }
-        Type::Hash2 => expiring::read_with_times(source, options),
+        Type::HashMetadata
+        | Type::HashListpackEx
+        | Type::HashMetadataEarly
+        | Type::HashListpackExEarly
+        | Type::Hash2 => expiring::read(source, kind, options),
         Type::HashZipmap => packed(source, zipmap, |packed| hash_of(packed, options)),
         Type::HashZiplist => packed(source, ziplist, |packed| hash_of(packed, options)),
         Type::HashListpack => packed(source, listpack, |packed| hash_of(packed, options)),
@@ -137,7 +138,7 @@ fn intset<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Decoded 
 // ---- Plain collections ----------------------------------------------------------------------------
 
 /// The room to make for a collection that announces `len` elements; `None` if it may stay compact. The number is not trusted.
-fn room_for(len: u64, most_compact: usize) -> Option<usize> {
+pub(super) fn room_for(len: u64, most_compact: usize) -> Option<usize> {
     (len > most_compact as u64).then_some(len.min(1 << 16) as usize)
 }
 
@@ -207,7 +208,7 @@ fn plain_zset<R: BufRead>(
     Ok((!zset.is_empty()).then(|| Value::ZSet(Box::new(zset))))
 }
 
-fn binary_score<R: BufRead>(source: &mut Source<R>) -> Result<f64, Error> {
+pub(super) fn binary_score<R: BufRead>(source: &mut Source<R>) -> Result<f64, Error> {
     Ok(f64::from_le_bytes(source.array()?))
 }
 
@@ -253,24 +254,27 @@ fn ziplist_list<R: BufRead>(source: &mut Source<R>, nodes: u64) -> Decoded {
 fn quicklist<R: BufRead>(source: &mut Source<R>) -> Decoded {
     let mut list = Vec::new();
     for _ in 0..source.length()? {
-        let container = source.length()?;
-        let bytes = source.new_string()?;
-        match container {
-            PLAIN if bytes.is_empty() => return Err(source.malformed(Malformed("a large element"))),
-            PLAIN => list.push(Node::Plain(bytes)),
-            PACKED => {
-                let packed = listpack(bytes).map_err(|malformed| source.malformed(malformed))?;
-                if !packed.is_empty() {
-                    list.push(Node::Packed(packed));
-                }
-            }
-            _ => return Err(source.malformed(Malformed("a packed or plain list node"))),
-        }
+        list.extend(list_node(source)?);
     }
     Ok(list_of(list))
 }
 
-fn list_of(nodes: Vec<Node>) -> Option<Value> {
+/// `None` for an empty listpack.
+pub(super) fn list_node<R: BufRead>(source: &mut Source<R>) -> Result<Option<Node>, Error> {
+    let container = source.length()?;
+    let bytes = source.new_string()?;
+    match container {
+        PLAIN if bytes.is_empty() => Err(source.malformed(Malformed("a large element"))),
+        PLAIN => Ok(Some(Node::Plain(bytes))),
+        PACKED => {
+            let packed = listpack(bytes).map_err(|malformed| source.malformed(malformed))?;
+            Ok((!packed.is_empty()).then_some(Node::Packed(packed)))
+        }
+        _ => Err(source.malformed(Malformed("a packed or plain list node"))),
+    }
+}
+
+pub(super) fn list_of(nodes: Vec<Node>) -> Option<Value> {
     (!nodes.is_empty()).then(|| Value::List(Box::new(List::from_nodes(nodes))))
 }
 

@@ -91,31 +91,9 @@ fn push_with_times(out: &mut Vec<u8>, hash: &Hash, compress: bool) {
     }
 }
 
-/// Reads the body of [`Type::Hash2`]; `None` if it is empty. An expiry beyond the latest that our commands set becomes
-/// that one.
-pub(super) fn read_with_times<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Decoded {
-    let mut hash = Hash::new();
-    let mut field = Vec::new();
-    let mut value = Vec::new();
-    for _ in 0..source.length()? {
-        source.string_into(&mut field)?;
-        source.string_into(&mut value)?;
-        let at = match i64::from_le_bytes(source.array()?) {
-            NEVER => 0,
-            at => at.clamp(1, LATEST_SET).cast_unsigned(),
-        };
-        add(&mut hash, &field, &value, at, options).map_err(|malformed| source.malformed(malformed))?;
-    }
-    Ok((!hash.is_empty()).then(|| Value::Hash(Box::new(hash))))
-}
-
 /// Reads the body of a hash with fields that may expire; `None` if it is empty.
 pub(super) fn read<R: BufRead>(source: &mut Source<R>, kind: Type, options: &ReadOptions) -> Decoded {
-    let soonest = match kind {
-        Type::HashMetadata | Type::HashListpackEx => u64::from_le_bytes(source.array()?),
-        _ => 0,
-    };
-    source.require(soonest <= LATEST + 1, "the first expiration time of a field")?;
+    let soonest = soonest(source, kind)?;
     let mut hash = Hash::new();
     match kind {
         Type::HashListpackEx | Type::HashListpackExEarly => read_packed(source, &mut hash, options)?,
@@ -123,18 +101,44 @@ pub(super) fn read<R: BufRead>(source: &mut Source<R>, kind: Type, options: &Rea
             let mut field = Vec::new();
             let mut value = Vec::new();
             for _ in 0..source.length()? {
-                let at = match source.length()? {
-                    0 => 0,
-                    after if kind == Type::HashMetadata => soonest.saturating_add(after - 1),
-                    at => at,
-                };
-                source.string_into(&mut field)?;
-                source.string_into(&mut value)?;
+                let at = read_field(source, kind, soonest, &mut field, &mut value)?;
                 add(&mut hash, &field, &value, at, options).map_err(|malformed| source.malformed(malformed))?;
             }
         }
     }
     Ok((!hash.is_empty()).then(|| Value::Hash(Box::new(hash))))
+}
+
+/// Reads the soonest expiry; 0 for a type without it.
+pub(super) fn soonest<R: BufRead>(source: &mut Source<R>, kind: Type) -> Result<u64, Error> {
+    let soonest = match kind {
+        Type::HashMetadata | Type::HashListpackEx => u64::from_le_bytes(source.array()?),
+        _ => 0,
+    };
+    source.require(soonest <= LATEST + 1, "the first expiration time of a field")?;
+    Ok(soonest)
+}
+
+/// Reads a field of a hash that is not packed, and returns its expiry for [`add`]. An expiry of Valkey beyond the latest that our
+/// commands set becomes that one.
+pub(super) fn read_field<R: BufRead>(
+    source: &mut Source<R>,
+    kind: Type,
+    soonest: u64,
+    field: &mut Vec<u8>,
+    value: &mut Vec<u8>,
+) -> Result<u64, Error> {
+    let stated = if matches!(kind, Type::HashMetadata | Type::HashMetadataEarly) { source.length()? } else { 0 };
+    source.string_into(field)?;
+    source.string_into(value)?;
+    Ok(match kind {
+        Type::HashMetadata if stated > 0 => soonest.saturating_add(stated - 1),
+        Type::Hash2 => match i64::from_le_bytes(source.array()?) {
+            NEVER => 0,
+            at => at.clamp(1, LATEST_SET).cast_unsigned(),
+        },
+        _ => stated,
+    })
 }
 
 fn read_packed<R: BufRead>(source: &mut Source<R>, hash: &mut Hash, options: &ReadOptions) -> Result<(), Error> {
@@ -155,7 +159,13 @@ fn read_packed<R: BufRead>(source: &mut Source<R>, hash: &mut Hash, options: &Re
 }
 
 /// Adds a field that expires at `at`, in Unix milliseconds; 0 is never.
-fn add(hash: &mut Hash, field: &[u8], value: &[u8], at: u64, options: &ReadOptions) -> Result<(), Malformed> {
+pub(super) fn add(
+    hash: &mut Hash,
+    field: &[u8],
+    value: &[u8],
+    at: u64,
+    options: &ReadOptions,
+) -> Result<(), Malformed> {
     require(at <= LATEST, "a field's expiration time")?;
     let is_new = hash.insert(field, value, &options.limits);
     require(is_new, "a hash without duplicate fields")?;

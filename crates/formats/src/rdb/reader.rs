@@ -6,6 +6,7 @@ use quorate_stdx::UnixMs;
 use quorate_values::{Limits, Value};
 
 use super::error::{Error, Malformed, module_name, shown};
+use super::pieces::Rest;
 use super::source::Source;
 use super::{Access, COMPRESSED, NEWEST_VERSION, Type, VALKEY_VERSION, VERSION_MAX, decode, opcode};
 
@@ -69,6 +70,8 @@ pub struct Entry<'a> {
     /// When it expires, possibly in the past; `None` if never.
     pub expire_at: Option<UnixMs>,
     pub access: Option<Access>,
+    /// The value is only the first piece of a collection. See [`Reader::in_pieces`].
+    pub has_more_pieces: bool,
 }
 
 /// The result of comparing a file's checksum with its content.
@@ -97,6 +100,9 @@ pub struct Reader<R> {
     key: Vec<u8>,
     ended: Option<ChecksumResult>,
     keys_with_module_data: u64,
+    piece_bytes: Option<usize>,
+    /// That of the current entry.
+    rest: Option<Rest>,
 }
 
 impl<R: BufRead> Reader<R> {
@@ -107,7 +113,30 @@ impl<R: BufRead> Reader<R> {
         if version < 5 {
             source.forget_checksum();
         }
-        Ok(Reader { source, options, version, key: Vec::new(), ended: None, keys_with_module_data: 0 })
+        Ok(Reader {
+            source,
+            options,
+            version,
+            key: Vec::new(),
+            ended: None,
+            keys_with_module_data: 0,
+            piece_bytes: None,
+            rest: None,
+        })
+    }
+
+    /// Lets large collections come in pieces of about this many bytes. Strings and streams stay whole.
+    #[must_use]
+    pub fn in_pieces(self, bytes: usize) -> Reader<R> {
+        Reader { piece_bytes: Some(bytes.max(1)), ..self }
+    }
+
+    /// Reads the next elements of the last entry; `None` if it has no more.
+    pub fn next_piece(&mut self) -> Result<Option<Value>, Error> {
+        let Some(rest) = &mut self.rest else { return Ok(None) };
+        let piece = rest.read_piece(&mut self.source, &self.options).map_err(|error| error.with_key(&self.key))?;
+        self.rest.take_if(|rest| rest.is_empty());
+        Ok(piece)
     }
 
     /// The file's format version.
@@ -134,6 +163,7 @@ impl<R: BufRead> Reader<R> {
     // This is not an Iterator, because an entry borrows its key from the reader.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<Item<'_>, Error> {
+        assert!(self.rest.is_none(), "all pieces of an entry are read before the next record");
         // The records before a key that belong to it.
         let mut expire_at = None;
         let mut access = None;
@@ -198,10 +228,17 @@ impl<R: BufRead> Reader<R> {
         source.expected = "a key";
         source.string_into(&mut self.key)?;
         source.expected = "a value";
-        let value = decode::value(source, kind, &self.options).map_err(|error| error.with_key(&self.key))?;
+        if let Some(piece_bytes) = self.piece_bytes {
+            self.rest = Rest::begin(source, kind, piece_bytes).map_err(|error| error.with_key(&self.key))?;
+        }
+        let value = match self.rest {
+            Some(_) => self.next_piece()?,
+            None => decode::value(&mut self.source, kind, &self.options).map_err(|error| error.with_key(&self.key))?,
+        };
+        let has_more_pieces = self.rest.is_some();
         Ok(match value {
             None => Item::EmptyKey { key: &self.key },
-            Some(value) => Item::Entry(Entry { key: &self.key, value, expire_at, access }),
+            Some(value) => Item::Entry(Entry { key: &self.key, value, expire_at, access, has_more_pieces }),
         })
     }
 

@@ -53,6 +53,38 @@ fn a_file_of_valkey_is_read_to_its_checksum() {
 }
 
 #[test]
+fn the_pieces_of_a_collection_have_its_elements_and_a_damaged_one_causes_no_panic() {
+    let count_elements = |file: &[u8], piece_bytes| -> Result<(usize, usize), Error> {
+        let mut reader = Reader::new(file, ReadOptions::default())?.in_pieces(piece_bytes);
+        let Item::Entry(entry) = reader.next()? else { return Ok((0, 0)) };
+        let mut counts = vec![entry.value.as_ref().elements()];
+        let has_more_pieces = entry.has_more_pieces;
+        while let Some(piece) = reader.next_piece()? {
+            counts.push(piece.as_ref().elements());
+        }
+        assert_eq!(has_more_pieces, counts.len() > 1);
+        reader.next()?;
+        Ok((counts.iter().sum(), counts.len()))
+    };
+    for seed in 0..300 {
+        let mut rng = Rng::new(seed);
+        let count = 1 + rng.below(60) as u8;
+        // The type, and the bytes behind each member.
+        let layouts: [(u8, &[u8]); 3] = [(2, b""), (4, b"\x01v"), (5, &[0; 8])];
+        let (kind, tail) = layouts[rng.below(3) as usize];
+        let elements = Vec::from_iter((0..count).flat_map(|number| [&[2, b'm', number], tail].concat()));
+        let mut bytes = file("REDIS0011", &[&[kind, 1, b'k', count], &elements]);
+        assert_eq!(count_elements(&bytes, 1).unwrap(), (count.into(), count.into()), "seed {seed}");
+        let piece_bytes = rng.below(2000) as usize;
+        assert_eq!(count_elements(&bytes, piece_bytes).unwrap().0, count.into(), "seed {seed}");
+        let at = rng.below(bytes.len() as u64) as usize;
+        assert!(count_elements(&bytes[..at], piece_bytes).is_err(), "seed {seed}");
+        bytes[at] = rng.below(256) as u8;
+        let _ = count_elements(&bytes, piece_bytes);
+    }
+}
+
+#[test]
 fn versions_belong_to_the_server_that_the_magic_names() {
     for magic in ["REDIS0001", "REDIS0012", "REDIS0014", "REDIS0015", "VALKEY080", "VALKEY081"] {
         assert_eq!(keys(&file(magic, &[KEY])).unwrap(), ["k"], "{magic}");

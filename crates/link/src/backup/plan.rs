@@ -11,7 +11,7 @@ use quorate_stdx::{Slots, UnixMs};
 use super::listing::{Journal, start_of};
 use super::objects::Objects;
 use crate::frame::{BatchId, Frame};
-use crate::recording::can_replay;
+use crate::recording::{begins_key, can_replay};
 use crate::timing::TIMEOUT;
 use crate::units::shown_time;
 
@@ -164,9 +164,10 @@ impl Scan {
     fn count_entries(&mut self, frame: &Frame) -> Result<()> {
         for entry in replayable_entries(&frame.entries()?)? {
             match entry {
-                Entry::Write { slot, db, .. } if frame.header.kind.is_copy() => {
-                    *self.copied_keys.entry((db, slot)).or_default() += 1;
-                    self.so_far.copied_keys += 1;
+                Entry::Write { slot, db, request } if frame.header.kind.is_copy() => {
+                    let key_count = u64::from(begins_key(request));
+                    *self.copied_keys.entry((db, slot)).or_default() += key_count;
+                    self.so_far.copied_keys += key_count;
                 }
                 Entry::Clear { slots, db: only } => {
                     self.copied_keys.retain(|(db, slot), _| !slots.has(*slot) || only.is_some_and(|only| only != *db));

@@ -1,9 +1,8 @@
-//! Turns the requests of a replication stream, and the keys of a snapshot, into the recorder's events.
+//! Turns the requests of a replication stream into the recorder's events.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::LazyLock;
 
-use anyhow::ensure;
 use quorate_commands::{Args, Keys, Spec, Split, TABLE};
 use quorate_formats::{dump, rdb};
 use quorate_journal::expiry::made_absolute;
@@ -11,12 +10,9 @@ use quorate_journal::{Event, Op, Place};
 use quorate_keyspace::Slot;
 use quorate_resp::{Limits, Parsed, RequestParser, encode_request};
 use quorate_stdx::{SLOTS, Slots, UnixMs};
-use quorate_values::ValueRef;
-
-use crate::timing::LastingError;
 
 /// Most bytes of one command or value.
-const MAX_COMMAND_BYTES: usize = crate::frame::MAX_BATCH_BYTES / 2;
+pub(super) const MAX_COMMAND_BYTES: usize = crate::frame::MAX_BATCH_BYTES / 2;
 
 /// A request is unknown or malformed.
 struct CantReplay;
@@ -66,32 +62,11 @@ pub(crate) fn slot_of(key: &[u8]) -> u16 {
 }
 
 /// A write whose first argument is its only key, and its bytes.
-fn write(db: u16, words: &[&[u8]]) -> (Op, usize) {
+pub(super) fn write(db: u16, words: &[&[u8]]) -> (Op, usize) {
     let mut request = Vec::with_capacity(words.iter().map(|word| word.len() + 16).sum());
     encode_request(&mut request, words);
     let length = request.len();
     (Op::Write { slot: slot_of(words[1]), db, request, spans_slots: false }, length)
-}
-
-/// The write that creates a key of a snapshot, and its bytes.
-pub(super) fn write_of(entry: &rdb::Entry<'_>, db: u16) -> anyhow::Result<(Op, usize)> {
-    let key = entry.key;
-    let expiry = entry.expire_at.map(|at| at.0.max(1).to_string());
-    let (op, length) = match (entry.value.as_ref(), expiry) {
-        (ValueRef::Str(text), None) => write(db, &[b"SET", key, &text.to_cow()]),
-        (ValueRef::Str(text), Some(at)) => write(db, &[b"SET", key, &text.to_cow(), b"PXAT", at.as_bytes()]),
-        (value, at) => {
-            let mut payload = Vec::new();
-            let options = rdb::WriteOptions { version: rdb::Version::Eleven, compress: false, checksum: true };
-            dump::encode(&mut payload, value, &options);
-            write(db, &[b"RESTORE", key, at.as_deref().unwrap_or("0").as_bytes(), &payload, b"REPLACE", b"ABSTTL"])
-        }
-    };
-    ensure!(
-        length <= MAX_COMMAND_BYTES,
-        LastingError(format!("the key {} has more than 1 GiB. Divide it", key.escape_ascii()))
-    );
-    Ok((op, length))
 }
 
 impl Decoder {

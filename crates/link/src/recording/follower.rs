@@ -9,7 +9,7 @@ use crossbeam_channel::{Receiver, Sender};
 use quorate_access::{Closer, refusal};
 use quorate_formats::rdb::{self, Item, ReadOptions, Sanitize};
 use quorate_journal::{
-    Answer, Batch, Candidate, Details, Event, Inheritance, Mark, Op, Place, Primary, Record, Registration, Snapshot,
+    Answer, Candidate, Details, Event, Inheritance, Mark, Op, Place, Primary, Record, Registration, Snapshot,
 };
 use quorate_resp::encode_request;
 use quorate_stdx::codec::Wire as _;
@@ -17,7 +17,8 @@ use quorate_stdx::{Lineage, Offset, ReplId, Slots};
 use quorate_tls::Connection;
 use quorate_topology::Info;
 
-use super::decoder::{Decoder, write_of};
+use super::copy::{Copier, PIECE_BYTES, snapshot_error};
+use super::decoder::Decoder;
 use super::poller::{Poller, Question};
 use crate::connection::bytes;
 use crate::deployment::{Deployment, Facts, branches_in};
@@ -184,7 +185,7 @@ impl Follower {
         let framing = read_line(input)?;
         ensure!(framing.starts_with('$'), "it answers {framing}");
         let options = ReadOptions { sanitize: Sanitize::No, ..ReadOptions::default() };
-        let mut reader = rdb::Reader::new(&mut *input, options).map_err(snapshot_error)?;
+        let mut reader = rdb::Reader::new(&mut *input, options).map_err(snapshot_error)?.in_pieces(PIECE_BYTES);
         let mut last_write = None;
         let mut ledger = Vec::new();
         let mut item = reader.next().map_err(snapshot_error)?;
@@ -206,30 +207,16 @@ impl Follower {
         candidate.neighbours = self.source.neighbours_of(&self.primary);
         let key_count = if self.skips_copy { None } else { Some(self.primary.info.keys()) };
         (self.tell)(News::Snapshot(Box::new(Snapshot { place, last_write, candidate, ledger, key_count })))?;
-        let mut db = 0;
-        let mut writes = Vec::new();
-        let mut pending_bytes = 0;
-        loop {
-            match item {
-                Item::SelectDb(number) => db = u16::try_from(number).context("it has more than 65,536 databases")?,
-                Item::Entry(entry) => {
-                    let (write, length) = write_of(&entry, db)?;
-                    writes.push(write);
-                    pending_bytes += length;
-                }
-                Item::End { .. } => break,
-                _ => {}
-            }
-            if pending_bytes >= Batch::USUAL_BYTES {
-                (self.tell)(News::Keys(std::mem::take(&mut writes)))?;
-                pending_bytes = 0;
-            }
+        let mut copier = Copier::new(|writes| (self.tell)(News::Keys(writes)));
+        while !matches!(item, Item::End { .. }) {
+            copier.add(item)?;
+            copier.add_pieces(&mut reader)?;
             item = reader.next().map_err(snapshot_error)?;
         }
         if let Some(mark) = framing.strip_prefix("$EOF:") {
             input.read_exact(&mut vec![0; mark.len()])?;
         }
-        (self.tell)(News::Keys(writes))?;
+        copier.finish()?;
         (self.tell)(News::Copied)?;
         Ok(place)
     }
@@ -282,14 +269,6 @@ impl Follower {
                 }
             };
         }
-    }
-}
-
-/// Another attempt helps only if the connection was at fault.
-fn snapshot_error(error: rdb::Error) -> anyhow::Error {
-    match error {
-        rdb::Error::Io { .. } | rdb::Error::Truncated { .. } => error.into(),
-        _ => LastingError(error.to_string()).into(),
     }
 }
 

@@ -36,6 +36,30 @@ fn start(tools: &Tools, source: &Site, location: &str, options: &str) -> Service
     backup
 }
 
+#[test]
+fn large_values_of_each_type_pass_in_pieces_and_come_back_whole() {
+    let tools = Tools::new();
+    let source = Site::start(1, 0);
+    let mut client = source.connect(0);
+    let text = "x".repeat(1000);
+    for (key, command) in [("hash", "HSET"), ("fields", "HSET"), ("list", "RPUSH"), ("set", "SADD"), ("zset", "ZADD")] {
+        client.fill(100, (0..1000).map(|number| format!("{command} {key} {number}.5 {number}{text}")));
+    }
+    client.fill(100, (0..1000).map(|number| format!("APPEND string {number}{text}")));
+    client.ask("HEXPIRE fields 9000 FIELDS 3 1.5 500.5 999.5; EXPIRE set 9000; EXPIRE string 9000");
+    tools.must(&format!("backup take {} archive", source.address()));
+
+    let target = Site::start(1, 0);
+    let said = tools.must(&format!("backup restore archive {}", target.address()));
+    assert!(said.contains(" 6 keys of a full copy"), "{said}");
+    let question =
+        "DEBUG DIGEST; PEXPIRETIME set; PEXPIRETIME string; HPEXPIRETIME fields FIELDS 4 1.5 2.5 500.5 999.5";
+    assert_eq!(target.node(0).ask(question), source.node(0).ask(question));
+    for command in ["hset", "rpush", "sadd", "zadd", "setrange"] {
+        assert!(!target.node(0).info(&format!("cmdstat_{command}")).is_empty(), "{command}");
+    }
+}
+
 /// Restores drawn instants of a bank, into each of these numbers of shards. `disturb` runs between the source's faults.
 fn restore_instants(tools: &Tools, location: &str, mut disturb: impl FnMut()) {
     let mut rng = drawn();

@@ -1,0 +1,157 @@
+//! Turns the keys of a snapshot into writes.
+//!
+//! A key begins with one SET or RESTORE. Ordinary commands add the further pieces of a large value, so neither this process nor a
+//! target needs a copy of the whole. Its expiry comes last. A stream is one piece.
+
+use std::io::BufRead;
+
+use anyhow::{Context as _, Result, ensure};
+use quorate_formats::dump;
+use quorate_formats::rdb::{self, Item};
+use quorate_journal::{Batch, Op};
+use quorate_resp::Requests;
+use quorate_values::{Value, ValueRef, write_double_17g};
+
+use super::decoder::{MAX_COMMAND_BYTES, write};
+use crate::timing::LastingError;
+
+/// The size of a piece. The smallest `proto-max-bulk-len` is 1 MiB.
+pub(super) const PIECE_BYTES: usize = 256 << 10;
+
+/// Whether a write of a copy is the first one of its key.
+pub(crate) fn begins_key(request: &[u8]) -> bool {
+    Requests::new(request).read().is_some_and(|request| matches!(request.words[..], [b"SET" | b"RESTORE", ..]))
+}
+
+/// Another attempt helps only if the connection was at fault.
+pub(super) fn snapshot_error(error: rdb::Error) -> anyhow::Error {
+    match error {
+        rdb::Error::Io { .. } | rdb::Error::Truncated { .. } => error.into(),
+        _ => LastingError(error.to_string()).into(),
+    }
+}
+
+/// Gives its writes to `pass_on`, a batch at a time.
+pub(super) struct Copier<F> {
+    pass_on: F,
+    db: u16,
+    writes: Vec<Op>,
+    pending_bytes: usize,
+    /// The key whose pieces are being read, with its expiry.
+    unfinished: Option<(Vec<u8>, Option<String>)>,
+}
+
+impl<F: FnMut(Vec<Op>) -> Result<()>> Copier<F> {
+    pub(super) fn new(pass_on: F) -> Copier<F> {
+        Copier { pass_on, db: 0, writes: Vec::new(), pending_bytes: 0, unfinished: None }
+    }
+
+    /// Call [`Copier::add_pieces`] next.
+    pub(super) fn add(&mut self, item: Item<'_>) -> Result<()> {
+        match item {
+            Item::SelectDb(number) => self.db = u16::try_from(number).context("it has more than 65,536 databases")?,
+            Item::Entry(entry) => self.add_entry(&entry)?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Reads the rest of the last key.
+    pub(super) fn add_pieces(&mut self, reader: &mut rdb::Reader<impl BufRead>) -> Result<()> {
+        let Some((key, expiry)) = self.unfinished.take() else { return Ok(()) };
+        while let Some(piece) = reader.next_piece().map_err(snapshot_error)? {
+            self.add_piece(&key, &piece)?;
+        }
+        self.add_expiry(&key, expiry)
+    }
+
+    pub(super) fn finish(mut self) -> Result<()> {
+        (self.pass_on)(self.writes)
+    }
+
+    fn add_entry(&mut self, entry: &rdb::Entry<'_>) -> Result<()> {
+        let key = entry.key;
+        let mut expiry = entry.expire_at.map(|at| at.0.max(1).to_string());
+        if let ValueRef::Str(text) = entry.value.as_ref() {
+            return self.add_string(key, &text.to_cow(), expiry);
+        }
+        if entry.has_more_pieces {
+            self.unfinished = Some((key.to_vec(), expiry.take()));
+        }
+        let mut payload = Vec::new();
+        let options = rdb::WriteOptions { version: rdb::Version::Eleven, compress: false, checksum: true };
+        dump::encode(&mut payload, entry.value.as_ref(), &options);
+        self.push(&[b"RESTORE", key, expiry.as_deref().unwrap_or("0").as_bytes(), &payload, b"REPLACE", b"ABSTTL"])
+    }
+
+    fn add_string(&mut self, key: &[u8], text: &[u8], expiry: Option<String>) -> Result<()> {
+        if text.len() <= PIECE_BYTES {
+            return match expiry {
+                None => self.push(&[b"SET", key, text]),
+                Some(at) => self.push(&[b"SET", key, text, b"PXAT", at.as_bytes()]),
+            };
+        }
+        // The last piece comes second, so that the target makes room for the whole string once.
+        self.push(&[b"SET", key, b""])?;
+        for (index, piece) in text.chunks(PIECE_BYTES).enumerate().rev() {
+            self.push(&[b"SETRANGE", key, (index * PIECE_BYTES).to_string().as_bytes(), piece])?;
+        }
+        self.add_expiry(key, expiry)
+    }
+
+    fn add_piece(&mut self, key: &[u8], piece: &Value) -> Result<()> {
+        let mut arguments: Vec<Vec<u8>> = Vec::new();
+        let name: &[u8] = match piece.as_ref() {
+            ValueRef::List(list) => {
+                arguments.extend(list.iter().map(|element| element.to_vec()));
+                b"RPUSH"
+            }
+            ValueRef::Set(set) => {
+                arguments.extend(set.iter().map(|member| member.to_vec()));
+                b"SADD"
+            }
+            ValueRef::ZSet(zset) => {
+                for (member, score) in zset.iter() {
+                    let mut digits = Vec::new();
+                    write_double_17g(&mut digits, score);
+                    arguments.extend([digits, member.to_vec()]);
+                }
+                b"ZADD"
+            }
+            ValueRef::Hash(hash) => {
+                arguments.extend(hash.iter_all().flat_map(|(field, value)| [field.to_vec(), value.to_vec()]));
+                b"HSET"
+            }
+            ValueRef::Str(_) | ValueRef::Stream(_) => unreachable!("the reader divides only collections"),
+        };
+        self.push(&Vec::from_iter([name, key].into_iter().chain(arguments.iter().map(Vec::as_slice))))?;
+        if let ValueRef::Hash(hash) = piece.as_ref()
+            && hash.expiring() > 0
+        {
+            for field in arguments.iter().step_by(2) {
+                let Some(at) = hash.expiry(field) else { continue };
+                self.push(&[b"HPEXPIREAT", key, at.0.to_string().as_bytes(), b"FIELDS", b"1", field])?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_expiry(&mut self, key: &[u8], expiry: Option<String>) -> Result<()> {
+        expiry.map_or(Ok(()), |at| self.push(&[b"PEXPIREAT", key, at.as_bytes()]))
+    }
+
+    fn push(&mut self, words: &[&[u8]]) -> Result<()> {
+        let (op, length) = write(self.db, words);
+        ensure!(
+            length <= MAX_COMMAND_BYTES,
+            LastingError(format!("the key {} has more than 1 GiB. Divide it", words[1].escape_ascii()))
+        );
+        self.writes.push(op);
+        self.pending_bytes += length;
+        if self.pending_bytes >= Batch::USUAL_BYTES {
+            self.pending_bytes = 0;
+            (self.pass_on)(std::mem::take(&mut self.writes))?;
+        }
+        Ok(())
+    }
+}
