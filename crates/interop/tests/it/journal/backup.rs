@@ -50,8 +50,9 @@ fn large_values_of_each_type_pass_in_pieces_and_come_back_whole() {
     tools.must(&format!("backup take {} archive", source.address()));
 
     let target = Site::start(1, 0);
-    let said = tools.must(&format!("backup restore archive {}", target.address()));
+    let said = tools.must(&format!("backup restore archive {} --dry-run", target.address()));
     assert!(said.contains(" 6 keys of a full copy"), "{said}");
+    tools.must(&format!("backup restore archive {}", target.address()));
     let question =
         "DEBUG DIGEST; PEXPIRETIME set; PEXPIRETIME string; HPEXPIRETIME fields FIELDS 4 1.5 2.5 500.5 999.5";
     assert_eq!(target.node(0).ask(question), source.node(0).ask(question));
