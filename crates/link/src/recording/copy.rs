@@ -155,3 +155,26 @@ impl<F: FnMut(Vec<Op>) -> Result<()>> Copier<F> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_value_begins_its_key_once_and_expires_behind_its_last_piece() {
+        // A set `k` with an expiry and three members.
+        let file = b"REDIS0011\xfc\x07\0\0\0\0\0\0\0\x02\x01k\x03\x01a\x01b\x01c";
+        let mut reader = rdb::Reader::new(&file[..], Default::default()).unwrap().in_pieces(1);
+        let mut writes = Vec::new();
+        let mut copier = Copier::new(|batch| {
+            writes.extend(batch);
+            Ok(())
+        });
+        copier.add(reader.next().unwrap()).unwrap();
+        copier.add_pieces(&mut reader).unwrap();
+        copier.finish().unwrap();
+        assert!(matches!(&writes[0], Op::Write { request, .. } if begins_key(request)));
+        let later = [[&b"SADD"[..], b"k", b"b"], [b"SADD", b"k", b"c"], [b"PEXPIREAT", b"k", b"7"]];
+        assert_eq!(writes[1..], later.map(|words| write(0, &words).0));
+    }
+}

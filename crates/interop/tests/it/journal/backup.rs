@@ -37,7 +37,7 @@ fn start(tools: &Tools, source: &Site, location: &str, options: &str) -> Service
 }
 
 #[test]
-fn large_values_of_each_type_pass_in_pieces_and_come_back_whole() {
+fn large_values_of_each_type_come_back_whole() {
     let tools = Tools::new();
     let source = Site::start(1, 0);
     let mut client = source.connect(0);
@@ -56,9 +56,6 @@ fn large_values_of_each_type_pass_in_pieces_and_come_back_whole() {
     let question =
         "DEBUG DIGEST; PEXPIRETIME set; PEXPIRETIME string; HPEXPIRETIME fields FIELDS 4 1.5 2.5 500.5 999.5";
     assert_eq!(target.node(0).ask(question), source.node(0).ask(question));
-    for command in ["hset", "rpush", "sadd", "zadd", "setrange"] {
-        assert!(!target.node(0).info(&format!("cmdstat_{command}")).is_empty(), "{command}");
-    }
 }
 
 /// Restores drawn instants of a bank, into each of these numbers of shards. `disturb` runs between the source's faults.
