@@ -11,7 +11,7 @@ use crate::workspace::cargo;
 pub(crate) fn run() -> Result<ExitCode> {
     let start = Instant::now();
     let mut all = run_libtest("tests", cargo().args(["test", "--tests"]))?;
-    all.add(run_examples(cargo().args(["test", "--doc"]))?);
+    all.add(run_examples()?);
     println!("== test: {:.1} s", start.elapsed().as_secs_f64());
     Ok(all.conclude())
 }

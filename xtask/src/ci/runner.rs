@@ -137,9 +137,10 @@ pub(crate) fn run_libtest(name: &str, cargo_test: &mut Command) -> Result<Tally>
     count_tests(name, cargo_test.env(COUNT_SKIPS, "1").args(["--no-fail-fast", "--", "--show-output"]))
 }
 
-/// The same for `cargo test --doc`. With `--show-output`, rustdoc would compile each example by itself.
-pub(crate) fn run_examples(cargo_test: &mut Command) -> Result<Tally> {
-    count_tests("examples", cargo_test.arg("--no-fail-fast"))
+/// The same for the examples in comments. With `--show-output`, rustdoc would compile each by itself.
+pub(crate) fn run_examples() -> Result<Tally> {
+    // Only their names have this text. `--doc` would also read all crates with `doctest = false`.
+    count_tests("examples", workspace::cargo().args(["test", "--no-fail-fast", "--", "(line"]))
 }
 
 fn count_tests(name: &str, cargo_test: &mut Command) -> Result<Tally> {
