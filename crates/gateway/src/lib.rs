@@ -55,7 +55,7 @@ pub use primary::grant::Incarnations;
 pub use primary::links::{Availability, LinkId, NodeSettings, Primary};
 pub use primary::session::{BegunRequest, RemoteSession, WriteRight};
 pub use primary::turn::STATE_FORBIDDEN;
-pub use timers::{DRAIN_LIMIT, GATEWAY_SILENCE_MAX, SWEEP_INTERVAL, WATCH_INTERVAL};
+pub use timers::{DRAIN_LIMIT, GAP_AFTER, GATEWAY_SILENCE_MAX, SWEEP_INTERVAL, WATCH_INTERVAL};
 pub use wire::cursor::{cursor_after, cursor_from, slot_of_cursor};
 pub use wire::frame::{FEED_STREAM, Inbox, Malformed, Outbox, PING_STREAM};
 pub use wire::layout::{Layout, LayoutNode};

@@ -49,6 +49,8 @@ pub(crate) const NOTICEABLE_WAIT: Duration = Duration::from_millis(500);
 pub(crate) const PING_BUSY: Duration = Duration::from_millis(200);
 /// Time between two pings otherwise. They also tell the owner that the gateway lives.
 pub(crate) const PING_IDLE: Duration = Duration::from_secs(1);
+/// A gateway that is silent for this long may miss messages. It pings each second.
+pub const GAP_AFTER: Duration = Duration::from_secs(2);
 /// An owner closes the link of a gateway that is silent for this long. For a gateway of 0.2.0, only this ends blocked requests.
 pub const GATEWAY_SILENCE_MAX: Duration = Duration::from_secs(15);
 /// The delay doubles each time, between these bounds. A new map or link ends it early.

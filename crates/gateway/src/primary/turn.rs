@@ -6,7 +6,7 @@ use crate::client::driver::ClientId;
 use crate::primary::driver::{Check, Listening, Node, Notice, Order, Owner, Permission, RemoteWait};
 use crate::primary::links::{Arrived, LinkId, OWN_LINK};
 use crate::primary::session::RemoteSession;
-use crate::timers::{GATEWAY_SILENCE_MAX, SWEEP_GAP_MAX, SWEEP_INTERVAL};
+use crate::timers::{GAP_AFTER, GATEWAY_SILENCE_MAX, SWEEP_GAP_MAX, SWEEP_INTERVAL};
 use crate::wire::frame::{Malformed, Outbox, PING_STREAM};
 use crate::wire::message::{Message, Profile, Stop, Topic};
 
@@ -178,6 +178,7 @@ impl<N: Node> Owner<'_, N> {
         let Some(link) = primary.links.remove(&id) else { return };
         assert!(id != OWN_LINK, "a thread sends itself only valid messages");
         primary.feeds.sender.on_link_down(id);
+        self.node.notify(Notice::LinkLost { link: id });
         for remote in link.remotes.into_values() {
             self.node.order(remote, Order::Close);
         }
@@ -195,11 +196,19 @@ impl<N: Node> Owner<'_, N> {
         if primary.swept_at.is_none_or(|at| now.since(at) >= SWEEP_INTERVAL) {
             let listened_for =
                 primary.swept_at.replace(now).map_or(Duration::ZERO, |at| now.since(at).min(SWEEP_GAP_MAX));
-            for (_, link) in primary.links.range_mut(OWN_LINK + 1..) {
+            let mut silent_links = Vec::new();
+            for (&id, link) in primary.links.range_mut(OWN_LINK + 1..) {
                 link.silent_for += listened_for;
                 link.is_broken |= link.silent_for > GATEWAY_SILENCE_MAX;
+                if link.silent_for > GAP_AFTER {
+                    silent_links.push(id);
+                }
             }
-            for id in Vec::from_iter(primary.links.values().flat_map(|link| link.remotes.values().copied())) {
+            let remotes = Vec::from_iter(primary.links.values().flat_map(|link| link.remotes.values().copied()));
+            for link in silent_links {
+                self.node.notify(Notice::LinkLost { link });
+            }
+            for id in remotes {
                 self.sweep_remote(id);
             }
         }

@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 
 use anyhow::Context as _;
 use mio::Registry;
-use quorate_config::{Config, Kept, Mode, ParseError, Rename};
+use quorate_config::{Config, Kept, MemoryBudget, Mode, ParseError, Rename, machine};
 use quorate_stdx::{Evidence, Lineage};
 
 use crate::control::acceptor::Acceptor;
@@ -156,8 +156,11 @@ fn is_witness(config: &Config) -> bool {
 fn network_threads(config: &Config) -> usize {
     match config.network.threads {
         0 if is_witness(config) => 1,
-        // The number of CPUs that the process may use. The kernel is asked for it.
-        0 => std::thread::available_parallelism().map_or(1, |count| count.get()),
+        0 => {
+            let cpus = std::thread::available_parallelism().map_or(1, |count| count.get());
+            let budget = MemoryBudget::of(config.memory.limit).or_else(|| MemoryBudget::of(machine::memory()?));
+            budget.map_or(cpus, |budget| cpus.min(budget.threads()))
+        }
         threads => threads,
     }
 }
@@ -279,6 +282,9 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
             match persist::boot::finish(&server.storage, source, || withdraw_proof(&server)) {
                 Ok(mut found) => {
                     lineage = adopt(&server, &mut found, seed);
+                    if let Some((_, end)) = found.replication.filter(|_| server.ttl_clock.has_booted()) {
+                        server.pubsub.end_after_boot.get_or_init(|| end);
+                    }
                     left_out = std::mem::take(&mut found.left_out);
                     loaded = Some(found);
                 }

@@ -65,6 +65,9 @@ fn a_flood_of_messages_deposes_nobody_and_passes_the_bus_completely() {
     const DEPTH: usize = 100;
     let shop = Shop::unencrypted(126);
     let [primary, replica, _] = shop.unencrypted_roles();
+    // Any subscriber makes the bus carry all messages to its node.
+    let mut subscriber = shop.client_at(replica, 6380);
+    subscriber.ask("SUBSCRIBE other");
     let text = "m".repeat(200);
     let publish = || {
         let mut client = shop.client_at(primary, 6379);
@@ -79,6 +82,27 @@ fn a_flood_of_messages_deposes_nobody_and_passes_the_bus_completely() {
     let mut node = shop.client_at(replica, 6380);
     await_that("the replica has got each message from the bus", || {
         field(&node.ask("CLUSTER INFO"), "cluster_stats_messages_publish_received") == Some(&published.to_string())
+    });
+}
+
+#[test]
+fn one_entry_for_many_readers_closes_none_of_them() {
+    const READERS: usize = 200;
+    let shop = Shop::unencrypted(58);
+    let [primary, ..] = shop.unencrypted_roles();
+    let mut writer = shop.client_at(primary, 6379);
+    writer.order("CONFIG SET maxmemory-clients 32mb");
+    let body = "b".repeat(500_000);
+    std::thread::scope(|scope| {
+        for number in 0..READERS {
+            let mut reader = shop.client_at(primary, [6379, 6380][number % 2]);
+            reader.send("XREAD BLOCK 0 STREAMS news 0");
+            let expected_len = body.len();
+            scope.spawn(move || assert!(reader.hear().len() > expected_len, "reader {number} is closed"));
+        }
+        let mut node = shop.client_at(primary, 6380);
+        await_that("all readers wait", || node.figure("blocked_clients") >= READERS as u64);
+        writer.ask_words(&["XADD", "news", "*", "body", &body]);
     });
 }
 

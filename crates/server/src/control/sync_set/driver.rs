@@ -74,14 +74,19 @@ fn run(server: &Arc<Server>, thread: &SyncSetThread, store: Store, saved: Saved,
 fn shorten_backlog(server: &Server, retention: &mut Retention, has_all_nodes: bool) {
     let config = server.config.load();
     let is_store = config.general.profile == Profile::Store && server.disk.holds_replies_back();
+    if server.pubsub.take_gap() {
+        retention.on_gap(server.replog.end(), server.replog.backlog_size());
+    }
     if !is_store || !has_all_nodes || server.journal.is_recorded() {
         retention.on_absence();
         return;
     }
     let committed = server.commit_point.committed_offset().unwrap_or_default();
     let now = server.mono();
-    let inquiry_time = config.plain.wait_limit.max(server.clients.proxies.longest_wait(now));
-    if let Some(unneeded_end) = retention.on_all_present(now, committed, inquiry_time) {
+    let longest_wait = config.plain.wait_limit.max(server.clients.proxies.longest_wait(now));
+    // The messages for a silent gateway must still be there when its silence is noticed.
+    let query_age = longest_wait.max(2 * quorate_gateway::GAP_AFTER);
+    if let Some(unneeded_end) = retention.on_all_present(now, committed, query_age) {
         server.replog.release(unneeded_end, LEAST_BYTES);
     }
 }

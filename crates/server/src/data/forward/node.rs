@@ -136,6 +136,7 @@ impl Node for Worker {
     fn notify(&mut self, notice: Notice) {
         let data = &self.thread.data;
         match notice {
+            Notice::LinkLost { link } => data.pubsub.on_link_lost(self.thread.net.index, link),
             Notice::Fenced => data.send_to_all(|| ThreadMessage::Fenced),
             Notice::ForgetLink { key } => data.send_to_all(|| ThreadMessage::ForgetLink(key)),
             Notice::AbortDecisions { .. } if !data.is_clustered => {}

@@ -8,6 +8,7 @@
 
 use std::cell::LazyCell;
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -18,7 +19,7 @@ use quorate_gateway::feed::{LoggedMessage, Uncommitted};
 use quorate_gateway::{Audience, Listening, Push, Topic};
 use quorate_keyspace::{Db, Slot};
 use quorate_resp::Protocol;
-use quorate_stdx::Mono;
+use quorate_stdx::{Mono, Offset};
 use quorate_values::{Case, glob_matches};
 use smallvec::SmallVec;
 
@@ -46,7 +47,48 @@ pub struct PubSub {
     unlogged_at: AtomicU64,
     /// This process has got the stream of a primary, so its log doesn't come from its files alone.
     pub has_followed: AtomicBool,
+    /// The end of the files that this process has loaded after a boot. A power failure may have taken each sign of later messages.
+    pub end_after_boot: OnceLock<Offset>,
     pub bus_queue: super::bus_queue::BusQueue,
+    /// Lock it after a table.
+    census: parking_lot::Mutex<Census>,
+}
+
+/// The subscriptions by the way on which the messages of other nodes reach them.
+#[derive(Default)]
+struct Census {
+    at_data_port: usize,
+    /// Since when there are such; `None` if there are none.
+    at_data_port_since: Option<Mono>,
+    /// By the thread and the link of their feed.
+    by_link: HashMap<(usize, u64), usize>,
+    /// One of these links was silent or has ended since [`PubSub::take_gap`].
+    has_gap: bool,
+}
+
+impl Census {
+    /// A subscriber has come, gone or changed.
+    fn follow(&mut self, before: Option<Subscriber>, after: Option<Subscriber>) {
+        if let Some(subscriber) = after {
+            self.at_data_port += usize::from(subscriber.is_at_data_port);
+            if let Way::Link(link) = subscriber.way {
+                *self.by_link.entry((subscriber.listener.worker, link)).or_default() += 1;
+            }
+        }
+        let Some(gone) = before else { return };
+        self.at_data_port -= usize::from(gone.is_at_data_port);
+        if self.at_data_port == 0 {
+            self.at_data_port_since = None;
+        }
+        if let Way::Link(link) = gone.way
+            && let Entry::Occupied(mut count) = self.by_link.entry((gone.listener.worker, link))
+        {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+    }
 }
 
 /// The subscribers of one name.
@@ -66,6 +108,7 @@ struct Subscriber {
     way: Way,
     /// A subscription that is being added or removed gets messages without being counted.
     is_counted: bool,
+    is_at_data_port: bool,
 }
 
 /// The way of logged messages to a subscriber.
@@ -203,7 +246,8 @@ impl PubSub {
             _ => Way::ThreadMessage,
         };
         let connection = connection_of(session, listener.client);
-        let subscriber = Subscriber { listener, connection, way, is_counted: true };
+        let subscriber =
+            Subscriber { listener, connection, way, is_counted: true, is_at_data_port: session.port_session.is_none() };
         self.change(kind, name, subscriber.rank(), |_| Some(subscriber));
     }
 
@@ -221,6 +265,7 @@ impl PubSub {
             connection: listener.client.0,
             way: Way::OwnFeed,
             is_counted: listening == Listening::On,
+            is_at_data_port: false,
         };
         self.change(kind, name, subscriber.rank(), |_| (listening != Listening::Off).then_some(subscriber));
     }
@@ -259,6 +304,33 @@ impl PubSub {
         if subscribers.list.is_empty() {
             table.remove(name);
         }
+        self.census.lock().follow(before, after);
+    }
+
+    /// The gateway at this link may miss messages. Call it before the link's remote sessions are closed.
+    pub fn on_link_lost(&self, worker: usize, link: u64) {
+        let mut census = self.census.lock();
+        census.has_gap |= census.by_link.contains_key(&(worker, link));
+    }
+
+    /// Whether a gateway with subscribers was lost since the last call.
+    pub fn take_gap(&self) -> bool {
+        std::mem::take(&mut self.census.lock().has_gap)
+    }
+
+    /// Call it after subscriptions at the data port. Returns whether they are the first, of which the cluster bus must hear.
+    pub fn begin_to_need_bus(&self, now: Mono) -> bool {
+        let mut census = self.census.lock();
+        let is_first = census.at_data_port_since.is_none() && census.at_data_port > 0;
+        if is_first {
+            census.at_data_port_since = Some(now);
+        }
+        is_first
+    }
+
+    /// Since when the data port has subscribers.
+    pub fn bus_subscribed_since(&self) -> Option<Mono> {
+        self.census.lock().at_data_port_since
     }
 
     /// Sends the messages for this client to another thread from now on.
@@ -327,6 +399,15 @@ impl PubSub {
         let mut count = 0;
         self.find(is_sharded, channel, |_, subscribers| count += subscribers.connection_count);
         count
+    }
+
+    /// Behind an offset up to this one, the log that this node has inherited may lack messages without a sign.
+    pub fn files_end(&self) -> Option<Offset> {
+        if self.has_followed.load(Ordering::Acquire) {
+            self.end_after_boot.get().copied()
+        } else {
+            Some(Offset(u64::MAX))
+        }
     }
 
     pub fn unlogged_at(&self) -> Option<Mono> {

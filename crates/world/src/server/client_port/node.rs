@@ -255,6 +255,8 @@ impl Node for Turn<'_> {
         match notice {
             // A real owner closes that link a little later. Until then, its late batches are the harder case.
             Notice::ForgetLink { .. } => {}
+            // The backlog of this world has a fixed length.
+            Notice::LinkLost { .. } => {}
             Notice::Fenced => self.thread.needs_turn = true,
             Notice::AbortDecisions { .. } => unreachable!("this world has no transactions over shards"),
             Notice::LinkClosed { link, was_malformed } => {
