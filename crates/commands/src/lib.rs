@@ -21,6 +21,7 @@ mod hyperloglog;
 mod inverse;
 mod list;
 mod pop;
+mod quarantine;
 mod sample;
 mod set;
 mod sorted_set;

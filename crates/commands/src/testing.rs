@@ -212,7 +212,7 @@ impl Bench {
             block: None,
         };
         let Run::Data(run) = spec.run else { panic!("{} is no data command", spec.name) };
-        if let Err(error) = run(&mut exec, args) {
+        if let Err(error) = exec.pass_quarantine(spec, args).and_then(|()| run(&mut exec, args)) {
             out.clear();
             ReplyWriter::new(&mut out, self.protocol).error(&error.wire());
         } else if let Some(block) = exec.block.take() {

@@ -86,7 +86,6 @@ fn msetex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     if options.get {
         return Err(CommandError::Syntax);
     }
-    options.grant(cx)?;
     let pairs = &args.words()[counted];
     let mut keys = pairs.iter().step_by(2);
     if wanted.is_some_and(|wanted| keys.any(|key| cx.keys.find(cx.db, key).is_some() != wanted)) {

@@ -8,7 +8,7 @@ use quorate_stdx::UnixMs;
 use super::STRING;
 use super::compare::Comparison;
 use crate::Arity::{AtLeast, Exactly};
-use crate::exec::{Origin, as_str};
+use crate::exec::as_str;
 use crate::expiry::{self, Unit, Wish};
 use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec};
 
@@ -63,29 +63,13 @@ pub(super) struct Options<'a> {
     pub(super) get: bool,
 }
 
-impl Options<'_> {
-    /// Refuses a request that may take a lock during the quarantine: with a condition that a missing key meets, or with
-    /// an expiry and no condition.
-    pub(super) fn grant(&self, cx: &Exec<'_, '_>) -> Outcome {
-        let may_lock = match self.condition {
-            Condition::IfAbsent => true,
-            Condition::Always => matches!(self.lifetime, Lifetime::Until(_)),
-            Condition::IfPresent => false,
-            Condition::If(comparison) => !comparison.wants_equal,
-        };
-        if may_lock { grant(cx) } else { Ok(()) }
-    }
-}
-
-/// Refuses to grant a lock during the quarantine. Locks that a primary has granted are accepted.
-fn grant(cx: &Exec<'_, '_>) -> Outcome {
-    match cx.settings.refuses_locks && cx.origin != Origin::Replication {
-        true => Err(CommandError::text(
-            "QUARANTINE This server may have lost locks in a restart. It grants no locks until the longest possible \
-             one has expired (lock-quarantine).",
-        )),
-        false => Ok(()),
-    }
+/// Whether this SET changes only a key that exists.
+pub(crate) fn needs_key(cx: &mut Exec<'_, '_>, args: Args<'_>) -> bool {
+    options(cx, args, 3, "set").is_ok_and(|options| match options.condition {
+        Condition::IfPresent => true,
+        Condition::If(comparison) => comparison.wants_equal,
+        Condition::Always | Condition::IfAbsent => false,
+    })
 }
 
 /// Parses the options of `command` from `at` on.
@@ -137,7 +121,6 @@ fn set(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         return Ok(());
     }
     let options = options(cx, args, 3, "set")?;
-    options.grant(cx)?;
     if options.get {
         super::get::answer(cx, key)?;
     }
@@ -194,7 +177,6 @@ pub(super) fn store(cx: &mut Exec<'_, '_>, key: &[u8], value: &[u8], lifetime: L
 }
 
 fn setnx(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    grant(cx)?;
     let key = args.at(1);
     let absent = cx.keys.find(cx.db, key).is_none();
     if absent {
@@ -206,7 +188,6 @@ fn setnx(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn set_until(cx: &mut Exec<'_, '_>, args: Args<'_>, unit: Unit, command: &'static str) -> Outcome {
     let at = expiry::parse(args.at(2), unit, cx.now, command)?;
-    grant(cx)?;
     store(cx, args.at(1), args.at(3), Lifetime::Until(at));
     cx.reply.ok();
     Ok(())
@@ -245,19 +226,6 @@ mod tests {
              SET h v GET => WRONGTYPE Operation against a key holding the wrong kind of value
              SET h v => OK",
         );
-    }
-
-    #[test]
-    fn in_quarantine_nothing_is_set_that_may_be_a_lock() {
-        let mut bench = Bench::new();
-        bench.script("SET held v => OK");
-        bench.settings.refuses_locks = true;
-        let refused = "QUARANTINE This server may have lost locks in a restart. It grants no locks until the longest \
-                       possible one has expired (lock-quarantine).";
-        for lock in ["SET k v NX PX 9", "SET k v NX", "SET k v EX 9", "SETNX k v", "SETEX k 9 v", "PSETEX k 9 v"] {
-            bench.check(lock, refused);
-        }
-        bench.script("SET k v => OK\nSET k v XX PX 9000 => OK\nPEXPIRE held 9000 => 1\nDEL held => 1");
     }
 
     #[test]

@@ -457,7 +457,7 @@ fn run_lending(
         origin: job.origin,
         block: None,
     };
-    let outcome = (job.run)(&mut exec, job.args);
+    let outcome = exec.pass_quarantine(job.spec, job.args).and_then(|()| (job.run)(&mut exec, job.args));
     let block = exec.block.take();
     match (outcome, block) {
         (Ok(()), None) => End::Replied,
