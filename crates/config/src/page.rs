@@ -25,6 +25,7 @@ Write a directive into the configuration file, or on the command line after two 
 server runs, unless it *needs a restart*. Sentinels have [further directives](sentinel-directives.md).
 
 - A size in bytes may have a unit: `k`, `m` and `g` are powers of 1000, and `kb`, `mb` and `gb` are powers of 1024.
+- A time that is *only in Quorate* may have a unit: `ms`, `s`, `m` or `h`.
 - A range includes both ends. Further names of a directive stand below its first one.
 - Quorate obeys every directive of Redis 8.8 and Valkey 9.1 that is not marked *No effect*. A few have [other defaults](#other-defaults).
 
@@ -151,6 +152,31 @@ mod tests {
             };
             assert_eq!(spec.takes.is_some(), needs_more, "{name}: only decimal numbers and texts have .takes()");
         }
+    }
+
+    #[test]
+    fn each_number_switch_and_choice_that_a_page_prints_is_accepted() {
+        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let mut pages = vec![root.join("README.md"), root.join("crates/redlock/README.md")];
+        for folder in ["docs", "docs/howto", "docs/protocols"] {
+            pages.extend(root.join(folder).read_dir().unwrap().map(|entry| entry.unwrap().path()));
+        }
+        let mut count = 0;
+        for page in pages.iter().filter(|page| page.extension().is_some_and(|extension| extension == "md")) {
+            let text = std::fs::read_to_string(page).unwrap();
+            for code in text.lines().flat_map(|line| line.split('`').skip(1).step_by(2)) {
+                let Some((name, value)) = code.split_once(' ') else { continue };
+                let Some(spec) = directives::find(name.as_bytes()) else { continue };
+                // Capitals stand for a value of the reader's.
+                let is_literal = value.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
+                if is_literal && matches!(spec.kind, Kind::Number { .. } | Kind::Switch { .. } | Kind::Choice { .. }) {
+                    let set = spec.set(&mut Config::default(), &[value.as_bytes()], crate::spec::How::Replace);
+                    assert!(set.is_ok(), "{}: {code}", page.display());
+                    count += 1;
+                }
+            }
+        }
+        assert!(count > 50, "{count}");
     }
 
     #[test]

@@ -103,6 +103,20 @@ impl Bounds {
     }
 }
 
+/// A time with a unit, such as `60s`, in milliseconds; `None` for any other text.
+pub(crate) fn parse_time(text: &[u8]) -> Option<u64> {
+    let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    let (digits, unit) = text.split_at(digits);
+    let unit: u64 = match unit.to_ascii_lowercase().as_slice() {
+        b"ms" => 1,
+        b"s" => 1000,
+        b"m" => 60 * 1000,
+        b"h" => 60 * 60 * 1000,
+        _ => return None,
+    };
+    parse_u64(digits)?.checked_mul(unit)
+}
+
 /// A size in bytes; `None` if the text is not a size, or if the size does not fit in 64 bits.
 pub fn parse_memory(text: &[u8]) -> Option<u64> {
     let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();

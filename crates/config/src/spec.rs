@@ -272,7 +272,7 @@ impl Spec {
                 text => _ = config.accepted.insert(self.name, Text::from(&*text)),
             },
             (Kind::Switch { set, .. }, [argument]) => set(config, parse_yes_or_no(argument)?),
-            (Kind::Number { bounds, set, .. }, [argument]) => set(config, bounds.parse(argument)?),
+            (Kind::Number { bounds, set, .. }, [argument]) => set(config, bounds.parse(&self.without_unit(argument)?)?),
             (Kind::Choice { words, set, .. }, [argument]) => set(config, choice::find(&words(), argument)?),
             (Kind::Text { set, check, .. }, [argument]) => {
                 check(argument)?;
@@ -282,6 +282,18 @@ impl Spec {
             _ => return Err("wrong number of arguments".into()),
         }
         Ok(())
+    }
+
+    /// Our own durations also take a unit. Those of Redis refuse one, as they do there.
+    fn without_unit(&self, argument: &[u8]) -> Result<Vec<u8>, Refusal> {
+        let millis = crate::quantity::parse_time(argument).filter(|_| self.origin == Origin::Quorate);
+        let number = match (millis, self.takes) {
+            (Some(millis), Some("milliseconds")) => millis,
+            (Some(millis), Some("seconds")) if millis.is_multiple_of(1000) => millis / 1000,
+            (Some(_), Some("seconds")) => return Err("argument must be whole seconds".into()),
+            _ => return Ok(argument.to_vec()),
+        };
+        Ok(number.to_string().into_bytes())
     }
 
     /// The line that cancels earlier lines, if the value's own lines don't do so.

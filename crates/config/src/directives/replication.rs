@@ -36,7 +36,7 @@ directives! {
     pub password: Option<Secret> = None,
         text("masterauth").also(&["primaryauth"]).is(Flags::SENSITIVE).takes("password");
 
-    /// Keep the data if the primary is empty or has another dataset. An emptied primary with new keys is refused only if you set `yes`.
+    /// Keep the data while the primary is empty and has taken no write. If you set `yes`, also keep them from any other dataset.
     ///
     /// `None` until it is set, which shows as `yes`.
     pub refuse_empty_primary: Option<bool> = None,

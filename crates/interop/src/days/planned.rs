@@ -294,7 +294,14 @@ impl Site {
     pub(super) fn switch_durable(&mut self, step: Step) -> Done {
         self.model.apply(step);
         let is_on = self.model.has(Setting::Durable);
-        let edit = |site: &mut Site, host| site.edit(host, "sync-replication", if is_on { "yes" } else { "no" });
+        let value = if is_on { "yes" } else { "no" };
+        // durable.md: all files get the line first. The CONFIG REWRITE of an earlier release undoes that.
+        let keeps_edits = self.model.has_only_this_build();
+        for host in self.deployment.servers() {
+            self.edit(host, "sync-replication", value)?;
+        }
+        let edit =
+            |site: &mut Site, host| if keeps_edits { Ok(()) } else { site.edit(host, "sync-replication", value) };
         let primaries = self.deployment.primaries();
         self.roll(self.deployment.replicas(), &edit)?;
         for host in primaries {

@@ -42,6 +42,13 @@ fn replicas_with_names_and_tls_get_a_new_certificate_and_a_new_primary() {
 }
 
 #[test]
+fn durable_writes_are_switched_on_in_each_running_deployment() {
+    for topology in ["replication", "sentinel", "cluster"] {
+        ends_well(&format!("{topology} everysec switch-durable:0"));
+    }
+}
+
+#[test]
 fn a_cluster_gets_a_replica_and_loses_a_primary() {
     ends_well("cluster rdb,types,blocking-pops,subscribers add-node:0,kill:8");
 }

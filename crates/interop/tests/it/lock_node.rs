@@ -15,11 +15,11 @@ fn after_a_start_without_proof_locks_are_refused_until_the_longest_is_over() {
     let server = Server::start(&["--lock-quarantine", "1500"]);
     await_that("the quarantine ends", || server.ask("SET r token NX PX 60000") == "OK");
     assert!(started.elapsed() >= Duration::from_millis(1500));
-    let server = Server::start(&["--lock-quarantine", "600000"]);
+    let server = Server::start(&["--lock-quarantine", "10m"]);
     assert!(refuses_locks(&server));
     // Some libraries take the lock in a script.
     assert!(server.ask("EVAL return(redis.call('set',KEYS[1],'token','PX',100)) 1 r").contains("QUARANTINE"));
-    server.order("SET other value");
+    assert!(server.ask("EVAL return(redis.call('hincrby',KEYS[1],'me',1)) 1 r").contains("QUARANTINE"));
     server.order("CONFIG SET lock-quarantine 0");
     await_that("CONFIG SET ends the quarantine", || server.ask("SET r token NX PX 60000") == "OK");
 }

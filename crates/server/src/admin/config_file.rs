@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_commands::{CommandError, Outcome};
-use quorate_config::{Config, Mode, Scope, Source};
+use quorate_config::{Baseline, Config, Mode, Scope, Source};
 
 use crate::control::server::Server;
 use crate::data::replication::disk_watch::DiskState;
@@ -36,8 +36,12 @@ pub(super) fn rewrite(server: &Arc<Server>, scope: Scope) -> Outcome {
     let users = server.published().users.clone();
     let owner = Arc::clone(server);
     let rewrite = move || {
-        write(&path, &config, scope, &KeptLines::of(&config, &users, users::terms(&config)))
-            .inspect(|()| owner.shared.on_new_sources())
+        let mut baseline = owner.config_baseline.lock();
+        let next = baseline.as_ref().map_or_else(|| Config::clone(&config), |it| it.with_edits(&path, &config));
+        write(&path, &next, scope, &KeptLines::of(&config, &users, users::terms(&config)))?;
+        *baseline = Some(Baseline::after_rewrite(&config));
+        owner.shared.on_new_sources();
+        Ok(())
     };
     let written = if server.disk.state(server.mono()) == DiskState::Works {
         let _writing = WRITING.lock();

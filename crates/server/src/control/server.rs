@@ -44,6 +44,8 @@ pub struct Server {
     pub cluster: OnceLock<Node>,
     /// The absolute path of the configuration file.
     pub config_file: Option<PathBuf>,
+    /// Shows CONFIG REWRITE which lines of that file await a restart.
+    pub config_baseline: Mutex<Option<quorate_config::Baseline>>,
     /// The directives and users that clients have changed on the client port.
     pub shared: Shared,
     /// The main thread, for requests of other threads.
@@ -98,6 +100,7 @@ impl Server {
         let commit_point = CommitPoint::new(identity, leads);
         let start = Start { follow: settings::primary(&config), ..Start::default() };
         let control = Control::new(settings::of(&config, commit_point.identity()), start, seed, now);
+        let baseline = config_file.as_ref().map(|path| quorate_config::Baseline::at_start(path, &config));
         let data = Data::new(config, commit_point, control.history(now), slots_of_writes, seed);
         data.fence.decide(HoldReason::SyncSet, leads && sync_set.is_some(), None);
         let lease = LeaseDriver::new(&data, leads);
@@ -106,6 +109,7 @@ impl Server {
             control,
             cluster: OnceLock::new(),
             config_file,
+            config_baseline: Mutex::new(baseline),
             shared: Shared::default(),
             acceptor: AcceptorHandle::default(),
             shutdown: Mutex::default(),
