@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail, ensure};
 use quorate_topology::Explorer;
 
-use super::deployment::{Deployment, Plan, Strategy, here};
+use super::deployment::{Deployment, Plan, Strategy, ask, here};
 use super::resize::{MOST_SERVERS, Resize, resize};
 use super::{DIRECTORY, DeploymentDirectory, chaos, sites};
 use crate::signals::{self, INTERRUPTIONS};
@@ -15,6 +15,8 @@ use crate::text::shell_path;
 
 /// Milliseconds of silence after which a node counts as failed.
 const SILENCE: u32 = 5000;
+/// The quarantine covers the default TTL of `quorate lock`.
+const LOCK_REMEDIES: [(&str, &str); 2] = [("lock-quarantine", "30s"), ("ttl-clock", "steady")];
 const FIRST_PORT: u16 = 7000;
 /// The port that clients use unless they are told another one.
 const USUAL_PORT: u16 = 6379;
@@ -227,7 +229,27 @@ async fn launch(options: &Up, deployment: &mut Deployment) -> Result<()> {
         println!("Forming a cluster of {} nodes", deployment.plan.nodes);
     }
     deployment.launch().await?;
+    if deployment.plan.strategy == Strategy::Redlock && deployment.plan.program.is_none() {
+        protect_locks(options, deployment).await?;
+    }
     present(options, deployment).await
+}
+
+/// Sets the remedies of the manual that the user has not set. That comes after the first start, which has lost no lock.
+async fn protect_locks(options: &Up, deployment: &mut Deployment) -> Result<()> {
+    let (is_healthy, _) = deployment.await_health(options.within).await;
+    if !is_healthy {
+        return Ok(());
+    }
+    for port in deployment.plan.servers() {
+        for (name, value) in LOCK_REMEDIES {
+            if !options.directives.contains(&format!("--{name}")) {
+                ask(&deployment.directory, port, &["CONFIG", "SET", name, value]).await?;
+            }
+        }
+        ask(&deployment.directory, port, &["CONFIG", "REWRITE"]).await?;
+    }
+    Ok(())
 }
 
 async fn resume(options: &Up, deployment: &mut Deployment) -> Result<()> {

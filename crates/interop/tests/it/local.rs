@@ -229,6 +229,16 @@ fn in_the_foreground_the_nodes_end_with_the_command() {
 }
 
 #[test]
+fn lock_servers_grant_locks_at_once_and_keep_their_remedies_in_their_files() {
+    let local = Local::up("redlock");
+    let ask = |request| quorate_interop::try_ask(quorate_interop::localhost(local.ports.base), request);
+    assert_eq!(ask("SET lock me NX PX 1000; CONFIG GET ttl-clock"), "OK; [ttl-clock steady]");
+    let info = ask("INFO server");
+    let file = quorate_stdx::info::field(&info, "config_file").unwrap();
+    assert!(std::fs::read_to_string(file).unwrap().contains("lock-quarantine 30000"));
+}
+
+#[test]
 fn the_commands_that_it_prints_work_as_they_are() {
     let local = Local::empty();
     let mut up = quorate(&format!("up replication --nodes 2 --port {} --dir", local.ports.base));
