@@ -42,6 +42,20 @@ pub(crate) struct Log<'a> {
     pub(crate) is_of_member: bool,
 }
 
+/// How our log stands to theirs. A candidacy renames the history. But no later leader than that of `base` has written, if a majority
+/// votes for `base`.
+fn order_of_logs(base: &Membership, own_data: &Data, data: &Data) -> Order {
+    let is_of_last_leader = |data: &Data| data.provenance.is_some_and(|provenance| provenance.term == base.term);
+    let mut ours = own_data.holding();
+    let mut theirs = data.holding();
+    if is_of_last_leader(own_data) && is_of_last_leader(data) {
+        let term = Term { shard: base.shard, number: base.term };
+        ours = ours.written_in(term, own_data.end);
+        theirs = theirs.written_in(term, data.end);
+    }
+    ours.order(&theirs)
+}
+
 impl Answers {
     /// Adds an answer that came from this address, or replaces an earlier one of the same voter. Returns whether it
     /// names a new membership.
@@ -174,19 +188,17 @@ impl Answers {
     /// Whether a complete member of `base` has a prefix of the data `own_data`, so that these have every committed write. Only
     /// answers of `min_term` or a later term count.
     pub(crate) fn has_member_with_prefix(&self, base: &Membership, own_data: &Data, min_term: u64) -> bool {
-        // A candidacy renames the history. No later leader than that of `base` has written, if a majority votes for `base`.
-        let is_of_last_leader = |data: &Data| data.provenance.is_some_and(|provenance| provenance.term == base.term);
-        let is_prefix = |data: Data| {
-            let mut ours = own_data.holding();
-            let mut theirs = data.holding();
-            if is_of_last_leader(own_data) && is_of_last_leader(&data) {
-                let term = Term { shard: base.shard, number: base.term };
-                ours = ours.written_in(term, own_data.end);
-                theirs = theirs.written_in(term, data.end);
-            }
-            data.is_complete && ours.order(&theirs).covers()
-        };
-        base.sync.iter().any(|member| self.data_since_term(member, min_term).is_some_and(is_prefix))
+        let is_prefix = |data: Data| data.is_complete && order_of_logs(base, own_data, &data).covers();
+        let has_prefix = |member| self.data_since_term(member, min_term).is_some_and(is_prefix);
+        base.sync.iter().any(|member| has_prefix(member) || self.extends_log_of(*member, base, own_data, min_term))
+    }
+
+    /// Whether `own_data` have the whole log of this complete member of `base`, and more. That member yields to them (rule 13). So
+    /// its claim counts too, or neither could lead.
+    pub(crate) fn extends_log_of(&self, member: ReplId, base: &Membership, own_data: &Data, min_term: u64) -> bool {
+        let Some(answer) = self.by_voter.get(&member).filter(|answer| answer.term >= min_term) else { return false };
+        let is_shorter = |data: Data| data.is_complete && order_of_logs(base, own_data, &data) == Order::Ahead;
+        base.sync.contains(&member) && answer.data.or(answer.claim).is_some_and(is_shorter)
     }
 
     /// Whether all members have lost data. The server `own_id` has the data `own_data`. Only answers of `min_term` or a later term

@@ -371,7 +371,7 @@ pub struct View {
     pub is_complete: bool,
     /// This process has led, or has accepted a proposal. Before that, `sync` comes from the file and may be outdated.
     pub has_heard_leader: bool,
-    /// This replica has no link, because its primary has lost data that it has. So it should take over (rule 9).
+    /// This replica has no link, and has writes that its primary lacks. So it should take over (rule 9).
     pub has_more_than_primary: bool,
     /// The primary of this replica has lost data, and the voters would not let the replica lead either.
     pub is_refused: bool,

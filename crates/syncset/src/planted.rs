@@ -69,6 +69,8 @@ pub enum Planted {
     SkipsHearing,
     /// Rule 13: the prefix of a member with an old disk lets a server lead that has missed writes.
     BelievesOtherDisk,
+    /// Rule 13: a member yields to the longer log of a replica outside of the sync set, but that one never stands.
+    BlockedByOutsider,
     /// Rule 14: a replica gets a lease although it has missed writes outside of the sync set.
     LeasesToAnyReplica,
     /// Rule 14: a lease counts from its arrival. The member was frozen and removed meanwhile.

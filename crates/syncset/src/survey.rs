@@ -12,6 +12,7 @@ use crate::answers::Answers;
 use crate::candidate::ANY_TERM;
 use crate::candidate::fitness::is_complete_member;
 use crate::core::Core;
+use crate::planted::Planted;
 use crate::timers::{ANSWER_VALIDITY, SURVEY_PERIOD};
 use crate::{Addr, Data, Membership, Reply, Request, Verdict};
 
@@ -29,6 +30,8 @@ struct Answer {
     round_started_at: Mono,
     membership: Option<Membership>,
     data: Option<Data>,
+    /// Instead of `data`; see [`Data::into_claim`].
+    claim: Option<Data>,
 }
 
 /// How this replica would fare as a candidate, in the place of a primary that has lost data.
@@ -71,6 +74,7 @@ impl Survey {
     pub(crate) fn add(&mut self, from: &Addr, reply: &Reply) {
         let Some(round_started_at) = self.asked_at else { return };
         let Verdict::Known { membership, data } = &reply.verdict else { return };
+        let claim = data.filter(Data::is_claim);
         let mut data = data.filter(|data| !data.is_claim());
         // Only an answer to `Compare` has a provenance. An answer to `Ask` arrives here too, and must not erase it.
         if let Some(data) = &mut data
@@ -79,7 +83,7 @@ impl Survey {
         {
             data.provenance = data.provenance.or(earlier.provenance);
         }
-        let answer = Answer { by: reply.by, round_started_at, membership: membership.clone(), data };
+        let answer = Answer { by: reply.by, round_started_at, membership: membership.clone(), data, claim };
         self.answers.insert(from.clone(), answer);
     }
 
@@ -95,6 +99,9 @@ impl Survey {
     /// Judges the answers as a candidate does (rules 4 and 9), so that a cluster promotes no replica in vain.
     pub(crate) fn prospect(&self, core: &Core) -> Prospect {
         let Some(primary) = self.answer_of_primary(core) else { return Prospect::Open };
+        if self.extends_log_of(primary, core) {
+            return Prospect::OutranksPrimary;
+        }
         let Some(primary_data) = primary.data.filter(|data| !data.is_complete) else { return Prospect::Open };
         let own_data = core.own_data();
         let mut answers = Answers::default();
@@ -117,6 +124,17 @@ impl Survey {
         } else {
             Prospect::Open
         }
+    }
+
+    /// Whether our primary is a complete member that yields to our longer log (rule 13). This replica need not be a member.
+    fn extends_log_of(&self, primary: &Answer, core: &Core) -> bool {
+        let Some(base) = &primary.membership else { return false };
+        if core.report.is_linked || core.bugs.has(Planted::BlockedByOutsider) {
+            return false;
+        }
+        let mut answers = Answers::default();
+        answers.add(primary.by, &core.config.addr, ANY_TERM, Some(base), primary.data.or(primary.claim));
+        answers.extends_log_of(primary.by, base, &core.own_data(), ANY_TERM)
     }
 
     /// Our own membership, and the newer ones in the answers.
