@@ -161,6 +161,8 @@ pub(crate) struct Node {
     pub(crate) is_gone: bool,
     /// The number of its last process that has announced its own end.
     pub(crate) stopped_run: Option<u32>,
+    /// This replica has heard of no stop of its primary. It says so only while its link is down.
+    pub(crate) misses_farewell: bool,
     /// Number of working replicas, when they were last counted.
     pub(crate) replicas: usize,
     /// The node should have a replica: it had one before, or got its slots when the cluster had replicas.

@@ -166,7 +166,8 @@ mod tests {
             let text = std::fs::read_to_string(page).unwrap();
             for code in text.lines().flat_map(|line| line.split('`').skip(1).step_by(2)) {
                 let Some((name, value)) = code.split_once(' ') else { continue };
-                let Some(spec) = directives::find(name.as_bytes()) else { continue };
+                // One name is also that of a tool.
+                let Some(spec) = directives::find(name.as_bytes()).filter(|_| name != "set-aside") else { continue };
                 // Capitals stand for a value of the reader's.
                 let is_literal = value.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
                 if is_literal && matches!(spec.kind, Kind::Number { .. } | Kind::Switch { .. } | Kind::Choice { .. }) {

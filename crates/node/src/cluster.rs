@@ -15,6 +15,7 @@ use quorate_cluster::{
     ReplicaStatus,
 };
 use quorate_replication as replication;
+use quorate_replication::Acceptance;
 use quorate_stdx::{Lineage, Machine as _, Mono, Now, Offset, ReplId};
 use quorate_syncset as syncset;
 
@@ -175,7 +176,8 @@ impl ClusterPart {
             is_durable: facts.is_durable,
             is_member: facts.has_all_writes,
             // Our own voters would elect us, but they know none of the writes of our primary's sync set.
-            is_refused: facts.is_refused || matches!(link.accepted, quorate_replication::Acceptance::OtherShard { .. }),
+            is_refused: facts.is_refused
+                || matches!(link.accepted, Acceptance::OtherShard { .. } | Acceptance::RefusedWrites),
             // While an order to follow another primary is pending, the published state is about the previous one.
             has_history: link.has_history && self.pending_turns == 0,
             is_stuck: link.is_stuck,

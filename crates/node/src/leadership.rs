@@ -2,15 +2,16 @@
 //! when it tells Sentinels or a cluster to replace it.
 
 mod applicants;
+mod succession;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_advice::Advice;
 use quorate_replication::Introduction;
-use quorate_replication::wire::{DUPLICATE_MEMBER, KEEP_YOUR_DATA, OTHER_SHARD};
+use quorate_replication::wire::{DUPLICATE_MEMBER, KEEP_YOUR_DATA, OTHER_SHARD, Origin};
 use quorate_stdx::{Mono, ReplId};
-use quorate_syncset::{Addr, Closed, Rule, View};
+use quorate_syncset::{Addr, Closed, Membership, Rule, Saved, View};
 
 use crate::Planted;
 use crate::timers::{ELECTION_WAIT, FOREIGNER_VALIDITY, REDIRECTION_WAIT, REFUSED_AFTER, SECOND_COPY_WAIT};
@@ -25,6 +26,8 @@ pub struct Leadership {
     own_id: Option<ReplId>,
     /// The id of the shard whose data this server has.
     shard: Option<ReplId>,
+    /// The newest membership of that shard that this server has stored.
+    membership: Option<Membership>,
     /// The replicas whose acknowledgements count; `None` while this server may not lead.
     counted_replicas: Option<BTreeSet<ReplId>>,
     closure: Option<Closure>,
@@ -91,6 +94,24 @@ impl Leadership {
         let is_new = self.shard != shard;
         self.shard = shard;
         is_new
+    }
+
+    pub(crate) fn note_membership(&mut self, saved: &Saved) {
+        self.membership = saved.shard.and_then(|shard| saved.votes.get(&shard)?.membership.clone());
+    }
+
+    /// The value of `sync_repl_membership` in INFO; `None` unless this server leads.
+    pub fn led_membership(&self) -> Option<String> {
+        self.counted_replicas.as_ref().and(self.membership.as_ref()).map(succession::describe)
+    }
+
+    /// Whether the primary with this INFO leads our shard by an older membership than ours.
+    pub fn outdates(&self, primary: &Origin) -> bool {
+        let (Some(own), Some(own_id), Some(described)) = (&self.membership, self.own_id, &primary.membership) else {
+            return false;
+        };
+        let is_checked = primary.shard == self.shard && !Planted::FollowsOlderMembership.is(self.planted);
+        is_checked && succession::is_outdated(described, own, own_id)
     }
 
     /// Replication has announced our role. Returns the rule that holds until the sync set has decided, if there is a sync set.

@@ -14,6 +14,8 @@ pub enum Planted {
     ResetPromotes,
     /// A replica that is promoted right after its move to another shard stands in the former one.
     StandsInFormerShard,
+    /// Replicas give their writes up for a leader that has elected itself with a disk from before they joined.
+    FollowsOlderMembership,
     /// A copy that was refused tries again at its next start.
     ForgetsRefusal,
     /// A process at a new address becomes a member although no peer answers.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use quorate_replication::wire::Request;
+use quorate_replication::wire::{Origin, Reply, Request};
 use quorate_replication::{Answer, Input, Order, OrderId, Output, Replication, Role, Writes, lease, primary, replica};
 use quorate_stdx::{Machine as _, Now, Offset};
 use quorate_syncset as syncset;
@@ -24,6 +24,8 @@ pub trait Host {
     fn is_closed(&self) -> bool;
     /// The part of the stream up to `applied` that this replica may acknowledge.
     fn acknowledgeable(&self, applied: Offset) -> Offset;
+    /// See [`crate::leadership::Leadership::outdates`].
+    fn outdates(&self, primary: &Origin) -> bool;
     fn tell_lease(&mut self, input: lease::Input);
     /// Does nothing without `sync-replication`.
     fn tell_sync_set(&mut self, input: syncset::Input);
@@ -108,7 +110,7 @@ impl ReplicationPart {
     /// Hands the machine one input. Each queued input is preceded by the end of the log. Returns false if none is left.
     pub fn step(&mut self, host: &impl Host) -> bool {
         let are_writes_held = host.state().is_log_held();
-        let input = if self.told_writes_held != are_writes_held {
+        let mut input = if self.told_writes_held != are_writes_held {
             self.told_writes_held = are_writes_held;
             Input::WritesHeld { held: are_writes_held }
         } else if self.inputs.is_empty() {
@@ -126,6 +128,9 @@ impl ReplicationPart {
             self.knows_last_write = false;
             self.inputs.pop_front().expect("the queue is not empty")
         };
+        if let Input::Replica(replica::Input::Replied { reply: Reply::Info(origin), .. }) = &mut input {
+            origin.is_outdated = host.outdates(origin);
+        }
         self.machine.handle(host.now(), input);
         true
     }

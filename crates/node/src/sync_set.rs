@@ -470,10 +470,12 @@ impl SyncSetPart {
     fn relay(&mut self, host: &mut impl Host, output: Output) -> Option<Action> {
         match output {
             Output::Store(saved) => {
+                host.leadership(|leadership| leadership.note_membership(&saved));
                 let is_new_shard = host.leadership(|leadership| leadership.set_shard(saved.shard));
                 is_new_shard.then_some(Action::Reconfigure)
             }
             Output::Save { number, saved } => {
+                host.leadership(|leadership| leadership.note_membership(&saved));
                 let host_number = self.begin_save(host, saved);
                 self.pending_save = Some(PendingSave { host_number, machine_number: number });
                 None

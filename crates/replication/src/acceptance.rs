@@ -9,6 +9,8 @@ pub enum Acceptance {
     Nobody,
     /// The replica keeps its data, and refuses those of its primary.
     Refused,
+    /// The same, although the primary has writes. Only an operator may promote this replica.
+    RefusedWrites,
     /// The primary leads another sync set than ours, as after a recovery without us. The replica keeps its data.
     OtherShard {
         /// The primary has each write of this replica.
@@ -22,7 +24,7 @@ pub enum Acceptance {
 
 impl Acceptance {
     pub fn is_refusal(self) -> bool {
-        matches!(self, Acceptance::Refused | Acceptance::OtherShard { .. })
+        matches!(self, Acceptance::Refused | Acceptance::RefusedWrites | Acceptance::OtherShard { .. })
     }
 
     pub(crate) fn of(run: Option<ReplId>) -> Acceptance {
@@ -31,7 +33,9 @@ impl Acceptance {
 
     pub fn includes(self, run_id: &[u8]) -> bool {
         match self {
-            Acceptance::Nobody | Acceptance::Refused | Acceptance::OtherShard { .. } => false,
+            Acceptance::Nobody | Acceptance::Refused | Acceptance::RefusedWrites | Acceptance::OtherShard { .. } => {
+                false
+            }
             Acceptance::Process(accepted) => accepted.as_bytes() == run_id,
             Acceptance::Unnamed => true,
         }

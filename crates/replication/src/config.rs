@@ -47,21 +47,12 @@ pub struct Config {
     pub append_only: bool,
     /// `replica-refuse-empty-primary`: whether a replica may refuse a dataset that nobody has ordered.
     pub refuse_empty_primary: bool,
-    /// Whether the refusal of an emptied primary outlasts that primary's first writes.
+    /// Whether it also refuses a primary that has another dataset, or has taken writes since it has lost its data.
     pub keeps_refusing: bool,
-    /// Set if any refusal ends when the primary has taken writes. The old values of a cache are wrong results from then on.
-    pub cache: Option<Cache>,
     /// Whether writes that our primary lacks are saved before its dataset replaces ours. A cache saves none.
     pub sets_aside: bool,
     /// A deliberate bug, with which the simulation tests its checks.
     pub planted: Option<Planted>,
-}
-
-/// The settings of a replica without files.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Cache {
-    /// `set-aside`: whether it tries to save the data that it has kept from its primary.
-    pub sets_aside: bool,
 }
 
 /// Bugs that the checks must detect.
@@ -130,8 +121,7 @@ impl Default for Config {
             announced: true,
             append_only: false,
             refuse_empty_primary: true,
-            keeps_refusing: true,
-            cache: None,
+            keeps_refusing: false,
             sets_aside: false,
             planted: None,
         }

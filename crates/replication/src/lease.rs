@@ -20,6 +20,9 @@
 //! So if all Sentinels are stopped, the primary continues to accept writes. A Sentinel also closes its link if the
 //! primary doesn't answer, but only after its timeout. This Sentinel still counts as silent.
 //!
+//! **One host.** The silence of Sentinels that share another host holds nothing back, even if they are a majority. Otherwise the loss
+//! of that host would stop a healthy primary.
+//!
 //! **Replicas** can stand in for silent Sentinels: see `lease/followers.rs`.
 //!
 //! **Restart.** A primary may be replaced while it is not running. So it records on disk that a majority has confirmed
@@ -38,6 +41,7 @@
 mod followers;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use quorate_stdx::{Machine, Mono, Now, Offset, ReplId};
@@ -66,6 +70,8 @@ pub struct Confirmation {
     pub stamp: Mono,
     /// Number of replicas that the Sentinel knows, without those that are down. Earlier releases don't tell it.
     pub replicas: Option<usize>,
+    /// The Sentinel's host; `None` if that is the host of the primary.
+    pub host: Option<IpAddr>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -146,6 +152,7 @@ struct Sentinel {
     sentinels: u32,
     timeout: Duration,
     replicas: Option<usize>,
+    host: Option<IpAddr>,
 }
 
 #[derive(Debug)]
@@ -257,9 +264,21 @@ impl Lease {
     /// Whether the silent Sentinels at that time could elect another primary. If the other Sentinels agree that they are
     /// a majority themselves, they have forgotten the silent ones (SENTINEL RESET), and these elect no primary.
     fn is_lapsed(&self, at: Mono) -> bool {
+        let silent = self.sentinels.values().filter(|sentinel| sentinel.until <= at);
+        let first_host = silent.clone().next().and_then(|sentinel| sentinel.host);
+        let share_host = first_host.is_some() && silent.clone().all(|sentinel| sentinel.host == first_host);
+        self.is_majority(silent.count()) && !share_host && !self.is_confirmed(at)
+    }
+
+    fn is_majority(&self, count: usize) -> bool {
         let all = self.sentinels.values().map(|sentinel| sentinel.sentinels).max().unwrap_or(0);
-        let silent = self.sentinels.values().filter(|sentinel| sentinel.until <= at).count();
-        silent > all as usize / 2 && !self.is_confirmed(at)
+        count > all as usize / 2
+    }
+
+    /// Another host that has most of the Sentinels. They can replace this primary while it takes writes.
+    pub fn majority_host(&self) -> Option<IpAddr> {
+        let hosts = self.sentinels.values().filter_map(|sentinel| sentinel.host);
+        hosts.clone().find(|host| self.is_majority(hosts.clone().filter(|other| other == host).count()))
     }
 
     /// Whether a majority of the Sentinels confirms this primary at that time.
@@ -319,7 +338,7 @@ impl Lease {
     }
 
     fn on_confirmed(&mut self, confirmation: Confirmation) {
-        let Confirmation { by, sentinels, term, timeout, stamp, replicas } = confirmation;
+        let Confirmation { by, sentinels, term, timeout, stamp, replicas, host } = confirmation;
         let has_room = self.sentinels.len() < MONITORS_MAX || self.sentinels.contains_key(&by);
         if !self.leads || !has_room {
             return;
@@ -337,7 +356,7 @@ impl Lease {
             None => until.filter(|until| *until > self.now),
         };
         if let Some(until) = until {
-            self.sentinels.insert(by, Sentinel { until, term, sentinels, timeout, replicas });
+            self.sentinels.insert(by, Sentinel { until, term, sentinels, timeout, replicas, host });
         }
         if self.is_confirmed(self.now) {
             self.hearing = None;
@@ -471,11 +490,14 @@ mod tests {
         millis: u64,
         holds: bool,
         is_remembered: bool,
+        /// Those of the first Sentinels. The others run beside the primary.
+        hosts: Vec<IpAddr>,
     }
 
     impl Primary {
         fn new() -> Primary {
-            Primary { lease: Lease::new(true, true, None, Mono(0)), millis: 1, holds: false, is_remembered: false }
+            let lease = Lease::new(true, true, None, Mono(0));
+            Primary { lease, millis: 1, holds: false, is_remembered: false, hosts: Vec::new() }
         }
 
         /// The same server after a restart at this time.
@@ -486,7 +508,7 @@ mod tests {
         fn restarted_with(&self, wait: Duration, millis: u64) -> Primary {
             let mut lease = Lease::new(true, true, self.is_remembered.then_some(wait), Mono(millis * 1000));
             let holds = lease.poll_output() == Some(Output::Hold);
-            Primary { lease, millis, holds, is_remembered: self.is_remembered }
+            Primary { lease, millis, holds, is_remembered: self.is_remembered, hosts: Vec::new() }
         }
 
         /// A primary that three of three Sentinels have confirmed at the time 1000.
@@ -518,8 +540,8 @@ mod tests {
             self.put(input)
         }
 
-        fn confirm(&mut self, by: u8, sentinels: u32, stamp: u64) -> bool {
-            let by = id(by);
+        fn confirm(&mut self, sentinel: u8, sentinels: u32, stamp: u64) -> bool {
+            let by = id(sentinel);
             let stamp = Mono(stamp * 1000);
             self.put(Input::Confirmed(Confirmation {
                 by,
@@ -528,11 +550,25 @@ mod tests {
                 timeout: TIMEOUT,
                 stamp,
                 replicas: Some(2),
+                host: self.hosts.get(usize::from(sentinel)).copied(),
             }))
         }
 
         fn hello(&mut self, millis: u64, names: &str) -> bool {
             self.at(millis, Input::Hello { by: id(9), names: names.to_owned() })
+        }
+    }
+
+    #[test]
+    fn the_silence_of_one_other_host_holds_no_write_back() {
+        let [one, other] = [1, 2].map(|last| IpAddr::from([10, 0, 0, last]));
+        for (hosts, majority_host) in [([one, one], Some(one)), ([one, other], None)] {
+            let mut primary = Primary { millis: 1000, hosts: hosts.to_vec(), ..Primary::new() };
+            assert!((0..3).all(|sentinel| !primary.confirm(sentinel, 3, 1000)));
+            assert_eq!(primary.lease.majority_host(), majority_host);
+            primary.millis = 1200;
+            assert_eq!(primary.confirm(2, 3, 1200), majority_host.is_none());
+            assert!(primary.at(1400, Input::Timeout), "Sentinels on two hosts are silent");
         }
     }
 

@@ -55,7 +55,7 @@ mod wakes;
 pub mod wire;
 
 pub use acceptance::Acceptance;
-pub use config::{Cache, Config, Planted, Secret};
+pub use config::{Config, Planted, Secret};
 pub use event::{Event, FailoverEvent, Level, LinkEvent, PeerEvent};
 pub use history::{History, Writes};
 pub use introduction::{Filter, Format, Introduction, Replconf, Wanted};

@@ -480,7 +480,7 @@ impl Replica {
             Some(Stage::Handshaking(handshake)) => match handshake.advance(cx, link, reply) {
                 Advance::Stay => {}
                 Advance::Ask => self.ask(cx, link),
-                Advance::Answered(reply) => return self.on_psync_answered(cx, link, reply),
+                Advance::Answered(reply) => return self.on_psync_answered(cx, link, *reply),
                 Advance::Fail => self.give_up(cx),
             },
             Some(Stage::Awaiting(offer)) => {
@@ -498,7 +498,7 @@ impl Replica {
     }
 
     fn ask(&mut self, cx: &mut Cx<'_>, link: LinkId) {
-        let has_given_up = self.give_way_to_sentinels(cx, link);
+        let has_given_up = self.give_way(cx, link);
         if has_given_up {
             return;
         }
@@ -668,6 +668,7 @@ impl Replica {
             upstream.consent = Consent::None;
             upstream.failures = 0;
             upstream.refused = false;
+            upstream.lacks_new_writes = false;
             upstream.has_history = true;
             upstream.has_tried_rewind = is_rewound;
             upstream.trouble.on_stream(cx.now);

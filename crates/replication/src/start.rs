@@ -17,8 +17,6 @@ pub struct Start {
     /// Number of bytes before that offset that the log holds when the first `OpenLog` is performed. They come from the
     /// end of an append-only file. Replicas that lack no more than these bytes can continue.
     pub held: u64,
-    /// The dataset in whose place an operator has put the loaded one.
-    pub replaces: Option<ReplId>,
     /// `replicaof`.
     pub follow: Option<Addr>,
 }
@@ -37,12 +35,7 @@ impl Start {
     pub(crate) fn history(&self, fresh: ReplId, backlog: &Backlog) -> History {
         let is_changed = self.evidence == Evidence::Contradicted;
         let leads = self.follow.is_none();
-        let fresh = match self.replaces {
-            // The replaced data may be those of a wrong backup, which the replicas have never got.
-            Some(replaced) if leads => fresh.replacing([replaced, self.lineage.dataset().unwrap_or(replaced)]),
-            _ if self.evidence == Evidence::Proven => fresh,
-            _ => fresh.detached(),
-        };
+        let fresh = if self.evidence == Evidence::Proven { fresh } else { fresh.detached() };
         let mut history = match self.saved {
             None => History::new(fresh),
             Some(_) if is_changed => History::new(fresh),

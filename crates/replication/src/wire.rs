@@ -285,6 +285,12 @@ pub struct Origin {
     /// It takes no writes until its Sentinels confirm it.
     pub awaits_sentinels: bool,
     pub lineage: Option<Lineage>,
+    /// The id of its durable shard.
+    pub shard: Option<ReplId>,
+    /// The membership by which it leads that shard, as a text for the sync set.
+    pub membership: Option<Box<str>>,
+    /// Our own sync set knows a membership that this one has passed over.
+    pub is_outdated: bool,
 }
 
 /// The data that a process had when it started.
@@ -316,7 +322,9 @@ impl Origin {
         let awaits_sentinels = text("tenure") == Some("held");
         let lineage = Lineage::of_info_text(&info);
         let uptime = field("uptime_in_seconds").map(Duration::from_secs);
-        Origin { uptime, started, run, is_plain, awaits_sentinels, lineage }
+        let shard = text("sync_repl_shard").and_then(|id| ReplId::parse(id.as_bytes()));
+        let membership = text("sync_repl_membership").map(Box::from);
+        Origin { uptime, started, run, is_plain, awaits_sentinels, lineage, shard, membership, is_outdated: false }
     }
 }
 

@@ -89,7 +89,10 @@ impl Primary {
         self.timeline.begin(core.now);
         let why = match self.server.node.link.refused {
             Some(_) => "it closed its connections and refuses new ones".to_owned(),
-            None if self.server.emptied.is_some() => "it has restarted without the data of its replicas".to_owned(),
+            None if self.server.emptied.is_some() => {
+                "it has restarted without the data of its replicas. For a restore, stop the primary with SHUTDOWN"
+                    .to_owned()
+            }
             None if !self.server.says_it_leads => "it reports that it is a replica".to_owned(),
             None => format!("it has been silent for {} ms", self.watch.down_after.as_millis()),
         };

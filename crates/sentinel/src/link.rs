@@ -127,6 +127,8 @@ pub(crate) struct LeaseRenewal {
     pub(crate) confirmed: Option<Mono>,
     /// Whether the reply to it is still missing.
     pub(crate) waits: bool,
+    /// Whether the ACL of the primary forbids it.
+    pub(crate) is_refused: bool,
 }
 
 impl Link {
@@ -227,6 +229,10 @@ impl Link {
         }
         self.lease.stamp = stamp;
         self.lease.waits = false;
+    }
+
+    pub(crate) fn on_lease_error(&mut self, error: &str) {
+        self.lease.is_refused = error.starts_with("NOPERM");
     }
 
     /// Closes both connections. They are reopened at the time `again_at`.

@@ -466,12 +466,7 @@ impl Primary {
         let Some(server) = self.server_mut(node) else { return };
         server.node.link.on_reply(tag);
         match answer {
-            Answer::Alive { serves } => {
-                server.node.link.on_pong(now, true);
-                if serves {
-                    server.rebooted = None;
-                }
-            }
+            Answer::Alive { serves } => server.on_alive(now, serves),
             Answer::Busy => {
                 server.node.link.on_pong(now, false);
                 // End a script that blocks its server, once. SCRIPT KILL fails if the script has already written data.
@@ -487,6 +482,7 @@ impl Primary {
                 self.timeline.tell(core.now, text);
             }
             Answer::Stamp(stamp) => server.node.link.on_stamp(now, stamp),
+            Answer::Error(error) if tag == Tag::Lease => server.node.link.on_lease_error(&error),
             Answer::Error(_) if tag == Tag::Ping => server.node.link.on_pong(now, false),
             Answer::Error(error) if tag == Tag::Auth => {
                 let text = format!("{} refuses the login of this Sentinel: {error}", server.node.addr);
@@ -517,6 +513,7 @@ impl Primary {
         server.info_at = Some(now);
         server.info_text = text;
         let restarted = server.has_restarted(&info);
+        let was_stopped = server.was_stopped();
         server.run_id = info.run_id.or(server.run_id);
         let followed = server.following().map(|following| following.of.clone());
         let leads = matches!(info.role, Role::Primary { .. });
@@ -542,8 +539,10 @@ impl Primary {
             server.replica_offset = info.offset;
             core.resolve(&following.of.host);
         }
-        if restarted {
-            self.on_restart(core, is_primary, &addr);
+        if restarted && is_primary {
+            self.on_restart(core, was_stopped);
+        } else if restarted {
+            self.announce_replica(core, Level::Notice, "+reboot", &addr);
         }
         if is_primary {
             self.check_data(core);

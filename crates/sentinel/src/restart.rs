@@ -1,11 +1,11 @@
-//! Compares a primary with its replicas when it has restarted, or when this Sentinel sees it first. If a replica has more, the
-//! primary counts as down (`down.rs`), so that this replica takes over. Until that is known, the primary is not down, but it gets
-//! no lease. The verdict holds only while some replica has these data.
+//! Compares a primary with its replicas if it is blank, or if this Sentinel has seen it crash. If a replica has more, the primary
+//! counts as down (`down.rs`), so that this replica takes over. Until that is known, the primary is not down, but it gets no lease.
+//! The verdict holds only while some replica has these data. Any other primary stays, and a sync set compares its members itself.
 //!
-//! A primary of ours that has kept its directory takes no write before its lease, so this failover loses nothing. One that takes
-//! writes is replaced only if this Sentinel has seen its restart, or while it is blank. A sync set compares its members itself.
+//! A primary of ours that has kept its directory takes no write before its lease, so this failover loses nothing. A Redis announces
+//! no stop, so each of its restarts counts as a crash.
 
-use quorate_stdx::{Addr, Mono, Order};
+use quorate_stdx::{Mono, Order};
 
 use crate::choice::{Candidate, Proof};
 use crate::core::Core;
@@ -19,15 +19,15 @@ use crate::timers::DATA_CHECK_WAIT;
 /// The progress of the check of a primary's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DataCheck {
-    /// This Sentinel has started. The primary has not reported its data yet.
+    /// This Sentinel has started, or the primary was stopped on request. It has not reported its data since.
     Unseen,
-    /// The primary has restarted, and has not reported its data since.
-    Restarted,
+    /// The primary has returned from a crash, and has not reported its data since.
+    Crashed,
     /// The replicas were asked for their data at `since`.
     Comparing {
         since: Mono,
         until: Mono,
-        has_restarted: bool,
+        has_crashed: bool,
     },
     Done,
 }
@@ -40,42 +40,43 @@ impl DataCheck {
 }
 
 impl Primary {
-    /// Handles an INFO with a new run id.
-    pub(crate) fn on_restart(&mut self, core: &mut Core, is_primary: bool, addr: &Addr) {
-        if is_primary {
-            self.server.rebooted = Some(core.mono());
-            self.data_check = if self.watch.crash_evidence { DataCheck::Restarted } else { DataCheck::Done };
-            self.announce_self(core, Level::Warning, "+reboot");
+    /// Handles an INFO of the primary with a new run id.
+    pub(crate) fn on_restart(&mut self, core: &mut Core, was_stopped: bool) {
+        self.server.rebooted = Some(core.mono());
+        self.data_check = if !self.watch.crash_evidence {
+            DataCheck::Done
+        } else if was_stopped && !self.is_blank() {
+            DataCheck::Unseen
         } else {
-            self.announce_replica(core, Level::Notice, "+reboot", addr);
-        }
+            DataCheck::Crashed
+        };
+        self.announce_self(core, Level::Warning, "+reboot");
     }
 
     /// Handles an INFO of the primary. A server reports its data only when it has loaded its files.
     pub(crate) fn check_data(&mut self, core: &Core) {
         let Some(info) = self.server.info.as_ref().filter(|info| !info.is_loading) else { return };
         let now = core.mono();
-        let is_repeated = self.server.emptied.is_some() && self.repeated_check == DataCheck::Restarted;
-        let has_restarted = self.data_check == DataCheck::Restarted || is_repeated;
+        let is_repeated = self.server.emptied.is_some() && self.repeated_check == DataCheck::Crashed;
+        let has_crashed = self.data_check == DataCheck::Crashed || is_repeated;
         let may_yield = self.server.says_it_leads && info.shard.is_none();
         // A replica that returns late also outdoes a primary that is still blank.
         let is_due = match self.data_check {
-            DataCheck::Unseen => info.is_blank() || info.awaits_lease,
-            DataCheck::Restarted => true,
+            DataCheck::Unseen => info.is_blank(),
+            DataCheck::Crashed => true,
             DataCheck::Comparing { .. } if may_yield => return,
             DataCheck::Comparing { .. } => false,
             DataCheck::Done => {
-                let is_unchanged = info.is_blank() || (info.awaits_lease && self.server.emptied.is_some());
                 // A minority would keep the primary from writing for ever, and could not replace it.
-                is_unchanged
+                info.is_blank()
                     && self.reachable_voters() >= self.votes_needed()
                     && self.watch.crash_evidence
-                    && self.reachable_replicas().any(|replica| self.is_outdone_by(core, replica, has_restarted))
+                    && self.reachable_replicas().any(|replica| self.is_outdone_by(core, replica, has_crashed))
             }
         };
         self.data_check = DataCheck::Done;
         if is_due && may_yield {
-            self.data_check = DataCheck::Comparing { since: now, until: now + DATA_CHECK_WAIT, has_restarted };
+            self.data_check = DataCheck::Comparing { since: now, until: now + DATA_CHECK_WAIT, has_crashed };
             for replica in self.replicas.values_mut() {
                 replica.node.link.want_info();
             }
@@ -88,16 +89,16 @@ impl Primary {
 
     /// Decides about the primary when all replicas have reported their data.
     pub(crate) fn compare_copies(&mut self, core: &mut Core) {
-        let DataCheck::Comparing { since, mut until, has_restarted } = self.data_check else { return };
+        let DataCheck::Comparing { since, mut until, has_crashed } = self.data_check else { return };
         let mut is_open = false;
         let mut is_outdone = false;
         for replica in self.replicas.values() {
             // A replica without a lineage of its own is soon overwritten, so its last INFO has to do.
             let is_present = replica.node.is_reachable() && replica.has_reported();
-            let is_at_risk = has_restarted && is_present && replica.states_no_lineage();
+            let is_at_risk = has_crashed && is_present && replica.states_no_lineage();
             let fresh_info = replica.info_since(since);
             let is_loading = fresh_info.is_some_and(|info| info.is_loading);
-            if (fresh_info.is_some() || is_at_risk) && self.is_outdone_by(core, replica, has_restarted) {
+            if (fresh_info.is_some() || is_at_risk) && self.is_outdone_by(core, replica, has_crashed) {
                 is_outdone = true;
             } else if is_loading && let Some(reported_at) = replica.info_at {
                 is_open = true;
@@ -106,16 +107,16 @@ impl Primary {
                 is_open = true;
             }
         }
-        let is_urgent = has_restarted && is_outdone && self.server.states_no_lineage();
+        let is_urgent = has_crashed && is_outdone && self.server.states_no_lineage();
         let waits = is_open && !is_urgent && !Planted::AwaitsNoVerdict.is(core.planted);
         if waits && !core.is_due_or_wake(until, Timer::Down) {
-            self.data_check = DataCheck::Comparing { since, until, has_restarted };
+            self.data_check = DataCheck::Comparing { since, until, has_crashed };
             return;
         }
         self.data_check = DataCheck::Done;
         if is_outdone && self.running_voters() >= self.votes_needed() {
             self.server.emptied = Some(core.mono());
-            self.repeated_check = if has_restarted { DataCheck::Restarted } else { DataCheck::Unseen };
+            self.repeated_check = if has_crashed { DataCheck::Crashed } else { DataCheck::Unseen };
         } else {
             // The primary stays, so its data count from now on. Its next INFO may never come.
             self.note_data();
@@ -162,7 +163,7 @@ impl Primary {
 
     /// Whether a replica has the writes that the primary was found to have lost.
     fn keeps_lost_writes(&self, core: &Core, replica: &Server) -> bool {
-        self.is_outdone_by(core, replica, self.repeated_check == DataCheck::Restarted)
+        self.is_outdone_by(core, replica, self.repeated_check == DataCheck::Crashed)
     }
 
     /// Remembers the lineage in the primary's INFO. A primary that may have lost its data tells nothing about the right ones.
@@ -194,7 +195,7 @@ impl Primary {
     }
 
     /// Whether the replica must take over, because it has writes that the primary lacks.
-    fn is_outdone_by(&self, core: &Core, replica: &Server, has_restarted: bool) -> bool {
+    fn is_outdone_by(&self, core: &Core, replica: &Server, has_crashed: bool) -> bool {
         let (Some(primary), Some(info)) = (&self.server.info, &replica.info) else { return false };
         let (Some(own), Some(theirs)) = (&primary.lineage, &info.lineage) else { return false };
         let refuses = replica.following().is_some_and(|following| following.refuses);
@@ -205,17 +206,12 @@ impl Primary {
         if replica.priority == 0 || has_its_stream || hides_copy || self.is_stranger(core, replica) {
             return false;
         }
-        // A replica of Redis names no dataset.
-        let replaced = if info.states_lineage { Some(theirs) } else { self.lineage.as_ref() };
-        if replaced.is_some_and(|replaced| own.replaces(replaced)) {
-            return false;
-        }
         // A server that was down during a change of the primary still follows the former one.
         let is_its_upstream = |other: &Server| other.following().is_some() && replica.follows(core, &other.node.addr);
         let follows = self.is_followed_by(core, replica);
         let is_in_chain = follows || self.replicas.values().any(is_its_upstream);
         match theirs.order(own) {
-            Order::Equal | Order::Behind | Order::Unknown => false,
+            Order::Equal | Order::Behind | Order::Foreign | Order::Unknown => false,
             // Without a lineage of its own, hellos and the changes to an earlier dataset count as writes.
             Order::Ahead if own.is_blank() && !info.has_keys && !info.states_lineage => false,
             Order::Ahead if own.is_blank() && proof < Proof::Related => {
@@ -225,11 +221,10 @@ impl Primary {
                 // The further writes of a detached replica may all be its own.
                 let has_lost_writes = self.lineage.as_ref().is_some_and(|seen| !own.order(seen).covers());
                 let is_primarys = proof == Proof::Prefix || has_lost_writes || (follows && info.states_lineage);
-                is_primarys && (has_restarted || own.is_blank() || primary.awaits_lease)
+                is_primarys && (has_crashed || own.is_blank())
             }
             // A Redis has no lease, so it takes writes from its start on.
-            Order::Diverged => has_restarted && proof == Proof::Prefix && !primary.states_lineage,
-            Order::Foreign => has_restarted && proof >= Proof::Related,
+            Order::Diverged => has_crashed && proof == Proof::Prefix && !primary.states_lineage,
         }
     }
 
@@ -240,7 +235,7 @@ impl Primary {
             // A client that knows the address would write before the primary's first INFO arrives.
             DataCheck::Unseen => self.reachable_replicas().any(is_loading),
             DataCheck::Comparing { .. } => self.is_blank(),
-            DataCheck::Restarted | DataCheck::Done => self.is_blank() && self.server.emptied.is_some(),
+            DataCheck::Crashed | DataCheck::Done => self.is_blank() && self.server.emptied.is_some(),
         }
     }
 }

@@ -269,6 +269,9 @@ fn of_primary(core: &Core, primary: &Primary) -> Fields {
         ("failover-timeout", watch.failover_timeout.as_millis().to_string()),
         ("parallel-syncs", watch.parallel_syncs.to_string()),
     ]);
+    if server.node.link.lease.is_refused {
+        fields.push(("lease-refused", "1".to_owned()));
+    }
     fields.extend(watch.notification_script.clone().map(|script| ("notification-script", script)));
     fields.extend(watch.reconfig_script.clone().map(|script| ("client-reconfig-script", script)));
     fields

@@ -16,7 +16,6 @@
 pub mod aof;
 pub mod boot;
 pub mod check;
-pub mod clean_stop;
 pub mod events;
 pub mod file;
 pub mod leftovers;
@@ -78,7 +77,13 @@ pub struct Persistence {
     /// Wakes the saver.
     wake: Condvar,
     pub loading: LoadProgress,
-    pub clean_stop: clean_stop::CleanStop,
+    /// Whether the snapshot file was there at the start, or was saved since.
+    has_snapshot: AtomicBool,
+}
+
+/// Whether the server saves its data by itself.
+pub fn has_files(config: &Config) -> bool {
+    config.append_only.enabled || !config.snapshots.save.is_empty()
 }
 
 #[derive(Default)]
@@ -138,7 +143,7 @@ impl Default for Persistence {
     fn default() -> Persistence {
         Persistence {
             walking: AtomicBool::new(false),
-            clean_stop: clean_stop::CleanStop::default(),
+            has_snapshot: AtomicBool::new(false),
             state: Mutex::new(State { last_save: unix_now(), ..State::default() }),
             wake: Condvar::new(),
             loading: LoadProgress::default(),
@@ -147,6 +152,15 @@ impl Default for Persistence {
 }
 
 impl Persistence {
+    /// Whether the next start may find data. A server without rules for saving may have saved on request.
+    pub fn keeps_data(&self, config: &Config) -> bool {
+        has_files(config) || self.has_snapshot.load(Ordering::Relaxed)
+    }
+
+    fn look_for_snapshot(&self, config: &Config) {
+        self.has_snapshot.store(path(config).is_file(), Ordering::Relaxed);
+    }
+
     /// Whether a snapshot is under way, for a file, a replica or the append-only file.
     pub fn is_walking(&self) -> bool {
         self.walking.load(Ordering::Acquire)

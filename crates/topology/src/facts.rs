@@ -462,6 +462,15 @@ fn warnings(info: &Info) -> Vec<String> {
         warnings.push(format!("its certificate expires within {days} days. {}", renewal_advice(info)));
     }
     warnings.extend(info.numbered("tls_problem").take(MOST_TEXTS).map(|(_, text)| text.to_owned()));
+    if let Some(content) = info.get("set_aside_newest") {
+        warnings.push(format!("the last file that it has set aside holds {content}"));
+    }
+    if let Some(host) = info.get("lease_majority_host") {
+        warnings.push(format!(
+            "most of its Sentinels run on {host}, so it holds no writes back when it is cut off from them. Spread them \
+             over three hosts"
+        ));
+    }
     warnings.extend(crate::disk::warning(info));
     warnings.extend(crate::disk::fsync_warning(info));
     warnings

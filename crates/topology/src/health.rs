@@ -219,6 +219,11 @@ impl Topology {
                 "has sync-replication, but its primary does not: writes are not durable. Hand over to this replica";
             found.add(Degraded, address, text);
         }
+        if facts.make == Make::Quorate && !facts.is_durable && primary.is_some_and(|primary| primary.is_durable) {
+            let text =
+                "lacks the sync-replication of its primary, so it is no durable copy. Restart it with that directive";
+            found.add(Healthy, address, text);
+        }
         for replica in facts.replicas.iter().filter(|it| facts.offset.saturating_sub(it.offset) > FAR_BEHIND) {
             if let Some(replica) = self.node(&replica.address).filter(|replica| replica.may_answer()) {
                 found.add(Degraded, Some(&replica.address), FAR_BEHIND_TEXT);
@@ -308,6 +313,13 @@ impl Topology {
             if self.node(&peer.address).is_some_and(Node::may_answer) {
                 found.add(Degraded, address, format!("does not reach {} of {name}", peer.address));
             }
+        }
+        if watched.is_lease_refused {
+            let text = format!(
+                "may not confirm {name}, which would take writes while it is cut off. Give its user +tenure|confirm, \
+                 and restart this Sentinel"
+            );
+            found.add(Healthy, address, text);
         }
         if watched.replicas.is_empty() {
             found.add(Degraded, address, format!("knows no replica of {name} that could take over"));

@@ -35,6 +35,8 @@ pub struct Watched {
     pub sentinels: Vec<WatchedPeer>,
     /// The reason why a failover could not be authorized. None if it could.
     pub refusal: Option<String>,
+    /// The ACL of the primary forbids the Sentinel to confirm it.
+    pub is_lease_refused: bool,
     /// The explanation of the last failover, in lines. Empty unless the Sentinel is one of ours.
     pub explanation: Vec<String>,
 }
@@ -72,6 +74,7 @@ impl Watched {
             replicas: Vec::new(),
             sentinels: Vec::new(),
             refusal: None,
+            is_lease_refused: number_of(entry, "lease-refused") > 0,
             explanation: Vec::new(),
         })
     }

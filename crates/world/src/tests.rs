@@ -107,6 +107,11 @@ mod passing {
     }
 
     #[test]
+    fn a_store_returns_with_a_member_and_a_replica_outside_of_the_sync_set() {
+        assert_all_pass(seeds(6), |seed, is_traced| year::play(seed, &Plan::outsider(seed), None, is_traced));
+    }
+
+    #[test]
     fn two_former_primaries_that_follow_each_other_recall_the_last_election() {
         assert_eq!(year::play(6476, &Plan::old_disks(6476), None, false).0, Ok(()));
     }
@@ -193,6 +198,13 @@ fn each_planted_bug_is_caught_in_maintenance() {
 fn a_moved_replica_that_stands_in_its_former_shard_is_caught() {
     assert_caught_among(Bug::Node(InNode::StandsInFormerShard), 0..40, "its former shard", |seed, bug| {
         year::play(seed, &Plan::moved_replica(seed), bug, false).0
+    });
+}
+
+#[test]
+fn an_outsider_that_blocks_a_member_is_caught() {
+    assert_caught_among(Bug::SyncSet(InSyncSet::BlockedByOutsider), 0..20, "neither leads", |seed, bug| {
+        year::play(seed, &Plan::outsider(seed), bug, false).0
     });
 }
 

@@ -76,6 +76,8 @@ pub(crate) enum Incident {
     OldDisk,
     /// All hosts lose power during writes, and a replica may not take over. See `old_disks.rs`.
     ReturnWithBarred,
+    /// The same, and a member stays away.
+    ReturnWithOutsider,
     /// See `successor.rs`.
     LoseSuccessor,
     /// See `moved_replica.rs`.
@@ -168,6 +170,10 @@ impl Plan {
 
     pub(crate) fn barred_replica(seed: u64) -> Plan {
         Plan { incidents: vec![ReturnWithBarred], ..Plan::old_disks(seed) }
+    }
+
+    pub(crate) fn outsider(seed: u64) -> Plan {
+        Plan { nodes: 3, incidents: vec![ReturnWithOutsider], ..Plan::old_disks(seed) }
     }
 
     /// Two or three shards of two copies, without durable writes.
@@ -349,6 +355,7 @@ impl Year {
             Outage => return self.suffer_outage(),
             LoseSuccessor => return self.lose_successor(),
             ReturnWithBarred => return self.return_with_barred(),
+            ReturnWithOutsider => return self.return_with_outsider(),
             PromoteMovedReplica => return self.promote_moved_replica(),
             OldDisk => return self.return_with_old_disk(any),
             HandOver | DeleteReplica => return self.maintain(incident, free),
@@ -388,6 +395,10 @@ impl Year {
             0 => self.world.directory(victim).save(backup),
             1 => self.world.directory(victim).save(None),
             _ => self.world.wipe(victim),
+        }
+        // No replica has seen the crash, so old data may be a restore.
+        if damage == 0 && leads && !self.world.directory(victim).settings.is_durable {
+            self.world.env.ledger.end_promise();
         }
         self.world.narrate(|| format!("host {victim} has damage {damage}"));
         let spread = self.world.pick(&[100, 900]);

@@ -109,7 +109,12 @@ impl Cluster {
         if to.knows_client_addresses() {
             names.extend(me.client.extensions());
         }
-        names.extend(self.lineage_for(to));
+        if let Some(lineage) = self.lineage_for(to) {
+            names.push(lineage);
+            if self.restart.misses_farewell {
+                names.push(Extension::NoFarewell);
+            }
+        }
         if self.restart.is_stopping && to.identity.is_some() {
             names.push(Extension::Stopping);
         }
@@ -395,13 +400,14 @@ impl Cluster {
                 Extension::HumanName(name) => human_name = Some(name),
                 Extension::Shard(id) => shard = Some(*id),
                 Extension::Lineage(told) => lineage = Some(told),
-                Extension::Stopping => self.node_mut(sender).stopped_run = header.identity.and_then(|it| it.run),
+                Extension::Stopping => self.on_farewell(sender, header),
                 Extension::ClientIpv4(ip) => client.ipv4 = Some(*ip),
                 Extension::ClientIpv6(ip) => client.ipv6 = Some(*ip),
                 Extension::ClientPort(port) => client.port = *port,
                 Extension::ClientTlsPort(port) => client.tls_port = *port,
                 Extension::Forgotten { .. } | Extension::Clocks { .. } | Extension::Unknown(..) => {}
                 Extension::Zone(_)
+                | Extension::NoFarewell
                 | Extension::AcceptorState(_)
                 | Extension::AbsentVoters(_)
                 | Extension::LastWrite(_) => {}
@@ -418,6 +424,7 @@ impl Cluster {
         if hostname.is_some() || !extensions.is_empty() {
             is_renamed = change(&mut node.hostname, hostname.cloned().unwrap_or_default());
             node.lineage = lineage.cloned();
+            node.misses_farewell = extensions.contains(&Extension::NoFarewell);
         }
         if shard.is_some() {
             node.tells_shard = true;

@@ -15,10 +15,16 @@
 use quorate_stdx::{CopyEnd, Mono};
 
 use crate::NodeId;
-use crate::bus::packet::Heartbeat;
+use crate::bus::packet::{Header, Heartbeat};
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::node::{Health, Node, Stream};
+
+/// Whether the node's last known process has announced its end.
+fn was_stopped(node: &Node) -> bool {
+    let run = node.identity.and_then(|identity| identity.run);
+    run.is_some() && run == node.stopped_run
+}
 
 impl Cluster {
     /// The node's port refuses connections. This only counts if the node has answered before: otherwise it may not have started
@@ -50,17 +56,23 @@ impl Cluster {
         self.tell(|node| node.primary() == Some(me) || node.is_voter());
     }
 
+    pub(crate) fn on_farewell(&mut self, sender: NodeId, header: &Header) {
+        self.node_mut(sender).stopped_run = header.identity.and_then(|identity| identity.run);
+        if self.myself().primary() == Some(sender) {
+            self.restart.misses_farewell = false;
+        }
+    }
+
     /// Whether the process of a primary has ended without notice.
     fn has_crashed(&self, primary: &Node) -> bool {
-        let run = primary.identity.and_then(|identity| identity.run);
-        let was_stopped = run.is_some() && run == primary.stopped_run;
-        self.config.crash_evidence && primary.is_gone && !was_stopped
+        self.config.crash_evidence && primary.is_gone && !was_stopped(primary)
     }
 
     /// The driver has reported the state of the data.
     pub(crate) fn note_stream(&mut self) {
         if self.status.is_linked {
             self.stream = Stream::Flows;
+            self.restart.misses_farewell = self.own_primary().is_some_and(|primary| !was_stopped(primary));
             return;
         }
         if self.stream == Stream::Flows {

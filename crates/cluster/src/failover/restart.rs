@@ -2,7 +2,8 @@
 //! with all its data, with an old snapshot or with nothing.
 //!
 //! **The primary compares first.** Until it knows that no replica has more, it accepts no writes and sends no snapshot. If one has
-//! more, the primary reports itself as failed (`health`), and votes for that replica.
+//! more, the primary reports itself as failed (`health`), and votes for that replica. A primary with data does so only if that replica
+//! has seen it crash. Otherwise its data may be a restore.
 //!
 //! | the replica | the primary waits |
 //! | --- | --- |
@@ -12,7 +13,7 @@
 //!
 //! With a sync set or `cluster-join`, an empty primary waits without a limit for a replica that saves keys to disk.
 //!
-//! Both sides announce their lineages, and ask [`has_lost_writes`]. So a primary yields exactly to a replica that stands.
+//! Both sides announce their lineages, and ask [`has_lost_writes`]. So a primary yields only to a replica that stands.
 //!
 //! These times pass only while the primary reaches a majority, because no replica can be elected before. A primary at a new
 //! address gives a silent replica twice the election timeout, because that one may take it for a copy.
@@ -44,6 +45,8 @@ pub(crate) struct Restart {
     pub(crate) is_starting: bool,
     /// This primary ends on request, and keeps its role.
     pub(crate) is_stopping: bool,
+    /// This replica has had the stream of a process of its primary that has announced no stop. If that one has ended, it has crashed.
+    pub(crate) misses_farewell: bool,
     /// This node announces that it saves keys of its shard to disk.
     pub(crate) has_saved_keys: bool,
     /// When that was last true.
@@ -98,7 +101,7 @@ impl Offer<'_> {
 fn has_lost_writes(primary: Offer<'_>, replica: Offer<'_>) -> bool {
     match (primary.lineage, replica.lineage) {
         (Some(of_primary), Some(of_replica)) if !replica.offset.is_zero() => {
-            of_replica.order(of_primary) == Order::Ahead && !of_primary.replaces(of_replica)
+            of_replica.order(of_primary) == Order::Ahead
         }
         // Redis and earlier releases announce only offsets.
         _ => primary.by.stream_up_to(replica.offset).order(&primary.by.stream_up_to(primary.offset)) == Order::Ahead,
@@ -209,7 +212,9 @@ impl Cluster {
 
     /// `waits_until` is the end of the limited waits.
     fn must_yield_to(&self, replica: &Node, waits_until: Mono) -> bool {
-        let is_ahead = has_lost_writes(self.own_offer(), Offer::of(replica))
+        let own = self.own_offer();
+        let may_be_restored = own.lineage.is_some_and(|lineage| !lineage.is_blank()) && !replica.misses_farewell;
+        let is_ahead = (has_lost_writes(own, Offer::of(replica)) && !may_be_restored)
             || (replica.offset.is_zero() && self.may_be_last_copy(replica));
         let is_worth_waiting = self.now.mono < waits_until || self.is_indispensable(replica);
         self.has_told_data(replica, waits_until) && is_ahead && is_worth_waiting
@@ -414,10 +419,14 @@ mod tests {
         node.has_saved_keys = true;
         node.offset = CopyEnd::new(900);
         node.lineage = Some(Box::new(lineage(&[(b'a', 900)])));
+        node.misses_farewell = true;
         cluster.restart.lineage = Some(lineage(&[(b'a', 50), (b'b', 60)]));
         assert_eq!(cluster.standing_after_restart(), Standing::Leads);
         cluster.restart.lineage = Some(lineage(&[(b'a', 60)]));
         assert_eq!(cluster.standing_after_restart(), Standing::Yields(id(2)));
+        cluster.node_mut(id(2)).misses_farewell = false;
+        assert_eq!(cluster.standing_after_restart(), Standing::Leads, "it was stopped on request");
+        cluster.node_mut(id(2)).misses_farewell = true;
         cluster.config.crash_evidence = false;
         assert_eq!(cluster.standing_after_restart(), Standing::Leads);
         cluster.config.crash_evidence = true;

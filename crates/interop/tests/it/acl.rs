@@ -335,6 +335,10 @@ fn sentinels_watch_and_fail_over_as_a_user_that_may_do_no_more() {
         let lines = format!("sentinel auth-user mymaster sent\nsentinel auth-pass mymaster watch\n{QUICK}");
         let deployment = Deployment::start_with(&[servers; 2], &server_lines, &[sentinels], &lines);
         let Some(mut deployment) = deployment else { return };
+        if (servers, sentinels) == (Ours, Ours) {
+            let watched = || deployment.sentinels[0].try_ask(&format!("SENTINEL MASTER {NAME}"));
+            await_that("the Sentinel reports that the lease is forbidden", || watched().contains("lease-refused"));
+        }
         let next = deployment.kill_primary();
         // The promotion closes the Sentinel's connections.
         await_that("the Sentinel logs in", || deployment.servers[next].try_ask("CLIENT LIST").contains("user=sent"));

@@ -30,23 +30,24 @@ fn an_empty_primary_waits_for_the_replica_that_has_its_keys() {
 }
 
 #[test]
-fn the_newest_snapshot_leads_after_a_power_failure() {
+fn a_replica_that_has_seen_the_crash_replaces_a_primary_with_an_old_snapshot() {
     let mut cluster = Joined::form(3, THREE_VOTERS);
     cluster.await_all_voting();
-    let best = cluster.roles().1[1];
+    let (primaries, replicas) = cluster.roles();
     cluster.write(0..50);
-    for host in 0..3 {
-        assert_eq!(cluster.ask(host, "SAVE"), "OK");
-    }
+    assert_eq!(cluster.ask(primaries[0], "SAVE"), "OK");
     cluster.write(50..60);
-    assert_eq!(cluster.ask(best, "SAVE"), "OK");
-    cluster.kill(&[0, 1, 2]);
-    // The best copy is there before the others can go on without it.
-    for host in [best, (best + 1) % 3, (best + 2) % 3] {
-        cluster.start(host);
+    // The replicas stand still, so that none takes over before the primary is back.
+    for replica in &replicas {
+        cluster.running[replica].signal("-STOP");
+    }
+    cluster.kill(&primaries);
+    cluster.start(primaries[0]);
+    for replica in &replicas {
+        cluster.running[replica].signal("-CONT");
     }
     cluster.await_whole();
-    assert_eq!((cluster.roles().0, cluster.count(0..60)), (vec![best], 60));
+    assert_eq!(cluster.count(0..60), 60);
 }
 
 #[test]

@@ -32,7 +32,7 @@ fn can_mount() -> bool {
 fn names(directory: &Path) -> Vec<String> {
     let mut names: Vec<String> =
         fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-    names.retain(|name| !name.starts_with("events-") && !name.starts_with(".started-"));
+    names.retain(|name| !name.starts_with("events-"));
     names.sort();
     names
 }

@@ -85,7 +85,9 @@ fn a_foreign_dataset_is_set_aside_whole_and_its_replay_overwrites_nothing() {
     follow(&ours, "REJOIN", &theirs);
     let file = files(&ours)[0].display().to_string();
     let address = theirs.address();
-    tool(&format!("status {address}")).require(1, "has set aside 1 snapshot");
+    let status = tool(&format!("status {address}"));
+    status.require(1, "has set aside 1 snapshot");
+    status.require(1, "holds 3 keys");
     let said = tool(&format!("set-aside replay {file} {address}")).said();
     assert!(said.contains("Applied 2 writes; 1 left out"), "{said}");
     assert_eq!(theirs.ask("GET both; SELECT 2; LRANGE list 0 -1; PERSIST brief"), "new; OK; [a b]; 1");
@@ -159,10 +161,11 @@ fn replicas_set_their_data_aside_and_follow_an_emptied_primary_that_has_new_keys
     primary.order("SET price new");
     for replica in &replicas {
         await_data("the replica has the new value", || replica.try_ask("GET price") == "new");
-        assert_eq!(files(replica).len(), 1);
     }
+    assert_eq!(replicas.each_ref().map(|replica| files(replica).len()), [0, 1]);
     await_that("the other one refuses again", || strict.log().matches("Full resync refused").count() >= 2);
     assert_eq!(strict.ask("GET price"), "old");
+    await_that("no Sentinel would promote it", || strict.info("slave_priority") == "0");
 }
 
 #[test]
@@ -189,8 +192,8 @@ fn replicas_keep_their_keys_from_an_empty_snapshot_and_status_names_the_way_out(
 }
 
 #[test]
-fn a_replica_in_a_cluster_keeps_another_dataset_until_it_is_told_to_rejoin() {
-    let mut nodes = Nodes::cluster(1, 1, &["--save", "3600 1"]);
+fn a_strict_replica_in_a_cluster_keeps_another_dataset_until_it_is_told_to_rejoin() {
+    let mut nodes = Nodes::cluster(1, 1, &["--save", "3600 1", "--replica-refuse-empty-primary", "yes"]);
     let other = Server::start(&[]);
     assert_eq!(other.ask("MSET a 1 b 2; SAVE"), "OK; OK");
     nodes.node(0).order("SET new 1");
@@ -296,20 +299,23 @@ fn a_cluster_follows_a_restored_snapshot() {
 }
 
 #[test]
-fn an_old_snapshot_that_the_primary_has_left_itself_is_no_restore() {
-    let lines = "save 3600 1\nshutdown-on-sigterm nosave\nshutdown-handover-timeout 0";
-    let mut deployment = Deployment::start_with(&[Make::Ours; 2], lines, &[Make::Ours], "").unwrap();
-    let primary = &mut deployment.servers[0];
-    await_that("the primary knows its Sentinel", || primary.directory().join("primary.tenure").exists());
-    assert_eq!(primary.ask("SET key old; SAVE; SET key new; WAIT 1 0"), "OK; OK; OK; 1");
-    assert!(primary.shut_down());
-    primary.restart();
-    await_data("the write returns", || primary.try_ask("GET key") == "new");
+fn a_replica_replaces_a_primary_with_an_old_snapshot_only_after_a_crash() {
+    let lines = "save 3600 1\nshutdown-on-sigterm nosave";
+    for (has_crashed, value) in [(true, "new"), (false, "old")] {
+        let mut deployment = Deployment::start_with(&[Make::Ours; 2], lines, &[Make::Ours], "").unwrap();
+        let [primary, replica] = &mut deployment.servers[..] else { unreachable!("two were started") };
+        await_that("the primary knows its Sentinel", || primary.directory().join("primary.tenure").exists());
+        assert_eq!(primary.ask("SET key old; SAVE; SET key new; WAIT 1 0"), "OK; OK; OK; 1");
+        assert!(has_crashed || primary.shut_down());
+        primary.restart();
+        await_data("both agree", || primary.try_ask("GET key") == value && replica.try_ask("GET key") == value);
+    }
 }
 
 #[test]
 fn status_keeps_a_primary_that_serves_and_says_what_that_loses() {
     let [mut primary, replica] = Server::pair(Make::Ours, &["--save", "3600 1"]).unwrap();
+    replica.order("CONFIG SET replica-refuse-empty-primary yes");
     assert_eq!(primary.ask("MSET a 1 b 2 c 3 d 4; WAIT 1 0"), "OK; 1");
     primary.restart();
     primary.order("SET new 1");

@@ -274,11 +274,10 @@ fn an_empty_primary_that_restarted_wipes_nobody_unless_an_operator_says_so() {
 }
 
 #[test]
-fn a_primary_that_lost_its_directory_and_took_writes_wipes_no_replica_that_starts_later() {
+fn a_replica_that_starts_with_another_dataset_sets_it_aside_and_follows() {
     let options = [OPTIONS, &["--appendonly", "yes"]].concat();
     let [primary, mut replica] = filled_pair(&options);
     replica.order("SAVE");
-    let held = digest(&replica);
     let primary = primary.replace(&options);
     primary.order("SET new 1");
 
@@ -286,12 +285,9 @@ fn a_primary_that_lost_its_directory_and_took_writes_wipes_no_replica_that_start
         Make::Ours,
         &[OPTIONS, &["--save", "3600 1", "--replicaof", "127.0.0.1", &primary.port().to_string()]].concat(),
     );
-    await_data("the replica refuses the full sync", || replica.log().contains("has another dataset"));
-    // The primary outgrows the replica before the next attempt.
-    dataset::fill(&mut primary.connect(), 2000, 5).unwrap();
-    let has_decided = || replica.log().matches("Full resync refused").count() > 1 || replica.is_linked();
-    await_data("the replica has decided again", has_decided);
-    assert_eq!(digest(&replica), held);
+    replica.await_link();
+    assert_same(&primary, &[&replica]);
+    assert!(replica.figure("set_aside_snapshots") > 0);
 }
 
 #[test]

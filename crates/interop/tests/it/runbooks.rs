@@ -82,6 +82,17 @@ fn a_foreign_dump_in_a_new_directory_stays() {
 }
 
 #[test]
+fn the_right_directory_wins_after_a_start_in_a_wrong_one() {
+    use Step::*;
+    let mistake = [Write, FetchForeignDump, Stop(0), BackUpDirectory, EmptyDirectory, Restore, Start(0)];
+    let repair = [Pause(Duration::from_secs(3)), Stop(0), RestoreDirectory, Start(0)];
+    for strategy in [Strategy::Replicas, Strategy::Sentinels, Strategy::Cluster] {
+        let outcome = require_no_timeout(strategy, "save 3600 1", &[&mistake[..], &repair].concat());
+        assert_eq!(outcome.lost, 0, "{strategy:?}");
+    }
+}
+
+#[test]
 fn the_latest_backup_of_a_cache_is_a_restore_too() {
     use Step::*;
     let steps = [Write, BackUp, Flush, Write, Stop(0), Restore, ExpectBackup, Start(0)];

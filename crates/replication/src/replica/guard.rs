@@ -1,15 +1,10 @@
 //! Decides whether a primary's dataset may replace ours, and whether our writes are set aside first.
 //!
-//! | our copy is | operator's order | automatic order | no order |
-//! | --- | --- | --- | --- |
-//! | equal, behind | load | load | load |
-//! | ahead, diverged | load | set aside, load | the same, but keep if the primary is empty or has started empty |
-//! | foreign | load | set aside, load | keep |
-//! | unknown | load | set aside, load | keep if the primary has lost its data in a restart |
+//! A replica follows its primary, and first sets aside what that one lacks. It keeps its data only while the primary is empty and
+//! has taken no write. With [`Config::keeps_refusing`], it also keeps them from another dataset.
 //!
-//! An offer of the process that we have followed counts as an automatic order, as in a chain of replicas. So do data that an
-//! operator has restored. A refused history stays refused while it has no keys. With keys it is in service, so a replica that
-//! [may follow](may_follow_later) sets its data aside at the next offer.
+//! An order to follow ends each refusal, and an operator's order also gives the writes up. An offer of the process that we have
+//! followed counts as an order, as in a chain of replicas.
 //!
 //! The decision is made after the first bytes of the snapshot, and before the first change to our dataset.
 
@@ -33,6 +28,8 @@ pub struct Replacement<'a> {
     pub ours: u64,
     /// Number of keys in the snapshot, counted or as it announces; `None` if it has keys but their number is unknown.
     pub theirs: Option<u64>,
+    /// The snapshot's lineage shows a write. That of a Redis shows none.
+    pub is_written: bool,
     /// The origin of the primary's data, as far as INFO showed it.
     pub origin: &'a Origin,
     /// Time since we last heard the stream of the primary at this address; `None` if we never did.
@@ -81,26 +78,20 @@ pub fn judge(case: &Replacement<'_>) -> Verdict {
     let is_ordered = case.ordered_by == OrderedBy::Automation || was_followed;
     let may_refuse = case.config.refuse_empty_primary && case.ours > 0 && !is_ordered;
     if may_refuse && let Some(why) = refusal(case) {
-        let is_outdated = case.refused.is_some() && case.theirs != Some(0);
-        if !is_outdated || !may_follow_later(case.config, why) {
-            return Verdict::Keep(why);
-        }
-        if case.config.cache.is_some_and(|cache| cache.sets_aside) {
-            return Verdict::SetAside;
-        }
+        return Verdict::Keep(why);
     }
     if case.config.sets_aside { Verdict::SetAside } else { Verdict::Load }
 }
 
-/// Whether a refusal can end without an order. Another dataset may be that of a stranger at the primary's address.
-/// So may one that has started empty, and therefore no files are replaced without a copy.
-pub(super) fn may_follow_later(config: &Config, why: RefusedOffer) -> bool {
-    let is_emptied = why != RefusedOffer::Foreign;
-    config.cache.is_some() || (is_emptied && config.sets_aside && !config.keeps_refusing)
-}
-
 /// The reason to keep our data if nobody has ordered this dataset.
 fn refusal(case: &Replacement<'_>) -> Option<RefusedOffer> {
+    if case.config.keeps_refusing {
+        return lasting_refusal(case);
+    }
+    (case.theirs == Some(0) && !case.is_written).then_some(RefusedOffer::Empty)
+}
+
+fn lasting_refusal(case: &Replacement<'_>) -> Option<RefusedOffer> {
     let restarted = was_restarted(case.origin.uptime, case.unheard);
     let has_started_empty = case.origin.started == Started::Empty && restarted == Some(true);
     match (case.refused, case.order) {
@@ -134,9 +125,9 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// We save our 100 keys, nobody has ordered this primary, and it offers 99 keys.
+    /// We save our 100 keys and keep refusing. Nobody has ordered this primary, and it offers 99 keys.
     fn verdict(order: Order, change: impl FnOnce(&mut Replacement<'_>, &mut Config, &mut Origin)) -> Verdict {
-        let saving = Config { sets_aside: true, ..Config::default() };
+        let saving = Config { sets_aside: true, keeps_refusing: true, ..Config::default() };
         let untold = Origin::default();
         let mut case = Replacement {
             config: &saving,
@@ -145,6 +136,7 @@ mod tests {
             is_clustered: false,
             ours: 100,
             theirs: Some(99),
+            is_written: true,
             origin: &untold,
             unheard: None,
             followed: None,
@@ -154,6 +146,24 @@ mod tests {
         let mut origin = untold.clone();
         change(&mut case, &mut config, &mut origin);
         judge(&Replacement { config: &config, origin: &origin, ..case })
+    }
+
+    #[test]
+    fn by_default_only_an_empty_primary_without_a_write_is_refused() {
+        for order in [Ahead, Diverged, Foreign, Unknown] {
+            for refused in [None, Some(RefusedOffer::Empty)] {
+                let offer = |theirs, is_written| {
+                    verdict(order, |case, config, _| {
+                        config.keeps_refusing = false;
+                        case.refused = refused;
+                        case.theirs = Some(theirs);
+                        case.is_written = is_written;
+                    })
+                };
+                assert_eq!(offer(0, false), Keep(RefusedOffer::Empty));
+                assert_eq!([offer(0, true), offer(1, false), offer(1, true)], [SetAside; 3]);
+            }
+        }
     }
 
     #[test]
@@ -188,22 +198,6 @@ mod tests {
     }
 
     #[test]
-    fn a_cache_follows_at_the_second_offer_if_the_primary_has_keys() {
-        let cache = |refused, theirs, sets_aside| {
-            verdict(Foreign, |case, config, _| {
-                config.cache = Some(crate::Cache { sets_aside });
-                config.sets_aside = false;
-                case.refused = refused;
-                case.theirs = Some(theirs);
-            })
-        };
-        let again = Some(RefusedOffer::Empty);
-        assert_eq!(cache(None, 1, true), Keep(RefusedOffer::Foreign));
-        assert_eq!(cache(again, 0, true), Keep(RefusedOffer::Empty));
-        assert_eq!([cache(again, 1, true), cache(again, 1, false)], [SetAside, Load]);
-    }
-
-    #[test]
     fn an_old_snapshot_is_refused_only_if_it_is_empty_and_nobody_has_chosen_it() {
         for order in [Ahead, Diverged, Unknown] {
             assert_eq!(verdict(order, |case, _, _| case.theirs = Some(0)), Keep(RefusedOffer::Empty));
@@ -225,26 +219,6 @@ mod tests {
             }),
             SetAside
         );
-    }
-
-    #[test]
-    fn a_replica_with_files_follows_an_emptied_primary_that_has_keys_and_no_stranger() {
-        let again = |refused, theirs| {
-            verdict(Foreign, |case, config, _| {
-                config.keeps_refusing = false;
-                case.refused = Some(refused);
-                case.theirs = Some(theirs);
-            })
-        };
-        assert_eq!(again(RefusedOffer::Empty, 0), Keep(RefusedOffer::Empty));
-        assert_eq!([again(RefusedOffer::Empty, 1), again(RefusedOffer::StartedEmpty, 1)], [SetAside; 2]);
-        assert_eq!(again(RefusedOffer::Foreign, 1), Keep(RefusedOffer::Foreign));
-        let without_set_aside = verdict(Foreign, |case, config, _| {
-            config.keeps_refusing = false;
-            config.sets_aside = false;
-            case.refused = Some(RefusedOffer::Empty);
-        });
-        assert_eq!(without_set_aside, Keep(RefusedOffer::StartedEmpty));
     }
 
     #[test]

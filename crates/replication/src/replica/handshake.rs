@@ -45,7 +45,7 @@ pub(super) enum Advance {
     /// PSYNC must be sent.
     Ask,
     /// PSYNC was answered.
-    Answered(Reply),
+    Answered(Box<Reply>),
     /// This attempt has failed. The reason is already announced.
     Fail,
 }
@@ -114,7 +114,7 @@ impl Handshake {
                 Advance::Ask
             }
             (Step::Info, _) => Advance::Ask,
-            (Step::Psync, reply) => Advance::Answered(reply),
+            (Step::Psync, reply) => Advance::Answered(Box::new(reply)),
             (Step::Auth | Step::Replconf(_), _) => self.next(cx, link),
         }
     }

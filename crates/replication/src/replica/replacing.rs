@@ -2,15 +2,18 @@
 
 use quorate_stdx::{Lineage, Order};
 
-use super::guard::may_follow_later;
-use super::{Output, PrimaryLink, Replacement, Replica, Stage, Turn, Verdict, judge};
+use super::{Output, PrimaryLink, RefusedOffer, Replacement, Replica, Stage, Turn, Verdict, judge};
 use crate::event::LinkEvent;
 use crate::replication::Cx;
 use crate::timers::{FOLLOW_RETRY, KEEP_ALIVE_PERIOD, REFUSED_RETRY};
-use crate::{LinkId, OrderedBy, Planted};
+use crate::{LinkId, Planted};
 
 /// `master_link_error` of a replica that waits for the Sentinels of its primary.
 const AWAITS_SENTINELS: &str = "it has writes that the master lacks, and waits for the Sentinels";
+
+/// The same if the primary has elected itself with an old disk.
+const OUTDATED_LEADER: &str = "full resync refused: the master has returned with an old disk, and lacks acknowledged writes. \
+                               To keep these, stop it and promote this replica";
 
 /// How our copy stands to the primary's. Any copy is ahead of a blank one, but a primary that has lost all has another dataset.
 fn order_of(own: &Lineage, theirs: &Lineage) -> Order {
@@ -23,22 +26,24 @@ fn order_of(own: &Lineage, theirs: &Lineage) -> Order {
 }
 
 impl Replica {
-    /// Ends the attempt before PSYNC if the Sentinels may still prefer our data to those of the primary. Returns whether it did.
-    pub(super) fn give_way_to_sentinels(&mut self, cx: &mut Cx<'_>, link: LinkId) -> bool {
+    /// Ends the attempt before PSYNC if our data may still be preferred to those of the primary. Returns whether it did.
+    pub(super) fn give_way(&mut self, cx: &mut Cx<'_>, link: LinkId) -> bool {
         let Some(Stage::Handshaking(handshake)) = self.stage(cx.now, link) else { return false };
-        if !handshake.origin.awaits_sentinels {
+        let is_outdated = handshake.origin.is_outdated && cx.config.refuse_empty_primary;
+        if !handshake.origin.awaits_sentinels && !is_outdated {
             return false;
         }
         let Some(theirs) = &handshake.origin.lineage else { return false };
-        let is_restored = theirs.replaces(&cx.lineage());
         let has_more = matches!(order_of(&cx.lineage(), theirs), Order::Ahead | Order::Diverged);
         let Some(upstream) = &mut self.upstream else { return false };
-        if !has_more || is_restored || upstream.is_ordered(cx.now) {
+        if !has_more || upstream.is_ordered(cx.now) {
             return false;
         }
-        let is_new = upstream.trouble.show(AWAITS_SENTINELS);
+        upstream.is_stranger |= is_outdated;
+        let is_new = upstream.trouble.show(if is_outdated { OUTDATED_LEADER } else { AWAITS_SENTINELS });
         if is_new {
-            cx.announce(LinkEvent::AwaitsSentinels);
+            let why = OUTDATED_LEADER;
+            cx.announce(if is_outdated { LinkEvent::DataKept { why } } else { LinkEvent::AwaitsSentinels });
         }
         self.give_up(cx);
         true
@@ -55,17 +60,18 @@ impl Replica {
         let Some(Stage::Receiving { offer, .. }) = self.stage(cx.now, link) else { return Turn::Stay };
         let offer = offer.clone();
         let own = cx.lineage().holding(ours > 0);
+        let is_written = stored.as_ref().is_some_and(|lineage| !lineage.is_blank());
         let offered = offer.lineage(stored, theirs != Some(0));
         let order = order_of(&own, &offered);
-        let by_restore = if offered.replaces(&own) { OrderedBy::Automation } else { OrderedBy::Nobody };
         let upstream = self.upstream.as_ref();
         let replacement = Replacement {
             config: cx.config,
             order,
-            ordered_by: offer.ordered_by.max(by_restore),
+            ordered_by: offer.ordered_by,
             is_clustered: upstream.is_some_and(|upstream| upstream.node.is_some()),
             ours,
             theirs,
+            is_written,
             origin: &offer.origin,
             unheard: upstream.and_then(|upstream| upstream.heard).map(|heard| cx.now.since(heard)),
             followed: upstream.and_then(|upstream| upstream.run),
@@ -77,8 +83,10 @@ impl Replica {
                 self.close_link(cx);
                 if let Some(upstream) = &mut self.upstream {
                     upstream.on_refused(&offer, refused);
+                    // A sync set compares its candidates itself.
+                    upstream.lacks_new_writes = refused != RefusedOffer::Empty && cx.config.member.is_none();
                 }
-                let pause = if may_follow_later(cx.config, refused) { FOLLOW_RETRY } else { REFUSED_RETRY };
+                let pause = if cx.config.keeps_refusing { REFUSED_RETRY } else { FOLLOW_RETRY };
                 self.link = PrimaryLink::Waiting { until: cx.now + pause };
                 Turn::Stay
             }
@@ -95,10 +103,6 @@ impl Replica {
     pub(super) fn on_set_aside(&mut self, cx: &mut Cx<'_>, link: LinkId, result: Result<(), String>) -> Turn {
         let Some(Stage::Receiving { .. }) = self.stage(cx.now, link) else { return Turn::Stay };
         let Err(error) = result else { return Turn::Replace { is_covered: false } };
-        // A cache may have no disk to write to.
-        if cx.config.cache.is_some() {
-            return Turn::Replace { is_covered: false };
-        }
         self.close_link(cx);
         let Some(upstream) = &mut self.upstream else { return Turn::Stay };
         let why = format!(

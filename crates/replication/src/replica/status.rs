@@ -25,6 +25,7 @@ impl Replica {
             Some(upstream) if upstream.leads_other_shard => {
                 Acceptance::OtherShard { is_covered: upstream.has_our_writes }
             }
+            Some(upstream) if upstream.lacks_new_writes => Acceptance::RefusedWrites,
             Some(upstream) if upstream.refused || upstream.is_stranger => Acceptance::Refused,
             Some(upstream) => upstream.accepted,
             None => Acceptance::Nobody,
@@ -89,6 +90,11 @@ impl Replica {
         let sync = self.sync_view(now);
         let has_history = self.has_history(config);
         let offset = if has_history { offset } else { Offset(0) };
+        let priority = match config.priority {
+            _ if upstream.lacks_new_writes => 0,
+            1.. if self.is_stuck => LAST_PRIORITY,
+            priority => priority,
+        };
         Some(PrimaryView {
             addr: upstream.addr.clone(),
             link,
@@ -101,7 +107,7 @@ impl Replica {
             refused: upstream.refused,
             error: upstream.error().map(str::to_owned),
             // Sentinels compare priorities before offsets, so they would prefer us to a replica that has everything.
-            priority: if self.is_stuck && config.priority > 0 { LAST_PRIORITY } else { config.priority },
+            priority,
             announced: config.announced,
         })
     }

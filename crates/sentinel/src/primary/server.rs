@@ -94,6 +94,13 @@ impl Server {
         }
     }
 
+    pub(crate) fn on_alive(&mut self, now: Mono, serves: bool) {
+        self.node.link.on_pong(now, true);
+        if serves {
+            self.rebooted = None;
+        }
+    }
+
     pub(crate) fn on_farewell(&mut self, run_id: ReplId) {
         if self.run_id == Some(run_id) {
             self.stopped_run = Some(run_id);

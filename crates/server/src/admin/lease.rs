@@ -3,6 +3,7 @@
 //!
 //! TENURE is the same command under its first name. Sentinels send that one, because servers of every version know it.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use quorate_commands::Arity::{AtLeast, Exactly};
@@ -32,11 +33,15 @@ static SUBCOMMANDS: &[Declaration] = &[
         .about("7.2.0", "Explains the subcommands."),
 ];
 
-/// Processes LEASE CONFIRM. Returns the ID of the sender, and the stamp that it must send the next time.
+/// Processes LEASE CONFIRM from this other `host`. Returns the ID of the sender, and the stamp that it must send the next time.
 ///
 /// # Errors
 /// An argument is invalid.
-pub fn take_confirmation(server: &Server, args: Args<'_>) -> Result<(ReplId, Mono), CommandError> {
+pub fn take_confirmation(
+    server: &Server,
+    host: Option<IpAddr>,
+    args: Args<'_>,
+) -> Result<(ReplId, Mono), CommandError> {
     let by = ReplId::parse(args.at(2)).ok_or(CommandError::text("ERR monitor-id must have 40 hexadecimal digits"))?;
     let number = |index| args.int_within(index, 0, i64::MAX, CommandError::NotInteger).map(|number| number as u64);
     let replicas = match args.len() {
@@ -51,13 +56,14 @@ pub fn take_confirmation(server: &Server, args: Args<'_>) -> Result<(ReplId, Mon
         timeout: Duration::from_millis(number(5)?),
         stamp: Mono(number(6)?),
         replicas,
+        host,
     };
     server.lease.submit(server, Input::Confirmed(confirmation));
     Ok((by, server.mono()))
 }
 
 fn confirm(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let (_, stamp) = take_confirmation(cx.server(), args)?;
+    let (_, stamp) = take_confirmation(cx.server(), cx.session.peer.other_host(), args)?;
     cx.int(stamp.0 as i64)
 }
 

@@ -65,7 +65,7 @@ fn run(asked: &Asked<'_>, command: &Command, args: Args<'_>, out: &mut Vec<u8>) 
             }
             reply.count(count);
         }
-        "lease|confirm" | "tenure|confirm" => match lease::take_confirmation(server, args) {
+        "lease|confirm" | "tenure|confirm" => match lease::take_confirmation(server, asked.host, args) {
             Ok((by, stamp)) => {
                 asked.sentinel.set(Some(by));
                 reply.int(stamp.0 as i64);

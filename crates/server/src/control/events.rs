@@ -109,7 +109,9 @@ fn record_cluster(server: &Server, event: &quorate_cluster::Event) {
         Event::DiskStopsWrites => trouble("asked to be replaced, because its disk stopped writes"),
         Event::DataPortBlocked => trouble("asked to be replaced, because no replica reached its data port"),
         Event::CameBackEmpty => trouble("came back without its data"),
-        Event::CameBackBehind => trouble("came back with older data than a replica"),
+        Event::CameBackBehind => {
+            trouble("came back from a crash with older data than a replica. For a restore, stop it with SHUTDOWN")
+        }
         Event::ElectionExpired => trouble("tried to take over, but got too few votes"),
         Event::WritesWait => server.record(Kind::Refusal, "held writes back, because it might be cut off"),
         _ => {}
@@ -162,7 +164,6 @@ pub fn on_replication(server: &Server, event: &quorate_replication::Event) {
         // The reasons may quote data.
         Link(LinkEvent::LoadFailed { .. }) => server.record(Kind::FullSync, "failed in a full sync; see the log"),
         Link(LinkEvent::Unapplied { .. }) => server.record(Kind::Trouble, "could not apply a write; see the log"),
-        Link(LinkEvent::SettingAside) => server.record(Kind::Trouble, "set writes aside that the primary lacked"),
         Failover(FailoverEvent::Aborted { why, .. }) => {
             server.record(Kind::Planned, &format!("gave a handover up: {why}"))
         }

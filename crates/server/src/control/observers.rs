@@ -75,6 +75,8 @@ pub struct Asked<'a> {
     pub client: &'a Client,
     pub protocol: Protocol,
     pub is_subscriber: bool,
+    /// `None` for the host of this server.
+    pub host: Option<std::net::IpAddr>,
     /// ID of the Sentinel that confirms our leader lease (`tenure`) on this connection.
     pub sentinel: &'a Cell<Option<ReplId>>,
 }
@@ -91,6 +93,7 @@ struct Connection {
     out: Vec<u8>,
     protocol: Protocol,
     is_subscriber: bool,
+    host: Option<std::net::IpAddr>,
     write_blocked: bool,
     /// ID of the Sentinel that confirms our leader lease on this connection.
     sentinel: Cell<Option<ReplId>>,
@@ -244,7 +247,7 @@ impl Observers {
 
 impl Connection {
     fn new(handoff: ObserverHandoff) -> Connection {
-        let ObserverHandoff { client, socket, protocol, is_subscriber } = handoff;
+        let ObserverHandoff { client, socket, protocol, is_subscriber, host } = handoff;
         let input = Vec::new();
         let out = Vec::new();
         let parser = RequestParser::default();
@@ -256,6 +259,7 @@ impl Connection {
             out,
             protocol,
             is_subscriber,
+            host,
             write_blocked: false,
             sentinel: Cell::new(None),
         }
@@ -319,6 +323,7 @@ impl Connection {
                 client: &self.client,
                 protocol: self.protocol,
                 is_subscriber: self.is_subscriber,
+                host: self.host,
                 sentinel: &self.sentinel,
             };
             all_answered = words.is_empty() || answer(&asked, Args::new(&words), &mut self.out);

@@ -40,7 +40,7 @@ pub enum Source {
 /// Finds the dataset's files. If there are any, or with `appendonly yes`, clients get the error LOADING from now on,
 /// until [`open_doors`] is called. Call this before the threads start.
 pub fn prepare(storage: &Storage) -> Result<Option<Source>, String> {
-    storage.persistence.clean_stop.on_start(&storage.config.load());
+    storage.persistence.look_for_snapshot(&storage.config.load());
     if storage.config.load().append_only.enabled {
         let files = aof::start::find(storage)?;
         // This also happens without files: no client may write before the append-only file is open.

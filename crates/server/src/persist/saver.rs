@@ -132,7 +132,7 @@ impl Persistence {
         match &result {
             Ok(()) => {
                 log::notice("DB saved on disk");
-                self.clean_stop.on_saved(&config);
+                self.look_for_snapshot(&config);
                 storage.saved_dirty.store(storage.changes(), Ordering::Relaxed);
                 let mut state = self.state.lock();
                 state.last_save = unix_now();
@@ -298,7 +298,7 @@ impl Saver {
         }
         fate.temporary = None;
         file.finish()?;
-        self.storage.persistence.clean_stop.on_saved(config);
+        self.storage.persistence.look_for_snapshot(config);
         Ok(())
     }
 }

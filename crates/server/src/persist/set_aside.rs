@@ -56,11 +56,17 @@ pub struct SetAside {
     last_count: Mutex<LastCount>,
     /// The thread of a broken link finishes its file, and the next one waits for that.
     saving: Mutex<()>,
+    /// The content of the last file of this process, such as `300 keys`.
+    newest: Mutex<Option<String>>,
 }
 
 impl SetAside {
     pub fn counts(&self) -> Counts {
         self.last_count.lock().counts
+    }
+
+    pub fn newest(&self) -> Option<String> {
+        self.newest.lock().clone()
     }
 
     /// Counts the files, if there were any and the last count is old.
@@ -81,7 +87,13 @@ impl SetAside {
     }
 
     /// Saves the log after `tail`, or else all keys. The file is on disk when this returns. `on_progress` is called often.
-    pub fn save(&self, storage: &Storage, tail: Option<Offset>, on_progress: &mut dyn FnMut()) -> io::Result<()> {
+    /// Returns the text of an event, if there is a new file.
+    pub fn save(
+        &self,
+        storage: &Storage,
+        tail: Option<Offset>,
+        on_progress: &mut dyn FnMut(),
+    ) -> io::Result<Option<String>> {
         let _saving = loop {
             match self.saving.try_lock_for(RECOUNT) {
                 Some(saving) => break saving,
@@ -96,19 +108,19 @@ impl SetAside {
         let stretch = stretch.filter(|(_, (db, stretch))| write_tail(stretch, *db, &mut io::sink()).is_ok());
         let name = match &stretch {
             Some((from, _)) => format!("{id}-{from}-{to}.aof"),
-            None if storage.space.is_empty() => return Ok(()),
+            None if storage.space.is_empty() => return Ok(None),
             None => format!("{id}-{to}.rdb"),
         };
         let directory = Path::new(DIRECTORY);
         if list(directory)?.iter().any(|file| file.path.to_string_lossy().ends_with(&name)) {
-            return sync_directory(directory);
+            return sync_directory(directory).map(|()| None);
         }
         fs::create_dir_all(directory).and_then(|()| sync_directory(Path::new(".")))?;
         let path = directory.join(format!("{}-{name}", unix_now().seconds()));
         let mut file = BufWriter::new(Metered { file: Pending::create(&path, true)?, bytes: 0 });
         let what = match stretch {
             Some((_, (db, stretch))) => match write_tail(&stretch, db, &mut file)? {
-                0 => return Ok(()),
+                0 => return Ok(None),
                 count => format!("{count} commands"),
             },
             None => format!("{} keys", write_snapshot(storage, &mut file, on_progress)?),
@@ -119,8 +131,13 @@ impl SetAside {
         if !storage.commit_point.is_on() {
             remove_oldest(&path);
         }
+        let event = format!(
+            "set {what} aside that the primary lacked. quorate set-aside replay brings them back from {}",
+            shown.display()
+        );
+        *self.newest.lock() = Some(what);
         self.count();
-        Ok(())
+        Ok(Some(event))
     }
 }
 

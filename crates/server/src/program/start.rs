@@ -228,7 +228,6 @@ fn serve_in_place(options: &Options, config: Config, mut besides: Besides) -> an
     if let Some(set) = &server.sync_set {
         set.on_stopped(&server);
     }
-    persist::clean_stop::record(&server);
     events::on_stop(&server);
     Ok(())
 }
@@ -296,8 +295,6 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
                     return;
                 }
             }
-        } else {
-            persist::clean_stop::take_replaced(&server, &lineage);
         }
         persist::leftovers::clean_snapshots(&server);
         server.journal.on_loaded();
@@ -346,10 +343,8 @@ fn adopt(server: &Server, found: &mut persist::load::Loaded, seed: u64) -> Linea
         found.tail = Default::default();
     }
     let of_files = Lineage::of_file(found.lineage.clone(), found.replication, server.keys() > 0);
-    let replaced = persist::clean_stop::take_replaced(server, &of_files);
-    server.control.loaded(server, found, replaced, seed);
-    // Only the new branch shows a restore.
-    if replaced.is_some() { server.lineage() } else { of_files }
+    server.control.loaded(server, found, seed);
+    of_files
 }
 
 fn withdraw_proof(server: &Server) -> Result<(), String> {

@@ -140,7 +140,7 @@ impl Audit {
     }
 
     /// An empty primary replaces no other data unless an operator has ordered it. Nor does one that has started empty,
-    /// unless these data are set aside and the operator has not asked for the refusal.
+    /// if the operator has asked for that refusal.
     fn check_replacement(&self, host: usize, server: &Server) -> Result<(), String> {
         let own = &self.processes[host];
         let ours = server.keys();
@@ -154,7 +154,7 @@ impl Audit {
             return Err(format!("it lets an empty primary wipe its {ours:?}"));
         }
         let config = server.files().settings.replication.as_ref();
-        let keeps_refusing = config.is_none_or(|config| config.keeps_refusing || !config.sets_aside);
+        let keeps_refusing = config.is_some_and(|config| config.keeps_refusing);
         if offer.started_empty && has_restarted && keeps_refusing {
             return Err(format!("it lets a primary that has started empty replace its {ours:?} by {}", offer.keys));
         }

@@ -140,14 +140,17 @@ impl Data {
     pub(super) fn replication_config(&self, env: &Env) -> Config {
         let member = self.commit_point.leadership.identity();
         let backlog_ttl = if member.is_some() { Duration::ZERO } else { BACKLOG_TTL };
+        let config = self.directory.settings.replication.clone();
+        let config = config.unwrap_or_else(|| Config { backlog_ttl, ..Config::default() });
         Config {
             port: PORT,
+            keeps_refusing: config.keeps_refusing || member.is_some(),
             announce_ip: member.map(|_| ip_of(env.host)),
             member,
             append_only: self.directory.settings.persistence.appends(),
             sets_aside: self.sets_aside(),
             planted: planted!(env, Link).or(planted!(env, Replication)),
-            ..self.directory.settings.replication.clone().unwrap_or_else(|| Config { backlog_ttl, ..Config::default() })
+            ..config
         }
     }
 
@@ -326,6 +329,10 @@ impl Host for Moment<'_> {
 
     fn acknowledgeable(&self, applied: Offset) -> Offset {
         self.data.acknowledgeable(applied)
+    }
+
+    fn outdates(&self, primary: &quorate_replication::wire::Origin) -> bool {
+        self.data.commit_point.leadership.outdates(primary)
     }
 
     fn tell_lease(&mut self, input: lease::Input) {

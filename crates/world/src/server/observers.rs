@@ -80,8 +80,10 @@ impl Server {
                 let millis = |word| Duration::from_millis(number(word));
                 let sentinels = number(sentinels) as u32;
                 let stamp = Mono(number(stamp));
+                // The checks demand the lease also of a single Sentinel.
+                let host = None;
                 let confirmation =
-                    Confirmation { by, sentinels, term: millis(term), timeout: millis(timeout), stamp, replicas };
+                    Confirmation { by, sentinels, term: millis(term), timeout: millis(timeout), stamp, replicas, host };
                 self.observers.conns.insert(conn, Some(by));
                 let is_valid = self.data.primary.is_none() && Mono(0) < stamp && stamp <= env.mono();
                 if let Some(elections) = env.elections.as_mut().filter(|_| is_valid) {
@@ -244,6 +246,7 @@ impl Server {
             format!("sync_repl_log_term:{}", self.sync_set().and_then(|(_, view)| view.log_term).unwrap_or(0)),
             format!("sync_repl_committed_offset:{}", commit_point.committed.unwrap_or(end)),
         ];
+        lines.extend(commit_point.leadership.led_membership().map(|text| format!("sync_repl_membership:{text}")));
         lines.extend(
             commit_point.leadership.identity().and_then(|(_, shard)| shard).map(|id| format!("sync_repl_shard:{id}")),
         );

@@ -31,6 +31,41 @@ impl Year {
         if self.machine(barred).is_replica() { Ok(()) } else { Err("the barred replica leads".to_owned()) }
     }
 
+    /// A replica outside of the sync set has the longest log after a power failure. It returns with only one member.
+    pub(super) fn return_with_outsider(&mut self) -> Result<(), String> {
+        let members = self.world.shuffled(self.members.clone());
+        let primary = members.iter().find_map(|host| self.server(*host).source()).expect("the cluster is whole");
+        let replicas = Vec::from_iter(members.iter().copied().filter(|host| *host != primary));
+        let outsider = replicas[0];
+        let member = replicas[1];
+        // Each removal keeps it out for longer.
+        for _ in 0..3 {
+            self.await_whole()?;
+            self.world.freeze(outsider, 400 * MS);
+            self.write_keys();
+            self.world.pass(450 * MS)?;
+        }
+        self.world.stop(member, Stop::Power);
+        self.write_keys();
+        self.world.pass(10 * MS)?;
+        for host in [primary, outsider] {
+            self.world.stop(host, Stop::Power);
+        }
+        let [present, absent] = if self.world.one_in(2) { [member, primary] } else { [primary, member] };
+        if present == primary {
+            self.world.cut_log(primary, 1);
+        }
+        self.world.start(present);
+        self.world.start(outsider);
+        self.world.pass(25 * SECOND)?;
+        let leads = |host| self.server(host).sync_set().is_some_and(|(_, view)| view.closed.is_none());
+        if !leads(present) && !leads(outsider) {
+            return Err("two hosts have returned, and neither leads".to_owned());
+        }
+        self.world.start(absent);
+        Ok(())
+    }
+
     pub(super) fn return_with_old_disk(&mut self, victim: usize) -> Result<(), String> {
         let members = self.members.clone();
         let mut copies = vec![self.world.copy_directory(victim)];

@@ -30,6 +30,7 @@ const ABSENT_VOTERS: u16 = 0x5103;
 const LINEAGE: u16 = 0x5104;
 const LAST_WRITE: u16 = 0x5105;
 const STOPPING: u16 = 0x5106;
+const NO_FAREWELL: u16 = 0x5107;
 const CLOCKS: u16 = 0x5110;
 
 /// Size of the length, the type and two unused bytes.
@@ -73,6 +74,8 @@ pub enum Extension {
     LastWrite(LastWrite),
     /// The sender's process ends on request, so its end is no crash.
     Stopping,
+    /// The last process of the receiver that the sender has followed has announced no stop.
+    NoFarewell,
     /// The wall clock of the sender, and the time by which it expires keys if it has that from its cluster.
     Clocks {
         wall: UnixMs,
@@ -120,6 +123,7 @@ impl Extension {
             LINEAGE => Lineage::parse(until_zero(value)?).map(Box::new).map(Extension::Lineage),
             LAST_WRITE => LastWrite::parse(until_zero(value)?).map(Extension::LastWrite),
             STOPPING => Some(Extension::Stopping),
+            NO_FAREWELL => Some(Extension::NoFarewell),
             CLOCKS => {
                 let mut times = value.as_chunks::<8>().0.iter().map(|bytes| UnixMs(i64::from_be_bytes(*bytes)));
                 Some(Extension::Clocks { wall: times.next()?, time: times.next() })
@@ -139,6 +143,7 @@ impl Extension {
             Extension::Lineage(lineage) => (LINEAGE, terminated(&lineage.to_string())),
             Extension::LastWrite(last_write) => (LAST_WRITE, terminated(&last_write.to_string())),
             Extension::Stopping => (STOPPING, vec![0]),
+            Extension::NoFarewell => (NO_FAREWELL, vec![0]),
             Extension::Zone(zone) => (ZONE, terminated(zone)),
             Extension::AbsentVoters(absent) => (ABSENT_VOTERS, terminated(&absent.to_word())),
             Extension::AcceptorState(acceptor_state) => (ACCEPTOR_STATE, terminated(&acceptor_state.to_word())),

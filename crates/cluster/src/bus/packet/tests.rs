@@ -68,6 +68,7 @@ fn samples() -> Vec<Packet> {
         Extension::ClientTlsPort(7003),
         Extension::Lineage(Box::default()),
         Extension::Stopping,
+        Extension::NoFarewell,
         Extension::Zone("eu-1b".into()),
         Extension::Clocks { wall: quorate_stdx::UnixMs(7), time: Some(quorate_stdx::UnixMs(5)) },
         Extension::AcceptorState(acceptor_state),

@@ -74,6 +74,23 @@ fn take_any<T>(rng: &mut Rng, items: &mut Vec<T>) -> Option<T> {
     if items.is_empty() { None } else { Some(items.remove(rng.below(items.len() as u64) as usize)) }
 }
 
+/// The primary starts with the wrong data. The operator notices that, and starts it with the right directory.
+fn mistake_and_repair(rng: &mut Rng) -> Vec<Step> {
+    use Step::*;
+    let mistake: &[Step] = match rng.below(4) {
+        // A volume is mounted late.
+        0 => &[Stop(0), BackUpDirectory, EmptyDirectory],
+        // Another directory has a forgotten dump.
+        1 => &[FetchForeignDump, Stop(0), BackUpDirectory, EmptyDirectory, Restore],
+        // The dump of another system is restored.
+        2 => &[FetchForeignDump, Stop(0), BackUpDirectory, Restore],
+        // The first restore takes a backup that is too old.
+        _ => &[BackUp, Write, Stop(0), BackUpDirectory, Restore],
+    };
+    let notices = Pause(Duration::from_millis(rng.below(6000)));
+    [&[Write], mistake, &[Start(0), notices, Stop(0), RestoreDirectory, Start(0)]].concat()
+}
+
 impl Runbook {
     pub(super) fn new(strategy: Strategy, persistence: &'static str, steps: Vec<Step>) -> Runbook {
         Runbook { strategy, persistence, sentinels: 3, failure_timeout: FAILURE_TIMEOUT, steps }
@@ -82,6 +99,9 @@ impl Runbook {
     pub(super) fn draw(seed: u64) -> Runbook {
         let mut rng = Rng::new(seed);
         let strategy = [Strategy::Cluster, Strategy::Sentinels, Strategy::Replicas][(seed % 3) as usize];
+        if seed % 5 == 4 {
+            return Runbook::new(strategy, SNAPSHOTS, mistake_and_repair(&mut rng));
+        }
         let persistence = ["appendonly yes", SNAPSHOTS, NO_FILES][rng.below(3) as usize];
         let mut runbook = Runbook::new(strategy, persistence, vec![Step::Write]);
         runbook.sentinels = [1, 2, 3, 3][rng.below(4) as usize];

@@ -224,9 +224,7 @@ fn lacks(copy: &Server, key: &str) -> bool {
 /// The files of a server's data. Its configuration and its log are in the same directory.
 fn files_in(directory: &Path) -> impl Iterator<Item = PathBuf> {
     let paths = directory.read_dir().unwrap().map(|entry| entry.unwrap().path());
-    let is_data = |name: &str| {
-        ["dump.rdb", "primary.tenure", ".started-", ".stopped-", "events-"].iter().any(|it| name.starts_with(it))
-    };
+    let is_data = |name: &str| ["dump.rdb", "primary.tenure", "events-"].iter().any(|it| name.starts_with(it));
     paths.filter(move |path| is_data(&path.file_name().unwrap().to_string_lossy()))
 }
 

@@ -45,6 +45,9 @@ pub(super) fn section(lines: &mut Lines, &Subject { server, ref config, now, .. 
         && let Ok(directory) = std::env::current_dir()
     {
         lines.field("set_aside_dir", directory.to_string_lossy().replace(['\r', '\n'], " "));
+        if let Some(content) = server.set_aside.newest() {
+            lines.field("set_aside_newest", content);
+        }
     }
     let (standing, monitors) = server.lease.standing();
     let word = match standing {
@@ -54,8 +57,11 @@ pub(super) fn section(lines: &mut Lines, &Subject { server, ref config, now, .. 
     };
     lines.word("tenure", word);
     lines.field("tenure_monitors", monitors);
+    if let Some(host) = server.lease.majority_host() {
+        lines.field("lease_majority_host", host.to_string().as_str());
+    }
     lines.flag("lease_counts_replicas", true);
-    lines.flag("memory_only", !server.persistence.clean_stop.keeps_data(config));
+    lines.flag("memory_only", !server.persistence.keeps_data(config));
     lines.field("lease_term_ms", server.lease.term().as_millis());
     lines.flag("sentinel_heard", server.lease.has_heard_sentinel(now));
     if let Some(node) = server.node() {
@@ -104,6 +110,10 @@ fn sync_set(lines: &mut Lines, server: &Server, set: &SyncSetThread) {
     lines.field("sync_repl_wait_reason", reason);
     if let Some((_, Some(shard))) = commit_point.identity() {
         lines.field("sync_repl_shard", shard.as_str());
+    }
+    let membership = commit_point.leadership().led_membership();
+    if let Some(membership) = membership {
+        lines.field("sync_repl_membership", membership.as_str());
     }
     lines.flag("sync_repl_complete", set.is_complete());
     lines.field("sync_repl_log_term", view.as_ref().and_then(|view| view.log_term).unwrap_or(0));

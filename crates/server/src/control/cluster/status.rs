@@ -31,7 +31,7 @@ pub(super) fn tell(server: &Server, inner: &mut Inner) {
         streamed_at: Some(server.stream.changed_at.load(Ordering::Relaxed)).filter(|at| *at > 0).map(Mono),
         end: server.replog.backlog().map(|held| held.end).unwrap_or_default(),
         has_keys: !server.space.is_empty(),
-        saves: server.persistence.clean_stop.keeps_data(&config),
+        saves: server.persistence.keeps_data(&config),
         is_durable: server.sync_set.is_some(),
         has_all_writes: server.sync_set.as_ref().is_some_and(|set| set.is_member()),
         is_refused: server.sync_set.as_ref().and_then(|set| set.view()).is_some_and(|view| view.is_refused),

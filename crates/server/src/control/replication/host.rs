@@ -36,6 +36,10 @@ impl Host for ServerHost<'_> {
         self.0.commit_point.acknowledgeable_offset(self.0, applied)
     }
 
+    fn outdates(&self, primary: &quorate_replication::wire::Origin) -> bool {
+        self.0.commit_point.leadership().outdates(primary)
+    }
+
     fn tell_lease(&mut self, input: lease::Input) {
         self.0.lease.submit(self.0, input);
     }

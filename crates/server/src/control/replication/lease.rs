@@ -83,6 +83,11 @@ impl LeaseDriver {
         self.machine.lock().is_being_replaced(now)
     }
 
+    /// See [`Lease::majority_host`].
+    pub fn majority_host(&self) -> Option<std::net::IpAddr> {
+        self.machine.lock().majority_host()
+    }
+
     /// See [`Lease::term`].
     pub fn term(&self) -> std::time::Duration {
         self.machine.lock().term()

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use quorate_config::Config;
-use quorate_replication::{Addr, Cache, Config as Settings, Secret};
+use quorate_replication::{Addr, Config as Settings, Secret};
 use quorate_stdx::ReplId;
 
 use crate::data::forward::login::Credentials;
@@ -21,8 +21,6 @@ pub fn of(config: &Config, member: Option<(ReplId, Option<ReplId>)>) -> Settings
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let diskless_delay = replication.diskless_sync_delay;
     let accepts_loss = member.is_some() && replication.accepts_loss;
-    let keeps_refusing = replication.refuse_empty_primary.is_some() || member.is_some();
-    let follows_as_cache = !keeps_refusing && !has_files(config);
     let announce_ip = match &replication.announce_ip {
         Some(ip) => Some(text(ip.as_bytes())),
         None if member.is_some() => sole_address(config),
@@ -54,21 +52,16 @@ pub fn of(config: &Config, member: Option<(ReplId, Option<ReplId>)>) -> Settings
         append_only: config.append_only.enabled,
         // The others may have gone on without our data. The sync set lets only its leader send a snapshot.
         refuse_empty_primary: replication.refuse_empty_primary != Some(false) && !accepts_loss,
-        keeps_refusing,
-        cache: follows_as_cache.then_some(Cache { sets_aside: replication.set_aside }),
+        keeps_refusing: replication.refuse_empty_primary.is_some() || member.is_some(),
         sets_aside: sets_aside(config, member.is_some()),
         planted: None,
     }
 }
 
-fn has_files(config: &Config) -> bool {
-    config.append_only.enabled || !config.snapshots.save.is_empty()
-}
-
 /// Whether this server saves the writes that its primary lacks. A cache doesn't.
 pub fn sets_aside(config: &Config, is_durable: bool) -> bool {
     let may_lose_writes = !is_durable || config.replication.accepts_loss;
-    let is_cache = may_lose_writes && !has_files(config);
+    let is_cache = may_lose_writes && !crate::persist::has_files(config);
     config.replication.set_aside && !is_cache
 }
 

@@ -110,7 +110,7 @@ impl Control {
     }
 
     /// Replaces the machine by one that continues from the loaded dataset. Call it before `replication::begin`.
-    pub fn loaded(&self, storage: &Storage, loaded: &mut Loaded, replaces: Option<quorate_stdx::ReplId>, seed: u64) {
+    pub fn loaded(&self, storage: &Storage, loaded: &mut Loaded, seed: u64) {
         if loaded.replication.is_some() {
             storage.stream.select(Db(loaded.stream_db));
         }
@@ -124,7 +124,7 @@ impl Control {
         }
         let held = loaded.tail.exact_bytes();
         let follow = settings::primary(&config);
-        let start = Start { saved: loaded.replication, evidence: loaded.evidence, lineage, held, replaces, follow };
+        let start = Start { saved: loaded.replication, evidence: loaded.evidence, lineage, held, follow };
         inner.tail = std::mem::take(&mut loaded.tail);
         let settings = settings::of(&config, storage.commit_point.identity());
         inner.part.machine = Replication::new(settings, start, seed, storage.now());

@@ -300,7 +300,13 @@ fn offer(job: &Job<'_>, orders: &Receiver<Go>, Head { keys, lineage }: Head) -> 
                 tell(server, replica::Input::Heard { link, read: 0 });
             }
         });
-        tell(server, replica::Input::SetAside { link, result: saved.map_err(|error| process::plain(&error)) });
+        if let Ok(Some(event)) = &saved {
+            server.record(quorate_topology::RecordKind::Trouble, event);
+        }
+        tell(
+            server,
+            replica::Input::SetAside { link, result: saved.map(drop).map_err(|error| process::plain(&error)) },
+        );
         order = orders.recv();
     }
     let Ok(Go::Load { is_covered }) = order else { return false };

@@ -2,7 +2,7 @@
 //! decides which thread may use it.
 
 use std::io::{ErrorKind, Write};
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -110,6 +110,16 @@ impl Peer {
             Peer::Inet { remote, .. } => remote.ip().to_canonical().is_loopback(),
             Peer::Unix(_) => true,
         }
+    }
+
+    /// The client's host, unless it is that of this server. Each further loopback address counts as a host, as in `quorate up`.
+    pub fn other_host(&self) -> Option<IpAddr> {
+        let Peer::Inet { remote, local } = self else { return None };
+        let remote = remote.ip().to_canonical();
+        let local = local.ip().to_canonical();
+        let is_sidecar = remote.is_loopback() && !local.is_loopback();
+        let is_own = remote == local || remote == Ipv4Addr::LOCALHOST || is_sidecar;
+        if is_own { None } else { Some(remote) }
     }
 
     /// The client's address without its port, or the path of the Unix socket.

@@ -23,6 +23,8 @@ pub struct ObserverHandoff {
     pub socket: Socket,
     pub protocol: Protocol,
     pub is_subscriber: bool,
+    /// See [`Peer::other_host`](crate::data::clients::client::Peer::other_host).
+    pub host: Option<std::net::IpAddr>,
 }
 
 impl ObserverHandoff {
@@ -33,7 +35,9 @@ impl ObserverHandoff {
     pub fn of(client: &Arc<Client>, session: &Session) -> io::Result<ObserverHandoff> {
         let protocol = session.protocol;
         let is_subscriber = session.is_subscriber();
-        Ok(ObserverHandoff { client: Arc::clone(client), socket: session.socket.try_clone()?, protocol, is_subscriber })
+        let host = session.peer.other_host();
+        let socket = session.socket.try_clone()?;
+        Ok(ObserverHandoff { client: Arc::clone(client), socket, protocol, is_subscriber, host })
     }
 }
 

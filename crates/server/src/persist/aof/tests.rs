@@ -33,7 +33,7 @@ fn server(directory: &Path, change: impl FnOnce(&mut Config)) -> Arc<Server> {
 fn start(server: &Arc<Server>) -> Result<(), String> {
     let mut loaded = start::find(server)?.map(|files| files.load(&server.storage, || Ok(()))).transpose()?;
     if let Some(loaded) = &mut loaded {
-        server.control.loaded(server, loaded, None, 2);
+        server.control.loaded(server, loaded, 2);
     }
     replication::begin(server, &[]);
     server.space.join().exclusively(|exclusive| start::open(server, exclusive, loaded.as_ref()))

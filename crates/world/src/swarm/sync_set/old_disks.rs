@@ -2,12 +2,14 @@
 //! that no reply lacks an acknowledged key, and that no two leaders answer.
 
 use quorate_sim::{MS, Outcome, SECOND, assert_all_pass, assert_caught};
-use quorate_stdx::seeds;
+use quorate_stdx::{Rng, seeds};
 use quorate_syncset::Planted;
 
 use super::shard::{Loss, Shard};
 use super::{deploy, found, heal};
 use crate::Bug;
+use crate::directory::Settings;
+use crate::world::World;
 
 fn play(seed: u64, bug: Option<Bug>, is_traced: bool) -> Outcome {
     let is_split = false;
@@ -87,4 +89,48 @@ fn each_belief_in_one_disk_is_caught() {
     {
         assert_caught(Bug::SyncSet(bug), 1000, "", |seed, bug| play(seed, bug, false).0);
     }
+}
+
+/// The first server has run alone, and returns with its disk from that time. Its replicas reach it only after `silence`.
+fn return_with_lone_disk(silence: u64, bug: Option<Bug>) -> Result<(), String> {
+    let world = World::new(Rng::new(silence), 0, bug, false);
+    let mut shard = Shard::new(world, 3, 0, Settings { backlog: 10_000, ..Settings::default() });
+    shard.boot(0)?;
+    shard.at_server(0, |server, _| server.force());
+    shard.pass(SECOND)?;
+    let lone_disk = shard.copy_directory(0);
+    shard.boot(1)?;
+    shard.boot(2)?;
+    shard.pass(SECOND)?;
+    // The old disk is a majority by itself, so nothing can keep it from answering clients.
+    shard.quiet_until = u64::MAX;
+    shard.pass(100 * MS)?;
+    shard.crash(0, Loss::Nothing);
+    *shard.directory(0) = lone_disk;
+    shard.isolate(&[0]);
+    shard.boot(0)?;
+    shard.pass(silence)?;
+    shard.heal();
+    shard.pass(5 * SECOND)?;
+    if !shard.keys(1).covers(&shard.history().shown) || !shard.keys(2).covers(&shard.history().shown) {
+        return Err("the replicas have given acknowledged writes up".to_owned());
+    }
+    // The operator does what the replicas advise.
+    shard.crash(0, Loss::Nothing);
+    shard.promote(1);
+    shard.follow(2, 1);
+    shard.pass(8 * SECOND)?;
+    shard.directory(0).settings.replica_of = Some(1);
+    shard.boot(0)?;
+    let is_whole = shard.watch(10 * SECOND, |shard| shard.servers.iter().all(|host| shard.is_whole(*host)))?;
+    if is_whole { Ok(()) } else { Err("the shard doesn't recover".to_owned()) }
+}
+
+#[test]
+fn a_disk_from_before_the_replicas_joined_does_not_overrule_them() {
+    for silence in [3 * SECOND, 30 * SECOND] {
+        assert_eq!(return_with_lone_disk(silence, None), Ok(()));
+    }
+    let planted = return_with_lone_disk(3 * SECOND, Some(Bug::Node(quorate_node::Planted::FollowsOlderMembership)));
+    assert!(planted.is_err_and(|why| why.contains("acknowledged")));
 }
