@@ -117,6 +117,8 @@ fn outside_of_a_cluster_settings_go_to_new_replicas_and_never_to_another_primary
     assert_eq!(nodes.connect(1).ask(CHANGES), "OK; OK; 0");
     let late = Server::start(&["--replicaof", "127.0.0.1", &nodes.node(0).port().to_string()]);
     await_that("a new replica has them", || has_changes(&late));
+    // A replica refuses REPLICAOF while it loads.
+    late.await_link();
 
     other.connect(0).order("CONFIG SET hz 11");
     late.ask(&format!("REPLICAOF 127.0.0.1 {}", other.node(0).port()));
