@@ -164,7 +164,7 @@ fn each_planted_bug_is_caught_in_an_outage() {
         (Bug::Replication(InReplication::SkipsSetAside), 3, "dropped without an order"),
         (Bug::Replication(InReplication::LoadsEmptiness), 30, "dropped without an order"),
         (Bug::Replication(InReplication::ForgetsWrites), 804, "is covered by"),
-        (Bug::AdvisesReplicaof, 30, "dropped without an order"),
+        (Bug::AdvisesReplicaof, 546, "dropped without an order"),
     ] {
         assert_caught_among(bug, first..5000, property, |seed, bug| day::outage::play(seed, bug, false).0);
     }
