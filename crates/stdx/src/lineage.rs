@@ -13,7 +13,6 @@
 //! Where a fact is missing, it errs towards "not covered".
 
 mod junction;
-mod restore;
 mod term;
 mod text;
 

@@ -7,7 +7,7 @@ use super::{Lineage, Written};
 use crate::{Offset, ReplId};
 
 /// The last digits of a detached id. The mark is part of the id, so that earlier releases store it and pass it on.
-pub(super) const DETACHED: &[u8] = b"00000000";
+const DETACHED: &[u8] = b"00000000";
 
 /// The proof that a dataset's files give for their stated position. A later variant is worse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
