@@ -58,7 +58,8 @@ resources:
 
 # Name of a zone in which all pods run. If it is empty, they are spread over all zones.
 zone: ""
-# Where a replica runs: in another `zone` than its primary, or on another `machine`. Choose the latter if Kubernetes has one zone.
+# Where a replica runs: in another `zone` than its primary, or on another `machine`. With one zone, a store is `degraded` unless you
+# choose the latter.
 separateBy: zone
 # Name of a release whose cluster these nodes join, instead of forming one of their own.
 joins: ""

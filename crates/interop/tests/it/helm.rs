@@ -99,6 +99,21 @@ fn the_mode_store_is_one_shard_with_the_profile_behind_the_plain_port() {
     );
 }
 
+/// The scheduler ignores all spreading at a machine that lacks one of the keys, and a demand can leave a pod without a place.
+#[test]
+fn servers_avoid_each_others_machines_also_without_zone_labels() {
+    let Some(documents) = manifests("quorate", &["--set", "mode=store,replicas=3"]) else { return };
+    let pod = &named(&documents, "StatefulSet", "quorate").unwrap()["spec"]["template"];
+    let avoided = &pod["spec"]["affinity"]["podAntiAffinity"];
+    let term = &avoided["preferredDuringSchedulingIgnoredDuringExecution"][0]["podAffinityTerm"];
+    assert_eq!(term["topologyKey"], "kubernetes.io/hostname");
+    assert!(chooses(&term["labelSelector"]["matchLabels"], pod));
+    assert!(avoided["requiredDuringSchedulingIgnoredDuringExecution"].is_null());
+    let [zones] = &pod["spec"]["topologySpreadConstraints"].as_array().unwrap()[..] else { panic!("{pod}") };
+    assert_eq!(zones["topologyKey"], "topology.kubernetes.io/zone");
+    assert_eq!(zones["whenUnsatisfiable"], "ScheduleAnyway");
+}
+
 #[test]
 fn services_and_policies_also_apply_to_a_second_zone() {
     let Some(mut documents) = manifests("quorate", &["--set", "serviceMonitor.enabled=true"]) else { return };

@@ -35,14 +35,21 @@ nodeSelector: {{- toYaml . | nindent 2 }}
 {{- with $values.tolerations }}
 tolerations: {{- toYaml . | nindent 2 }}
 {{- end }}
+{{- /* Both are preferences, so each pod finds a place. Spreading skips a machine that lacks any of its keys, so it is only for zones. */}}
+affinity:
+  podAntiAffinity:
+    preferredDuringSchedulingIgnoredDuringExecution:
+      - weight: 100
+        podAffinityTerm:
+          topologyKey: kubernetes.io/hostname
+          labelSelector:
+            matchLabels: {{- include "quorate.selector" . | nindent 14 }}
 topologySpreadConstraints:
-  {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
-  - topologyKey: {{ . }}
+  - topologyKey: topology.kubernetes.io/zone
     maxSkew: 1
     whenUnsatisfiable: ScheduleAnyway
     labelSelector:
-      matchLabels: {{- include "quorate.selector" $ | nindent 8 }}
-  {{- end }}
+      matchLabels: {{- include "quorate.selector" . | nindent 8 }}
 {{- end }}
 
 {{/* The labels and annotations of a pod. Call it with `root`, `component`, and perhaps `files`, whose change replaces the pod. */}}
