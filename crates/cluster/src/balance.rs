@@ -58,7 +58,7 @@ pub use change::{ChangeKind, Measure, Steering};
 pub struct BalanceSettings {
     /// `cluster-balance-by`
     pub measure: Measure,
-    /// `availability-zone`; empty if unknown.
+    /// `availability-zone`, for coordinators of earlier releases.
     pub zone: Arc<str>,
     /// Replicas that each primary should have. If `None`, as many as the primary with the fewest has, but at least one if any has
     /// one.
@@ -138,8 +138,8 @@ pub(crate) struct Known {
     pub(crate) has_failed: bool,
     /// Its last packet has announced its departure.
     pub(crate) leaves: bool,
-    /// Its IP address; empty if that is unknown, or all nodes have the same one.
-    pub(crate) host: Arc<str>,
+    /// See [`crate::Cluster::zones`].
+    pub(crate) zone: Arc<str>,
 }
 
 impl Known {

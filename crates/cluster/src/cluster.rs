@@ -76,6 +76,7 @@ pub struct Cluster {
     pub(crate) exports: BTreeMap<TransferId, SlotExport>,
     /// Imports: slots that come from another primary with all their keys.
     pub(crate) imports: BTreeMap<TransferId, TransferView>,
+    pub(crate) requested: BTreeMap<TransferId, crate::slots::requests::Requested>,
     /// Ended imports whose source has not shown yet that it knows the new owner.
     pub(crate) claimed: BTreeMap<TransferId, Claimed>,
     /// Ended migrations, the latest first.
@@ -161,6 +162,7 @@ impl Cluster {
             data: saved.data,
             exports: BTreeMap::new(),
             imports: BTreeMap::new(),
+            requested: BTreeMap::new(),
             claimed: BTreeMap::new(),
             ended: VecDeque::new(),
             holds_due: Vec::new(),
@@ -252,7 +254,8 @@ impl Cluster {
         // Any other name could not be read from nodes.conf again.
         let is_readable = text::node_name(announce.human_name.as_bytes()).is_some();
         me.human_name = if is_readable { announce.human_name } else { String::new() };
-        me.zone = text::node_name(announce.zone.as_bytes()).unwrap_or_default().to_owned();
+        me.zone = crate::zones::bus_name(&announce.zone);
+        me.machine = crate::zones::bus_name(&announce.machine);
         let lasting = crate::NodeFlags::EXTENSIONS.and(crate::NodeFlags::LIGHT_PUBLISH);
         me.told = lasting.and_if(no_failover, crate::NodeFlags::NO_FAILOVER);
         self.note_moved();
@@ -391,8 +394,10 @@ impl Cluster {
         let me = self.myself_mut();
         me.role = Role::Replica { of: Some(primary) };
         me.shard = Some(shard);
-        // The primary's data will replace ours. The primary shares the slot states that belong to them.
-        self.dirty = Slots::none();
+        // The data of another shard replace ours. In our own, this node may have to take over before it gets the slot states again.
+        if self.data == DataOrigin::OtherShard {
+            self.dirty = Slots::none();
+        }
         self.leave_role();
     }
 
@@ -520,9 +525,6 @@ impl Cluster {
             }
         }
         // These outputs refer to the map that was published last.
-        for id in std::mem::take(&mut self.holds_due) {
-            self.push(Output::HoldSlots { id });
-        }
         if std::mem::take(&mut self.resumes_writes) {
             self.push(Output::ResumeWrites);
         }
@@ -534,6 +536,10 @@ impl Cluster {
             self.follow_or_lead();
             // A new primary shares its states behind the rest of the old primary's stream.
             self.share_slot_states();
+        }
+        // Behind the slot states, so that durable replicas have these before the target gets the slots.
+        for id in std::mem::take(&mut self.holds_due) {
+            self.push(Output::HoldSlots { id });
         }
         if std::mem::take(&mut self.reshard.wants_occupied) {
             self.push(Output::FindOccupied);
@@ -668,6 +674,7 @@ impl Cluster {
             self.tend_health_check();
             self.tend_exports();
             self.tend_imports();
+            self.tend_requests();
             self.tend_reshard();
             self.tend_balance();
             self.state.is_due = true;

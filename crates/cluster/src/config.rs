@@ -89,6 +89,8 @@ pub struct Announce {
     pub human_name: String,
     /// `availability-zone`; may be empty.
     pub zone: String,
+    /// `machine-name`; may be empty.
+    pub machine: String,
 }
 
 /// Deliberate bugs that the simulation's checkers must catch.
@@ -181,6 +183,7 @@ impl Default for Config {
                 hostname: String::new(),
                 human_name: String::new(),
                 zone: String::new(),
+                machine: String::new(),
             },
             planted: None,
         }

@@ -305,6 +305,8 @@ pub enum Output {
     EndExport {
         id: TransferId,
     },
+    /// This replica gives up its part in its sync set. Its next order to lead is no promotion.
+    LeaveSyncSet,
     /// Delete all keys, and follow no primary: CLUSTER RESET of a replica.
     DropEverything,
     /// Resolve the names in `cluster-join`, and report all addresses by [`Input::Seeds`]. This may take long, and fail.

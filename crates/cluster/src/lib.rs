@@ -68,6 +68,7 @@ mod state;
 mod text;
 mod timers;
 mod view;
+mod zones;
 
 pub use address::Address;
 pub use balance::driver::BalanceView;

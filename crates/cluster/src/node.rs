@@ -139,6 +139,8 @@ pub(crate) struct Node {
     pub(crate) human_name: String,
     /// `availability-zone` of the node; empty if it announces none.
     pub(crate) zone: String,
+    /// The same for `machine-name`.
+    pub(crate) machine: String,
     pub(crate) shard: Option<ShardId>,
     pub(crate) role: Role,
     pub(crate) slots: Slots,
@@ -179,6 +181,8 @@ pub(crate) struct Node {
     pub(crate) handshake_since: Option<Mono>,
     /// The first packet to the node must be MEET.
     pub(crate) greet: bool,
+    /// When this node last sent it a MEET, until an answer shows that it knows this one.
+    pub(crate) met_at: Option<Mono>,
     pub(crate) contact: Contact,
     /// The identity in the node's last heartbeat; `None` for nodes that have none.
     pub(crate) identity: Option<Identity>,
@@ -408,12 +412,6 @@ impl Node {
 
     pub(crate) fn is_in_handshake(&self) -> bool {
         self.handshake_since.is_some()
-    }
-
-    /// The part of the hardware that fails as a whole, as far as this node knows: the zone, otherwise the address.
-    pub(crate) fn place(&self) -> &str {
-        let ip = self.address.ip.as_deref().unwrap_or_default();
-        if self.zone.is_empty() { ip } else { &self.zone }
     }
 
     pub(crate) fn is_linked(&self) -> bool {

@@ -59,6 +59,10 @@ pub enum Order {
     ExportSlots(Vec<(Slots, NodeId)>),
     /// CANCELSLOTMIGRATIONS.
     CancelExports,
+    /// MIGRATION IMPORT. The word of the answer is the ID.
+    RequestImport(Slots),
+    /// MIGRATION CANCEL, with `None` for ALL. The word of the answer is a number.
+    CancelTransfers(Option<TransferId>),
     /// SETBALANCE and LEAVE.
     Steer(Steering),
     /// SYNCSLOTS ESTABLISH: a source wants to send the keys of its slots.

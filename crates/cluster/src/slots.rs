@@ -6,6 +6,7 @@ pub(crate) mod export;
 pub(crate) mod import;
 pub(crate) mod map;
 mod reports;
+pub(crate) mod requests;
 pub(crate) mod reshard;
 pub(crate) mod slot_states;
 pub(crate) mod transfer;

@@ -135,6 +135,8 @@ pub(crate) const LONGEST_SLOT_HOLD: Duration = Duration::from_secs(2);
 /// Time that a connected target has to claim granted slots before the source asks. The question ends a migration whose grant is
 /// still under way, which may take long on a busy machine.
 pub(crate) const CLAIM_TIME: Duration = Duration::from_secs(10);
+/// After CLUSTER MIGRATION IMPORT, the source must connect within this time. It may have to wait until old keys are deleted.
+pub(crate) const REQUEST_TIME: Duration = Duration::from_secs(30);
 /// Without a connection, the source asks for the verdict at once, and again at this interval.
 pub(crate) const VERDICT_PERIOD: Duration = Duration::from_millis(500);
 /// An owner of slots that calls itself a replica keeps them for this long, until the new owner's claim arrives. Meanwhile it

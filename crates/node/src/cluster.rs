@@ -210,6 +210,7 @@ impl ClusterPart {
                 | Output::DropKeys(_)
                 | Output::FindOccupied
                 | Output::ShareSlotStates(_)
+                | Output::LeaveSyncSet
                 | Output::DropEverything
                 | Output::ReleaseWrites => {
                     if is_turn(&output) {

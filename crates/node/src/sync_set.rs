@@ -313,6 +313,7 @@ impl SyncSetPart {
             committed: committed.unwrap_or(offset),
             replicas,
             witnesses,
+            zones: self.witnesses.zones.clone(),
             barred: self.witnesses.barred.clone(),
             unmet: self.witnesses.unmet.clone(),
             applicants,

@@ -20,12 +20,15 @@ pub(crate) fn line(name: &str, values: &[&str]) -> String {
 /// `settings` are those of [`SERVER_FILE`].
 pub(crate) fn of_server(pod: &Pod, settings: &Config) -> Result<String> {
     let options = &pod.options;
-    let zone = variable("ZONE").ok().filter(|zone| !zone.is_empty()).map_or_else(|| variable("MACHINE"), Ok)?;
+    let machine = variable("MACHINE")?;
+    // Pods of earlier releases know only zones.
+    let zone = variable("ZONE").ok().filter(|zone| !zone.is_empty()).unwrap_or_else(|| machine.clone());
     let limit: u64 = variable("MEMORY_LIMIT")?.parse().context("MEMORY_LIMIT is no number of bytes")?;
     let mut lines = vec![
         line("requirepass", &[pod.password()]),
         line("masterauth", &[pod.password()]),
         line("availability-zone", &[&zone]),
+        line("machine-name", &[&machine]),
         of_memory(limit, settings),
     ];
     if options.mode == Mode::Cluster {

@@ -2,11 +2,17 @@
 
 use quorate_stdx::Rng;
 
-pub(crate) const HOSTS_MAX: usize = u32::BITS as usize;
+pub(crate) const HOSTS_MAX: usize = u64::BITS as usize;
 
 /// For each of at most 32 hosts, the hosts that its messages don't reach. A host always reaches itself.
-#[derive(Debug, Clone, Default)]
-pub struct Paths([u32; HOSTS_MAX]);
+#[derive(Debug, Clone)]
+pub struct Paths([u64; HOSTS_MAX]);
+
+impl Default for Paths {
+    fn default() -> Paths {
+        Paths([0; HOSTS_MAX])
+    }
+}
 
 impl Paths {
     pub fn is_blocked(&self, from: usize, to: usize) -> bool {
@@ -14,7 +20,7 @@ impl Paths {
     }
 
     pub fn block(&mut self, from: usize, to: usize) {
-        self.0[from] |= u32::from(from != to) << to;
+        self.0[from] |= u64::from(from != to) << to;
     }
 
     /// Blocks both directions.

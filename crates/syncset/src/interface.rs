@@ -1,6 +1,7 @@
 //! The inputs and outputs of the machine.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_stdx::{Lineage, Mono, Offset, ReplId, TermRecord};
@@ -156,6 +157,7 @@ pub struct Report {
     pub replicas: Vec<Replica>,
     /// Servers that could vote without having data, the preferred ones first.
     pub witnesses: Vec<Addr>,
+    pub zones: Arc<Zones>,
     /// Nodes of our cluster that may not take over.
     pub barred: Vec<Addr>,
     /// Nodes of our cluster that have not answered on its bus, so `barred` may be out of date about them.
@@ -176,6 +178,13 @@ pub struct Report {
     pub fsync_time: Option<Duration>,
     /// The longest time since the last report in which a network thread has served its clients, and has not looked for acknowledgements.
     pub busy_time: Duration,
+}
+
+/// The zones of the servers that vote or could. Each server that it lacks is a zone of its own.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Zones {
+    pub own: Option<Arc<str>>,
+    pub others: BTreeMap<Addr, Arc<str>>,
 }
 
 /// A replica that is connected to us.

@@ -10,6 +10,7 @@ mod progress;
 mod readers;
 mod round_trip;
 mod second_copy;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

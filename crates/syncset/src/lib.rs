@@ -17,7 +17,7 @@
 //! A shard has one [`Membership`]: its leader, its sync set, and its voters. Each voter stores the newest one that it
 //! has accepted. A membership holds once a majority of its own voters has stored it. Each one differs from the one
 //! before by at most one voter, so the majorities of both have a voter in common. Voters are the members with data, and
-//! *witnesses*, which have none. These bring the number to five if there are enough, otherwise to three.
+//! *witnesses*, which have none. These bring the number to five or three, so that no zone has half of them.
 //!
 //! Memberships are ordered by their term, then by their version. A term has at most one leader, because a majority of
 //! the voters has elected it, and a voter votes once a term.
@@ -119,7 +119,7 @@ pub use codec::Unreadable;
 pub use held::HeldAnswers;
 pub use interface::{
     Closed, Config, Event, Input, Output, Policy, ReadLease, Replica, Report, RequestId, Rule, Saved, Source, Timer,
-    View, Vote, VoterView,
+    View, Vote, VoterView, Zones,
 };
 pub use machine::SyncSet;
 pub use membership::{MEMBERS_MAX, Membership, MembershipNumber};

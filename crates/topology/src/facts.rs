@@ -158,6 +158,8 @@ pub struct Facts {
     pub warnings: Vec<String>,
     /// `availability-zone`
     pub zone: Option<String>,
+    /// `machine-name`
+    pub machine: Option<String>,
     /// The reason for which a primary takes no writes. None if it takes writes, or is no primary.
     pub refusal: Option<Refusal>,
     /// The servers that must have a write before its client gets the reply. None without `sync-replication`, and for a
@@ -165,6 +167,8 @@ pub struct Facts {
     pub sync_members: Option<u64>,
     /// The addresses of these servers. Empty for a primary before 0.3.0.
     pub sync_set: Vec<Address>,
+    /// The other voters of a primary's sync set. Empty for a host of an earlier release.
+    pub sync_witnesses: Vec<Address>,
     /// The members of the sync set that are silent, so that writes wait for them.
     pub sync_lagging: u64,
     /// The mean wait of replies for the sync set in the last second, in microseconds.
@@ -239,11 +243,13 @@ impl Facts {
             complaints: complaints(&info),
             warnings: warnings(&info),
             zone: info.get("availability_zone").filter(|zone| !zone.is_empty()).map(str::to_owned),
+            machine: info.get("machine_name").map(str::to_owned),
             refusal: Refusal::of(&info).or_else(|| said_misconf(answers).then_some(Refusal::CannotSave)),
             is_durable: info.get("sync_repl_wait_reason").is_some(),
             sync_lagging: info.number("sync_repl_lagging_members"),
             sync_members: info.get("sync_repl_members").map(|_| info.number("sync_repl_members")),
             sync_set: sync_set(&info),
+            sync_witnesses: addresses(&info, "sync_repl_witness"),
             reply_delay: info.parsed("sync_repl_recent_wait_usec").filter(|micros| *micros > 0),
             fsync: info.parsed("aof_recent_fsync_usec").map(Duration::from_micros),
             turns_clients_away: info.flag("maxclients_reached")
@@ -429,7 +435,11 @@ fn load(info: &Info) -> Load {
 }
 
 pub(crate) fn sync_set(info: &Info) -> Vec<Address> {
-    let members = info.numbered("sync_repl_member").take(LONGEST_LIST);
+    addresses(info, "sync_repl_member")
+}
+
+fn addresses(info: &Info, field: &'static str) -> Vec<Address> {
+    let members = info.numbered(field).take(LONGEST_LIST);
     members.filter_map(|(_, value)| Address::of(part(value, "ip")?, part(value, "port")?)).collect()
 }
 

@@ -117,6 +117,9 @@ impl Topology {
     pub fn health(&self) -> Health {
         let mut found = self.judge_nodes();
         self.judge_dangers(&mut found);
+        if let Some(text) = self.danger_of_only_zone() {
+            found.add(Degraded, None, text);
+        }
         let primaries = self.live().filter(|(_, facts)| facts.is_primary());
         let primaries = Vec::from_iter(primaries.map(|(node, _)| node.address.to_string()));
         for text in self.journals().into_iter().filter_map(|journal| journal.complaint(&primaries)) {

@@ -51,7 +51,17 @@ impl Topology {
 
     /// Whether there are several nodes, and all are on one host. Each process then counts as a host.
     pub fn is_on_one_host(&self) -> bool {
-        self.live().count() > 1 && self.by_place(|address| Some(format!("host {}", address.host))).len() == 1
+        self.live().count() > 1 && self.by_host().len() == 1
+    }
+
+    /// The danger of a store whose hosts all name the same zone. No operation waits for this to end.
+    pub(crate) fn danger_of_only_zone(&self) -> Option<String> {
+        let (_, first) = self.live().next()?;
+        let zone = first.zone.as_ref()?;
+        let is_only_zone = self.live().all(|(_, facts)| facts.zone == first.zone);
+        let is_promised = self.views().any(|(_, view)| view.has_profile) && self.by_host().len() > 1;
+        let remedy = "Spread them over three zones. To accept one, remove availability-zone, or set separateBy=machine in the chart";
+        (is_only_zone && is_promised).then(|| format!("the loss of zone {zone} would take all nodes. {remedy}"))
     }
 
     /// The first danger of a group, all of whose nodes answer.
@@ -71,14 +81,20 @@ impl Topology {
     /// Nodes that are down count as lost, too.
     fn first_fatal_loss(&self, group: &Group) -> Option<FatalLoss> {
         let zone = |address: &Address| Some(format!("zone {}", self.facts_of(address)?.zone.as_ref()?));
-        let hosts = self.by_place(|address| Some(format!("host {}", address.host)));
         // No deployment survives the loss of its only zone or host.
-        let shared = [hosts, self.by_place(zone)].into_iter().filter(|places| places.len() > 1).flatten();
+        let shared = [self.by_host(), self.by_place(zone)].into_iter().filter(|places| places.len() > 1).flatten();
         let single = self.by_place(|address| Some(address.to_string())).into_iter().map(|place| (place, false));
         single.chain(shared.map(|place| (place, true))).find_map(|((place, mut lost), is_of_placement)| {
             lost.extend(self.down().map(|node| &node.address));
             let result = self.result_of(group, &lost)?;
             Some(FatalLoss { text: format!("the loss of {place} would {result}"), is_of_placement })
+        })
+    }
+
+    fn by_host(&self) -> BTreeMap<String, Nodes<'_>> {
+        self.by_place(|address| match &self.facts_of(address)?.machine {
+            Some(machine) => Some(format!("machine {machine}")),
+            None => Some(format!("host {}", address.host)),
         })
     }
 
@@ -150,16 +166,32 @@ impl Topology {
             return Some(format!("leave no majority of the {} voters, so no shard could fail over", voters.len()));
         }
         let needs_two_copies = self.views().any(|(_, view)| view.has_profile);
-        for shard in serving().filter(|shard| needs_two_copies && shard.replicas.len() >= 2) {
+        for shard in serving().filter(|_| needs_two_copies) {
             let copies = Vec::from_iter(shard.primary.iter().chain(&shard.replicas).cloned());
             if !keeps(&copies, lost, 2) {
                 return Some(format!("leave one copy of the shard of {}, whose writes need two", copies[0]));
             }
         }
+        if let Some(result) = serving().find_map(|shard| self.result_for_sync_set(shard, lost)) {
+            return Some(result);
+        }
         let is_successor = |replica: &Address| !lost.contains(replica) && self.obstacle_of(replica).is_none();
         let without_successor = serving().filter(|shard| !shard.replicas.iter().any(is_successor));
         let primary = without_successor.filter_map(|shard| shard.primary.as_ref()).find(|it| lost.contains(it))?;
         Some(format!("leave no replica that could take over from {primary}"))
+    }
+
+    /// With durable writes, a shard also needs a majority of its own voters.
+    fn result_for_sync_set(&self, shard: &Shard, lost: &Nodes<'_>) -> Option<String> {
+        let primary = shard.primary.as_ref()?;
+        let witnesses = self.facts_of(primary)?.sync_witnesses.iter().map(|witness| self.known_as(witness));
+        let members = shard.replicas.iter().filter(|replica| self.is_in_sync_set(shard, replica) == Some(true));
+        let voters = Vec::from_iter(members.chain(witnesses).chain([primary]).cloned());
+        let count = voters.len();
+        // A primary of an earlier release doesn't name its witnesses.
+        let is_known = count > 2;
+        (is_known && !keeps(&voters, lost, count / 2 + 1))
+            .then(|| format!("leave no majority of the {count} voters of the shard of {primary}"))
     }
 }
 
@@ -178,7 +210,7 @@ fn keeps(nodes: &[Address], lost: &Nodes<'_>, needed: usize) -> bool {
 mod tests {
     use crate::HealthVerdict;
     use crate::question::Question;
-    use crate::sample::{bulk, node, topology};
+    use crate::sample::{at, bulk, node, topology};
 
     use super::*;
 
@@ -261,8 +293,42 @@ mod tests {
     fn with_a_profile_no_host_may_have_two_of_three_copies() {
         let info = "cluster_vote:always cluster_profile:1";
         assert_eq!(judged(&["a:1 b:1 c:1", "b:2 c:2 a:2"], info).0, Healthy);
+        assert_eq!(judged(&["a:1 b:1 c:1", "d:1 e:1"], info).0, Degraded);
         let (verdict, text) = judged(&["c:1 a:1 a:2", "b:1 c:2 d:1"], info);
         assert!(verdict == Degraded && text.starts_with("the loss of host a would leave one copy"), "{text}");
+    }
+
+    #[test]
+    fn the_witnesses_of_a_shard_count_in_their_zones() {
+        let verdict = |witnesses: [&str; 2]| {
+            let shards = ["a:1/x b:1/y c:1/z", "d:1/x e:1/y f:1/z", "g:1/x h:1/y i:1/z"];
+            let mut topology = cluster(&shards, "cluster_vote:always cluster_profile:1");
+            let facts = topology.nodes.get_mut(&at("a:1")).unwrap().facts.as_mut().unwrap();
+            facts.sync_set = ["a:1", "b:1", "c:1"].map(at).into();
+            facts.sync_witnesses = witnesses.map(at).into();
+            topology.survival().unwrap()
+        };
+        assert_eq!(verdict(["d:1", "e:1"]), Survival::Survives);
+        let why = "the loss of zone y would leave no majority of the 5 voters of the shard of a:1";
+        assert_eq!(verdict(["h:1", "e:1"]), Survival::Fails(why.to_owned()));
+    }
+
+    #[test]
+    fn a_store_is_healthy_on_one_machine_but_not_on_two_or_in_one_zone() {
+        let health = |machines: [&str; 3]| {
+            let mut topology = cluster(&["a:1/x b:1/x c:1/x"], "cluster_vote:always cluster_profile:1");
+            for (node, machine) in topology.nodes.values_mut().zip(machines) {
+                node.facts.as_mut().unwrap().machine = Some(machine.to_owned());
+            }
+            let problems = topology.health().problems;
+            (
+                topology.health_of_nodes().verdict,
+                Vec::from_iter(problems.into_iter().map(|problem| problem.text)).concat(),
+            )
+        };
+        assert_eq!(health(["m1", "m1", "m1"]), (Healthy, String::new()));
+        assert!(matches!(health(["m1", "m2", "m2"]), (Degraded, text) if text.contains("the loss of machine m2")));
+        assert!(matches!(health(["m1", "m2", "m3"]), (Healthy, text) if text.contains("the loss of zone x")));
     }
 
     #[test]

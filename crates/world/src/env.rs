@@ -17,7 +17,10 @@ use crate::history::History;
 use crate::keys::Ledger;
 use crate::server::{Audit, Entry, Forwarded, Transfer};
 
-pub(crate) const HOSTS: usize = 20;
+/// Enough for twelve shards of three copies, with spares and replacements.
+pub(crate) const HOSTS: usize = 44;
+/// A free host is one of the first so many.
+pub(crate) const USUAL_HOSTS: usize = 20;
 /// `cluster-join` names the first hosts. They keep their addresses.
 pub(crate) const SEEDS: usize = 2;
 /// The port of every process.
@@ -202,7 +205,7 @@ impl Env {
             net: Network::new(delay),
             pace: Pace::USUAL,
             odds: Odds::default(),
-            hardware: Default::default(),
+            hardware: std::array::from_fn(|_| Hardware::default()),
             sentinel_disk: None,
             ledger: Ledger::default(),
             clients: Clients::default(),

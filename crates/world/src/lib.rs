@@ -8,6 +8,7 @@
 //! | `day.rs` | one shard, with or without Sentinels and durable writes, through maintenance and accidents |
 //! | `day/outage.rs` | the same shard after an outage of all processes, with an operator who follows `quorate status` |
 //! | `year.rs` | a cluster that forms, balances and repairs itself |
+//! | `year/zones.rs` | a store that grows in several zones, and loses each of them |
 //! | `copies.rs` | copies of directories that start at other addresses, in a shard or a cluster |
 //! | `client_port.rs`, `client_port/` | clients at the client ports of a store, whose requests must run exactly once |
 //! | `swarm/` | random faults in quick succession, each swarm aimed at one machine |

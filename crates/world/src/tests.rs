@@ -63,6 +63,11 @@ mod passing {
     }
 
     #[test]
+    fn a_store_that_is_healthy_survives_each_zone() {
+        assert_all_pass(seeds(4), |seed, is_traced| year::zones::play(seed, None, is_traced));
+    }
+
+    #[test]
     fn failovers_that_follow_each_other_stay_quick() {
         let (verdict, _) = year::play(0, &Plan::silence_in_turn(0), None, false);
         assert_eq!(verdict, Ok(()));

@@ -7,13 +7,13 @@ use quorate_stdx::{Now, Rng};
 
 use crate::Bug;
 use crate::directory::Directory;
-use crate::env::{Env, Event, HOSTS, Message, Purpose, Socket};
+use crate::env::{Env, Event, HOSTS, Message, Purpose, Socket, USUAL_HOSTS};
 use crate::keys::Key;
 use crate::sentinel::Watcher;
 pub(crate) use crate::server::Stop;
 use crate::server::{Proxy, Server};
 
-pub(crate) const PROXY_HOST: usize = HOSTS - 1;
+pub(crate) const PROXY_HOST: usize = USUAL_HOSTS - 1;
 /// A message that meets a blocked port tries again after this time.
 const RETRANSMISSION: u64 = 200 * MS;
 
@@ -122,7 +122,7 @@ impl World {
     /// A host that has no process, and is not among `taken`.
     pub(crate) fn free_host(&mut self, taken: &[usize]) -> usize {
         let is_free = |host: &usize| !self.is_up(*host) && !taken.contains(host);
-        let free: Vec<usize> = (0..HOSTS).filter(is_free).collect();
+        let free: Vec<usize> = (0..USUAL_HOSTS).filter(is_free).collect();
         self.pick(&free)
     }
 

@@ -10,6 +10,7 @@ mod old_disks;
 mod outage;
 mod quick;
 mod successor;
+pub(crate) mod zones;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -210,42 +211,46 @@ struct Year {
 }
 
 pub(crate) fn play(seed: u64, plan: &Plan, bug: Option<Bug>, is_traced: bool) -> Outcome {
-    let mut world = World::new(Rng::new(seed), 4 * SECOND, bug, is_traced);
-    let cluster = Config {
-        node_timeout: Duration::from_secs(world.pick(&[2, 3, 5])),
-        seeds: SEEDS,
-        founds_with_all: plan.profile.is_some(),
-        shards: 1,
-        replicas: plan.copies() - 1,
-        quick_failover: plan.profile.is_some(),
-        vote_policy: VotePolicy::Always,
-        balance: Some(BalanceSettings {
-            replicas: Some(plan.copies() - 1),
-            fewest_shards: Some(1),
-            ..BalanceSettings::default()
-        }),
-        announce: Announce { port: PORT, bus_port: PORT, ..Config::default().announce },
-        ..Config::default()
-    };
-    let is_cache = plan.profile == Some(Profile::Cache);
-    let policy = Policy { min_replicas: 0, requires_second_copy: plan.profile.is_some(), accepts_loss: is_cache };
-    let persistence = if is_cache {
-        Persistence::None
-    } else if plan.is_durable {
-        Persistence::Always
-    } else {
-        world.pick(&[Persistence::EverySecond, Persistence::Always])
-    };
-    let is_durable = plan.is_durable;
-    let backlog = world.pick(&[4, 1000]);
-    let settings = Settings { persistence, is_durable, policy, backlog, cluster: Some(cluster), ..Settings::default() };
-    let mut year =
-        Year { world, settings, members: Vec::new(), backups: Vec::new(), has_returned: false, copies: plan.copies() };
+    let mut year = Year::new(seed, plan, bug, is_traced);
     let result = year.play(plan);
     year.world.end(result)
 }
 
 impl Year {
+    fn new(seed: u64, plan: &Plan, bug: Option<Bug>, is_traced: bool) -> Year {
+        let mut world = World::new(Rng::new(seed), 4 * SECOND, bug, is_traced);
+        let cluster = Config {
+            node_timeout: Duration::from_secs(world.pick(&[2, 3, 5])),
+            seeds: SEEDS,
+            founds_with_all: plan.profile.is_some(),
+            shards: 1,
+            replicas: plan.copies() - 1,
+            quick_failover: plan.profile.is_some(),
+            vote_policy: VotePolicy::Always,
+            balance: Some(BalanceSettings {
+                replicas: Some(plan.copies() - 1),
+                fewest_shards: Some(1),
+                ..BalanceSettings::default()
+            }),
+            announce: Announce { port: PORT, bus_port: PORT, ..Config::default().announce },
+            ..Config::default()
+        };
+        let is_cache = plan.profile == Some(Profile::Cache);
+        let policy = Policy { min_replicas: 0, requires_second_copy: plan.profile.is_some(), accepts_loss: is_cache };
+        let persistence = if is_cache {
+            Persistence::None
+        } else if plan.is_durable {
+            Persistence::Always
+        } else {
+            world.pick(&[Persistence::EverySecond, Persistence::Always])
+        };
+        let is_durable = plan.is_durable;
+        let backlog = world.pick(&[4, 1000]);
+        let settings =
+            Settings { persistence, is_durable, policy, backlog, cluster: Some(cluster), ..Settings::default() };
+        Year { world, settings, members: Vec::new(), backups: Vec::new(), has_returned: false, copies: plan.copies() }
+    }
+
     fn play(&mut self, plan: &Plan) -> Result<(), String> {
         for host in 0..plan.nodes {
             self.start_new(host);

@@ -43,6 +43,8 @@ impl Measure {
 pub(crate) enum Change {
     /// `node` becomes a replica of `of`.
     Follow { node: NodeId, of: NodeId },
+    /// The replica `node` becomes a spare, without data or a vote.
+    Detach { node: NodeId },
     /// The replica `node` takes over from its primary.
     Promote { node: NodeId, of: NodeId },
     /// Slots go from one primary to another.
@@ -71,7 +73,7 @@ impl Change {
     /// The node that carries the change out.
     pub(crate) fn executor(&self, coordinator: NodeId) -> NodeId {
         match *self {
-            Change::Follow { node, .. } | Change::Promote { node, .. } => node,
+            Change::Follow { node, .. } | Change::Detach { node } | Change::Promote { node, .. } => node,
             Change::Move { from, .. } | Change::Join { from, .. } => from,
             Change::Forget { .. } => coordinator,
         }
@@ -82,6 +84,7 @@ impl std::fmt::Display for Change {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Change::Follow { node, of } => write!(f, "{node} becomes a replica of {of}"),
+            Change::Detach { node } => write!(f, "{node} becomes a spare"),
             Change::Promote { node, of } => write!(f, "{node} takes over from {of}"),
             Change::Move { from, to, .. } => write!(f, "{from} gives slots to {to}"),
             Change::Join { from, to, group } => {

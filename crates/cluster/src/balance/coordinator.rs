@@ -298,7 +298,8 @@ impl CoordinatorState {
                 leaves: known.leaves,
                 // A failure may be out of date. A node that is forgotten while it runs would never learn that it may stop.
                 is_gone: known.has_failed && has_been(false, COORDINATOR_LEASE) && !answers,
-                zone: report.map(|report| &report.zone).filter(|zone| !zone.is_empty()).unwrap_or(&known.host).clone(),
+                zone: known.zone.clone(),
+                can_detach: report.is_some_and(|report| report.can_detach),
                 lacks_durability: is_durable && durability(known) == Some(false),
             }
         };

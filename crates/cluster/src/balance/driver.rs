@@ -196,6 +196,7 @@ impl Cluster {
             is_empty: load.is_empty && self.is_ok(),
             is_synced: me.is_primary() || self.has_all_data(),
             is_busy: moves_some && balancer.doing.is_none(),
+            can_detach: true,
             strain: load.strain,
             measure: if is_measured { settings.measure } else { Measure::Slots },
             weight,
@@ -221,10 +222,9 @@ impl Cluster {
         let has_role = |node: &&Node| {
             !node.is_in_handshake() && (node.is_primary() || node.primary().is_some() || node.is_failed())
         };
-        let mut hosts = self.nodes.iter().filter(has_role).filter_map(|node| node.address.ip.as_ref());
-        let are_apart = hosts.next().is_some_and(|first| hosts.any(|host| host != first));
+        let zones = self.zones();
         let known = |node: &Node| Known {
-            host: node.address.ip.clone().filter(|_| are_apart).unwrap_or_default(),
+            zone: zones[&node.id].clone(),
             id: node.id,
             of: node.primary(),
             slots: node.slots.len() as u64,
@@ -273,10 +273,15 @@ impl Cluster {
 
     fn begin_change(&mut self, change: &Change) -> Result<(), String> {
         let order = match *change {
-            Change::Follow { .. } if self.myself().is_replica() && !self.has_spare_copy() => {
+            Change::Follow { .. } | Change::Detach { .. } if self.myself().is_replica() && !self.has_spare_copy() => {
                 return Err("this replica may have the last copy of its shard".into());
             }
             Change::Follow { of, .. } => Order::Replicate { primary: of, is_empty: self.balance.load.is_empty },
+            Change::Detach { .. } if !self.myself().is_replica() => return Err("the node has got another role".into()),
+            Change::Detach { .. } => {
+                self.leave_vote();
+                Order::Detach
+            }
             Change::Promote { .. } => Order::Failover,
             Change::Forget { node } => Order::Forget(node),
             Change::Move { to, mut amount, .. } => {
@@ -328,6 +333,7 @@ impl Cluster {
         let moving = &self.balance.moving;
         let end = match task.change {
             Change::Follow { of, .. } => self.end_of_sync(of),
+            Change::Detach { .. } => Some(Ok(())),
             Change::Promote { .. } if self.myself().is_primary() => Some(Ok(())),
             Change::Promote { .. } => {
                 (!self.is_taking_over_manually()).then(|| Err("the failover has timed out".to_owned()))

@@ -81,7 +81,7 @@ pub(crate) struct StatusReport {
 /// The state of a node, as it reports it itself.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Report {
-    /// `availability-zone`; empty if unknown.
+    /// `availability-zone`. Only coordinators of earlier releases read it.
     pub(crate) zone: Arc<str>,
     /// `sync-replication`; `None` from an earlier release.
     pub(crate) is_durable: Option<bool>,
@@ -91,6 +91,8 @@ pub(crate) struct Report {
     pub(crate) is_synced: bool,
     /// It moves slots by an order that did not come from the coordinator.
     pub(crate) is_busy: bool,
+    /// It understands [`Change::Detach`]. Earlier releases don't.
+    pub(crate) can_detach: bool,
     /// Processor time that its clients use, in percent of the threads that serve them.
     pub(crate) strain: u8,
     pub(crate) measure: Measure,
@@ -167,8 +169,10 @@ impl StatusReport {
         let report = &self.report;
         put(&mut out, [self.term, self.run, self.sent.0, self.echo.0, report.weight, report.lightest]);
         out.push(bits([self.backs, self.is_outdated, self.doing.is_some(), self.done.is_some()]));
-        let durability = [report.is_durable.is_some(), report.is_durable == Some(true)];
-        out.push(bits([false, report.is_empty, report.is_synced, report.is_busy, durability[0], durability[1]]));
+        let Report { is_empty, is_synced, is_busy, can_detach, .. } = *report;
+        let tells_durability = report.is_durable.is_some();
+        let is_durable = report.is_durable == Some(true);
+        out.push(bits([false, is_empty, is_synced, is_busy, tells_durability, is_durable, can_detach]));
         out.extend([report.strain, report.measure as u8]);
         if let Some(task) = &self.doing {
             put_task(&mut out, task);
@@ -197,7 +201,7 @@ impl StatusReport {
     fn decode(fields: &mut Fields<'_>) -> Option<StatusReport> {
         let [term, run, sent, echo, weight, lightest] = fields.numbers()?;
         let [backs, is_outdated, is_doing, has_done] = fields.bits()?;
-        let [_unused, is_empty, is_synced, is_busy, tells_durability, is_durable] = fields.bits()?;
+        let [_unused, is_empty, is_synced, is_busy, tells_durability, is_durable, can_detach] = fields.bits()?;
         let [strain, measure] = fields.take()?;
         let measure = *Measure::ALL.get(usize::from(measure))?;
         let doing = if is_doing { Some(fields.task()?) } else { None };
@@ -218,6 +222,7 @@ impl StatusReport {
             is_empty,
             is_synced,
             is_busy,
+            can_detach,
             strain,
             measure,
             weight,
@@ -267,6 +272,8 @@ fn put_task(out: &mut Vec<u8>, task: &Task) {
     // All kinds have the same fields.
     let (kind, one, other, amount) = match task.change {
         Change::Follow { node, of } => (0, node, of, no_amount),
+        // Earlier releases ignore a heartbeat with an unknown kind, and would stop backing the coordinator.
+        Change::Detach { node } => (0, node, node, no_amount),
         Change::Promote { node, of } => (1, node, of, no_amount),
         Change::Move { from, to, amount } => (2, from, to, amount),
         Change::Forget { node } => (3, node, node, no_amount),
@@ -353,6 +360,7 @@ impl Fields<'_> {
         let one = self.node()?;
         let other = self.node()?;
         let change = match kind {
+            0 if one == other => Change::Detach { node: one },
             0 => Change::Follow { node: one, of: other },
             1 => Change::Promote { node: one, of: other },
             2 => Change::Move { from: one, to: other, amount: Amount { measure, most, enough } },
@@ -385,6 +393,7 @@ mod tests {
             Change::Promote { node: id(1), of: id(2) },
             Change::Move { from: id(1), to: id(2), amount },
             Change::Forget { node: id(3) },
+            Change::Detach { node: id(3) },
             Change::Join { from: id(1), to: id(2), group: 7 },
         ];
         let report = Report {
@@ -393,6 +402,7 @@ mod tests {
             is_empty: false,
             is_synced: true,
             is_busy: false,
+            can_detach: true,
             strain: 99,
             measure: Measure::Keys,
             weight: 1 << 40,

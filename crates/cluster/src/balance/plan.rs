@@ -6,18 +6,19 @@
 //! 2. Give a replica to a shard that lacks one: from the nodes without work, or from a shard with more replicas than it needs.
 //! 3. Empty a node that leaves. A replica takes over from it. If the cluster has no replicas, or the other nodes are too few for as
 //!    many shards, its slots move.
-//! 4. Found a new shard if there are enough nodes. Its replicas come first, so that its slots never have fewer copies than before.
-//!    If all of them would be in its own zone, one changes places with a replica of another shard.
-//! 5. Make other nodes without work additional replicas. A node stays a spare if its vote would give its zone half of the voters.
-//! 6. Give a shard whose replicas are all in its primary's zone one from another zone, if there is one to spare.
+//! 4. Spread the copies of each shard over the zones (`spreading.rs`).
+//! 5. Found a new shard if there are enough nodes. Its replicas come first, so that its slots never have fewer copies than before.
+//! 6. Make other nodes without work additional replicas. A node stays or becomes a spare if its zone would have half of the votes.
 //! 7. Bring the slots of a group, which requests use together, to the primary with its largest share.
 //! 8. Move slots outside of groups from the primary with the greatest weight to the one with the smallest.
 //!
 //! Slots move only to a primary with room for their keys. A shard is emptied only if the others have room for all of it.
 //!
-//! **It ends.** No rule undoes what an earlier one has done. Rules 2, 4 and 6 only take replicas that no shard misses, and rule 6 none
-//! from the new shard. A new shard gets replicas only once there are enough for it. Each change of rule 7 leaves a group with one
-//! share less. Rule 8 moves at most the difference from the average, so the sum of the squared weights falls.
+//! **It ends.** No rule undoes what an earlier one has done. Rules 2 and 5 only take replicas that no shard misses. A new shard gets
+//! replicas only once there are enough for it. Each change of rule 7 leaves a group with one share less. Rule 8 moves at most the
+//! difference from the average, so the sum of the squared weights falls.
+
+mod spreading;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -65,8 +66,10 @@ pub(crate) struct PlannedNode {
     pub(crate) leaves: bool,
     /// A majority has not reached it for some seconds, and it does not answer the coordinator.
     pub(crate) is_gone: bool,
-    /// `availability-zone`, or else its host; empty if unknown.
+    /// See [`crate::Cluster::zones`].
     pub(crate) zone: Arc<str>,
+    /// It understands [`Change::Detach`].
+    pub(crate) can_detach: bool,
     /// It has no `sync-replication`, although a primary has. Keys would lose their promise there.
     pub(crate) lacks_durability: bool,
     /// Its parts of the groups of slots.
@@ -116,10 +119,6 @@ impl PlannedNode {
     pub(super) fn is_copy(&self) -> bool {
         self.of.is_some() && self.presence == Presence::Up && self.is_synced
     }
-
-    fn is_apart_from(&self, other: &PlannedNode) -> bool {
-        !self.zone.is_empty() && !other.zone.is_empty() && self.zone != other.zone
-    }
 }
 
 /// The replicas of a primary.
@@ -137,10 +136,6 @@ struct Replicas {
     all_copies: usize,
     /// Those with all data that don't leave.
     copies: usize,
-    /// Those of `attached` that are in another zone than the primary.
-    apart: usize,
-    /// Those of `copies` that are in another zone than the primary.
-    apart_copies: usize,
 }
 
 /// The nodes with the facts that several rules need.
@@ -150,6 +145,8 @@ pub(crate) struct Table<'s> {
     wishes: &'s Wishes,
     /// The replicas of each node, by index.
     replicas: Vec<Replicas>,
+    /// The indexes of those that neither leave nor are lost.
+    attached: Vec<Vec<usize>>,
     /// Number of replicas that each primary should have.
     pub(super) wanted: usize,
     /// Number of shards.
@@ -167,7 +164,8 @@ fn place(planned: &[PlannedNode], id: NodeId) -> Option<usize> {
 impl<'s> Table<'s> {
     pub(crate) fn new(planned: &'s [PlannedNode], wishes: &'s Wishes) -> Table<'s> {
         let mut replicas = vec![Replicas::default(); planned.len()];
-        for entry in planned {
+        let mut attached = vec![Vec::new(); planned.len()];
+        for (node, entry) in planned.iter().enumerate() {
             let Some(lead) = entry.of.and_then(|of| place(planned, of)) else { continue };
             let them = &mut replicas[lead];
             let is_copy = entry.is_copy();
@@ -176,15 +174,16 @@ impl<'s> Table<'s> {
             them.all_copies += usize::from(is_copy);
             if !entry.leaves {
                 let is_attached = entry.presence != Presence::Lost;
-                let is_apart = entry.is_apart_from(&planned[lead]);
                 them.staying += 1;
                 them.attached += usize::from(is_attached);
                 them.copies += usize::from(is_copy);
-                them.apart += usize::from(is_attached && is_apart);
-                them.apart_copies += usize::from(is_copy && is_apart);
+                if is_attached {
+                    attached[lead].push(node);
+                }
             }
         }
-        let mut table = Table { planned, wishes, replicas, wanted: 0, shards: 0, possible: 0, possible_now: 0 };
+        let mut table =
+            Table { planned, wishes, replicas, attached, wanted: 0, shards: 0, possible: 0, possible_now: 0 };
         table.shards = table.shards().count();
         table.wanted = wishes.replicas.unwrap_or_else(|| table.usual_replicas());
         let useful = || planned.iter().filter(|entry| table.is_useful(entry));
@@ -247,11 +246,13 @@ impl<'s> Table<'s> {
         self.forget()
             .or_else(|| self.replace(dissolved))
             .or_else(|| self.relieve(dissolved))
+            .or_else(|| self.separate(new))
+            .or_else(|| self.fill(new?))
+            .or_else(|| self.exchange(new).filter(|_| dissolved.is_none()))
             .or_else(|| match new {
                 Some(new) => self.found(new),
-                None => self.employ(),
+                None => self.employ().or_else(|| self.detach()),
             })
-            .or_else(|| self.separate(new))
             .or_else(|| self.join(dissolved))
             .or_else(|| self.level())
     }
@@ -298,18 +299,11 @@ impl<'s> Table<'s> {
 
     /// Makes the best node that can be spared a replica of `lead`.
     fn follow(&self, lead: usize) -> Option<Change> {
-        let leader = &self.planned[lead];
-        let stays = |peer: &&PlannedNode| peer.of == Some(leader.id) && !peer.leaves && peer.presence != Presence::Lost;
-        let used_zones = Vec::from_iter(self.planned.iter().filter(stays).map(|peer| &peer.zone));
-        let may_come =
-            |node: &usize| *node != lead && self.planned[*node].of != Some(leader.id) && self.is_spare(*node);
-        let node = (0..self.planned.len()).filter(may_come).min_by_key(|node| {
-            let entry = &self.planned[*node];
-            // A store stops if one zone takes two of a shard's three copies with it.
-            let shares_zone = !entry.zone.is_empty() && used_zones.contains(&&entry.zone);
-            (!entry.is_apart_from(leader), shares_zone, entry.of.is_some(), entry.id)
-        })?;
-        self.wishes.may_place.then_some(Change::Follow { node: self.planned[node].id, of: leader.id })
+        self.attach(self.best_spare(lead)?, lead)
+    }
+
+    fn attach(&self, node: usize, lead: usize) -> Option<Change> {
+        self.wishes.may_place.then_some(Change::Follow { node: self.planned[node].id, of: self.planned[lead].id })
     }
 
     fn replace(&self, dissolved: Option<usize>) -> Option<Change> {
@@ -318,74 +312,22 @@ impl<'s> Table<'s> {
         self.follow(lead)
     }
 
-    /// Whether a node without a vote must not get one, because its zone would then have half of the voters. The cluster would no
-    /// longer survive the loss of that zone. Idle nodes of other zones count, because they will vote, too.
-    ///
-    /// Leaving only the vote of the cluster would not do: with durable writes, each replica also votes in its sync set.
-    fn would_tie_vote(&self, node: usize) -> bool {
-        let entry = &self.planned[node];
-        if !self.wishes.replicas_vote || entry.of.is_some() || entry.zone.is_empty() {
-            return false;
-        }
-        let mut inside = 0;
-        let mut outside = Vec::new();
-        for (index, peer) in self.planned.iter().enumerate() {
-            let has_work = peer.slots > 0 || peer.of.is_some();
-            let votes = has_work && !peer.leaves && peer.presence != Presence::Lost;
-            if peer.zone == entry.zone {
-                inside += usize::from(votes);
-            } else if votes || self.is_spare(index) {
-                outside.push(&peer.zone);
-            }
-        }
-        // With two zones, one has half of the voters in any case.
-        let has_third_zone = outside.iter().any(|zone| *zone != outside[0]);
-        has_third_zone && inside + 1 == outside.len()
+    /// Whether a node can get work, and has none.
+    fn is_idle(&self, node: usize) -> bool {
+        let copies_slots = self.lead_of(&self.planned[node]).is_some_and(|lead| self.planned[lead].slots > 0);
+        !copies_slots && self.is_spare(node)
     }
 
     /// Gives work to a node that has none.
     fn employ(&self) -> Option<Change> {
-        let is_idle = |node: &usize| {
-            let entry = &self.planned[*node];
-            let leads_slots = self.lead_of(entry).is_some_and(|of| self.planned[of].slots > 0);
-            !leads_slots && self.is_spare(*node) && !self.would_tie_vote(*node)
-        };
-        let node = (0..self.planned.len()).find(is_idle).filter(|_| self.wanted > 0 && self.wishes.may_place)?;
-        let entry = &self.planned[node];
-        let lead = self.lasting_shards().min_by_key(|lead| {
-            let leader = &self.planned[*lead];
-            let them = &self.replicas[*lead];
-            let separates = them.apart == 0 && entry.is_apart_from(leader);
-            // A replica that is away may not return.
-            (!separates, them.attached, them.copies, leader.id)
-        })?;
-        Some(Change::Follow { node: entry.id, of: self.planned[lead].id })
-    }
-
-    /// Gives a replica from another zone to a shard that has none. Those of the new shard stay there.
-    fn separate(&self, new: Option<usize>) -> Option<Change> {
-        let new = new.map(|new| self.planned[new].id);
-        let is_missed = |entry: &PlannedNode| {
-            let Some(lead) = self.lead_of(entry) else { return false };
-            let is_only_one = self.replicas[lead].apart_copies <= usize::from(entry.is_copy());
-            is_only_one && entry.is_apart_from(&self.planned[lead])
-        };
-        let is_new = |entry: &PlannedNode| new.is_some() && (new == Some(entry.id) || new == entry.of);
-        let spares = (0..self.planned.len()).filter(|node| self.is_spare(*node)).map(|node| &self.planned[node]);
-        let may_go = |entry: &&PlannedNode| self.wishes.may_place && !is_new(entry) && !is_missed(entry);
-        let spares: Vec<&PlannedNode> = spares.filter(may_go).collect();
-        self.close_shards().find_map(|lead| {
-            let leader = &self.planned[lead];
-            let entry = spares.iter().find(|entry| entry.is_apart_from(leader))?;
-            Some(Change::Follow { node: entry.id, of: leader.id })
-        })
-    }
-
-    /// Shards with all copies in one zone.
-    fn close_shards(&self) -> impl Iterator<Item = usize> {
-        self.lasting_shards().filter(move |lead| {
-            let them = &self.replicas[*lead];
-            them.copies > 0 && them.apart == 0 && !self.planned[*lead].zone.is_empty()
+        let mut idle = (0..self.planned.len()).filter(|node| self.wanted > 0 && self.is_idle(*node));
+        idle.find_map(|node| {
+            let lead = self.lasting_shards().filter(|lead| self.may_employ(node, *lead)).min_by_key(|lead| {
+                let them = &self.replicas[*lead];
+                // A replica that is away may not return.
+                (!self.is_lopsided(*lead), them.attached, them.copies, self.planned[*lead].id)
+            })?;
+            self.attach(node, lead)
         })
     }
 
@@ -495,43 +437,17 @@ impl<'s> Table<'s> {
         })
     }
 
-    /// As [`Table::follow`], for a new shard. If its last replica would be in its own zone like all others, that node first frees a
-    /// replica of another shard.
-    fn follow_apart(&self, new: usize) -> Option<Change> {
-        let change = self.follow(new)?;
-        let leader = &self.planned[new];
-        let them = &self.replicas[new];
-        let Change::Follow { node, .. } = change else { return Some(change) };
-        let entry = &self.planned[place(self.planned, node)?];
-        if them.apart > 0 || them.attached + 1 < self.wanted || entry.is_apart_from(leader) {
-            return Some(change);
-        }
-        let can_give = |lead: &usize| {
-            let is_movable =
-                |other: &PlannedNode| other.is_copy() && other.is_ready() && !other.leaves && !other.lacks_durability;
-            let mut replicas = self.planned.iter().filter(|other| other.of == Some(self.planned[*lead].id));
-            entry.is_apart_from(&self.planned[*lead])
-                && replicas.any(|other| is_movable(other) && other.is_apart_from(leader))
-        };
-        let givers = || self.lasting_shards().filter(can_give);
-        // That shard can spare its replica when this node has its data.
-        if givers().any(|lead| entry.of == Some(self.planned[lead].id) && !entry.is_copy()) {
+    /// Gives a new shard its next replica. It may have to wait until some more nodes answer.
+    fn fill(&self, new: usize) -> Option<Change> {
+        if self.replicas[new].attached >= self.wanted || self.shards >= self.possible_now {
             return None;
         }
-        let giver = givers()
-            .find(|lead| self.replicas[*lead].copies == self.wanted && entry.of != Some(self.planned[*lead].id));
-        let is_idle = self.lead_of(entry).is_none_or(|of| self.planned[of].slots == 0);
-        Some(giver.filter(|_| is_idle).map_or(change, |lead| Change::Follow { node, of: self.planned[lead].id }))
+        self.attach(self.best_spare(new).filter(|node| !self.is_missed(*node))?, new)
     }
 
-    /// Takes the next step for a new shard.
+    /// Gives a new shard its first slots, once its replicas have the data.
     fn found(&self, new: usize) -> Option<Change> {
-        let them = &self.replicas[new];
-        if them.attached < self.wanted {
-            // The others are enough once some more nodes answer.
-            return if self.shards < self.possible_now { self.follow_apart(new) } else { None };
-        }
-        if them.copies < self.wanted {
+        if self.replicas[new].copies < self.wanted {
             return None;
         }
         // The other new shards will need some, too.
@@ -661,10 +577,7 @@ impl<'s> Table<'s> {
                 lacks.push(format!("{id} has {copies} of {} replicas", self.wanted));
             }
         }
-        for lead in self.close_shards() {
-            let PlannedNode { id, zone, .. } = &self.planned[lead];
-            lacks.push(format!("{id} has no replica outside of its zone {zone}"));
-        }
+        lacks.extend(self.lacks_of_zones());
         for shares in self.divided_groups() {
             if let [.., (_, Share { group, size: LARGE.., .. }), _] = shares[..] {
                 lacks.push(format!(
@@ -684,12 +597,6 @@ impl<'s> Table<'s> {
                     entry.id
                 ));
             }
-        }
-        let is_held_back = |node: &usize| self.wanted > 0 && self.is_free(*node) && self.would_tie_vote(*node);
-        for node in (0..self.planned.len()).filter(is_held_back) {
-            let PlannedNode { id, zone, .. } = &self.planned[node];
-            let remedy = "Add a node in another zone";
-            lacks.push(format!("{id} is a spare, because its zone {zone} would have half of the votes. {remedy}"));
         }
         let released: Vec<NodeId> = self.released().collect();
         for entry in self.planned.iter().filter(|entry| entry.leaves && !released.contains(&entry.id)) {
@@ -720,6 +627,12 @@ pub(crate) fn outlook(mut planned: Vec<PlannedNode>, wishes: &Wishes) -> Vec<Cha
 pub(crate) fn apply(planned: &mut Vec<PlannedNode>, change: &Change) {
     match *change {
         Change::Follow { node, of } => attach(planned, node, of),
+        Change::Detach { node } => {
+            for entry in planned.iter_mut().filter(|entry| entry.id == node) {
+                entry.of = None;
+                entry.is_empty = true;
+            }
+        }
         Change::Promote { node, of } => {
             let Some([new, old]) = pair(planned, node, of) else { return };
             new.of = None;
@@ -951,7 +864,7 @@ mod tests {
             zone(replica(12, 2), "a"),
         ];
         assert_eq!(next(&planned), None, "there is no replica to spare");
-        assert!(Table::new(&planned, &WISHES).lacks().iter().any(|lack| lack.contains("its zone a")));
+        assert!(Table::new(&planned, &WISHES).lacks().iter().any(|lack| lack.contains("the zone a")));
         planned.push(zone(replica(13, 2), "b"));
         assert_eq!(next(&planned), Some(Change::Follow { node: id(13), of: id(1) }));
         assert_eq!(settle(planned).1, 1);
@@ -1031,7 +944,7 @@ mod tests {
 
     /// Whether a majority of these voters remains after the loss of any zone.
     fn survive_each_zone(voters: &[&PlannedNode]) -> bool {
-        let mut zones = voters.iter().map(|voter| &voter.zone).filter(|zone| !zone.is_empty());
+        let mut zones = voters.iter().map(|voter| &voter.zone);
         zones.all(|lost| voters.iter().filter(|voter| voter.zone != *lost).count() > voters.len() / 2)
     }
 
@@ -1064,7 +977,7 @@ mod tests {
         planned.extend((0..replicas).map(|number| replica(50 + number, below(shards.into()) as u8)));
         planned.extend((0..below(5) as u8).map(|number| primary(100 + number, 0)));
         for entry in &mut planned {
-            entry.zone = ["", "a", "b", "c"][below(4) as usize].into();
+            entry.zone = ["d", "a", "b", "c"][below(4) as usize].into();
             entry.leaves = below(6) == 0;
             if entry.of.is_some() && below(6) == 0 {
                 entry.presence = if below(2) == 0 { Presence::Away } else { Presence::Lost };
@@ -1131,8 +1044,13 @@ mod tests {
         // A node is of more use without work than with a vote that makes the cluster depend on one zone.
         let voters = Vec::from_iter(planned.iter().filter(|entry| !is_idle(entry) && !entry.leaves));
         let would_harm = |entry: &PlannedNode| {
-            let with_node = [&voters[..], &[entry]].concat();
-            wishes.replicas_vote && survive_each_zone(&voters) && !survive_each_zone(&with_node)
+            let harms = |voters: &[&PlannedNode]| !survive_each_zone(&[voters, &[entry]].concat());
+            let harms_shard = |lead: &&PlannedNode| {
+                let copies = voters.iter().filter(|node| node.id == lead.id || node.of == Some(lead.id));
+                harms(&Vec::from_iter(copies.copied()))
+            };
+            let harms_shards = table.wanted >= 2 && voters.iter().filter(|lead| lead.slots > 0).all(harms_shard);
+            wishes.replicas_vote && (harms_shards || (survive_each_zone(&voters) && harms(&voters)))
         };
         let idle = planned.iter().filter(is_idle).filter(|entry| !would_harm(entry)).count();
         assert!(table.wanted == 0 || idle == 0, "seed {seed}: {idle} nodes without work in {}", sketch(&planned));
@@ -1145,6 +1063,52 @@ mod tests {
     fn every_plan_ends_keeps_the_copies_and_releases_the_leaving_nodes() {
         for seed in quorate_stdx::seeds(10_000) {
             check_plan(seed);
+        }
+    }
+
+    /// Draws a store whose copies are placed at random, with up to five new nodes. No zone has more nodes than there will be shards.
+    fn draw_store(seed: u64) -> Vec<PlannedNode> {
+        let mut rng = Rng::new(seed);
+        let shards = 1 + rng.below(12) as u8;
+        let mut planned = Vec::new();
+        for lead in (0..shards).map(|shard| 3 * shard) {
+            planned.extend([
+                primary(lead, 16384 / u64::from(shards)),
+                replica(lead + 1, lead),
+                replica(lead + 2, lead),
+            ]);
+        }
+        for number in 100..100 + rng.below(6) as u8 {
+            planned.push(primary(number, 0));
+        }
+        let final_shards = planned.len() / 3;
+        let zones = &["a", "b", "c", "d", "e"][..3 + rng.below(3) as usize];
+        let mut room = zones.repeat(final_shards);
+        let mut places = Vec::from_iter(0..planned.len());
+        while !places.is_empty() {
+            // The nodes that are left over may be in any zone.
+            if places.len() <= planned.len() % 3 {
+                room = zones.to_vec();
+            }
+            let node = places.swap_remove(rng.below(places.len() as u64) as usize);
+            planned[node].zone = room.swap_remove(rng.below(room.len() as u64) as usize).into();
+        }
+        planned
+    }
+
+    #[test]
+    fn no_zone_keeps_half_of_a_shard_if_the_nodes_allow_that() {
+        let wishes = Wishes { replicas: Some(2), replicas_vote: true, ..WISHES };
+        for seed in quorate_stdx::seeds(1000) {
+            let start = draw_store(seed);
+            let planned = play_plan(seed, start.clone(), &wishes);
+            let story = || format!("seed {seed}: {}\nfrom {}", sketch(&planned), sketch(&start));
+            assert_eq!(slots(&planned).len(), planned.len() / 3, "{}", story());
+            for lead in planned.iter().filter(|entry| entry.slots > 0) {
+                let copies = planned.iter().filter(|entry| entry.id == lead.id || entry.of == Some(lead.id));
+                let copies = Vec::from_iter(copies);
+                assert!(copies.len() >= 3 && survive_each_zone(&copies), "{}", story());
+            }
         }
     }
 

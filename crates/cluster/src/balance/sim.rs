@@ -125,6 +125,7 @@ pub(super) fn planned_primary(id: NodeId, slots: u64) -> PlannedNode {
         lightest: slots.min(1),
         room: u64::MAX,
         takes_part: true,
+        can_detach: true,
         is_settled: true,
         is_synced: true,
         is_empty: slots == 0,
@@ -149,7 +150,8 @@ pub(super) fn sketch(planned: &[PlannedNode]) -> String {
     planned.iter().map(word).collect::<Vec<_>>().join(" ")
 }
 
-/// Whether all shards have as many copies after a change as before, or as many as they should.
+/// Whether all shards have as many copies after a change as before, or as many as they should. Of three or more copies, one may leave
+/// a zone that has another.
 pub(super) fn check_copies(
     before: &[PlannedNode],
     after: &[PlannedNode],
@@ -168,7 +170,12 @@ pub(super) fn check_copies(
         };
         let had = copies(before, former);
         let has = copies(after, entry.id);
-        if has < had.min(wanted) {
+        let zones = |planned: &[PlannedNode]| {
+            let nodes = planned.iter().filter(|node| node.id == entry.id || node.of == Some(entry.id));
+            BTreeSet::from_iter(nodes.map(|node| node.zone.clone()))
+        };
+        let is_exchange = matches!(change, Change::Follow { .. }) && wanted >= 2 && has + 1 == wanted;
+        if has < had.min(wanted) && !(is_exchange && zones(before) == zones(after)) {
             return Err(format!("{change}: {:?} has {has} copies, and had {had}", entry.id));
         }
     }
@@ -344,7 +351,7 @@ impl World {
             is_up: self.is_reachable(entry.id) && !seems_failed(entry),
             has_failed: has_failed(entry.id) || seems_failed(entry),
             leaves: entry.leaves,
-            host: Default::default(),
+            zone: entry.zone.clone(),
         };
         let nodes: Vec<Known> = self.planned.iter().map(known).collect();
         let is_whole = nodes.iter().all(|known| known.is_up || !known.is_voter());
@@ -396,7 +403,6 @@ impl World {
         let known = nodes.binary_search_by_key(&id, |known| known.id).ok().map(|place| &nodes[place]);
         let entry = &self.planned[self.place(id)];
         let report = Report {
-            zone: entry.zone.clone(),
             is_empty: entry.is_empty,
             is_synced: entry.is_synced,
             weight: entry.slots,
@@ -429,7 +435,7 @@ impl World {
     fn begin_change(&mut self, id: NodeId, change: Change) -> Result<(), String> {
         self.changes += 1;
         let takes = match change {
-            Change::Forget { .. } => 0,
+            Change::Forget { .. } | Change::Detach { .. } => 0,
             Change::Promote { .. } => 200,
             Change::Move { .. } | Change::Join { .. } | Change::Follow { .. } => 100 + self.rng.below(1500),
         };
@@ -492,7 +498,7 @@ impl World {
         let PlannedNode { of, slots, is_synced, .. } = self.planned[self.place(id)];
         let succeeds = match change {
             Change::Follow { .. } if !is_synced => return Ok(()),
-            Change::Follow { .. } => true,
+            Change::Follow { .. } | Change::Detach { .. } => true,
             Change::Promote { of: old, .. } => of == Some(old) && self.is_reachable(id) && self.is_reachable(old),
             Change::Move { to, .. } | Change::Join { to, .. } => {
                 slots > 0 && of.is_none() && self.leads(to) && self.is_reachable(id) && self.is_reachable(to)

@@ -14,6 +14,7 @@ use crate::id::LinkId;
 use crate::node::{ClientAddress, Contact, Health, Node, Role};
 use crate::nodes::Count;
 use crate::slots::claims::Claim;
+use crate::slots::requests;
 use crate::timers::LONGEST_BAN;
 use crate::{Address, NodeFlags, NodeId};
 
@@ -50,6 +51,9 @@ impl Cluster {
         let body = self.heartbeat(kind, Some(to));
         if kind != Heartbeat::Pong {
             self.node_mut(to).ping_sent = Some(self.now);
+        }
+        if kind == Heartbeat::Meet {
+            self.node_mut(to).met_at = Some(self.now.mono);
         }
         self.send(to, body);
     }
@@ -137,6 +141,9 @@ impl Cluster {
         }
         if to.identity.is_some() {
             extensions.push(Extension::Zone(self.myself().zone.clone()));
+            if !self.myself().machine.is_empty() {
+                extensions.push(Extension::Machine(self.myself().machine.clone()));
+            }
             extensions.extend(self.acceptor_state_for(to));
             extensions.push(self.absent_voters_for(to));
             extensions.extend(self.last_writes_for(to));
@@ -227,6 +234,9 @@ impl Cluster {
                 self.on_port_complaint(header.sender, fault)
             }
             Body::Module(data) if let Some(signal) = Signal::decode(&data) => self.on_signal(link, signal),
+            Body::Module(data) if let Some(request) = requests::Message::decode(&data) => {
+                self.on_request(header.sender, request)
+            }
             Body::Module(data) => self.on_module(header.sender, &data),
         }
     }
@@ -310,6 +320,7 @@ impl Cluster {
             self.note_backing(sender, entries);
             self.on_pong(sender);
             self.confirm(sender);
+            self.repeat_meet(sender, header);
         }
         if self.accept_role(sender, header) {
             self.note_role(sender, header);
@@ -408,6 +419,7 @@ impl Cluster {
                 Extension::Forgotten { .. } | Extension::Clocks { .. } | Extension::Unknown(..) => {}
                 Extension::Zone(_)
                 | Extension::NoFarewell
+                | Extension::Machine(_)
                 | Extension::AcceptorState(_)
                 | Extension::AbsentVoters(_)
                 | Extension::LastWrite(_) => {}

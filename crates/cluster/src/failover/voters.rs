@@ -27,7 +27,7 @@ impl Cluster {
     /// Whether this node must refuse an order, because it would get data by it.
     pub(crate) fn is_unfit_for(&self, order: &Order) -> bool {
         let gives_data = match order {
-            Order::AddSlots(_) | Order::Replicate { .. } | Order::ImportSlots { .. } => true,
+            Order::AddSlots(_) | Order::Replicate { .. } | Order::ImportSlots { .. } | Order::RequestImport(_) => true,
             Order::SetSlot { order: SlotOrder::Importing(_), .. } => true,
             Order::SetSlot { order: SlotOrder::Node(to), .. } => *to == self.me,
             _ => false,

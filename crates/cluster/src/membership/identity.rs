@@ -198,6 +198,9 @@ impl Cluster {
         self.note_voter(sender, header);
         self.note_saved_keys(sender, header);
         self.membership.refused.remove(&sender);
+        if self.has_met_us(header) {
+            self.node_mut(sender).met_at = None;
+        }
         let node = self.node_mut(sender);
         node.identity = header.identity;
         let Some(identity) = header.identity else { return };

@@ -43,7 +43,8 @@ use crate::node::{Contact, Node};
 use crate::nodes::Count;
 use crate::problems::MOST_NAMED;
 use crate::timers::{
-    BALLOT_TIME, CALM_SEARCH_PERIOD, FOUNDING_REMINDER, FOUNDING_WAIT, GREETING_TIME, PLAN_LIFE, SEARCH_PERIOD,
+    BALLOT_TIME, CALM_SEARCH_PERIOD, FOUNDING_REMINDER, FOUNDING_WAIT, GREETING_TIME, PLAN_LIFE, REJOIN_PERIOD,
+    SEARCH_PERIOD,
 };
 use crate::{Address, ClusterId, Epoch, NodeId, Slots};
 
@@ -172,6 +173,25 @@ impl Cluster {
         {
             self.greet(address, Contact::Seed);
         }
+    }
+
+    /// A node has answered our ping. It accepts a MEET only if it can connect to this node within the time of a handshake, so the MEET
+    /// is repeated until it has.
+    pub(crate) fn repeat_meet(&mut self, sender: NodeId, header: &Header) {
+        // After a restart, nodes.conf has the seeds, and no handshake with them begins.
+        let is_new = self.membership.cluster.is_none() && !self.joining.is_dismissed;
+        let is_due = match self.nodes[sender].met_at {
+            Some(at) => self.now.mono.since(at) >= REJOIN_PERIOD,
+            None => is_new && self.is_seed(&self.nodes[sender].address),
+        };
+        if is_due && !self.has_met_us(header) {
+            self.send_heartbeat(sender, Heartbeat::Meet);
+        }
+    }
+
+    /// The packets of Redis and Valkey don't tell, so they get only one MEET.
+    pub(crate) fn has_met_us(&self, header: &Header) -> bool {
+        header.identity.is_none_or(|identity| self.is_for_us(identity))
     }
 
     /// Why this node has no cluster yet, as a sentence without its subject.
@@ -381,14 +401,15 @@ impl Cluster {
         }
     }
 
-    /// Gives each node its place. A primary and its replicas are in different zones, or at different addresses, if that
-    /// is possible.
+    /// Gives each node its place. The copies of a shard are in different zones, if that is possible.
     fn plan(&self, cluster: ClusterId, nodes: &BTreeSet<NodeId>) -> Plan {
         let nodes: Vec<NodeId> = self.with_data(nodes).take(MEMBERS_MAX).collect();
-        let places: Vec<String> = nodes.iter().map(|node| self.nodes[*node].place().to_owned()).collect();
-        let placement::Roles { leading, following } = placement::roles(&places, self.config.shards);
+        let zones = self.zones();
+        let zones: Vec<String> = nodes.iter().map(|node| zones[node].to_string()).collect();
+        let placement::Roles { leading, following } =
+            placement::roles_of_some(&zones, self.config.shards, self.planned());
         let shard = |primary: &usize| {
-            let replicas = following.iter().filter(|(_, of)| of == primary).take(self.config.replicas);
+            let replicas = following.iter().filter(|(_, of)| of == primary);
             let places = std::iter::once(*primary).chain(replicas.map(|(replica, _)| *replica));
             places.map(|node| nodes[node]).collect::<Vec<NodeId>>()
         };
@@ -412,7 +433,12 @@ impl Cluster {
     pub(crate) fn note_newcomer(&mut self, sender: NodeId, extensions: &[Extension]) {
         for extension in extensions {
             match extension {
-                Extension::Zone(zone) => self.node_mut(sender).zone.clone_from(zone),
+                Extension::Zone(zone) => {
+                    let node = self.node_mut(sender);
+                    node.zone.clone_from(zone);
+                    node.machine.clear();
+                }
+                Extension::Machine(name) => self.node_mut(sender).machine.clone_from(name),
                 Extension::AbsentVoters(absent) => self.node_mut(sender).absent_voters = Some(absent.clone()),
                 Extension::AcceptorState(acceptor_state) => self.note_acceptor_state(sender, acceptor_state),
                 _ => {}
@@ -499,5 +525,43 @@ impl Cluster {
         self.current_epoch = self.current_epoch.max(Epoch(count as u64));
         self.assign_slots(&free, Some(self.me));
         self.persist_and_tell();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::{Machine as _, Now};
+
+    use super::*;
+    use crate::bus::packet::{Body, Identity, Packet};
+    use crate::fixture::{NOW, empty_primary, header, id, started};
+    use crate::{Config, Input, SavedNode};
+
+    /// A new node has restarted. It reaches its seed, which can't connect to it.
+    #[test]
+    fn a_new_node_sends_meet_until_its_seed_knows_it() {
+        let address = Address { ip: Some("10.0.0.2".into()), ..header(2).address };
+        let nodes = vec![empty_primary(1), SavedNode { address: address.clone(), ..empty_primary(2) }];
+        let mut machine = started(Config { seeds: 1, ..Config::default() }, nodes);
+        machine.tend_links(&[machine.nodes.place(id(2)).unwrap()]);
+        let link = machine.nodes[id(2)].link.unwrap().id;
+        machine.handle(NOW, Input::Connected { link, local: "10.0.0.1".into() });
+        machine.handle(NOW, Input::Seeds(vec![Seed { word: 0, name: None, address }]));
+        let mut meets_after = |millis: u64, knows_us: bool| {
+            let to = knows_us.then(|| id(1).start());
+            let identity = Some(Identity { cluster: ClusterId::of(5), to, ..Identity::default() });
+            let pong = Body::Heartbeat { kind: Heartbeat::Pong, entries: Vec::new(), extensions: Vec::new() };
+            let packet = Packet::new(Header { identity, ..header(2) }, pong);
+            let now = Now { mono: NOW.mono + Duration::from_millis(millis), ..NOW };
+            machine.handle(now, Input::Received { link, packet });
+            let is_meet = |packet: &Packet| matches!(packet.body, Body::Heartbeat { kind: Heartbeat::Meet, .. });
+            let outputs = Vec::from_iter(std::iter::from_fn(|| machine.poll_output()));
+            outputs.iter().any(|output| matches!(output, Output::Send { packet, .. } if is_meet(packet)))
+        };
+        assert!(meets_after(0, false));
+        assert!(!meets_after(1, false), "each answer would cause the next MEET");
+        assert!(meets_after(2000, false));
+        assert!(!meets_after(4000, true));
+        assert!(!meets_after(6000, false), "an operator has removed it");
     }
 }

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::SLOTS;
+use crate::zones::spread;
 
 /// Equal slot ranges (first and last slot) for the primaries of a new cluster.
 pub fn shares(count: usize) -> Vec<(u16, u16)> {
@@ -21,8 +22,13 @@ pub struct Roles {
 }
 
 /// Chooses the primaries among new nodes, and a primary for each other node. Nodes are given by the machine they run
-/// on, and returned by index. A primary and its replicas are on different machines if there are enough.
+/// on, and returned by index. The copies of a shard are on different machines if there are enough.
 pub fn roles(machines: &[String], primaries: usize) -> Roles {
+    roles_of_some(machines, primaries, machines.len())
+}
+
+/// The same for at most `count` of the nodes.
+pub(crate) fn roles_of_some(machines: &[String], primaries: usize, count: usize) -> Roles {
     let mut by_machine: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for (index, machine) in machines.iter().enumerate() {
         by_machine.entry(machine).or_default().push(index);
@@ -33,6 +39,7 @@ pub fn roles(machines: &[String], primaries: usize) -> Roles {
     for round in 0..longest {
         order.extend(by_machine.values().filter_map(|nodes| nodes.get(round)));
     }
+    order.truncate(count);
     let leading: Vec<usize> = order[..primaries.min(order.len())].to_vec();
     let mut following = Vec::new();
     // Each primary gets one replica before any gets a second.
@@ -54,7 +61,40 @@ pub fn roles(machines: &[String], primaries: usize) -> Roles {
             }
         }
     }
+    while let Some([one, other]) = better_exchange(machines, &following) {
+        let [(first, first_primary), (second, second_primary)] = [following[one], following[other]];
+        following[one] = (second, first_primary);
+        following[other] = (first, second_primary);
+    }
     Roles { leading, following }
+}
+
+/// Two entries of `following` whose shards get a better spread by exchanging these replicas.
+fn better_exchange(machines: &[String], following: &[(usize, usize)]) -> Option<[usize; 2]> {
+    let mut shards: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+    for &(replica, primary) in following {
+        shards.entry(primary).or_insert_with(|| vec![primary]).push(replica);
+    }
+    let spread_with = |primary: usize, leaving: usize, coming: usize| {
+        let nodes = shards[&primary].iter().map(|node| if *node == leaving { coming } else { *node });
+        spread(&Vec::from_iter(nodes.map(|node| machines[node].as_str())), shards[&primary].len())
+    };
+    for (one, &(first, first_primary)) in following.iter().enumerate() {
+        let first_spread = spread_with(first_primary, first, first);
+        if first_spread == shards[&first_primary].len() {
+            continue;
+        }
+        for (other, &(second, second_primary)) in following.iter().enumerate() {
+            if second_primary == first_primary || machines[second] == machines[first] {
+                continue;
+            }
+            let before = first_spread + spread_with(second_primary, second, second);
+            if spread_with(first_primary, first, second) + spread_with(second_primary, second, first) > before {
+                return Some([one, other]);
+            }
+        }
+    }
+    None
 }
 
 /// Finds a primary on another machine for `node`. Nodes placed earlier may change their primary for that: this is an
@@ -87,6 +127,23 @@ mod tests {
             assert!(shares.windows(2).all(|pair| pair[0].1 + 1 == pair[1].0));
             let sizes: Vec<u16> = shares.iter().map(|(first, last)| last - first + 1).collect();
             assert!(sizes.iter().max().zip(sizes.iter().min()).is_some_and(|(most, least)| most - least <= 1));
+        }
+    }
+
+    #[test]
+    fn three_copies_are_in_three_zones_unless_a_zone_has_more_nodes_than_there_are_shards() {
+        for seed in quorate_stdx::seeds(1000) {
+            let mut rng = quorate_stdx::Rng::new(seed);
+            let shards = 2 + rng.below(11) as usize;
+            let mut room = Vec::from_iter((0..3 + rng.below(3)).flat_map(|zone| vec![zone.to_string(); shards]));
+            let zones =
+                Vec::from_iter((0..3 * shards).map(|_| room.swap_remove(rng.below(room.len() as u64) as usize)));
+            let Roles { leading, following } = roles(&zones, shards);
+            for primary in leading {
+                let replicas = following.iter().filter(|(_, of)| *of == primary).map(|(node, _)| *node);
+                let used = BTreeSet::from_iter(replicas.chain([primary]).map(|node| &zones[node]));
+                assert_eq!(used.len(), 3, "seed {seed}: {zones:?} {following:?}");
+            }
         }
     }
 

@@ -52,6 +52,8 @@ impl Cluster {
             Order::FailoverForce => self.check_forced_failover().map(|_| self.begin_forced()).into(),
             Order::ExportSlots(offers) => self.start_exports(offers).into(),
             Order::CancelExports => self.cancel_exports().into(),
+            Order::RequestImport(slots) => self.request_import(slots),
+            Order::CancelTransfers(only) => self.cancel_transfers(only),
             Order::Steer(order) => self.steer(order).into(),
             Order::ImportSlots { id, from, slots, is_empty } => self.accept_import(id, from, slots, is_empty).into(),
             Order::Granted { id, epoch } => self.on_grant(id, epoch),
@@ -127,6 +129,7 @@ impl Cluster {
         if !self.myself().is_replica() {
             return;
         }
+        self.push(Output::LeaveSyncSet);
         self.push(Output::DropEverything);
         let shard = ShardId::random(&mut self.rng);
         let me = self.myself_mut();

@@ -73,7 +73,7 @@ fn four_nodes_in_three_zones() -> Result<World, String> {
     world.join(3);
     for (host, zone) in ["a", "b", "c", "a"].into_iter().enumerate() {
         let mut config = world.node(host).config.clone();
-        config.balance.as_mut().expect("the balancer is on").zone = zone.into();
+        config.announce.zone = zone.into();
         world.hand(host, Input::Configure(Box::new(config)));
     }
     world.pass(Duration::from_secs(30))?;

@@ -552,6 +552,7 @@ impl World {
                 self.hand(host, Input::WritesPaused { offset });
             }
             Output::ResumeWrites => self.process(host).is_paused = false,
+            Output::LeaveSyncSet => {}
             Output::DropEverything => {
                 self.process(host).has_data = false;
                 self.keys[host].clear();

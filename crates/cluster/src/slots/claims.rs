@@ -147,6 +147,7 @@ impl Cluster {
             // The target of a migration has another dataset, even if it has once replaced this node.
             if has_other_shard && was_granted {
                 self.data = crate::nodes_conf::DataOrigin::OtherShard;
+                self.dirty = Slots::none();
             }
             // A migration has taken the keys of the last slots there.
             self.has_left_covered |= !lost.is_empty() && lost.are_in(&handed_over);

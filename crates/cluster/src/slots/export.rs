@@ -63,8 +63,7 @@ impl SlotExport {
 
     /// Whether writes to its slots wait.
     pub(crate) fn holds(&self) -> bool {
-        self.is_throttled
-            || matches!(self.stage, Stage::Holding { .. } | Stage::Draining { .. } | Stage::Granted { .. })
+        self.is_throttled || self.is_drained()
     }
 
     /// Whether keys or writes flow to the target. The other stages mostly wait for round trips and disks.
@@ -74,7 +73,7 @@ impl SlotExport {
 
     /// Whether the target has all keys of the slots, or nearly all.
     pub(crate) fn is_drained(&self) -> bool {
-        matches!(self.stage, Stage::Draining { .. } | Stage::Granted { .. })
+        matches!(self.stage, Stage::Holding { .. } | Stage::Draining { .. } | Stage::Granted { .. })
     }
 
     pub(crate) fn is_granted(&self) -> bool {
@@ -128,16 +127,21 @@ impl Cluster {
         }
         for (slots, to) in offers {
             let id = TransferId::random(&mut self.rng);
-            let address = self.nodes[to].address.clone();
-            let Some(ip) = address.ip else { return Err("Target node has no known address".into()) };
-            self.announce(Event::ExportBegins { id, to, count: slots.len() });
-            self.push(Output::StartExport { id, slots: slots.clone(), ip: ip.to_string(), port: address.port });
-            self.exports.insert(id, SlotExport::new(to, slots, self.now.unix));
+            self.start_export(id, slots, to);
         }
         Ok(())
     }
 
-    fn may_export(&self, slots: &Slots, to: NodeId) -> Result<(), String> {
+    /// [`Cluster::may_export`] must allow it.
+    pub(crate) fn start_export(&mut self, id: TransferId, slots: Slots, to: NodeId) {
+        let address = self.nodes[to].address.clone();
+        let ip = address.ip.expect("no export to a node without an address is allowed").to_string();
+        self.announce(Event::ExportBegins { id, to, count: slots.len() });
+        self.push(Output::StartExport { id, slots: slots.clone(), ip, port: address.port });
+        self.exports.insert(id, SlotExport::new(to, slots, self.now.unix));
+    }
+
+    pub(crate) fn may_export(&self, slots: &Slots, to: NodeId) -> Result<(), String> {
         if !self.myself().is_primary() {
             return Err("Slot migration can only be used on primary nodes.".into());
         }
@@ -196,6 +200,15 @@ impl Cluster {
         for id in ids {
             self.end_export(id, Ending::Cancelled);
         }
+    }
+
+    /// Returns whether the migration was running, and had not been granted yet.
+    pub(crate) fn cancel_export(&mut self, id: TransferId) -> bool {
+        let is_open = self.exports.get(&id).is_some_and(|export| !export.is_granted());
+        if is_open {
+            self.end_export(id, Ending::Cancelled);
+        }
+        is_open
     }
 
     pub(crate) fn on_export_progress(&mut self, id: TransferId, news: ExportNews) {
@@ -432,6 +445,7 @@ impl Cluster {
     /// CLUSTER GETSLOTMIGRATIONS: the current migrations, then the ended ones, the latest first.
     pub fn transfers(&self) -> Vec<TransferView> {
         let exports = self.exports.iter().map(|(id, export)| export.view(*id, self.me));
-        exports.chain(self.imports.values().chain(&self.ended).cloned()).collect()
+        let requested = self.requested.values().map(|requested| &requested.view);
+        exports.chain(requested.chain(self.imports.values()).chain(&self.ended).cloned()).collect()
     }
 }

@@ -4,7 +4,7 @@
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::orders::Answer;
-use crate::slots::transfer::{Ending, TransferId, TransferView};
+use crate::slots::transfer::{CANCELLED, Ending, TransferId, TransferView};
 use crate::{Epoch, NodeId, SavedGrant, Slots};
 
 /// The target still deletes old keys of the slots. Sources of all versions look for this text.
@@ -48,6 +48,9 @@ impl Cluster {
         if slots.is_empty() || self.imports.contains_key(&id) {
             return Err("This migration is running already, or has no slots".into());
         }
+        if self.ended.iter().any(|ended| ended.id == id && ended.state == CANCELLED) {
+            return Err("This migration was cancelled at the target node".into());
+        }
         if let Some(slot) = slots.iter().find(|slot| self.owner(*slot) != Some(from)) {
             return Err(format!("Slot {slot} is not served by node {from}, {OTHER_OWNER}"));
         }
@@ -59,6 +62,7 @@ impl Cluster {
             self.drops_due = self.drops_due.union(&slots.intersection(&self.dirty));
             return Err(KEYS_LEFT.into());
         }
+        self.requested.remove(&id);
         self.announce(Event::ImportBegins { id, from, count: slots.len() });
         // Until this node owns the slots, their keys here are a copy.
         self.dirty = self.dirty.union(&slots);
@@ -177,7 +181,7 @@ impl Cluster {
     }
 
     /// Ends an import, if it still runs.
-    fn end_import(&mut self, id: TransferId, ending: Ending) {
+    pub(crate) fn end_import(&mut self, id: TransferId, ending: Ending) {
         let Some(import) = self.imports.remove(&id) else { return };
         if ending != Ending::Success && self.myself().is_primary() {
             self.drops_due = self.drops_due.union(&import.slots);

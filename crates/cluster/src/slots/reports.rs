@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::slots::transfer::{Ending, TransferView};
+use crate::slots::transfer::{CANCELLED, Ending, TransferView};
 use crate::{Cluster, Event, Map, NodeEndpoint, NodeId};
 
 /// Number of ended migrations that are remembered.
@@ -38,7 +38,7 @@ impl Cluster {
     pub(crate) fn end_transfer(&mut self, view: TransferView, ending: Ending) {
         let (state, message) = match ending {
             Ending::Success => ("success", String::new()),
-            Ending::Cancelled => ("cancelled", String::new()),
+            Ending::Cancelled => (CANCELLED, String::new()),
             Ending::Failed(why) => ("failed", why),
         };
         self.announce(Event::TransferEnded { id: view.id, how: state, why: message.clone() });

@@ -54,7 +54,7 @@ impl Reshard {
 }
 
 impl Cluster {
-    /// The slot states of this shard. Slots of an export are dirty as soon as the target has all of their keys. This has no effect
+    /// The slot states of this shard. Slots of an export are dirty from the moment when their writes wait. This has no effect
     /// while this node owns them.
     pub(crate) fn slot_states(&self) -> SlotStates {
         let handed_over = self.exports.values().filter(|export| export.is_drained()).map(|export| &export.slots);
@@ -253,5 +253,32 @@ impl Cluster {
     fn has_heard_all_since(&self, since: Mono) -> bool {
         let mut others = self.nodes.iter().filter(|node| node.id != self.me && node.is_primary() && node.is_fine());
         others.all(|node| node.heard > since)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Config;
+    use crate::fixture::{id, primary, replica, started};
+
+    #[test]
+    fn a_replica_remembers_the_slots_that_have_moved_through_two_failovers() {
+        let moved = Slots::of_range(0, 99);
+        let nodes = vec![
+            replica(1, 2),
+            primary(2, 1, Slots::all().without(&moved)),
+            replica(3, 2),
+            primary(4, 2, moved.clone()),
+        ];
+        let mut cluster = started(Config::default(), nodes);
+        cluster.data = crate::DataOrigin::Primary;
+        cluster.on_slot_states(SlotStates { dirty: moved.clone(), ..SlotStates::default() });
+        cluster.node_mut(id(3)).replaces = Some(id(2));
+        cluster.follow(id(3));
+        cluster.myself_mut().role = crate::Role::Primary;
+        cluster.on_occupied(&moved);
+        assert!(cluster.importing.is_empty(), "the balancer would wait for these slots");
+        assert_eq!(cluster.drops_due, moved);
     }
 }

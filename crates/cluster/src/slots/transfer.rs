@@ -29,6 +29,9 @@ use crate::{Epoch, NodeId, Slots};
 /// The ID of a migration, the same on both sides.
 pub type TransferId = NodeId;
 
+/// The state of a migration that an operator has ended.
+pub(crate) const CANCELLED: &str = "cancelled";
+
 /// A migration as CLUSTER GETSLOTMIGRATIONS shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TransferView {
@@ -50,6 +53,16 @@ pub struct TransferView {
 }
 
 impl TransferView {
+    /// The state in the words of CLUSTER MIGRATION STATUS; `None` while it runs.
+    pub fn outcome(&self) -> Option<&'static str> {
+        match self.state {
+            "success" => Some("completed"),
+            "failed" => Some("failed"),
+            CANCELLED => Some("canceled"),
+            _ => None,
+        }
+    }
+
     /// A migration that begins now.
     pub(crate) fn new(id: TransferId, slots: Slots, source: NodeId, target: NodeId, now: UnixMs) -> TransferView {
         TransferView { id, slots, source, target, created: now, updated: now, heard: now, ..TransferView::default() }

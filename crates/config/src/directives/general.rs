@@ -124,6 +124,10 @@ directives! {
     pub availability_zone: Text = "".into(),
         text("availability-zone").later().takes("name");
 
+    /// The machine of this server, if its address doesn't tell that, as in a container. A cluster places replicas on other machines.
+    pub machine_name: Text = "".into(),
+        text("machine-name").ours().takes("name");
+
     /// The version of Redis that INFO, HELLO and scripts [report](differences.md#the-version). It changes no command.
     pub reported_version: RedisVersion = RedisVersion::NEWEST,
         special("reported-version", |c| c.general.reported_version.to_string().into_bytes(), set_version, Lines::Words)

@@ -143,7 +143,7 @@ pub fn is_member_read(full_name: &str) -> bool {
 pub fn is_about_one_node(directive: &[u8]) -> bool {
     let name = String::from_utf8_lossy(directive).to_ascii_lowercase();
     let is_place = ["port", "tls-port", "bind", "bind-source-addr", "dir", "dbfilename", "availability-zone"];
-    is_place.contains(&name.as_str()) || name.contains("-announce-")
+    is_place.contains(&name.as_str()) || name.contains("-announce-") || name == "machine-name"
 }
 
 #[cfg(test)]

@@ -33,6 +33,46 @@ fn await_state(cluster: &Nodes, index: usize, state: &str) {
     });
 }
 
+/// These are the requests of `redis-cli --cluster reshard` since Redis 8.10.
+#[test]
+fn the_target_can_ask_for_slots_as_in_redis() {
+    let cluster = Nodes::form(3, 0, &[]);
+    let before = fill(&cluster);
+    let target = cluster.node(1);
+    assert_eq!(target.ask("CLUSTER MIGRATION IMPORT 0 1 16000 16001"), "ERR slots belong to different source nodes");
+    assert_eq!(
+        target.ask("CLUSTER MIGRATION IMPORT 6000 6000"),
+        "ERR this node is already the owner of the slot range"
+    );
+    let status = |node: &Server, id: &str| {
+        let tasks = node.connect().reply(&format!("CLUSTER MIGRATION STATUS ID {id}"));
+        items(&tasks).first().map(fields)
+    };
+    let await_task = |node: &Server, id: &str, state: &str| {
+        await_that(&format!("the task is {state}"), || status(node, id).is_some_and(|task| task["state"] == state));
+        status(node, id).unwrap()
+    };
+    let id = target.ask("CLUSTER MIGRATION IMPORT 0 99 100 5000");
+    for (node, operation) in [(cluster.node(0), "migrate"), (target, "import")] {
+        let task = await_task(node, &id, "completed");
+        assert_eq!([&task["operation"], &task["slots"], &task["dest"]], [operation, "0-5000", &target.id()]);
+    }
+    before.require_at(&[target.address()]);
+    assert_eq!(target.ask(&format!("CLUSTER MIGRATION CANCEL ID {id}")), "0");
+
+    cluster.node(2).order(&format!("CLUSTER SETSLOT 16383 MIGRATING {}", cluster.node(0).id()));
+    let refused = target.ask("CLUSTER MIGRATION IMPORT 16000 16000");
+    assert!(await_task(target, &refused, "failed")["last_error"].contains("manually migrated"));
+
+    cluster.node(0).signal("STOP");
+    let stuck = target.ask("CLUSTER MIGRATION IMPORT 5001 5001");
+    assert_eq!(target.ask("CLUSTER MIGRATION CANCEL ALL"), "1");
+    cluster.node(0).signal("CONT");
+    await_task(target, &stuck, "canceled");
+    await_that("the source gives up", || status(cluster.node(0), &stuck).is_some_and(|task| task["end_time"] != "-1"));
+    assert_ne!(status(cluster.node(0), &stuck).unwrap()["state"], "completed");
+}
+
 #[test]
 fn what_slots_hold_goes_with_them_and_nothing_stays() {
     let cluster = Nodes::form(3, 1, &[]);

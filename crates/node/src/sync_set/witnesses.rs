@@ -1,10 +1,11 @@
 //! Chooses the servers and Sentinels that could vote without having our data, and notices nodes that the cluster has forgotten.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use quorate_cluster::{Cluster, Health, NodeId, PortState};
+use quorate_cluster::{Cluster, Health, NodeId, PortState, View};
 use quorate_stdx::{Mono, ReplId};
-use quorate_syncset::{Addr, SyncSet};
+use quorate_syncset::{Addr, SyncSet, Zones};
 
 use super::Host;
 use crate::timers::WITNESS_SEARCH_PERIOD;
@@ -37,6 +38,7 @@ pub(super) struct Witnesses {
     /// See [`quorate_syncset::Report::barred`].
     pub(super) barred: Vec<Addr>,
     pub(super) unmet: Vec<Addr>,
+    pub(super) zones: Arc<Zones>,
 }
 
 impl Witnesses {
@@ -81,13 +83,26 @@ impl Witnesses {
         }
     }
 
+    fn note_zones(&mut self, views: &[View], zones: &BTreeMap<NodeId, Arc<str>>, own_id: NodeId) {
+        let mut others = BTreeMap::new();
+        for node in views {
+            let Some(addr) = self.nodes.get(&node.id) else { continue };
+            others.insert(addr.clone(), Arc::clone(&zones[&node.id]));
+            // A replica may announce its name.
+            if !node.hostname.is_empty() {
+                others.insert(Addr { host: node.hostname.clone(), port: addr.port }, Arc::clone(&zones[&node.id]));
+            }
+        }
+        self.zones = Arc::new(Zones { own: zones.get(&own_id).cloned(), others });
+    }
+
     /// Notes the nodes of the cluster, and returns those of other shards. Each node prefers those whose ids follow its own, so
-    /// that not all shards choose the same ones.
+    /// that not all shards choose the same ones. The zones take turns, so that a shortened list has all of them.
     fn survey_cluster(&mut self, cluster: &Cluster, uses_second_port: bool) -> Vec<Addr> {
         let own_shard = cluster.shard_id();
         let own_id = cluster.id();
         let mut views = cluster.views();
-        let addr_of = |node: &quorate_cluster::View| {
+        let addr_of = |node: &View| {
             let host = node.address.ip.as_ref()?.to_string();
             Some(Addr { host, port: node.address.port_for(uses_second_port) })
         };
@@ -106,10 +121,20 @@ impl Witnesses {
         }
         self.shard_size = views.iter().filter(|node| node.shard == own_shard).count();
         self.note_barred_nodes(cluster);
+        let zones = cluster.zones();
+        self.note_zones(&views, &zones, own_id);
         views.retain(|node| node.shard != own_shard && node.health == Health::Fine);
         views.sort_by_key(|node| node.id);
         let lower_count = views.partition_point(|node| node.id < own_id);
         views.rotate_left(lower_count);
-        views.iter().filter_map(addr_of).collect()
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut candidates = Vec::new();
+        for node in &views {
+            let turn = counts.entry(&zones[&node.id]).or_default();
+            *turn += 1;
+            candidates.push((*turn, node));
+        }
+        candidates.sort_by_key(|(turn, _)| *turn);
+        candidates.into_iter().filter_map(|(_, node)| addr_of(node)).collect()
     }
 }

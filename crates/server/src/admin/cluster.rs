@@ -29,6 +29,7 @@ use crate::data::request::call::functions::ServerRun;
 
 const LOOK: Flags = Flags::LOADING.and(Flags::STALE);
 const ORDER: Flags = Flags::ADMIN.and(Flags::STALE).and(Flags::NO_ASYNC_LOADING).and(Flags::EXCLUSIVE);
+const MIGRATION: Flags = Flags::ADMIN.and(Flags::STALE).and(Flags::NO_ASYNC_LOADING);
 const STEER: Flags = LOOK.and(Flags::ADMIN).and(Flags::NO_SCRIPT);
 const FLUSH: Flags = Flags::WRITE.and(Flags::ADMIN).and(Flags::NO_ASYNC_LOADING).and(Flags::EXCLUSIVE);
 const TRIM: Flags = Flags::WRITE.and(Flags::DANGEROUS).and(Flags::EXCLUSIVE);
@@ -112,6 +113,8 @@ static SUBCOMMANDS: &[Declaration] = &[
     showing("links", Exactly(2), read::links).about("7.0.0", "Lists the links to and from other nodes."),
     sub("meet", AtLeast(4), ORDER, order::meet).about("3.0.0", "Joins another node's cluster."),
     sub("migrateslots", AtLeast(5), ORDER, migrate::begin).about("9.0.0", "Moves slots and their keys to other nodes."),
+    sub("migration", AtLeast(4), MIGRATION, migrate::migration)
+        .about("8.4.0", "Moves slots and their keys to this node, or shows or cancels migrations."),
     sub("myid", Exactly(2), LOOK, read::my_id).about("3.0.0", "Returns the ID of this node."),
     showing("myshardid", Exactly(2), read::my_shard_id).about("7.2.0", "Returns the ID of this node's shard."),
     showing("nodes", Exactly(2), read::nodes).about("3.0.0", "Lists all nodes in the format of nodes.conf."),

@@ -162,6 +162,11 @@ fn perform_task(server: &Arc<Server>, node: &Node, everyone: &mut Everyone<'_, '
                 server.append_own_aside(&ping);
             }
         }
+        Output::LeaveSyncSet => {
+            if let Some(set) = &server.sync_set {
+                set.order(quorate_syncset::Input::Leave { leads: false });
+            }
+        }
         Output::DropEverything => {
             server.replace_records(&[], Default::default());
             for number in 0..server.space.databases() {

@@ -1,7 +1,6 @@
 //! The next membership that a leader wants. Each differs from the current one by at most one voter.
 //!
-//! Every member with data votes. Witnesses bring the number of voters to five if there are enough, otherwise to three.
-//! Five survive the loss of a machine that runs both a server and a witness.
+//! Every member with data votes. Witnesses bring the number of voters to five or three, from the zones that `zones.rs` chooses.
 //!
 //! A voter that is gone is removed before another one takes its place. Otherwise the majority would grow for a moment,
 //! and a single further failure could end the shard for good.
@@ -12,17 +11,11 @@ use std::time::Duration;
 use quorate_stdx::{Mono, ReplId};
 
 use super::Leader;
+use super::zones::{self, Choice, Zone};
 use crate::core::Core;
 use crate::planted::Planted;
 use crate::timers::{ANSWER_VALIDITY, REPLACED_AFTER, REPLACED_URGENTLY_AFTER};
 use crate::{Addr, MEMBERS_MAX, Membership, Replica, Request, SILENCE};
-
-/// The number of voters for a sync set of `member_count` servers, if `available_count` servers could vote. Four voters survive
-/// no more failures than three.
-fn wanted_voter_count(member_count: usize, available_count: usize) -> usize {
-    let count_with_witnesses = if available_count >= 5 { 5 } else { 3 };
-    member_count.max(count_with_witnesses)
-}
 
 /// A voter outside of the sync set.
 #[derive(Clone, Copy)]
@@ -200,23 +193,29 @@ impl Leader {
     /// With one voter more or less, or with a new address.
     pub(super) fn with_other_voters(&self, core: &Core, now: Mono) -> Option<Membership> {
         let mut next = self.next_version();
-        let sync = &self.membership.sync;
         let voters = &self.membership.voters;
         let spare = self.most_silent_spare(now);
         let reachable_witnesses = self.reachable_witnesses(core, now);
-        let present_count = voters.keys().filter(|id| self.is_present(**id, now)).count();
-        let wanted_count = wanted_voter_count(sync.len(), present_count + reachable_witnesses.len());
+        let present_spares = self.present_spares(now);
+        let Choice { voter_count: wanted_count, chosen, .. } =
+            self.choose_voters(core, &present_spares, reachable_witnesses.iter().map(|(_, addr)| addr));
         let missing_count = wanted_count.saturating_sub(voters.len());
+        // The removal of a voter that answers must leave a majority that answers.
+        let do_all_answer = voters.keys().all(|id| self.is_overdue(*id, now) == Some(false));
+        let misplaced_spare = (0..present_spares.len()).rfind(|index| do_all_answer && !chosen.contains(index));
+        let new_witness = chosen.iter().find_map(|index| index.checked_sub(present_spares.len()));
         if !voters.contains_key(&core.id()) {
             next.voters.insert(core.id(), core.config.addr.clone());
         } else if let Some((id, addr)) = self.moved_voter(core) {
             next.voters.insert(id, addr.clone());
+        } else if let Some(index) = misplaced_spare {
+            next.voters.remove(&present_spares[index].id);
         } else if voters.len() > wanted_count
             && let Some(spare) = spare
         {
             next.voters.remove(&spare.id);
         } else if missing_count > 0 && reachable_witnesses.len() >= missing_count {
-            let (id, addr) = &reachable_witnesses[0];
+            let (id, addr) = &reachable_witnesses[new_witness.unwrap_or(0)];
             next.voters.insert(*id, addr.clone());
         } else if let Some(spare) = spare
             && spare.silence >= self.voter_silence_limit(now)
@@ -227,6 +226,17 @@ impl Leader {
             return None;
         }
         Some(next)
+    }
+
+    /// Chooses among `spares`, followed by `witnesses`.
+    fn choose_voters<'a>(&self, core: &Core, spares: &[Spare], witnesses: impl Iterator<Item = &'a Addr>) -> Choice {
+        let zones = &core.report.zones;
+        let zone_of = |id: &ReplId| {
+            if *id == core.id() { zones.own.as_deref() } else { zones.of(self.membership.voters.get(id)?) }
+        };
+        let members: Vec<Zone<'_>> = self.membership.sync.iter().map(zone_of).collect();
+        let candidates = spares.iter().map(|spare| zone_of(&spare.id)).chain(witnesses.map(|addr| zones.of(addr)));
+        zones::choose(&members, &Vec::from_iter(candidates))
     }
 
     /// The first voter that has moved, with its new address.
@@ -250,11 +260,20 @@ impl Leader {
         Some(new_addr)
     }
 
-    /// The voter outside of the sync set that has been silent for the longest time.
-    fn most_silent_spare(&self, now: Mono) -> Option<Spare> {
+    fn spares(&self, now: Mono) -> impl Iterator<Item = Spare> {
         let ids = self.membership.voters.keys().copied().filter(|id| !self.membership.sync.contains(id));
-        let spares = ids.filter_map(|id| self.voter_silence(id, now).map(|silence| Spare { id, silence }));
-        spares.max_by_key(|spare| spare.silence)
+        ids.filter_map(move |id| self.voter_silence(id, now).map(|silence| Spare { id, silence }))
+    }
+
+    fn most_silent_spare(&self, now: Mono) -> Option<Spare> {
+        self.spares(now).max_by_key(|spare| spare.silence)
+    }
+
+    /// The spares that keep their place, the most silent one last.
+    fn present_spares(&self, now: Mono) -> Vec<Spare> {
+        let mut spares = Vec::from_iter(self.spares(now).filter(|spare| self.is_present(spare.id, now)));
+        spares.sort_by_key(|spare| spare.silence);
+        spares
     }
 
     /// The witnesses that could vote, the preferred ones first.
@@ -286,16 +305,18 @@ impl Leader {
 
     /// Asks witnesses whether they could vote, if one is needed.
     pub(super) fn look_for_witnesses(&self, core: &mut Core, now: Mono) {
-        let Membership { shard, sync, voters, .. } = &self.membership;
+        let Membership { shard, voters, .. } = &self.membership;
         // A witness that has lost its votes has a new id, but still its old address.
         let is_voter_address =
             |witness: &Addr| voters.iter().any(|(id, addr)| addr == witness && self.is_present(*id, now));
         let unused_witnesses: Vec<Addr> =
             core.report.witnesses.iter().filter(|addr| !is_voter_address(addr)).cloned().collect();
-        let wanted_count = wanted_voter_count(sync.len(), voters.len() + unused_witnesses.len());
+        let spares = Vec::from_iter(self.spares(now));
+        let choice = self.choose_voters(core, &spares, unused_witnesses.iter());
+        let wants_witness = choice.chosen.iter().any(|index| *index >= spares.len());
         let has_silent_spare =
             self.most_silent_spare(now).is_some_and(|spare| spare.silence >= self.voter_silence_limit(now));
-        if voters.len() < wanted_count || has_silent_spare {
+        if wants_witness || has_silent_spare {
             for to in unused_witnesses {
                 core.send(to, Request::Ask { shard: *shard });
             }

@@ -142,7 +142,7 @@ impl Starts {
     }
 
     fn hold(&self, world: &mut World, host: usize, is_held: bool) {
-        for other in 0..crate::env::HOSTS {
+        for other in 0..crate::env::USUAL_HOSTS {
             world.reset_links(host, other);
             let stays_cut = is_held || self.places.get(&other).is_some_and(|place| place.is_held);
             world.partition(|paths| if stays_cut { paths.cut(host, other) } else { paths.join(host, other) });

@@ -11,12 +11,21 @@ use super::Server;
 use crate::env::{Env, HOSTS, host_at};
 use crate::keys::{Key, Keys};
 
-#[derive(Default)]
 pub(crate) struct Audit {
     pasts: [Past; HOSTS],
     processes: [Process; HOSTS],
     /// The source of the snapshot on each connection.
     offers: BTreeMap<u64, Offer>,
+}
+
+impl Default for Audit {
+    fn default() -> Audit {
+        Audit {
+            pasts: std::array::from_fn(|_| Past::default()),
+            processes: std::array::from_fn(|_| Process::default()),
+            offers: BTreeMap::new(),
+        }
+    }
 }
 
 /// The facts about a host that outlive its processes.

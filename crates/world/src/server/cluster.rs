@@ -309,6 +309,7 @@ impl Server {
                 self.data.apply(env, Entry::SlotStates(Box::new(states)))
             }
             Output::ShareSlotStates(_) => {}
+            Output::LeaveSyncSet => self.data.tell_sync_set(quorate_syncset::Input::Leave { leads: false }),
             Output::DropEverything => {
                 (self.data.keys, self.data.writes) = Default::default();
                 self.order(env, quorate_replication::Order::Forget);

@@ -168,7 +168,7 @@ fn heal(shard: &mut Shard) -> Result<(), String> {
     shard.heal();
     shard.env.net.delay.jitter = 500;
     shard.env.odds = Odds::default();
-    shard.env.net.lags = Default::default();
+    shard.env.net.lags.fill(0);
     let (bound, timeout) = if shard.are_disks_slow { SLOW_RECOVERY } else { RECOVERY };
     if !shard.are_disks_slow {
         shard.set_disks(shard.disk);

@@ -31,6 +31,7 @@ const LINEAGE: u16 = 0x5104;
 const LAST_WRITE: u16 = 0x5105;
 const STOPPING: u16 = 0x5106;
 const NO_FAREWELL: u16 = 0x5107;
+const MACHINE: u16 = 0x5108;
 const CLOCKS: u16 = 0x5110;
 
 /// Size of the length, the type and two unused bytes.
@@ -64,6 +65,8 @@ pub enum Extension {
     ClientTlsPort(u16),
     /// `availability-zone` of the sender.
     Zone(String),
+    /// `machine-name` of the sender. It follows the zone, unless it is empty.
+    Machine(String),
     /// The sender takes part in founding a cluster, or tells of the plan by which its cluster was founded.
     AcceptorState(AcceptorState),
     /// The voters that the sender can't reach.
@@ -118,6 +121,7 @@ impl Extension {
             CLIENT_PORT => port().map(Extension::ClientPort),
             CLIENT_TLS_PORT => port().map(Extension::ClientTlsPort),
             ZONE => text::node_name(until_zero(value)?).map(|zone| Extension::Zone(zone.to_owned())),
+            MACHINE => text::node_name(until_zero(value)?).map(|name| Extension::Machine(name.to_owned())),
             ACCEPTOR_STATE => AcceptorState::parse(until_zero(value)?).map(Extension::AcceptorState),
             ABSENT_VOTERS => AbsentVoters::parse(until_zero(value)?).map(Extension::AbsentVoters),
             LINEAGE => Lineage::parse(until_zero(value)?).map(Box::new).map(Extension::Lineage),
@@ -145,6 +149,7 @@ impl Extension {
             Extension::Stopping => (STOPPING, vec![0]),
             Extension::NoFarewell => (NO_FAREWELL, vec![0]),
             Extension::Zone(zone) => (ZONE, terminated(zone)),
+            Extension::Machine(name) => (MACHINE, terminated(name)),
             Extension::AbsentVoters(absent) => (ABSENT_VOTERS, terminated(&absent.to_word())),
             Extension::AcceptorState(acceptor_state) => (ACCEPTOR_STATE, terminated(&acceptor_state.to_word())),
             Extension::Forgotten { node, seconds } => {

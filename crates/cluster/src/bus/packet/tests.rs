@@ -70,6 +70,7 @@ fn samples() -> Vec<Packet> {
         Extension::Stopping,
         Extension::NoFarewell,
         Extension::Zone("eu-1b".into()),
+        Extension::Machine("m1".into()),
         Extension::Clocks { wall: quorate_stdx::UnixMs(7), time: Some(quorate_stdx::UnixMs(5)) },
         Extension::AcceptorState(acceptor_state),
         Extension::AbsentVoters(crate::AbsentVoters { absent: vec![id(7)], due: Vec::new(), unknown: vec![id(8)] }),

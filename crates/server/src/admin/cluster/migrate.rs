@@ -1,7 +1,7 @@
 //! Slot migrations. Operators use MIGRATESLOTS, GETSLOTMIGRATIONS and CANCELSLOTMIGRATIONS, which have the syntax of
-//! Valkey 9. The two nodes use SYNCSLOTS between them.
+//! Valkey 9, or MIGRATION of Redis 8.4. The two nodes use SYNCSLOTS between them.
 
-use quorate_cluster::{Answer, Epoch, NodeId, Order, Slots, TransferId};
+use quorate_cluster::{Answer, Epoch, NodeId, Order, Slots, TransferId, TransferView};
 use quorate_commands::{Args, CommandError, Outcome};
 use quorate_keyspace::Slot;
 
@@ -67,11 +67,10 @@ pub(super) fn list(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let mut reply = cx.reply();
     reply.array(views.len());
     for view in views {
-        let ranges = view.slots.ranges().iter().map(|(first, last)| format!("{first}-{last}")).collect::<Vec<_>>();
         reply.map(12);
         reply.field("name").bulk(&view.id.digits());
         reply.field("operation").bulk(if view.exports { b"EXPORT" } else { b"IMPORT" });
-        reply.field("slot_ranges").bulk(ranges.join(" ").as_bytes());
+        reply.field("slot_ranges").bulk(words_of(&view.slots).as_bytes());
         reply.field("target_node").bulk(&view.target.digits());
         reply.field("source_node").bulk(&view.source.digits());
         reply.field("create_time").int(view.created.seconds());
@@ -84,6 +83,71 @@ pub(super) fn list(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         reply.field("remaining_repl_size").int(i64::try_from(view.behind).unwrap_or(i64::MAX));
     }
     Ok(())
+}
+
+/// MIGRATION IMPORT start end [start end ...], CANCEL ID id|ALL, STATUS ID id|ALL
+pub(super) fn migration(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    let node = node(cx.server())?;
+    if args.is(2, "import") {
+        let (slots, end) = ranges(args, 3)?;
+        if end != args.len() {
+            return Err(CommandError::Syntax);
+        }
+        let id = word_for(cx, Order::RequestImport(slots))?;
+        cx.reply().bulk(id.as_bytes());
+        return Ok(());
+    }
+    let is_all = args.is(3, "all") && args.len() == 4;
+    let is_one = args.is(3, "id") && args.len() == 5;
+    if !(is_all || is_one) || !(args.is(2, "status") || args.is(2, "cancel")) {
+        return Err(error("unknown argument"));
+    }
+    let mut views = node.look(|machine| machine.transfers());
+    views.retain(|view| is_all || view.id.digits() == args.at(4));
+    if args.is(2, "status") {
+        show_status(cx, &views);
+        return Ok(());
+    }
+    let count = match views.first() {
+        Some(view) => word_for(cx, Order::CancelTransfers(is_one.then_some(view.id)))?.parse().unwrap_or(0),
+        None => 0,
+    };
+    cx.reply().int(count);
+    Ok(())
+}
+
+/// Gives an order whose answer is a word.
+fn word_for(cx: &Cx<'_, '_>, order: Order) -> Result<String, CommandError> {
+    match node(cx.server())?.order_later(cx.server(), order) {
+        Answer::Word(word) => Ok(word),
+        Answer::Refused(why) => Err(error(why)),
+        Answer::Ok | Answer::Outdated(_) => unreachable!("these orders are answered with a word"),
+    }
+}
+
+fn show_status(cx: &mut Cx<'_, '_>, views: &[TransferView]) {
+    let mut reply = cx.reply();
+    reply.array(views.len());
+    for view in views {
+        reply.map(12);
+        reply.field("id").bulk(&view.id.digits());
+        reply.field("slots").bulk(words_of(&view.slots).as_bytes());
+        reply.field("source").bulk(&view.source.digits());
+        reply.field("dest").bulk(&view.target.digits());
+        reply.field("operation").bulk(if view.exports { b"migrate" } else { b"import" });
+        reply.field("state").bulk(view.outcome().unwrap_or(view.state).as_bytes());
+        reply.field("last_error").bulk(view.message.as_bytes());
+        reply.field("retries").int(0);
+        reply.field("create_time").int(view.created.0);
+        reply.field("start_time").int(view.created.0);
+        reply.field("end_time").int(if view.outcome().is_some() { view.updated.0 } else { -1 });
+        reply.field("write_pause_ms").int(0);
+    }
+}
+
+/// `0-5 7-7`
+fn words_of(slots: &Slots) -> String {
+    Vec::from_iter(slots.ranges().iter().map(|(first, last)| format!("{first}-{last}"))).join(" ")
 }
 
 /// Whether a SYNCSLOTS request may change what clients see, and so must run with exclusive access.

@@ -123,6 +123,10 @@ fn sync_set(lines: &mut Lines, server: &Server, set: &SyncSetThread) {
         for (index, (_, addr)) in view.iter().flat_map(|view| &view.sync).enumerate() {
             lines.named(format_args!("sync_repl_member{index}"), format_args!("ip={},port={}", addr.host, addr.port));
         }
+        let voters = view.iter().flat_map(|view| view.voters.iter().filter(|voter| !view.has_member(voter.id)));
+        for (index, addr) in voters.map(|voter| &voter.addr).enumerate() {
+            lines.named(format_args!("sync_repl_witness{index}"), format_args!("ip={},port={}", addr.host, addr.port));
+        }
         lines.field("sync_repl_lease_ms", view.and_then(|view| view.lease).unwrap_or_default().as_millis());
         let obstacle = commit_point.leadership().obstacle().map(str::to_owned);
         let missing_copy = commit_point.leadership().missing_copy(server.mono());

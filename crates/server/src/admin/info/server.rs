@@ -106,6 +106,9 @@ pub(super) fn server(lines: &mut Lines, &Subject { server, ref config, now: mome
     lines.field("last_event", server.events.last_number());
     lines.word("clock_source", trust);
     lines.field("clock_skew_ms", server.ttl_clock.skew(moment));
+    if !config.general.machine_name.is_empty() {
+        lines.field("machine_name", config.general.machine_name.to_string());
+    }
     if !config.general.availability_zone.is_empty() {
         lines.field("availability_zone", config.general.availability_zone.to_string());
     }

@@ -54,6 +54,7 @@ pub(super) fn of(config: &Config) -> Settings {
             hostname: text(&cluster.announce_hostname).unwrap_or_default(),
             human_name: text(&cluster.announce_name).unwrap_or_default(),
             zone: config.general.availability_zone.to_string(),
+            machine: config.general.machine_name.to_string(),
         },
     }
 }
