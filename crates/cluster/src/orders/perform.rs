@@ -129,6 +129,8 @@ impl Cluster {
         if !self.myself().is_replica() {
             return;
         }
+        // After a restart, the plan of a new cluster would make this node a replica again.
+        self.joining.acceptor_state = crate::AcceptorState::default();
         self.push(Output::LeaveSyncSet);
         self.push(Output::DropEverything);
         let shard = ShardId::random(&mut self.rng);

@@ -64,10 +64,10 @@ fn the_target_can_ask_for_slots_as_in_redis() {
     let refused = target.ask("CLUSTER MIGRATION IMPORT 16000 16000");
     assert!(await_task(target, &refused, "failed")["last_error"].contains("manually migrated"));
 
-    cluster.node(0).signal("STOP");
+    cluster.node(0).signal("-STOP");
     let stuck = target.ask("CLUSTER MIGRATION IMPORT 5001 5001");
     assert_eq!(target.ask("CLUSTER MIGRATION CANCEL ALL"), "1");
-    cluster.node(0).signal("CONT");
+    cluster.node(0).signal("-CONT");
     await_task(target, &stuck, "canceled");
     await_that("the source gives up", || status(cluster.node(0), &stuck).is_some_and(|task| task["end_time"] != "-1"));
     assert_ne!(status(cluster.node(0), &stuck).unwrap()["state"], "completed");

@@ -37,6 +37,7 @@ mod targets;
 mod verdicts;
 mod way_back;
 mod withdrawal;
+mod zones;
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
