@@ -173,6 +173,10 @@ fn perform_task(server: &Arc<Server>, node: &Node, everyone: &mut Everyone<'_, '
                 server.space.reclaim().tables(everyone.exclusive().flush(Db(number as u16)));
             }
             replication::order(server, everyone, quorate_replication::Order::Forget);
+            // The log has no record of this, so a restart would bring the keys back.
+            if server.aof.phase() == crate::persist::aof::Phase::On {
+                server.aof.ask(server, true);
+            }
         }
         other => unreachable!("{other:?} is for the bus thread"),
     }
