@@ -16,6 +16,8 @@ pub enum Planted {
     StandsInFormerShard,
     /// Replicas give their writes up for a leader that has elected itself with a disk from before they joined.
     FollowsOlderMembership,
+    /// A leader chooses its witnesses from any zones.
+    IgnoresZones,
     /// A copy that was refused tries again at its next start.
     ForgetsRefusal,
     /// A process at a new address becomes a member although no peer answers.

@@ -313,7 +313,11 @@ impl SyncSetPart {
             committed: committed.unwrap_or(offset),
             replicas,
             witnesses,
-            zones: self.witnesses.zones.clone(),
+            zones: if Planted::IgnoresZones.is(self.planted) {
+                Default::default()
+            } else {
+                self.witnesses.zones.clone()
+            },
             barred: self.witnesses.barred.clone(),
             unmet: self.witnesses.unmet.clone(),
             applicants,

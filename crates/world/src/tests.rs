@@ -227,6 +227,13 @@ fn each_rule_that_keeps_quick_failovers_calm_is_needed() {
 }
 
 #[test]
+fn witnesses_from_one_zone_are_caught() {
+    assert_caught_among(Bug::Node(InNode::IgnoresZones), 0..20, "voters of the shard", |seed, bug| {
+        year::zones::play(seed, bug, false).0
+    });
+}
+
+#[test]
 fn a_primary_that_stays_behind_a_blocked_port_is_caught() {
     assert_caught_among(Bug::Cluster(InCluster::TrustsBus), 0..40, "BlockPort", |seed, bug| {
         year::play(seed, &Plan::hosts(seed), bug, false).0
