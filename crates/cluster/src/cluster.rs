@@ -76,7 +76,7 @@ pub struct Cluster {
     pub(crate) exports: BTreeMap<TransferId, SlotExport>,
     /// Imports: slots that come from another primary with all their keys.
     pub(crate) imports: BTreeMap<TransferId, TransferView>,
-    pub(crate) requested: BTreeMap<TransferId, crate::slots::requests::Requested>,
+    pub(crate) requested: BTreeMap<TransferId, crate::slots::transfer::Requested>,
     /// Ended imports whose source has not shown yet that it knows the new owner.
     pub(crate) claimed: BTreeMap<TransferId, Claimed>,
     /// Ended migrations, the latest first.

@@ -1,5 +1,8 @@
 //! The data that CLUSTER NODES, SLOTS, SHARDS, LINKS and INFO show.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use quorate_stdx::{CopyEnd, Now};
 
 use crate::cluster::Cluster;
@@ -137,6 +140,22 @@ impl Cluster {
         self.nodes.iter().filter(|node| !node.is_in_handshake()).map(view).collect()
     }
 
+    /// The zone of each node. A machine is a zone if its nodes name none, or if all nodes name the same one.
+    pub fn zones(&self) -> BTreeMap<NodeId, Arc<str>> {
+        let mut heard = self.nodes.iter().filter(|node| node.identity.is_some());
+        let has_one_zone = heard.all(|node| node.zone == self.myself().zone);
+        let zone_of = |node: &Node| {
+            if !node.zone.is_empty() && !has_one_zone {
+                node.zone.as_str().into()
+            } else if !node.machine.is_empty() {
+                node.machine.as_str().into()
+            } else {
+                node.address.ip.clone().unwrap_or_default()
+            }
+        };
+        self.nodes.iter().map(|node| (node.id, zone_of(node))).collect()
+    }
+
     /// CLUSTER SHARDS: each primary with its replicas. A replica with an unknown primary is a shard of its own.
     pub fn shards(&self) -> Vec<ShardView> {
         let mut shards: Vec<(NodeId, ShardView)> = Vec::new();
@@ -178,5 +197,26 @@ impl Cluster {
     /// Whether the handshake with `node` is complete.
     pub fn knows(&self, node: NodeId) -> bool {
         self.nodes.get(node).is_some_and(|node| !node.is_in_handshake())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::Config;
+    use crate::fixture::{empty_primary, id, started};
+    use crate::zones::bus_name;
+
+    #[test]
+    fn the_machines_count_if_all_nodes_are_in_one_zone() {
+        let mut cluster = started(Config::default(), vec![empty_primary(1), empty_primary(2)]);
+        for (number, machine) in [(1, "m1"), (2, "m2")] {
+            let node = cluster.node_mut(id(number));
+            node.identity = Some(Default::default());
+            node.zone = bus_name("rack 1");
+            node.machine = machine.into();
+        }
+        assert_eq!(Vec::from_iter(cluster.zones().into_values()), ["m1".into(), "m2".into()]);
+        cluster.node_mut(id(2)).zone = bus_name("rack 2");
+        assert_eq!(Vec::from_iter(cluster.zones().into_values()), ["rack`201".into(), "rack`202".into()]);
     }
 }

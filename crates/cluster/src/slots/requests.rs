@@ -1,13 +1,11 @@
 //! CLUSTER MIGRATION of Redis 8.4, which an operator sends to the target. The target asks the source over the bus, and the source
 //! starts an ordinary migration (`transfer`) under the ID that the target has chosen.
 
-use quorate_stdx::Mono;
-
 use crate::bus::packet::Body;
 use crate::cluster::Cluster;
 use crate::nodes_conf::{read_slots, split_once};
 use crate::orders::Answer;
-use crate::slots::transfer::{Ending, TransferId, TransferView};
+use crate::slots::transfer::{Ending, Requested, TransferId, TransferView};
 use crate::timers::REQUEST_TIME;
 use crate::{NodeId, Slots};
 
@@ -18,13 +16,6 @@ const CANCEL: u8 = 2;
 const FAILED: u8 = 3;
 
 const NO_ANSWER: &str = "The source node has not begun. It may be down, or run an earlier release";
-
-/// A migration for which this node has asked, until the source connects.
-#[derive(Debug)]
-pub(crate) struct Requested {
-    pub(crate) view: TransferView,
-    since: Mono,
-}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Message {

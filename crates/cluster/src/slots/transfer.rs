@@ -22,7 +22,7 @@
 //!
 //! `export` is the source's side, `import` the target's.
 
-use quorate_stdx::UnixMs;
+use quorate_stdx::{Mono, UnixMs};
 
 use crate::{Epoch, NodeId, Slots};
 
@@ -67,6 +67,13 @@ impl TransferView {
     pub(crate) fn new(id: TransferId, slots: Slots, source: NodeId, target: NodeId, now: UnixMs) -> TransferView {
         TransferView { id, slots, source, target, created: now, updated: now, heard: now, ..TransferView::default() }
     }
+}
+
+/// A migration for which the target has asked, until the source connects.
+#[derive(Debug)]
+pub(crate) struct Requested {
+    pub(crate) view: TransferView,
+    pub(crate) since: Mono,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

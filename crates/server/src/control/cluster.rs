@@ -167,18 +167,20 @@ fn perform_task(server: &Arc<Server>, node: &Node, everyone: &mut Everyone<'_, '
                 set.order(quorate_syncset::Input::Leave { leads: false });
             }
         }
-        Output::DropEverything => {
-            server.replace_records(&[], Default::default());
-            for number in 0..server.space.databases() {
-                server.space.reclaim().tables(everyone.exclusive().flush(Db(number as u16)));
-            }
-            replication::order(server, everyone, quorate_replication::Order::Forget);
-            // The log has no record of this, so a restart would bring the keys back.
-            if server.aof.phase() == crate::persist::aof::Phase::On {
-                server.aof.ask(server, true);
-            }
-        }
+        Output::DropEverything => drop_everything(server, everyone),
         other => unreachable!("{other:?} is for the bus thread"),
+    }
+}
+
+fn drop_everything(server: &Arc<Server>, everyone: &mut Everyone<'_, '_>) {
+    server.replace_records(&[], Default::default());
+    for number in 0..server.space.databases() {
+        server.space.reclaim().tables(everyone.exclusive().flush(Db(number as u16)));
+    }
+    replication::order(server, everyone, quorate_replication::Order::Forget);
+    // The log has no record of this, so a restart would bring the keys back.
+    if server.aof.phase() == crate::persist::aof::Phase::On {
+        server.aof.ask(server, true);
     }
 }
 
