@@ -58,7 +58,7 @@ impl Topology {
     pub(crate) fn danger_of_only_zone(&self) -> Option<String> {
         let (_, first) = self.live().next()?;
         let zone = first.zone.as_ref()?;
-        let is_only_zone = self.live().all(|(_, facts)| facts.zone == first.zone);
+        let is_only_zone = self.nodes.values().all(|node| node.live().is_some_and(|facts| facts.zone == first.zone));
         let is_promised = self.views().any(|(_, view)| view.has_profile) && self.by_host().len() > 1;
         let remedy = "Spread them over three zones. To accept one, remove availability-zone, or set separateBy=machine in the chart";
         (is_only_zone && is_promised).then(|| format!("the loss of zone {zone} would take all nodes. {remedy}"))

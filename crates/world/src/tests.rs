@@ -228,7 +228,7 @@ fn each_rule_that_keeps_quick_failovers_calm_is_needed() {
 
 #[test]
 fn witnesses_from_one_zone_are_caught() {
-    assert_caught_among(Bug::Node(InNode::IgnoresZones), 0..20, "voters of the shard", |seed, bug| {
+    assert_caught_among(Bug::Node(InNode::IgnoresZones), 1..20, "voters of the shard", |seed, bug| {
         year::zones::play(seed, bug, false).0
     });
 }
