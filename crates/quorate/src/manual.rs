@@ -225,6 +225,15 @@ mod tests {
         });
     }
 
+    fn shell_words(line: &str) -> Vec<&str> {
+        let mut words = Vec::new();
+        for (index, part) in line.split('\'').enumerate() {
+            let is_quoted = index % 2 == 1;
+            if is_quoted { words.push(part) } else { words.extend(part.split_whitespace()) }
+        }
+        words
+    }
+
     #[test]
     fn the_examples_are_understood() {
         // The parser reads the directory of a target, so the examples need one.
@@ -238,8 +247,8 @@ mod tests {
                 // The text after the words is a remark, or belongs to the shell.
                 let words = line.trim().split("  ").next().unwrap_or_default();
                 let words = words.split([';', '|', '>']).next().unwrap_or_default();
-                let words: Vec<&str> =
-                    words.split_whitespace().map(|word| if is_directory(word) { directory } else { word }).collect();
+                let words = shell_words(words).into_iter();
+                let words = Vec::from_iter(words.map(|word| if is_directory(word) { directory } else { word }));
                 if matches!(words[1], "server" | "sentinel") {
                     let bytes: Vec<Vec<u8>> = words.iter().map(|word| word.as_bytes().to_vec()).collect();
                     assert!(matches!(read(&bytes), Invocation::Server(_) | Invocation::Sentinel(_)), "{line}");
