@@ -251,7 +251,7 @@ impl<'s> Table<'s> {
             .or_else(|| self.exchange(new).filter(|_| dissolved.is_none()))
             .or_else(|| match new {
                 Some(new) => self.found(new),
-                None => self.employ().or_else(|| self.detach()),
+                None => self.free_founder().or_else(|| self.employ()).or_else(|| self.detach()),
             })
             .or_else(|| self.join(dissolved))
             .or_else(|| self.level())
@@ -435,6 +435,17 @@ impl<'s> Table<'s> {
             // One that has got replicas already is chosen again.
             (Reverse(self.replicas[*node].attached), led_in.get(&*entry.zone).copied(), entry.id)
         })
+    }
+
+    /// Makes an additional replica a spare again, if the nodes are enough for a new shard and none is free to lead it.
+    fn free_founder(&self) -> Option<Change> {
+        let is_number_fixed = self.wishes.replicas.is_some();
+        if !is_number_fixed || self.shards >= self.possible.min(self.possible_now) || !self.wishes.may_place {
+            return None;
+        }
+        let may_go = |node: &usize| self.planned[*node].can_detach && self.is_spare(*node) && !self.is_missed(*node);
+        let node = (0..self.planned.len()).find(may_go)?;
+        Some(Change::Detach { node: self.planned[node].id })
     }
 
     /// Gives a new shard its next replica. It may have to wait until some more nodes answer.

@@ -409,6 +409,7 @@ impl World {
             lightest: entry.slots.min(1),
             bytes: entry.bytes,
             room: entry.room,
+            can_detach: true,
             ..Report::default()
         };
         Own { id, is_voter: known.is_some_and(|known| known.is_voter()), report }
