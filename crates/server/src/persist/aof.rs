@@ -90,8 +90,6 @@ pub fn waits_for_disk(config: &Config) -> bool {
 #[derive(Default)]
 pub struct Aof {
     marks: Arc<DiskMarks>,
-    /// The mark of the last fsync. The durable mark may be further, behind requests that the file skips.
-    synced_mark: AtomicU64,
     /// Start of the current fsync, in microseconds of the server's clock; 0 if none is under way.
     syncing_since: AtomicU64,
     /// An fsync has succeeded under the present settings. Until then, writes may be acknowledged under weaker ones and not synced.
@@ -209,18 +207,11 @@ impl Aof {
         self.state.lock()
     }
 
-    /// The offset before which all writes are on disk; `None` while the files do not hold the dataset.
+    /// The offset up to which the log is on disk; `None` while the files do not hold the dataset.
     pub fn durable_offset(&self) -> Option<Offset> {
         let state = self.state.lock();
         let is_on = state.phase == Phase::On && !state.has_lost_files();
         is_on.then(|| Offset(self.marks.durable_mark().wrapping_sub(self.marks.mark_shift.load(Ordering::Relaxed))))
-    }
-
-    /// As [`Aof::durable_offset`], but a start after a power failure reaches this very offset.
-    pub fn synced_offset(&self) -> Option<Offset> {
-        let shift = self.marks.mark_shift.load(Ordering::Relaxed);
-        let synced = Offset(self.synced_mark.load(Ordering::Acquire).wrapping_sub(shift));
-        Some(self.durable_offset()?.min(synced))
     }
 
     /// Has the next full sync begin as soon as the disk has more room than now.
@@ -399,7 +390,6 @@ impl Aof {
     fn begin_following(&self, storage: &Storage) {
         let mark = self.marks.end_mark(&storage.replog);
         self.marks.written_mark.store(mark, Ordering::Release);
-        self.synced_mark.store(mark, Ordering::Release);
         self.marks.durable_mark.store(mark, Ordering::Release);
         self.marks.follows_log.store(true, Ordering::Release);
     }

@@ -3,6 +3,7 @@
 use std::cell::OnceCell;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_gateway::feed::{self, Excerpt, LoggedMessage};
@@ -47,7 +48,7 @@ impl Log for OwnLog<'_> {
             is_primary: published.role == Role::Primary && published.loading == Loading::No,
             takes_messages: published.logs_messages,
             first_slot_at: published.first_slot_at,
-            files_end: self.data.pubsub.files_end(),
+            is_from_files: !self.data.pubsub.has_followed.load(Ordering::Acquire),
         }
     }
 

@@ -35,8 +35,6 @@ pub(super) struct Writer {
     size: u64,
     /// Bytes of it that are known to be on disk.
     synced_size: u64,
-    /// Bytes of it up to the last write that has more than the count of skipped bytes.
-    content_size: u64,
     /// Bytes that the last sync has added to these.
     last_commit: u64,
     /// Bytes before the first write that this writer has announced in the file.
@@ -104,7 +102,6 @@ impl Writer {
             position,
             size,
             synced_size: size,
-            content_size: size,
             last_commit: 0,
             announced_at: None,
             zeros: Zeros::default(),
@@ -132,7 +129,6 @@ impl Writer {
         self.retired.push(before);
         self.size_before += std::mem::take(&mut self.size);
         self.synced_size = 0;
-        self.content_size = 0;
         self.announced_at = None;
         self.zeros = Zeros::default();
         self.head.clear();
@@ -255,11 +251,6 @@ impl Writer {
     /// Total length of all files in bytes.
     pub(super) fn total_size(&self) -> u64 {
         self.size_before + self.size
-    }
-
-    /// Whether the disk lacks only the length of requests that change no data, such as messages.
-    pub(super) fn has_content_on_disk(&self) -> bool {
-        self.content_size <= self.synced_size && self.retired.is_empty() && !self.is_abandoned
     }
 
     pub(super) fn unsynced(&self) -> Unsynced {
@@ -391,7 +382,6 @@ impl Writer {
 
     /// Writes requests with the annotations that are due. Their seal shares their system call, so that a kill rarely parts them.
     fn put(&mut self, requests: &[&[u8]], seal_at: Option<Offset>, now: Option<UnixMs>) -> io::Result<()> {
-        let is_only_skip = requests.is_empty() && self.head.is_empty();
         if self.skipped > 0 {
             Annotation::Skipped(self.skipped).write(&mut self.head);
             self.skipped = 0;
@@ -431,9 +421,6 @@ impl Writer {
                     Err(error) => return Err(error),
                 }
             }
-        }
-        if !is_only_skip {
-            self.content_size = self.size;
         }
         Ok(())
     }
