@@ -7,16 +7,16 @@ use std::fs::File;
 use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, bail};
-use quorate_formats::{dump, rdb};
+use anyhow::{Context as _, Result};
+use quorate_formats::rdb;
 use quorate_journal::{Batch, Entry, removal};
 use quorate_resp::{Requests, encode_request};
-use quorate_stdx::{Slots, UnixMs, set_aside};
-use quorate_values::{StrRef, ValueRef};
+use quorate_stdx::{Slots, set_aside};
 
 use super::late_catalog::LateCatalog;
 use crate::frame::Frame;
 use crate::process::{create_directory, log};
+use crate::recording::CopiedKey;
 use crate::spool::Spool;
 use crate::timing::now;
 
@@ -68,6 +68,8 @@ struct Files {
     command_files: BTreeMap<&'static str, Output<BufWriter<File>>>,
     snapshot: Option<Output<rdb::Writer<File>>>,
     snapshot_slots: Slots,
+    /// For each slot, with its database: the key that may get further pieces. The copies of several shards are interleaved.
+    last_keys: BTreeMap<u16, (u16, CopiedKey)>,
 }
 
 struct Output<W> {
@@ -101,6 +103,7 @@ pub(super) fn write(
         command_files: BTreeMap::new(),
         snapshot: None,
         snapshot_slots: Slots::none(),
+        last_keys: BTreeMap::new(),
     };
     files
         .fill(spool, after, last, &directory)
@@ -220,6 +223,21 @@ impl Files {
             self.end_snapshot()?;
         }
         let Entry::Write { slot, db, request } = *entry else { return Ok(()) };
+        let mut requests = Requests::new(request);
+        let words = requests.read().context("a copy has an unknown entry")?.words;
+        if let Some(key) = CopiedKey::begin(&words)? {
+            self.snapshot_slots.insert(slot);
+            if let Some((earlier_db, earlier)) = self.last_keys.insert(slot, (db, key)) {
+                self.write_key(earlier_db, &earlier)?;
+            }
+        } else if let Some((_, key)) = self.last_keys.get_mut(&slot) {
+            key.add(&words)?;
+        }
+        // A piece without a key belongs to one that has begun before the batches that are set aside.
+        Ok(())
+    }
+
+    fn write_key(&mut self, db: u16, key: &CopiedKey) -> Result<()> {
         let mut snapshot = match self.snapshot.take() {
             Some(snapshot) => snapshot,
             None => {
@@ -227,34 +245,88 @@ impl Files {
                 Output { writer: snapshot_writer(file), selected_db: None }
             }
         };
-        let writer = &mut snapshot.writer;
         if snapshot.selected_db != Some(db) {
             snapshot.selected_db = Some(db);
             let unknown_count = 0;
-            writer.select_db(db.into(), unknown_count, unknown_count)?;
+            snapshot.writer.select_db(db.into(), unknown_count, unknown_count)?;
         }
-        let mut requests = Requests::new(request);
-        let expiry = |word: &[u8]| String::from_utf8_lossy(word).parse().ok().filter(|at| *at > 0).map(UnixMs);
-        match requests.read().map(|request| request.words).as_deref() {
-            Some([b"SET", key, text, rest @ ..]) => {
-                writer.entry(key, ValueRef::Str(StrRef::Bytes(text)), rest.last().and_then(|at| expiry(at)), None)?;
-            }
-            Some([b"RESTORE", key, at, payload, ..]) => {
-                let options = rdb::ReadOptions { sanitize: rdb::Sanitize::No, ..Default::default() };
-                writer.entry(key, dump::decode(payload, &options)?.as_ref(), expiry(at), None)?;
-            }
-            _ => bail!("a copy has an unknown entry"),
-        }
-        self.snapshot_slots.insert(slot);
+        snapshot.writer.entry(&key.name, key.value.as_ref(), key.expiry, None)?;
         self.snapshot = Some(snapshot);
         Ok(())
     }
 
     fn end_snapshot(&mut self) -> Result<()> {
+        for (db, key) in std::mem::take(&mut self.last_keys).into_values() {
+            self.write_key(db, &key)?;
+        }
         self.snapshot_slots = Slots::none();
         if let Some(snapshot) = self.snapshot.take() {
             snapshot.writer.finish()?.sync_all()?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_formats::dump;
+    use quorate_values::{Hash, Limits, Value, ValueRef};
+
+    use super::*;
+
+    #[test]
+    fn the_pieces_of_large_keys_are_joined_although_two_shards_send_them_in_turns() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut files = Files {
+            path_stem: format!("{}/late", directory.path().display()),
+            paths: Vec::new(),
+            deletions: Deletions::Unknown,
+            catalog: LateCatalog { known: Default::default(), kept_users: Default::default() },
+            command_files: BTreeMap::new(),
+            snapshot: None,
+            snapshot_slots: Slots::none(),
+            last_keys: BTreeMap::new(),
+        };
+        let mut hash = Hash::new();
+        hash.insert(b"first", b"1", &Limits::default());
+        let mut payload = Vec::new();
+        dump::encode(&mut payload, ValueRef::Hash(&hash), &rdb::WriteOptions::default());
+        let writes: [(u16, &[&[u8]]); 8] = [
+            (1, &[b"SET", b"text", b""]),
+            (2, &[b"RESTORE", b"hash", b"0", &payload, b"REPLACE", b"ABSTTL"]),
+            (1, &[b"SETRANGE", b"text", b"2", b"cd"]),
+            (2, &[b"HSET", b"hash", b"second", b"2"]),
+            (1, &[b"SETRANGE", b"text", b"0", b"ab"]),
+            (2, &[b"HPEXPIREAT", b"hash", b"9000000000000", b"FIELDS", b"1", b"second"]),
+            (1, &[b"PEXPIREAT", b"text", b"7"]),
+            (1, &[b"SET", b"small", b"value"]),
+        ];
+        for (slot, words) in writes {
+            let mut request = Vec::new();
+            encode_request(&mut request, words);
+            files.add_key(&Entry::Write { slot, db: 0, request: &request }).unwrap();
+        }
+        files.end_snapshot().unwrap();
+
+        let bytes = std::fs::read(&files.paths[0]).unwrap();
+        let mut reader = rdb::Reader::new(&bytes[..], Default::default()).unwrap();
+        let mut found = Vec::new();
+        loop {
+            match reader.next().unwrap() {
+                rdb::Item::Entry(entry) => {
+                    let content = match &entry.value {
+                        Value::Str(text) => text.escape_ascii().to_string(),
+                        Value::Hash(hash) => {
+                            format!("{} fields, {} with expiry", hash.iter_all().count(), hash.expiring())
+                        }
+                        _ => unreachable!(),
+                    };
+                    found.push(format!("{} {content} {:?}", entry.key.escape_ascii(), entry.expire_at.map(|at| at.0)));
+                }
+                rdb::Item::End { .. } => break,
+                _ => {}
+            }
+        }
+        assert_eq!(found, ["text abcd Some(7)", "small value None", "hash 2 fields, 1 with expiry None"]);
     }
 }

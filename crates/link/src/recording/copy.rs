@@ -1,16 +1,18 @@
-//! Turns the keys of a snapshot into writes.
+//! Turns the keys of a snapshot into writes, and back.
 //!
 //! A key begins with one SET or RESTORE. Ordinary commands add the further pieces of a large value, so neither this process nor a
 //! target needs a copy of the whole. Its expiry comes last. A stream is one piece.
 
 use std::io::BufRead;
+use std::str::FromStr;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use quorate_formats::dump;
 use quorate_formats::rdb::{self, Item};
 use quorate_journal::{Batch, Op};
 use quorate_resp::Requests;
-use quorate_values::{Value, ValueRef, write_double_17g};
+use quorate_stdx::UnixMs;
+use quorate_values::{Limits, Value, ValueRef, write_double_17g};
 
 use super::decoder::{MAX_COMMAND_BYTES, write};
 use crate::timing::LastingError;
@@ -154,6 +156,76 @@ impl<F: FnMut(Vec<Op>) -> Result<()>> Copier<F> {
         }
         Ok(())
     }
+}
+
+/// A key of a copy, put together from its writes.
+pub(crate) struct CopiedKey {
+    pub(crate) name: Vec<u8>,
+    pub(crate) value: Value,
+    pub(crate) expiry: Option<UnixMs>,
+}
+
+impl CopiedKey {
+    /// `None` unless this is the first write of a key.
+    pub(crate) fn begin(words: &[&[u8]]) -> Result<Option<CopiedKey>> {
+        let expiry_of = |word: &[u8]| number(word).ok().filter(|at| *at > 0).map(UnixMs);
+        Ok(match words {
+            [b"SET", key, text, rest @ ..] => Some(CopiedKey {
+                name: key.to_vec(),
+                value: Value::Str(text.to_vec()),
+                expiry: rest.last().and_then(|at| expiry_of(at)),
+            }),
+            [b"RESTORE", key, at, payload, ..] => {
+                let options = rdb::ReadOptions { sanitize: rdb::Sanitize::No, ..Default::default() };
+                Some(CopiedKey { name: key.to_vec(), value: dump::decode(payload, &options)?, expiry: expiry_of(at) })
+            }
+            _ => None,
+        })
+    }
+
+    /// Applies one of the key's further writes.
+    pub(crate) fn add(&mut self, words: &[&[u8]]) -> Result<()> {
+        let limits = &Limits::default();
+        match (&mut self.value, words) {
+            (_, [b"PEXPIREAT", _, at]) => self.expiry = Some(UnixMs(number(at)?)),
+            (Value::Str(text), [b"SETRANGE", _, start, piece]) => {
+                let start: usize = number(start)?;
+                ensure!(start <= MAX_COMMAND_BYTES, "a copy has a string of more than 1 GiB");
+                let end = start + piece.len();
+                text.resize(text.len().max(end), 0);
+                text[start..end].copy_from_slice(piece);
+            }
+            (Value::List(list), [b"RPUSH", _, elements @ ..]) => {
+                for element in elements {
+                    list.push_back(element, limits);
+                }
+            }
+            (Value::Set(set), [b"SADD", _, members @ ..]) => {
+                for member in members {
+                    set.insert(member, limits);
+                }
+            }
+            (Value::ZSet(zset), [b"ZADD", _, pairs @ ..]) => {
+                for [score, member] in pairs.as_chunks().0 {
+                    zset.insert(member, number(score)?, limits);
+                }
+            }
+            (Value::Hash(hash), [b"HSET", _, pairs @ ..]) => {
+                for [field, value] in pairs.as_chunks().0 {
+                    hash.insert(field, value, limits);
+                }
+            }
+            (Value::Hash(hash), [b"HPEXPIREAT", _, at, _, _, field]) => {
+                hash.set_expiry(field, Some(UnixMs(number(at)?)))
+            }
+            _ => bail!("a copy has an unknown entry"),
+        }
+        Ok(())
+    }
+}
+
+fn number<T: FromStr>(word: &[u8]) -> Result<T> {
+    String::from_utf8_lossy(word).parse().ok().context("a copy has an invalid number")
 }
 
 #[cfg(test)]
