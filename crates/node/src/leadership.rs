@@ -100,7 +100,7 @@ impl Leadership {
         self.membership = saved.shard.and_then(|shard| saved.votes.get(&shard)?.membership.clone());
     }
 
-    /// The value of `sync_repl_membership` in INFO; `None` unless this server leads.
+    /// The value of `sync_repl_roster` in INFO; `None` unless this server leads.
     pub fn led_membership(&self) -> Option<String> {
         self.counted_replicas.as_ref().and(self.membership.as_ref()).map(succession::describe)
     }

@@ -323,7 +323,7 @@ impl Origin {
         let lineage = Lineage::of_info_text(&info);
         let uptime = field("uptime_in_seconds").map(Duration::from_secs);
         let shard = text("sync_repl_shard").and_then(|id| ReplId::parse(id.as_bytes()));
-        let membership = text("sync_repl_membership").map(Box::from);
+        let membership = text("sync_repl_roster").map(Box::from);
         Origin { uptime, started, run, is_plain, awaits_sentinels, lineage, shard, membership, is_outdated: false }
     }
 }

@@ -246,7 +246,7 @@ impl Server {
             format!("sync_repl_log_term:{}", self.sync_set().and_then(|(_, view)| view.log_term).unwrap_or(0)),
             format!("sync_repl_committed_offset:{}", commit_point.committed.unwrap_or(end)),
         ];
-        lines.extend(commit_point.leadership.led_membership().map(|text| format!("sync_repl_membership:{text}")));
+        lines.extend(commit_point.leadership.led_membership().map(|text| format!("sync_repl_roster:{text}")));
         lines.extend(
             commit_point.leadership.identity().and_then(|(_, shard)| shard).map(|id| format!("sync_repl_shard:{id}")),
         );

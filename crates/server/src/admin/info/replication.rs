@@ -113,7 +113,7 @@ fn sync_set(lines: &mut Lines, server: &Server, set: &SyncSetThread) {
     }
     let membership = commit_point.leadership().led_membership();
     if let Some(membership) = membership {
-        lines.field("sync_repl_membership", membership.as_str());
+        lines.field("sync_repl_roster", membership.as_str());
     }
     lines.flag("sync_repl_complete", set.is_complete());
     lines.field("sync_repl_log_term", view.as_ref().and_then(|view| view.log_term).unwrap_or(0));
