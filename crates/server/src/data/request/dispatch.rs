@@ -3,6 +3,7 @@
 mod replicated;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use quorate_commands::{Args, CommandError, Flags, Origin, Special};
 use quorate_keyspace::{Place, Scope, SlotSet};
@@ -219,6 +220,11 @@ fn run_exclusively(thread: &mut Thread, client: &Arc<Client>, request: Request<'
         let (mut session, exclusive) = everyone.split(client);
         let mut access = Access::Exclusive(exclusive);
         if !Arc::ptr_eq(&checked_state, &parts.local.published) {
+            // The session of a deleted user keeps its former rules until it is closed.
+            if session.user.is_some() && client.is_condemned.load(Ordering::Acquire) {
+                session.closing = Some(Closing::Now);
+                return Step::Done;
+            }
             // The gates trust the gateway's choice of this node.
             if session.port_session.is_some() && !checked_state.routes_as(&parts.local.published) {
                 session.command_count -= 1;
