@@ -48,7 +48,7 @@ fn has_lost_primary(part: &Part) -> bool {
     part.state != PartState::Answered || reply_starts_with(part, ROLE_CHANGED)
 }
 
-fn is_error(part: &Part) -> bool {
+pub(super) fn is_error(part: &Part) -> bool {
     reply_starts_with(part, b"-")
 }
 

@@ -294,6 +294,8 @@ pub(crate) struct Changes {
     pub(crate) is_closed: bool,
     /// For each name that they add, the barrier at which each of its additions starts.
     pub(crate) starts: BTreeMap<Subscription, VecDeque<u64>>,
+    /// The number of their removals that are sent, for each name. `None` stands for all names.
+    pub(crate) removals: BTreeMap<(Topic, Option<Box<[u8]>>), usize>,
     /// The messages that belong behind a confirmation.
     pub(crate) held: VecDeque<HeldMessage>,
     pub(crate) held_bytes: usize,
@@ -306,6 +308,20 @@ impl Changes {
     pub(crate) fn has_started(&self, subscription: &Subscription, barrier: Option<u64>) -> bool {
         let start = self.starts.get(subscription).and_then(VecDeque::front);
         start.is_some_and(|start| barrier.is_none_or(|barrier| barrier >= *start))
+    }
+
+    pub(crate) fn awaits_removal(&self, Subscription { topic, name }: &Subscription) -> bool {
+        self.removals.contains_key(&(*topic, None)) || self.removals.contains_key(&(*topic, Some(name.clone())))
+    }
+
+    pub(crate) fn end_removal(&mut self, listen: &Listen) {
+        for removed in listen.removed() {
+            let count = self.removals.get_mut(&removed).expect("each removal that is sent is counted");
+            *count -= 1;
+            if *count == 0 {
+                self.removals.remove(&removed);
+            }
+        }
     }
 
     pub(crate) fn end_addition(&mut self, subscription: &Subscription) {
@@ -393,6 +409,18 @@ pub(crate) struct Listen {
     pub(crate) topic: Topic,
     pub(crate) is_on: bool,
     pub(crate) names: Vec<Box<[u8]>>,
+}
+
+impl Listen {
+    pub(crate) fn removes_all(&self) -> bool {
+        !self.is_on && self.names.is_empty()
+    }
+
+    /// Its keys in [`Changes::removals`].
+    pub(crate) fn removed(&self) -> impl Iterator<Item = (Topic, Option<Box<[u8]>>)> {
+        let names = self.names.iter().cloned().map(Some);
+        names.chain(self.names.is_empty().then_some(None)).map(|name| (self.topic, name))
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -17,13 +17,15 @@ use quorate_resp::{Request, Requests};
 
 use crate::client::context::Client;
 use crate::client::driver::{Command, Role, SessionDriver, Wait};
+use crate::client::gather::is_error;
 use crate::client::host::{Gateway, Host};
 use crate::client::links::{OWN, Timer};
 use crate::client::merge::Merge;
 use crate::client::policy::Policy;
 use crate::client::proxy::path::Target;
 use crate::client::session::{
-    Change, Changes, Gather, GatherKind, HeldMessage, Listen, PartState, RemoteHandle, Right, Stage, Subscription, Task,
+    Change, Changes, Gather, GatherKind, HeldMessage, Listen, Part, PartState, RemoteHandle, Right, Stage,
+    Subscription, Task,
 };
 use crate::planted::Planted;
 use crate::primary::driver::Listening;
@@ -141,10 +143,13 @@ impl<S: SessionDriver> Client<'_, S> {
         Some(Listen { topic, is_on, names })
     }
 
-    /// The changes that the nodes get before a request runs. Only its reply tells which removals a transaction has made.
+    /// The changes that the nodes get before a request runs.
     fn listens_of(&self, command: S::Command, words: &[&[u8]]) -> Vec<Listen> {
+        if command.role() == Role::Reset {
+            return Vec::from(Topic::NAMED.map(|topic| Listen { topic, is_on: false, names: Vec::new() }));
+        }
         let queued = self.queue().iter().filter_map(|queued| self.listen_of(queued.command, &queued.words()));
-        queued.filter(|listen| listen.is_on).chain(self.listen_of(command, words)).collect()
+        queued.chain(self.listen_of(command, words)).collect()
     }
 
     /// Whether a request is the one of the oldest change. A busy script lets the driver answer requests without the gateway.
@@ -168,7 +173,13 @@ impl<S: SessionDriver> Client<'_, S> {
             && changes.queue.len() < CHANGES_MAX
             && let Some(Request { words, bytes }) = requests.read()
         {
-            let Some((listens, right)) = self.read_change(&words) else {
+            // Each removal of all names costs as much as the client has, and only its request drops them.
+            let is_costly = |listens: &[Listen]| {
+                let follows_removal =
+                    || changes.queue.iter().any(|change| change.listens.iter().any(Listen::removes_all));
+                changes.input_len > 0 && listens.iter().any(Listen::removes_all) && follows_removal()
+            };
+            let Some((listens, right)) = self.read_change(&words).filter(|(listens, _)| !is_costly(listens)) else {
                 changes.is_closed = true;
                 break;
             };
@@ -225,6 +236,11 @@ impl<S: SessionDriver> Client<'_, S> {
                             Some(first_start) if change.ready_barrier > 0 => *first_start = start,
                             _ => starts.push_back(start),
                         }
+                    }
+                }
+                if !listen.is_on && change.ready_barrier == 0 {
+                    for removed in listen.removed() {
+                        *changes.removals.entry(removed).or_default() += 1;
                     }
                 }
                 if !listen.is_on && !self.links.bugs.has(Planted::EndsBeforeCommit) {
@@ -335,8 +351,9 @@ impl<S: SessionDriver> Client<'_, S> {
 
     pub(crate) fn finish_asking_nodes(&mut self, gather: &Gather) {
         let primaries = &self.links.topology.primaries;
-        let has_judge =
-            gather.parts.iter().any(|part| part.state == PartState::Answered && primaries.contains(&part.target));
+        let is_judge =
+            |part: &Part| part.state == PartState::Answered && !is_error(part) && primaries.contains(&part.target);
+        let has_judge = gather.parts.iter().any(is_judge);
         for change in self.session.changes.iter_mut().flat_map(|changes| &mut changes.queue) {
             if change.stage != Stage::Asked {
                 continue;
@@ -354,7 +371,7 @@ impl<S: SessionDriver> Client<'_, S> {
         let Some(change) = self.session.changes.as_mut().and_then(|changes| changes.queue.front_mut()) else { return };
         change.at_stake.clear();
         for topic in Topic::NAMED {
-            let removes_all = change.listens.iter().any(|listen| listen.topic == topic && listen.names.is_empty());
+            let removes_all = change.listens.iter().any(|listen| listen.topic == topic && listen.removes_all());
             if removes_all || self.driver.transaction().is_some() {
                 change.at_stake.extend(
                     self.driver.subscriptions(topic).into_iter().map(|name| Subscription { topic, name: name.into() }),
@@ -401,6 +418,11 @@ impl<S: SessionDriver> Client<'_, S> {
     fn settle_names(&mut self, change: Change) {
         let Some(changes) = &mut self.session.changes else { return };
         let is_removal = change.listens.iter().any(|listen| !listen.is_on);
+        if change.ready_barrier > 0 {
+            for listen in change.listens.iter().filter(|listen| !listen.is_on) {
+                changes.end_removal(listen);
+            }
+        }
         let mut touched = change.at_stake;
         for Listen { topic, is_on, names } in change.listens {
             for name in names {
@@ -415,10 +437,17 @@ impl<S: SessionDriver> Client<'_, S> {
         let mut news: BTreeMap<(Topic, bool), Vec<&[u8]>> = BTreeMap::new();
         for subscription @ Subscription { topic, name } in &touched {
             let is_subscribed = self.driver.is_subscribed(*topic, name);
-            if !is_subscribed && changes.starts.contains_key(subscription) {
+            let is_changed_again = if is_subscribed {
+                changes.awaits_removal(subscription)
+            } else {
+                changes.starts.contains_key(subscription)
+            };
+            if is_changed_again {
                 self.driver.listen(*topic, name, Listening::Uncounted);
-            } else if !is_subscribed || is_removal {
-                self.driver.listen(*topic, name, if is_subscribed { Listening::On } else { Listening::Off });
+                continue;
+            }
+            self.driver.listen(*topic, name, if is_subscribed { Listening::On } else { Listening::Off });
+            if !is_subscribed || is_removal {
                 news.entry((*topic, is_subscribed)).or_default().push(name);
             }
         }

@@ -54,6 +54,32 @@ fn a_message_behind_a_subscription_reaches_it_and_no_earlier_one_does() {
 }
 
 #[test]
+fn a_message_that_has_counted_a_subscriber_reaches_it_however_it_leaves() {
+    let shop = Shop::unencrypted(69);
+    let [primary, ..] = shop.unencrypted_roles();
+    let proxy = shop.proxy("");
+    let at_proxy = [(); 2].map(|()| proxy.log_in(&shop.password()));
+    let at_primary = [(); 2].map(|()| shop.client_at(primary, 6379));
+    let ways = ["MULTI; UNSUBSCRIBE room; EXEC", "RESET", "UNSUBSCRIBE room", "UNSUBSCRIBE; UNSUBSCRIBE"];
+    // A proxy refuses such a transaction.
+    for ([mut subscriber, mut publisher], ways) in [(at_proxy, &ways[1..]), (at_primary, &ways[..])] {
+        for leave in ways.repeat(30) {
+            subscriber.ask(&format!("HELLO 3 AUTH default {}", shop.password()));
+            subscriber.send("SUBSCRIBE room");
+            publisher.ask("PING");
+            subscriber.send(&format!("{leave}; ECHO left"));
+            let mut counted = Vec::from_iter((0..3).filter(|n| publisher.ask(&format!("PUBLISH room {n}")) == "1"));
+            // After RESET, the client is logged out.
+            let is_last = |heard: &String| heard == "left" || heard.contains("NOAUTH");
+            for heard in std::iter::repeat_with(|| subscriber.hear()).take_while(|heard| !is_last(heard)) {
+                counted.retain(|n| !heard.contains(&format!("[message room {n}]")));
+            }
+            assert_eq!(counted, [0; 0], "{leave}");
+        }
+    }
+}
+
+#[test]
 fn pipelined_changes_get_the_replies_of_one_server_with_its_rights() {
     const USER: &str = "ACL SETUSER reader on >secret +@all -punsubscribe &a &b &c &a*";
     let shop = Shop::unencrypted(67);

@@ -246,7 +246,9 @@ impl PubSub {
         let connection = connection_of(session, listener.client);
         let subscriber =
             Subscriber { listener, connection, way, is_counted: true, is_at_data_port: session.port_session.is_none() };
-        self.change(kind, name, subscriber.rank(), |_| Some(subscriber));
+        // The gateway decides when a name counts that it has announced, because its removal may be under way already.
+        let is_of_gateway = session.client_session().is_some();
+        self.change(kind, name, subscriber.rank(), |known| known.filter(|_| is_of_gateway).or(Some(subscriber)));
     }
 
     /// Lets a subscription that is about to end get its last messages.
