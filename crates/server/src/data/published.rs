@@ -379,7 +379,7 @@ impl Published {
         self.output_limits = OutputLimits { normal, replica, pubsub };
         let client_memory = config.clients.memory_max.bytes(config.memory.max);
         self.client_memory = client_memory.map(|limit| limit.max(CLIENT_MEMORY_MIN));
-        self.isolates_clients = config.has_profile() && self.client_memory.is_some();
+        self.isolates_clients = self.role == Role::Proxy || (config.has_profile() && self.client_memory.is_some());
         self.most_pending =
             MostPending { evictable: normal.at_once(self.client_memory), protected: normal.at_once(None) };
     }
