@@ -134,7 +134,11 @@ fn excuse(case: &TestCase) -> Option<String> {
 
 /// Runs `cargo test` with libtest's own runner. Prints the output of a test program only if it has failed.
 pub(crate) fn run_libtest(name: &str, cargo_test: &mut Command) -> Result<Tally> {
-    count_tests(name, cargo_test.env(COUNT_SKIPS, "1").args(["--no-fail-fast", "--", "--show-output"]))
+    count_tests(name, with_outputs(cargo_test), |text| print!("{text}"))
+}
+
+fn with_outputs(cargo_test: &mut Command) -> &mut Command {
+    cargo_test.env(COUNT_SKIPS, "1").args(["--no-fail-fast", "--", "--show-output"])
 }
 
 /// The same for the examples in comments. With `--show-output`, rustdoc would compile each by itself.
@@ -143,7 +147,7 @@ pub(crate) fn run_examples() -> Result<Tally> {
     count_tests("examples", workspace::cargo().args(["test", "--no-fail-fast", "--", "(line"]))
 }
 
-fn count_tests(name: &str, cargo_test: &mut Command) -> Result<Tally> {
+fn count_tests(name: &str, cargo_test: &mut Command, show_failure: fn(&str)) -> Result<Tally> {
     let ended = cargo_test.stderr(std::process::Stdio::inherit()).output().context("can't start cargo")?;
     let text = String::from_utf8_lossy(&ended.stdout);
     let mut tally = Tally::default();
@@ -154,12 +158,12 @@ fn count_tests(name: &str, cargo_test: &mut Command) -> Result<Tally> {
             counted.failed.push(format!("{name}: a test program has ended without its result"));
         }
         if !counted.failed.is_empty() {
-            print!("{program}");
+            show_failure(&program);
         }
         tally.add(counted);
     }
     if !ended.status.success() && tally.failed.is_empty() {
-        print!("{text}");
+        show_failure(&text);
         tally.failed.push(format!("{name}: cargo has ended with {}", ended.status));
     }
     Ok(tally)
@@ -215,7 +219,10 @@ mod tests {
             fs::write(place.path().join(format!("tests/{program}.rs")), format!("#[test] fn t() {{ {body} }}"))
                 .unwrap();
         }
-        let tally = run_libtest("p", workspace::cargo().current_dir(&place).args(["test", "--tests"])).unwrap();
+        let mut cargo = workspace::cargo();
+        cargo.current_dir(&place).args(["test", "--tests"]);
+        // The runner of this test would count the failures that it prints.
+        let tally = count_tests("p", with_outputs(&mut cargo), |_| ()).unwrap();
         assert_eq!((tally.passed, tally.failed.len(), tally.skipped.len()), (1, 2, 1), "{tally:?}");
     }
 
