@@ -144,7 +144,7 @@ fn with_outputs(cargo_test: &mut Command) -> &mut Command {
 /// The same for the examples in comments. With `--show-output`, rustdoc would compile each by itself.
 pub(crate) fn run_examples() -> Result<Tally> {
     // Only their names have this text. `--doc` would also read all crates with `doctest = false`.
-    count_tests("examples", workspace::cargo().args(["test", "--no-fail-fast", "--", "(line"]))
+    count_tests("examples", workspace::cargo().args(["test", "--no-fail-fast", "--", "(line"]), |text| print!("{text}"))
 }
 
 fn count_tests(name: &str, cargo_test: &mut Command, show_failure: fn(&str)) -> Result<Tally> {
