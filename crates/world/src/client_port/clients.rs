@@ -147,6 +147,12 @@ pub(crate) struct Run {
     pub(crate) serial: usize,
 }
 
+/// The subscribers that a message has counted, at the primary that has published it.
+pub(crate) struct Counted {
+    pub(crate) host: usize,
+    pub(crate) connections: Vec<usize>,
+}
+
 /// A topic on one plain server.
 #[derive(Default)]
 pub(crate) struct Values {
@@ -202,7 +208,7 @@ pub(crate) struct Clients {
     pub(crate) unread: BTreeMap<usize, Vec<Request>>,
     pub(crate) subscriptions: Vec<Subscription>,
     /// For the last run of each request with a message: the connections that PUBLISH would count.
-    pub(crate) counted: BTreeMap<usize, Vec<usize>>,
+    pub(crate) counted: BTreeMap<usize, Counted>,
     pub(crate) runs: [Vec<Run>; TOPICS],
 }
 

@@ -41,19 +41,46 @@ impl Replay<'_> {
                 if changes.is_empty() || !is_calm || self.has_heard(connection, write) {
                     continue;
                 }
-                if self.clients.counted[&write.request.id].contains(&connection) {
+                if self.clients.counted[&write.request.id].connections.contains(&connection) {
                     return Err(format!(
                         "a message has counted connection {connection}, and doesn't reach it: {write:?}"
                     ));
                 }
                 if let Some(last) = changes.last().filter(|last| last.request.command == Command::Subscribe)
                     && last.sent_at < write.sent_at
+                    && self.must_follow(write, last)
                 {
                     return Err(format!("a message overtakes a subscription: {write:?} after {last:?}"));
                 }
             }
         }
         Ok(())
+    }
+
+    /// A message from another gateway may still overtake a subscription: if it is committed before the request reaches the primary, or
+    /// if the request travels behind a removal.
+    fn must_follow(&self, write: &Call, subscribe: &Call) -> bool {
+        let host_of = |call: &Call| self.clients.connections[call.connection].host;
+        if host_of(write) == host_of(subscribe) {
+            return true;
+        }
+        let is_removal_under_way = |call: &Call| {
+            call.request.command == Command::Unsubscribe
+                && host_of(call) == host_of(subscribe)
+                && (call.sent_at..=call.ended_at).contains(&subscribe.sent_at)
+        };
+        // At the primary's own gateway, the reply shows the time of the commit.
+        let is_at_primary = host_of(write) == self.clients.counted[&write.request.id].host;
+        let shows_arrival = |later: &&Call| {
+            let is_before_commit = self.logged(later).is_some_and(|logged| logged.run.at < write.ended_at);
+            let counted = self.clients.counted.get(&later.request.id);
+            is_before_commit
+                && self.serial(later) > self.serial(write)
+                && counted.is_some_and(|counted| counted.connections.contains(&subscribe.connection))
+        };
+        is_at_primary
+            && self.writes(write.request.topic).iter().any(shows_arrival)
+            && !self.clients.calls.iter().any(is_removal_under_way)
     }
 
     fn has_heard(&self, connection: usize, write: &Call) -> bool {

@@ -95,7 +95,7 @@ fn each_planted_mistake_is_caught() {
         (Planted::FenceSparesWaiters, 773, "the log has 2 runs"),
         (Planted::NoCoverageRule, 27, "the log has 2 runs"),
         (Planted::NoBranchRule, 55, "the log has 0 runs"),
-        (Planted::AnswersBeforeCommit, 1111, "the log has 0 runs"),
+        (Planted::AnswersBeforeCommit, 1345, "the log has 0 runs"),
         (Planted::ReceiptHidesEffects, 4, "the log has 0 runs"),
         (Planted::ReceiptsLackReads, 28, "the log has 2 runs"),
         (Planted::GrantPassesReceipts, 77, "the log has 2 runs"),

@@ -15,7 +15,7 @@ use quorate_stdx::{Mono, Offset};
 
 use super::backlog;
 use super::log::Wait;
-use crate::client_port::clients::{Command, Request};
+use crate::client_port::clients::{Command, Counted, Request};
 use crate::env::Env;
 use crate::server::{Entry, Server};
 
@@ -261,7 +261,8 @@ impl Store<'_> {
             shared.messages_end = start.advance(1);
             shared.uncommitted.get_mut().add(start..start.advance(entries.len()), Offset(0));
             let counted = shared.counted.iter().filter(|(topic, _)| *topic == request.topic);
-            env.clients.counted.insert(request.id, counted.map(|(_, connection)| *connection).collect());
+            let connections = counted.map(|(_, connection)| *connection).collect();
+            env.clients.counted.insert(request.id, Counted { host: env.host, connections });
         }
         for entry in entries {
             server.change(env, entry);
