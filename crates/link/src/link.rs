@@ -45,14 +45,13 @@ use crate::units::{self, shown_size, shown_time};
 
 const EXAMPLES: &str = "Both links, and all commands, need the same secret in QUORATE_LINK_SECRET.
 A directory from quorate init --standby-of, such as west or west/link, stands for HOST:PORT, the secret and all options.
-The link of a migration makes its own secret, and its --dir stands for HOST:PORT and that secret.
+The link of a migration makes its own secret, and its --dir stands for HOST:PORT and that secret: quorate link status link.
 
 Examples:
   quorate link serve east-1:6379 --dir link --peer west:7400
   quorate link serve west-1:6379 --dir link --peer east:7400 --standby
   quorate link switch --to west:7400
-  quorate link serve new-1:6379 --dir link --from redis-1:6379
-  quorate link status link";
+  quorate link serve new-1:6379 --dir link --from redis-1:6379";
 
 /// Keep a standby at another site, or migrate from Redis or Valkey
 #[derive(Parser)]
