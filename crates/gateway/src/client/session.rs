@@ -294,8 +294,8 @@ pub(crate) struct Changes {
     pub(crate) is_closed: bool,
     /// For each name that they add, the barrier at which each of its additions starts.
     pub(crate) starts: BTreeMap<Subscription, VecDeque<u64>>,
-    /// The number of their removals that are sent, for each name. `None` stands for all names.
-    pub(crate) removals: BTreeMap<(Topic, Option<Box<[u8]>>), usize>,
+    /// The number of their removals that are sent, for each name.
+    pub(crate) removals: BTreeMap<Removal, usize>,
     /// The messages that belong behind a confirmation.
     pub(crate) held: VecDeque<HeldMessage>,
     pub(crate) held_bytes: usize,
@@ -311,7 +311,8 @@ impl Changes {
     }
 
     pub(crate) fn awaits_removal(&self, Subscription { topic, name }: &Subscription) -> bool {
-        self.removals.contains_key(&(*topic, None)) || self.removals.contains_key(&(*topic, Some(name.clone())))
+        let is_sent = |name| self.removals.contains_key(&Removal { topic: *topic, name });
+        is_sent(None) || is_sent(Some(name.clone()))
     }
 
     pub(crate) fn end_removal(&mut self, listen: &Listen) {
@@ -389,6 +390,13 @@ pub(crate) struct Subscription {
     pub(crate) name: Box<[u8]>,
 }
 
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Removal {
+    topic: Topic,
+    /// `None` stands for all names.
+    name: Option<Box<[u8]>>,
+}
+
 pub(crate) struct HeldMessage {
     pub(crate) subscription: Subscription,
     /// The last one before it in its feed.
@@ -417,9 +425,9 @@ impl Listen {
     }
 
     /// Its keys in [`Changes::removals`].
-    pub(crate) fn removed(&self) -> impl Iterator<Item = (Topic, Option<Box<[u8]>>)> {
+    pub(crate) fn removed(&self) -> impl Iterator<Item = Removal> {
         let names = self.names.iter().cloned().map(Some);
-        names.chain(self.names.is_empty().then_some(None)).map(|name| (self.topic, name))
+        names.chain(self.names.is_empty().then_some(None)).map(|name| Removal { topic: self.topic, name })
     }
 }
 
