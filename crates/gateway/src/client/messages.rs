@@ -96,10 +96,27 @@ impl<S: SessionDriver> Client<'_, S> {
             if self.driver.is_subscribed(*topic, name) {
                 self.driver.output().extend_from_slice(&message.bytes);
             } else if changes.has_started(&message.subscription, message.barrier) {
-                return;
+                break;
             }
             changes.held_bytes -= message.heap_bytes();
             changes.held.pop_front();
+        }
+        let is_removal_next = changes.queue.front().is_some_and(|next| next.listens.iter().any(|listen| !listen.is_on));
+        if !is_removal_next {
+            return;
+        }
+        // The last messages of a subscription must not wait behind those of another shard for a later one.
+        changes.least_held_barrier = u64::MAX;
+        for message in std::mem::take(&mut changes.held) {
+            let Subscription { topic, name } = &message.subscription;
+            let may_overtake = message.barrier.is_some_and(|barrier| barrier < changes.least_held_barrier);
+            if may_overtake && self.driver.is_subscribed(*topic, name) {
+                self.driver.output().extend_from_slice(&message.bytes);
+                changes.held_bytes -= message.heap_bytes();
+            } else {
+                changes.least_held_barrier = changes.least_held_barrier.min(message.barrier.unwrap_or(0));
+                changes.held.push_back(message);
+            }
         }
     }
 }
