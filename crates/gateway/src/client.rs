@@ -34,6 +34,7 @@ pub(crate) mod pipeline;
 mod placement;
 pub(crate) mod policy;
 pub(crate) mod proxy;
+mod reading;
 pub(crate) mod replies;
 mod retry;
 mod scatter;

@@ -28,7 +28,7 @@ pub use client::decision::Decision;
 pub use client::destination::{Destination, Needs, destination};
 pub use client::drain_rule::{Drain, DrainPhase, Unanswered};
 pub use client::driver::{
-    Call, ClientId, Command, Connection, Counter, Role, SessionDriver, State, Tracking, TrackingMode, Wait,
+    Call, ClientId, Command, Connection, Counter, KeyMerge, Role, SessionDriver, State, Tracking, TrackingMode, Wait,
 };
 pub use client::flow::{Admission, Flow, InFlight, Next, Settlement, Timing};
 pub use client::forwarder::{Effect, Forwarder, PendingDecision, Sent};

@@ -50,6 +50,8 @@ pub enum Planted {
     /// The next primary doesn't search for changes of a watched key.
     WatchMissesGap,
     WatchLacksPosition,
+    /// An owner answers its share of a read on several shards, although a write has come during the round.
+    ReadIgnoresWrites,
 }
 
 /// The planted bug of this run, if there is one.

@@ -248,6 +248,10 @@ impl Store {
             let watches = last.is_some_and(|call| call.request.command == Watch && call.fate == Fate::Answered(0));
             return vec![(topic, if watches { Exec } else { Watch })];
         }
+        if self.hosts > COPIES && world.one_in(3) {
+            let topics = world.shuffled(self.topics.to_vec());
+            return topics.into_iter().map(|topic| (topic, Get)).collect();
+        }
         let mut pipeline = Vec::new();
         for _ in 0..world.pick(&[1, 1, 3, 5]) {
             pipeline.push((topic, world.pick(&[Get, Get, Get, Incr, Incr, Push, Exec, Exec, Script, Script])));

@@ -58,8 +58,7 @@ impl<S: SessionDriver> Client<'_, S> {
             self.reroute_later();
             return;
         }
-        let is_scattered = self.try_scatter();
-        if is_scattered {
+        if self.links.topology.primaries.len() > 1 && (self.try_scatter() || self.try_read()) {
             return;
         }
         if self.session.is_watch_lost && self.driver.transaction().is_some() && self.state().watches {
@@ -299,7 +298,7 @@ impl<S: SessionDriver> Client<'_, S> {
     fn follow_hint(&mut self, link: usize, stop: Stop) {
         let attempt = &mut self.session.attempt;
         match stop {
-            Stop::Wait | Stop::Spans | Stop::Fenced => {}
+            Stop::Wait | Stop::Spans | Stop::Fenced | Stop::Disturbed => {}
             Stop::Ask(address) => attempt.ask_address = Some(address),
             Stop::Follows(primary) => self.links.topology.on_follows(&self.links.outgoing[link].target, primary),
             Stop::NoScript => attempt.sends_scripts = true,

@@ -254,6 +254,11 @@ impl<S: SessionDriver> Client<'_, S> {
         let reach = match placement {
             _ if is_own && self.driver.may_run_here(command, needs, slots) => return Decision::Run,
             Placement::At(target) | Placement::Home(target) => self.reach_for(&target, words),
+            Placement::Gateway if command.is_repeatable() && self.may_read_at_once() => {
+                self.links.ready_clients.push(self.id);
+                self.begin_task(Task::ReadyToRead);
+                return Decision::Postponed;
+            }
             Placement::Gateway => return Decision::Spans(command),
             Placement::Nowhere => Reach::No,
         };

@@ -57,6 +57,16 @@ pub trait Command: Copy {
     fn is_refused_in_transaction(self) -> bool;
     /// The slot of a request that needs nothing else, and doesn't block.
     fn only_slot(self, words: &[&[u8]]) -> Option<u16>;
+    /// Set if all its arguments are keys, and it treats each one by itself.
+    fn key_merge(self) -> Option<KeyMerge>;
+}
+
+/// How the replies for some keys of a command form its reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyMerge {
+    Sum,
+    /// Each is an array with one item for each key.
+    Items,
 }
 
 /// The simple facts about a connection.

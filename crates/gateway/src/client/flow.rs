@@ -212,7 +212,7 @@ impl Flow {
         }
         match stop {
             None => Next::Route,
-            Some(Stop::Wait | Stop::Spans | Stop::Fenced) => Next::BackOff,
+            Some(Stop::Wait | Stop::Spans | Stop::Fenced | Stop::Disturbed) => Next::BackOff,
             Some(Stop::Ask(_) | Stop::Follows(_)) if !self.retries.may_follow_hint() => Next::BackOff,
             Some(Stop::Ask(_) | Stop::Follows(_) | Stop::NoScript | Stop::Refused(_)) => {
                 self.retries.repeat_now();

@@ -21,6 +21,7 @@ use crate::timers::{LOGIN_TIMEOUT, POLL_INTERVAL, RETRY_MAX, RETRY_MIN, REUSED_A
 use crate::wire::frame::{Inbox, Outbox, PING_STREAM};
 use crate::wire::layout::Directory;
 use crate::wire::message::{Address, Directive, LinkVersion, Message, Proxied, Welcome};
+use crate::wire::query::LogPosition;
 
 /// The number of a thread's link to itself, at both ends.
 pub const OWN: usize = 0;
@@ -139,6 +140,8 @@ pub struct Outgoing {
     /// `None` for an owner of an earlier release.
     pub(crate) welcome: Option<Welcome>,
     pub(crate) version: LinkVersion,
+    /// That of the last `Message::LogEnd`.
+    pub(crate) log_end: Option<LogPosition>,
     /// At a proxy: those of the owner.
     pub(crate) directives: Vec<Directive>,
     /// Its name at the owner; see `Message::Hello`.
@@ -248,6 +251,7 @@ impl Outgoing {
             is_loop: false,
             welcome: None,
             version: LinkVersion::NEWEST,
+            log_end: None,
             directives: Vec::new(),
             key: 0,
             has_led: false,
@@ -373,6 +377,7 @@ impl Links {
         link.welcome = None;
         link.version = LinkVersion::FEEDS;
         link.directives = Vec::new();
+        link.log_end = None;
         link.has_led = false;
         link.serves = false;
         link.key = key;

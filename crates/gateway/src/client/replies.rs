@@ -25,6 +25,7 @@ impl<S: SessionDriver> Client<'_, S> {
                 Task::Batch(sent) if sent.remote.number == remote => self.end_batch(sent, end),
                 Task::Gather(gather) => self.end_part(gather, remote, end),
                 Task::Scatter(scatter) => self.end_share(scatter, remote, end.stop),
+                Task::Reading(reading) => self.end_read_share(reading, remote, Some(end)),
                 task => self.session.task = task,
             },
             Message::Blocked { request, time_left } => self.on_blocked(remote, request, time_left),
@@ -49,6 +50,7 @@ impl<S: SessionDriver> Client<'_, S> {
         let has_only_request = match &self.session.task {
             Task::Batch(sent) => sent.remote.number == remote,
             Task::Gather(gather) => gather.parts.iter().all(|part| part.state == PartState::Sent(remote)),
+            Task::Reading(_) => true,
             _ => false,
         };
         if has_only_request && !error.is_empty() {
@@ -91,6 +93,11 @@ impl<S: SessionDriver> Client<'_, S> {
                 let known = self.session.remotes.iter_mut().find(|known| known.number == remote);
                 if let Some(known) = known {
                     known.has_written |= has_written;
+                }
+            }
+            Task::Reading(reading) => {
+                if let Some(share) = reading.share_at(remote) {
+                    share.replies.extend_from_slice(bytes);
                 }
             }
             Task::Gather(gather) => {
@@ -139,6 +146,7 @@ impl<S: SessionDriver> Client<'_, S> {
             }
             Task::Gather(gather) => self.lose_part(gather, remote),
             Task::Scatter(scatter) => self.lose_share(scatter, remote),
+            Task::Reading(reading) => self.end_read_share(reading, remote, None),
             task => self.session.task = task,
         }
     }
@@ -151,6 +159,7 @@ impl<S: SessionDriver> Client<'_, S> {
         match std::mem::take(&mut self.session.task) {
             Task::Gather(gather) => self.sweep_gather(gather),
             Task::Scatter(scatter) => self.sweep_scattered(scatter),
+            Task::Reading(reading) => self.sweep_reading(reading),
             Task::Batch(sent) if !self.links.outgoing[sent.remote.link].answers() => self.on_silent_owner(sent),
             task => self.session.task = task,
         }

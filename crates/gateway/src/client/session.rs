@@ -24,6 +24,8 @@ pub struct ClientSession {
     pub(crate) invalidated_keys: Option<Vec<Box<[u8]>>>,
     /// The requests up to this value of `State::command_count` don't run as one transaction.
     pub(crate) last_unbundled_request: u64,
+    /// Nor do those up to this one read on several shards in one round.
+    pub(crate) last_slow_read: u64,
     pub(crate) attempt: Attempt,
     pub(crate) flow: Flow,
     pub(crate) remotes: Vec<RemoteHandle>,
@@ -132,6 +134,7 @@ impl ClientSession {
     pub fn held_bytes(&self) -> usize {
         match &self.task {
             Task::Scatter(scatter) => scatter.replies.capacity(),
+            Task::Reading(reading) => reading.shares.iter().map(|share| share.replies.capacity()).sum(),
             _ => self
                 .changes
                 .as_ref()
@@ -168,7 +171,13 @@ impl ClientSession {
         match &self.task {
             Task::Batch(_) => self.flow.is_blocked(),
             Task::Gather(gather) => gather.kind == GatherKind::Wait,
-            Task::None | Task::Ready(_) | Task::Waiting | Task::Scatter(_) | Task::Bundle { .. } => false,
+            Task::None
+            | Task::Ready(_)
+            | Task::ReadyToRead
+            | Task::Waiting
+            | Task::Scatter(_)
+            | Task::Reading(_)
+            | Task::Bundle { .. } => false,
         }
     }
 }
@@ -202,11 +211,14 @@ pub(crate) enum Task {
     None,
     /// Its next requests go to this link before the turn ends.
     Ready(usize),
+    /// The same for a read on several shards, which this node would coordinate otherwise.
+    ReadyToRead,
     /// Its next request is routed again when its timer ends.
     Waiting,
     Batch(SentBatch),
     Gather(Box<Gather>),
     Scatter(Box<Scatter>),
+    Reading(Box<Reading>),
     /// Its first `count` requests, which have `len` bytes, run as one transaction.
     Bundle {
         len: usize,
@@ -517,4 +529,36 @@ pub(crate) struct Share {
     pub(crate) request_count: usize,
     /// The indices of its requests that have no reply yet.
     pub(crate) unanswered: VecDeque<usize>,
+}
+
+/// The reads at the start of a client's input, while several owners run them in one round.
+#[derive(Default)]
+pub(crate) struct Reading {
+    /// Their length in the input, in bytes.
+    pub(crate) input_len: usize,
+    pub(crate) requests: Vec<PlannedRead>,
+    pub(crate) shares: Vec<ReadShare>,
+    pub(crate) round_count: u32,
+    /// An owner has found a write in this round.
+    pub(crate) is_disturbed: bool,
+    pub(crate) has_failed: bool,
+}
+
+/// The parts of a read's reply, by their indices in [`Reading::shares`].
+pub(crate) enum PlannedRead {
+    Whole { share: usize },
+    Sum { shares: Vec<usize> },
+    Items { shares: Vec<usize>, share_of_key: Vec<usize> },
+}
+
+#[derive(Default)]
+pub(crate) struct ReadShare {
+    /// The number that its owner had among the primaries.
+    pub(crate) primary: usize,
+    pub(crate) link: usize,
+    /// The remote session that is running it.
+    pub(crate) remote: Option<u64>,
+    /// In RESP.
+    pub(crate) requests: Vec<u8>,
+    pub(crate) replies: Vec<u8>,
 }

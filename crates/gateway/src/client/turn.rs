@@ -96,6 +96,7 @@ impl<H: Host> Gateway<'_, H> {
                 outgoing[link].directives = directives;
                 *has_link_changed = true;
             }
+            Message::LogEnd(position) => outgoing[link].log_end = Some(position),
             Message::Layout(layout) => self.on_layout(link, layout),
             Message::End(End { stop: None, .. }) => topology.on_leads(&outgoing[link].target),
             Message::End(End { stop: Some(Stop::Follows(primary)), .. }) => {
@@ -143,10 +144,10 @@ impl<H: Host> Gateway<'_, H> {
             ready.splice(..0, std::mem::take(&mut links.returning_waiters).into_values());
         }
         for id in ready {
-            self.host.with_client(id, |client| {
-                if let Task::Ready(link) = client.session.task {
-                    client.send_batch(link);
-                }
+            self.host.with_client(id, |client| match client.session.task {
+                Task::Ready(link) => client.send_batch(link),
+                Task::ReadyToRead => client.read_or_resume(),
+                _ => {}
             });
         }
         if !self.host.links().pending_feeds.is_empty() {
@@ -274,6 +275,7 @@ impl<S: SessionDriver> Client<'_, S> {
                 busy_links.extend(gather.parts.iter().filter_map(|part| self.links.find(&part.target)))
             }
             Task::Scatter(scatter) => busy_links.extend(scatter.shares.iter().map(|share| share.identity.link)),
+            Task::Reading(reading) => busy_links.extend(reading.shares.iter().map(|share| share.link)),
             _ => {}
         }
     }

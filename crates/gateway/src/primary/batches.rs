@@ -8,7 +8,7 @@ use crate::planted::Planted;
 use crate::primary::driver::{Check, Execution, Node, Order, Owner, Permission, RemoteWait};
 use crate::primary::links::{Link, LinkId, Primary};
 use crate::primary::session::{RemoteSession, RunningBatch, WriteRight};
-use crate::wire::frame::Malformed;
+use crate::wire::frame::{Malformed, PING_STREAM};
 use crate::wire::message::{Batch, BatchKind, End, Message, Stop};
 use crate::wire::receipt::{Recorder, Tag};
 
@@ -81,6 +81,12 @@ impl<W> Primary<W> {
             ..RunningBatch::default()
         };
         remote.watch_number = batch.watch;
+        if let BatchKind::Read { since } = batch.kind
+            && let Some(link) = self.links.get_mut(&remote.link)
+        {
+            link.told_log_end.get_or_insert(since);
+            self.log_end.get_or_insert(since);
+        }
         let Some(tag) = batch.tag else { return Ok(()) };
         match self.admit(remote.link, tag, batch) {
             Some(right) => {
@@ -161,7 +167,15 @@ impl<W> Primary<W> {
             replicas: rest.replicas,
             span: batch.span.take(),
         };
-        self.send(remote.link, remote.stream, &Message::End(end));
+        let Some(link) = self.links.get_mut(&remote.link) else { return };
+        if let (Some(told), Some(log_end)) = (&mut link.told_log_end, self.log_end)
+            && *told != log_end
+        {
+            // So the client's own writes don't disturb its next read.
+            *told = log_end;
+            link.send(PING_STREAM, &Message::LogEnd(log_end));
+        }
+        link.send(remote.stream, &Message::End(end));
     }
 
     fn report_block(&mut self, remote: &mut RemoteSession, execution: &dyn Execution) {

@@ -14,7 +14,7 @@ use crate::timers::{POLL_INTERVAL, SWEEP_INTERVAL, WATCH_INTERVAL};
 use crate::wire::frame::{Inbox, Malformed, Outbox, PING_STREAM};
 use crate::wire::layout::Layout;
 use crate::wire::message::{Directive, End, LinkVersion, Message, Stop, Welcome};
-use crate::wire::query::{BatchOutcome, StatusQuery};
+use crate::wire::query::{BatchOutcome, LogPosition, StatusQuery};
 use crate::wire::report::ProxyReport;
 
 /// No other link of the thread ever has the same one.
@@ -43,6 +43,8 @@ pub struct Primary<W> {
     pub(super) swept_log_end: Offset,
     /// A request of another node's client waits for keys here.
     pub(super) has_blocked: bool,
+    /// Set once a gateway has sent a `BatchKind::Read`: the end of the log, as the turn has found it.
+    pub(super) log_end: Option<LogPosition>,
     /// The log has grown, and the granted positions must stay within the backlog.
     pub(super) needs_early_sweep: bool,
     pub(super) bugs: Bugs,
@@ -75,6 +77,8 @@ pub(super) struct Link {
     version: LinkVersion,
     /// The gateway has sent `Message::CarryMessages`.
     carries_messages: bool,
+    /// Set once the gateway has sent a `BatchKind::Read`: the latest position that it is known to have.
+    pub(super) told_log_end: Option<LogPosition>,
     /// `None` for the link of a node.
     pub(super) proxy: Option<ProxyLink>,
 }
@@ -209,6 +213,7 @@ impl<W> Default for Primary<W> {
             swept_at: None,
             swept_log_end: Offset(0),
             has_blocked: false,
+            log_end: None,
             needs_early_sweep: false,
             bugs: Bugs::default(),
             last_link: OWN_LINK,

@@ -224,6 +224,15 @@ impl RemoteSession {
         if let BatchKind::WatchAgain { since } = self.batch.kind { Some(since) } else { None }
     }
 
+    /// Set if the batch is a share of reads. A request that would show a write behind this position goes back with [`Stop::Disturbed`].
+    #[inline]
+    pub fn read_since(&self) -> Option<LogPosition> {
+        if self.bugs.has(Planted::ReadIgnoresWrites) {
+            return None;
+        }
+        if let BatchKind::Read { since } = self.batch.kind { Some(since) } else { None }
+    }
+
     /// See [`Batch::is_for_any_node`](crate::Batch::is_for_any_node).
     #[inline]
     pub fn is_for_any_node(&self) -> bool {

@@ -54,6 +54,10 @@ impl<N: Node> Owner<'_, N> {
 
     /// Reports the batches that have ended, and sends the committed messages. It comes behind the replies of a turn, and runs no command.
     pub fn flush(&mut self) {
+        let primary = self.node.primary();
+        if primary.log_end.is_some() && !primary.touched.is_empty() {
+            self.node.with_log(|primary, log| primary.log_end = log.state().end.or(primary.log_end));
+        }
         while let Some(id) = self.node.primary().touched.pop() {
             self.node.with_remote(id, |primary, remote, execution| primary.report_progress(remote, execution));
         }

@@ -124,6 +124,8 @@ pub enum Message<'a> {
     Unlogged {
         age_micros: u64,
     },
+    /// On stream 0, before the end of a batch, if the log has grown. Only a link that has had a [`BatchKind::Read`] gets it.
+    LogEnd(LogPosition),
 }
 
 /// Tells which messages a link may carry.
@@ -135,7 +137,9 @@ impl LinkVersion {
     pub const FEEDS: LinkVersion = LinkVersion(0);
     /// Adds `Change`, `Directives`, and the barrier at the end of the log.
     pub const CHANGES: LinkVersion = LinkVersion(1);
-    pub const NEWEST: LinkVersion = LinkVersion::CHANGES;
+    /// Adds the batches and messages for requests on several shards without locks.
+    pub const SHARES: LinkVersion = LinkVersion(2);
+    pub const NEWEST: LinkVersion = LinkVersion::SHARES;
 }
 
 /// A directive of the hosts that concerns clients, with its value as in CONFIG GET.
@@ -303,6 +307,8 @@ pub enum BatchKind {
     Watch,
     /// WATCH for keys that were first watched at this position. A write since then counts as a change.
     WatchAgain { since: LogPosition },
+    /// Reads that may show no write behind this position. Needs [`LinkVersion::SHARES`].
+    Read { since: LogPosition },
 }
 
 wire!(enum BatchKind {
@@ -311,6 +317,7 @@ wire!(enum BatchKind {
     2 => Bundle {},
     3 => Watch {},
     4 => WatchAgain { since },
+    5 => Read { since },
 });
 
 /// The outcome of a batch.
@@ -370,6 +377,8 @@ pub enum Stop {
     Refused(Vec<u8>),
     /// The batch's incarnation is fenced.
     Fenced,
+    /// The reply would show a write behind the position of its [`BatchKind::Read`].
+    Disturbed,
 }
 
 /// Room for the length of a text, and for the short fields behind it.
@@ -465,6 +474,7 @@ impl Writer<'_> {
             Stop::Spans => writer.kind(4),
             Stop::Refused(error) => writer.kind(5).text(error),
             Stop::Fenced => writer.kind(6),
+            Stop::Disturbed => writer.kind(7),
         });
         self.number(end.rest).text(&end.again).number(end.db).number(end.coverage);
         end.replicas.iter().fold(self.number(end.replicas.len() as u64), Writer::address);
@@ -580,6 +590,7 @@ impl<'a> Reader<'a> {
             4 => Stop::Spans,
             5 => Stop::Refused(self.text()?.to_vec()),
             6 => Stop::Fenced,
+            7 => Stop::Disturbed,
             _ => return Err(Malformed),
         })
     }
@@ -638,6 +649,7 @@ impl<'a> Message<'a> {
             Message::AskInvalidation => writer.kind(25),
             Message::Watching(position) => writer.kind(24).value(position),
             Message::Unlogged { age_micros } => writer.kind(22).number(*age_micros),
+            Message::LogEnd(position) => writer.kind(40).value(position),
         };
     }
 
@@ -685,6 +697,7 @@ impl<'a> Message<'a> {
             },
             28 => Message::ChangeRefused { number: reader.number()? },
             29 => Message::Directives(reader.value()?),
+            40 => Message::LogEnd(reader.value()?),
             _ => return Err(Malformed),
         })
     }
@@ -780,9 +793,8 @@ mod tests {
         samples.push(Message::Answer { id: 1, finding: Finding::Outcomes { outcomes } });
         let follows = Stop::Follows(address.clone());
         let ask = Stop::Ask(address.clone());
-        for stop in
-            [Stop::Wait, follows, ask, Stop::NoScript, Stop::Spans, Stop::Fenced, Stop::Refused(b"BUSY".to_vec())]
-        {
+        let refused = Stop::Refused(b"BUSY".to_vec());
+        for stop in [Stop::Wait, follows, ask, Stop::NoScript, Stop::Spans, Stop::Fenced, Stop::Disturbed, refused] {
             let replicas = vec![address.clone()];
             samples.push(Message::End(End {
                 stop: Some(stop),

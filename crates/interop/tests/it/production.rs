@@ -29,6 +29,7 @@ mod paging;
 mod proxy;
 mod reads;
 mod restarts;
+mod shards;
 mod shared_hosts;
 mod slow_disks;
 mod standby;

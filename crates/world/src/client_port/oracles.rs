@@ -17,19 +17,32 @@ pub(super) struct Replay<'a> {
     logged: Vec<Vec<Logged>>,
     /// The final values of each topic.
     values: Vec<Values>,
+    /// The changes of each topic's counter, in their order.
+    counts: Vec<Vec<Count>>,
+}
+
+struct Count {
+    value: usize,
+    serial: usize,
 }
 
 impl<'a> Replay<'a> {
     /// `datasets` has that of each topic's owner.
     pub(super) fn new(clients: &'a Clients, datasets: &[&Keys]) -> Replay<'a> {
-        let mut replay = Replay { clients, logged: vec![Vec::new(); clients.calls.len()], values: Vec::new() };
+        let mut replay =
+            Replay { clients, logged: vec![Vec::new(); clients.calls.len()], values: Vec::new(), counts: Vec::new() };
         for (topic, keys) in datasets.iter().enumerate() {
             let mut values = Values::default();
+            let mut counts = Vec::new();
             for run in clients.log(topic, keys) {
                 let reply = values.run(run.request);
+                if run.request.command.publishes() {
+                    counts.push(Count { value: values.counter, serial: run.serial });
+                }
                 replay.logged[run.request.id].push(Logged { run, reply });
             }
             replay.values.push(values);
+            replay.counts.push(counts);
         }
         replay
     }
@@ -87,10 +100,27 @@ impl<'a> Replay<'a> {
         }
     }
 
+    /// The serial of the latest write that a request has shown or done.
+    fn latest_seen(&self, call: &Call) -> Option<usize> {
+        match (call.request.command, call.fate) {
+            (Command::Get, Fate::Answered(value)) => {
+                self.counts[call.request.topic].iter().rfind(|count| count.value <= value).map(|count| count.serial)
+            }
+            _ => Some(self.logged(call)?.run.serial),
+        }
+    }
+
+    /// The serial of the first write that a read has not shown.
+    fn first_missed(&self, call: &Call) -> Option<usize> {
+        let (Command::Get, Fate::Answered(value)) = (call.request.command, call.fate) else { return None };
+        self.counts[call.request.topic].iter().find(|count| count.value > value).map(|count| count.serial)
+    }
+
     /// A request follows the earlier ones of its connection, and all that had ended before it was sent.
     fn check_order(&self, call: &Call) -> Result<(), String> {
         let place = self.place(call);
         let logged = self.logged(call);
+        let missed = self.first_missed(call);
         for earlier in &self.clients.calls[..call.request.id] {
             if earlier.connection != call.connection && earlier.ended_at >= call.sent_at {
                 continue;
@@ -99,6 +129,9 @@ impl<'a> Replay<'a> {
             let counts_less = shares_topic && place.is_some() && place < self.place(earlier);
             let runs_first =
                 logged.zip(self.logged(earlier)).is_some_and(|(own, other)| own.run.serial < other.run.serial);
+            if missed.is_some_and(|missed| self.latest_seen(earlier) >= Some(missed)) && !shares_topic {
+                return Err(format!("a read is older than {earlier:?}"));
+            }
             if counts_less || runs_first {
                 return Err(format!("a reply doesn't fit the log behind {earlier:?}"));
             }

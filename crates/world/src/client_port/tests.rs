@@ -119,3 +119,11 @@ fn each_planted_mistake_is_caught() {
         });
     }
 }
+
+#[test]
+fn a_read_on_several_shards_that_ignores_writes_is_caught() {
+    assert_caught_among(Bug::Gateway(Planted::ReadIgnoresWrites), 15..3000, "a read is older", |seed, bug| {
+        let (verdict, _) = play(seed, 3, bug, false);
+        verdict
+    });
+}

@@ -106,8 +106,13 @@ impl Worker {
     #[inline]
     pub(super) fn run_batch(&mut self, client: &Arc<Client>, batch: &Batch<'_>) {
         take_state(&mut self.thread, client, batch);
-        if batch.kind == BatchKind::Bundle {
-            self.begin_bundle(client);
+        match batch.kind {
+            BatchKind::Bundle => self.begin_bundle(client),
+            // Offsets of different branches can't be compared.
+            BatchKind::Read { since } if since.branch != self.thread.data.history.load().id() => {
+                hand_back(&mut self.thread.presence.session(client), Stop::Wait)
+            }
+            _ => {}
         }
         self.resume_requests(client);
     }

@@ -9,8 +9,9 @@ use std::sync::atomic::Ordering;
 use quorate_cluster::Route;
 use quorate_commands::split::Shards;
 use quorate_commands::{Args, Group, Special, Split};
-use quorate_gateway::{Availability, BatchKind, FullDisk, RemoteSession, ShortReplies, Stop, address_of};
+use quorate_gateway::{Availability, BatchKind, FullDisk, LogPosition, RemoteSession, ShortReplies, Stop, address_of};
 use quorate_keyspace::{Place, Slot};
+use quorate_stdx::Offset;
 
 use crate::data::clients::client::{Blocked, Client, Session};
 use crate::data::clients::client_port::{PortRemote, PortSession};
@@ -82,6 +83,12 @@ impl Worker {
         let run = |worker: &mut Worker| worker.run_for_remote(client, words, raw, place);
         let session = self.thread.presence.session(client);
         let Some(remote) = session.remote() else { return run(self) };
+        if remote.batch_kind() == BatchKind::Simple {
+            return run(self);
+        }
+        if let Some(since) = remote.read_since() {
+            return self.read_unless_disturbed(client, since, run);
+        }
         if matches!(remote.batch_kind(), BatchKind::Session { .. }) {
             return self.run_in_session(client, words, run);
         }
@@ -92,6 +99,27 @@ impl Worker {
             watching::find_missed_changes(&self.thread.data, &session, &words[1..], since);
         }
         step
+    }
+
+    /// Runs a read, and hands it back if its reply would show a write behind `since`.
+    fn read_unless_disturbed(
+        &mut self,
+        client: &Arc<Client>,
+        since: LogPosition,
+        run: impl FnOnce(&mut Worker) -> Step,
+    ) -> Step {
+        let start = self.thread.presence.session(client).out.len();
+        let step = run(self);
+        let Thread { presence, net, .. } = &mut self.thread;
+        let mut session = presence.session(client);
+        let is_undisturbed = session.durability.awaited_end(Offset(u64::MAX)) <= Offset(since.offset);
+        if step != Step::Done || session.blocked.is_some() || is_undisturbed {
+            return step;
+        }
+        session.out.truncate(start);
+        hand_back(&mut session, Stop::Disturbed);
+        net.links.primary.note_progress(client.id);
+        Step::Postponed
     }
 
     fn run_for_remote(

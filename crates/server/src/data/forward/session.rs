@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_commands::split::Shards;
 use quorate_commands::{Args, CommandError, Flags, Special, Split};
-use quorate_gateway::{Address, Counter, Effect, Needs, Policy, Role};
+use quorate_gateway::{Address, Counter, Effect, KeyMerge, Needs, Policy, Role};
 use quorate_keyspace::{Slot, SlotSet};
 use quorate_resp::{Limits, Protocol};
 use quorate_stdx::Now;
@@ -83,6 +83,14 @@ impl quorate_gateway::Command for &'static Command {
 
     fn only_slot(self, words: &[&[u8]]) -> Option<u16> {
         placement::only_slot(self, Args::new(words)).map(|slot| slot.index() as u16)
+    }
+
+    fn key_merge(self) -> Option<KeyMerge> {
+        match self.spec.split {
+            Split::Sum => Some(KeyMerge::Sum),
+            Split::Items => Some(KeyMerge::Items),
+            _ => None,
+        }
     }
 }
 

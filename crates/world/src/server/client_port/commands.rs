@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quorate_gateway::feed::{RecordWriter, Uncommitted};
 use quorate_gateway::{
-    Batch, CHECK, Check, Execution, Follows, Listening, Permission, Progress, Recorder, RemoteSession, RemoteWait,
-    Rest, Stop, TimeLeft,
+    Batch, CHECK, Check, Execution, Follows, Listening, LogPosition, Permission, Progress, Recorder, RemoteSession,
+    RemoteWait, Rest, Stop, TimeLeft,
 };
 use quorate_resp::Requests;
 use quorate_sim::MS;
@@ -192,16 +192,18 @@ impl Remote {
             self.hand_back(if may_run { Stop::NoScript } else { Stop::Wait });
             return None;
         }
+        if self.session.read_since().is_some_and(|since| store.may_have_changed(topic, since)) {
+            self.hand_back(Stop::Disturbed);
+            return None;
+        }
         commands.is_in_transaction = matches!(command, Command::Multi | Command::Queued);
         let reply: &[u8] = match command {
             Command::Multi | Command::Queued | Command::Subscribe | Command::Unsubscribe => b"+OK\r\n",
             // The reply waits for the commit, which needs a replica.
             Command::Wait => b":1\r\n",
             Command::Watch => {
-                let shard = store.server.log_position().expect("it leads").shard;
-                let may_have_changed =
-                    |since| backlog::may_have_changed(store.env, &store.server.data, shard, topic, since);
-                let has_changed = self.session.watched_since().is_some_and(may_have_changed);
+                let has_changed =
+                    self.session.watched_since().is_some_and(|since| store.may_have_changed(topic, since));
                 commands.watched = (!has_changed).then(|| store.last_write(topic));
                 b"+OK\r\n"
             }
@@ -221,6 +223,11 @@ impl Remote {
 impl Store<'_> {
     pub(super) fn may_write(&mut self) -> bool {
         self.server.may_write(self.env)
+    }
+
+    fn may_have_changed(&self, topic: usize, since: LogPosition) -> bool {
+        let shard = self.server.log_position().expect("it leads").shard;
+        backlog::may_have_changed(self.env, &self.server.data, shard, topic, since)
     }
 
     fn last_write(&self, topic: usize) -> Option<usize> {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_gateway::{
-    Address, Call, Connection, Counter, Effect, Listening, Needs, Policy, Profile, Proxied, Role, SessionDriver, State,
-    Topic, Transaction, Wait,
+    Address, Call, Connection, Counter, Effect, KeyMerge, Listening, Needs, Policy, Profile, Proxied, Role,
+    SessionDriver, State, Topic, Transaction, Wait,
 };
 use quorate_resp::{Limits, Protocol, ReplyWriter};
 use quorate_stdx::{Mono, Now, Offset, Rng};
@@ -109,8 +109,12 @@ impl quorate_gateway::Command for Command {
         false
     }
 
-    /// The world has no transactions over shards, so it forms no bundles.
-    fn only_slot(self, _: &[&[u8]]) -> Option<u16> {
+    /// The world has no transactions over shards, so its pipelines are too short for bundles.
+    fn only_slot(self, words: &[&[u8]]) -> Option<u16> {
+        matches!(self, Command::Get | Command::Incr | Command::Push).then(|| slots_of(number(words[1])).start)
+    }
+
+    fn key_merge(self) -> Option<KeyMerge> {
         None
     }
 }
