@@ -61,6 +61,8 @@ pub struct Data {
     pub has_log: bool,
     /// `None` if no replica is needed.
     pub committed: Option<Offset>,
+    /// See [`Report::last_write_end`].
+    pub last_write_end: Option<Offset>,
     pub replicas: Vec<Replica>,
     /// Something has needed the lease since the last report.
     pub is_used: bool,
@@ -268,7 +270,7 @@ impl SyncSetPart {
     fn report(&mut self, host: &mut impl Host) {
         assert!(self.blocked_outputs.is_empty(), "a report confirms all earlier rules, so none may wait for the disk");
         self.owes_report = false;
-        let Data { history, offset, has_log, committed, mut replicas, is_used, is_read, fsync_time, busy_time } =
+        let Data { history, offset, has_log, committed, last_write_end, mut replicas, is_used, is_read, fsync_time, busy_time } =
             host.data();
         let now = host.now().mono;
         if is_used {
@@ -311,6 +313,7 @@ impl SyncSetPart {
             previous: history.previous().map(|(id, _)| id),
             lineage: history.lineage(offset, replication::Writes::default()),
             committed: committed.unwrap_or(offset),
+            last_write_end,
             replicas,
             witnesses,
             zones: if Planted::IgnoresZones.is(self.planted) {

@@ -330,11 +330,13 @@ impl Core {
     /// Does nothing unless our data are from the log of this leader.
     pub(crate) fn set_source(&mut self, term: u64, committed: Position) {
         let Some(at) = self.report.at.filter(|at| at.history == committed.history) else { return };
+        // The source proves that a shorter log has lost writes. A member that lacks only messages after a power failure has lost none.
+        let committed_writes_end = committed.end.min(self.report.last_write_end.unwrap_or(committed.end));
         let source = &mut self.voter.saved_mut().source;
         // A new leader knows of nothing committed before its members have acknowledged.
         let known_committed = match source {
-            Some(earlier) => earlier.committed.end.max(committed.end),
-            None => committed.end,
+            Some(earlier) => earlier.committed.end.max(committed_writes_end),
+            None => committed_writes_end,
         };
         let end = known_committed.min(at.end);
         *source = Some(Source { term, committed: Position { history: at.history, end } });
@@ -546,4 +548,30 @@ fn has_written_after(lineage: &Lineage, history: ReplId) -> bool {
     let Some((written_branch, _)) = lineage.last_write() else { return false };
     let mut later_branches = lineage.branch_ends().skip_while(|(id, _)| *id != history).skip(1);
     later_branches.any(|(id, _)| id == written_branch)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::answers::tests::{addr, id};
+    use crate::{Policy, Saved};
+
+    /// A server has had 1,000 committed bytes, and has 900 after a power failure.
+    fn has_lost_writes(last_write_end: Option<Offset>) -> bool {
+        let config = Config { id: id('a'), addr: addr('a'), policy: Policy::default(), planted: None };
+        let mut core = Core::new(config, Saved::default(), 0, Mono(1));
+        let end = Position { history: id('1'), end: Offset(1000) };
+        core.report.at = Some(end);
+        core.report.last_write_end = last_write_end;
+        core.set_source(1, end);
+        core.report.at = Some(Position { end: Offset(900), ..end });
+        core.has_lost_committed()
+    }
+
+    #[test]
+    fn a_log_that_lacks_only_messages_has_lost_no_committed_write() {
+        assert!(!has_lost_writes(Some(Offset(900))));
+        assert!(has_lost_writes(Some(Offset(901))));
+        assert!(has_lost_writes(None));
+    }
 }

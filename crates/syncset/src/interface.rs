@@ -154,6 +154,8 @@ pub struct Report {
     pub lineage: Lineage,
     /// Everything up to here is committed, by the current rule.
     pub committed: Offset,
+    /// The end of our last write, if only messages have followed. Members acknowledge those without an fsync.
+    pub last_write_end: Option<Offset>,
     pub replicas: Vec<Replica>,
     /// Servers that could vote without having data, the preferred ones first.
     pub witnesses: Vec<Addr>,

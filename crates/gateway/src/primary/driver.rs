@@ -197,8 +197,8 @@ pub struct LogState {
     pub takes_messages: bool,
     /// The end of the log when the shard got its first slot, if this node has led since.
     pub first_slot_at: Option<Offset>,
-    /// The earlier branches come from the node's files. These lack the last messages, and don't show that.
-    pub is_from_files: bool,
+    /// Up to here, the earlier branches may end with the node's files. These may lack the last messages, and don't show that.
+    pub files_end: Option<Offset>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

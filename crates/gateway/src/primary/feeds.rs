@@ -58,8 +58,8 @@ impl<W> Source for ThreadSource<'_, W> {
         self.state.first_slot_at
     }
 
-    fn is_from_files(&self) -> bool {
-        self.state.is_from_files
+    fn is_from_files(&self, from: Offset) -> bool {
+        self.state.files_end.is_some_and(|end| from <= end)
     }
 
     fn lineage(&self) -> Lineage {

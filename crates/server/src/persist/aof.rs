@@ -90,6 +90,10 @@ pub fn waits_for_disk(config: &Config) -> bool {
 #[derive(Default)]
 pub struct Aof {
     marks: Arc<DiskMarks>,
+    /// The mark of the last fsync. The durable mark may be further, behind requests that the file skips.
+    synced_mark: AtomicU64,
+    /// See [`Aof::last_write_end`]. The lock of the writer won't do, because a disk may hang.
+    last_write_end: Mutex<Option<Offset>>,
     /// Start of the current fsync, in microseconds of the server's clock; 0 if none is under way.
     syncing_since: AtomicU64,
     /// An fsync has succeeded under the present settings. Until then, writes may be acknowledged under weaker ones and not synced.
@@ -207,11 +211,23 @@ impl Aof {
         self.state.lock()
     }
 
-    /// The offset up to which the log is on disk; `None` while the files do not hold the dataset.
+    /// The offset before which all writes are on disk; `None` while the files do not hold the dataset.
     pub fn durable_offset(&self) -> Option<Offset> {
         let state = self.state.lock();
         let is_on = state.phase == Phase::On && !state.has_lost_files();
         is_on.then(|| Offset(self.marks.durable_mark().wrapping_sub(self.marks.mark_shift.load(Ordering::Relaxed))))
+    }
+
+    /// As [`Aof::durable_offset`], but a start after a power failure reaches this very offset.
+    pub fn synced_offset(&self) -> Option<Offset> {
+        let shift = self.marks.mark_shift.load(Ordering::Relaxed);
+        let synced = Offset(self.synced_mark.load(Ordering::Acquire).wrapping_sub(shift));
+        Some(self.durable_offset()?.min(synced))
+    }
+
+    /// The end of the last write, if only requests have followed that the file skips, such as messages.
+    pub fn last_write_end(&self) -> Option<Offset> {
+        if self.marks.follows_log() { *self.last_write_end.lock() } else { None }
     }
 
     /// Has the next full sync begin as soon as the disk has more room than now.
@@ -273,6 +289,7 @@ impl Aof {
         });
         let shift = self.marks.mark_shift.load(Ordering::Relaxed);
         self.marks.written_mark.store(writer.upto().0.wrapping_add(shift), Ordering::Release);
+        *self.last_write_end.lock() = writer.skips_from();
         self.size.store(writer.total_size(), Ordering::Relaxed);
         match result {
             Ok(()) => true,
@@ -390,6 +407,8 @@ impl Aof {
     fn begin_following(&self, storage: &Storage) {
         let mark = self.marks.end_mark(&storage.replog);
         self.marks.written_mark.store(mark, Ordering::Release);
+        self.synced_mark.store(mark, Ordering::Release);
+        *self.last_write_end.lock() = None;
         self.marks.durable_mark.store(mark, Ordering::Release);
         self.marks.follows_log.store(true, Ordering::Release);
     }

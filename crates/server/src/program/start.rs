@@ -281,6 +281,9 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
             match persist::boot::finish(&server.storage, source, || withdraw_proof(&server)) {
                 Ok(mut found) => {
                     lineage = adopt(&server, &mut found, seed);
+                    if let Some((_, end)) = found.replication.filter(|_| server.ttl_clock.has_booted()) {
+                        server.pubsub.end_after_boot.get_or_init(|| end);
+                    }
                     left_out = std::mem::take(&mut found.left_out);
                     loaded = Some(found);
                 }

@@ -294,6 +294,8 @@ impl Host for Turn<'_> {
             offset,
             has_log,
             committed,
+            // The files of this world keep all records.
+            last_write_end: None,
             replicas: replicas.collect(),
             is_used,
             is_read,

@@ -27,8 +27,8 @@ pub(crate) trait Source {
     fn takes_messages(&self) -> bool;
     /// The end of the log when the shard got its first slot, if this node has led since.
     fn first_slot_at(&self) -> Option<Offset>;
-    /// Whether the earlier branches come from the node's files. These lack the last messages, and don't show that.
-    fn is_from_files(&self) -> bool;
+    /// Whether an earlier branch comes from the node's files behind `from`. These may lack the last messages, and don't show that.
+    fn is_from_files(&self, from: Offset) -> bool;
     fn lineage(&self) -> Lineage;
     /// See [`read_messages`](crate::feed::read_messages). Also `None` if the backlog lacks the range.
     fn read(&self, range: Range<Offset>, cuts: &[Offset]) -> Option<Excerpt>;
@@ -119,7 +119,7 @@ impl Sender {
             Some(known) => {
                 let is_ours = known.branch == end.branch && known.offset <= end.offset;
                 let is_inherited = earlier.iter().any(|(id, cut)| *id == known.branch && known.offset <= cut.0);
-                (is_ours || (is_inherited && !log.is_from_files())).then_some(Offset(known.offset))
+                (is_ours || (is_inherited && !log.is_from_files(Offset(known.offset)))).then_some(Offset(known.offset))
             }
             None if start.has_subscribers => log.first_slot_at(),
             None => Some(uncommitted_start.unwrap_or(Offset(end.offset)).min(Offset(end.offset))),

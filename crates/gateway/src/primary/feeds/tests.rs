@@ -76,7 +76,7 @@ impl Source for Shard {
         self.first_slot_at
     }
 
-    fn is_from_files(&self) -> bool {
+    fn is_from_files(&self, _: Offset) -> bool {
         self.is_from_files
     }
 

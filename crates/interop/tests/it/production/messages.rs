@@ -1,5 +1,8 @@
 //! The cost of a message in a store, and the backlog for subscribers that are away.
 
+use std::collections::BTreeSet;
+use std::time::Instant;
+
 use quorate_interop::{Talk as _, await_that};
 
 use super::Shop;
@@ -57,6 +60,40 @@ fn the_backlog_keeps_the_messages_for_a_proxy_that_is_away() {
     await_that("the writes are old", || node.figure("uptime_in_seconds") >= shrunk_at);
     proxy.process.signal("-CONT");
     assert_eq!(subscriber.hear(), "[message news missed]");
+}
+
+/// Each write to the append-only file states how much of it was synced before.
+fn count_fsyncs(shop: &Shop, host: u8) -> u64 {
+    let directory = shop.client_at(host, 6380).ask("CONFIG GET dir");
+    let directory = directory.trim_start_matches("[dir ").trim_end_matches(']');
+    let mut sizes = BTreeSet::new();
+    for file in std::fs::read_dir(format!("{directory}/appendonlydir")).unwrap() {
+        let bytes = std::fs::read(file.unwrap().path()).unwrap();
+        let text = String::from_utf8_lossy(&bytes);
+        sizes.extend(text.lines().filter(|line| line.starts_with("#SYNCED")).map(str::to_owned));
+    }
+    sizes.len() as u64
+}
+
+#[test]
+fn a_write_needs_an_fsync_and_a_message_none_of_its_own() {
+    let shop = Shop::unencrypted(57);
+    let hosts @ [_, replica, _] = shop.unencrypted_roles();
+    let mut client = shop.client_at(replica, 6379);
+    let count_all = || hosts.iter().map(|host| count_fsyncs(&shop, *host)).sum::<u64>();
+    let began = Instant::now();
+    let before = count_all();
+    for _ in 0..300 {
+        assert_eq!(client.ask("PUBLISH news text"), "0");
+    }
+    let after_messages = count_all();
+    let seconds = began.elapsed().as_secs();
+    assert!(after_messages - before <= 3 * (seconds + 10), "{} in {seconds} s", after_messages - before);
+    for _ in 0..50 {
+        assert_eq!(client.ask("PUBLISH news text; SET key value"), "0; OK");
+    }
+    // The primary and at least one replica have synced each write.
+    assert!(count_all() - after_messages >= 2 * 49);
 }
 
 #[test]

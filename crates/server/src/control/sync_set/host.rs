@@ -105,6 +105,7 @@ impl Host for ServerHost<'_> {
             offset: view.offset,
             has_log,
             committed,
+            last_write_end: server.aof.last_write_end(),
             replicas,
             is_used,
             is_read,

@@ -196,7 +196,7 @@ impl Proof {
         }
         if let State::Due(due_mark) = *state
             && storage.disk.durable_mark() >= due_mark
-            && let Some(offset) = storage.aof.durable_offset()
+            && let Some(offset) = storage.aof.synced_offset()
         {
             *state = State::Written;
             self.write_record(&format!("{}{offset}\n", self.synced_prefix(&config)));
@@ -213,7 +213,7 @@ impl Proof {
         }
         let state = self.state.lock();
         if *state == State::Written
-            && let Some(offset) = storage.aof.durable_offset()
+            && let Some(offset) = storage.aof.synced_offset()
         {
             let text = format!("{}{offset}\n", self.synced_prefix(&storage.config.load()));
             // The next call tries again.
@@ -239,7 +239,7 @@ impl Proof {
     pub(super) fn on_stopped(&self, storage: &Storage) {
         if let Some((history, end)) = storage.position() {
             let is_synced = *self.state.lock() == State::Written;
-            let end = match storage.aof.durable_offset() {
+            let end = match storage.aof.synced_offset() {
                 Some(durable_end) if is_synced => durable_end,
                 _ => end,
             };

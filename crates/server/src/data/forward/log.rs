@@ -3,7 +3,6 @@
 use std::cell::OnceCell;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_gateway::feed::{self, Excerpt, LoggedMessage};
@@ -48,7 +47,7 @@ impl Log for OwnLog<'_> {
             is_primary: published.role == Role::Primary && published.loading == Loading::No,
             takes_messages: published.logs_messages,
             first_slot_at: published.first_slot_at,
-            is_from_files: !self.data.pubsub.has_followed.load(Ordering::Acquire),
+            files_end: self.data.pubsub.files_end(),
         }
     }
 

@@ -32,6 +32,7 @@ pub struct Clock {
     group: Mutex<GroupClock>,
     /// Whether the log has reported that the wall clock differs.
     has_told: AtomicBool,
+    has_booted: AtomicBool,
     /// Microseconds from the machine's monotonic clock to the time, as the file should have them; `None` for no file.
     saved: Arc<Mutex<Option<i64>>>,
 }
@@ -43,6 +44,7 @@ impl Default for Clock {
             prefers_wall: AtomicBool::new(true),
             group: Mutex::new(GroupClock::alone(Now { mono: Mono(0), unix: unix_now() })),
             has_told: AtomicBool::new(false),
+            has_booted: AtomicBool::new(false),
             saved: Arc::default(),
         }
     }
@@ -94,6 +96,7 @@ impl Clock {
             let text = std::str::from_utf8(&text).ok()?.strip_prefix("distance ")?;
             text.strip_suffix(&format!("\nboot {boot}\n"))?.parse::<i64>().ok()
         });
+        self.has_booted.store(saved.is_none(), Ordering::Relaxed);
         if saved.is_none() {
             log::notice(&format!(
                 "The machine has booted, or {FILE} is damaged. No key expires until the other servers confirm the clock"
@@ -102,6 +105,11 @@ impl Clock {
         *self.saved.lock() = Some(saved.unwrap_or(i64::MIN));
         let time = saved.map(|saved| Distance(saved.saturating_add(uptime.since_boot())));
         *self.group.lock() = GroupClock::resumed(now, time);
+    }
+
+    /// Whether the machine has booted since the last process of this member, as far as its file tells.
+    pub fn has_booted(&self) -> bool {
+        self.has_booted.load(Ordering::Relaxed)
     }
 
     /// Applies `change`, and moves the time.

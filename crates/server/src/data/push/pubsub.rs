@@ -19,7 +19,7 @@ use quorate_gateway::feed::{LoggedMessage, Uncommitted};
 use quorate_gateway::{Audience, Listening, Push, Topic};
 use quorate_keyspace::{Db, Slot};
 use quorate_resp::Protocol;
-use quorate_stdx::Mono;
+use quorate_stdx::{Mono, Offset};
 use quorate_values::{Case, glob_matches};
 use smallvec::SmallVec;
 
@@ -47,6 +47,8 @@ pub struct PubSub {
     unlogged_at: AtomicU64,
     /// This process has got the stream of a primary, so its log doesn't come from its files alone.
     pub has_followed: AtomicBool,
+    /// The end of the files that this process has loaded after a boot. A power failure may have taken each sign of later messages.
+    pub end_after_boot: OnceLock<Offset>,
     pub bus_queue: super::bus_queue::BusQueue,
     /// Lock it after a table.
     census: parking_lot::Mutex<Census>,
@@ -399,6 +401,15 @@ impl PubSub {
         let mut count = 0;
         self.find(is_sharded, channel, |_, subscribers| count += subscribers.connection_count);
         count
+    }
+
+    /// Behind an offset up to this one, the log that this node has inherited may lack messages without a sign.
+    pub fn files_end(&self) -> Option<Offset> {
+        if self.has_followed.load(Ordering::Acquire) {
+            self.end_after_boot.get().copied()
+        } else {
+            Some(Offset(u64::MAX))
+        }
     }
 
     pub fn unlogged_at(&self) -> Option<Mono> {

@@ -24,7 +24,7 @@ pub struct DiskMarks {
     pub holds_replies_back: AtomicBool,
     /// The mark up to which the log is written to the file.
     pub written_mark: AtomicU64,
-    /// The mark up to which the log is on disk.
+    /// The mark before which all writes are on disk.
     pub durable_mark: AtomicU64,
     /// Added to an offset of the log, wrapping, to get its mark. Changes only while a thread has exclusive access.
     pub mark_shift: AtomicU64,

@@ -1,5 +1,8 @@
 //! The thread that syncs the append-only file: with `always` as soon as a client waits for it, with `everysec` once a
 //! second. It also writes the parts of the log that network threads have not written.
+//!
+//! With durable writes, a message needs no fsync of its own, because the replicas have it in memory. The file only counts its bytes.
+//! That count is written at once, so a killed process keeps its offset, and is synced with the next write or after a second.
 
 use std::io;
 use std::sync::Arc;
@@ -12,6 +15,7 @@ use quorate_keyspace::Member;
 use quorate_stdx::Offset;
 
 use super::space::SpaceWatch;
+use super::writer::Writer;
 use super::{Aof, SHARED_FAULT_WAIT, is_guarded, waits_for_disk};
 use crate::data::replication::disk_watch::DiskCall;
 use crate::os::log;
@@ -21,6 +25,8 @@ use crate::persist::Storage;
 const WRITE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The same while there is no append-only file.
 const CHECK_INTERVAL_WITHOUT_FILE: Duration = Duration::from_secs(1);
+/// The delay of an fsync for which no reply waits.
+const SYNC_PERIOD: Duration = Duration::from_secs(1);
 /// Most bytes of the log that wait in memory for room on the disk. A replica's stream doesn't stop for its full disk.
 const MOST_UNWRITTEN: u64 = 64 << 20;
 
@@ -30,7 +36,14 @@ pub fn start(storage: &Arc<Storage>) -> io::Result<JoinHandle<()>> {
     let run = move || {
         // Only this thread sets it.
         let _ = storage.disk.syncer.set(std::thread::current());
-        Syncer { member: storage.space.join(), storage, synced_at: Instant::now(), space: SpaceWatch::new() }.run();
+        Syncer {
+            member: storage.space.join(),
+            storage,
+            synced_at: Instant::now(),
+            unsynced_since: None,
+            space: SpaceWatch::new(),
+        }
+        .run();
     };
     std::thread::Builder::new().name("aof-sync".to_owned()).spawn(run)
 }
@@ -39,6 +52,8 @@ struct Syncer {
     storage: Arc<Storage>,
     member: Member,
     synced_at: Instant,
+    /// Since when the file has bytes that are not synced.
+    unsynced_since: Option<Instant>,
     space: SpaceWatch,
 }
 
@@ -113,10 +128,15 @@ impl Syncer {
         if !fine && unwritten > MOST_UNWRITTEN && is_guarded(&storage.config.load()) {
             aof.leave_gap("the disk has had no room for 64 MiB of writes");
         }
+        if fine {
+            aof.pass_skipped(&storage);
+        }
         let is_behind = aof.marks.durable_mark() < written && !aof.is_damaged();
+        let is_unsynced = aof.synced_mark.load(Ordering::Acquire) < written && !aof.is_damaged();
+        self.unsynced_since = is_unsynced.then(|| self.unsynced_since.unwrap_or(began));
         let is_due = match settings.fsync {
-            Fsync::Always => is_behind,
-            Fsync::EverySecond => is_behind && self.synced_at.elapsed() >= Duration::from_secs(1),
+            Fsync::Always => is_behind || self.unsynced_since.is_some_and(|since| since.elapsed() >= SYNC_PERIOD),
+            Fsync::EverySecond => is_behind && self.synced_at.elapsed() >= SYNC_PERIOD,
             Fsync::No => false,
         };
         let is_spared = settings.no_fsync_on_rewrite && storage.persistence.is_walking();
@@ -126,6 +146,7 @@ impl Syncer {
             aof.tell(&storage);
         } else if fine && is_due && !is_spared {
             self.synced_at = Instant::now();
+            self.unsynced_since = None;
             fine = aof.sync(&storage);
             // The quick fsync after a stall must not hide it.
             let micros = began.elapsed().as_micros() as u64;
@@ -173,6 +194,23 @@ impl Syncer {
 }
 
 impl Aof {
+    /// Lets replies go that wait only for requests which the file skips.
+    fn pass_skipped(&self, storage: &Storage) {
+        // A backup or a link would need a full copy if a power failure took back an offset that it has reached.
+        let may_skip_sync = storage.commit_point.is_on() && !storage.journal.is_recorded();
+        if !may_skip_sync || !self.marks.holds_replies_back() || !self.has_synced.load(Ordering::Relaxed) {
+            return;
+        }
+        let writer = self.writer.lock();
+        if writer.as_ref().is_some_and(Writer::has_content_on_disk) && !self.is_damaged() {
+            let written = self.marks.written_mark.load(Ordering::Acquire);
+            drop(writer);
+            if self.marks.durable_mark.fetch_max(written, Ordering::AcqRel) < written {
+                self.tell(storage);
+            }
+        }
+    }
+
     /// Syncs the written part of the log, and tells the waiting threads. Returns whether that worked.
     pub(super) fn sync(&self, storage: &Storage) -> bool {
         let writer = self.writer.lock();
@@ -196,6 +234,7 @@ impl Aof {
                 }
                 if !was_damaged && !self.is_damaged() {
                     self.has_synced.store(true, Ordering::Relaxed);
+                    self.synced_mark.fetch_max(written, Ordering::AcqRel);
                     self.marks.durable_mark.fetch_max(written, Ordering::AcqRel);
                     self.tell(storage);
                 }

@@ -35,6 +35,10 @@ pub(super) struct Writer {
     size: u64,
     /// Bytes of it that are known to be on disk.
     synced_size: u64,
+    /// Bytes of it up to the last write that has more than the count of skipped bytes.
+    content_size: u64,
+    /// The offset behind its last request, if only skipped bytes have followed.
+    skips_from: Option<Offset>,
     /// Bytes that the last sync has added to these.
     last_commit: u64,
     /// Bytes before the first write that this writer has announced in the file.
@@ -102,6 +106,8 @@ impl Writer {
             position,
             size,
             synced_size: size,
+            content_size: size,
+            skips_from: None,
             last_commit: 0,
             announced_at: None,
             zeros: Zeros::default(),
@@ -129,6 +135,7 @@ impl Writer {
         self.retired.push(before);
         self.size_before += std::mem::take(&mut self.size);
         self.synced_size = 0;
+        self.content_size = 0;
         self.announced_at = None;
         self.zeros = Zeros::default();
         self.head.clear();
@@ -253,6 +260,15 @@ impl Writer {
         self.size_before + self.size
     }
 
+    /// Whether the disk lacks only the length of requests that change no data, such as messages.
+    pub(super) fn has_content_on_disk(&self) -> bool {
+        self.content_size <= self.synced_size && self.retired.is_empty() && !self.is_abandoned
+    }
+
+    pub(super) fn skips_from(&self) -> Option<Offset> {
+        self.skips_from
+    }
+
     pub(super) fn unsynced(&self) -> Unsynced {
         let files = self.retired.iter().chain([&self.file]).cloned().collect();
         Unsynced { files, size: self.size, synced_size: self.synced_size }
@@ -331,8 +347,10 @@ impl Writer {
             for aside in asides.iter().filter(|aside| aside.start < end) {
                 if aside.start > at {
                     self.put(&self.marked(&stretch, at..aside.start), Some(aside.start), now)?;
+                    self.skips_from = None;
                 }
                 let from = aside.start.max(at);
+                self.skips_from.get_or_insert(from);
                 at = aside.end.min(end);
                 self.skipped += at.0 - from.0;
             }
@@ -340,6 +358,7 @@ impl Writer {
                 // A full piece may end within a request.
                 let seal_at = (stretch.len() < PIECE).then_some(end);
                 self.put(&self.marked(&stretch, at..end), seal_at, now)?;
+                self.skips_from = None;
                 at = end;
                 if seal_at.is_none() && self.zeros.are_in_use() {
                     // Replies wait for the disk, so it should begin with a large write before its sync.
@@ -382,6 +401,7 @@ impl Writer {
 
     /// Writes requests with the annotations that are due. Their seal shares their system call, so that a kill rarely parts them.
     fn put(&mut self, requests: &[&[u8]], seal_at: Option<Offset>, now: Option<UnixMs>) -> io::Result<()> {
+        let is_only_skip = requests.is_empty() && self.head.is_empty();
         if self.skipped > 0 {
             Annotation::Skipped(self.skipped).write(&mut self.head);
             self.skipped = 0;
@@ -421,6 +441,9 @@ impl Writer {
                     Err(error) => return Err(error),
                 }
             }
+        }
+        if !is_only_skip {
+            self.content_size = self.size;
         }
         Ok(())
     }

@@ -68,7 +68,7 @@ impl Log for WorldLog<'_> {
             // Each shard of this world has slots from its start to its end, and its files keep all records.
             takes_messages: true,
             first_slot_at: None,
-            is_from_files: false,
+            files_end: None,
         }
     }
 
