@@ -30,6 +30,7 @@ pub(crate) mod liveness;
 mod losses;
 pub(crate) mod merge;
 pub(crate) mod messages;
+pub(crate) mod owner_clocks;
 pub(crate) mod pipeline;
 mod placement;
 pub(crate) mod policy;

@@ -37,6 +37,7 @@ pub use client::lateness::{Age, Lateness};
 pub use client::links::{Action, Level, LinkFailure, Links, OWN, Settings};
 pub use client::merge::{Answer, Coverage, Merge};
 pub use client::messages::Push;
+pub use client::owner_clocks::OwnerClocks;
 pub use client::pipeline::SessionRequest;
 pub use client::policy::{Policy, is_about_one_node, is_member_read, policy_at_proxy, policy_of};
 pub use client::proxy::path::Target;
@@ -74,7 +75,7 @@ pub use primary::watch;
 pub mod feed {
     pub use crate::client::feeds::pending::Pending;
     pub use crate::client::feeds::receiver::{Output, Primaries, Receiver};
-    pub use crate::primary::feeds::uncommitted::Uncommitted;
+    pub use crate::primary::feeds::recent::RecentMessages;
     pub use crate::wire::feed::record::{Excerpt, RecordWriter, is_stored_record, read_messages};
     pub use crate::wire::feed::{Ending, LoggedMessage, Reply, Request, Start};
 }

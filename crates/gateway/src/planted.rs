@@ -39,14 +39,20 @@ pub enum Planted {
     KeepsRepeatedMessages,
     /// A barrier doesn't wait for the messages before it.
     BarrierOvertakes,
-    /// A subscription starts behind the messages that wait for their commit.
+    /// A subscription starts when it reaches the primary.
     SubscriptionStartsAtEnd,
+    /// A start barrier that comes too late for its place brings no messages.
+    SendsNoOvertaking,
+    /// A client that renews a subscription gets those messages a second time.
+    RepeatsOvertaking,
     /// A subscription starts with its confirmation, although PUBLISH counts it from the arrival of its names on.
     CountsBeforeStart,
     /// A subscription ends before the messages that have counted it are committed.
     EndsBeforeCommit,
     /// The gateway reads a change of subscriptions only when the one before it is confirmed.
     ReadsNoChangeAhead,
+    /// A client keeps its cache although the remote session that tracks its keys is gone.
+    KeepsUntrackedCache,
     /// The next primary doesn't search for changes of a watched key.
     WatchMissesGap,
     WatchLacksPosition,

@@ -56,3 +56,5 @@ pub const GATEWAY_SILENCE_MAX: Duration = Duration::from_secs(15);
 /// The delay doubles each time, between these bounds. A new map or link ends it early.
 pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(1);
 pub(crate) const BACKOFF_MAX: Duration = Duration::from_millis(100);
+/// An owner's stamp counts for this long, because clocks drift apart. Several pings fit into it.
+pub(crate) const STAMP_VALIDITY: Duration = Duration::from_secs(3);

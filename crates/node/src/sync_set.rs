@@ -270,8 +270,18 @@ impl SyncSetPart {
     fn report(&mut self, host: &mut impl Host) {
         assert!(self.blocked_outputs.is_empty(), "a report confirms all earlier rules, so none may wait for the disk");
         self.owes_report = false;
-        let Data { history, offset, has_log, committed, last_write_end, mut replicas, is_used, is_read, fsync_time, busy_time } =
-            host.data();
+        let Data {
+            history,
+            offset,
+            has_log,
+            committed,
+            last_write_end,
+            mut replicas,
+            is_used,
+            is_read,
+            fsync_time,
+            busy_time,
+        } = host.data();
         let now = host.now().mono;
         if is_used {
             self.lease_used_at = now;

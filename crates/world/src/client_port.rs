@@ -30,11 +30,12 @@ use clients::{Command, Fate, TOPICS};
 use oracles::Replay;
 
 const COPIES: usize = 3;
-const CLIENTS: usize = 18;
-/// These clients only pop, subscribe or watch. The others send pipelines.
+const CLIENTS: usize = 20;
+/// These clients only pop, subscribe, watch or cache. The others send pipelines.
 const WORKERS: Range<usize> = 0..4;
 const SUBSCRIBERS: Range<usize> = 4..8;
 const WATCHERS: Range<usize> = 8..10;
+const CACHERS: Range<usize> = 18..20;
 /// Time for the cluster to become whole, and for all requests to end.
 const RECOVERY: u64 = 90 * SECOND;
 /// The longest time between two pipelines: around a fault, and otherwise.
@@ -115,8 +116,8 @@ fn play_by(way: Way, seed: u64, shards: usize, bug: Option<Bug>, is_traced: bool
         has_old_proxy,
     };
     for client in 0..CLIENTS {
-        let host = store.host_of(client);
-        store.connections.push(store.world.env.clients.connect(host));
+        let connection = store.connect(client);
+        store.connections.push(connection);
     }
     let result = store.play();
     store.world.end(result)
@@ -156,6 +157,7 @@ impl Store {
         self.replay()?.check()?;
         ending?;
         self.replay()?.check_sessions(self.has_moved.then_some(self.topics[0]), self.is_storm)?;
+        self.replay()?.check_starts(calm_until)?;
         // A short backlog is a fault from the start: a subscriber that falls behind it is closed, as on Redis at its buffer's limit.
         if !self.has_old_proxy && self.backlog == FULL_BACKLOG {
             self.replay()?.check_edges(calm_until)?;
@@ -189,6 +191,14 @@ impl Store {
         if self.way == Way::Proxy { PROXY_HOST } else { client % self.hosts }
     }
 
+    fn connect(&mut self, client: usize) -> usize {
+        let host = self.host_of(client);
+        let clients = &mut self.world.env.clients;
+        let connection = clients.connect(host);
+        clients.connections[connection].cache = CACHERS.contains(&client).then(Default::default);
+        connection
+    }
+
     fn clients_at(&self, host: usize) -> Vec<usize> {
         (0..CLIENTS).filter(|client| self.host_of(*client) == host).collect()
     }
@@ -209,9 +219,8 @@ impl Store {
         if !may_send || (host != PROXY_HOST && !self.world.is_up(host)) {
             return;
         }
-        let world = &mut self.world;
-        if world.env.clients.connections[self.connections[client]].is_closed {
-            self.connections[client] = world.env.clients.connect(host);
+        if self.world.env.clients.connections[self.connections[client]].is_closed {
+            self.connections[client] = self.connect(client);
         }
         for (topic, command) in self.draw_pipeline(client) {
             self.world.env.clients.send(self.world.env.now, self.connections[client], topic, command);
@@ -230,6 +239,11 @@ impl Store {
         let mut topic = if world.one_in(4) { self.topics[1] } else { self.topics[0] };
         if WORKERS.contains(&client) {
             return vec![(topic, Pop)];
+        }
+        if CACHERS.contains(&client) {
+            let cache = &world.env.clients.connections[connection].cache;
+            let is_cached = cache.as_ref().is_some_and(|cache| cache.contains_key(&topic));
+            return if is_cached { Vec::new() } else { vec![(topic, Get)] };
         }
         if SUBSCRIBERS.contains(&client) {
             let mut calls = world.env.clients.calls.iter();
@@ -312,6 +326,7 @@ impl Store {
         }
         let replay = self.replay()?;
         replay.check_last_messages()?;
+        replay.check_caches()?;
         replay.find_stuck().map_or(Ok(()), |call| Err(format!("a request never ends: {call:?}")))
     }
 

@@ -198,7 +198,11 @@ impl<S: SessionDriver> Client<'_, S> {
         let Request { words, .. } = requests.read()?;
         let command = S::Command::resolve(&words).filter(|command| self.driver.is_admitted(*command, &words))?;
         if self.driver.policy(command, &words) == Policy::Keys {
-            let may_follow = !command.is_blocking() && self.runs_at(remote, command, &words);
+            let mut may_follow = !command.is_blocking() && self.runs_at(remote, command, &words);
+            if command.role() == Role::Publish {
+                drop(words);
+                may_follow &= self.driver.may_publish_now(requests.rest().len());
+            }
             let effect = self.effect_of(command);
             return may_follow.then_some(Follower { command, request_count: 1, effect, is_about_session: false });
         }
@@ -219,6 +223,10 @@ impl<S: SessionDriver> Client<'_, S> {
             matches!(self.driver.policy(command, words), Policy::Keys | Policy::Exec)
                 && self.driver.is_admitted(command, words)
         })?;
+        let publishes = transaction.queue.iter().any(|queued| queued.command.role() == Role::Publish);
+        if publishes && !self.driver.may_publish_now(requests.rest().len()) {
+            return None;
+        }
         let request_count = transaction.queue.len() as u64 + 2;
         *self.driver.transaction_mut() = Some(Box::new(transaction));
         let may_follow = self.runs_at(remote, exec, &[b"EXEC"]);

@@ -11,6 +11,7 @@ use crate::client::links::{Links, OWN, Reach, Timer};
 use crate::client::proxy::path::Target;
 use crate::client::session::{Attempt, ClientSession, RemoteHandle, RequestOutcome, Task};
 use crate::client::transaction::Queued;
+use crate::planted::Planted;
 use crate::wire::message::{Batch, Reads, Span};
 
 /// Most invalidated keys that a client session remembers while its request is away.
@@ -244,7 +245,9 @@ impl<'c, S: SessionDriver> Client<'c, S> {
         self.session.has_lost_writer |= remote.has_written;
         self.session.is_watch_lost |= remote.watch_number == self.session.watch_number;
         self.links.needs_early_sweep = true;
-        self.invalidate_all();
+        if !self.links.bugs.has(Planted::KeepsUntrackedCache) {
+            self.invalidate_all();
+        }
     }
 
     /// A request has run on several shards, and has its reply.

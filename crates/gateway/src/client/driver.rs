@@ -39,6 +39,8 @@ pub enum Role {
     /// EVAL and EVAL_RO.
     Eval,
     ScriptLoad,
+    /// PUBLISH and SPUBLISH.
+    Publish,
     Other,
 }
 
@@ -92,8 +94,6 @@ pub struct State {
     pub tracking: Option<Tracking>,
     /// The end of the last write that it has run at this node without a remote session; 0 if there is none.
     pub last_write_end: Offset,
-    /// The replies to requests that it has run at this node wait for their commit.
-    pub awaits_commit: bool,
     pub wait: Wait,
     /// This node coordinates its request over shards.
     pub is_spanning: bool,
@@ -233,6 +233,8 @@ pub trait SessionDriver: Connection {
     fn leads_alone(&self) -> bool;
     /// Whether a request for this node can do without a remote session.
     fn may_run_here(&self, command: Self::Command, needs: Needs, slots: &Self::Slots) -> bool;
+    /// Whether the other threads have read the requests that had arrived before a PUBLISH. `rest_len` bytes of the input follow it.
+    fn may_publish_now(&mut self, rest_len: usize) -> bool;
     /// Whether this node has found that it can't serve.
     fn has_obstacle(&self) -> bool;
     /// Outside of a cluster: the replicas of this node.

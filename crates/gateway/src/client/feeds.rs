@@ -3,13 +3,18 @@
 pub(crate) mod pending;
 pub(crate) mod receiver;
 
+use quorate_stdx::Mono;
+
 use crate::client::context::Client;
+use crate::client::feeds::receiver::Place;
 use crate::client::host::{Audience, Gateway, Host};
 use crate::client::links::{Links, OWN};
 use crate::client::messages::Push;
+use crate::client::proxy::path::Target;
+use crate::client::session::Origin;
 use crate::feed::{LoggedMessage, Output, Primaries, Reply, Request};
 use crate::wire::frame::FEED_STREAM;
-use crate::wire::message::{LinkVersion, Message};
+use crate::wire::message::Message;
 
 /// A turn writes about this many messages to subscribers, and each of them counts once more for each KiB.
 const TURN_DELIVERIES: usize = 20_000;
@@ -21,7 +26,7 @@ impl Links {
         self.send_last_barrier();
     }
 
-    fn send_last_barrier(&mut self) {
+    pub(crate) fn send_last_barrier(&mut self) {
         let Links { feed_receiver, outgoing, .. } = self;
         feed_receiver.send_barriers(|link| outgoing[link].outbox.is_past_marks());
         while let Some((link, request)) = self.feed_receiver.poll_request() {
@@ -31,10 +36,18 @@ impl Links {
 
     fn send_feed_request(&mut self, link: usize, mut request: Request) {
         let link = &mut self.outgoing[link];
-        if let Request::BarrierAtEnd { number } = request
-            && link.version < LinkVersion::CHANGES
-        {
-            request = Request::Barrier { number };
+        if let Request::StartBarrier { start } = &mut request {
+            let read_at = Mono(start.read_at_micros);
+            let owner_time = match link.clock_id {
+                _ if link.target == Target::Own => Some(read_at),
+                Some(clock_id) => self.owner_clocks.translate(clock_id, read_at),
+                None => None,
+            };
+            match owner_time {
+                Some(time) => start.read_at_micros = time.0,
+                // An owner of 0.5.0 sends no stamps.
+                None => request = Request::Barrier { number: start.number },
+            }
         }
         if link.is_ready() {
             link.send(FEED_STREAM, &Message::FeedRequest(request));
@@ -98,9 +111,9 @@ impl<H: Host> Gateway<'_, H> {
         while let Some(output) = self.host.links().feed_receiver.poll_output() {
             match output {
                 Output::Send { link, request } => self.host.links().send_feed_request(link, request),
-                Output::Deliver { messages, barrier } => {
+                Output::Deliver { messages, place } => {
                     for message in &messages {
-                        self.deliver(message, barrier);
+                        self.deliver(message, place);
                     }
                 }
                 Output::CloseSubscribers => self.for_subscribers(|client| client.close_subscriber()),
@@ -119,13 +132,13 @@ impl<H: Host> Gateway<'_, H> {
     }
 
     /// The message is committed, so it waits for nothing at this node.
-    fn deliver(&mut self, logged: &LoggedMessage, barrier: u64) {
+    fn deliver(&mut self, logged: &LoggedMessage, place: Place) {
+        let origin = Origin { place, offset: logged.offset };
         for Audience { pattern, clients } in self.host.audiences(logged) {
             self.host.links().deliveries += clients.len() * (1 + logged.payload.len() / 1024);
             for id in clients {
-                self.host.serve_client(id, |client| {
-                    client.on_published(Push::of(logged, pattern.as_deref()), Some(barrier))
-                });
+                self.host
+                    .serve_client(id, |client| client.take_message(Push::of(logged, pattern.as_deref()), Some(origin)));
             }
         }
     }

@@ -1,6 +1,6 @@
 //! All that the gateway needs from the thread that drives it.
 
-use quorate_stdx::Now;
+use quorate_stdx::{Mono, Now};
 
 use crate::client::context::Client;
 use crate::client::driver::{ClientId, SessionDriver};
@@ -21,6 +21,8 @@ pub trait Host {
 
     /// The time of the turn.
     fn now(&self) -> Now;
+    /// The present time, which may be later.
+    fn clock(&self) -> Mono;
     fn links(&mut self) -> &mut Links;
     fn clients(&mut self) -> Vec<ClientId>;
     /// Calls `work` unless the client is gone. No command runs meanwhile.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_stdx::{Machine, Mono};
@@ -11,6 +12,7 @@ use crate::client::driver::ClientId;
 use crate::client::forwarder::Forwarder;
 use crate::client::lateness::Lateness;
 use crate::client::liveness::{Health, Liveness};
+use crate::client::owner_clocks::OwnerClocks;
 use crate::client::proxy::path::Target;
 use crate::client::session::ClientSession;
 use crate::client::topology::Topology;
@@ -142,6 +144,8 @@ pub struct Outgoing {
     pub(crate) version: LinkVersion,
     /// That of the last `Message::LogEnd`.
     pub(crate) log_end: Option<LogPosition>,
+    /// That of the owner's stamps; `None` before the first.
+    pub(crate) clock_id: Option<u64>,
     /// At a proxy: those of the owner.
     pub(crate) directives: Vec<Directive>,
     /// Its name at the owner; see `Message::Hello`.
@@ -200,6 +204,7 @@ pub struct Links {
     pub(crate) has_unsent_changes: bool,
     pub(crate) feed_receiver: feed::Receiver,
     pub(crate) pending_feeds: feed::Pending,
+    pub(crate) owner_clocks: Arc<OwnerClocks>,
     /// The messages that this turn has written to subscribers, as `feeds.rs` counts them.
     pub(crate) deliveries: usize,
 
@@ -252,6 +257,7 @@ impl Outgoing {
             welcome: None,
             version: LinkVersion::NEWEST,
             log_end: None,
+            clock_id: None,
             directives: Vec::new(),
             key: 0,
             has_led: false,
@@ -339,8 +345,9 @@ impl Outgoing {
 
 impl Links {
     /// A proxy has `seeds`.
-    pub fn new(settings: Settings, seeds: Option<Vec<Address>>, now: Mono) -> Links {
+    pub fn new(settings: Settings, seeds: Option<Vec<Address>>, owner_clocks: Arc<OwnerClocks>, now: Mono) -> Links {
         Links {
+            owner_clocks,
             settings,
             // A proxy opens its links at once.
             has_link_changed: seeds.is_some(),
@@ -376,6 +383,7 @@ impl Links {
         link.is_greeted = false;
         link.welcome = None;
         link.version = LinkVersion::FEEDS;
+        link.clock_id = None;
         link.directives = Vec::new();
         link.log_end = None;
         link.has_led = false;

@@ -4,7 +4,8 @@ use quorate_resp::{Protocol, ReplyWriter};
 
 use crate::client::context::Client;
 use crate::client::driver::SessionDriver;
-use crate::client::session::{HeldMessage, Subscription};
+use crate::client::session::{Changes, HeldMessage, Origin, Subscription};
+use crate::planted::{Bugs, Planted};
 use crate::wire::feed::LoggedMessage;
 use crate::wire::message::Topic;
 
@@ -48,74 +49,113 @@ impl<'p> Push<'p> {
     }
 }
 
+impl Changes {
+    fn hold(&mut self, message: HeldMessage) {
+        let earlier = if self.held.is_empty() { u64::MAX } else { self.least_held_barrier };
+        self.least_held_barrier = earlier.min(message.barrier().unwrap_or(0));
+        self.held_bytes += message.heap_bytes();
+        self.held.push_back(message);
+    }
+
+    /// Writes a message, unless it comes a second time because the client has renewed its subscription.
+    fn write_once(&mut self, message: HeldMessage, out: &mut Vec<u8>, bugs: Bugs) {
+        if let Some(origin @ Origin { place, offset }) = message.origin {
+            let key = (message.subscription, place.shard);
+            // The messages of one request share their offset.
+            let was_written = self
+                .last_written
+                .get(&key)
+                .is_some_and(|last| offset < last.offset || (offset == last.offset && place != last.place));
+            if was_written && !bugs.has(Planted::RepeatsOvertaking) {
+                return;
+            }
+            self.last_written.insert(key, origin);
+        }
+        out.extend_from_slice(&message.bytes);
+    }
+}
+
 impl<S: SessionDriver> Client<'_, S> {
+    /// Takes a message that has come by another way than a feed.
+    pub fn on_published(&mut self, message: Push<'_>) {
+        self.take_message(message, None);
+    }
+
     /// Takes a message for a subscription that the client has, or is about to get.
-    ///
-    /// `barrier` is the last one before it in its feed; `None` if it has come another way.
-    pub fn on_published(&mut self, message: Push<'_>, barrier: Option<u64>) {
+    pub(crate) fn take_message(&mut self, message: Push<'_>, origin: Option<Origin>) {
         let state = self.state();
         let (topic, name) = message.subscription();
+        let barrier = origin.map(|origin| origin.place.barrier);
+        let is_overtaking = origin.is_some_and(|origin| origin.place.is_overtaking);
         if state.is_closing {
             return;
         }
         let Some(changes) = &mut self.session.changes else {
             // The driver knows the audience of a feed's message, but a remote session may not have heard of a removal yet.
-            if barrier.is_some() || self.driver.is_subscribed(topic, name) {
+            if !is_overtaking && (origin.is_some() || self.driver.is_subscribed(topic, name)) {
                 message.write(self.driver.output(), state.protocol);
             }
             return;
         };
         let subscription = Subscription { topic, name: name.into() };
-        if self.driver.is_subscribed(topic, name) {
-            // Each feed has its barriers in order, so a message with an earlier one than all that wait is from another shard.
-            let may_overtake = barrier.is_some_and(|barrier| barrier < changes.least_held_barrier);
-            if changes.held.is_empty() || may_overtake {
-                message.write(self.driver.output(), state.protocol);
-                return;
-            }
-        } else if !changes.has_started(&subscription, barrier) {
+        let is_subscribed = self.driver.is_subscribed(topic, name);
+        let is_wanted = if is_overtaking {
+            changes.starts.get(&subscription).zip(barrier).is_some_and(|(starts, barrier)| starts.contains(&barrier))
+        } else {
+            is_subscribed || changes.has_started(&subscription, barrier)
+        };
+        if !is_wanted {
+            return;
+        }
+        let mut bytes = Vec::new();
+        message.write(&mut bytes, state.protocol);
+        let message = HeldMessage { subscription, origin, bytes };
+        // Each feed has its barriers in order, so a message with an earlier one than all that wait is from another shard.
+        let may_overtake = barrier.is_some_and(|barrier| barrier < changes.least_held_barrier);
+        if is_subscribed && (changes.held.is_empty() || may_overtake) {
+            changes.write_once(message, self.driver.output(), self.links.bugs);
             return;
         }
         if changes.held_bytes > HELD_MAX_BYTES {
             return self.close_subscriber();
         }
-        let mut bytes = Vec::new();
-        message.write(&mut bytes, state.protocol);
-        let earlier = if changes.held.is_empty() { u64::MAX } else { changes.least_held_barrier };
-        changes.least_held_barrier = earlier.min(barrier.unwrap_or(0));
-        let held = HeldMessage { subscription, barrier, bytes };
-        changes.held_bytes += held.heap_bytes();
-        changes.held.push_back(held);
+        changes.hold(message);
     }
 
     /// Writes the messages whose subscriptions are confirmed now, and drops those of refused ones.
     pub(crate) fn release_messages(&mut self) {
         let Some(changes) = &mut self.session.changes else { return };
-        while let Some(message) = changes.held.front() {
-            let Subscription { topic, name } = &message.subscription;
-            if self.driver.is_subscribed(*topic, name) {
-                self.driver.output().extend_from_slice(&message.bytes);
-            } else if changes.has_started(&message.subscription, message.barrier) {
-                break;
+        while let Some(message) = changes.held.pop_front() {
+            let is_subscribed = self.driver.is_subscribed(message.subscription.topic, &message.subscription.name);
+            if !is_subscribed && changes.has_started(&message.subscription, message.barrier()) {
+                changes.held.push_front(message);
+                return;
             }
             changes.held_bytes -= message.heap_bytes();
-            changes.held.pop_front();
+            if is_subscribed {
+                changes.write_once(message, self.driver.output(), self.links.bugs);
+            }
         }
-        let is_removal_next = changes.queue.front().is_some_and(|next| next.listens.iter().any(|listen| !listen.is_on));
-        if !is_removal_next {
+        let Changes { last_written, starts, .. } = &mut **changes;
+        if last_written.len() > 2 * starts.len() {
+            last_written.retain(|(subscription, _), _| starts.contains_key(subscription));
+        }
+    }
+
+    /// The next request is about to run. If it ends subscriptions, their last messages can't wait behind those for a later one.
+    pub(crate) fn release_last_messages(&mut self) {
+        let Some(changes) = &mut self.session.changes else { return };
+        let Some(next) = changes.queue.front().filter(|next| next.listens.iter().any(|listen| !listen.is_on)) else {
             return;
-        }
-        // The last messages of a subscription must not wait behind those of another shard for a later one.
-        changes.least_held_barrier = u64::MAX;
+        };
+        let end_barrier = next.ready_barrier;
+        changes.held_bytes = 0;
         for message in std::mem::take(&mut changes.held) {
-            let Subscription { topic, name } = &message.subscription;
-            let may_overtake = message.barrier.is_some_and(|barrier| barrier < changes.least_held_barrier);
-            if may_overtake && self.driver.is_subscribed(*topic, name) {
-                self.driver.output().extend_from_slice(&message.bytes);
-                changes.held_bytes -= message.heap_bytes();
+            let is_subscribed = self.driver.is_subscribed(message.subscription.topic, &message.subscription.name);
+            if is_subscribed && message.barrier().is_some_and(|barrier| barrier < end_barrier) {
+                changes.write_once(message, self.driver.output(), self.links.bugs);
             } else {
-                changes.least_held_barrier = changes.least_held_barrier.min(message.barrier.unwrap_or(0));
-                changes.held.push_back(message);
+                changes.hold(message);
             }
         }
     }

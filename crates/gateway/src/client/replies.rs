@@ -121,13 +121,13 @@ impl<S: SessionDriver> Client<'_, S> {
             _ if self.is_at_former_primary(remote) => self.close_subscriber(),
             [b"monitor", line] if self.state().is_monitor => self.driver.output().extend_from_slice(line),
             [b"message", channel, payload] => {
-                self.on_published(Push { is_sharded: false, pattern: None, channel, payload }, None)
+                self.on_published(Push { is_sharded: false, pattern: None, channel, payload })
             }
             [b"smessage", channel, payload] => {
-                self.on_published(Push { is_sharded: true, pattern: None, channel, payload }, None)
+                self.on_published(Push { is_sharded: true, pattern: None, channel, payload })
             }
             [b"pmessage", pattern, channel, payload] => {
-                self.on_published(Push { is_sharded: false, pattern: Some(pattern), channel, payload }, None)
+                self.on_published(Push { is_sharded: false, pattern: Some(pattern), channel, payload })
             }
             _ => {}
         }

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use quorate_stdx::Mono;
+use quorate_stdx::{Mono, Offset, ReplId};
 
 use crate::client::driver::Command;
+use crate::client::feeds::receiver::Place;
 use crate::client::flow::Flow;
 use crate::client::forwarder::{Effect, Sent};
 use crate::client::merge::{Answer, Merge};
@@ -306,6 +307,8 @@ pub(crate) struct Changes {
     pub(crate) is_closed: bool,
     /// For each name that they add, the barrier at which each of its additions starts.
     pub(crate) starts: BTreeMap<Subscription, VecDeque<u64>>,
+    /// The last message of each shard that the client has got meanwhile for a name.
+    pub(crate) last_written: BTreeMap<(Subscription, ReplId), Origin>,
     /// The number of their removals that are sent, for each name.
     pub(crate) removals: BTreeMap<Removal, usize>,
     /// The messages that belong behind a confirmation.
@@ -313,6 +316,14 @@ pub(crate) struct Changes {
     pub(crate) held_bytes: usize,
     /// No message in `held` has an earlier barrier.
     pub(crate) least_held_barrier: u64,
+}
+
+/// The place of a message in its shard's feed.
+#[derive(Clone, Copy)]
+pub(crate) struct Origin {
+    pub(crate) place: Place,
+    /// The end of its record.
+    pub(crate) offset: Offset,
 }
 
 impl Changes {
@@ -350,6 +361,7 @@ impl Changes {
 pub(crate) struct Change {
     /// A later change of the thread has a greater one.
     pub(crate) number: u64,
+    /// Its subscriptions start at this time.
     pub(crate) began_at: Mono,
     pub(crate) listens: Vec<Listen>,
     /// The length of the request, in bytes; 0 until it is read ahead.
@@ -374,6 +386,12 @@ impl Change {
             ready_barrier: 0,
             at_stake: Vec::new(),
         }
+    }
+
+    pub(crate) fn additions(&self) -> impl Iterator<Item = Subscription> {
+        let adding = self.listens.iter().filter(|listen| listen.is_on);
+        adding
+            .flat_map(|listen| listen.names.iter().map(|name| Subscription { topic: listen.topic, name: name.clone() }))
     }
 }
 
@@ -411,13 +429,18 @@ pub(crate) struct Removal {
 
 pub(crate) struct HeldMessage {
     pub(crate) subscription: Subscription,
-    /// The last one before it in its feed.
-    pub(crate) barrier: Option<u64>,
+    /// `None` if it has come by another way than a feed.
+    pub(crate) origin: Option<Origin>,
     /// In RESP.
     pub(crate) bytes: Vec<u8>,
 }
 
 impl HeldMessage {
+    /// The last one before it in its feed.
+    pub(crate) fn barrier(&self) -> Option<u64> {
+        self.origin.map(|origin| origin.place.barrier)
+    }
+
     pub(crate) fn heap_bytes(&self) -> usize {
         size_of::<HeldMessage>() + self.subscription.name.len() + self.bytes.capacity()
     }

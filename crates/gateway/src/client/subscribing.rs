@@ -4,12 +4,13 @@
 //! the batches of that turn, and with all changes behind it in the input. Only the request itself, and so its confirmation, waits.
 //!
 //! ```text
-//!   to each node:   barrier ─► new names ─► barrier        the first one starts the subscription, and the second one confirms it
-//!                   old names ─► barrier at the end        they no longer count, but get their messages until that barrier
+//!   to each node:   start barrier ─► new and old names ─► barrier
 //! ```
 //!
-//! So PUBLISH counts a subscriber only between the barriers that enclose its messages. The hosts check the rights of a proxy's client
-//! when they get a change. If one refuses it or is of an earlier release, the request takes the way of `proxy/checks.rs` first.
+//! New names get their messages from the start barrier on. Old names no longer count, but get their messages until the barrier, which
+//! confirms the change. So PUBLISH counts a subscriber only between the barriers that enclose its messages. The hosts check the rights of a
+//! proxy's client when they get a change. If one refuses it or is of an earlier release, the request takes the way of `proxy/checks.rs`
+//! first.
 
 use std::collections::BTreeMap;
 
@@ -35,6 +36,16 @@ use crate::wire::message::{LinkVersion, Message, Topic};
 /// A client's further requests are read when fewer of its changes wait. Each needs some hundred bytes.
 const CHANGES_MAX: usize = 10_000;
 
+/// See `StartBarrier::channels`.
+fn channels_of(subscriptions: &[Subscription]) -> Option<Vec<Vec<u8>>> {
+    if subscriptions.iter().any(|subscription| subscription.topic == Topic::Pattern) {
+        return None;
+    }
+    let mut channels = Vec::from_iter(subscriptions.iter().map(|subscription| subscription.name.to_vec()));
+    channels.sort_unstable();
+    Some(channels)
+}
+
 impl<H: Host> Gateway<'_, H> {
     /// Sends the changes of subscriptions that clients have asked for. It runs before the batches of the turn.
     pub(crate) fn send_changes(&mut self) {
@@ -48,7 +59,10 @@ impl<H: Host> Gateway<'_, H> {
         if with_news.is_empty() {
             return;
         }
-        self.host.links().feed_receiver.add_barrier();
+        self.host.links().feed_receiver.switch_on();
+        for &id in &with_news {
+            self.host.with_client(id, |client| client.add_start_barriers());
+        }
         self.run_feed_receiver();
         for &id in &with_news {
             self.host.serve_client(id, |client| client.send_unsent_changes());
@@ -83,6 +97,7 @@ impl<S: SessionDriver> Client<'_, S> {
             change.right = Right::Checked;
             if !change.listens.is_empty() {
                 change.stage = Stage::Unsent;
+                change.began_at = self.driver.clock().mono;
             }
         }
         let is_late = self.now.since(change.began_at) >= self.links.settings.wait_limit;
@@ -93,6 +108,7 @@ impl<S: SessionDriver> Client<'_, S> {
                 return false;
             }
             Stage::Confirmed if self.links.feed_receiver.has_passed(change.ready_barrier) => {
+                self.release_last_messages();
                 self.note_subscriptions_at_stake();
                 return true;
             }
@@ -127,7 +143,8 @@ impl<S: SessionDriver> Client<'_, S> {
         let is_checked = !self.links.is_proxy() || !self.is_checked_as_change(self.driver.policy(command, words));
         let change = Change::new(
             self.links.next_number(),
-            self.now,
+            // The client's own earlier messages are before this time.
+            self.driver.clock().mono,
             listens,
             if is_checked { Right::Checked } else { Right::Assumed },
         );
@@ -185,7 +202,9 @@ impl<S: SessionDriver> Client<'_, S> {
             };
             // The first request has its change already.
             if changes.input_len > 0 {
-                changes.queue.push_back(Change::new(self.links.next_number(), self.now, listens, right));
+                let read_at = self.state().read_at;
+                let began_at = changes.queue.back().map_or(read_at, |last| last.began_at.max(read_at));
+                changes.queue.push_back(Change::new(self.links.next_number(), began_at, listens, right));
             }
             changes.queue.back_mut().expect("changes end with their last request").input_len = bytes.len();
             changes.input_len += bytes.len();
@@ -211,6 +230,34 @@ impl<S: SessionDriver> Client<'_, S> {
         Some((self.listens_of(command, words), if self.links.is_proxy() { right } else { Right::Checked }))
     }
 
+    /// Adds a start barrier for the unsent changes of each moment.
+    fn add_start_barriers(&mut self) {
+        let Some(mut changes) = self.session.changes.take() else { return };
+        self.drop_messages_with_holes(&mut changes);
+        let unsent = Vec::from_iter(changes.queue.iter().filter(|change| change.stage == Stage::Unsent));
+        for of_moment in unsent.chunk_by(|first, second| first.began_at == second.began_at) {
+            let additions = Vec::from_iter(of_moment.iter().flat_map(|change| change.additions()));
+            if additions.is_empty() {
+                continue;
+            }
+            let mut barrier =
+                self.links.feed_receiver.add_start_barrier(of_moment[0].began_at, channels_of(&additions));
+            if self.links.bugs.has(Planted::CountsBeforeStart) {
+                barrier = u64::MAX;
+            }
+            for change in of_moment {
+                for subscription in change.additions() {
+                    let barriers = changes.starts.entry(subscription).or_default();
+                    match barriers.front_mut() {
+                        Some(first) if change.ready_barrier > 0 => *first = barrier,
+                        _ => barriers.push_back(barrier),
+                    }
+                }
+            }
+        }
+        self.session.changes = Some(changes);
+    }
+
     fn send_unsent_changes(&mut self) {
         self.keep_listening();
         for link in OWN + 1..self.links.outgoing.len() {
@@ -219,32 +266,13 @@ impl<S: SessionDriver> Client<'_, S> {
             }
         }
         let remotes = self.remotes_at_other_nodes();
-        // The client's own messages come before its subscription, although they may not be committed yet.
-        if self.state().awaits_commit {
-            self.links.feed_receiver.require_end();
-        }
         let Some(mut changes) = self.session.changes.take() else { return };
-        self.drop_messages_with_holes(&mut changes);
         for change in changes.queue.iter_mut().filter(|change| change.stage == Stage::Unsent) {
             for listen in &change.listens {
-                if listen.is_on {
-                    let start = self.start_barrier();
-                    for name in &listen.names {
-                        let subscription = Subscription { topic: listen.topic, name: name.clone() };
-                        let starts = changes.starts.entry(subscription).or_default();
-                        match starts.front_mut() {
-                            Some(first_start) if change.ready_barrier > 0 => *first_start = start,
-                            _ => starts.push_back(start),
-                        }
-                    }
-                }
                 if !listen.is_on && change.ready_barrier == 0 {
                     for removed in listen.removed() {
                         *changes.removals.entry(removed).or_default() += 1;
                     }
-                }
-                if !listen.is_on && !self.links.bugs.has(Planted::EndsBeforeCommit) {
-                    self.links.feed_receiver.require_end();
                 }
                 self.listen_here_uncounted(listen);
             }
@@ -268,14 +296,6 @@ impl<S: SessionDriver> Client<'_, S> {
             self.driver.is_subscribed(*topic, name) || !change.listens.iter().any(adds)
         });
         changes.held_bytes = changes.held.iter().map(HeldMessage::heap_bytes).sum();
-    }
-
-    /// The barrier at which new names start. It lies behind the end of each removal before them.
-    fn start_barrier(&mut self) -> u64 {
-        if self.links.feed_receiver.awaits_end_barrier() {
-            self.links.send_barrier();
-        }
-        if self.links.bugs.has(Planted::CountsBeforeStart) { u64::MAX } else { self.links.feed_receiver.last_barrier() }
     }
 
     /// The client's remote sessions, with its present login. It listens at this node itself.

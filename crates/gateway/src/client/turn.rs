@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_stdx::Machine;
+use quorate_stdx::{Machine, Mono};
 
 use crate::client::context::Client;
 use crate::client::driver::SessionDriver;
@@ -20,6 +20,7 @@ fn comes_unasked(message: &Message<'_>) -> bool {
     matches!(
         message,
         Message::Grant(_)
+            | Message::Stamp { .. }
             | Message::Layout(_)
             | Message::Directives(_)
             | Message::FeedReply(_)
@@ -61,6 +62,11 @@ impl<H: Host> Gateway<'_, H> {
     fn on_owner(&mut self, link: usize, stream: u64, message: Message<'_>) -> Result<(), Malformed> {
         if let Message::FeedReply(reply) = message {
             self.on_feed_reply(link, reply);
+        } else if let Message::Stamp { clock_id, micros } = message {
+            let now = self.host.clock();
+            let links = self.host.links();
+            links.outgoing[link].clock_id = Some(clock_id);
+            links.owner_clocks.on_stamp(clock_id, Mono(micros), now);
         } else if stream == PING_STREAM || stream == QUERY_STREAM {
             self.on_link_message(link, message);
         } else if let Some(&id) = self.host.links().outgoing[link].clients.get(&stream) {

@@ -133,6 +133,7 @@ impl<W> Primary<W> {
             }
             return false;
         }
+        link.send_new_stamp(self.stamp, &self.settings);
         link.send(remote.stream, &Message::Output { has_pushes: remote.has_pushes, bytes: output });
         self.touched.push(id);
         true

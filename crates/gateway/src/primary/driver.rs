@@ -163,8 +163,10 @@ pub trait Log {
     fn committed(&self) -> Offset;
     /// No record of messages ends behind this offset.
     fn messages_end(&self) -> Offset;
-    /// See [`Uncommitted::start`](crate::feed::Uncommitted::start).
-    fn uncommitted_start(&self) -> Option<Offset>;
+    /// See [`RecentMessages::start_after`](crate::feed::RecentMessages::start_after).
+    fn messages_start_after(&self, time: Mono) -> Option<Offset>;
+    /// The present time, which may be later than that of the turn.
+    fn clock(&self) -> Mono;
     /// The time since the node has last published a message that is in no log.
     fn unlogged_message_age(&self) -> Option<Duration>;
     fn lineage(&self) -> Lineage;

@@ -1,14 +1,14 @@
 //! Drives the feeds that a thread sends as an owner: gives the `Sender` the log, and waits for its rounds.
 
+pub(crate) mod recent;
 pub(crate) mod sender;
 #[cfg(test)]
 mod tests;
-pub(crate) mod uncommitted;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use quorate_stdx::{Lineage, Offset};
+use quorate_stdx::{Lineage, Mono, Offset};
 
 use crate::planted::Planted;
 use crate::primary::driver::{Commit, Log, LogState};
@@ -46,8 +46,8 @@ impl<W> Source for ThreadSource<'_, W> {
         self.log.messages_end()
     }
 
-    fn uncommitted_start(&self) -> Option<Offset> {
-        self.log.uncommitted_start()
+    fn messages_start_after(&self, time: Mono) -> Option<Offset> {
+        self.log.messages_start_after(time)
     }
 
     fn takes_messages(&self) -> bool {
@@ -106,8 +106,22 @@ impl<W: Copy> Primary<W> {
         let needed_from = self.feeds.sender.needed_from(&source);
         self.feeds.keeps_log = needed_from.is_some();
         log.keep_from(needed_from);
+        self.renew_stamp(log);
         while let Some((link, reply)) = self.feeds.sender.poll_reply() {
-            self.send(link, FEED_STREAM, &Message::FeedReply(reply));
+            if let Some(link) = self.links.get_mut(&link) {
+                link.send_new_stamp(self.stamp, &self.settings);
+                link.send(FEED_STREAM, &Message::FeedReply(reply));
+            }
+        }
+    }
+
+    /// Takes a time that is behind all logged messages.
+    #[inline]
+    pub(super) fn renew_stamp(&mut self, log: &dyn Log<Wait = W>) {
+        let messages_end = log.messages_end();
+        if messages_end != self.stamped_messages_end {
+            self.stamped_messages_end = messages_end;
+            self.stamp = log.clock();
         }
     }
 

@@ -30,7 +30,10 @@ pub struct Primary<W> {
     pub(super) links: BTreeMap<LinkId, Link>,
     pub(super) incarnations: Arc<Incarnations>,
     pub(super) incarnation_of: fn(u64) -> u64,
-    settings: NodeSettings,
+    pub(super) settings: NodeSettings,
+    /// A time behind the messages up to `stamped_messages_end`.
+    pub(super) stamp: Mono,
+    pub(super) stamped_messages_end: Offset,
     /// Messages that were read and not handled yet.
     pub(super) arrived: VecDeque<Arrived>,
     /// Remote sessions whose batch may have ended.
@@ -56,6 +59,8 @@ pub struct Primary<W> {
 pub struct NodeSettings {
     pub welcome: Welcome,
     pub directives: Vec<Directive>,
+    /// A random number that all threads of the process share.
+    pub clock_id: u64,
 }
 
 /// A link from a gateway.
@@ -75,6 +80,8 @@ pub(super) struct Link {
     /// That of `Message::Hello`; `None` for a gateway of an earlier release.
     pub(super) key: Option<u64>,
     version: LinkVersion,
+    /// The last one that the gateway was sent.
+    stamp: Mono,
     /// The gateway has sent `Message::CarryMessages`.
     carries_messages: bool,
     /// Set once the gateway has sent a `BatchKind::Read`: the latest position that it is known to have.
@@ -148,6 +155,15 @@ impl Link {
         }
     }
 
+    /// It precedes each reply that may acknowledge or show a new message (`client/owner_clocks.rs`).
+    #[inline]
+    pub(super) fn send_new_stamp(&mut self, stamp: Mono, settings: &NodeSettings) {
+        if stamp > self.stamp && self.version >= LinkVersion::CHANGES {
+            self.stamp = stamp;
+            self.send(PING_STREAM, &Message::Stamp { clock_id: settings.clock_id, micros: stamp.0 });
+        }
+    }
+
     /// Handles a message about the link itself.
     fn on_link_message(
         &mut self,
@@ -162,6 +178,7 @@ impl Link {
                     self.key = Some(key);
                     self.version = version.min(LinkVersion::NEWEST);
                     self.send_settings(settings);
+                    self.send_new_stamp(now, settings);
                 }
                 self.grantor = Some(Grantor::new(now));
                 // The first grant answers it. During a busy script, that has to wait.
@@ -185,6 +202,7 @@ impl Link {
                     Availability::Stops(stop) => Message::End(End { stop: Some(stop), ..End::default() }),
                     Availability::IsBusy => Message::Pong,
                 };
+                self.send_new_stamp(now, settings);
                 self.send(PING_STREAM, &answer);
             }
         }
@@ -206,6 +224,8 @@ impl<W> Default for Primary<W> {
             incarnations: Arc::default(),
             incarnation_of: std::convert::identity,
             settings: NodeSettings::default(),
+            stamp: Mono(0),
+            stamped_messages_end: Offset(0),
             arrived: VecDeque::new(),
             touched: Vec::new(),
             queries: Vec::new(),

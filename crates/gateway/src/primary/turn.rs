@@ -50,6 +50,7 @@ impl<N: Node> Owner<'_, N> {
         if !self.node.primary().queries.is_empty() {
             self.advance_queries();
         }
+        self.node.with_log(|primary, log| primary.renew_stamp(log));
     }
 
     /// Reports the batches that have ended, and sends the committed messages. It comes behind the replies of a turn, and runs no command.

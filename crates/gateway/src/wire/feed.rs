@@ -5,8 +5,8 @@
 //! continues from there on whichever link reaches that shard next (`client/feeds/receiver.rs`). If no log covers that position, it closes
 //! its subscribers.
 //!
-//! A *barrier* travels through all feeds behind the messages that were acknowledged before it. A change of subscriptions takes effect
-//! there.
+//! A *barrier* travels through all feeds behind the messages that were logged before it. A change of subscriptions is confirmed there.
+//! New subscriptions begin earlier, at a *start barrier*: it lies at the time at which the gateway has read them.
 
 pub(crate) mod record;
 
@@ -30,13 +30,13 @@ pub enum Request {
     Start {
         start: Start,
     },
-    /// It lies behind all acknowledged messages, and before the others. At an owner of 0.5.0, it lies behind all.
+    /// It lies behind all logged messages.
     Barrier {
         number: u64,
     },
-    /// It lies behind all logged messages. Needs `LinkVersion::CHANGES`.
-    BarrierAtEnd {
-        number: u64,
+    /// The new subscriptions and a `Barrier` follow it. Needs `LinkVersion::CHANGES`.
+    StartBarrier {
+        start: StartBarrier,
     },
     Stop,
 }
@@ -50,6 +50,15 @@ pub struct Start {
     /// Subscriptions are in force. So another shard is new, and must send all messages since it has got its first slot.
     pub has_subscribers: bool,
     pub barrier: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StartBarrier {
+    pub number: u64,
+    /// It lies before the messages that are later than this time. On the wire, that is of the owner's clock.
+    pub read_at_micros: u64,
+    /// The new channels, sorted. `None` if there are patterns.
+    pub channels: Option<Vec<Vec<u8>>>,
 }
 
 /// From an owner to a gateway.
@@ -66,6 +75,12 @@ pub enum Reply {
         feed: u64,
         why: Ending,
     },
+    /// A start barrier comes too late for its place. These messages belong behind it, and were sent only for earlier subscriptions.
+    Overtaking {
+        feed: u64,
+        barrier: u64,
+        messages: Vec<LoggedMessage>,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,15 +95,17 @@ pub enum Ending {
 
 wire!(struct LoggedMessage { offset, is_sharded, channel, payload });
 wire!(struct Start { feed, positions, has_subscribers, barrier });
+wire!(struct StartBarrier { number, read_at_micros, channels });
 wire!(enum Request {
     0 => Start { start },
     1 => Barrier { number },
     2 => Stop {},
-    3 => BarrierAtEnd { number },
+    3 => StartBarrier { start },
 });
 wire!(enum Reply {
     0 => Messages { feed, messages, position, barrier },
     1 => End { feed, why },
+    2 => Overtaking { feed, barrier, messages },
 });
 wire!(enum Ending {
     0 => NotLeading {},

@@ -112,6 +112,11 @@ pub enum Message<'a> {
     Forget {
         key: u64,
     },
+    /// On stream 0: the time of the owner's process, which `clock_id` names. Needs [`LinkVersion::CHANGES`].
+    Stamp {
+        clock_id: u64,
+        micros: u64,
+    },
     FeedRequest(feed::Request),
     FeedReply(feed::Reply),
     /// Asks on the stream of a remote session for `Unlogged`.
@@ -135,7 +140,7 @@ pub struct LinkVersion(u8);
 impl LinkVersion {
     /// That of 0.5.0, whose greetings name no version.
     pub const FEEDS: LinkVersion = LinkVersion(0);
-    /// Adds `Change`, `Directives`, and the barrier at the end of the log.
+    /// Adds `Change`, `Directives`, `Stamp` and the start barrier.
     pub const CHANGES: LinkVersion = LinkVersion(1);
     /// Adds the batches and messages for requests on several shards without locks.
     pub const SHARES: LinkVersion = LinkVersion(2);
@@ -642,6 +647,7 @@ impl<'a> Message<'a> {
             }
             Message::ChangeRefused { number } => writer.kind(28).number(*number),
             Message::Directives(directives) => writer.kind(29).value(directives),
+            Message::Stamp { clock_id, micros } => writer.kind(35).value(clock_id).number(*micros),
             Message::Forget { key } => writer.kind(18).value(key),
             Message::FeedRequest(request) => writer.kind(19).value(request),
             Message::FeedReply(reply) => writer.kind(20).value(reply),
@@ -698,6 +704,7 @@ impl<'a> Message<'a> {
             28 => Message::ChangeRefused { number: reader.number()? },
             29 => Message::Directives(reader.value()?),
             40 => Message::LogEnd(reader.value()?),
+            35 => Message::Stamp { clock_id: reader.value()?, micros: reader.number()? },
             _ => return Err(Malformed),
         })
     }
@@ -725,7 +732,10 @@ mod tests {
             Message::Change { number: 300, topic: Topic::Pattern, is_on: true, names: vec![b"a*"] },
             Message::ChangeRefused { number: 300 },
             Message::Directives(vec![Directive { name: "timeout".to_owned(), value: vec![b'5'] }]),
-            Message::FeedRequest(feed::Request::BarrierAtEnd { number: 3 }),
+            Message::FeedRequest(feed::Request::StartBarrier {
+                start: feed::StartBarrier { number: 3, read_at_micros: 9, channels: Some(vec![b"news".to_vec()]) },
+            }),
+            Message::FeedReply(feed::Reply::Overtaking { feed: 1, barrier: 3, messages: Vec::new() }),
             Message::Forget { key: 4 },
             Message::Report(Box::new(ProxyReport { machine: "web1".to_owned(), ..ProxyReport::default() })),
             Message::FeedRequest(feed::Request::Start { start }),
@@ -733,6 +743,7 @@ mod tests {
             Message::FeedReply(feed::Reply::End { feed: 1, why: feed::Ending::Gap }),
             Message::AskUnlogged,
             Message::Unlogged { age_micros: 500 },
+            Message::Stamp { clock_id: u64::MAX, micros: 500 },
             Message::AskInvalidation,
             Message::Watching(position),
             Message::Run(Batch { kind: BatchKind::WatchAgain { since: position }, ..Batch::default() }),

@@ -141,12 +141,18 @@ fn a_promotion_that_waits_for_exclusive_access_behind_a_load_loses_no_write() {
         let (told, hears) = channel();
         let primary = fake::primary(move |words, caller| {
             let (sends_snapshot, order) = channel();
-            if words[0] == "PSYNC" && told.send(sends_snapshot).is_ok() && order.recv_timeout(TIMEOUT) == Ok(()) {
-                caller.send(sized(EMPTY_SNAPSHOT, b""));
+            if words[0] != "PSYNC" {
+                return;
+            }
+            caller.send(full(b""));
+            if told.send(sends_snapshot).is_ok() && order.recv_timeout(TIMEOUT) == Ok(()) {
+                caller.send([format!("${}\r\n", EMPTY_SNAPSHOT.len()).as_bytes(), EMPTY_SNAPSHOT].concat());
             }
         });
         client.order(&format!("FLUSHALL; REPLICAOF 127.0.0.1 {}", primary.port()));
         let sends_snapshot = hears.recv_timeout(TIMEOUT).unwrap();
+        // This step of the replica needs exclusive access too, so the slow read would keep it from the load.
+        await_that("the replica awaits the snapshot", || client.figure("master_sync_in_progress") == 1);
         reader.say(&format!("EVAL_RO '{SLOW_READ}' 1 other slow-read-{round}"));
         server.await_log(&format!("slow-read-{round}"));
         sends_snapshot.send(()).unwrap();

@@ -61,7 +61,7 @@ pub fn is_name(name: &[u8]) -> bool {
 /// The system has no descriptor or no thread left.
 pub fn start(server: &Arc<Server>, answer: Answer) -> std::io::Result<JoinHandle<()>> {
     let (poll, mailbox) = Worker::prepare()?;
-    let handle = WorkerHandle { mailbox, stats: Arc::new(Statistics::default()) };
+    let handle = WorkerHandle { mailbox, stats: Arc::new(Statistics::default()), sleep: None };
     assert!(server.observers.set(handle).is_ok(), "the thread is started once");
     let server = Arc::clone(server);
     let run = move || Observers { server, poll, answer, connections: HashMap::new(), disk_hangs: false }.run();

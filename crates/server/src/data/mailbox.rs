@@ -11,6 +11,7 @@ use quorate_keyspace::Ticket;
 use crate::data::clients::client::{ClientId, Peer, Socket};
 use crate::data::clients::handoff::{BatchEnd, ObserverHandoff, ReturnHandoff, UpstreamHandle};
 use crate::data::clients::permit::ConnectionPermit;
+use crate::data::network::input_order::Publishers;
 use crate::data::push::maintenance::Notice;
 use crate::data::push::pubsub::Message;
 use crate::data::txn::{Spanned, Turn};
@@ -134,6 +135,10 @@ pub enum ThreadMessage {
     Link(ClientId),
     /// An incarnation is fenced. The thread checks its links in each turn.
     Fenced,
+    /// These publishers of another thread wait until it has read its input.
+    ReadInput(Arc<Publishers>),
+    /// The other threads have read the input that had arrived before the PUBLISH of these clients.
+    InputRead(Vec<ClientId>),
     /// The log has a new message for the feeds.
     Logged,
     /// The queue of the cluster bus has room again.

@@ -36,6 +36,7 @@ use crate::data::memory::evict::Evictor;
 use crate::data::memory::own_expiries::OwnExpiries;
 use crate::data::memory::ttl_clock;
 use crate::data::migrations::Migrations;
+use crate::data::network::input_order::Sleep;
 use crate::data::proxy::Proxy;
 use crate::data::published::{Following, Loading, Published, Role};
 use crate::data::push::maintenance::Maintenance;
@@ -64,6 +65,8 @@ use crate::os::socket;
 pub struct WorkerHandle {
     pub mailbox: Mailbox,
     pub stats: Arc<Statistics>,
+    /// Set if there are several network threads.
+    pub sleep: Option<Sleep>,
 }
 
 /// A function that is called after each change of the configuration; see [`Data::on_config_change`].

@@ -19,6 +19,7 @@ use crate::control::{cluster, drivers, events, presence, replication};
 use crate::data::clients::handoff::OBSERVERS;
 use crate::data::clients::sessions::Everyone;
 use crate::data::mailbox::ThreadMessage;
+use crate::data::network::input_order::Sleep;
 use crate::data::network::worker::Worker;
 use crate::data::published::Loading;
 use crate::data::state::{Data, WorkerHandle};
@@ -418,8 +419,10 @@ pub(super) fn start_workers(
     let mut handles = Vec::new();
     for _ in 0..count {
         let (poll, mailbox) = Worker::prepare().context("can't create an epoll instance")?;
+        let registry = (count > 1).then(|| poll.registry().try_clone());
+        let sleep = registry.transpose().context("can't duplicate the epoll instance")?.map(Sleep::new);
         polls.push(poll);
-        handles.push(WorkerHandle { mailbox, stats: Arc::new(Statistics::default()) });
+        handles.push(WorkerHandle { mailbox, stats: Arc::new(Statistics::default()), sleep });
     }
     assert!(data.workers.set(handles).is_ok(), "threads are started once");
     let only_poll = match &polls[..] {

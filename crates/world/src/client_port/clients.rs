@@ -52,6 +52,11 @@ impl Command {
         Command::ALL[usize::from(name[0] - b'a')]
     }
 
+    /// Whether the primary's own gateway runs it without a remote session.
+    pub(crate) fn has_local_path(self) -> bool {
+        matches!(self, Command::Get | Command::Incr)
+    }
+
     pub(crate) fn publishes(self) -> bool {
         matches!(self, Command::Incr | Command::Exec | Command::Script)
     }
@@ -147,12 +152,6 @@ pub(crate) struct Run {
     pub(crate) serial: usize,
 }
 
-/// The subscribers that a message has counted, at the primary that has published it.
-pub(crate) struct Counted {
-    pub(crate) host: usize,
-    pub(crate) connections: Vec<usize>,
-}
-
 /// A topic on one plain server.
 #[derive(Default)]
 pub(crate) struct Values {
@@ -198,6 +197,8 @@ pub(crate) struct Connection {
     pub(crate) is_dropped: bool,
     /// The index of its subscription to each topic.
     pub(crate) subscriptions: BTreeMap<usize, usize>,
+    /// The counter of each topic that it has read and not heard of since. `None` if it doesn't cache.
+    pub(crate) cache: Option<BTreeMap<usize, usize>>,
 }
 
 #[derive(Default)]
@@ -208,7 +209,7 @@ pub(crate) struct Clients {
     pub(crate) unread: BTreeMap<usize, Vec<Request>>,
     pub(crate) subscriptions: Vec<Subscription>,
     /// For the last run of each request with a message: the connections that PUBLISH would count.
-    pub(crate) counted: BTreeMap<usize, Counted>,
+    pub(crate) counted: BTreeMap<usize, Vec<usize>>,
     pub(crate) runs: [Vec<Run>; TOPICS],
 }
 
@@ -220,6 +221,7 @@ impl Clients {
             is_closed: false,
             is_dropped: false,
             subscriptions: BTreeMap::new(),
+            cache: None,
         });
         self.connections.len() - 1
     }
@@ -247,6 +249,11 @@ impl Clients {
             && let Some((reply, len)) = parse_reply(bytes).expect("a gateway sends RESP")
         {
             bytes = &bytes[len..];
+            if let (Reply::Push(items), Some(cache)) = (&reply, &mut self.connections[connection].cache) {
+                let is_named = |topic: &usize| items[1].items().contains(&Reply::Bulk(topic.to_string().into()));
+                cache.retain(|topic, _| items[1] != Reply::Null && !is_named(topic));
+                continue;
+            }
             let awaited = self.connections[connection].awaited.front().map(|id| self.calls[*id].request);
             let subscriptions = &mut self.connections[connection].subscriptions;
             if let [_, Reply::Bulk(channel), Reply::Bulk(payload)] = reply.items() {
@@ -280,6 +287,9 @@ impl Clients {
                 (Reply::Null, Command::Exec) => Fate::Aborted,
                 _ => return Err(format!("a reply doesn't fit the log: {request:?} gets {reply:?}")),
             };
+            if let (Fate::Answered(counter), Some(cache)) = (fate, &mut self.connections[connection].cache) {
+                cache.insert(request.topic, counter);
+            }
             self.receive(now, connection, fate);
         }
         Ok(())

@@ -57,6 +57,18 @@ impl<'a> Replay<'a> {
         })
     }
 
+    /// In the end, each open connection has heard of each change to a counter that it caches.
+    pub(super) fn check_caches(&self) -> Result<(), String> {
+        for (index, connection) in self.clients.connections.iter().enumerate() {
+            for (&topic, &counter) in connection.cache.iter().flatten() {
+                if !connection.is_closed && counter != self.values[topic].counter {
+                    return Err(format!("a cache stays stale: connection {index} has {counter} for topic {topic}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn check(&self) -> Result<(), String> {
         for check in [Replay::check_once, Replay::check_reply, Replay::check_order, Replay::check_lateness] {
             for call in &self.clients.calls {

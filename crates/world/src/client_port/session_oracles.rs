@@ -7,6 +7,8 @@ use super::oracles::Replay;
 
 /// Without a fault, a subscriber has a message this long after the reply to its publisher.
 const DELIVERY_TIME: u64 = 10 * MS;
+/// No message between two hosts takes longer without a fault.
+const LONGEST_WAY: u64 = 4 * MS;
 
 impl Replay<'_> {
     /// A topic that has `moved` has had two logs, and there is no order between logs.
@@ -41,14 +43,13 @@ impl Replay<'_> {
                 if changes.is_empty() || !is_calm || self.has_heard(connection, write) {
                     continue;
                 }
-                if self.clients.counted[&write.request.id].connections.contains(&connection) {
+                if self.clients.counted[&write.request.id].contains(&connection) {
                     return Err(format!(
                         "a message has counted connection {connection}, and doesn't reach it: {write:?}"
                     ));
                 }
                 if let Some(last) = changes.last().filter(|last| last.request.command == Command::Subscribe)
                     && last.sent_at < write.sent_at
-                    && self.must_follow(write, last)
                 {
                     return Err(format!("a message overtakes a subscription: {write:?} after {last:?}"));
                 }
@@ -57,30 +58,20 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// A message from another gateway may still overtake a subscription: if it is committed before the request reaches the primary, or
-    /// if the request travels behind a removal.
-    fn must_follow(&self, write: &Call, subscribe: &Call) -> bool {
+    /// A subscriber gets no message that was acknowledged before its request, as far as its gateway can know that.
+    pub(super) fn check_starts(&self, calm_until: u64) -> Result<(), String> {
         let host_of = |call: &Call| self.clients.connections[call.connection].host;
-        if host_of(write) == host_of(subscribe) {
-            return true;
+        for subscription in &self.clients.subscriptions {
+            let first = &self.clients.calls[subscription.first_call];
+            let has_news_until = first.sent_at.min(calm_until).saturating_sub(LONGEST_WAY);
+            for write in subscription.heard.iter().map(|id| &self.clients.calls[*id]) {
+                let is_known = host_of(write) == host_of(first) || !self.has_run_after(write, has_news_until);
+                if write.ended_at < first.sent_at && is_known {
+                    return Err(format!("a message is older than its subscription: {write:?} before {first:?}"));
+                }
+            }
         }
-        let is_removal_under_way = |call: &Call| {
-            call.request.command == Command::Unsubscribe
-                && host_of(call) == host_of(subscribe)
-                && (call.sent_at..=call.ended_at).contains(&subscribe.sent_at)
-        };
-        // At the primary's own gateway, the reply shows the time of the commit.
-        let is_at_primary = host_of(write) == self.clients.counted[&write.request.id].host;
-        let shows_arrival = |later: &&Call| {
-            let is_before_commit = self.logged(later).is_some_and(|logged| logged.run.at < write.ended_at);
-            let counted = self.clients.counted.get(&later.request.id);
-            is_before_commit
-                && self.serial(later) > self.serial(write)
-                && counted.is_some_and(|counted| counted.connections.contains(&subscribe.connection))
-        };
-        is_at_primary
-            && self.writes(write.request.topic).iter().any(shows_arrival)
-            && !self.clients.calls.iter().any(is_removal_under_way)
+        Ok(())
     }
 
     fn has_heard(&self, connection: usize, write: &Call) -> bool {
@@ -138,9 +129,6 @@ impl Replay<'_> {
             let serial = self.serial(write).ok_or("a message has no write of its own")?;
             if serials.contains(&serial) {
                 return Err("a message has no write of its own, and comes twice".to_owned());
-            }
-            if write.ended_at < first.sent_at {
-                return Err("a message is older than its subscription".to_owned());
             }
             serials.push(serial);
         }

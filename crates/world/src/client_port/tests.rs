@@ -70,6 +70,8 @@ fn the_seeds_reach_the_hard_cases() {
         "outcomes: [Unknown",
         "why: Gap",
         "WatchAgain",
+        "on the local path",
+        "Overtaking",
         "kind: Session",
         "a branch that ends with a record",
         "Some(Fenced)",
@@ -88,6 +90,8 @@ fn the_seeds_reach_the_hard_cases() {
 fn each_planted_mistake_is_caught() {
     for (mistake, first, property) in [
         (Planted::SubscriptionStartsAtEnd, 4, "overtakes a subscription"),
+        (Planted::SendsNoOvertaking, 0, "overtakes a subscription"),
+        (Planted::RepeatsOvertaking, 0, "a message"),
         (Planted::CountsBeforeStart, 0, "has counted"),
         (Planted::EndsBeforeCommit, 0, "has counted"),
         (Planted::ReadsNoChangeAhead, 0, "overtakes a subscription"),
@@ -108,6 +112,7 @@ fn each_planted_mistake_is_caught() {
         (Planted::FeedIgnoresCuts, 201, "no write of its own"),
         (Planted::FeedPrecedesCommit, 31, "no write of its own"),
         (Planted::BarrierOvertakes, 18, "older than its subscription"),
+        (Planted::KeepsUntrackedCache, 0, "a cache stays stale"),
         (Planted::WatchMissesGap, 3, "EXEC runs although"),
         (Planted::WatchLacksPosition, 0, "EXEC fails although"),
         (Planted::KeepsRepeatedMessages, 539, "comes twice"),

@@ -141,7 +141,7 @@ impl Server {
             turn.sweep();
         }
         loop {
-            thread.turn(turn.env);
+            thread.turn(turn.env, Some((turn.server, &mut turn.thread.shared)));
             let own = &mut thread.links.outgoing_mut()[OWN];
             turn.receive(OWN_LINK, |inbox| own.outbox_mut().pass_to(inbox));
             turn.run();

@@ -21,7 +21,7 @@ pub struct Pending {
 }
 
 fn bytes_of(reply: &Reply) -> usize {
-    let Reply::Messages { messages, .. } = reply else { return 0 };
+    let (Reply::Messages { messages, .. } | Reply::Overtaking { messages, .. }) = reply else { return 0 };
     messages.iter().map(|message| size_of::<LoggedMessage>() + message.channel.len() + message.payload.len()).sum()
 }
 

@@ -9,8 +9,11 @@ use quorate_stdx::{Mono, ReplId};
 
 use crate::planted::{Bugs, Planted};
 use crate::timers::FEED_RETRY_INTERVAL;
-use crate::wire::feed::{Ending, LoggedMessage, Reply, Request, Start};
+use crate::wire::feed::{Ending, LoggedMessage, Reply, Request, Start, StartBarrier};
 use crate::wire::query::LogPosition;
+
+/// While a shard has no primary, only so many start barriers wait for it.
+const STARTS_MAX: usize = 64 << 10;
 
 /// The primaries that log their messages, as the gateway's map and its links show them.
 #[derive(Debug, Clone, Default)]
@@ -27,13 +30,22 @@ pub enum Output {
         link: usize,
         request: Request,
     },
-    /// The messages come behind this barrier of their shard.
     Deliver {
         messages: Vec<LoggedMessage>,
-        barrier: u64,
+        place: Place,
     },
     /// They may have missed a message.
     CloseSubscribers,
+}
+
+/// The place of some messages in the feeds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Place {
+    pub shard: ReplId,
+    /// The last one before them.
+    pub barrier: u64,
+    /// They are only for the subscriptions that start at this barrier.
+    pub is_overtaking: bool,
 }
 
 #[derive(Debug)]
@@ -68,8 +80,8 @@ pub struct Receiver {
     retries: BTreeMap<usize, Mono>,
     last_feed: u64,
     last_barrier: u64,
-    /// The last barrier that must lie behind all logged messages. It may be the next one.
-    last_end_barrier: u64,
+    /// The start barriers that have not come from all shards, the oldest first.
+    starts: VecDeque<StartBarrier>,
     /// The last barrier that has come from all shards; `None` before the first.
     passed_barrier: Option<u64>,
     outputs: VecDeque<Output>,
@@ -93,14 +105,18 @@ impl Receiver {
         self.last_barrier
     }
 
-    /// Lets the next barrier lie behind the messages that wait for their commit, too.
-    pub fn require_end(&mut self) {
-        self.last_end_barrier = self.last_barrier + 1;
+    /// Returns the number of a new start barrier. Its subscriptions and [`Receiver::add_barrier`] must follow in this turn.
+    pub fn add_start_barrier(&mut self, read_at: Mono, channels: Option<Vec<Vec<u8>>>) -> u64 {
+        let number = self.add_barrier();
+        if self.starts.len() == STARTS_MAX {
+            self.starts.pop_front();
+        }
+        self.starts.push_back(StartBarrier { number, read_at_micros: read_at.0, channels });
+        number
     }
 
-    /// Whether [`Receiver::require_end`] has come since the last barrier.
-    pub fn awaits_end_barrier(&self) -> bool {
-        self.last_end_barrier > self.last_barrier
+    pub fn switch_on(&mut self) {
+        self.is_on = true;
     }
 
     /// Whether all messages are delivered that were acknowledged before this barrier was added.
@@ -130,6 +146,7 @@ impl Receiver {
         self.primaries = Primaries::default();
         self.shards.clear();
         self.retries.clear();
+        self.starts.clear();
         self.passed_barrier = None;
     }
 
@@ -162,6 +179,7 @@ impl Receiver {
         }
         let least = self.shards.values().map(|shard| shard.barrier).min().unwrap_or(self.last_barrier);
         self.passed_barrier = self.passed_barrier.max(Some(least));
+        while self.starts.pop_front_if(|start| start.number <= least).is_some() {}
     }
 
     /// The links that need [`Receiver::start`] now.
@@ -184,7 +202,7 @@ impl Receiver {
             feed: self.last_feed,
             positions: self.shards.values().map(|shard| shard.position).collect(),
             has_subscribers: self.passed_barrier.is_some(),
-            barrier: self.last_barrier,
+            barrier: self.starts.front().map_or(self.last_barrier, |start| start.number - 1),
         };
         let earlier = self.feeds.insert(
             link,
@@ -199,26 +217,46 @@ impl Receiver {
         self.outputs.push_back(Output::Send { link, request: Request::Start { start } });
     }
 
-    /// Sends the newest barrier on each link whose owner will have got all subscriptions before it.
+    /// Sends the new barriers on each link whose owner will have got all earlier subscriptions before them.
     pub fn send_barriers(&mut self, has_subscriptions: impl Fn(usize) -> bool) {
         for (&link, feed) in &mut self.feeds {
-            if feed.sent_barrier < self.last_barrier && has_subscriptions(link) {
-                let number = self.last_barrier;
-                let is_at_end = self.last_end_barrier > feed.sent_barrier;
-                let request = if is_at_end { Request::BarrierAtEnd { number } } else { Request::Barrier { number } };
-                feed.sent_barrier = number;
-                self.outputs.push_back(Output::Send { link, request });
+            if feed.sent_barrier == self.last_barrier || !has_subscriptions(link) {
+                continue;
+            }
+            let mut send = |request| self.outputs.push_back(Output::Send { link, request });
+            let first_unsent = self.starts.partition_point(|start| start.number <= feed.sent_barrier);
+            for start in self.starts.range(first_unsent..) {
+                if feed.sent_barrier + 1 < start.number {
+                    send(Request::Barrier { number: start.number - 1 });
+                }
+                send(Request::StartBarrier { start: start.clone() });
+                feed.sent_barrier = start.number;
+            }
+            if feed.sent_barrier < self.last_barrier {
+                send(Request::Barrier { number: self.last_barrier });
+                feed.sent_barrier = self.last_barrier;
             }
         }
     }
 
     pub fn on_reply(&mut self, now: Mono, link: usize, reply: Reply) {
-        let (Reply::Messages { feed: number, .. } | Reply::End { feed: number, .. }) = reply;
+        let (Reply::Messages { feed: number, .. }
+        | Reply::Overtaking { feed: number, .. }
+        | Reply::End { feed: number, .. }) = reply;
         if self.feeds.get(&link).is_none_or(|feed| feed.number != number) {
             return;
         }
         match reply {
             Reply::Messages { messages, position, barrier, .. } => self.on_messages(link, messages, position, barrier),
+            Reply::Overtaking { barrier, messages, .. } => {
+                let shard = self.shards.values_mut().find(|shard| shard.feed == number);
+                // An earlier feed may have brought this barrier.
+                if let Some(shard) = shard.filter(|shard| shard.barrier < barrier) {
+                    shard.barrier = barrier;
+                    let place = Place { shard: shard.position.shard, barrier, is_overtaking: true };
+                    self.outputs.push_back(Output::Deliver { messages, place });
+                }
+            }
             Reply::End { why: Ending::Gap, .. } => self.on_gap(),
             Reply::End { why, .. } => {
                 self.feeds.remove(&link);
@@ -260,7 +298,8 @@ impl Receiver {
             messages.retain(|message| message.offset.0 > shard.position.offset);
         }
         if !messages.is_empty() {
-            self.outputs.push_back(Output::Deliver { messages, barrier: shard.barrier });
+            let place = Place { shard: position.shard, barrier: shard.barrier, is_overtaking: false };
+            self.outputs.push_back(Output::Deliver { messages, place });
         }
         if position.offset >= shard.position.offset {
             shard.position = position;

@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use quorate_stdx::{Lineage, Offset};
+use quorate_stdx::{Lineage, Mono, Offset};
 
 use crate::planted::{Bugs, Planted};
 use crate::wire::feed::record::Excerpt;
-use crate::wire::feed::{Ending, LoggedMessage, Reply, Request, Start};
+use crate::wire::feed::{Ending, LoggedMessage, Reply, Request, Start, StartBarrier};
 use crate::wire::query::LogPosition;
 
 /// A reply takes no further record at this size, in bytes. So most replies fit into one frame.
 const REPLY_BYTES: usize = 32 << 10;
 /// A feed with more open barriers merges the last ones.
-const BARRIERS_MAX: usize = 1024;
+const BARRIERS_MAX: usize = 64 << 10;
 
 /// A node's log and its subscribers.
 pub(crate) trait Source {
@@ -22,7 +22,7 @@ pub(crate) trait Source {
     fn committed(&self) -> Offset;
     /// No record of messages ends behind this offset.
     fn messages_end(&self) -> Offset;
-    fn uncommitted_start(&self) -> Option<Offset>;
+    fn messages_start_after(&self, time: Mono) -> Option<Offset>;
     /// Whether further messages enter the log. They don't at a primary without slots.
     fn takes_messages(&self) -> bool;
     /// The end of the log when the shard got its first slot, if this node has led since.
@@ -51,6 +51,8 @@ struct Barrier {
     offset: Offset,
     /// The first round that began after it had come.
     round: u64,
+    /// Set for a start barrier.
+    start: Option<StartBarrier>,
 }
 
 #[derive(Debug)]
@@ -61,6 +63,8 @@ struct Feed {
     reported: Offset,
     first_round: u64,
     barriers: VecDeque<Barrier>,
+    /// The last one that is no start barrier. The subscriptions of all earlier ones have arrived.
+    last_plain_barrier: u64,
 }
 
 /// The feeds of one network thread, by their links.
@@ -89,8 +93,14 @@ impl Sender {
     pub(crate) fn on_request(&mut self, link: u64, request: Request, log: &impl Source) {
         match request {
             Request::Start { start } => self.start(link, &start, log),
-            Request::Barrier { number } => self.add_barrier(link, number, self.acknowledged_end(log)),
-            Request::BarrierAtEnd { number } => self.add_barrier(link, number, log.messages_end()),
+            Request::Barrier { number } if self.bugs.has(Planted::EndsBeforeCommit) => {
+                self.add_barrier(link, number, log.committed().min(log.messages_end()), None)
+            }
+            Request::Barrier { number } => self.add_barrier(link, number, log.messages_end(), None),
+            Request::StartBarrier { start } => {
+                let offset = self.offset_of(&start, log);
+                self.add_barrier(link, start.number, offset, Some(start));
+            }
             Request::Stop => self.on_link_down(link),
         }
     }
@@ -113,7 +123,6 @@ impl Sender {
         if self.bugs.has(Planted::FeedIgnoresCuts) {
             self.cuts.clear();
         }
-        let uncommitted_start = log.uncommitted_start();
         let cursor = match known {
             _ if self.bugs.has(Planted::NoReplay) => Some(Offset(end.offset)),
             Some(known) => {
@@ -122,33 +131,41 @@ impl Sender {
                 (is_ours || (is_inherited && !log.is_from_files(Offset(known.offset)))).then_some(Offset(known.offset))
             }
             None if start.has_subscribers => log.first_slot_at(),
-            None => Some(uncommitted_start.unwrap_or(Offset(end.offset)).min(Offset(end.offset))),
+            None => Some(Offset(end.offset)),
         };
         let first_round = self.begun.number + 1;
         self.begun.end = Offset(end.offset);
-        self.feeds.insert(
-            link,
-            Feed { number: start.feed, cursor, reported: Offset(0), first_round, barriers: VecDeque::new() },
-        );
-        self.add_barrier(link, start.barrier, self.acknowledged_end(log));
+        let feed = Feed {
+            number: start.feed,
+            cursor,
+            reported: Offset(0),
+            first_round,
+            barriers: VecDeque::new(),
+            last_plain_barrier: 0,
+        };
+        self.feeds.insert(link, feed);
+        self.add_barrier(link, start.barrier, log.messages_end(), None);
     }
 
-    /// No message that its publisher has had a reply for ends behind this offset.
-    fn acknowledged_end(&self, log: &impl Source) -> Offset {
+    /// Whatever the clocks say, it lies before each message that will count the new subscribers.
+    fn offset_of(&self, start: &StartBarrier, log: &impl Source) -> Offset {
         let messages_end = log.messages_end();
         if self.bugs.has(Planted::SubscriptionStartsAtEnd) {
             return messages_end;
         }
-        log.uncommitted_start().map_or(messages_end, |start| start.min(messages_end))
+        log.messages_start_after(Mono(start.read_at_micros)).map_or(messages_end, |offset| offset.min(messages_end))
     }
 
-    fn add_barrier(&mut self, link: u64, number: u64, mut offset: Offset) {
+    fn add_barrier(&mut self, link: u64, number: u64, mut offset: Offset, start: Option<StartBarrier>) {
         let Some(feed) = self.feeds.get_mut(&link) else { return };
         feed.barriers.truncate(BARRIERS_MAX - 1);
         if self.bugs.has(Planted::BarrierOvertakes) {
             offset = Offset(0);
         }
-        feed.barriers.push_back(Barrier { number, offset, round: self.begun.number + 1 });
+        if start.is_none() {
+            feed.last_plain_barrier = number;
+        }
+        feed.barriers.push_back(Barrier { number, offset, round: self.begun.number + 1, start });
         self.needs_round = true;
     }
 
@@ -285,13 +302,16 @@ impl Sender {
         for (&link, messages) in links.iter().zip(wanted) {
             let feed = self.feeds.get_mut(&link).expect("it has a step");
             feed.cursor = Some(excerpt.end);
-            let has_come =
-                |barrier: &mut Barrier| barrier.offset <= excerpt.end && barrier.round <= self.confirmed.number;
-            let mut barrier = None;
+            let last_plain_barrier = feed.last_plain_barrier;
+            let has_come = |barrier: &mut Barrier| {
+                let has_subscriptions = barrier.number <= last_plain_barrier;
+                has_subscriptions && barrier.offset <= excerpt.end && barrier.round <= self.confirmed.number
+            };
+            let mut passed = Vec::new();
             while let Some(next) = feed.barriers.pop_front_if(has_come) {
-                barrier = Some(next);
+                passed.push(next);
             }
-            has_passed |= barrier.is_some();
+            has_passed |= !passed.is_empty();
             let mut batch = Vec::new();
             let mut batch_bytes = 0;
             for record in messages.chunk_by(|first, second| first.offset == second.offset) {
@@ -304,11 +324,46 @@ impl Sender {
                     batch_bytes = 0;
                 }
             }
-            if !batch.is_empty() || barrier.is_some() {
-                self.report(link, batch, excerpt.end, barrier.map(|barrier| barrier.number));
+            for barrier in &passed {
+                let messages = self.find_overtaking(link, barrier, excerpt.end, log);
+                if !messages.is_empty() {
+                    self.report(link, std::mem::take(&mut batch), excerpt.end, None);
+                    let feed = self.feeds[&link].number;
+                    self.replies.push_back((link, Reply::Overtaking { feed, barrier: barrier.number, messages }));
+                }
+            }
+            if !batch.is_empty() || !passed.is_empty() {
+                self.report(link, batch, excerpt.end, passed.last().map(|barrier| barrier.number));
             }
         }
         has_passed
+    }
+
+    /// The messages for the subscriptions of a start barrier that passes only at `end`.
+    fn find_overtaking(&self, link: u64, barrier: &Barrier, end: Offset, log: &impl Source) -> Vec<LoggedMessage> {
+        let mut messages = Vec::new();
+        let Some(start) = barrier.start.as_ref().filter(|_| !self.bugs.has(Planted::SendsNoOvertaking)) else {
+            return messages;
+        };
+        let mut from = barrier.offset;
+        while from < end {
+            // The subscriptions then start at `end`. A part of these messages would leave a hole.
+            let Some(excerpt) = log.read(from..end, &self.cuts).filter(|excerpt| excerpt.end > from) else {
+                return Vec::new();
+            };
+            from = excerpt.end;
+            for message in excerpt.messages {
+                if start.channels.as_ref().is_some_and(|channels| channels.binary_search(&message.channel).is_err()) {
+                    continue;
+                }
+                let mut links = Vec::new();
+                log.find_links(&message, &mut links);
+                if links.contains(&link) {
+                    messages.push(message);
+                }
+            }
+        }
+        messages
     }
 
     /// Tells each link its position, so that it stays within the backlog while nothing is published. Call it at each sweep.

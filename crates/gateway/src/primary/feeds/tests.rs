@@ -64,7 +64,7 @@ impl Source for Shard {
         Offset(*self.ends.last().unwrap())
     }
 
-    fn uncommitted_start(&self) -> Option<Offset> {
+    fn messages_start_after(&self, _: Mono) -> Option<Offset> {
         None
     }
 

@@ -44,13 +44,28 @@ fn a_message_behind_a_subscription_reaches_it_and_no_earlier_one_does() {
     let proxy = shop.proxy("");
     let [mut subscriber, mut publisher] = [(); 2].map(|()| proxy.log_in(&shop.password()));
     assert_eq!(greet_rooms(&mut subscriber, &mut publisher), 0);
-    // On a busy machine, the thread of a host may read the SUBSCRIBE after the commit of the message. So only the counts are checked.
     for host in [primary, replica] {
-        greet_rooms(&mut shop.client_at(host, 6379), &mut shop.client_at(host, 6379));
+        assert_eq!(greet_rooms(&mut shop.client_at(host, 6379), &mut shop.client_at(host, 6379)), 0);
     }
     let mut client = shop.client_at(primary, 6379);
     client.ask("HELLO 3");
     assert_eq!(client.ask("PUBLISH own early; SUBSCRIBE own; PING"), "0; >[subscribe own 1]; PONG");
+}
+
+#[test]
+fn a_message_follows_the_subscriptions_that_a_busy_thread_has_not_read_yet() {
+    let server = Server::start(&["--network-threads", "2"]);
+    // The threads take new connections in turns.
+    let [mut subscriber, mut publisher] = [(); 2].map(|()| server.connect());
+    let mut neighbour = server.wire();
+    for room in 0..20 {
+        neighbour.say("EVAL 'for i = 1, 300000 do end' 1 key");
+        subscriber.send(&format!("SUBSCRIBE room{room}"));
+        assert_eq!(publisher.ask(&format!("PUBLISH room{room} joined")), "1");
+        assert_eq!(subscriber.hear(), format!("[subscribe room{room} {}]", room + 1));
+        assert_eq!(subscriber.hear(), format!("[message room{room} joined]"));
+        neighbour.expect("$-1\r\n");
+    }
 }
 
 #[test]

@@ -312,7 +312,7 @@ impl Inner {
 /// A forwarded write may run only in the branch that its gateway will ask about.
 fn fence_grants(server: &Server) {
     server.grants.incarnations.fence_all();
-    *server.pubsub.uncommitted.lock() = Default::default();
+    *server.pubsub.recent_messages.lock() = Default::default();
     server.send_to_all(|| ThreadMessage::Fenced);
 }
 

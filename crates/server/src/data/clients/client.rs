@@ -243,13 +243,15 @@ pub enum Blocked {
     OnDisk,
     /// Its next request is at another node, or goes back to one (`forward.rs`).
     OnLink,
+    /// Its next request is a PUBLISH, and other threads have unread input (`input_order.rs`).
+    OnThreads,
 }
 
 impl Blocked {
     /// Whether INFO counts the client as blocked. A client session doesn't count, because its remote session does. Nor does a client
     /// whose command has ended, and whose replies are held.
     pub fn is_counted(&self) -> bool {
-        !matches!(self, Blocked::OnDisk | Blocked::OnLink)
+        !matches!(self, Blocked::OnDisk | Blocked::OnLink | Blocked::OnThreads)
     }
 }
 
@@ -257,6 +259,8 @@ impl Blocked {
 #[derive(Default)]
 pub struct Traffic {
     pub bytes_in: u64,
+    /// A PUBLISH within so many of these needs no further wait for other threads.
+    pub ordered_bytes_in: u64,
     pub bytes_out: u64,
     /// `bytes_out` at the last sweep.
     pub swept_bytes_out: u64,

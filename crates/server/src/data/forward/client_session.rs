@@ -119,8 +119,7 @@ impl Worker {
     /// Gives the gateway a message from the mailbox, for a client whose subscriptions are changing.
     #[cold]
     pub(crate) fn pass_to_gateway(&mut self, client: &Client, message: Push<'_>) {
-        let barrier = None;
-        host::with(&mut self.thread, client, |gateway| gateway.on_published(message, barrier));
+        host::with(&mut self.thread, client, |gateway| gateway.on_published(message));
     }
 
     /// Runs a request in the client's own session.

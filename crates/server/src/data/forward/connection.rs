@@ -66,7 +66,6 @@ impl Connection for ClientDriver<'_> {
             waits_for_replicas: session.durability.waits_for_replicas,
             tracking: session.tracking.as_deref().map(tracking_of),
             last_write_end: session.last_write_end,
-            awaits_commit: session.durability.shows_data || session.durability.held.is_some(),
             wait: match session.blocked {
                 None => Wait::None,
                 Some(Blocked::OnLink) => Wait::Gateway,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_gateway::feed::LoggedMessage;
 use quorate_gateway::{Audience, BatchOutcome, Gateway, Host, Target};
-use quorate_stdx::Now;
+use quorate_stdx::{Mono, Now};
 
 use crate::data::clients::client::{Blocked, Client, ClientId, PeerSide};
 use crate::data::clients::client_port::{PortClient, PortSession};
@@ -57,6 +57,10 @@ impl Host for Worker {
     #[inline]
     fn now(&self) -> Now {
         self.thread.now
+    }
+
+    fn clock(&self) -> Mono {
+        self.thread.data.mono()
     }
 
     #[inline]

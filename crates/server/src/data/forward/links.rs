@@ -97,7 +97,7 @@ impl Links {
         self.heartbeat = data.heartbeats.of(worker);
         let seeds = data.proxy.get().map(|proxy| proxy.seeds.clone());
         let settings = settings_of(data);
-        self.gateway = quorate_gateway::Links::new(settings, seeds, now);
+        self.gateway = quorate_gateway::Links::new(settings, seeds, Arc::clone(&data.pubsub.owner_clocks), now);
         if let Some(proxy) = data.proxy.get() {
             self.gateway.limit_buffers(proxy.buffer_limit);
         }
@@ -199,7 +199,8 @@ impl Links {
             ..self.gateway.welcome()
         };
         self.gateway.set_welcome(welcome);
-        self.primary.follow_settings(NodeSettings { welcome, directives: directives_for_proxies(&config) });
+        let directives = directives_for_proxies(&config);
+        self.primary.follow_settings(NodeSettings { welcome, directives, clock_id: data.process_tag() });
         self.told_config = Some(config);
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_gateway::feed::{self, Excerpt, LoggedMessage};
 use quorate_gateway::{BatchOutcome, Commit, LinkId, Log, LogState, StatusQuery, fence_record};
-use quorate_stdx::{Lineage, Offset};
+use quorate_stdx::{Lineage, Mono, Offset};
 
 use crate::data::clients::durability::Held;
 use crate::data::published::{Loading, Published, Role};
@@ -63,9 +63,12 @@ impl Log for OwnLog<'_> {
         self.data.replog.messages_end()
     }
 
-    fn uncommitted_start(&self) -> Option<Offset> {
-        let committed = self.committed();
-        self.data.pubsub.uncommitted.lock().start(committed)
+    fn messages_start_after(&self, time: Mono) -> Option<Offset> {
+        self.data.pubsub.recent_messages.lock().start_after(time)
+    }
+
+    fn clock(&self) -> Mono {
+        self.data.mono()
     }
 
     fn unlogged_message_age(&self) -> Option<Duration> {

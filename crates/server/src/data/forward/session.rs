@@ -14,6 +14,7 @@ use crate::data::clients::client::Kind;
 use crate::data::forward::connection::ClientDriver;
 use crate::data::forward::scripts::scripts_of;
 use crate::data::forward::{bundle, placement, spanning};
+use crate::data::network::input_order;
 use crate::data::request::guard::Refusal;
 use crate::data::request::{dispatch, gates, guard};
 use crate::data::scripts::cache::Retention;
@@ -44,6 +45,7 @@ impl quorate_gateway::Command for &'static Command {
             Special::ConfigSet => Role::ConfigSet,
             Special::Eval => Role::Eval,
             Special::ScriptLoad => Role::ScriptLoad,
+            _ if input_order::is_publish(self) => Role::Publish,
             _ => match self.full_name.as_str() {
                 "ping" | "echo" => Role::Echo,
                 "client|caching" => Role::Caching,
@@ -232,6 +234,10 @@ impl quorate_gateway::SessionDriver for ClientDriver<'_> {
             _ => command.spec.special == Special::Migrate,
         };
         !needs_remote && placement::is_settled_here(&self.local.published, slots.iter())
+    }
+
+    fn may_publish_now(&mut self, rest_len: usize) -> bool {
+        input_order::is_in_order(self.data, self.client.worker, self.session, rest_len)
     }
 
     fn has_obstacle(&self) -> bool {

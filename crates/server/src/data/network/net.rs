@@ -37,6 +37,7 @@ use crate::data::clients::client_port::{PortClient, PortSession};
 use crate::data::clients::durability::Held;
 use crate::data::forward::links::Links;
 use crate::data::network::inbox::Inbox;
+use crate::data::network::input_order::InputOrder;
 use crate::data::network::listen;
 use crate::data::published::Role;
 use crate::data::push::tracking;
@@ -63,6 +64,7 @@ pub struct Net {
     pub links: Box<Links>,
     /// Input that was read and not run yet.
     pub(crate) inbox: Inbox,
+    pub(crate) input_order: InputOrder,
     /// Our primary, if bytes of its stream were read and wait to be applied.
     pub unfinished_primary: Option<Arc<Client>>,
     /// Requests of a client are being run.
@@ -82,6 +84,7 @@ impl Net {
             clients: ClientTable::default(),
             links: Box::default(),
             inbox: Inbox::new(),
+            input_order: InputOrder::default(),
             unfinished_primary: None,
             is_running_requests: false,
             answered_disk_mark: None,
@@ -233,6 +236,7 @@ impl Net {
 
     /// Takes new connections from the mailbox, and postpones all other messages.
     fn adopt_while_busy(&mut self, data: &Data, local: &Local, now: Now) {
+        self.input_order.release_publishers();
         while let Some(message) = self.take_fresh_message(data) {
             match message {
                 ThreadMessage::Adopt { socket, peer, permit, refusal, is_plain } => {
@@ -249,6 +253,7 @@ impl Net {
                 ThreadMessage::Follow { socket, peer, input, upstream } => {
                     self.unfinished_primary = self.register_primary(data, socket, peer, input, &upstream, now);
                 }
+                ThreadMessage::ReadInput(_) => {}
                 other => self.postponed_messages.push_back(other),
             }
         }

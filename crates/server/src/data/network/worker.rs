@@ -173,6 +173,7 @@ impl Worker {
         while !self.thread.data.stopping.load(Ordering::Acquire) {
             let timeout = self.poll_timeout();
             self.thread.local.stats.idles.set(1);
+            let timeout = self.sleep_visibly(timeout);
             let polled = self.thread.net.poll.poll(&mut events, Some(timeout));
             self.thread.local.stats.idles.set(0);
             if let Err(error) = polled {
@@ -194,7 +195,8 @@ impl Worker {
     fn poll_timeout(&mut self) -> Duration {
         let has_unsent_log = self.thread.data.replicas.take_unsent();
         let has_input = self.unfinished.is_any_ready || self.thread.net.unfinished_primary.is_some();
-        if has_unsent_log || has_input || self.thread.net.has_postponed_messages() {
+        let is_awaited = self.thread.net.has_postponed_messages() || self.thread.net.input_order.needs_turn();
+        if has_unsent_log || has_input || is_awaited {
             return Duration::ZERO;
         }
         let commands_since_sweep = self.thread.local.stats.processed.get() - self.commands_at_sweep;
@@ -277,6 +279,9 @@ impl Worker {
         self.lower_allowance();
         if !self.unfinished.clients.is_empty() {
             self.note_ready_clients();
+        }
+        if self.thread.net.input_order.has_work() {
+            self.order_input();
         }
         self.thread.presence.leave();
         let changes = self.thread.local.stats.dirty.get();
@@ -405,6 +410,8 @@ impl Worker {
             | ThreadMessage::Fenced
             | ThreadMessage::Logged
             | ThreadMessage::Room => {}
+            ThreadMessage::ReadInput(publishers) => self.thread.net.input_order.on_asked(publishers),
+            ThreadMessage::InputRead(clients) => self.resume_publishers(clients),
             ThreadMessage::ForgetLink(key) => self.thread.net.links.primary.forget_link(key),
             ThreadMessage::Durable => self.release_held_replies(),
             ThreadMessage::Turn { client, turn } => self.retry_postponed(client, turn),

@@ -2,8 +2,6 @@
 //!
 //! Subscribers of client ports and proxies get them from there (`quorate_gateway::feed`).
 
-use std::ops::Range;
-
 use quorate_commands::{Class, Event, Events};
 use quorate_gateway::feed::RecordWriter;
 use quorate_gateway::{Follows, STORED_RECEIPT_MAX_BYTES};
@@ -58,10 +56,7 @@ pub fn append<'r>(
     let mut bytes = Vec::new();
     let is_stored = record.finish(receipt.len(), Follows::Effects, &mut bytes);
     let both = Head::Messages { record: &head(&bytes, is_stored), receipt: &receipt_head };
-    let start = data.replog.end();
-    let end = data.replog.append_behind(both, slots, effects);
-    on_appended(data, start..end);
-    end
+    append_messages(data, || data.replog.append_behind(both, slots, effects))
 }
 
 /// The same for a request without effects.
@@ -70,19 +65,20 @@ pub fn append_alone(data: &Data, record: &mut RecordWriter, receipt: &[u8]) {
     if !record.is_empty() {
         let mut bytes = Vec::new();
         record.finish(receipt.len(), Follows::Nothing, &mut bytes);
-        let start = data.replog.end();
-        let end =
-            data.replog.append_head(Head::Messages { record: &Head::Aside(&bytes), receipt: &Head::Aside(receipt) });
-        on_appended(data, start..end);
+        let both = Head::Messages { record: &Head::Aside(&bytes), receipt: &Head::Aside(receipt) };
+        append_messages(data, || data.replog.append_head(both));
     } else if !receipt.is_empty() {
         data.replog.append_aside(receipt);
     }
 }
 
-fn on_appended(data: &Data, append: Range<Offset>) {
-    let committed = data.commit_point.committed_offset().unwrap_or(append.end);
-    data.pubsub.uncommitted.lock().add(append, committed);
+fn append_messages(data: &Data, append: impl FnOnce() -> Offset) -> Offset {
+    let mut recent_messages = data.pubsub.recent_messages.lock();
+    recent_messages.add(data.mono(), data.replog.end());
+    let end = append();
+    drop(recent_messages);
     data.pubsub.wake_feeds(data);
+    end
 }
 
 fn head(bytes: &[u8], is_stored: bool) -> Head<'_> {

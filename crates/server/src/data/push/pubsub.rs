@@ -15,8 +15,8 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::RwLock;
 use quorate_cluster::{NodeId, packet};
 use quorate_commands::{Class, Events};
-use quorate_gateway::feed::{LoggedMessage, Uncommitted};
-use quorate_gateway::{Audience, Listening, Push, Topic};
+use quorate_gateway::feed::{LoggedMessage, RecentMessages};
+use quorate_gateway::{Audience, Listening, OwnerClocks, Push, Topic};
 use quorate_keyspace::{Db, Slot};
 use quorate_resp::Protocol;
 use quorate_stdx::{Mono, Offset};
@@ -40,7 +40,9 @@ pub struct PubSub {
     tables: [RwLock<HashMap<Name, Subscribers>>; 3],
     /// The names in each table that have only uncounted subscribers. It changes under the lock of the table.
     uncounted_names: [AtomicUsize; 3],
-    pub uncommitted: parking_lot::Mutex<Uncommitted>,
+    /// Lock it before the replication log.
+    pub recent_messages: parking_lot::Mutex<RecentMessages>,
+    pub owner_clocks: Arc<OwnerClocks>,
     /// The network threads whose feeds wait for the next logged message.
     waiting_feeds: parking_lot::Mutex<Vec<usize>>,
     /// When a message was last published here that is in no log; 0 if none was.

@@ -1,10 +1,9 @@
 //! Runs the commands of remote sessions, and holds their replies until the commit.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_gateway::feed::{RecordWriter, Uncommitted};
+use quorate_gateway::feed::{RecentMessages, RecordWriter};
 use quorate_gateway::{
     Batch, CHECK, Check, Execution, Follows, Listening, LogPosition, Permission, Progress, Recorder, RemoteSession,
     RemoteWait, Rest, Stop, TimeLeft,
@@ -15,7 +14,8 @@ use quorate_stdx::{Mono, Offset};
 
 use super::backlog;
 use super::log::Wait;
-use crate::client_port::clients::{Command, Counted, Request};
+use super::session::write_invalidation;
+use crate::client_port::clients::{Command, Request};
 use crate::env::Env;
 use crate::server::{Entry, Server};
 
@@ -26,10 +26,12 @@ pub(super) struct Shared {
     pub(super) scripts: BTreeSet<usize>,
     /// No record of messages ends behind this offset.
     pub(super) messages_end: Offset,
-    pub(super) uncommitted: RefCell<Uncommitted>,
+    pub(super) recent_messages: RecentMessages,
     /// Each topic with a connection that PUBLISH would count.
     pub(super) counted: BTreeSet<(usize, usize)>,
     pub(super) role_changes: u64,
+    /// The topics whose counters have changed since the last invalidations.
+    pub(super) changed_topics: BTreeSet<usize>,
 }
 
 /// A server while it runs commands.
@@ -49,6 +51,9 @@ pub(super) struct Commands {
     pub(super) channels: BTreeMap<Vec<u8>, Listening>,
     /// The last write to the watched topic at the time of WATCH, by its serial. The outer `None` lets EXEC fail.
     watched: Option<Option<usize>>,
+    /// The client caches the replies of this batch.
+    caches: bool,
+    tracked_topics: BTreeSet<usize>,
     input: Vec<u8>,
     pub(super) phase: Phase,
     is_in_transaction: bool,
@@ -130,6 +135,7 @@ impl Remote {
         if self.session.has_new_watch() || batch.is_watch_broken {
             commands.watched = None;
         }
+        commands.caches = batch.caches;
         commands.input = batch.requests.to_vec();
         commands.is_in_transaction = batch.queue.is_some();
         commands.phase = match batch.requests {
@@ -137,6 +143,15 @@ impl Remote {
             [] => Phase::Idle,
             _ => Phase::Running { goes_on_at: Mono(0) },
         };
+    }
+
+    pub(super) fn invalidate(&mut self, store: &Store<'_>, topic: usize) {
+        let commands = &mut self.commands;
+        if commands.tracked_topics.remove(&topic) {
+            write_invalidation(&mut commands.replies, Some(&[topic.to_string().as_bytes()]));
+            let end = store.server.data.end();
+            commands.held.get_or_insert(Wait::begin(store.env, store.shared, end)).end = end;
+        }
     }
 
     pub(super) fn hand_back(&mut self, stop: Stop) {
@@ -163,6 +178,9 @@ impl Remote {
         }
         let commands = &mut self.commands;
         commands.replies.extend(reply);
+        if commands.caches {
+            commands.tracked_topics.insert(request.topic);
+        }
         let end = store.server.data.end();
         commands.held.get_or_insert(Wait::begin(store.env, store.shared, end)).end = end;
         commands.input.drain(..len);
@@ -265,11 +283,12 @@ impl Store<'_> {
             writer.finish(receipt.len(), Follows::Effects, &mut record);
             entries.insert(0, Entry::Record(record.into()));
             let start = server.data.end();
+            shared.changed_topics.insert(request.topic);
             shared.messages_end = start.advance(1);
-            shared.uncommitted.get_mut().add(start..start.advance(entries.len()), Offset(0));
+            shared.recent_messages.add(env.mono(), start);
             let counted = shared.counted.iter().filter(|(topic, _)| *topic == request.topic);
             let connections = counted.map(|(_, connection)| *connection).collect();
-            env.clients.counted.insert(request.id, Counted { host: env.host, connections });
+            env.clients.counted.insert(request.id, connections);
         }
         for entry in entries {
             server.change(env, entry);

@@ -5,17 +5,20 @@ use std::time::Duration;
 
 use quorate_gateway::feed::LoggedMessage;
 use quorate_gateway::{
-    Action, Address, Audience, BatchOutcome, Client, ClientId, ClientSession, Decision, Gateway, Host, LinkFailure,
-    LinkVersion, Links, OWN, Settings, Target, Welcome,
+    Action, Address, Audience, BatchOutcome, Client, ClientId, ClientSession, Commit, Connection as _, Decision,
+    Gateway, Host, LinkFailure, LinkVersion, Links, OWN, Settings, Target, Welcome,
 };
 use quorate_resp::Requests;
 use quorate_sim::End;
 use quorate_stdx::{Mono, Now};
 
+use super::commands::{Shared, Store};
+use super::log::Wait;
 use super::session::{SessionState, WorldSession};
 use super::{Forwarded, bugs_of, send_frames};
-use crate::client_port::clients::{Clients, Fate};
+use crate::client_port::clients::{Clients, Command, Fate, Request, TOPICS};
 use crate::env::{Env, Message, PORT, Purpose, Socket, host_at, ip_of};
+use crate::server::Server;
 
 /// The defaults of the directives.
 const SETTINGS: Settings = Settings {
@@ -33,6 +36,8 @@ pub(super) struct Thread {
     pub(super) wakes_at: Mono,
     /// The connection of each link.
     conns: BTreeMap<usize, u64>,
+    /// The links on which bytes have arrived since the last turn. The start of a frame may stay in an inbox for long.
+    readable_links: BTreeSet<usize>,
     /// By the numbers of their connections.
     clients: BTreeMap<usize, (ClientSession, SessionState)>,
 }
@@ -40,6 +45,8 @@ pub(super) struct Thread {
 struct Turn<'t> {
     thread: &'t mut Thread,
     env: &'t mut Env,
+    /// `None` at a proxy, and outside of a whole turn.
+    node: Option<(&'t mut Server, &'t mut Shared)>,
 }
 
 fn address_of(host: usize) -> Address {
@@ -50,10 +57,16 @@ impl Thread {
     /// A proxy has a `seed`.
     pub(super) fn new(env: &Env, seed: Option<usize>) -> Thread {
         let settings = Settings { is_clustered: seed.is_none(), ..SETTINGS };
-        let mut links = Links::new(settings, seed.map(|host| vec![address_of(host)]), Mono(0));
+        let mut links = Links::new(settings, seed.map(|host| vec![address_of(host)]), Default::default(), Mono(0));
         links.plant(bugs_of(env));
         links.set_welcome(Welcome { has_feed: seed.is_none(), ..Welcome::default() });
-        Thread { links, wakes_at: Mono(0), conns: BTreeMap::new(), clients: BTreeMap::new() }
+        Thread {
+            links,
+            wakes_at: Mono(0),
+            conns: BTreeMap::new(),
+            readable_links: BTreeSet::new(),
+            clients: BTreeMap::new(),
+        }
     }
 
     pub(super) fn has_clients(&self) -> bool {
@@ -69,10 +82,13 @@ impl Thread {
                     let is_loop = false;
                     self.links.on_opened(link, env.mono(), env.dice.next_u64(), is_loop);
                 }
-                Forwarded::Frames(bytes) => self.links.outgoing_mut()[link].inbox_mut().bytes.extend(bytes),
+                Forwarded::Frames(bytes) => {
+                    self.links.outgoing_mut()[link].inbox_mut().bytes.extend(bytes);
+                    self.readable_links.insert(link);
+                }
             },
             None | Some(Message::Refused) => {
-                Turn { thread: self, env }.gateway().fail_link(link, LinkFailure::other("it is closed"))
+                Turn { thread: self, env, node: None }.gateway().fail_link(link, LinkFailure::other("it is closed"))
             }
             Some(_) => {}
         }
@@ -86,13 +102,14 @@ impl Thread {
         }
     }
 
-    pub(super) fn turn(&mut self, env: &mut Env) {
+    pub(super) fn turn(&mut self, env: &mut Env, node: Option<(&mut Server, &mut Shared)>) {
         let now = env.mono();
         let has_input =
             env.clients.unread.contains_key(&env.host) || !self.links.outgoing()[OWN].inbox().bytes.is_empty();
         let has_left = self.clients.keys().any(|connection| env.clients.connections[*connection].is_closed);
-        if now >= self.wakes_at || has_input || has_left || self.links.have_keys_moved() {
-            Turn { thread: self, env }.run();
+        let holds_replies = self.clients.values().any(|(_, session)| session.held.is_some());
+        if now >= self.wakes_at || has_input || has_left || holds_replies || self.links.have_keys_moved() {
+            Turn { thread: self, env, node }.run();
             self.wakes_at = now + self.links.timeout(now).min(IDLE_INTERVAL);
         }
     }
@@ -122,7 +139,7 @@ impl Proxy {
     }
 
     pub(crate) fn turn(&mut self, env: &mut Env) {
-        self.thread.turn(env);
+        self.thread.turn(env, None);
         if self.planned <= env.now {
             self.planned = u64::MAX;
         }
@@ -139,8 +156,8 @@ impl Turn<'_> {
         self.gateway().note_stall();
         self.read_clients();
         for link in 0..self.thread.links.outgoing().len() {
-            let has_new_bytes = !self.thread.links.outgoing()[link].inbox().bytes.is_empty();
-            if has_new_bytes {
+            let has_new_bytes = self.thread.readable_links.remove(&link) || link == OWN;
+            if has_new_bytes && !self.thread.links.outgoing()[link].inbox().bytes.is_empty() {
                 self.gateway().receive(link, has_new_bytes);
             }
         }
@@ -162,10 +179,11 @@ impl Turn<'_> {
                 .or_insert_with(|| (links.new_session(|| connection as u64), SessionState::default()));
             Clients::write(request, &mut session.input);
             session.read_at = self.env.mono();
+            session.caches = self.env.clients.connections[connection].cache.is_some();
             readable.insert(connection);
         }
         for connection in readable {
-            self.with_client(ClientId(connection as u64), run_requests);
+            self.run_client(ClientId(connection as u64));
         }
         for (connection, (client_session, session)) in &mut self.thread.clients {
             session.has_input_ended = self.env.clients.connections[*connection].is_closed;
@@ -175,10 +193,40 @@ impl Turn<'_> {
         }
     }
 
+    /// A request on the local path runs without a remote session, and its reply waits for the commit.
+    fn run_client(&mut self, id: ClientId) {
+        while let Some(Some(request)) = self.with_client(id, run_requests) {
+            let (server, shared) = self.node.as_mut().expect("only a node runs requests");
+            self.env.note(|| format!("runs {request:?} on the local path"));
+            let reply = Store { env: self.env, server, shared }.run_on_values(request, None);
+            let (_, session) = self.thread.clients.get_mut(&(id.0 as usize)).expect("it has just run");
+            session.output.extend(reply.expect("no such request blocks"));
+            let end = server.data.end();
+            session.held.get_or_insert(Wait::begin(self.env, shared, end)).end = end;
+        }
+    }
+
+    fn release_replies(&mut self) {
+        let Some((server, shared)) = &self.node else { return };
+        for (_, session) in self.thread.clients.values_mut() {
+            match session.held.map(|held| held.poll(self.env, server, shared)) {
+                Some(Commit::Done) => session.held = None,
+                Some(Commit::Unknown) => {
+                    session.held = None;
+                    session.output.clear();
+                    session.has_unknown_outcome = true;
+                    session.is_closing = true;
+                }
+                Some(Commit::Pending) | None => {}
+            }
+        }
+    }
+
     fn write_clients(&mut self) {
-        let Turn { thread, env } = self;
+        self.release_replies();
+        let Turn { thread, env, .. } = self;
         for (connection, (_, session)) in
-            thread.clients.iter_mut().filter(|(_, (_, session))| !session.output.is_empty())
+            thread.clients.iter_mut().filter(|(_, (_, session))| !session.output.is_empty() && session.held.is_none())
         {
             let output = std::mem::take(&mut session.output);
             env.note(|| format!("answers {connection}: {}", output.escape_ascii()));
@@ -187,7 +235,7 @@ impl Turn<'_> {
             }
         }
         for (connection, (client_session, session)) in
-            thread.clients.extract_if(.., |_, (_, session)| session.is_closing)
+            thread.clients.extract_if(.., |_, (_, session)| session.is_closing && session.held.is_none())
         {
             thread.links.on_client_closed(ClientId(connection as u64), &client_session);
             let is_drained = thread.links.is_draining() && !session.has_unknown_outcome;
@@ -199,7 +247,7 @@ impl Turn<'_> {
     }
 
     fn write_links(&mut self) {
-        let Turn { thread: Thread { links, conns, .. }, env } = self;
+        let Turn { thread: Thread { links, conns, .. }, env, .. } = self;
         while let Some(action) = links.poll_action() {
             match action {
                 Action::Dial { link, address } => {
@@ -226,15 +274,20 @@ impl Turn<'_> {
     }
 }
 
-/// Performs the gateway's decision about each request, until the client is blocked.
-fn run_requests(client: &mut Client<'_, WorldSession<'_>>) {
+/// Performs the gateway's decision about each request, until the client is blocked. Returns a request for the local path.
+fn run_requests(client: &mut Client<'_, WorldSession<'_>>) -> Option<Request> {
     while !client.driver.state.is_blocked && !client.driver.state.is_closing {
         let input = client.driver.state.input.clone();
         let mut requests = Requests::new(&input);
-        let Some(request) = requests.read() else { return };
+        let request = requests.read()?;
+        let mut local_request = None;
         match client.decide(&request.words) {
-            Decision::Postponed => return,
+            Decision::Postponed => return None,
             Decision::Answered => {}
+            Decision::Run if Command::named(request.words[0]).has_local_path() => {
+                local_request = Some(Request::decode(&request.words));
+                client.driver.count_requests(1);
+            }
             Decision::Run | Decision::Queue(_) => client.driver.state.run(&request.words),
             Decision::RunSubscriptions => {
                 client.driver.state.run(&request.words);
@@ -249,7 +302,11 @@ fn run_requests(client: &mut Client<'_, WorldSession<'_>>) {
         }
         client.driver.state.input.drain(..request.bytes.len());
         client.count_answered(0);
+        if local_request.is_some() {
+            return local_request;
+        }
     }
+    None
 }
 
 impl Host for Turn<'_> {
@@ -257,6 +314,10 @@ impl Host for Turn<'_> {
 
     fn now(&self) -> Now {
         self.env.clock()
+    }
+
+    fn clock(&self) -> Mono {
+        self.now().mono
     }
 
     fn links(&mut self) -> &mut Links {
@@ -272,7 +333,15 @@ impl Host for Turn<'_> {
         let (client_session, state) = self.thread.clients.get_mut(&connection)?;
         let now = self.env.clock();
         let has_left = self.env.clients.connections[connection].is_closed;
-        let session = WorldSession { connection, state, now, has_left, dice: &mut self.env.dice };
+        let mut own_topics = [false; TOPICS];
+        if let Some((server, _)) = &mut self.node
+            && !state.input.is_empty()
+            && server.data.state.leads()
+            && server.may_write(self.env)
+        {
+            own_topics = std::array::from_fn(|topic| server.serves_topic(topic));
+        }
+        let session = WorldSession { connection, state, now, has_left, own_topics, dice: &mut self.env.dice };
         Some(work(&mut Client::new(id, now.mono, &mut self.thread.links, client_session, session)))
     }
 
@@ -289,7 +358,7 @@ impl Host for Turn<'_> {
         let may_go_on = client_session.end_wait();
         if may_go_on {
             state.is_blocked = false;
-            self.with_client(id, run_requests);
+            self.run_client(id);
         }
     }
 

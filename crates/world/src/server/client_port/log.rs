@@ -84,8 +84,12 @@ impl Log for WorldLog<'_> {
         self.shared.messages_end
     }
 
-    fn uncommitted_start(&self) -> Option<Offset> {
-        self.shared.uncommitted.borrow_mut().start(self.committed())
+    fn messages_start_after(&self, time: Mono) -> Option<Offset> {
+        self.shared.recent_messages.start_after(time)
+    }
+
+    fn clock(&self) -> Mono {
+        self.env.mono()
     }
 
     fn unlogged_message_age(&self) -> Option<Duration> {

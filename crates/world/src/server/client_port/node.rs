@@ -45,7 +45,8 @@ impl PrimaryThread {
         let incarnation_of = |secret: u64| !secret;
         let mut primary = Primary::new(env.mono(), Arc::clone(&incarnations), incarnation_of, bugs_of(env));
         let welcome = Welcome { has_feed: true, ..Welcome::default() };
-        primary.follow_settings(NodeSettings { welcome, directives: Vec::new() });
+        let clock_id = env.now * 256 + env.host as u64;
+        primary.follow_settings(NodeSettings { welcome, directives: Vec::new(), clock_id });
         PrimaryThread {
             primary,
             incarnations,
@@ -112,6 +113,7 @@ impl Turn<'_> {
     pub(super) fn run(&mut self) {
         self.owner().run();
         self.run_commands();
+        self.send_invalidations();
         self.release_replies();
         self.owner().flush();
         self.thread.needs_turn |= self.thread.primary.timeout().is_zero();
@@ -131,7 +133,7 @@ impl Turn<'_> {
         }
         self.thread.role = role;
         self.thread.shared.role_changes += 1;
-        self.thread.shared.uncommitted = Default::default();
+        self.thread.shared.recent_messages = Default::default();
         if leads {
             self.thread.shared.messages_end = data.end();
         }
@@ -162,6 +164,17 @@ impl Turn<'_> {
                         waiter.step(&mut store);
                     }
                 }
+            }
+        }
+    }
+
+    fn send_invalidations(&mut self) {
+        let PrimaryThread { remotes, shared, .. } = &mut *self.thread;
+        let topics = std::mem::take(&mut shared.changed_topics);
+        let store = Store { env: self.env, server: self.server, shared };
+        for topic in topics {
+            for remote in remotes.values_mut() {
+                remote.invalidate(&store, topic);
             }
         }
     }

@@ -1,16 +1,16 @@
-//! A client's session, as the real gateway sees it. Clients here have one database, all rights, and no cache.
+//! A client's session, as the real gateway sees it. Clients here have one database and all rights.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_gateway::{
     Address, Call, Connection, Counter, Effect, KeyMerge, Listening, Needs, Policy, Profile, Proxied, Role,
-    SessionDriver, State, Topic, Transaction, Wait,
+    SessionDriver, State, Topic, Tracking, TrackingMode, TrackingOptions, Transaction, Wait,
 };
 use quorate_resp::{Limits, Protocol, ReplyWriter};
 use quorate_stdx::{Mono, Now, Offset, Rng};
 
-use crate::client_port::clients::{Command, number, slots_of};
+use crate::client_port::clients::{Command, TOPICS, number, slots_of};
 
 #[derive(Default)]
 pub(super) struct SessionState {
@@ -24,6 +24,10 @@ pub(super) struct SessionState {
     pub(super) channels: BTreeSet<Vec<u8>>,
     /// The channels that it is about to get.
     pub(super) pending_channels: BTreeSet<Vec<u8>>,
+    /// The output waits for the commit of requests on the local path.
+    pub(super) held: Option<super::log::Wait>,
+    /// CLIENT TRACKING is on.
+    pub(super) caches: bool,
     command_count: u64,
     transaction: Option<Box<Transaction<Command>>>,
     watch: Option<Watch>,
@@ -40,7 +44,21 @@ pub(super) struct WorldSession<'s> {
     pub(super) state: &'s mut SessionState,
     pub(super) now: Now,
     pub(super) has_left: bool,
+    /// Whether this node may write to each topic now.
+    pub(super) own_topics: [bool; TOPICS],
     pub(super) dice: &'s mut Rng,
+}
+
+/// `None` stands for all keys.
+pub(super) fn write_invalidation(out: &mut Vec<u8>, keys: Option<&[&[u8]]>) {
+    let mut push = ReplyWriter::new(out, Protocol::Resp3);
+    push.push(2);
+    push.bulk(b"invalidate");
+    let Some(keys) = keys else { return push.null() };
+    push.array(keys.len());
+    for key in keys {
+        push.bulk(key);
+    }
 }
 
 impl SessionState {
@@ -137,9 +155,12 @@ impl Connection for WorldSession<'_> {
             watches: state.watch.is_some(),
             no_touch: false,
             waits_for_replicas: None,
-            tracking: None,
+            tracking: state.caches.then_some(Tracking {
+                mode: TrackingMode::Read,
+                has_sent_caching: false,
+                caches: true,
+            }),
             last_write_end: Offset(0),
-            awaits_commit: false,
             wait: if state.is_blocked { Wait::Gateway } else { Wait::None },
             is_spanning: false,
         }
@@ -192,8 +213,14 @@ impl Connection for WorldSession<'_> {
 
     fn profile(&self, proxied: Option<Proxied>) -> Vec<u8> {
         let mut bytes = Vec::new();
-        quorate_gateway::Message::Profile(Profile { id: self.connection as u64, proxied, ..Profile::default() })
-            .encode(&mut bytes);
+        let tracking = self.state.caches.then(TrackingOptions::default);
+        quorate_gateway::Message::Profile(Profile {
+            id: self.connection as u64,
+            proxied,
+            tracking,
+            ..Profile::default()
+        })
+        .encode(&mut bytes);
         bytes
     }
 
@@ -247,7 +274,11 @@ impl Connection for WorldSession<'_> {
 
     fn note_caching(&mut self, _: bool) {}
 
-    fn invalidate(&mut self, _: Option<&[&[u8]]>) {}
+    fn invalidate(&mut self, keys: Option<&[&[u8]]>) {
+        if self.state.caches {
+            write_invalidation(&mut self.state.output, keys);
+        }
+    }
 }
 
 impl SessionDriver for WorldSession<'_> {
@@ -331,8 +362,14 @@ impl SessionDriver for WorldSession<'_> {
         false
     }
 
-    fn may_run_here(&self, _: Command, _: Needs, _: &Option<u16>) -> bool {
-        false
+    fn may_run_here(&self, command: Command, _: Needs, slot: &Option<u16>) -> bool {
+        let is_own = (0..TOPICS).any(|topic| self.own_topics[topic] && *slot == Some(slots_of(topic).start));
+        is_own && command.has_local_path() && !self.state.caches
+    }
+
+    /// A node of the world has one thread.
+    fn may_publish_now(&mut self, _: usize) -> bool {
+        true
     }
 
     fn has_obstacle(&self) -> bool {

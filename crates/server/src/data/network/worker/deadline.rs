@@ -21,7 +21,8 @@ impl Deadline {
     pub(super) fn of(session: &Session) -> Deadline {
         match &session.blocked {
             Some(Blocked::OnKeys { until, .. }) => Deadline(*until),
-            Some(Blocked::OnAnswer | Blocked::OnPause | Blocked::OnDisk | Blocked::OnLink) | None => Deadline(None),
+            Some(Blocked::OnAnswer | Blocked::OnPause | Blocked::OnDisk | Blocked::OnLink | Blocked::OnThreads)
+            | None => Deadline(None),
         }
     }
 

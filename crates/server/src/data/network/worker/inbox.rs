@@ -343,7 +343,10 @@ fn note_read(session: &mut Session, result: io::Result<usize>, stats: &Statistic
 /// Handles the end of a client's input. A client that closes with unread replies causes a reset, which is an end like any other.
 #[cold]
 fn at_end(session: &mut Session) -> Received {
-    if matches!(session.blocked, Some(Blocked::OnDisk)) || session.is_paced || is_forwarding(session) {
+    if matches!(session.blocked, Some(Blocked::OnDisk | Blocked::OnThreads))
+        || session.is_paced
+        || is_forwarding(session)
+    {
         session.has_input_ended = true;
         Received::Nothing
     } else if session.unsent_len() > 0 && session.kind == Kind::Normal {

@@ -179,7 +179,8 @@ impl Worker {
         let ran = match next {
             Some(next) => {
                 let place = next.keyed.map(|keyed| keyed.place);
-                let step = self.run_request(client, &next.words(), next.raw, Form::Multibulk, place);
+                let rest_len = input.len() - next.raw.len();
+                let step = self.run_request(client, &next.words(), next.raw, Form::Multibulk, place, rest_len);
                 Some((step, next.raw.len()))
             }
             None => {
@@ -221,7 +222,7 @@ impl Worker {
                 let words: Words<'_> = parser.arguments(input).collect();
                 let form = if parser.is_inline() { Form::Inline } else { Form::Multibulk };
                 let place = None;
-                let step = self.run_request(client, &words, &input[..len], form, place);
+                let step = self.run_request(client, &words, &input[..len], form, place, input.len() - len);
                 drop(words);
                 parser.clear();
                 parser.shrink();
@@ -257,7 +258,7 @@ impl Worker {
         None
     }
 
-    /// Runs one request. `place` is the place of its first argument, if that is known and a key.
+    /// Runs one request. `place` is the place of its first argument, if that is known and a key. `rest_len` bytes of the input follow.
     fn run_request(
         &mut self,
         client: &Arc<Client>,
@@ -265,7 +266,11 @@ impl Worker {
         bytes: &[u8],
         form: Form,
         place: Option<Place>,
+        rest_len: usize,
     ) -> Step {
+        if self.postpone_publish(client, words, rest_len) {
+            return Step::Postponed;
+        }
         let mut session = self.thread.presence.session(client);
         session.copy_lent();
         match session.kind {

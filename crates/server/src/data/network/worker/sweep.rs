@@ -171,7 +171,7 @@ impl Worker {
                 self.leave_queues(client, ticket, until, slots, &keys);
             }
             Blocked::OnAnswer => data.drivers().abandon_wait(client.id),
-            Blocked::OnPause | Blocked::OnDisk | Blocked::OnLink => {}
+            Blocked::OnPause | Blocked::OnDisk | Blocked::OnLink | Blocked::OnThreads => {}
         }
     }
 }
