@@ -38,6 +38,7 @@ pub(crate) mod proxy;
 mod reading;
 pub(crate) mod replies;
 mod retry;
+pub(crate) mod room;
 mod scatter;
 mod scripts;
 pub(crate) mod session;

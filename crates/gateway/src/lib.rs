@@ -42,6 +42,7 @@ pub use client::pipeline::SessionRequest;
 pub use client::policy::{Policy, is_about_one_node, is_member_read, policy_at_proxy, policy_of};
 pub use client::proxy::path::Target;
 pub use client::replies::texts_of;
+pub use client::room::{ClientOffer, LinkBytes};
 pub use client::session::ClientSession;
 pub use client::topology::{Basis, Standing, address_of};
 pub use client::transaction::{Queued, Transaction};

@@ -15,6 +15,7 @@ pub(crate) mod grant;
 mod granting;
 pub(crate) mod links;
 mod queries;
+mod room;
 mod search;
 pub(crate) mod session;
 pub(crate) mod turn;

@@ -12,7 +12,7 @@ use clap::{CommandFactory as _, Parser};
 use quorate_access::{LoginOptions, TARGET_HELP, Target, Variables};
 use quorate_server::data::proxy::Address;
 use quorate_server::os::log;
-use quorate_server::program::proxy::{Remember, Settings};
+use quorate_server::program::proxy::{MaxMemory, Remember, Settings};
 
 use self::directory::LearnedHosts;
 
@@ -27,7 +27,7 @@ const AFTER_HELP: &str = "The login of the target only opens the proxy's links. 
     quorate proxy shop --listen 127.0.0.1:7000\n  \
     quorate proxy shop/application --listen /run/shop.sock --metrics 127.0.0.1:9122";
 
-const MEMORY_HELP: &str = "Stay within this size plus 30 MB, by closing stalled and large clients. \
+const MEMORY_HELP: &str = "Stay within this size plus 30 MB, by letting large requests and replies wait. \
     The default is at most half of the container's memory. [default: 1gb]";
 
 /// Run beside an application, so that the failure of any host is only a short pause
@@ -119,7 +119,7 @@ fn settings(options: &Options, has_own_wait_limit: bool) -> Result<Settings> {
         Listener::Tcp(address) => address.to_string(),
         Listener::Unix(path) => path.clone(),
     };
-    let max_memory = options.max_memory.unwrap_or_else(|| default_memory(quorate_config::machine::memory()));
+    let max_memory = options.max_memory.map_or(MaxMemory::Derived(default_memory), MaxMemory::Given);
     Ok(Settings { seeds, login, listener, max_memory, has_own_wait_limit, remember })
 }
 

@@ -16,7 +16,7 @@ directives! {
     pub max: u32 = 10000,
         number("maxclients", decimal(1, u32::MAX as i128)).applies(Apply::MaxClients).takes("connections");
 
-    /// Close the largest client while the buffers of all clients need more. 0 is no limit.
+    /// Close the largest client while the buffers of all clients need more. With a profile, let clients wait instead. 0 is no limit.
     pub memory_max: ClientMemory = ClientMemory::Unlimited,
         number("maxmemory-clients", memory_or_percent(LONG), get_client_memory, set_client_memory)
             .applies(Apply::ClientMemory);

@@ -124,13 +124,10 @@ impl<'c, S: SessionDriver> Client<'c, S> {
     pub(crate) fn count_timeout(&mut self) -> Vec<u8> {
         let primary_links = || self.links.topology.primaries.iter().filter_map(|target| self.links.find(target));
         let is_refused = primary_links().any(|link| self.links.outgoing[link].is_refused());
-        let is_full = primary_links().any(|link| self.links.outgoing[link].answers() && !self.links.is_usable(link));
         let why = if is_refused {
             "a node refuses the link of this one. See the log"
         } else if self.links.lateness.has_stalled() {
             "this node has stood still, and the request may be outdated. Try again"
-        } else if is_full {
-            "large requests come faster than a primary takes them. Send fewer at once"
         } else {
             "its keys have no working primary, or are being moved. Try again"
         };

@@ -253,7 +253,7 @@ impl<S: SessionDriver> Client<'_, S> {
         }
         let reach = match placement {
             _ if is_own && self.driver.may_run_here(command, needs, slots) => return Decision::Run,
-            Placement::At(target) | Placement::Home(target) => self.reach_for(&target, words),
+            Placement::At(target) | Placement::Home(target) => self.reach(&target),
             Placement::Gateway if command.is_repeatable() && self.may_read_at_once() => {
                 self.links.ready_clients.push(self.id);
                 self.begin_task(Task::ReadyToRead);
@@ -273,17 +273,5 @@ impl<S: SessionDriver> Client<'_, S> {
             Reach::Soon | Reach::No => self.reroute_later(),
         }
         Decision::Postponed
-    }
-
-    /// As [`Client::reach`]. The large requests of other clients keep no small one from a link.
-    #[inline]
-    fn reach_for(&mut self, target: &Target, words: &[&[u8]]) -> Reach {
-        let reach = self.reach(target);
-        if reach != Reach::No {
-            return reach;
-        }
-        let queued_len = self.driver.transaction().map_or(0, |transaction| transaction.bytes);
-        let len = queued_len + words.iter().map(|word| word.len()).sum::<usize>();
-        self.links.find_for_small(target, len).map_or(Reach::No, Reach::Usable)
     }
 }

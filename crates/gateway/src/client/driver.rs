@@ -7,6 +7,7 @@ use quorate_stdx::{Mono, Now, Offset};
 
 use crate::client::destination::Needs;
 use crate::client::forwarder::Effect;
+use crate::client::messages::Push;
 use crate::client::policy::Policy;
 use crate::client::transaction::Transaction;
 use crate::primary::driver::Listening;
@@ -161,6 +162,10 @@ pub trait Connection {
     fn input(&self) -> &[u8];
     fn input_mut(&mut self) -> &mut Vec<u8>;
     fn output(&mut self) -> &mut Vec<u8>;
+    /// Adds a message to the output. A driver may let its clients share the bytes.
+    fn write_message(&mut self, message: Push<'_>, protocol: Protocol) {
+        message.write(self.output(), protocol);
+    }
     fn socket_has_input(&self) -> bool;
     /// Whether the end of the connection has arrived, maybe behind unread input.
     fn socket_has_ended(&self) -> bool;

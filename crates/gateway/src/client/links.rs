@@ -20,7 +20,7 @@ use crate::feed;
 use crate::planted::{Bugs, Planted};
 use crate::timers::WATCH_INTERVAL;
 use crate::timers::{LOGIN_TIMEOUT, POLL_INTERVAL, RETRY_MAX, RETRY_MIN, REUSED_AFTER, SWEEP_INTERVAL};
-use crate::wire::frame::{Inbox, Outbox, PING_STREAM};
+use crate::wire::frame::{Contents, Inbox, Outbox, PING_STREAM};
 use crate::wire::layout::Directory;
 use crate::wire::message::{Address, Directive, LinkVersion, Message, Proxied, Welcome};
 use crate::wire::query::LogPosition;
@@ -156,6 +156,8 @@ pub struct Outgoing {
     pub(crate) serves: bool,
     /// The owner has once agreed to `Message::CarryMessages`.
     pub(crate) carries_messages: bool,
+    /// The limit of our last `Message::Room`.
+    pub(crate) told_limit: Option<u64>,
     /// The reason to close it, which one of its messages has shown.
     pub(crate) refusal: Option<LinkFailure>,
     /// The client of each remote session.
@@ -187,6 +189,7 @@ pub struct Links {
     pub(crate) buffer_limit: Option<usize>,
     pub(crate) actions: VecDeque<Action>,
     pub(crate) gauges: Gauges,
+    pub(crate) may_have_offers: bool,
     /// This node's own. A proxy takes that of its first primary.
     pub(crate) welcome: Welcome,
     /// At a proxy: those that the driver has got.
@@ -263,8 +266,8 @@ impl Outgoing {
             has_led: false,
             serves: false,
             carries_messages: false,
+            told_limit: None,
             refusal: None,
-
             clients: BTreeMap::default(),
         }
     }
@@ -320,7 +323,8 @@ impl Outgoing {
     }
 
     pub(crate) fn send(&mut self, stream: u64, message: &Message<'_>) {
-        self.outbox.send(stream, |out| message.encode(out));
+        let contents = if matches!(message, Message::Run(_)) { Contents::Requests } else { Contents::Other };
+        self.outbox.send_as(contents, stream, |out| message.encode(out));
     }
 
     /// The driver has found the address, and connects.
@@ -387,6 +391,7 @@ impl Links {
         link.directives = Vec::new();
         link.log_end = None;
         link.has_led = false;
+        link.told_limit = None;
         link.serves = false;
         link.key = key;
         link.liveness = Liveness::new(now);
@@ -500,15 +505,7 @@ impl Links {
     }
 
     pub(crate) fn is_usable(&self, index: usize) -> bool {
-        let link = &self.outgoing[index];
-        link.answers() && link.outbox.takes_requests()
-    }
-
-    /// The link to a node, if it works and a request of `len` bytes would overtake the large ones that wait there.
-    pub(crate) fn find_for_small(&self, target: &Target, len: usize) -> Option<usize> {
-        let index = self.find(target)?;
-        let link = &self.outgoing[index];
-        (link.answers() && link.outbox.lets_overtake(len)).then_some(index)
+        self.outgoing[index].answers()
     }
 
     /// Finds the link to a node, and begins to open it if it is down.

@@ -93,7 +93,7 @@ impl<S: SessionDriver> Client<'_, S> {
         let Some(changes) = &mut self.session.changes else {
             // The driver knows the audience of a feed's message, but a remote session may not have heard of a removal yet.
             if !is_overtaking && (origin.is_some() || self.driver.is_subscribed(topic, name)) {
-                message.write(self.driver.output(), state.protocol);
+                self.driver.write_message(message, state.protocol);
             }
             return;
         };

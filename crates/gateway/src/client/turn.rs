@@ -21,6 +21,7 @@ fn comes_unasked(message: &Message<'_>) -> bool {
         message,
         Message::Grant(_)
             | Message::Stamp { .. }
+            | Message::Room { .. }
             | Message::Layout(_)
             | Message::Directives(_)
             | Message::FeedReply(_)
@@ -48,7 +49,9 @@ impl<H: Host> Gateway<'_, H> {
         if has_answer || (has_new_bytes && inbox.is_midway()) {
             links.on_heard(index, now);
         }
+        links.may_have_offers |= inbox.offers().len() > 0;
         let link = &mut links.outgoing[index];
+        link.outbox.follow_takes(&mut inbox);
         link.inbox = inbox;
         if let Some(why) = link.refusal.take() {
             self.fail_link(index, why);
@@ -93,6 +96,7 @@ impl<H: Host> Gateway<'_, H> {
             outgoing[link].serves = end.stop.is_none();
         }
         match message {
+            Message::Room { limit } => outgoing[link].outbox.set_peer_limit(limit),
             Message::CarryMessages => outgoing[link].carries_messages = true,
             Message::Welcome { welcome, version } => {
                 outgoing[link].welcome = Some(welcome);

@@ -134,7 +134,7 @@ impl<W> Primary<W> {
             return false;
         }
         link.send_new_stamp(self.stamp, &self.settings);
-        link.send(remote.stream, &Message::Output { has_pushes: remote.has_pushes, bytes: output });
+        link.send_output(remote, output);
         self.touched.push(id);
         true
     }

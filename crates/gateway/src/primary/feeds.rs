@@ -71,7 +71,7 @@ impl<W> Source for ThreadSource<'_, W> {
     }
 
     fn is_ready(&self, link: LinkId) -> bool {
-        self.links.get(&link).is_some_and(|link| link.outbox.takes_requests() && link.outbox.is_past_marks())
+        self.links.get(&link).is_some_and(|link| link.outbox.takes_messages() && link.outbox.is_past_marks())
     }
 
     fn find_links(&self, message: &LoggedMessage, links: &mut Vec<LinkId>) {

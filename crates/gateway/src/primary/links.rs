@@ -50,6 +50,9 @@ pub struct Primary<W> {
     pub(super) log_end: Option<LogPosition>,
     /// The log has grown, and the granted positions must stay within the backlog.
     pub(super) needs_early_sweep: bool,
+    /// That of `Message::Room`.
+    pub(super) limit: u64,
+    pub(super) may_have_offers: bool,
     pub(super) bugs: Bugs,
     last_link: LinkId,
 }
@@ -86,6 +89,10 @@ pub(super) struct Link {
     carries_messages: bool,
     /// Set once the gateway has sent a `BatchKind::Read`: the latest position that it is known to have.
     pub(super) told_log_end: Option<LogPosition>,
+    /// The gateway has sent `Message::Room`.
+    pub(super) knows_offers: bool,
+    /// The limit of our last one.
+    pub(super) told_limit: Option<u64>,
     /// `None` for the link of a node.
     pub(super) proxy: Option<ProxyLink>,
 }
@@ -186,6 +193,10 @@ impl Link {
                     self.send(PING_STREAM, &Message::Pong);
                 }
             }
+            Ok(Message::Room { limit }) => {
+                self.knows_offers = true;
+                self.outbox.set_peer_limit(limit);
+            }
             Ok(Message::CarryMessages) => {
                 self.carries_messages = true;
                 self.send(PING_STREAM, &Message::CarryMessages);
@@ -235,6 +246,8 @@ impl<W> Default for Primary<W> {
             has_blocked: false,
             log_end: None,
             needs_early_sweep: false,
+            limit: 0,
+            may_have_offers: false,
             bugs: Bugs::default(),
             last_link: OWN_LINK,
         }
@@ -300,13 +313,16 @@ impl<W> Primary<W> {
             }
         }
         let mut inbox = std::mem::take(&mut link.inbox);
-        let drained = inbox.drain(|stream, message| {
+        let drained = inbox.drain_owned(|stream, message| {
             match stream {
-                PING_STREAM => link.on_link_message(message, clock(), &self.settings, &availability),
-                _ => self.arrived.push_back(Arrived { link: id, stream, message: message.to_vec() }),
+                PING_STREAM => link.on_link_message(&message, clock(), &self.settings, &availability),
+                _ => self.arrived.push_back(Arrived { link: id, stream, message: message.into_owned() }),
             }
             Ok(())
         });
+        link.tell_limit(self.limit);
+        self.may_have_offers |= inbox.offers().len() > 0;
+        link.outbox.follow_takes(&mut inbox);
         link.inbox = inbox;
         link.is_broken |= drained == Err(Malformed);
     }

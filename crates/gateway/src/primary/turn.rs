@@ -246,7 +246,7 @@ impl<N: Node> Owner<'_, N> {
         let limit = largest_message.saturating_add(Outbox::FULL_BYTES).saturating_mul(2);
         let mut senders_of_too_much = Vec::new();
         for link in self.node.primary().links.values_mut().filter(|link| link.proxy.is_some()) {
-            // All clients of a proxy share the link, so it must outlast the large request of one.
+            // All clients of a proxy share the link, so it must outlast the large request of one. Earlier releases make no offers.
             for stream in link.inbox.drop_above(largest_message) {
                 match link.remotes.get(&stream) {
                     Some(remote) => senders_of_too_much.push(*remote),

@@ -3,7 +3,12 @@
 //! A frame is a length (4 bytes), a stream (8 bytes) and at most [`PIECE`] bytes of a message. Numbers are little-endian. The highest
 //! bit of the length says that the message goes on. The messages of one stream keep their order. Small messages of other streams
 //! overtake a large one, so a large value delays no other client for long.
+//!
+//! A large request or reply waits at its sender until the receiver has room for it. The sender *offers* it in a frame with its length,
+//! and the receiver *takes* it with another one. So the receiver never has to stop reading, which would stop all clients of the link.
+//! Only an end that has sent `Message::Room` gets these frames.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Most bytes of a message in one frame.
@@ -16,6 +21,12 @@ pub(crate) const QUERY_STREAM: u64 = u64::MAX;
 pub const PING_STREAM: u64 = 0;
 const HEADER: usize = 12;
 const MORE: u32 = 1 << 31;
+/// The frame has the length of the stream's next message, in 8 bytes.
+const OFFER: u32 = 1 << 30;
+/// The empty frame answers the stream's oldest offer.
+const TAKE: u32 = 1 << 29;
+/// Offered messages of this many bytes in all may leave before they are taken, which saves them a round trip.
+const AHEAD_BYTES: usize = 1 << 20;
 /// Pieces of large messages that one call of [`Outbox::take`] returns.
 const PIECES_AT_ONCE: usize = 4;
 /// An empty buffer keeps at most this much memory, in bytes.
@@ -34,40 +45,79 @@ pub struct Outbox {
     ready_of_feed: usize,
     /// The streams with a large message.
     queues: BTreeMap<u64, Queue>,
-    /// Bytes in `queues` that are not framed yet.
+    /// Bytes in `queues` that are not framed yet, without the messages that wait to be taken.
     queued: usize,
     /// Bytes that the messages in `queues` have allocated.
     allocated: usize,
     /// The stream whose piece was taken last.
     last: u64,
+    /// The part of `allocated` that is for requests and replies.
+    allocated_for_clients: usize,
+    /// The longest request or reply that the other end can hold, in bytes. `None` if it takes no offers.
+    peer_limit: Option<usize>,
+    /// With this many unsent bytes of the feed, further messages stay in the log, which all links share.
+    pub(crate) feed_limit: Option<usize>,
+    /// The offers whose messages have not waited, the oldest first.
+    ahead: VecDeque<Offer>,
+    /// So many of `queues` wait until their first message is taken.
+    waiting_count: usize,
+}
+
+/// A large request or reply that the other end has announced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Offer {
+    pub stream: u64,
+    /// In bytes.
+    pub len: usize,
+}
+
+/// The contents of a message, as far as they decide whether it may wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Contents {
+    Requests,
+    RepliesToReads,
+    Replies,
+    /// It is never offered.
+    Other,
+}
+
+#[derive(Debug)]
+struct Queued {
+    bytes: Vec<u8>,
+    contents: Contents,
 }
 
 /// The messages of one stream that wait for their frames.
 #[derive(Debug, Default)]
 struct Queue {
-    messages: VecDeque<Vec<u8>>,
+    messages: VecDeque<Queued>,
     /// Bytes of the first message that are framed already.
     framed: usize,
     /// So many of the first messages are marked by [`Outbox::mark`].
     marked_count: usize,
+    /// The first message is offered, and not taken yet.
+    is_waiting: bool,
+    /// It began with replies to reads. A stream has one batch at a time, so it has no reply to a write.
+    is_of_reads: bool,
 }
 
 impl Outbox {
-    /// A link with this many unsent bytes takes no more requests or replies.
+    /// A link with this many unsent bytes takes no more replies or messages.
     pub const FULL_BYTES: usize = 16 << 20;
 
     pub fn is_full(&self) -> bool {
         self.len() >= Outbox::FULL_BYTES
     }
 
-    /// The largest message doesn't count, because the messages of other clients overtake it.
-    pub fn takes_requests(&self) -> bool {
-        !self.is_full() || self.len() - self.largest_len() < Outbox::FULL_BYTES
+    /// Whether the feed may go on. The largest reply doesn't count, because messages overtake it.
+    pub fn takes_messages(&self) -> bool {
+        let has_room = self.feed_limit.is_none_or(|limit| self.feed_len() < limit);
+        has_room && (!self.is_full() || self.len() - self.largest_len() < Outbox::FULL_BYTES)
     }
 
-    /// Whether a message of `len` bytes would overtake all that make the link full.
-    pub fn lets_overtake(&self, len: usize) -> bool {
-        len <= PIECE && self.ready.len() < Outbox::FULL_BYTES
+    /// The unsent bytes of the feed.
+    fn feed_len(&self) -> usize {
+        self.ready_of_feed + self.queues.get(&FEED_STREAM).map_or(0, Queue::unframed_len)
     }
 
     /// Whether `bytes` or more are unsent, without the largest message. Nor does the feed count, which takes any room at once.
@@ -75,9 +125,7 @@ impl Outbox {
         if self.len() < bytes {
             return false;
         }
-        let feed = self.queues.get(&FEED_STREAM);
-        let queued_of_feed = feed.map_or(0, |queue| queue.messages.iter().map(Vec::len).sum::<usize>() - queue.framed);
-        self.len().saturating_sub(self.ready_of_feed + queued_of_feed + self.largest_len()) >= bytes
+        self.len().saturating_sub(self.feed_len() + self.largest_len()) >= bytes
     }
 
     /// Passes the frames to the other end of a link in memory.
@@ -90,21 +138,99 @@ impl Outbox {
 
     /// Adds the message that `encode` appends to its argument.
     pub fn send(&mut self, stream: u64, encode: impl FnOnce(&mut Vec<u8>)) {
+        self.send_as(Contents::Other, stream, encode);
+    }
+
+    #[inline]
+    pub(crate) fn send_as(&mut self, contents: Contents, stream: u64, encode: impl FnOnce(&mut Vec<u8>)) {
         let start = self.ready.len();
         self.ready.extend_from_slice(&[0; HEADER]);
         encode(&mut self.ready);
         let len = self.ready.len() - start - HEADER;
         if len <= PIECE && !self.queues.contains_key(&stream) {
-            self.ready[start..start + HEADER].copy_from_slice(&header(stream, len, false));
+            self.ready[start..start + HEADER].copy_from_slice(&header(stream, len, 0));
             if stream == FEED_STREAM {
                 self.ready_of_feed += HEADER + len;
             }
             return;
         }
-        let message = self.take_message(start);
-        self.allocated += message.capacity();
-        self.queued += len;
-        self.queues.entry(stream).or_default().messages.push_back(message);
+        let bytes = self.take_message(start);
+        self.enqueue(stream, Queued { bytes, contents });
+    }
+
+    #[cold]
+    fn enqueue(&mut self, stream: u64, message: Queued) {
+        self.allocated += message.bytes.capacity();
+        self.allocated_for_clients += message.bytes_for_clients();
+        self.queued += message.bytes.len();
+        let queue = self.queues.entry(stream).or_default();
+        let is_first = queue.messages.is_empty();
+        if is_first {
+            queue.is_of_reads = message.contents == Contents::RepliesToReads;
+        }
+        queue.messages.push_back(message);
+        if is_first {
+            self.offer_first(stream);
+        }
+    }
+
+    /// Follows whenever another message has become the first of its queue.
+    fn offer_first(&mut self, stream: u64) {
+        let queue = self.queues.get_mut(&stream).expect("it has a message");
+        let Queued { bytes, contents } = &queue.messages[0];
+        let len = bytes.len();
+        if self.peer_limit.is_none() || *contents == Contents::Other || len <= PIECE {
+            return;
+        }
+        self.ready.extend_from_slice(&header(stream, size_of::<u64>(), OFFER));
+        self.ready.extend_from_slice(&(len as u64).to_le_bytes());
+        let ahead_len: usize = self.ahead.iter().map(|offer| offer.len).sum();
+        if ahead_len + len <= AHEAD_BYTES {
+            self.ahead.push_back(Offer { stream, len });
+        } else {
+            queue.is_waiting = true;
+            self.waiting_count += 1;
+            self.queued -= len;
+        }
+    }
+
+    /// Lets the messages go that the other end has taken. It follows [`Inbox::drain`].
+    #[inline]
+    pub(crate) fn follow_takes(&mut self, inbox: &mut Inbox) {
+        while let Some(stream) = inbox.takes.pop_front() {
+            self.on_taken(stream);
+        }
+    }
+
+    #[cold]
+    fn on_taken(&mut self, stream: u64) {
+        if let Some(at) = self.ahead.iter().position(|offer| offer.stream == stream) {
+            self.ahead.remove(at);
+        } else if let Some(queue) = self.queues.get_mut(&stream).filter(|queue| queue.is_waiting) {
+            queue.is_waiting = false;
+            self.waiting_count -= 1;
+            self.queued += queue.messages[0].bytes.len();
+        }
+    }
+
+    /// The longest request or reply that the other end can hold, in bytes. `None` if it has named no limit.
+    pub fn peer_limit(&self) -> Option<usize> {
+        self.peer_limit
+    }
+
+    /// The other end has sent `Message::Room`.
+    pub(crate) fn set_peer_limit(&mut self, limit: u64) {
+        self.peer_limit = (limit > 0).then_some(limit as usize);
+    }
+
+    /// Bytes that large requests and replies have allocated.
+    pub fn large_bytes(&self) -> usize {
+        self.allocated_for_clients
+    }
+
+    /// Bytes of whole frames that wait, without the feed.
+    pub fn small_bytes(&self) -> usize {
+        self.ready.len() - self.ready_of_feed
     }
 
     /// Removes the last message from `ready`, where its header begins at `start`. A huge message is never in memory twice.
@@ -129,26 +255,28 @@ impl Outbox {
     /// Bytes that the large messages of these streams have allocated.
     pub fn heap_bytes_of(&self, is_meant: impl Fn(u64) -> bool) -> usize {
         let queues = self.queues.iter().filter(|(stream, _)| is_meant(**stream));
-        queues.flat_map(|(_, queue)| &queue.messages).map(Vec::capacity).sum()
+        queues.flat_map(|(_, queue)| &queue.messages).map(|message| message.bytes.capacity()).sum()
     }
 
-    /// Bytes that wait.
+    /// Bytes that wait for the socket.
     pub fn len(&self) -> usize {
         self.ready.len() + self.queued
     }
 
     /// The waiting bytes of the largest message that small ones overtake; 0 if there is none.
     pub fn largest_len(&self) -> usize {
-        self.queues.values().map(|queue| queue.messages[0].len() - queue.framed).max().unwrap_or(0)
+        let sendable = self.queues.values().filter(|queue| !queue.is_waiting);
+        sendable.map(|queue| queue.messages[0].bytes.len() - queue.framed).max().unwrap_or(0)
     }
 
+    /// Whether there is nothing for the socket. Messages may wait to be taken.
     pub fn is_empty(&self) -> bool {
-        self.ready.is_empty() && self.queues.is_empty()
+        self.ready.is_empty() && self.queues.len() == self.waiting_count
     }
 
-    /// Whether a small message would arrive behind all that wait.
+    /// Whether a small message would arrive behind all replies to writes.
     pub fn keeps_order(&self) -> bool {
-        self.queues.is_empty()
+        self.queues.values().all(|queue| queue.is_of_reads)
     }
 
     /// Marks the messages of a stream that could still be overtaken.
@@ -177,31 +305,47 @@ impl Outbox {
     /// Frames one piece of the stream whose turn it is.
     fn frame_piece(&mut self) {
         let mut behind = self.queues.range(self.last.saturating_add(1)..).chain(&self.queues);
-        let Some(stream) = behind.next().map(|(stream, _)| *stream) else { return };
-        let Queue { messages, framed, marked_count } = self.queues.get_mut(&stream).expect("it was just found");
-        let rest = &messages[0][*framed..];
+        let Some((&stream, _)) = behind.find(|(_, queue)| !queue.is_waiting) else { return };
+        let Queue { messages, framed, marked_count, .. } = self.queues.get_mut(&stream).expect("it was just found");
+        let rest = &messages[0].bytes[*framed..];
         let len = rest.len().min(PIECE);
         let has_more = rest.len() > PIECE;
-        self.ready.extend_from_slice(&header(stream, len, has_more));
+        self.ready.extend_from_slice(&header(stream, len, if has_more { MORE } else { 0 }));
         self.ready.extend_from_slice(&rest[..len]);
         self.last = stream;
         self.queued -= len;
         *framed += len;
-        if !has_more {
-            *framed = 0;
-            self.allocated -= messages[0].capacity();
-            messages.pop_front();
-            *marked_count = marked_count.saturating_sub(1);
+        if has_more {
+            return;
         }
+        *framed = 0;
+        self.allocated -= messages[0].bytes.capacity();
+        self.allocated_for_clients -= messages[0].bytes_for_clients();
+        messages.pop_front();
+        *marked_count = marked_count.saturating_sub(1);
         if messages.is_empty() {
             self.queues.remove(&stream);
+        } else {
+            self.offer_first(stream);
         }
     }
 }
 
-fn header(stream: u64, len: usize, has_more: bool) -> [u8; HEADER] {
+impl Queued {
+    fn bytes_for_clients(&self) -> usize {
+        if self.contents == Contents::Other { 0 } else { self.bytes.capacity() }
+    }
+}
+
+impl Queue {
+    fn unframed_len(&self) -> usize {
+        self.messages.iter().map(|message| message.bytes.len()).sum::<usize>() - self.framed
+    }
+}
+
+fn header(stream: u64, len: usize, flags: u32) -> [u8; HEADER] {
     let mut header = [0; HEADER];
-    header[..4].copy_from_slice(&(len as u32 | if has_more { MORE } else { 0 }).to_le_bytes());
+    header[..4].copy_from_slice(&(len as u32 | flags).to_le_bytes());
     header[4..].copy_from_slice(&stream.to_le_bytes());
     header
 }
@@ -223,12 +367,49 @@ pub struct Inbox {
     begun: BTreeMap<u64, Vec<u8>>,
     /// The streams whose current message is skipped.
     dropped: BTreeSet<u64>,
+    /// The offers that this end has not taken, the oldest first.
+    offers: VecDeque<Offer>,
+    /// The streams whose current message is offered, with its length.
+    offered: BTreeMap<u64, usize>,
+    /// The streams of our offers that the other end has just taken.
+    takes: VecDeque<u64>,
 }
 
 impl Inbox {
     pub fn heap_bytes(&self) -> usize {
         let begun: usize = self.begun.values().map(|begun| size_of_val(begun) + begun.capacity()).sum();
-        self.bytes.capacity() + begun + self.dropped.len() * size_of::<u64>()
+        let offers = (self.offers.len() + self.offered.len()) * size_of::<Offer>();
+        self.bytes.capacity() + begun + offers + self.dropped.len() * size_of::<u64>()
+    }
+
+    /// Bytes that are set aside for large requests or replies.
+    #[inline]
+    pub fn large_bytes(&self) -> usize {
+        if self.begun.is_empty() {
+            return 0;
+        }
+        self.begun.range(..FEED_STREAM).map(|(_, begun)| begun.capacity()).sum()
+    }
+
+    /// The offers that wait for [`Inbox::take`], the oldest first.
+    pub fn offers(&self) -> impl ExactSizeIterator<Item = Offer> {
+        self.offers.iter().copied()
+    }
+
+    /// Answers the oldest offer of a stream. A message of at most `limit` bytes gets all of its memory now.
+    pub(crate) fn take(&mut self, stream: u64, limit: usize, outbox: &mut Outbox) {
+        let Some(at) = self.offers.iter().position(|offer| offer.stream == stream) else { return };
+        self.offers.remove(at);
+        outbox.ready.extend_from_slice(&header(stream, 0, TAKE));
+        // Otherwise the message has come ahead.
+        let is_current = !self.offers.iter().any(|later| later.stream == stream);
+        let Some(&len) = self.offered.get(&stream).filter(|_| is_current) else { return };
+        if len <= limit {
+            let begun = self.begun.entry(stream).or_default();
+            begun.reserve_exact(len.saturating_sub(begun.len()));
+        } else {
+            self.offered.remove(&stream);
+        }
     }
 
     /// Drops the largest of the unfinished messages, until the others have at most `limit` bytes. Returns their streams.
@@ -247,14 +428,18 @@ impl Inbox {
         streams
     }
 
+    /// The messages that come unasked, and have arrived in part.
     pub fn unfinished(&self) -> Vec<Unfinished> {
-        self.begun.iter().map(|(stream, begun)| Unfinished { stream: *stream, len: begun.len() }).collect()
+        let is_unasked = |stream: &u64, len: usize| self.offered.get(stream).is_none_or(|offered| len > *offered);
+        let unasked = self.begun.iter().filter(|(stream, begun)| is_unasked(stream, begun.len()));
+        unasked.map(|(stream, begun)| Unfinished { stream: *stream, len: begun.len() }).collect()
     }
 
     /// Frees the beginning of a stream's message, if there is one, and skips its rest.
     pub fn drop_unfinished(&mut self, stream: u64) {
         let was_begun = self.begun.remove(&stream).is_some();
-        if was_begun {
+        let was_offered = self.offered.remove(&stream).is_some();
+        if was_begun || was_offered {
             self.dropped.insert(stream);
         }
     }
@@ -269,19 +454,33 @@ impl Inbox {
     /// # Errors
     /// A frame is too long, or `on_message` fails. The link is useless afterwards.
     pub fn drain(&mut self, mut on_message: impl FnMut(u64, &[u8]) -> Result<(), Malformed>) -> Result<(), Malformed> {
+        self.drain_owned(|stream, message| on_message(stream, &message))
+    }
+
+    /// The same, for a caller that keeps the messages. A large one is not copied.
+    pub(crate) fn drain_owned(
+        &mut self,
+        mut on_message: impl FnMut(u64, Cow<'_, [u8]>) -> Result<(), Malformed>,
+    ) -> Result<(), Malformed> {
         let mut rest = &self.bytes[..];
         while let Some((word, behind)) = rest.split_first_chunk::<4>()
             && let Some((stream, behind)) = behind.split_first_chunk::<8>()
         {
             let word = u32::from_le_bytes(*word);
             let stream = u64::from_le_bytes(*stream);
-            let len = (word & !MORE) as usize;
+            let len = (word & !(MORE | OFFER | TAKE)) as usize;
             if len > PIECE {
                 return Err(Malformed);
             }
             let Some((piece, behind)) = behind.split_at_checked(len) else { break };
             rest = behind;
-            if self.dropped.contains(&stream) {
+            if word & (OFFER | TAKE) == TAKE {
+                self.takes.push_back(stream);
+            } else if word & OFFER != 0 {
+                let len = u64::from_le_bytes(piece.try_into().map_err(|_| Malformed)?) as usize;
+                self.offers.push_back(Offer { stream, len });
+                self.offered.insert(stream, len);
+            } else if self.dropped.contains(&stream) {
                 if word & MORE == 0 {
                     self.dropped.remove(&stream);
                 }
@@ -289,9 +488,10 @@ impl Inbox {
                 self.begun.entry(stream).or_default().extend_from_slice(piece);
             } else if let Some(mut message) = self.begun.remove(&stream) {
                 message.extend_from_slice(piece);
-                on_message(stream, &message)?;
+                self.offered.remove(&stream);
+                on_message(stream, Cow::Owned(message))?;
             } else {
-                on_message(stream, piece)?;
+                on_message(stream, Cow::Borrowed(piece))?;
             }
         }
         let used = self.bytes.len() - rest.len();
@@ -317,19 +517,27 @@ mod tests {
     }
 
     #[test]
-    fn a_full_link_lets_small_messages_pass_and_the_feed_holds_no_reply_back() {
+    fn the_feed_holds_no_reply_back() {
         for len in [PIECE / 2, 2 * PIECE] {
             let mut outbox = Outbox::default();
-            while outbox.takes_requests() {
+            while outbox.takes_messages() {
                 outbox.send(FEED_STREAM, |out| out.resize(out.len() + len, 0));
             }
-            assert_eq!(outbox.lets_overtake(100), len > PIECE);
-            assert!(!outbox.lets_overtake(PIECE + 1));
             assert!(!outbox.has_replies_of(PIECE));
             for stream in 0..8 {
                 outbox.send(stream, |out| out.resize(out.len() + len, 0));
             }
             assert!(outbox.has_replies_of(PIECE));
+        }
+    }
+
+    #[test]
+    fn the_feed_stops_at_its_own_limit() {
+        let mut outbox = Outbox { feed_limit: Some(3 * PIECE), ..Outbox::default() };
+        outbox.send(1, |out| out.resize(out.len() + 9 * PIECE, 0));
+        for takes_more in [true, false] {
+            outbox.send(FEED_STREAM, |out| out.resize(out.len() + 2 * PIECE, 0));
+            assert_eq!(outbox.takes_messages(), takes_more);
         }
     }
 
@@ -363,6 +571,47 @@ mod tests {
     }
 
     #[test]
+    fn offered_messages_keep_their_order_and_take_little_memory_before_they_are_taken() {
+        for seed in 0..20 {
+            let mut rng = Rng::new(seed);
+            let mut outbox = Outbox::default();
+            outbox.set_peer_limit(u64::MAX);
+            let [mut inbox, mut answers] = [(); 2].map(|()| Inbox::default());
+            let mut sent = Vec::new();
+            let mut got = Vec::new();
+            let mut wire = Vec::new();
+            let mut taken_len = 0;
+            while got.len() < 40 {
+                if sent.len() < 40 && rng.below(2) == 0 {
+                    let len = [1, PIECE, PIECE + 1, 7 * PIECE, AHEAD_BYTES + 1][rng.below(5) as usize];
+                    let stream = rng.below(3);
+                    let message = vec![sent.len() as u8; len];
+                    outbox.send_as(Contents::Requests, stream, |out| out.extend_from_slice(&message));
+                    sent.push((stream, message));
+                }
+                outbox.take(&mut wire);
+                receive(&mut inbox, &wire, &mut got);
+                let whole_len: usize = got.iter().map(|(_, message)| message.len()).filter(|len| *len > PIECE).sum();
+                let begun_len: usize = inbox.begun.values().map(Vec::len).sum();
+                assert!(whole_len + begun_len <= taken_len + AHEAD_BYTES, "seed {seed}");
+
+                let stream = rng.below(30);
+                let Some(offer) = inbox.offers().find(|offer| offer.stream == stream) else { continue };
+                let mut way_back = Outbox::default();
+                inbox.take(stream, usize::MAX, &mut way_back);
+                taken_len += offer.len;
+                way_back.take(&mut wire);
+                receive(&mut answers, &wire, &mut got);
+                outbox.follow_takes(&mut answers);
+            }
+            sent.sort_by_key(|(stream, _)| *stream);
+            got.sort_by_key(|(stream, _)| *stream);
+            assert!(sent == got, "seed {seed}");
+            assert_eq!([outbox.len(), outbox.large_bytes(), inbox.large_bytes()], [0; 3], "seed {seed}");
+        }
+    }
+
+    #[test]
     fn a_small_message_overtakes_a_large_one_of_another_stream() {
         let mut outbox = Outbox::default();
         let mut wire = Vec::new();
@@ -377,7 +626,9 @@ mod tests {
 
     #[test]
     fn a_dropped_message_harms_no_other() {
-        let frame = |stream, piece: &[u8], has_more| [&header(stream, piece.len(), has_more), piece].concat();
+        let frame = |stream, piece: &[u8], has_more| {
+            [&header(stream, piece.len(), if has_more { MORE } else { 0 }), piece].concat()
+        };
         let mut inbox = Inbox::default();
         let mut got = Vec::new();
         receive(&mut inbox, &[frame(1, b"large", true), frame(2, b"sm", true)].concat(), &mut got);
@@ -390,16 +641,16 @@ mod tests {
 
     #[test]
     fn a_frame_that_is_too_long_is_refused_before_it_has_arrived() {
-        let mut inbox = Inbox { bytes: header(1, PIECE + 1, false).to_vec(), ..Inbox::default() };
+        let mut inbox = Inbox { bytes: header(1, PIECE + 1, 0).to_vec(), ..Inbox::default() };
         assert_eq!(inbox.drain(|_, _| Ok(())), Err(Malformed));
     }
 
     #[test]
-    fn one_huge_request_keeps_no_other_client_out() {
+    fn one_huge_message_keeps_no_other_out() {
         let mut outbox = Outbox::default();
         for (stream, takes_more) in [(1, true), (2, false)] {
             outbox.send(stream, |out| out.extend_from_slice(&vec![0; Outbox::FULL_BYTES]));
-            assert_eq!(outbox.takes_requests(), takes_more);
+            assert_eq!(outbox.takes_messages(), takes_more);
         }
     }
 }

@@ -117,6 +117,11 @@ pub enum Message<'a> {
         clock_id: u64,
         micros: u64,
     },
+    /// On stream 0: the sender takes offers, and can hold a request or reply of at most `limit` bytes. With 0, it needs no offers.
+    /// The gateway begins, behind the greetings, and an earlier release takes that for a ping. Both repeat it after a change.
+    Room {
+        limit: u64,
+    },
     FeedRequest(feed::Request),
     FeedReply(feed::Reply),
     /// Asks on the stream of a remote session for `Unlogged`.
@@ -648,6 +653,7 @@ impl<'a> Message<'a> {
             Message::ChangeRefused { number } => writer.kind(28).number(*number),
             Message::Directives(directives) => writer.kind(29).value(directives),
             Message::Stamp { clock_id, micros } => writer.kind(35).value(clock_id).number(*micros),
+            Message::Room { limit } => writer.kind(57).number(*limit),
             Message::Forget { key } => writer.kind(18).value(key),
             Message::FeedRequest(request) => writer.kind(19).value(request),
             Message::FeedReply(reply) => writer.kind(20).value(reply),
@@ -683,6 +689,7 @@ impl<'a> Message<'a> {
             15 => Message::Layout(reader.value()?),
             16 => Message::Dismiss { error: reader.text()? },
             17 => Message::Welcome { welcome: reader.value()?, version: reader.version()? },
+            57 => Message::Room { limit: reader.number()? },
             18 => Message::Forget { key: reader.value()? },
             19 => Message::FeedRequest(reader.value()?),
             20 => Message::FeedReply(reader.value()?),
@@ -737,6 +744,7 @@ mod tests {
             }),
             Message::FeedReply(feed::Reply::Overtaking { feed: 1, barrier: 3, messages: Vec::new() }),
             Message::Forget { key: 4 },
+            Message::Room { limit: 1 << 40 },
             Message::Report(Box::new(ProxyReport { machine: "web1".to_owned(), ..ProxyReport::default() })),
             Message::FeedRequest(feed::Request::Start { start }),
             Message::FeedReply(feed::Reply::Messages { feed: 1, messages: vec![message], position, barrier: Some(2) }),

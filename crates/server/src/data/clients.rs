@@ -1,6 +1,7 @@
 //! The state of clients. A feature that keeps something in each session has its part of that state here.
 
 pub mod apply_buffer;
+pub mod claim;
 pub mod client;
 pub mod client_list;
 pub mod client_port;
@@ -17,6 +18,8 @@ pub mod registry;
 pub mod relay_state;
 pub mod reserve;
 pub mod sessions;
+pub mod shared_output;
+pub mod skipped;
 pub mod subscriptions;
 pub mod tracking;
 pub mod transaction;

@@ -141,7 +141,7 @@ pub enum ThreadMessage {
     InputRead(Vec<ClientId>),
     /// The log has a new message for the feeds.
     Logged,
-    /// The queue of the cluster bus has room again.
+    /// The queue of the cluster bus has room again, or the clients that wait for memory need a turn.
     Room,
     /// A gateway has given up its link with this key.
     ForgetLink(u64),

@@ -12,6 +12,7 @@ pub mod evict;
 pub mod held_locks;
 pub mod lasting;
 pub mod own_expiries;
+pub mod room;
 pub mod ttl_clock;
 
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use parking_lot::Mutex;
 use tikv_jemalloc_ctl::thread;
 use tikv_jemalloc_ctl::thread::ThreadLocal;
 
+use crate::data::memory::room::Room;
 use crate::data::push::trackers::Trackers;
 use crate::os::allocator::{self, Allocator};
 use crate::os::process;
@@ -70,6 +72,7 @@ pub struct Memory {
     pub at_start: AtomicU64,
     /// Bytes that the current snapshot holds: its buffer, and the names of the keys that writers have saved.
     pub snapshot: Arc<AtomicUsize>,
+    pub room: Room,
 }
 
 struct Surveyed {

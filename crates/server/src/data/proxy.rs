@@ -1,6 +1,6 @@
 //! The settings that make a process a proxy: a gateway without data, which is no member of its cluster.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use parking_lot::Mutex;
 use quorate_client::Login;
@@ -14,7 +14,7 @@ pub struct Proxy {
     /// It only opens links. Each client has a login of its own.
     pub login: Login,
     /// The limit for the buffers of all clients, in bytes.
-    pub buffer_limit: usize,
+    pub buffer_limit: AtomicUsize,
     /// `--wait-limit`, if it was given. Otherwise the proxy follows its hosts.
     pub own_wait_limit: Option<std::time::Duration>,
     /// The network thread adds the state of the links. It must read no files, so another thread keeps the login current.

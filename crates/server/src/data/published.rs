@@ -462,7 +462,8 @@ impl Published {
             && !self.refuses_writes_after_failed_save();
         self.measures_keys = self.hot_keys.as_ref().is_some_and(|session| session.is_active());
         self.measures_load = self.measures_keys || self.slot_load.is_some();
-        self.fast_path = self.gates_open && self.cluster.is_none() && !self.measures_keys && !self.imports;
+        let is_special = self.cluster.is_some() || self.measures_keys || self.imports || self.isolates_clients;
+        self.fast_path = self.gates_open && !is_special;
         if let Role::Replica(replica) = &mut self.role {
             replica.gates_open = replica.link_up && replica.relays_until.is_none();
         }

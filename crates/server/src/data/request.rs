@@ -11,7 +11,7 @@ pub mod nested;
 pub mod receipts;
 pub mod route;
 pub mod script_host;
-mod shared_replies;
+pub mod shared_replies;
 pub(crate) mod shown;
 pub mod shutdown;
 pub mod slow;

@@ -262,6 +262,8 @@ impl Data {
         self.settle_journal(&mut next);
         self.settle_message_log(&mut next);
         next.settle();
+        let room = if next.isolates_clients { next.client_memory } else { None };
+        self.memory.room.set_limit(room.unwrap_or(0) as usize);
         self.memory.forget_survey();
         if next.memory.max > 0 {
             // Eviction must not begin with the figure of an old sample.

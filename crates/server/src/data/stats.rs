@@ -151,6 +151,8 @@ pub struct Gauges {
     pub cautious: Tally,
     /// Memory of the clients, without replicas and our primary, bytes.
     pub client_bytes: Tally,
+    /// The part of them that can't wait for room.
+    pub loose_bytes: Tally,
     pub commands_a_second: Tally,
     pub bytes_in_a_second: Tally,
     pub bytes_out_a_second: Tally,

@@ -71,6 +71,18 @@ fn close_gap(layout: Layout) {
     }
 }
 
+/// Bytes that the allocator takes for a buffer of this size: it has four size classes for each doubling.
+pub fn allocated(bytes: usize) -> usize {
+    match bytes {
+        0 => 0,
+        1..=128 => bytes.next_multiple_of(16),
+        _ => {
+            let lower_power_of_two: usize = 1 << (bytes - 1).ilog2();
+            bytes.next_multiple_of(lower_power_of_two / 4)
+        }
+    }
+}
+
 /// Gives the calling thread an arena of its own. All other threads share the first one.
 ///
 /// Only threads that allocate much at the same time should call it: within a minute, the kernel fills up the first huge pages of
@@ -251,5 +263,12 @@ mod tests {
         assert!(order(format!("arena.{arena}.purge").as_bytes()));
         assert!(!order(format!("arena.{arena}.reset").as_bytes()));
         assert!(!order(format!("arena.{arena}.destroy").as_bytes()));
+    }
+
+    #[test]
+    fn buffers_take_what_the_allocator_gives() {
+        let sizes = [0, 1, 16, 17, 128, 129, 160, 161, 3189, 4096, 4097, 1 << 20, (1 << 20) + 1];
+        let taken = [0, 16, 16, 32, 128, 160, 160, 192, 3584, 4096, 5120, 1 << 20, 5 << 18];
+        assert_eq!(sizes.map(allocated), taken);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -31,13 +31,20 @@ const FILES_INTERVAL: Duration = Duration::from_secs(1);
 /// Keeps the addresses of the hosts for the next start.
 pub type Remember = Box<dyn FnMut(&[Address]) + Send>;
 
+/// In bytes.
+#[derive(Clone, Copy)]
+pub enum MaxMemory {
+    Given(u64),
+    /// It follows from the memory of the machine or container, which may change.
+    Derived(fn(Option<u64>) -> u64),
+}
+
 pub struct Settings {
     pub seeds: Vec<Address>,
     pub login: Login,
     /// For people.
     pub listener: String,
-    /// In bytes.
-    pub max_memory: u64,
+    pub max_memory: MaxMemory,
     /// The directives have a wait limit that an operator has chosen.
     pub has_own_wait_limit: bool,
     pub remember: Remember,
@@ -46,15 +53,19 @@ pub struct Settings {
 /// Runs a proxy until a signal ends it. `directives` are lines of a config file, with its listener and its limits.
 pub fn run(settings: Settings, directives: Vec<u8>) -> ExitCode {
     let buffer_limit = buffer_limit(settings.max_memory);
-    let limits = format!("maxmemory-clients {buffer_limit}\nclient-query-buffer-limit {buffer_limit}\n");
+    let limits = format!("maxmemory-clients {buffer_limit}\n");
     let sources = [Source::Text(DIRECTIVES.into()), Source::Text(limits.into()), Source::Text(directives)];
     let loaded = quorate_config::load(Mode::Server, &sources);
     start::conclude(loaded.map(|loaded| serve(settings, loaded.config)))
 }
 
 /// Each byte of a client is copied once, to or from a link. 0 is no limit, as in Redis.
-fn buffer_limit(max_memory: u64) -> usize {
-    let bytes = if max_memory == 0 { u64::MAX } else { max_memory };
+fn buffer_limit(max_memory: MaxMemory) -> usize {
+    let bytes = match max_memory {
+        MaxMemory::Given(0) => u64::MAX,
+        MaxMemory::Given(bytes) => bytes,
+        MaxMemory::Derived(derive) => derive(quorate_config::machine::measure_memory()),
+    };
     (bytes / 2).clamp(1 << 20, 1 << 50) as usize
 }
 
@@ -82,7 +93,8 @@ fn serve(settings: Settings, mut config: Config) -> anyhow::Result<()> {
         acceptor.stop_listening();
         return Ok(());
     }
-    start_files(Arc::clone(&server), settings.remember).context("can't start the thread for the proxy's files")?;
+    start_files(Arc::clone(&server), settings.remember, settings.max_memory)
+        .context("can't start the thread for the proxy's files")?;
     only_poll.map_or(Ok(()), |poll| acceptor.share_with(poll))?;
     crate::os::mappings::shed_clean_pages();
     log::notice("The proxy is ready to accept connections");
@@ -106,7 +118,7 @@ fn shared_part(settings: &Settings, config: &Config) -> Proxy {
     Proxy {
         seeds: settings.seeds.clone(),
         login: settings.login.clone(),
-        buffer_limit: buffer_limit(settings.max_memory),
+        buffer_limit: AtomicUsize::new(buffer_limit(settings.max_memory)),
         own_wait_limit: settings.has_own_wait_limit.then_some(config.plain.wait_limit),
         report: Mutex::new(report),
         hosts: Mutex::default(),
@@ -132,8 +144,8 @@ fn await_store(acceptor: &mut Acceptor, proxy: &Proxy) -> anyhow::Result<Waited>
     Ok(waited)
 }
 
-/// Starts the thread that stores the hosts and reads the passwords. A slow disk then delays no request.
-fn start_files(server: Arc<Server>, mut remember: Remember) -> std::io::Result<()> {
+/// Starts the thread that stores the hosts, and reads the passwords and the limit of memory. A slow disk then delays no request.
+fn start_files(server: Arc<Server>, mut remember: Remember, max_memory: MaxMemory) -> std::io::Result<()> {
     let run = move || {
         let proxy = server.proxy.get().expect("it is set before any thread starts");
         loop {
@@ -141,6 +153,13 @@ fn start_files(server: Arc<Server>, mut remember: Remember) -> std::io::Result<(
             remember(&hosts);
             let login = present_login(&proxy.login);
             proxy.report.lock().login = login;
+            let limit = buffer_limit(max_memory);
+            if proxy.buffer_limit.swap(limit, Ordering::Relaxed) != limit {
+                log::notice(&format!(
+                    "The memory for this process has changed. --max-memory is {} bytes now",
+                    2 * limit
+                ));
+            }
             std::thread::sleep(FILES_INTERVAL);
         }
     };

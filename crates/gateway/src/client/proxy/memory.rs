@@ -6,7 +6,7 @@
 use crate::client::context::Client;
 use crate::client::driver::{Command, SessionDriver};
 use crate::client::host::{Gateway, Host};
-use crate::client::links::{Action, Level, Links};
+use crate::client::links::{Action, Level};
 use crate::client::policy::Policy;
 use crate::client::session::{ClientSession, RequestOutcome, Task};
 use crate::wire::frame::{FEED_STREAM, PING_STREAM, QUERY_STREAM, Unfinished};
@@ -43,13 +43,6 @@ impl ClientSession {
         if !self.arriving.is_empty() {
             self.arriving.retain(|reply| reply.stream != remote);
         }
-    }
-}
-
-impl Links {
-    /// The memory of large requests whose clients are gone, in bytes. A link can't take back a message that it has begun.
-    pub fn abandoned_bytes(&self) -> usize {
-        self.outgoing.iter().map(|link| link.outbox.heap_bytes_of(|stream| !link.clients.contains_key(&stream))).sum()
     }
 }
 

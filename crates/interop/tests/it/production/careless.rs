@@ -112,7 +112,8 @@ fn buffers_of_clients_evict_no_key_and_a_late_reader_gets_all_replies() {
             assert_eq!(late_reader.receive().unwrap(), Reply::Int(turn));
         }
         honest.order("SET turn 0");
-        assert!(hosts.send(host, &format!("MGET{}\r\n", " page".repeat(300))).receive().is_err());
+        let refusal = hosts.send(host, &format!("MGET{}\r\n", " page".repeat(300))).hear();
+        assert!(refusal.contains("too large for maxmemory-clients"), "{refusal}");
     }
     assert_eq!(honest.ask("DBSIZE"), "3");
     assert_eq!(hosts.connect(hosts.primary, NORMAL).figure("evicted_keys"), 0);

@@ -174,6 +174,9 @@ pub(super) fn clients(lines: &mut Lines, subject: &Subject<'_>) {
     lines.field("client_recent_max_input_buffer", largest(|gauges| &gauges.longest_input));
     lines.field("client_recent_max_output_buffer", largest(|gauges| &gauges.longest_output));
     lines.field("blocked_clients", subject.sum(|stats| stats.gauges.blocked.get()).max(0));
+    if server.memory.room.limit() > 0 {
+        lines.field("memory_waiting_clients", server.memory.room.waiting_count());
+    }
     lines.field("tracking_clients", server.trackers.count());
     lines.field("maintenance_clients", server.maintenance.listeners());
     lines.field("pubsub_clients", subject.sum(|stats| stats.gauges.subscribers.get()));

@@ -1,7 +1,7 @@
 //! The state of a client: its socket, its buffers and everything that its earlier commands have set. `sessions.rs`
 //! decides which thread may use it.
 
-use std::io::{ErrorKind, Write};
+use std::io::{self, ErrorKind, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,18 +16,21 @@ use quorate_replication::Introduction;
 use quorate_resp::{Lent, Limits, Protocol, ReplyWriter, RequestParser};
 use quorate_stdx::{Mono, Offset};
 
+use crate::data::clients::claim::Claim;
 use crate::data::clients::client_port::{Detour, PortClient, PortRemote, PortSession, ProxiedRemote};
 use crate::data::clients::durability::Durability;
 pub use crate::data::clients::id::ClientId;
 use crate::data::clients::permit::ConnectionPermit;
 use crate::data::clients::relay_state::RelayState;
 use crate::data::clients::sessions::{Owner, SessionCell};
+use crate::data::clients::shared_output::SharedOutput;
 use crate::data::clients::subscriptions::{self, Subscriptions};
 use crate::data::clients::tracking::Tracking;
 use crate::data::clients::transaction::{Queued, Transaction};
 use crate::data::clients::upstream::Upstream;
 use crate::data::published::Published;
 use crate::data::table::Command;
+use crate::os::allocator::allocated;
 pub use crate::os::socket::Socket;
 
 /// Overhead of a subscribed or watched name in the lists of the server and of the client, bytes.
@@ -36,18 +39,6 @@ const NAME_OVERHEAD_BYTES: usize = 32;
 /// Bytes of a parser's memory that don't count for its client. The parser is outside the session while a command runs,
 /// and the client's memory must not change by that.
 const UNCOUNTED_PARSER_BYTES: usize = 1 << 10;
-
-/// Bytes that the allocator takes for a buffer of this size: it has four size classes for each doubling.
-pub fn allocated(bytes: usize) -> usize {
-    match bytes {
-        0 => 0,
-        1..=128 => bytes.next_multiple_of(16),
-        _ => {
-            let lower_power_of_two: usize = 1 << (bytes - 1).ilog2();
-            bytes.next_multiple_of(lower_power_of_two / 4)
-        }
-    }
-}
 
 /// A client, shared by all threads that refer to it.
 pub struct Client {
@@ -331,6 +322,8 @@ pub struct Session {
     /// Output; the first `sent_len` bytes have been sent.
     pub out: Vec<u8>,
     pub sent_len: usize,
+    /// Messages that come before `out`. [`Session::unsent_len`] lacks them.
+    pub shared: SharedOutput,
     /// Long strings that belong into `out`; see `worker/lent.rs`.
     pub lent: Lent,
     /// It is on the owning thread's list of clients to write to.
@@ -403,6 +396,9 @@ pub struct Session {
     pub node_login: NodeLogin,
     /// Bytes that it contributes to its thread's sum for `maxmemory-clients`.
     pub weighed_bytes: usize,
+    /// The part of them that can't wait for room.
+    pub loose_bytes: usize,
+    pub claim: Claim,
     /// [`Session::buffer_bytes`] when it was weighed.
     pub weighed_buffer_bytes: usize,
     pub traffic: Traffic,
@@ -457,6 +453,7 @@ impl Session {
             parser: RequestParser::default(),
             out: Vec::new(),
             sent_len: 0,
+            shared: SharedOutput::default(),
             lent: Lent::default(),
             queued_for_write: false,
             write_blocked: false,
@@ -499,6 +496,8 @@ impl Session {
             spanning: None,
             node_login: NodeLogin::None,
             weighed_bytes: 0,
+            loose_bytes: 0,
+            claim: Claim::default(),
             weighed_buffer_bytes: 0,
             traffic: Traffic::default(),
             command_count: 0,
@@ -754,12 +753,10 @@ impl Session {
     pub fn write_up_to(&mut self, enough_bytes: usize) -> Option<usize> {
         let mut written = 0;
         while self.unsent_len() > 0 && written < enough_bytes && self.may_write() {
-            match (&self.socket).write(&self.out[self.sent_len..]) {
+            let result = if self.shared.is_empty() { self.write_own() } else { self.write_shared() };
+            match result {
                 Ok(0) => return None,
-                Ok(count) => {
-                    self.sent_len += count;
-                    written += count;
-                }
+                Ok(count) => written += count,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => self.write_blocked = true,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(_) => return None,
@@ -769,8 +766,16 @@ impl Session {
         Some(written)
     }
 
+    #[inline(always)]
+    fn write_own(&mut self) -> io::Result<usize> {
+        let count = (&self.socket).write(&self.out[self.sent_len..])?;
+        self.sent_len += count;
+        Ok(count)
+    }
+
     /// Frees the output of a client that is closed.
     pub fn discard_output(&mut self) {
+        self.shared = SharedOutput::default();
         self.out = Vec::new();
         self.sent_len = 0;
         self.lent = Lent::default();
@@ -803,12 +808,5 @@ mod tests {
             session.blocked = Some(blocked);
             assert_eq!(session.counts_as_blocked(), counts);
         }
-    }
-
-    #[test]
-    fn buffers_take_what_the_allocator_gives() {
-        let sizes = [0, 1, 16, 17, 128, 129, 160, 161, 3189, 4096, 4097, 1 << 20, (1 << 20) + 1];
-        let taken = [0, 16, 16, 32, 128, 160, 160, 192, 3584, 4096, 5120, 1 << 20, 5 << 18];
-        assert_eq!(sizes.map(allocated), taken);
     }
 }

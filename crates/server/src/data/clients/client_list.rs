@@ -36,7 +36,7 @@ pub fn describe(client: &Client, session: &Session, now: Now, running_request_le
     // Operators look for slow readers by `omem`. As in Redis, it is 0 while the first buffer has room for the replies.
     let fits_first_buffer = session.unsent_len() <= FIRST_BUFFER_BYTES;
     let buffered = if fits_first_buffer { session.unsent_len() } else { 0 };
-    let listed = session.unsent_len() - buffered;
+    let listed = session.unsent_len() + session.shared.len() - buffered;
     let parsed = session.parser.parsed().min(session.input.len());
     let protocol = match session.protocol {
         Protocol::Resp2 => 2,

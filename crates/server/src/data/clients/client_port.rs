@@ -26,8 +26,6 @@ pub struct PortClient {
     pub client_session: ClientSession,
     /// The user that its remote sessions know.
     pub profile_user: Option<Arc<User>>,
-    /// Its socket may hold input that was not read.
-    pub has_unread_input: bool,
 }
 
 /// The session in which this node runs the requests of a gateway's client.

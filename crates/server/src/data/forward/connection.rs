@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quorate_gateway::{AclUser, Connection, Listening, Message, Profile, Proxied, State, Topic, Wait};
+use quorate_gateway::{AclUser, Connection, Listening, Message, Profile, Proxied, Push, State, Topic, Wait};
 use quorate_keyspace::{Db, Place};
+use quorate_resp::Protocol;
 use quorate_stdx::Offset;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -16,6 +17,7 @@ use crate::data::forward::watching;
 use crate::data::push::pubsub::Listener;
 use crate::data::push::tracking;
 use crate::data::request::call::Local;
+use crate::data::request::shared_replies::{SHARED_MESSAGE_BYTES, may_share};
 use crate::data::state::Data;
 use crate::data::table::Command;
 
@@ -67,6 +69,7 @@ impl Connection for ClientDriver<'_> {
             tracking: session.tracking.as_deref().map(tracking_of),
             last_write_end: session.last_write_end,
             wait: match session.blocked {
+                None if session.claim.is_waiting() => Wait::Pause,
                 None => Wait::None,
                 Some(Blocked::OnLink) => Wait::Gateway,
                 Some(Blocked::OnPause) => Wait::Pause,
@@ -86,6 +89,17 @@ impl Connection for ClientDriver<'_> {
 
     fn output(&mut self) -> &mut Vec<u8> {
         &mut self.session.out
+    }
+
+    #[inline]
+    fn write_message(&mut self, message: Push<'_>, protocol: Protocol) {
+        let published = &self.local.published;
+        let is_worth_it = message.payload.len() >= SHARED_MESSAGE_BYTES && published.isolates_clients;
+        if is_worth_it && may_share(published.client_memory, self.local.stats.gauges.loose_bytes.get(), self.session) {
+            self.session.share_message(self.local.shared_replies.share_message(message, protocol));
+        } else {
+            message.write(&mut self.session.out, protocol);
+        }
     }
 
     fn socket_has_input(&self) -> bool {

@@ -7,7 +7,7 @@ use quorate_gateway::feed::LoggedMessage;
 use quorate_gateway::{Audience, BatchOutcome, Gateway, Host, Target};
 use quorate_stdx::{Mono, Now};
 
-use crate::data::clients::client::{Blocked, Client, ClientId, PeerSide};
+use crate::data::clients::client::{Blocked, Client, ClientId};
 use crate::data::clients::client_port::{PortClient, PortSession};
 use crate::data::forward::connection::ClientDriver;
 use crate::data::forward::placement::basis;
@@ -109,16 +109,12 @@ impl Host for Worker {
         if !may_go_on {
             return;
         }
-        let has_unread = std::mem::take(&mut port_client.has_unread_input);
         if matches!(session.blocked, Some(Blocked::OnLink)) {
             session.blocked = None;
         }
         // The parser may have begun with a request that has left the input since.
         session.parser = quorate_resp::RequestParser::default();
         self.resume_requests(&client);
-        if has_unread && self.thread.net.clients.contains(id) {
-            self.read(&client, PeerSide::Open);
-        }
         self.limit_proxy();
         self.thread.yield_and_refresh();
     }

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use foldhash::HashMap;
@@ -99,7 +100,7 @@ impl Links {
         let settings = settings_of(data);
         self.gateway = quorate_gateway::Links::new(settings, seeds, Arc::clone(&data.pubsub.owner_clocks), now);
         if let Some(proxy) = data.proxy.get() {
-            self.gateway.limit_buffers(proxy.buffer_limit);
+            self.gateway.limit_buffers(proxy.buffer_limit.load(Ordering::Relaxed));
         }
         self.gateway.set_welcome(Welcome { has_feed: data.has_feed(), ..Welcome::default() });
         self.is_used = settings.is_on;

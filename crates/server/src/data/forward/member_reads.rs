@@ -117,7 +117,7 @@ fn run_if_covered(
     let began = Began { command, args, origin, started_at, append_count: local.appender.append_count };
     let nanos = call::account(data, &mut session, local, began, verdict);
     if session.out.len() > output_limit {
-        output_limit::on_cut(&mut session, start);
+        output_limit::replace_cut(&local.published, &mut session, start);
     }
     local.stats.gateway.member_reads.add(1);
     let mut unreported = local.stats.unreported_reads.lock();

@@ -126,8 +126,8 @@ impl ClientDriver<'_> {
         let id = ScriptId::of(source);
         if let Some(cached) = cache.get(&id) {
             cache.touch(&cached.usage);
-        } else if let Some(proxy) = self.data.proxy.get() {
-            let has_room = cache.make_room(source.len(), proxy.buffer_limit / PROXY_CACHE_PART);
+        } else if self.data.is_proxy() {
+            let has_room = cache.make_room(source.len(), self.data.memory.room.limit() / PROXY_CACHE_PART);
             if !has_room {
                 return;
             }

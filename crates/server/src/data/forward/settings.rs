@@ -23,8 +23,6 @@ impl Worker {
                 match Change::of(&before, &[(name.as_bytes(), value)], Conditions { loading: false, local: true }) {
                     Ok(mut change) => {
                         let config = std::sync::Arc::make_mut(&mut change.config);
-                        config.clients.query_buffer_max =
-                            config.clients.query_buffer_max.min(proxy.buffer_limit as u64);
                         config.plain.wait_limit = proxy.own_wait_limit.unwrap_or(config.plain.wait_limit);
                         proxy.report.lock().wait_limit_millis = config.plain.wait_limit.as_millis() as u64;
                         data.configure(&change);
@@ -34,6 +32,18 @@ impl Worker {
                     }
                 }
             }
+        });
+    }
+
+    /// Puts a new limit for the buffers of a proxy's clients in force, in bytes.
+    #[cold]
+    pub(super) fn follow_buffer_limit(&mut self, limit: usize) {
+        self.thread.net.links.gateway.limit_buffers(limit);
+        self.thread.exclusively(OnBusyScript::Wait, |parts, _| {
+            let value = limit.to_string();
+            let pairs = [(&b"maxmemory-clients"[..], value.as_bytes())];
+            let change = Change::of(&parts.data.config.load_full(), &pairs, Conditions { loading: false, local: true });
+            parts.data.configure(&change.expect("any size is valid"));
         });
     }
 }

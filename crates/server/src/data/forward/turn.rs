@@ -3,6 +3,7 @@
 //! [`Worker::run_links`] comes before the log is handed on, because it runs commands. [`Worker::flush_links`] comes behind the replies
 //! to other clients, and runs none.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_gateway::{Host as _, Listening, OWN, Primary};
@@ -59,9 +60,16 @@ impl Worker {
         let has_swept = self.gateway().sweep_if_due();
         self.perform_link_actions();
         if has_swept {
+            let limit = self.thread.data.memory.room.limit() as u64;
+            self.thread.net.links.gateway.tell_limit(limit);
+            self.thread.net.links.primary.tell_limit(limit);
             self.publish_gauges();
             if let Some(proxy) = self.thread.data.proxy.get() {
                 self.thread.net.links.report(proxy);
+                let limit = proxy.buffer_limit.load(Ordering::Relaxed);
+                if self.thread.net.links.gateway.buffer_limit() != Some(limit) {
+                    self.follow_buffer_limit(limit);
+                }
             }
             self.sweep_incoming();
         }
@@ -75,6 +83,7 @@ impl Worker {
         self.weigh_shared();
         self.gateway().run_clients();
         self.run_remotes();
+        self.answer_offers();
     }
 
     fn publish_gauges(&self) {
@@ -111,6 +120,7 @@ impl Worker {
         let links = &mut *self.thread.net.links;
         links.flush_incoming();
         links.flush_outgoing();
+        self.claim_for_links();
     }
 
     fn sweep_incoming(&mut self) {

@@ -21,6 +21,7 @@ use quorate_gateway::feed::RecordWriter;
 use quorate_keyspace::{Db, Locker, Place, Record, Scope, SlotSet};
 use quorate_stdx::UnixMs;
 
+use crate::data::clients::shared_output;
 use crate::data::memory::{Meter, held_locks};
 use crate::data::published::{Published, Role};
 use crate::data::push::message_log;
@@ -243,7 +244,8 @@ pub fn uncounted(data: &Data, maxmemory: u64) -> u64 {
     // Otherwise a client that connects for each request would evict keys.
     let tls_sessions = quorate_tls::session_bytes() as u64;
     let bus = if profile == Profile::None { 0 } else { data.pubsub.bus_queue.heap_bytes() as u64 };
-    log + bus + snapshot + invalidations + lazily_freed + old_values + tls_sessions + data.scripts.passing_bytes()
+    let messages = bus + shared_output::heap_bytes() as u64;
+    log + messages + snapshot + invalidations + lazily_freed + old_values + tls_sessions + data.scripts.passing_bytes()
 }
 
 /// Bytes in use over the limit.

@@ -219,7 +219,8 @@ impl Net {
             if session.kind != Kind::Normal || session.is_set_aside || session.closing == Some(Closing::Now) {
                 continue;
             }
-            let takes_requests = session.blocked.is_none() && session.closing.is_none();
+            let is_midway = session.claim.is_waiting() || session.claim.skipped.is_some();
+            let takes_requests = session.blocked.is_none() && session.closing.is_none() && !is_midway;
             let mut is_open = true;
             if takes_requests {
                 is_open = serve(data, client, &mut session, local, scope, now);

@@ -17,7 +17,9 @@ mod durable;
 mod follow;
 mod gauges;
 pub(crate) mod inbox;
+mod intake;
 mod lent;
+mod line;
 mod listeners;
 mod notices;
 mod output;
@@ -29,6 +31,7 @@ mod reserved;
 mod ring;
 mod share;
 mod spanned;
+mod sparing;
 mod sweep;
 mod tracked;
 mod weigh;
@@ -94,6 +97,9 @@ pub struct Worker {
     share: share::Share,
     unfinished: share::Unfinished,
     woken: woken::Woken,
+    line: line::Line,
+    /// Unsent replies above which a client's requests wait, in bytes.
+    pause_bytes: usize,
     /// Messages for other nodes of the cluster that wait for replicas, turn by turn.
     held_messages: durable::HeldMessages,
     /// The last turn has left writes for the next group, which is due after this time.
@@ -147,6 +153,8 @@ impl Worker {
             share: share::Share::default(),
             unfinished: share::Unfinished::default(),
             woken: woken::Woken::default(),
+            line: line::Line::default(),
+            pause_bytes: pace::PAUSE_BYTES,
             held_messages: durable::HeldMessages::new(),
             group_delay: None,
             clients_with_early_notes: Vec::new(),
@@ -205,6 +213,9 @@ impl Worker {
         if let Some(delay) = self.group_delay.take() {
             longest_wait = delay;
         }
+        if self.line.is_used {
+            longest_wait = longest_wait.min(self.line.timeout());
+        }
         if let Some(timeout) = self.woken.timeout() {
             longest_wait = longest_wait.min(timeout);
         }
@@ -239,17 +250,15 @@ impl Worker {
         if expects_commit {
             self.deliver_all_messages();
         }
-        if unfinished_count > 0 {
-            self.serve_unfinished(unfinished_count);
-        }
-        if !self.woken.is_empty() {
-            self.give_waiting_replies();
-        }
+        self.serve_deferred(unfinished_count);
         if let Some(client) = self.thread.net.unfinished_primary.take() {
             self.follow_primary(&client, PeerSide::Open);
         }
         if self.thread.net.links.is_used {
             self.run_links();
+        }
+        if self.line.is_used || self.thread.data.memory.room.is_short() {
+            self.serve_line();
         }
         // A change of role here would make the outcome of all durable requests of this turn unknown.
         if !self.thread.data.commit_point.is_on() {
@@ -284,6 +293,22 @@ impl Worker {
             self.order_input();
         }
         self.thread.presence.leave();
+        self.report_changes();
+    }
+
+    /// Goes on with the clients that earlier turns have left.
+    #[inline(always)]
+    fn serve_deferred(&mut self, unfinished_count: usize) {
+        if unfinished_count > 0 {
+            self.serve_unfinished(unfinished_count);
+        }
+        if !self.woken.is_empty() {
+            self.give_waiting_replies();
+        }
+    }
+
+    #[inline(always)]
+    fn report_changes(&mut self) {
         let changes = self.thread.local.stats.dirty.get();
         if changes != self.changes_at_last_turn {
             self.changes_at_last_turn = changes;

@@ -15,6 +15,7 @@ use quorate_commands::{Args, Flags, Origin};
 use quorate_keyspace::{Db, KeyView, Scope, SlotSet, Ticket};
 use quorate_resp::ReplyWriter;
 
+use crate::data::clients::output_limit;
 use crate::data::mailbox::ThreadMessage;
 use crate::data::request::call::{Access, End, Job, Local, log_effects, log_notices, run_data};
 use crate::data::request::guard;
@@ -231,7 +232,10 @@ fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter
 fn send_reply(data: &Data, local: &mut Local, waiter: &Waiter, reply: Vec<u8>) {
     let Waiter { client, ticket, limit, .. } = *waiter;
     let message = if reply.len() > limit {
-        ThreadMessage::Cut(client)
+        match output_limit::error_for_cut(&local.published, limit) {
+            Some(reply) => ThreadMessage::Served { client, ticket, reply },
+            None => ThreadMessage::Cut(client),
+        }
     } else if reply.len() >= LARGE_REPLY_BYTES && local.published.isolates_clients {
         ThreadMessage::ServedLarge { client, ticket, reply: local.shared_replies.share(reply) }
     } else {

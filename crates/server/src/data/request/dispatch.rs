@@ -313,7 +313,7 @@ fn run(
     }
     session.out = out;
     if session.out.len() > output_limit {
-        output_limit::on_cut(&mut session, start);
+        output_limit::replace_cut(&local.published, &mut session, start);
     }
 }
 
@@ -547,6 +547,19 @@ pub(crate) fn queue(local: &mut Local, session: &mut Session, command: &'static 
     }
     let transaction = session.transaction.as_mut().expect("the caller has checked");
     transaction.push(command, args.words());
+    // EXEC needs a copy of the queue.
+    let limit = local.published.client_memory.map_or(usize::MAX, |limit| limit as usize / 2);
+    if transaction.bytes > limit
+        && local.published.isolates_clients
+        && !session.no_evict
+        && output_limit::applies(session)
+    {
+        session.transaction = Some(Box::default());
+        let name = output_limit::name_of_limit(&local.published);
+        let error = format!("ERR The transaction is too large for {name}, which allows {limit} bytes");
+        reject(local, session, command, &CommandError::Bytes(error.into_bytes()));
+        return;
+    }
     let is_wanted = take_reply_mode(session);
     if is_wanted {
         session.reply().simple("QUEUED");

@@ -1,6 +1,6 @@
 //! A proxy stays within `--max-memory`, and keeps nothing of a refused request. Its clients don't fill the memory of a host either.
 
-use std::io::Write as _;
+use std::time::{Duration, Instant};
 
 use quorate_interop::{Talk, Wire, await_that, memory_of};
 
@@ -16,7 +16,7 @@ fn raw_client(shop: &Shop, proxy: &Proxy) -> Wire {
 }
 
 #[test]
-fn greedy_clients_are_closed_within_the_limit_and_the_others_get_no_error() {
+fn greedy_clients_are_refused_within_the_limit_and_the_others_get_no_error() {
     let shop = Shop::unencrypted(149);
     let proxy = shop.proxy(&format!("--max-memory {MAX_MEMORY} --wait-limit 30s"));
     let mut modest = proxy.log_in(&shop.password());
@@ -32,16 +32,21 @@ fn greedy_clients_are_closed_within_the_limit_and_the_others_get_no_error() {
     let mut reader = proxy.log_in(&shop.password());
     assert_eq!(reader.ask_words(&["SET", "page", &megabyte.repeat(4)]), "OK");
     assert_eq!(reader.ask("GET page").len(), 4 << 20);
-    assert_eq!(reader.ask(&format!("MGET{}", " page".repeat(12))), "closed");
+    let refusal = reader.ask(&format!("MGET{}", " page".repeat(12)));
+    assert!(refusal.contains("--max-memory"), "{refusal}");
     check("a huge reply");
 
     let mut writer = raw_client(&shop, &proxy);
     writer.say("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$50000000");
-    assert_eq!(writer.rest_or_reset(), "");
+    assert!(writer.until("\r\n").contains("--max-memory"));
     let mut queuer = raw_client(&shop, &proxy);
     queuer.ask("MULTI", "+OK\r\n");
     let request = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{megabyte}\r\n", megabyte.len());
-    assert!((0..100).any(|_| queuer.0.write_all(request.as_bytes()).is_err()));
+    for _ in 0..30 {
+        queuer.send(&request);
+    }
+    queuer.say("EXEC");
+    assert!(queuer.until("errors.\r\n").contains("The transaction is too large for --max-memory"));
     let refusal = proxy.log_in(&shop.password()).ask_words(&["SCRIPT", "LOAD", &megabyte.repeat(3)]);
     assert!(refusal.contains("--max-memory"), "{refusal}");
     check("huge requests");
@@ -105,4 +110,26 @@ fn only_the_scripts_that_a_host_has_accepted_stay() {
     let sources = "return(1) return(2) return(3 return(4) return(5) return(6) return(7 return(8)".split(' ');
     let digests = sources.map(|source| direct.ask(&format!("EVAL return(redis.sha1hex(ARGV[1])) 0 {source}")));
     assert_eq!(client.ask(&format!("SCRIPT EXISTS {}", Vec::from_iter(digests).join(" "))), "[0 0 0 1 1 0 0 1]");
+}
+
+#[test]
+fn writers_wait_in_their_sockets_while_the_primary_stands_still_and_each_write_runs_once() {
+    const WRITERS: usize = 200;
+    let shop = Shop::unencrypted(51);
+    let [primary, ..] = shop.unencrypted_roles();
+    shop.client_at(primary, 6379).order("CONFIG SET cluster-node-timeout 60000 cluster-quick-failover no");
+    let proxy = shop.proxy(&format!("--max-memory {MAX_MEMORY} --wait-limit 30s"));
+    let mut writers = Vec::from_iter((0..WRITERS).map(|_| raw_client(&shop, &proxy)));
+    let request = format!("*3\r\n$5\r\nRPUSH\r\n$4\r\njobs\r\n$100000\r\n{}\r\n", "j".repeat(100_000));
+    shop.servers[&primary].signal("-STOP");
+    for writer in &mut writers {
+        writer.send(&request);
+    }
+    let sent_at = Instant::now();
+    await_that("the proxy has had time to read", || sent_at.elapsed() > Duration::from_secs(1));
+    shop.servers[&primary].signal("-CONT");
+    for writer in &mut writers {
+        assert!(writer.until("\r\n").starts_with(':'));
+    }
+    assert_eq!(proxy.log_in(&shop.password()).ask("LLEN jobs"), WRITERS.to_string());
 }

@@ -12,10 +12,10 @@ use std::sync::atomic::Ordering;
 use quorate_stdx::Now;
 
 use crate::data::clients::client::{Blocked, Client, Closing, Kind, PeerSide, Session};
-use crate::data::clients::client_port::PortSession;
 use crate::data::network::inbox::{Arrival, INBOX_BYTES, Inbox};
 use crate::data::network::thread::Thread;
-use crate::data::network::worker::{LONG_READ_BYTES, READ_BYTES, Worker};
+use crate::data::network::worker::intake::pass_over;
+use crate::data::network::worker::{READ_BYTES, Worker};
 use crate::data::network::worker::{ring, share};
 use crate::data::request::ahead::{Ahead, GROUP_REQUESTS};
 use crate::data::stats::Statistics;
@@ -42,7 +42,8 @@ impl Worker {
     /// Returns whether the ring can read a client's input. It needs the whole inbox, so earlier input runs first.
     #[inline]
     pub(super) fn prepare_to_join_batch(&mut self, client: &Client) -> bool {
-        if self.ring.is_none() || !suits_ring(client, &self.thread.presence.session(client)) {
+        let may_use_ring = self.ring.is_some() && !self.thread.data.memory.room.is_short();
+        if !may_use_ring || !suits_ring(client, &self.thread.presence.session(client)) {
             return false;
         }
         if self.thread.net.inbox.arrivals.is_empty() {
@@ -90,13 +91,14 @@ impl Worker {
     /// Reads a client's input into the inbox. A client with an incomplete or a long request is served at once. The stream
     /// of our primary goes to its own buffer, where other threads find it.
     pub(super) fn receive(&mut self, client: &Arc<Client>, side: PeerSide) {
-        let Thread { presence, net, .. } = &mut self.thread;
+        let Thread { data, presence, net, .. } = &mut self.thread;
         let session = presence.session(client);
         if session.kind == Kind::Primary {
             self.follow_primary(client, side);
             return;
         }
-        if !session.input.is_empty() || session.sends_long_requests || is_condemned(client, &session) {
+        let needs_room = !session.input.is_empty() || session.sends_long_requests || data.memory.room.is_short();
+        if needs_room || is_condemned(client, &session) {
             self.read(client, side);
             return;
         }
@@ -204,28 +206,25 @@ impl Worker {
                     return;
                 }
             }
-            let Thread { presence, local, now, .. } = &mut self.thread;
-            let mut session = presence.session(client);
+            let session = self.thread.presence.session(client);
             let is_fresh = session.input.is_empty();
-            let is_backed_up = !is_fresh
-                && matches!(session.blocked, Some(Blocked::OnLink))
-                && session.input.len() >= FORWARDED_MAX_BYTES;
-            if is_backed_up && let Some(PortSession::Client(port_client)) = session.port_session.as_deref_mut() {
-                port_client.has_unread_input = true;
+            let is_backed_up =
+                matches!(session.blocked, Some(Blocked::OnLink)) && session.input.len() >= FORWARDED_MAX_BYTES;
+            let room = match (is_fresh, is_backed_up) {
+                (true, _) => self.room_for_fresh_input(client),
+                (false, false) => self.room_behind_input(client),
+                (false, true) => None,
+            };
+            let Some(room) = room else {
                 self.put_off_read(client, side);
                 return;
-            }
-            let room = if !is_fresh {
-                reserve_room(&mut session.input)
-            } else if session.sends_long_requests {
-                LONG_READ_BYTES
-            } else {
-                READ_BYTES
             };
+            let Thread { presence, local, now, .. } = &mut self.thread;
+            let mut session = presence.session(client);
             let result = if is_fresh {
                 let result = (&session.socket).read(&mut self.scratch_buffer[..room]);
                 let is_short = matches!(result, Ok(count) if count < SHARE_BYTES);
-                if is_short {
+                if is_short && session.claim.skipped.is_none() {
                     session.sends_long_requests = false;
                 }
                 result
@@ -239,7 +238,8 @@ impl Worker {
             if is_fresh {
                 // Run requests from the scratch buffer, and copy only an incomplete rest.
                 let scratch = std::mem::take(&mut self.scratch_buffer);
-                self.run_fresh(client, &scratch[..count], 0, &mut Ahead::default());
+                let rest = pass_over(&mut self.thread.presence.session(client), &scratch[..count]);
+                self.run_fresh(client, rest, 0, &mut Ahead::default());
                 self.scratch_buffer = scratch;
             } else {
                 self.run_buffered(client);
@@ -254,13 +254,14 @@ impl Worker {
         }
     }
 
-    /// Leaves the input of a client in its socket, because its request is at another node.
+    /// Leaves the input of a client in its socket, because it has no room, or its request is at another node.
     fn put_off_read(&mut self, client: &Arc<Client>, side: PeerSide) {
         let mut session = self.thread.presence.session(client);
+        session.claim.has_unread_input = true;
         if side == PeerSide::Closed {
-            session.has_input_ended = true;
-            // Close a blocked client that has gone, or its pop would lose an element.
-            if !is_forwarding(&session) {
+            // A blocked client that has gone is closed, or its pop would lose an element.
+            let received = at_end(&mut session);
+            if let Received::End = received {
                 self.close(client);
                 return;
             }
@@ -343,8 +344,10 @@ fn note_read(session: &mut Session, result: io::Result<usize>, stats: &Statistic
 /// Handles the end of a client's input. A client that closes with unread replies causes a reset, which is an end like any other.
 #[cold]
 fn at_end(session: &mut Session) -> Received {
+    let waits_for_room = session.claim.is_waiting() && session.blocked.is_none();
     if matches!(session.blocked, Some(Blocked::OnDisk | Blocked::OnThreads))
         || session.is_paced
+        || waits_for_room
         || is_forwarding(session)
     {
         session.has_input_ended = true;
@@ -393,13 +396,4 @@ fn log_tls_error(session: &Session, error: &io::Error) {
     } else {
         log::verbose(&format!("Client closed connection: {error} (addr={address} laddr={local})"));
     }
-}
-
-/// Room behind the present input, bytes. If there is none, it reserves a quarter of the input's length, at least
-/// [`READ_BYTES`]. It reserves no more, because it counts as the client's memory.
-fn reserve_room(input: &mut Vec<u8>) -> usize {
-    if input.capacity() == input.len() {
-        input.reserve_exact(READ_BYTES.max(input.len() / 4));
-    }
-    input.capacity() - input.len()
 }

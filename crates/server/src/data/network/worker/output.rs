@@ -200,7 +200,7 @@ impl Worker {
         let Thread { presence, local, now, .. } = &mut self.thread;
         let mut session = presence.session(client);
         let limit = output_limit::of_class(&local.published, &session);
-        let unsent_len = session.unsent_len();
+        let unsent_len = session.unsent_len() + session.shared.len();
         let is_over_soft = limit.soft > 0 && unsent_len > limit.soft;
         session.output_excess = match session.output_excess {
             Excess::Fatal => Excess::Fatal,
@@ -225,7 +225,8 @@ impl Worker {
 #[inline]
 pub(super) fn may_write_whole(published: &Published, session: &Session) -> bool {
     let may_write = session.may_write() && session.durability.held.is_none() && !session.socket.is_encrypted();
-    let is_whole = session.sent_len == 0 && (1..=TURN_WRITE_BYTES).contains(&session.out.len());
+    let is_whole =
+        session.sent_len == 0 && session.shared.is_empty() && (1..=TURN_WRITE_BYTES).contains(&session.out.len());
     may_write && is_whole && !is_over_hard_limit(published, session)
 }
 

@@ -10,17 +10,15 @@ use crate::data::clients::client::{Blocked, Client, Kind, Session};
 use crate::data::mailbox::ThreadMessage;
 use crate::data::network::worker::Worker;
 
-/// Unsent replies above which requests wait, in bytes.
-const PAUSE_BYTES: usize = 1 << 20;
-/// Unsent replies below which they go on, in bytes.
-const RESUME_BYTES: usize = PAUSE_BYTES / 2;
+/// Unsent replies above which requests wait, in bytes, unless room is short. They go on at half of that.
+pub(super) const PAUSE_BYTES: usize = 1 << 20;
 
 impl Worker {
     /// Returns whether the client's next requests must wait. They have `input_len` bytes.
     #[inline]
     pub(super) fn pace(&mut self, client: &Client, input_len: usize) -> bool {
         let mut session = self.thread.presence.session(client);
-        let is_behind = session.unsent_len() > PAUSE_BYTES && self.thread.local.published.isolates_clients;
+        let is_behind = session.unsent_len() > self.pause_bytes && self.thread.local.published.isolates_clients;
         is_behind && pause(&mut session, input_len)
     }
 
@@ -37,7 +35,7 @@ impl Worker {
     /// Lets waiting requests run in the next turn, if the client has read enough.
     #[cold]
     pub(super) fn resume_if_caught_up(&mut self, client: &Client) {
-        if self.thread.presence.session(client).unsent_len() < RESUME_BYTES {
+        if self.thread.presence.session(client).unsent_len() < self.pause_bytes / 2 {
             self.thread.data.send_to_worker(client.worker, ThreadMessage::Look(client.id));
         }
     }

@@ -11,10 +11,11 @@ use quorate_replication::{Input, primary};
 use quorate_resp::{Parsed, RequestParser};
 
 use crate::data::clients::client::{Client, Closing, Kind, PeerSide, Session};
-use crate::data::memory::client_memory::STEP;
+use crate::data::memory::client_memory::{STEP, may_wait_for_room};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::deadline::Deadline;
 use crate::data::network::worker::inbox::SHARE_BYTES;
+use crate::data::network::worker::intake::Partial;
 use crate::data::network::worker::plain::run_plain;
 use crate::data::network::worker::{READ_BYTES, Worker};
 use crate::data::request::ahead::{Ahead, Next, Words};
@@ -37,9 +38,20 @@ impl Worker {
         self.begin_share();
         self.run_buffered(client);
         self.queue_write(client);
-        // The end of the connection raises no second event.
-        if self.thread.presence.session(client).has_input_ended && self.thread.net.clients.contains(client.id) {
-            self.read_within_share(client, PeerSide::Closed);
+        let session = self.thread.presence.session(client);
+        if session.has_input_ended || session.claim.has_unread_input {
+            self.read_unreported(client);
+        }
+    }
+
+    /// Neither the end of a connection nor input that was left in the socket raises a second event.
+    #[cold]
+    fn read_unreported(&mut self, client: &Arc<Client>) {
+        let mut session = self.thread.presence.session(client);
+        session.claim.has_unread_input = false;
+        let side = if session.has_input_ended { PeerSide::Closed } else { PeerSide::Open };
+        if self.thread.net.clients.contains(client.id) {
+            self.read_within_share(client, side);
         }
     }
 
@@ -70,20 +82,28 @@ impl Worker {
         }
         let mut input = std::mem::take(&mut session.input);
         self.buffers.running_bytes = input.capacity();
+        session.claim.running_bytes = input.capacity();
         let is_large = input.capacity() + session.out.capacity() >= STEP;
         if is_large {
             self.note_weight(client);
         }
         let used = self.run_requests(client, &input, 0, &mut Ahead::default());
         input.drain(..used);
-        if !input.is_empty() {
+        let mut session = self.thread.presence.session(client);
+        if input.is_empty() {
+            if input.capacity() > READ_BYTES {
+                input = Vec::new();
+            }
+        } else if session.claim.waits_for_input() {
+            // The room was that of an earlier request.
+            input.shrink_to_fit();
+        } else {
             input.reserve_exact(self.bytes_to_reserve.saturating_sub(input.len()));
-        } else if input.capacity() > READ_BYTES {
-            input = Vec::new();
         }
-        self.thread.presence.session(client).input = input;
+        session.input = input;
+        session.claim.running_bytes = 0;
         self.buffers.running_bytes = 0;
-        if is_large {
+        if is_large || self.bytes_to_reserve > 0 {
             self.note_weight(client);
         }
     }
@@ -233,8 +253,19 @@ impl Worker {
                 if missing > 0 && least_len > SHARE_BYTES {
                     session.sends_long_requests = true;
                 }
+                let is_over_limit = least_len > local.published.query_limit;
+                // The error for memory comes first, because it keeps the connection.
+                let is_only_over_limit = is_over_limit && least_len <= data.memory.room.limit();
+                if may_wait_for_room(&local.published, &session) && !is_only_over_limit {
+                    let is_admitted = self.admit_request(client, parser, Partial { input, missing });
+                    if is_admitted {
+                        return None;
+                    }
+                    *parser = RequestParser::default();
+                    return Some((Step::Done, input.len()));
+                }
                 let is_limited = session.kind != Kind::Primary && !session.is_peer();
-                if least_len > local.published.query_limit && is_limited {
+                if is_over_limit && is_limited {
                     crate::os::log::warning("Closing client that reached max query buffer length");
                     local.stats.input_overflows.add(1);
                     session.closing = Some(Closing::Now);
@@ -291,23 +322,40 @@ impl Worker {
             return Step::Done;
         }
         let deadline_before = Deadline::of(&session);
-        let tracks = session.tracking.is_some();
         // Without a short circuit, an ordinary client takes one branch.
-        let is_special = tracks | session.port_session.is_some() | session.is_in_reserve;
+        let is_special = session.tracking.is_some() | session.port_session.is_some() | session.is_in_reserve;
         let raw = (form == Form::Multibulk).then_some(bytes);
-        let step = if !is_special {
-            dispatch::request(&mut self.thread, client, words, raw, place)
-        } else if session.is_in_reserve {
-            self.request_in_reserve(client, words, raw, place)
-        } else if tracks {
-            self.request_of_tracker(client, words, raw, place)
+        let step = if self.thread.data.memory.room.is_short() {
+            self.run_sparingly(client, words, |worker| worker.run_by_session(client, words, raw, place))
+        } else if is_special {
+            self.run_by_session(client, words, raw, place)
         } else {
-            self.request_of_client_port(client, words, raw, place)
+            dispatch::request(&mut self.thread, client, words, raw, place)
         };
         self.count_if_blocked(client);
         let deadline_after = Deadline::of(&self.thread.presence.session(client));
         deadline_after.replace(deadline_before, client.id, &mut self.deadlines);
         step
+    }
+
+    #[inline(always)]
+    fn run_by_session(
+        &mut self,
+        client: &Arc<Client>,
+        words: &[&[u8]],
+        raw: Option<&[u8]>,
+        place: Option<Place>,
+    ) -> Step {
+        let session = self.thread.presence.session(client);
+        if session.is_in_reserve {
+            self.request_in_reserve(client, words, raw, place)
+        } else if session.tracking.is_some() {
+            self.request_of_tracker(client, words, raw, place)
+        } else if session.port_session.is_some() {
+            self.request_of_client_port(client, words, raw, place)
+        } else {
+            dispatch::request(&mut self.thread, client, words, raw, place)
+        }
     }
 }
 

@@ -179,7 +179,7 @@ impl Worker {
         self.unfinished.is_any_ready = false;
     }
 
-    fn has_room_for_share(&self) -> bool {
+    pub(super) fn has_room_for_share(&self) -> bool {
         self.unfinished.grown_bytes <= BACKLOG_BYTES
     }
 
@@ -206,7 +206,9 @@ fn awaits_commit(data: &Data, local: &Local) -> bool {
     }
     commit_point.add_waiting_worker(local.worker);
     // A commit may have come before this thread was on the list.
-    is_behind() && commit_point.refusal(data).is_none() && commit_point.missing_copy(data).is_none()
+    let is_refused = || commit_point.refusal(data).is_some() || commit_point.missing_copy(data).is_some();
+    // The gates refuse nothing until the hold is published.
+    is_behind() && !(local.published.held && is_refused())
 }
 
 /// Whether this is a remote session whose link has many earlier replies to send.

@@ -9,6 +9,7 @@ use quorate_stdx::Mono;
 
 use crate::data::clients::client::{Blocked, Client, Closing, Excess, Kind, Session};
 use crate::data::clients::output_limit;
+use crate::data::memory::client_memory;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::{SWEEP_INTERVAL, Worker};
 use crate::data::push::tracking;
@@ -44,7 +45,7 @@ impl Worker {
             self.evict_clients();
         }
         let withdraws = self.thread.data.service.verdict().withdraws();
-        for client in clients {
+        for client in clients.iter().cloned() {
             let mut session = self.thread.presence.session(&client);
             release_if_idle(&mut session, now);
             note_service(&mut session, last_sweep_at, now);
@@ -86,6 +87,9 @@ impl Worker {
                 // After a reset, no write tells that its replies are gone.
                 self.resume_if_caught_up(&client);
             }
+        }
+        if self.line.is_used {
+            self.close_stalled(&clients, now.since(last_sweep_at));
         }
     }
 
@@ -139,8 +143,7 @@ impl Worker {
         }
         // Closing the descriptor removes it from the poll anyway.
         let _ = session.socket.source().deregister(net.poll.registry());
-        local.stats.gauges.client_bytes.add(-(session.weighed_bytes as i64));
-        session.weighed_bytes = 0;
+        client_memory::forget(data, &local.stats.gauges, &mut session);
         // Other threads may hold the client for another moment, but no longer need its buffers.
         session.input = Vec::new();
         session.discard_output();
@@ -187,7 +190,8 @@ fn release_if_idle(session: &mut Session, now: Mono) {
 /// Records whether a client waits for this server, or has taken a byte of its replies since the last sweep. Writes don't read
 /// the clock, so their time is that of the sweep before them.
 fn note_service(session: &mut Session, last_sweep_at: Mono, now: Mono) {
-    let is_owed_a_reply = session.blocked.is_some() || (session.unsent_len() > 0 && !session.write_blocked);
+    let is_owed_a_reply =
+        session.blocked.is_some() || session.claim.is_waiting() || (session.unsent_len() > 0 && !session.write_blocked);
     let traffic = &mut session.traffic;
     let has_read = traffic.bytes_out != traffic.swept_bytes_out;
     traffic.swept_bytes_out = traffic.bytes_out;

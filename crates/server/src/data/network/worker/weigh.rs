@@ -6,15 +6,15 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::data::clients::client::{Client, allocated};
+use crate::data::clients::client::Client;
 use crate::data::memory::Allowance;
 use crate::data::memory::client_memory::{self, STEP};
 use crate::data::network::thread::{OnBusyScript, Thread};
 use crate::data::network::worker::Worker;
 use crate::data::network::worker::output::is_over_hard_limit;
-use crate::os::allocator::{self, Allocator};
+use crate::os::allocator::{self, Allocator, allocated};
 
-/// A proxy looks for free pages whenever it has freed this many bytes.
+/// A thread looks for free pages whenever it has freed this many bytes, or an eighth of the limit for clients if that is more.
 const FREED_STEP: u64 = 2 << 20;
 
 /// The memory that a thread's clients use outside of their sessions, and the allowance for all of their memory.
@@ -26,7 +26,7 @@ pub(super) struct Buffers {
     pub(super) running_bytes: usize,
     /// At a proxy: the memory of no client that counts for the limit of all.
     shared_bytes: usize,
-    /// At a proxy: the bytes that the thread had freed when it last looked for free pages.
+    /// The bytes that the thread had freed when it last looked for free pages.
     freed_at_look: u64,
 }
 
@@ -81,6 +81,7 @@ impl Worker {
     pub(crate) fn note_passed_to_link(&mut self, remote: &Client, bytes: usize) {
         if bytes >= STEP && self.thread.local.published.isolates_clients {
             self.buffers.link_bytes += bytes;
+            self.claim_for_links();
             self.update_weight(remote);
         }
     }
@@ -97,7 +98,8 @@ impl Worker {
         }
         client_memory::weigh(data, client, &mut session);
         let growth = session.weighed_bytes.saturating_sub(bytes_before);
-        self.grown_bytes += growth;
+        // Shared messages are in no client's weight, but the turn must end with a look at the limit.
+        self.grown_bytes += growth.max(usize::from(!session.shared.is_empty()));
         if local.published.isolates_clients {
             self.unfinished.grown_bytes += growth;
             self.raise_allowance();
@@ -133,35 +135,50 @@ impl Worker {
         if !self.buffers.allowance.is_empty() {
             let bytes = if self.thread.local.published.isolates_clients { self.needed_allowance() } else { 0 };
             self.buffers.allowance.lower_to(&self.thread.data.memory, bytes);
+            self.return_free_pages();
         }
     }
 
     /// Keeps a proxy within its memory between two steps of a turn. One message from a link may grow any number of clients.
     #[inline]
     pub(crate) fn limit_proxy(&mut self) {
-        let Some(limit) = self.thread.net.links.gateway.buffer_limit() else { return };
+        if !self.thread.net.links.gateway.is_proxy() {
+            return;
+        }
         if self.grown_bytes >= STEP {
             self.evict_clients();
         }
-        let freed = self.thread.local.meter.freed();
-        if freed - self.buffers.freed_at_look >= FREED_STEP {
-            self.buffers.freed_at_look = freed;
-            // The allocator keeps free pages for seconds, and the next large buffer may not fit into them.
-            let pages = Allocator::sample();
-            if pages.free >= FREED_STEP && pages.resident > limit as u64 {
-                allocator::purge();
-            }
+        self.return_free_pages();
+    }
+
+    /// The allocator keeps free pages for seconds, and the next large buffer may not fit into them.
+    #[inline]
+    fn return_free_pages(&mut self) {
+        let Thread { data, local, .. } = &self.thread;
+        let freed = local.meter.freed();
+        let limit = data.memory.room.limit() as u64;
+        let step = FREED_STEP.max(limit / 8);
+        if freed - self.buffers.freed_at_look < step {
+            return;
+        }
+        self.buffers.freed_at_look = freed;
+        let pages = Allocator::sample();
+        let usual_bytes = if data.is_proxy() { 0 } else { local.published.memory.max };
+        if pages.free >= step && pages.resident > usual_bytes + limit {
+            allocator::purge();
         }
     }
 
     /// Takes the memory that belongs to no client of a proxy from the limit for all. It has no copy, so half of it counts.
     pub(crate) fn weigh_shared(&mut self) {
         let Thread { data, local, net, .. } = &self.thread;
-        let Some(limit) = net.links.gateway.buffer_limit() else { return };
-        // Small clients must keep some room.
-        let bytes = (net.links.gateway.abandoned_bytes().min(limit) + data.scripts.cache.bytes() as usize) / 2;
+        if !net.links.gateway.is_proxy() {
+            return;
+        }
+        let bytes = data.scripts.cache.bytes() as usize / 2;
         let bytes_before = std::mem::replace(&mut self.buffers.shared_bytes, bytes);
         local.stats.gauges.client_bytes.add(bytes as i64 - bytes_before as i64);
+        local.stats.gauges.loose_bytes.add(bytes as i64 - bytes_before as i64);
         self.grown_bytes += bytes.saturating_sub(bytes_before);
         self.limit_proxy();
     }

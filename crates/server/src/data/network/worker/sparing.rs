@@ -1,0 +1,94 @@
+//! Lets a request wait while its reply has no room.
+//!
+//! The length of a reply is known only when its request has run. So a read runs with a low limit. If its reply reaches that, the read
+//! waits, and runs again. Any other request waits only if its command has just given a long reply.
+
+use quorate_commands::{Args, Flags};
+
+use crate::data::clients::claim::{Account, FREE_BYTES, SMALL_BYTES, Side};
+use crate::data::clients::client::{Client, ReplyMode, Session};
+use crate::data::memory::client_memory::{gets_pushes, may_wait_for_room};
+use crate::data::memory::room::Need;
+use crate::data::network::thread::Thread;
+use crate::data::network::worker::Worker;
+use crate::data::request::dispatch::{self, Step};
+use crate::data::table::Command;
+
+/// The room that a client lacks.
+#[derive(Clone, Copy)]
+struct Shortage {
+    need: Need,
+    /// The unsent bytes that it may have without that.
+    limit: usize,
+}
+
+impl Worker {
+    /// Calls `run` for a request, unless the request must wait.
+    #[cold]
+    pub(super) fn run_sparingly(
+        &mut self,
+        client: &Client,
+        words: &[&[u8]],
+        run: impl FnOnce(&mut Worker) -> Step,
+    ) -> Step {
+        let shortage = self.shortage(client);
+        let Thread { data, presence, .. } = &mut self.thread;
+        let mut session = presence.session(client);
+        // A request that runs needs no earlier wait, and a cut one begins another.
+        data.memory.room.end_wait(&mut session.claim, Side::Replies);
+        let (Some(Shortage { need, limit }), Ok(command)) = (shortage, dispatch::resolve(Args::new(words))) else {
+            return run(self);
+        };
+        let is_queued = session.transaction.is_some() && !dispatch::runs_inside_multi(command);
+        let is_fenced = session.write_right().is_some_and(|right| right.is_fenced());
+        if is_queued || is_fenced || !command.shows_data {
+            return run(self);
+        }
+        let may_cut = may_run_again(&session, command);
+        // Earlier replies must not cause a cut, because the read may have no reply of its own yet.
+        let must_wait =
+            if may_cut { session.unsent_len() > limit / 2 } else { self.line.wordy_commands.contains(&command.index) };
+        if must_wait {
+            self.wait_for_room(client, need);
+            return Step::Postponed;
+        }
+        if may_cut {
+            session.claim.reply_limit = limit;
+        }
+        let len_before = session.out.len();
+        let command_count = session.command_count;
+        let step = run(self);
+        let mut session = self.thread.presence.session(client);
+        session.claim.reply_limit = usize::MAX;
+        if std::mem::take(&mut session.claim.is_cut) {
+            session.command_count = command_count;
+            self.wait_for_room(client, need);
+            return Step::Postponed;
+        }
+        if session.out.len() > len_before + limit {
+            self.line.wordy_commands.push(command.index);
+        }
+        step
+    }
+
+    /// `None` if the client may have any reply.
+    fn shortage(&mut self, client: &Client) -> Option<Shortage> {
+        let session = self.thread.presence.session(client);
+        if !may_wait_for_room(&self.thread.local.published, &session) || gets_pushes(&session) {
+            return None;
+        }
+        for (account, limit) in [(Account::SmallReplies, FREE_BYTES), (Account::LargeReplies, SMALL_BYTES)] {
+            let need = Need { account, bytes: 1 };
+            if !self.has_room(client, need) {
+                return Some(Shortage { need, limit });
+            }
+        }
+        None
+    }
+}
+
+/// Whether a request changes neither data nor its session.
+fn may_run_again(session: &Session, command: &Command) -> bool {
+    let is_read = command.reads_named_keys && !command.spec.flags.has(Flags::BLOCKING);
+    is_read && session.reply_mode == ReplyMode::On && !session.routing.asking
+}
