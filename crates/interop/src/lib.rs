@@ -16,6 +16,7 @@ mod binary;
 pub mod browser;
 mod cases;
 pub mod certificates;
+pub mod cgroup;
 pub mod chart;
 mod checker;
 pub mod cluster;

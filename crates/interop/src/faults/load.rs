@@ -1,11 +1,12 @@
 //! Takes processor time from the servers: with busy processes beside them, or with the CPU limit of a cgroup.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
 use crate::Process;
+use crate::cgroup::{own_cgroup, write};
 
 /// Each limited server gets this many microseconds in each period of 100 ms.
 const QUOTA: u32 = 10_000;
@@ -16,27 +17,6 @@ pub struct Load {
     spinners: Vec<Process>,
     /// Each with the server in it.
     groups: Vec<(PathBuf, u32)>,
-}
-
-fn write(path: &Path, value: impl ToString) -> Result<(), String> {
-    fs::write(path, value.to_string()).map_err(|error| format!("{}: {error}", path.display()))
-}
-
-/// The cgroup of this process that controls processor time, and whether it is of version 1.
-fn own_cgroup() -> Result<(PathBuf, bool), String> {
-    let text = fs::read_to_string("/proc/self/cgroup").map_err(|error| error.to_string())?;
-    let lines = || {
-        text.lines().filter_map(|line| {
-            let (_hierarchy, rest) = line.split_once(':')?;
-            rest.split_once(':')
-        })
-    };
-    let first_version = lines().find(|(names, _)| names.split(',').any(|name| name == "cpu"));
-    match (first_version, lines().find(|(names, _)| names.is_empty())) {
-        (Some((_, path)), _) => Ok((format!("/sys/fs/cgroup/cpu{path}").into(), true)),
-        (None, Some((_, path))) => Ok((format!("/sys/fs/cgroup{path}").into(), false)),
-        (None, None) => Err("this process has no cgroup".to_owned()),
-    }
 }
 
 /// Starts a busy process, which ends with this one at the latest.
@@ -56,7 +36,7 @@ impl Load {
     /// This process may not create cgroups.
     pub fn limit(servers: &[u32]) -> Result<Load, String> {
         let mut load = Load::default();
-        let (parent, is_first_version) = own_cgroup()?;
+        let (parent, is_first_version) = own_cgroup("cpu")?;
         for server in servers {
             let group = parent.join(format!("quorate-test-{server}"));
             fs::create_dir(&group).map_err(|error| format!("{}: {error}", group.display()))?;

@@ -3,6 +3,7 @@
 mod addresses;
 mod applications;
 mod architectures;
+mod budget;
 mod careless;
 mod certificates;
 pub(crate) mod clones;

@@ -97,7 +97,7 @@ impl Shop {
         hosts
     }
 
-    fn socket_address(&self, host: u8, port: u16) -> SocketAddr {
+    pub(super) fn socket_address(&self, host: u8, port: u16) -> SocketAddr {
         format!("{}.{host}:{port}", self.network).parse().unwrap()
     }
 

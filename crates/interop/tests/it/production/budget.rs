@@ -1,0 +1,71 @@
+//! Plays drawn stories of heavy work against hosts of 256 MiB and a proxy of 64 MiB, each under a limit of the kernel.
+//!
+//! - The kernel kills nothing, and no replica needs a full sync.
+//! - A client that reads its replies is never closed.
+//! - Each request runs once, or gets an error that says why and was not done.
+//!
+//! `QUORATE_STORIES` is the number of stories for each number of shards, and `QUORATE_SEED` the seed of the first one.
+
+mod application;
+mod loads;
+mod site;
+mod story;
+
+use quorate_interop::{assert_in_time, await_that, setting};
+
+use self::site::Site;
+use self::story::{Entry, Form, Incident, Load, Scene, Story, Work};
+
+/// No test shares its network with another.
+fn play(test: u8, story: &Story) {
+    println!("{story:?}");
+    let Some(mut site) = Site::start(test, story) else { return };
+    for (number, scene) in story.scenes.iter().enumerate() {
+        site.play(number, scene);
+    }
+    println!("{}", site.peaks());
+}
+
+fn play_drawn(test: u8, shard_count: u8) {
+    let first = setting("QUORATE_SEED", 0);
+    for seed in first..first + setting("QUORATE_STORIES", 1) {
+        println!("QUORATE_SEED={seed}");
+        play(test, &Story::draw(seed, shard_count));
+    }
+}
+
+#[test]
+fn drawn_stories_hold_on_one_shard() {
+    play_drawn(52, 1);
+}
+
+#[test]
+fn drawn_stories_hold_on_two_shards() {
+    play_drawn(53, 2);
+}
+
+/// `QUORATE_WRITERS=200` is the full size.
+#[test]
+fn many_clients_write_8_mb_at_once_and_the_sync_set_stays() {
+    let work = Work::Writes { clients: setting("QUORATE_WRITERS", 16) as usize, bytes: 8 << 20, form: Form::Pipeline };
+    let scene = |entry| Scene { loads: vec![Load { entry, work }], incident: Incident::None };
+    let story = Story { shard_count: 1, fill_percent: 20, scenes: vec![scene(Entry::Proxy), scene(Entry::Replica)] };
+    let Some(mut site) = Site::start(54, &story) else { return };
+    let changes = site.sync_set_changes();
+    for (number, scene) in story.scenes.iter().enumerate() {
+        site.play(number, scene);
+    }
+    println!("{}", site.peaks());
+    assert_in_time!(site.sync_set_changes() == changes, "the sync set has changed");
+}
+
+#[test]
+fn a_proxy_follows_the_limit_of_its_container() {
+    let Some(site) = Site::start(50, &Story { shard_count: 1, fill_percent: 0, scenes: Vec::new() }) else { return };
+    let refusal = site.try_write(17 << 20).unwrap();
+    assert!(refusal.ends_with("--max-memory of the proxy, which allows 16777216 bytes"), "{refusal}");
+    site.resize_proxy(256 << 20);
+    await_that("the proxy takes the request", || site.try_write(17 << 20).is_none());
+    let refusal = site.try_write(50 << 20).unwrap();
+    assert!(refusal.contains("maxmemory-clients of the primary"), "{refusal}");
+}

@@ -1,0 +1,293 @@
+//! The hosts and the proxy of a story, its incidents, and the judgement of its processes.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::atomic::AtomicUsize;
+use std::time::{Duration, Instant};
+
+use quorate_interop::cgroup::Container;
+use quorate_interop::{Process, Talk, assert_in_time, await_that, binary, free_port, localhost, memory_of};
+
+use super::application::Application;
+use super::application::Word::{Text, Value};
+use super::loads::Clients;
+use super::story::{Entry, Incident, Load, Scene, Story};
+use crate::production::{Shop, is_healthy};
+
+const HOST_BYTES: u64 = 256 << 20;
+const PROXY_BYTES: u64 = 64 << 20;
+/// The manual's parts of a host's memory: `maxmemory`, and the least lag that a replica may have.
+const KEY_BYTES: usize = HOST_BYTES as usize / 100 * 60;
+const LAG_BYTES: usize = HOST_BYTES as usize / 12;
+const PAGE_BYTES: usize = 50_000;
+const SILENCE: Duration = Duration::from_secs(1);
+
+/// The processes end before their containers.
+pub(super) struct Site {
+    tools: BTreeMap<&'static str, Process>,
+    shop: Shop,
+    containers: BTreeMap<String, Container>,
+    proxy_address: SocketAddr,
+    shard_count: u8,
+    is_full: bool,
+}
+
+impl Site {
+    /// `None` if this machine has no cgroups for tests.
+    pub(super) fn start(test: u8, story: &Story) -> Option<Site> {
+        let hosts = 1..=3 * story.shard_count;
+        let mut limits = Vec::from_iter(hosts.clone().map(|host| (format!("host{host}"), HOST_BYTES)));
+        limits.extend([("proxy".to_owned(), PROXY_BYTES), ("backup".to_owned(), HOST_BYTES)]);
+        let mut containers = BTreeMap::new();
+        for (name, bytes) in limits {
+            match Container::new(&format!("{test}-{name}"), bytes) {
+                Ok(container) => containers.insert(name, container),
+                Err(error) => {
+                    quorate_stdx::report_skip(&format!("memory limits of the kernel: {error}"));
+                    return None;
+                }
+            };
+        }
+        let shop = Shop::new(test);
+        let addresses = Vec::from_iter(hosts.clone().map(|host| format!("#.{host}")));
+        shop.init(&format!("--no-tls --hosts {}", addresses.join(" ")));
+        let mut site = Site {
+            tools: BTreeMap::new(),
+            shop,
+            containers,
+            proxy_address: localhost(free_port()),
+            shard_count: story.shard_count,
+            // The values that the loads write take the rest.
+            is_full: story.fill_percent >= 75,
+        };
+        for host in hosts {
+            // A busy machine must cause no failover, and no request must give up during one.
+            site.shop.configure(
+                &format!("shop/#.{host}"),
+                "cluster-node-timeout 6000\ncluster-quick-failover no\nplain-wait-limit 30000",
+            );
+            site.start_host(host);
+        }
+        site.await_health();
+        site.start_tool("proxy", &format!("proxy shop/application --listen {}", site.proxy_address));
+        await_that("the proxy listens", || TcpStream::connect(site.proxy_address).is_ok());
+        for (number, scene) in story.scenes.iter().enumerate() {
+            for clients in site.clients_of(number, scene) {
+                clients.store_values();
+            }
+        }
+        site.fill(story.fill_percent);
+        Some(site)
+    }
+
+    fn spawn(&self, name: &str, line: &str) -> Process {
+        let log = File::options().append(true).create(true).open(self.shop.path(&format!("{name}.log"))).unwrap();
+        let mut command = self.containers[name].command(binary());
+        command.args(line.split(' ')).current_dir(self.shop.place.path());
+        Process::start(command.stdout(log.try_clone().unwrap()).stderr(log))
+    }
+
+    fn start_host(&mut self, host: u8) {
+        let process =
+            self.spawn(&format!("host{host}"), &format!("server shop/{}.{host}/quorate.conf", self.shop.network));
+        self.shop.servers.insert(host, process);
+    }
+
+    fn start_tool(&mut self, name: &'static str, line: &str) {
+        self.tools.insert(name, self.spawn(name, line));
+    }
+
+    fn log(&self, name: &str) -> String {
+        fs::read_to_string(self.shop.path(&format!("{name}.log"))).unwrap_or_default()
+    }
+
+    fn await_health(&self) {
+        await_that("the store is healthy", || {
+            self.require_no_kill();
+            let status = self.shop.run(binary(), "status shop");
+            let has_members = status.out.matches("sync set of 3").count() >= usize::from(self.shard_count);
+            // A full store has a warning.
+            has_members
+                && (self.is_full || is_healthy(&status, ""))
+                && self.primaries().len() == usize::from(self.shard_count)
+        });
+    }
+
+    fn hosts(&self) -> Vec<u8> {
+        self.shop.servers.keys().copied().collect()
+    }
+
+    fn primaries(&self) -> Vec<u8> {
+        Vec::from_iter(
+            self.hosts().into_iter().filter(|host| self.shop.client_at(*host, 6380).info("role") == "master"),
+        )
+    }
+
+    /// The primary of most keys, and then its replicas.
+    fn shard(&self) -> Vec<u8> {
+        let has_keys = |host: &u8| !self.shop.client_at(*host, 6380).ask("READONLY; EXISTS {a}piece").contains("MOVED");
+        let mut hosts = Vec::from_iter(self.hosts().into_iter().filter(has_keys));
+        let primaries = self.primaries();
+        hosts.sort_by_key(|host| !primaries.contains(host));
+        hosts
+    }
+
+    /// Writes to each shard until its keys take this part of `maxmemory`.
+    fn fill(&self, percent: usize) {
+        for host in self.primaries() {
+            let mut node = self.shop.client_at(host, 6380);
+            let mut application = Application::connect(self.shop.socket_address(host, 6380), &self.shop.password());
+            application.hear(1).unwrap();
+            let tags = (0..200).map(|tag| format!("{{{tag}}}"));
+            let tags = Vec::from_iter(tags.filter(|tag| !node.ask(&format!("EXISTS {tag}")).contains("MOVED")));
+            let used = (node.figure("used_memory") - node.figure("mem_not_counted_for_evict")) as usize;
+            let page_count = (KEY_BYTES / 100 * percent).saturating_sub(used) / PAGE_BYTES;
+            for group in 0..page_count / 40 {
+                for page in 0..40 {
+                    let key = format!("{}{group}:{page}", tags[page % tags.len()]);
+                    application.send(&[Text("SET"), Text(&key), Value(PAGE_BYTES)]).unwrap();
+                }
+                let error = application.hear(40).unwrap().error;
+                assert!(error.as_ref().is_none_or(|error| self.is_full && error.starts_with("OOM")), "{error:?}");
+            }
+        }
+    }
+
+    fn clients_of(&self, number: usize, scene: &Scene) -> Vec<Clients> {
+        let shard = self.shard();
+        let mut all = Vec::new();
+        for (index, &Load { entry, work }) in scene.loads.iter().enumerate() {
+            let address = match entry {
+                Entry::Proxy => self.proxy_address,
+                Entry::Primary => self.shop.socket_address(shard[0], 6379),
+                Entry::Replica => self.shop.socket_address(shard[1], 6379),
+            };
+            let name = format!("{number}.{index}");
+            let done_count = AtomicUsize::new(0);
+            all.push(Clients {
+                work,
+                address,
+                password: self.shop.password(),
+                name,
+                is_full: self.is_full,
+                done_count,
+            });
+        }
+        all
+    }
+
+    pub(super) fn play(&mut self, number: usize, scene: &Scene) {
+        let began_at = Instant::now();
+        if scene.incident == Incident::Backup && !self.tools.contains_key("backup") {
+            self.start_tool("backup", "backup run shop location --dir spool");
+            await_that("the backup has its copy", || self.log("backup").contains("Up to date"));
+        }
+        let shard = self.shard();
+        let syncs_before = self.full_syncs();
+        let loads = self.clients_of(number, scene);
+        let connections = Vec::from_iter(loads.iter().map(Clients::connect));
+        std::thread::scope(|scope| {
+            let mut threads = Vec::new();
+            for (clients, applications) in loads.iter().zip(connections) {
+                threads.push(scope.spawn(move || clients.run(applications)));
+            }
+            if scene.incident != Incident::None {
+                loads[0].await_progress(|| threads[0].is_finished());
+                self.cause(scene.incident, &shard);
+            }
+        });
+        self.require_no_kill();
+        if scene.incident == Incident::Crash {
+            self.start_host(shard[0]);
+        }
+        self.await_health();
+        // No memory can hold all that a host misses while it is away.
+        let is_away = matches!(scene.incident, Incident::SilentReplica | Incident::Crash);
+        let logged_bytes: usize = scene.loads.iter().map(|load| load.work.logged_bytes()).sum();
+        let allowed_syncs = usize::from(is_away && logged_bytes > LAG_BYTES);
+        let syncs = self.full_syncs() - syncs_before;
+        assert_in_time!(syncs <= allowed_syncs, "scene {number} has caused {syncs} full syncs");
+        println!("scene {number} has taken {:.1?}", began_at.elapsed());
+    }
+
+    /// The first replica of `shard` has clients, so nothing happens to it.
+    fn cause(&mut self, incident: Incident, shard: &[u8]) {
+        let primary = shard[0];
+        match incident {
+            Incident::None | Incident::Backup => {}
+            Incident::SilentPrimary | Incident::SilentReplica => {
+                let process =
+                    &self.shop.servers[if incident == Incident::SilentPrimary { &primary } else { &shard[2] }];
+                process.signal("-STOP");
+                let stopped_at = Instant::now();
+                await_that("the silence has lasted", || stopped_at.elapsed() >= SILENCE);
+                process.signal("-CONT");
+            }
+            Incident::Handover => {
+                let handover = self.shop.run(binary(), &format!("handover --timeout 20000 shop/#.{primary}"));
+                assert_in_time!(handover.is_ok(), "{handover}");
+            }
+            Incident::Crash => self.shop.kill(primary),
+            Incident::MovingSlots => {
+                let other = self.primaries().into_iter().find(|host| *host != primary).unwrap();
+                let line =
+                    format!("cluster reshard shop --from #.{primary}:6380 --to #.{other}:6380 --slots 500 --yes");
+                let moved = self.shop.run(binary(), &line);
+                assert!(moved.is_ok() || self.is_full, "{moved}");
+            }
+        }
+    }
+
+    pub(super) fn resize_proxy(&self, bytes: u64) {
+        self.containers["proxy"].resize(bytes).unwrap();
+    }
+
+    /// The error of the proxy for a write of this size, if there is one.
+    pub(super) fn try_write(&self, bytes: usize) -> Option<String> {
+        let mut application = Application::connect(self.proxy_address, &self.shop.password());
+        application.send(&[Text("SET"), Text("value"), Value(bytes)]).unwrap();
+        application.hear(2).unwrap().error
+    }
+
+    fn require_no_kill(&self) {
+        for (name, container) in &self.containers {
+            assert_eq!(container.kill_count(), 0, "the kernel has killed {name}");
+        }
+    }
+
+    fn count_in_logs(&self, text: &str) -> usize {
+        self.hosts().iter().map(|host| self.log(&format!("host{host}")).matches(text).count()).sum()
+    }
+
+    /// INFO forgets those of a host that has restarted.
+    fn full_syncs(&self) -> usize {
+        self.count_in_logs("Full resync from")
+    }
+
+    pub(super) fn sync_set_changes(&self) -> usize {
+        self.count_in_logs("Writes no longer wait for it") + self.count_in_logs("This server leads its shard")
+    }
+
+    /// The most resident memory of each process.
+    pub(super) fn peaks(&self) -> String {
+        let hosts = self.shop.servers.iter().map(|(host, process)| (format!("host{host}"), process));
+        let all = hosts.chain(self.tools.iter().map(|(name, process)| (name.to_string(), process)));
+        let peaks = all.map(|(name, process)| format!("{name} {} MiB", memory_of(process.id(), "VmHWM") >> 20));
+        Vec::from_iter(peaks).join(", ")
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
+        for (name, container) in &self.containers {
+            let log = self.log(name);
+            let lines = Vec::from_iter(log.lines());
+            let last_lines = lines[lines.len().saturating_sub(20)..].join("\n");
+            println!("{name}, killed {} times for memory:\n{last_lines}", container.kill_count());
+        }
+    }
+}
