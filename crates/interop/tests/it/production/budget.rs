@@ -14,7 +14,7 @@ mod story;
 use quorate_interop::{assert_in_time, await_that, setting};
 
 use self::site::Site;
-use self::story::{Entry, Form, Incident, Load, Scene, Story, Work};
+use self::story::{Entry, Form, Incident, Load, Pace, Scene, Story, Work};
 
 /// No test shares its network with another.
 fn play(test: u8, story: &Story) {
@@ -68,4 +68,11 @@ fn a_proxy_follows_the_limit_of_its_container() {
     await_that("the proxy takes the request", || site.try_write(17 << 20).is_none());
     let refusal = site.try_write(50 << 20).unwrap();
     assert!(refusal.contains("maxmemory-clients of the primary"), "{refusal}");
+}
+
+#[test]
+fn the_parts_of_replies_from_two_shards_never_wait_for_each_other() {
+    let work = Work::Reads { clients: 40, bytes: 3_000_000, form: Form::Spread, pace: Pace::Fast };
+    let scene = Scene { loads: vec![Load { entry: Entry::Primary, work }], incident: Incident::None };
+    play(45, &Story { shard_count: 2, fill_percent: 0, scenes: vec![scene] });
 }

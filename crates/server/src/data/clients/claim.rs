@@ -80,6 +80,8 @@ pub struct Ticket {
 
 pub struct Claim {
     pub holdings: Holdings,
+    /// The part of them that only another node can free: a forwarded request, or the first parts of a reply.
+    pub dependent: Holdings,
     pub ticket: Option<Ticket>,
     /// The accounts in which it waits; at most one for each side.
     pub waits: Accounts<bool>,
@@ -107,6 +109,7 @@ impl Default for Claim {
     fn default() -> Claim {
         Claim {
             holdings: Holdings::default(),
+            dependent: Holdings::default(),
             ticket: None,
             waits: Accounts::default(),
             running_bytes: 0,

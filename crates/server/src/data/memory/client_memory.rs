@@ -186,6 +186,27 @@ pub fn weigh(data: &Data, client: &Client, session: &mut Session) {
     if holdings != session.claim.holdings {
         hold(data, session, holdings);
     }
+    let dependent = dependent_part(session);
+    if dependent != session.claim.dependent {
+        data.memory.room.change_dependent(&mut session.claim.dependent, dependent);
+    }
+}
+
+fn dependent_part(session: &Session) -> Holdings {
+    let holdings = session.claim.holdings;
+    let mut dependent = Holdings::default();
+    if session.client_session().is_some() && matches!(session.blocked, Some(Blocked::OnLink)) {
+        dependent[Account::LargeRequests] = holdings[Account::LargeRequests];
+    }
+    if has_part_of_reply(session) {
+        dependent[Account::LargeReplies] = holdings[Account::LargeReplies];
+    }
+    dependent
+}
+
+/// Whether it holds room for the reply of one shard, and waits for those of others. These must not wait for that room.
+pub fn has_part_of_reply(session: &Session) -> bool {
+    gathered_bytes(session) > FREE_BYTES && !gets_pushes(session)
 }
 
 #[cold]
@@ -207,6 +228,7 @@ pub fn forget(data: &Data, gauges: &Gauges, session: &mut Session) {
     session.weighed_bytes = 0;
     session.loose_bytes = 0;
     data.memory.room.return_ticket(&mut session.claim);
+    data.memory.room.change_dependent(&mut session.claim.dependent, Holdings::default());
     hold(data, session, Holdings::default());
 }
 

@@ -5,6 +5,8 @@
 //!
 //! A client may need more while it holds some, as for a transaction or a pipeline. If such clients block each other, the oldest one is
 //! *favoured*: it never waits until its request is done.
+//!
+//! Two nodes may also fill their room with work for each other. So a node takes an offer whenever all of that room depends on other nodes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -39,6 +41,8 @@ pub struct Room {
     /// In bytes; 0 if nothing waits for memory.
     limit: AtomicUsize,
     held: Accounts<AtomicUsize>,
+    /// The part of `held` that only other nodes can free.
+    dependent: Accounts<AtomicUsize>,
     /// An account is full, or a client waits. It changes only under the lock of `line`.
     is_short: AtomicBool,
     last_ticket: AtomicU64,
@@ -139,6 +143,19 @@ impl Room {
         has_freed && self.is_short()
     }
 
+    /// Replaces the part of a client's or a thread's holdings that only other nodes can free.
+    pub fn change_dependent(&self, dependent: &mut Holdings, new: Holdings) {
+        for account in Account::ALL {
+            self.dependent[account].fetch_add(new[account].wrapping_sub(dependent[account]), Ordering::SeqCst);
+        }
+        *dependent = new;
+    }
+
+    /// Whether the account has bytes, and this node can free none of them by itself.
+    pub fn depends_on_others(&self, account: Account) -> bool {
+        (1..=self.dependent[account].load(Ordering::SeqCst)).contains(&self.held(account))
+    }
+
     /// Follows a change of the holdings of a client that waits.
     pub fn note_holdings(&self, claim: &Claim) {
         let Some(ticket) = claim.ticket else { return };
@@ -230,7 +247,14 @@ impl Room {
         if line.favoured.is_some() {
             return;
         }
-        let parked = line.parked();
+        let mut parked = line.parked();
+        for account in Account::ALL {
+            // Otherwise a few waiting clients could keep the offers of other nodes out for ever.
+            let with_dependent = parked[account] + self.dependent[account].load(Ordering::SeqCst);
+            if parked[account] > 0 && with_dependent >= self.held(account) {
+                parked[account] = parked[account].max(self.held(account));
+            }
+        }
         let is_stuck = |account: &Account| {
             let first = line.queues[*account].values().next();
             first.is_some_and(|first| !self.fits(*account, parked[*account], first.holdings[*account], first.bytes))

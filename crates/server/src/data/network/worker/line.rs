@@ -5,12 +5,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_gateway::{ClientOffer, LinkBytes};
+use quorate_gateway::{ClientOffer, LinkBytes, Primary};
 
 use crate::data::clients::claim::{Account, FREE_BYTES, Holdings, SMALL_BYTES, Side};
-use crate::data::clients::client::{Client, Session};
+use crate::data::clients::client::{Client, ClientId, Session};
+use crate::data::clients::durability::Held;
 use crate::data::mailbox::ThreadMessage;
-use crate::data::memory::client_memory::{self, STALLED_AFTER};
+use crate::data::memory::client_memory::{self, STALLED_AFTER, has_part_of_reply};
 use crate::data::memory::room::{Need, Turn};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::pace::PAUSE_BYTES;
@@ -27,6 +28,8 @@ const PIPELINE_PATIENCE: u32 = 10;
 pub(super) struct Line {
     /// The bytes of the thread's links.
     holdings: Holdings,
+    /// The part of them that waits for the other ends.
+    dependent: Holdings,
     /// Room was short in the last turn.
     pub(super) is_used: bool,
     /// That turn has served a waiting client.
@@ -181,7 +184,13 @@ impl Worker {
 
     fn may_take(&mut self, offer: ClientOffer, account: Account, limit: usize) -> bool {
         let Some(client) = offer.client.and_then(|id| self.thread.client(id)) else { return true };
-        if self.thread.presence.session(&client).claim.waits[account] {
+        let Thread { data, presence, .. } = &mut self.thread;
+        let mut session = presence.session(&client);
+        if has_part_of_reply(&session) || data.memory.room.depends_on_others(account) {
+            data.memory.room.end_wait(&mut session.claim, account.side());
+            return true;
+        }
+        if session.claim.waits[account] {
             return false;
         }
         offer.len > limit || self.ask_for_room(&client, Need { account, bytes: offer.len })
@@ -194,21 +203,39 @@ impl Worker {
         if data.memory.room.limit() == 0 && self.line.holdings == Holdings::default() {
             return;
         }
-        let mut bytes = LinkBytes::default();
-        net.links.gateway.count_bytes(&mut bytes);
-        net.links.primary.count_bytes(&mut bytes);
+        let mut of_gateway = LinkBytes::default();
+        let mut of_primary = LinkBytes::default();
+        net.links.gateway.count_bytes(&mut of_gateway);
+        net.links.primary.count_bytes(&mut of_primary);
         // In steps, so that ordinary turns write nothing that other threads read.
         let in_steps = |bytes: usize| bytes / SMALL_BYTES * SMALL_BYTES;
-        let mut holdings = Holdings::default();
-        holdings[Account::LargeRequests] = in_steps(bytes.large_requests);
-        holdings[Account::LargeReplies] = in_steps(bytes.large_replies);
-        holdings[Account::SmallReplies] = in_steps(bytes.small_replies);
+        let mut dependent = Holdings::default();
+        dependent[Account::LargeRequests] = in_steps(of_gateway.large_requests);
+        dependent[Account::LargeReplies] = in_steps(of_primary.large_replies);
+        let mut holdings = dependent;
+        holdings[Account::LargeRequests] += in_steps(of_primary.large_requests);
+        holdings[Account::LargeReplies] += in_steps(of_gateway.large_replies);
+        holdings[Account::SmallReplies] = in_steps(of_primary.small_replies);
+        if dependent != self.line.dependent {
+            data.memory.room.change_dependent(&mut self.line.dependent, dependent);
+        }
         if holdings != self.line.holdings {
             let has_freed = data.memory.room.change(&mut self.line.holdings, holdings);
             if has_freed {
                 client_memory::wake_line(data);
             }
         }
+    }
+
+    /// Whether this is a remote session for a client of the same thread that has a part of its reply from another shard.
+    pub(super) fn completes_reply(&mut self, remote: &Client) -> bool {
+        let session = self.thread.presence.session(remote);
+        let Some(own) = session.remote().filter(|remote| remote.link() == Primary::<Held>::OWN_LINK) else {
+            return false;
+        };
+        let id = ClientId(own.client_id());
+        let Some(client) = self.thread.client(id) else { return false };
+        has_part_of_reply(&self.thread.presence.session(&client))
     }
 
     /// Closes the clients and links that keep their room from others, and have stalled. It runs at each sweep while room is short.
@@ -223,10 +250,12 @@ impl Worker {
             if !self.thread.net.clients.contains(client.id) {
                 continue;
             }
+            let completes_reply = self.completes_reply(client);
             let mut session = self.thread.presence.session(client);
             if session.remote().is_some() {
                 // A status query waits until this request has gone back.
-                if session.claim.is_waiting() && session.write_right().is_some_and(|right| right.is_fenced()) {
+                let is_fenced = session.write_right().is_some_and(|right| right.is_fenced());
+                if session.claim.is_waiting() && (is_fenced || completes_reply) {
                     data.memory.room.end_wait(&mut session.claim, Side::Replies);
                     self.resume_requests(client);
                 }

@@ -77,6 +77,9 @@ impl Worker {
         if !may_wait_for_room(&self.thread.local.published, &session) || gets_pushes(&session) {
             return None;
         }
+        if self.completes_reply(client) {
+            return None;
+        }
         for (account, limit) in [(Account::SmallReplies, FREE_BYTES), (Account::LargeReplies, SMALL_BYTES)] {
             let need = Need { account, bytes: 1 };
             if !self.has_room(client, need) {
