@@ -203,6 +203,7 @@ impl<N: Node> Owner<'_, N> {
                 primary.swept_at.replace(now).map_or(Duration::ZERO, |at| now.since(at).min(SWEEP_GAP_MAX));
             let mut silent_links = Vec::new();
             for (&id, link) in primary.links.range_mut(OWN_LINK + 1..) {
+                link.outbox.on_sweep();
                 link.silent_for += listened_for;
                 link.is_broken |= link.silent_for > GATEWAY_SILENCE_MAX;
                 if link.silent_for > GAP_AFTER {

@@ -27,6 +27,8 @@ const OFFER: u32 = 1 << 30;
 const TAKE: u32 = 1 << 29;
 /// Offered messages of this many bytes in all may leave before they are taken, which saves them a round trip.
 const AHEAD_BYTES: usize = 1 << 20;
+/// An offer that outlasts so many sweeps waits for room, and not for its round trip.
+const PATIENT_SWEEPS: u32 = 5;
 /// Pieces of large messages that one call of [`Outbox::take`] returns.
 const PIECES_AT_ONCE: usize = 4;
 /// An empty buffer keeps at most this much memory, in bytes.
@@ -61,6 +63,10 @@ pub struct Outbox {
     ahead: VecDeque<Offer>,
     /// So many of `queues` wait until their first message is taken.
     waiting_count: usize,
+    /// The bytes of those messages.
+    waiting_len: usize,
+    /// One of them has waited for [`PATIENT_SWEEPS`].
+    is_peer_short: bool,
 }
 
 /// A large request or reply that the other end has announced.
@@ -97,6 +103,8 @@ struct Queue {
     marked_count: usize,
     /// The first message is offered, and not taken yet.
     is_waiting: bool,
+    /// The sweeps for which that has lasted.
+    waited_sweeps: u32,
     /// It began with replies to reads. A stream has one batch at a time, so it has no reply to a write.
     is_of_reads: bool,
 }
@@ -121,11 +129,19 @@ impl Outbox {
     }
 
     /// Whether `bytes` or more are unsent, without the largest message. Nor does the feed count, which takes any room at once.
+    ///
+    /// Offered replies count unless the other end lacks room for them, because short replies must not wait for that.
     pub fn has_replies_of(&self, bytes: usize) -> bool {
-        if self.len() < bytes {
-            return false;
+        let len = self.len() + if self.is_peer_short { 0 } else { self.waiting_len };
+        len >= bytes && len.saturating_sub(self.feed_len() + self.largest_len()) >= bytes
+    }
+
+    pub(crate) fn on_sweep(&mut self) {
+        self.is_peer_short = false;
+        for queue in self.queues.values_mut().filter(|queue| queue.is_waiting) {
+            queue.waited_sweeps += 1;
+            self.is_peer_short |= queue.waited_sweeps >= PATIENT_SWEEPS;
         }
-        self.len().saturating_sub(self.feed_len() + self.largest_len()) >= bytes
     }
 
     /// Passes the frames to the other end of a link in memory.
@@ -189,7 +205,9 @@ impl Outbox {
             self.ahead.push_back(Offer { stream, len });
         } else {
             queue.is_waiting = true;
+            queue.waited_sweeps = 0;
             self.waiting_count += 1;
+            self.waiting_len += len;
             self.queued -= len;
         }
     }
@@ -209,6 +227,7 @@ impl Outbox {
         } else if let Some(queue) = self.queues.get_mut(&stream).filter(|queue| queue.is_waiting) {
             queue.is_waiting = false;
             self.waiting_count -= 1;
+            self.waiting_len -= queue.messages[0].bytes.len();
             self.queued += queue.messages[0].bytes.len();
         }
     }
@@ -529,6 +548,18 @@ mod tests {
             }
             assert!(outbox.has_replies_of(PIECE));
         }
+    }
+
+    #[test]
+    fn offered_replies_hold_others_back_only_for_a_moment() {
+        let mut outbox = Outbox::default();
+        outbox.set_peer_limit(u64::MAX);
+        outbox.send_as(Contents::Replies, 1, |out| out.resize(out.len() + 2 * AHEAD_BYTES, 0));
+        for _ in 0..PATIENT_SWEEPS {
+            assert!(outbox.has_replies_of(AHEAD_BYTES));
+            outbox.on_sweep();
+        }
+        assert!(!outbox.has_replies_of(AHEAD_BYTES));
     }
 
     #[test]
