@@ -270,18 +270,8 @@ impl SyncSetPart {
     fn report(&mut self, host: &mut impl Host) {
         assert!(self.blocked_outputs.is_empty(), "a report confirms all earlier rules, so none may wait for the disk");
         self.owes_report = false;
-        let Data {
-            history,
-            offset,
-            has_log,
-            committed,
-            last_write_end,
-            mut replicas,
-            is_used,
-            is_read,
-            fsync_time,
-            busy_time,
-        } = host.data();
+        let data = host.data();
+        let Data { history, offset, has_log, committed, mut replicas, is_used, is_read, fsync_time, .. } = data;
         let now = host.now().mono;
         if is_used {
             self.lease_used_at = now;
@@ -323,7 +313,7 @@ impl SyncSetPart {
             previous: history.previous().map(|(id, _)| id),
             lineage: history.lineage(offset, replication::Writes::default()),
             committed: committed.unwrap_or(offset),
-            last_write_end,
+            last_write_end: data.last_write_end,
             replicas,
             witnesses,
             zones: if Planted::IgnoresZones.is(self.planted) {
@@ -340,7 +330,7 @@ impl SyncSetPart {
             is_unused: now.since(self.lease_used_at) >= UNUSED_AFTER,
             wants_read_lease: self.read_at.is_some_and(|at| now.since(at) < UNUSED_AFTER),
             fsync_time,
-            busy_time,
+            busy_time: data.busy_time,
         };
         self.take(host, Input::Report(report));
     }

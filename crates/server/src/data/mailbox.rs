@@ -4,18 +4,30 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crossbeam_queue::SegQueue;
-use mio::Waker;
+use mio::{Registry, Waker};
 use quorate_acl::{Reason, User};
 use quorate_keyspace::Ticket;
 
 use crate::data::clients::client::{ClientId, Peer, Socket};
 use crate::data::clients::handoff::{BatchEnd, ObserverHandoff, ReturnHandoff, UpstreamHandle};
 use crate::data::clients::permit::ConnectionPermit;
-use crate::data::network::input_order::Publishers;
 use crate::data::push::maintenance::Notice;
 use crate::data::push::pubsub::Message;
 use crate::data::txn::{Spanned, Turn};
 use crate::data::waiters::Waiter;
+
+/// The clients of one thread and turn whose PUBLISH waits for other threads (`network/input_order.rs`).
+pub struct Publishers {
+    pub worker: usize,
+    pub clients: Vec<ClientId>,
+}
+
+/// The sleep of a network thread, as the others see it.
+pub struct Sleep {
+    pub registry: Registry,
+    /// It has run the input of all events that it has taken.
+    pub is_asleep: AtomicBool,
+}
 
 /// A message to a network thread. "Its clients" are those of the receiving thread.
 pub enum ThreadMessage {

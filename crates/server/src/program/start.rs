@@ -18,8 +18,8 @@ use crate::control::shared_settings::Stored;
 use crate::control::{cluster, drivers, events, presence, replication};
 use crate::data::clients::handoff::OBSERVERS;
 use crate::data::clients::sessions::Everyone;
+use crate::data::mailbox::Sleep;
 use crate::data::mailbox::ThreadMessage;
-use crate::data::network::input_order::Sleep;
 use crate::data::network::worker::Worker;
 use crate::data::published::Loading;
 use crate::data::state::{Data, WorkerHandle};
@@ -420,7 +420,8 @@ pub(super) fn start_workers(
     for _ in 0..count {
         let (poll, mailbox) = Worker::prepare().context("can't create an epoll instance")?;
         let registry = (count > 1).then(|| poll.registry().try_clone());
-        let sleep = registry.transpose().context("can't duplicate the epoll instance")?.map(Sleep::new);
+        let registry = registry.transpose().context("can't duplicate the epoll instance")?;
+        let sleep = registry.map(|registry| Sleep { registry, is_asleep: Default::default() });
         polls.push(poll);
         handles.push(WorkerHandle { mailbox, stats: Arc::new(Statistics::default()), sleep });
     }

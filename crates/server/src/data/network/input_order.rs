@@ -7,49 +7,20 @@
 //! sleeps in `poll` for a while, which leaves the events in place.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use mio::Registry;
 use quorate_commands::Flags;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use smallvec::SmallVec;
 
-use crate::data::clients::client::{Blocked, Client, ClientId, Kind, Session};
-use crate::data::mailbox::ThreadMessage;
-use crate::data::network::thread::Thread;
-use crate::data::network::worker::Worker;
+use crate::data::clients::client::{ClientId, Session};
+use crate::data::mailbox::{Publishers, Sleep, ThreadMessage};
 use crate::data::state::Data;
-use crate::data::table::{Command, table};
+use crate::data::table::Command;
 
 /// A thread sleeps so often in `poll` after a publisher has woken it. Each time costs one further system call.
 const VISIBLE_SLEEPS: u32 = 1000;
-
-/// The sleep of a thread, as the others see it.
-pub struct Sleep {
-    registry: Registry,
-    /// It has run the input of all events that it has taken.
-    is_asleep: AtomicBool,
-}
-
-impl Sleep {
-    pub fn new(registry: Registry) -> Sleep {
-        Sleep { registry, is_asleep: AtomicBool::new(false) }
-    }
-}
-
-/// The publishers of one turn. They go on when the last of the awaited threads drops this.
-pub struct Publishers {
-    data: Arc<Data>,
-    worker: usize,
-    clients: Vec<ClientId>,
-}
-
-impl Drop for Publishers {
-    fn drop(&mut self) {
-        self.data.send_to_worker(self.worker, ThreadMessage::InputRead(std::mem::take(&mut self.clients)));
-    }
-}
 
 /// The part of one thread.
 #[derive(Default)]
@@ -67,9 +38,8 @@ impl InputOrder {
         !self.awaiting_this_turn.is_empty()
     }
 
-    #[inline]
-    pub(crate) fn has_work(&self) -> bool {
-        !self.waiting_clients.is_empty() || !self.awaiting_next_turn.is_empty() || self.needs_turn()
+    pub(crate) fn add_waiting(&mut self, client: ClientId) {
+        self.waiting_clients.push(client);
     }
 
     pub(crate) fn on_asked(&mut self, publishers: Arc<Publishers>) {
@@ -78,9 +48,59 @@ impl InputOrder {
     }
 
     /// A busy script keeps this thread from its next turn, for as long as its operator lets it.
-    pub(crate) fn release_publishers(&mut self) {
-        self.awaiting_next_turn.clear();
-        self.awaiting_this_turn.clear();
+    pub(crate) fn release_all(&mut self, data: &Data) {
+        for publishers in self.awaiting_this_turn.drain(..).chain(self.awaiting_next_turn.drain(..)) {
+            release(data, publishers);
+        }
+    }
+
+    /// Runs at the end of each turn of the thread `worker`.
+    #[inline]
+    pub(crate) fn end_turn(&mut self, data: &Data, worker: usize) {
+        if self.needs_turn() || !self.awaiting_next_turn.is_empty() {
+            for publishers in
+                std::mem::replace(&mut self.awaiting_this_turn, std::mem::take(&mut self.awaiting_next_turn))
+            {
+                release(data, publishers);
+            }
+        }
+        if !self.waiting_clients.is_empty() {
+            self.ask_threads(data, worker);
+        }
+    }
+
+    #[inline(never)]
+    fn ask_threads(&mut self, data: &Data, worker: usize) {
+        let publishers = Arc::new(Publishers { worker, clients: std::mem::take(&mut self.waiting_clients) });
+        for other in threads_with_input(data, worker) {
+            data.send_to_worker(other, ThreadMessage::ReadInput(Arc::clone(&publishers)));
+        }
+        release(data, publishers);
+    }
+
+    /// Waits for events without taking them, if publishers may look. Returns the time that is left to wait.
+    #[inline]
+    pub(crate) fn sleep_visibly(&mut self, data: &Data, worker: usize, timeout: Duration) -> Duration {
+        if self.visible_sleeps_left == 0 || timeout.is_zero() {
+            return timeout;
+        }
+        self.visible_sleeps_left -= 1;
+        let Some(sleep) = data.workers.get().and_then(|workers| workers[worker].sleep.as_ref()) else { return timeout };
+        // `epoll_wait` rounds up to milliseconds, too.
+        let millis = timeout.as_nanos().div_ceil(1_000_000) as u64;
+        let Ok(limit) = Timespec::try_from(Duration::from_millis(millis)) else { return timeout };
+        sleep.is_asleep.store(true, Ordering::SeqCst);
+        // After an error, the thread only has a turn too early.
+        let _ = poll(&mut [PollFd::new(&sleep.registry, PollFlags::IN)], Some(&limit));
+        sleep.is_asleep.store(false, Ordering::SeqCst);
+        Duration::ZERO
+    }
+}
+
+/// The publishers go on when the last of the awaited threads has called this.
+pub(crate) fn release(data: &Data, publishers: Arc<Publishers>) {
+    if let Some(Publishers { worker, clients }) = Arc::into_inner(publishers) {
+        data.send_to_worker(worker, ThreadMessage::InputRead(clients));
     }
 }
 
@@ -128,79 +148,4 @@ fn threads_with_input(data: &Data, worker: usize) -> SmallVec<[usize; 8]> {
         }
     }
     found
-}
-
-impl Worker {
-    /// Waits for events without taking them, if publishers may look. Returns the time that is left to wait.
-    #[inline]
-    pub(super) fn sleep_visibly(&mut self, timeout: Duration) -> Duration {
-        let Thread { data, net, .. } = &mut self.thread;
-        if net.input_order.visible_sleeps_left == 0 || timeout.is_zero() {
-            return timeout;
-        }
-        net.input_order.visible_sleeps_left -= 1;
-        let Some(sleep) = data.workers.get().and_then(|workers| workers[net.index].sleep.as_ref()) else {
-            return timeout;
-        };
-        // `epoll_wait` rounds up to milliseconds, too.
-        let millis = timeout.as_nanos().div_ceil(1_000_000) as u64;
-        let Ok(limit) = Timespec::try_from(Duration::from_millis(millis)) else { return timeout };
-        sleep.is_asleep.store(true, Ordering::SeqCst);
-        // After an error, the thread only has a turn too early.
-        let _ = poll(&mut [PollFd::new(&sleep.registry, PollFlags::IN)], Some(&limit));
-        sleep.is_asleep.store(false, Ordering::SeqCst);
-        Duration::ZERO
-    }
-
-    /// Blocks a client if its next request is a PUBLISH that must wait for other threads. Returns whether it has.
-    #[inline]
-    pub(super) fn postpone_publish(&mut self, client: &Client, words: &[&[u8]], rest_len: usize) -> bool {
-        let [name, _, _] = words else { return false };
-        name.len() >= "PUBLISH".len() && self.postpone_named(client, name, rest_len)
-    }
-
-    #[inline(never)]
-    fn postpone_named(&mut self, client: &Client, name: &[u8], rest_len: usize) -> bool {
-        let Thread { data, presence, net, .. } = &mut self.thread;
-        let mut session = presence.session(client);
-        // The gateway of a remote session has ordered its requests.
-        let has_socket = session.kind == Kind::Normal && session.remote().is_none();
-        if !has_socket || !table().find(name).is_some_and(is_publish) {
-            return false;
-        }
-        if is_in_order(data, net.index, &mut session, rest_len) {
-            return false;
-        }
-        session.traffic.ordered_bytes_in = session.traffic.bytes_in;
-        session.blocked = Some(Blocked::OnThreads);
-        net.input_order.waiting_clients.push(client.id);
-        true
-    }
-
-    /// Runs at the end of a turn.
-    #[inline(never)]
-    pub(super) fn order_input(&mut self) {
-        let Thread { data, net, .. } = &mut self.thread;
-        let order = &mut net.input_order;
-        order.awaiting_this_turn = std::mem::take(&mut order.awaiting_next_turn);
-        if order.waiting_clients.is_empty() {
-            return;
-        }
-        let clients = std::mem::take(&mut order.waiting_clients);
-        let publishers = Arc::new(Publishers { data: Arc::clone(data), worker: net.index, clients });
-        for worker in threads_with_input(data, net.index) {
-            data.send_to_worker(worker, ThreadMessage::ReadInput(Arc::clone(&publishers)));
-        }
-    }
-
-    pub(super) fn resume_publishers(&mut self, clients: Vec<ClientId>) {
-        for id in clients {
-            let Some(client) = self.thread.client(id) else { continue };
-            let mut session = self.thread.presence.session(&client);
-            if matches!(session.blocked, Some(Blocked::OnThreads)) {
-                session.blocked = None;
-                self.resume_requests(&client);
-            }
-        }
-    }
 }

@@ -37,7 +37,7 @@ use crate::data::clients::client_port::{PortClient, PortSession};
 use crate::data::clients::durability::Held;
 use crate::data::forward::links::Links;
 use crate::data::network::inbox::Inbox;
-use crate::data::network::input_order::InputOrder;
+use crate::data::network::input_order::{self, InputOrder};
 use crate::data::network::listen;
 use crate::data::published::Role;
 use crate::data::push::tracking;
@@ -237,7 +237,7 @@ impl Net {
 
     /// Takes new connections from the mailbox, and postpones all other messages.
     fn adopt_while_busy(&mut self, data: &Data, local: &Local, now: Now) {
-        self.input_order.release_publishers();
+        self.input_order.release_all(data);
         while let Some(message) = self.take_fresh_message(data) {
             match message {
                 ThreadMessage::Adopt { socket, peer, permit, refusal, is_plain } => {
@@ -254,7 +254,7 @@ impl Net {
                 ThreadMessage::Follow { socket, peer, input, upstream } => {
                     self.unfinished_primary = self.register_primary(data, socket, peer, input, &upstream, now);
                 }
-                ThreadMessage::ReadInput(_) => {}
+                ThreadMessage::ReadInput(publishers) => input_order::release(data, publishers),
                 other => self.postponed_messages.push_back(other),
             }
         }

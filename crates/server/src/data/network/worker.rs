@@ -25,6 +25,7 @@ mod notices;
 mod output;
 mod pace;
 mod plain;
+mod publishers;
 mod relayed;
 mod requests;
 mod reserved;
@@ -181,7 +182,8 @@ impl Worker {
         while !self.thread.data.stopping.load(Ordering::Acquire) {
             let timeout = self.poll_timeout();
             self.thread.local.stats.idles.set(1);
-            let timeout = self.sleep_visibly(timeout);
+            let Thread { data, net, .. } = &mut self.thread;
+            let timeout = net.input_order.sleep_visibly(data, net.index, timeout);
             let polled = self.thread.net.poll.poll(&mut events, Some(timeout));
             self.thread.local.stats.idles.set(0);
             if let Err(error) = polled {
@@ -289,11 +291,7 @@ impl Worker {
         if !self.unfinished.clients.is_empty() {
             self.note_ready_clients();
         }
-        if self.thread.net.input_order.has_work() {
-            self.order_input();
-        }
-        self.thread.presence.leave();
-        self.report_changes();
+        self.end_turn();
     }
 
     /// Goes on with the clients that earlier turns have left.
@@ -308,7 +306,10 @@ impl Worker {
     }
 
     #[inline(always)]
-    fn report_changes(&mut self) {
+    fn end_turn(&mut self) {
+        let Thread { data, net, presence, .. } = &mut self.thread;
+        net.input_order.end_turn(data, net.index);
+        presence.leave();
         let changes = self.thread.local.stats.dirty.get();
         if changes != self.changes_at_last_turn {
             self.changes_at_last_turn = changes;

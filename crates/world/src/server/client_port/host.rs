@@ -38,6 +38,8 @@ pub(super) struct Thread {
     conns: BTreeMap<usize, u64>,
     /// The links on which bytes have arrived since the last turn. The start of a frame may stay in an inbox for long.
     readable_links: BTreeSet<usize>,
+    /// The connections whose output waits for the commit of requests on the local path.
+    held: BTreeMap<usize, Wait>,
     /// By the numbers of their connections.
     clients: BTreeMap<usize, (ClientSession, SessionState)>,
 }
@@ -65,6 +67,7 @@ impl Thread {
             wakes_at: Mono(0),
             conns: BTreeMap::new(),
             readable_links: BTreeSet::new(),
+            held: BTreeMap::new(),
             clients: BTreeMap::new(),
         }
     }
@@ -107,7 +110,7 @@ impl Thread {
         let has_input =
             env.clients.unread.contains_key(&env.host) || !self.links.outgoing()[OWN].inbox().bytes.is_empty();
         let has_left = self.clients.keys().any(|connection| env.clients.connections[*connection].is_closed);
-        let holds_replies = self.clients.values().any(|(_, session)| session.held.is_some());
+        let holds_replies = !self.held.is_empty();
         if now >= self.wakes_at || has_input || has_left || holds_replies || self.links.have_keys_moved() {
             Turn { thread: self, env, node }.run();
             self.wakes_at = now + self.links.timeout(now).min(IDLE_INTERVAL);
@@ -202,22 +205,22 @@ impl Turn<'_> {
             let (_, session) = self.thread.clients.get_mut(&(id.0 as usize)).expect("it has just run");
             session.output.extend(reply.expect("no such request blocks"));
             let end = server.data.end();
-            session.held.get_or_insert(Wait::begin(self.env, shared, end)).end = end;
+            self.thread.held.entry(id.0 as usize).or_insert(Wait::begin(self.env, shared, end)).end = end;
         }
     }
 
     fn release_replies(&mut self) {
         let Some((server, shared)) = &self.node else { return };
-        for (_, session) in self.thread.clients.values_mut() {
-            match session.held.map(|held| held.poll(self.env, server, shared)) {
-                Some(Commit::Done) => session.held = None,
-                Some(Commit::Unknown) => {
-                    session.held = None;
+        for (connection, held) in std::mem::take(&mut self.thread.held) {
+            match held.poll(self.env, server, shared) {
+                Commit::Done => {}
+                Commit::Pending => _ = self.thread.held.insert(connection, held),
+                Commit::Unknown => {
+                    let (_, session) = self.thread.clients.get_mut(&connection).expect("it stays while it is held");
                     session.output.clear();
                     session.has_unknown_outcome = true;
                     session.is_closing = true;
                 }
-                Some(Commit::Pending) | None => {}
             }
         }
     }
@@ -225,8 +228,10 @@ impl Turn<'_> {
     fn write_clients(&mut self) {
         self.release_replies();
         let Turn { thread, env, .. } = self;
-        for (connection, (_, session)) in
-            thread.clients.iter_mut().filter(|(_, (_, session))| !session.output.is_empty() && session.held.is_none())
+        for (connection, (_, session)) in thread
+            .clients
+            .iter_mut()
+            .filter(|(connection, (_, session))| !session.output.is_empty() && !thread.held.contains_key(connection))
         {
             let output = std::mem::take(&mut session.output);
             env.note(|| format!("answers {connection}: {}", output.escape_ascii()));
@@ -234,8 +239,9 @@ impl Turn<'_> {
                 env.fail(why);
             }
         }
-        for (connection, (client_session, session)) in
-            thread.clients.extract_if(.., |_, (_, session)| session.is_closing && session.held.is_none())
+        for (connection, (client_session, session)) in thread
+            .clients
+            .extract_if(.., |connection, (_, session)| session.is_closing && !thread.held.contains_key(connection))
         {
             thread.links.on_client_closed(ClientId(connection as u64), &client_session);
             let is_drained = thread.links.is_draining() && !session.has_unknown_outcome;

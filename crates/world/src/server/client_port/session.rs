@@ -24,8 +24,6 @@ pub(super) struct SessionState {
     pub(super) channels: BTreeSet<Vec<u8>>,
     /// The channels that it is about to get.
     pub(super) pending_channels: BTreeSet<Vec<u8>>,
-    /// The output waits for the commit of requests on the local path.
-    pub(super) held: Option<super::log::Wait>,
     /// CLIENT TRACKING is on.
     pub(super) caches: bool,
     command_count: u64,
