@@ -1,7 +1,7 @@
 #!/bin/sh
 # Checks the model of the sync set with spin. All rules together must pass, and the model must fail without any one of them.
 # With arguments, it runs one search: [OLD_DISKS=1] [LOG_TERMS=1] check.sh SERVERS TERMS MEMBERSHIPS [REMOVED_RULE]
-# `check.sh reads` checks only the model of reads.
+# `check.sh reads` and `check.sh returns` check only the model of that name.
 set -eu
 old_disks=${OLD_DISKS:-0}
 log_terms=${LOG_TERMS:-0}
@@ -41,14 +41,23 @@ search_reads() {
     done
 }
 
+search_returns() {
+    for rule in "" BLOCKED_BY_OUTSIDER FOLLOWS_OLDER_MEMBERSHIP LEADS_WITH_OLD_MEMBERSHIP COUNTS_LONE_ELECTIONS SENDS_UNSAVED; do
+        spin -a -DBUG="${rule:-NONE}" "$models/returns.pml"
+        judge returns "$rule"
+    done
+}
+
 if [ $# -gt 1 ]; then
     search "$@"
     exit
 fi
-search_reads
-if [ "${1:-}" = reads ]; then
+if [ $# -eq 1 ]; then
+    "search_$1"
     exit
 fi
+search_reads
+search_returns
 # Each removed rule gets the smallest sizes at which it matters, because the search takes long ways first.
 for rule in FORGETS_MEMBER LEADS_UNLISTED LEADS_INCOMPLETE REPLACES_FREELY COMPARES_EARLY LEAVES_COMPLETE MOVES_UNCOVERED; do
     search 3 1 1 $rule

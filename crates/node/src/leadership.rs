@@ -96,7 +96,8 @@ impl Leadership {
         is_new
     }
 
-    pub(crate) fn note_membership(&mut self, saved: &Saved) {
+    /// The driver calls it at the start, too: the first handshake may come before the sync set has stored anything.
+    pub fn note_membership(&mut self, saved: &Saved) {
         self.membership = saved.shard.and_then(|shard| saved.votes.get(&shard)?.membership.clone());
     }
 

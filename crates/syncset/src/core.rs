@@ -181,6 +181,11 @@ impl Core {
         self.completeness_basis != Basis::Loading && self.voter.saved().is_complete
     }
 
+    /// See [`Core::return_to`].
+    pub(crate) fn has_data_of_no_leader(&self) -> bool {
+        self.source_term().is_none() && self.is_last_known_leader() && !self.has_complete_data()
+    }
+
     /// Whether more than our own disk says that our data are complete.
     pub(crate) fn has_confirmed_data(&self) -> bool {
         self.completeness_basis == Basis::Leader && self.has_complete_data()
@@ -352,6 +357,25 @@ impl Core {
         if saved.left == Some(shard) {
             saved.left = None;
         }
+    }
+
+    /// Our disk is from before `later`. So our data lack writes, and our further ones are of no leader (rule 13).
+    pub(crate) fn return_to(&mut self, later: &Membership) {
+        let saved = self.voter.saved_mut();
+        let vote = saved.votes.entry(later.shard).or_default();
+        vote.term = vote.term.max(later.term);
+        vote.membership = Some(later.clone());
+        saved.is_complete = false;
+        saved.source = None;
+        self.store_state();
+        self.announce(Event::OldDisk);
+    }
+
+    /// Repeats the last proposal that we have stored, for a server that has lost it.
+    pub(crate) fn remind(&mut self, to: &Addr) {
+        let Some(membership) = self.membership().cloned() else { return };
+        let committed = Position { history: ReplId::NONE, end: Offset(0) };
+        self.send(to.clone(), Request::Propose { membership, stamp: Mono(0), committed, promise: PROMISE });
     }
 
     pub(crate) fn leave_shard(&mut self) {

@@ -341,6 +341,8 @@ pub enum Event {
     Misses {
         voter: Addr,
     },
+    /// This server was the only voter, and its disk has gone back to that time.
+    OldDisk,
     /// A server with our id leads the shard, so our directory is a copy of its own.
     Duplicate {
         of: Addr,

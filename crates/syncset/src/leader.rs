@@ -125,7 +125,9 @@ impl Leader {
     /// Begins a term. Its first membership repeats the voters of `base`.
     pub(crate) fn elected(core: &mut Core, now: Mono, term: u64, base: &Membership, is_forced: bool) -> Box<Leader> {
         let id = core.id();
-        let mut membership = Membership { term, version: base.version + 1, leader: id, ..base.clone() };
+        // Otherwise some restarts would hide that a disk is old.
+        let version = if base.has_one_voter() { base.version } else { base.version + 1 };
+        let mut membership = Membership { term, version, leader: id, ..base.clone() };
         if is_forced {
             membership.sync.clear();
         }
@@ -305,8 +307,9 @@ impl Leader {
             committed,
             promise,
         };
-        // A founder must not forget its shard, because its replica doesn't.
-        let own_reply = if self.is_founding() {
+        // A founder must not forget its shard, nor an only voter the second one, because its replica doesn't.
+        let was_only_voter = self.previous_membership.as_ref().is_some_and(Membership::has_one_voter);
+        let own_reply = if self.is_founding() || was_only_voter {
             core.ask_own_voter(now, &request(&self.membership, PROMISE))
         } else {
             core.accept_own_proposal(now, &self.membership)

@@ -59,8 +59,8 @@
 //!     candidate hears the other servers first, and yields to a member with a longer or later log. So does one that rests on
 //!     another member's prefix. The wait for silent servers ends, because one of them may have failed for good.
 //!     A member that may not take over stops no candidate whose log covers those of two other complete members, or is one of them.
-//!     A disk from before the other voters joined is a majority by itself. So a replica keeps its writes from a leader whose
-//!     membership neither lists it nor follows its own.
+//!     A disk from before the other voters joined is a majority by itself. It leads until any server shows it a membership of a
+//!     greater version, and then counts as a member that has lost data. A replica keeps its writes from it meanwhile.
 //! 14. *A member answers reads* only with a lease from its leader, and with confirmed data. The lease counts from the request, by the
 //!     member's clock, and ends no later than the leader's own. Until then its acknowledgements count, and the leader frees no voter
 //!     of its promise.

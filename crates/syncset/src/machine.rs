@@ -246,6 +246,7 @@ impl SyncSet {
 
     fn on_proposed(&mut self, now: Mono, by: RequestId, request: &Request) {
         let Request::Propose { membership, committed, .. } = request else { return };
+        self.yield_if_outgrown(now, membership);
         let is_follower = matches!(self.role, Role::Follower(_));
         let part = Part::of(&self.core, membership, committed, is_follower);
         if part == Part::Refuses {
@@ -300,7 +301,37 @@ impl SyncSet {
         }
     }
 
+    /// An only voter is a majority by itself. So it leads with an old disk, until another server shows what it has missed (rule 13).
+    fn yield_if_outgrown(&mut self, now: Mono, other: &Membership) {
+        let is_own = |own: &Membership| own.leader == self.core.id();
+        let is_outgrown = self.core.membership().is_some_and(|own| is_own(own) && own.is_outgrown_by(other));
+        // Before its election, the comparison of the logs decides.
+        let has_led = matches!(self.role, Role::Leader(_))
+            || self.core.membership().is_some_and(|own| own.number() > other.number());
+        if !is_outgrown || !has_led || self.core.bugs.has(Planted::LeadsWithOldMembership) {
+            return;
+        }
+        self.core.return_to(other);
+        if matches!(self.role, Role::Leader(_) | Role::Candidate(_)) {
+            self.core.close_rule(now, Closed::Incomplete);
+            self.role = Role::Candidate(Box::new(Candidate::outvoted(&mut self.core, now, NO_TERM, NO_TERM)));
+        }
+    }
+
     fn on_replied(&mut self, now: Mono, from: &Addr, reply: &Reply) {
+        if let Verdict::Known { membership: Some(theirs), .. } | Verdict::Refused { membership: Some(theirs) } =
+            &reply.verdict
+        {
+            self.yield_if_outgrown(now, theirs);
+            let is_outgrown = self.core.membership().is_some_and(|own| theirs.is_outgrown_by(own));
+            // A reminder is a proposal, and its refusal must not cause another one.
+            if is_outgrown && theirs.leader == reply.by {
+                if matches!(reply.verdict, Verdict::Known { .. }) {
+                    self.core.remind(from);
+                }
+                return;
+            }
+        }
         if let Verdict::Leased { stamp, length, needs } = reply.verdict {
             if matches!(self.role, Role::Follower(_)) {
                 take_lease(&mut self.core, now, stamp, length, needs);

@@ -22,7 +22,7 @@ pub struct Membership {
     pub shard: ReplId,
     /// The term of the leader that proposed this membership.
     pub term: u64,
-    /// Counts the memberships of the shard.
+    /// Counts the memberships of the shard. The election of an only voter doesn't count.
     pub version: u64,
     pub leader: ReplId,
     /// The members that must have a write before its client gets the reply, including the leader.
@@ -42,6 +42,16 @@ impl Membership {
     /// Later memberships have higher numbers.
     pub fn number(&self) -> MembershipNumber {
         MembershipNumber { term: self.term, version: self.version }
+    }
+
+    pub(crate) fn has_one_voter(&self) -> bool {
+        self.voters.len() == 1
+    }
+
+    /// Whether `other` proves that this membership is from an old disk, whatever its term is (rule 13). An only voter stores each
+    /// membership before it sends it, so only its past can have a smaller version than another server knows.
+    pub(crate) fn is_outgrown_by(&self, other: &Membership) -> bool {
+        self.has_one_voter() && self.shard == other.shard && self.version < other.version
     }
 
     /// The number of voters that decides.

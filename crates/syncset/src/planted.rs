@@ -71,6 +71,8 @@ pub enum Planted {
     BelievesOtherDisk,
     /// Rule 13: a member yields to the longer log of a replica outside of the sync set, but that one never stands.
     BlockedByOutsider,
+    /// Rule 13: a disk from before the other voters joined goes on leading after they have answered.
+    LeadsWithOldMembership,
     /// Rule 14: a replica gets a lease although it has missed writes outside of the sync set.
     LeasesToAnyReplica,
     /// Rule 14: a lease counts from its arrival. The member was frozen and removed meanwhile.

@@ -162,7 +162,8 @@ impl Voter {
     fn on_propose(&mut self, now: Mono, membership: &Membership, stamp: Mono, promise: Duration) -> Decision {
         let shard = membership.shard;
         let is_old_term = membership.term < self.term(shard) && !self.bugs.has(Planted::AcceptsOldTerms);
-        if is_old_term || !self.has_room_for(shard) {
+        let is_from_old_disk = self.membership(shard).is_some_and(|stored| membership.is_outgrown_by(stored));
+        if is_old_term || is_from_old_disk || !self.has_room_for(shard) {
             return Decision::without_change(self.refusal(shard));
         }
         let stored = self.stored_number(shard);
@@ -251,7 +252,7 @@ mod tests {
 
     fn propose_for(promise: Duration, term: u64, version: u64, stamp: Mono) -> Request {
         let leader = id(term);
-        let voters = [(leader, Addr { host: "a".into(), port: 1 })].into();
+        let voters = [leader, id(9)].map(|id| (id, Addr { host: "a".into(), port: 1 })).into();
         let membership = Membership { shard: SHARD, term, version, leader, sync: [leader].into(), voters };
         Request::Propose { membership, stamp, committed: Position { history: leader, end: Offset(0) }, promise }
     }

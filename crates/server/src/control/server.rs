@@ -98,6 +98,9 @@ impl Server {
         let now = Now { mono: Mono(0), unix: unix_now() };
         let leads = config.replication.primary.is_none();
         let commit_point = CommitPoint::new(identity, leads);
+        if let Some(set) = &sync_set {
+            set.tell_first_membership(&mut commit_point.leadership());
+        }
         let start = Start { follow: settings::primary(&config), ..Start::default() };
         let control = Control::new(settings::of(&config, commit_point.identity()), start, seed, now);
         let baseline = config_file.as_ref().map(|path| quorate_config::Baseline::at_start(path, &config));

@@ -123,6 +123,13 @@ impl SyncSetThread {
         (self.member, self.first_shard)
     }
 
+    /// Tells the leadership which membership the file has.
+    pub fn tell_first_membership(&self, leadership: &mut quorate_node::leadership::Leadership) {
+        if let Some(saved) = &*self.initial_state.lock() {
+            leadership.note_membership(saved);
+        }
+    }
+
     /// Our id in the sync set.
     pub fn member(&self) -> ReplId {
         self.member

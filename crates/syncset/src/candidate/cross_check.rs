@@ -64,6 +64,9 @@ impl Log<'_> {
 
     /// Whether it may have committed writes that ours lacks. The tail of a deposed leader has none, however long it is.
     fn outranks(&self, core: &Core, base: &Membership) -> bool {
+        if core.has_data_of_no_leader() && self.may_lead() {
+            return true;
+        }
         let own = core.own_data();
         let own_term = Term { shard: base.shard, number: source_term(&own).unwrap_or(NO_TERM) };
         self.holding(core, base).order(&Holding::of_log(own_term, own.end)) == Order::Ahead
@@ -100,7 +103,7 @@ impl Candidate {
     /// Decides whether this server may stand with `base`, which the other rules allow.
     pub(super) fn cross_check(&mut self, core: &mut Core, now: Mono, base: &Membership) -> Finding {
         // No majority corrects a disk from before the other members joined. They must get the time to connect.
-        let is_only_voter = base.voters.len() == 1 && !core.has_heard_leader;
+        let is_only_voter = base.has_one_voter() && !core.has_heard_leader;
         if is_only_voter && now.since(self.candidate_since) < LONG_HEARING {
             return Finding::Pending;
         }
@@ -197,7 +200,9 @@ impl Candidate {
 
     /// Asks the better member to lead. Without Sentinels or a cluster, a mere restart would otherwise need an operator.
     pub(super) fn call_successor(&self, core: &mut Core, now: Mono) {
-        let has_yielded = core.completeness_basis == Basis::Files || self.cross_check.outranked_at.is_some();
+        let has_yielded = core.completeness_basis == Basis::Files
+            || self.cross_check.outranked_at.is_some()
+            || core.has_data_of_no_leader();
         let is_due = self.incomplete_since.is_some_and(|since| now.since(since) >= SUCCESSOR_CALLED_AFTER);
         if has_yielded
             && is_due

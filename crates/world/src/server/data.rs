@@ -75,7 +75,7 @@ pub(super) struct Data {
     /// See [`Image::increment`].
     pub(super) increment: Vec<Undo>,
     pub(super) changes: u64,
-    /// An operator has told this server to follow, and no stream has begun since.
+    /// An operator has told this durable server to follow, and no stream has begun since.
     pub(super) is_given_up: bool,
     /// It has started as a primary, and waits for its Sentinels.
     awaits_sentinels: bool,
@@ -107,6 +107,10 @@ impl Data {
         let primary = directory.settings.replica_of;
         let is_clustered = directory.settings.cluster.is_some();
         let role = if primary.is_none() { Role::Primary } else { Role::Replica(LinkState::default()) };
+        let mut commit_point = CommitPoint::new(identity, primary.is_none(), planted!(env, Node));
+        if let Some((_, saved)) = &directory.votes {
+            commit_point.leadership.note_membership(saved);
+        }
         directory.was_confirmed &= primary.is_none();
         let wait = directory.was_confirmed.then_some(lease::HEARING);
         let mut lease = Lease::new(primary.is_none(), true, wait, Mono(0));
@@ -127,7 +131,7 @@ impl Data {
             synced_at: Mono(0),
             run_id: ReplId::random(&mut env.dice),
             loaded_keys: 0,
-            commit_point: CommitPoint::new(identity, primary.is_none(), planted!(env, Node)),
+            commit_point,
             leases: Default::default(),
             orders: VecDeque::new(),
             withholds_acks: false,

@@ -30,6 +30,36 @@ fn a_replica_takes_over_by_itself_from_a_primary_whose_log_is_rolled_back() {
 }
 
 #[test]
+fn a_primary_with_its_disk_from_before_the_replicas_yields_when_they_return() {
+    let mut primary = durable(ALWAYS);
+    await_that("it leads alone", || primary.try_ask("SYNCSET FORCE") == "OK");
+    set(&primary, "order", "open");
+    primary.kill();
+    let directories = [primary.directory().to_owned(), primary.directory().join("appendonlydir")];
+    let paths = directories.iter().flat_map(|it| fs::read_dir(it).unwrap()).map(|entry| entry.unwrap().path());
+    let old_files = Vec::from_iter(paths.filter_map(|path| Some((fs::read(&path).ok()?, path))));
+    primary.restart();
+    let mut replicas = [(); 2].map(|()| primary.replica(&format!("{DURABLE}\n{ALWAYS}")));
+    await_members(&primary, 3);
+    await_that("the replicas are complete", || replicas.iter().all(is_complete));
+    set(&primary, "order", "paid");
+    for server in replicas.iter_mut().chain([&mut primary]) {
+        server.kill();
+    }
+    for (bytes, path) in old_files {
+        fs::write(path, bytes).unwrap();
+    }
+    primary.restart();
+    set(&primary, "order", "stray");
+    for replica in &mut replicas {
+        replica.restart();
+    }
+    await_that("a replica leads", || replicas.iter().any(|replica| replica.try_ask("SET probe 1") == "OK"));
+    await_value(&primary, "order", "paid");
+    assert_eq!(primary.figure("set_aside_tails") + primary.figure("set_aside_snapshots"), 1);
+}
+
+#[test]
 fn a_gateway_forwards_nothing_to_another_shard_at_the_address_of_its_primary() {
     let plain = free_port();
     let mut primary = durable("");

@@ -44,6 +44,9 @@ pub(super) fn announce(data: &Data, event: &Event) {
             "{} has the id of this server, so this directory is a copy. Stop this server, and see quorate init --from",
             name(of)
         )),
+        Event::OldDisk => log::warning(
+            "This directory is from before the other voters joined, and lacks acknowledged writes. This server stops leading",
+        ),
         Event::Alone => log::warning("Writes are acknowledged with one copy, until a replica has synced"),
         Event::AcceptedLoss => {
             log::warning("This server leads without the data of the silent members (sync-accept-loss)")

@@ -91,10 +91,15 @@ fn each_belief_in_one_disk_is_caught() {
     }
 }
 
-/// The first server has run alone, and returns with its disk from that time. Its replicas reach it only after `silence`.
-fn return_with_lone_disk(silence: u64, bug: Option<Bug>) -> Result<(), String> {
-    let world = World::new(Rng::new(silence), 0, bug, false);
+/// The first server has run alone, and returns with its disk from that time. It serves clients before the others reach it.
+fn return_with_lone_disk(seed: u64, bug: Option<Bug>, is_traced: bool) -> Outcome {
+    let world = World::new(Rng::new(seed), 0, bug, is_traced);
     let mut shard = Shard::new(world, 3, 0, Settings { backlog: 10_000, ..Settings::default() });
+    let result = roll_back_to_lone_disk(&mut shard).and_then(|()| overrule_lone_disk(&mut shard));
+    shard.world.end(result)
+}
+
+fn roll_back_to_lone_disk(shard: &mut Shard) -> Result<(), String> {
     shard.boot(0)?;
     shard.at_server(0, |server, _| server.force());
     shard.pass(SECOND)?;
@@ -108,29 +113,41 @@ fn return_with_lone_disk(silence: u64, bug: Option<Bug>) -> Result<(), String> {
     shard.crash(0, Loss::Nothing);
     *shard.directory(0) = lone_disk;
     shard.isolate(&[0]);
-    shard.boot(0)?;
-    shard.pass(silence)?;
+    if shard.one_in(2) {
+        shard.replace(0, 1);
+    }
+    // Each start raises its term.
+    for _ in 0..=shard.draw(5) {
+        shard.restart(0, Loss::Nothing)?;
+        shard.pass(2 * SECOND)?;
+    }
+    shard.pass_some(10 * SECOND)
+}
+
+fn overrule_lone_disk(shard: &mut Shard) -> Result<(), String> {
     shard.heal();
-    shard.pass(5 * SECOND)?;
+    shard.pass(2 * SECOND)?;
     if !shard.keys(1).covers(&shard.history().shown) || !shard.keys(2).covers(&shard.history().shown) {
         return Err("the replicas have given acknowledged writes up".to_owned());
     }
-    // The operator does what the replicas advise.
-    shard.crash(0, Loss::Nothing);
-    shard.promote(1);
-    shard.follow(2, 1);
-    shard.pass(8 * SECOND)?;
-    shard.directory(0).settings.replica_of = Some(1);
-    shard.boot(0)?;
-    let is_whole = shard.watch(10 * SECOND, |shard| shard.servers.iter().all(|host| shard.is_whole(*host)))?;
-    if is_whole { Ok(()) } else { Err("the shard doesn't recover".to_owned()) }
+    if shard.leader() == Some(0) {
+        return Err("the old disk still leads".to_owned());
+    }
+    let is_whole = |shard: &Shard| shard.leader().is_some() && shard.servers.iter().all(|host| shard.is_whole(*host));
+    if shard.watch(10 * SECOND, is_whole)? { Ok(()) } else { Err("the shard doesn't recover".to_owned()) }
 }
 
 #[test]
 fn a_disk_from_before_the_replicas_joined_does_not_overrule_them() {
-    for silence in [3 * SECOND, 30 * SECOND] {
-        assert_eq!(return_with_lone_disk(silence, None), Ok(()));
+    assert_all_pass(seeds(12), |seed, is_traced| return_with_lone_disk(seed, None, is_traced));
+}
+
+#[test]
+fn each_belief_in_a_lone_disk_is_caught() {
+    for (bug, property) in [
+        (Bug::Node(quorate_node::Planted::FollowsOlderMembership), "acknowledged"),
+        (Bug::SyncSet(Planted::LeadsWithOldMembership), "still leads"),
+    ] {
+        assert_caught(bug, 100, property, |seed, bug| return_with_lone_disk(seed, bug, false).0);
     }
-    let planted = return_with_lone_disk(3 * SECOND, Some(Bug::Node(quorate_node::Planted::FollowsOlderMembership)));
-    assert!(planted.is_err_and(|why| why.contains("acknowledged")));
 }
