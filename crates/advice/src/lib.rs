@@ -36,7 +36,6 @@ pub enum Advice {
     KillScript { is_function: bool },
     ClearSetAside { directory: String },
     RepairLog { directory: String, manifest: String },
-    LoadKeptSnapshot { name: String },
     LoadUnfinishedSave { file: String, target: String },
     ForgetBackup { primaries: Vec<String>, name: String },
     ForgetLink { primaries: Vec<String>, name: String },
@@ -67,7 +66,7 @@ impl Advice {
             Advice::KillScript { .. } => "To end it",
             Advice::ClearSetAside { .. } => "On its host",
             Advice::RepairLog { .. } => "To start without the writes from there on",
-            Advice::LoadKeptSnapshot { .. } | Advice::LoadUnfinishedSave { .. } => "To load it",
+            Advice::LoadUnfinishedSave { .. } => "To load it",
             Advice::ForgetBackup { .. } => "To give the backup up, as quorate backup forget does",
             Advice::ForgetLink { .. } => "If that link is gone for good",
             Advice::OpenDeployment { .. } => "To open it as it is",
@@ -111,11 +110,6 @@ impl Advice {
             Advice::RepairLog { directory, manifest } => {
                 vec![Step::CopyDirectory(directory.clone()), run(Tool::RepairLog, &[manifest])]
             }
-            Advice::LoadKeptSnapshot { name } => vec![
-                stop(THIS_SERVER),
-                start(&["appendonly no", &format!("dbfilename {name}")]),
-                send(THIS_SERVER, &["CONFIG", "SET", "appendonly", "yes"]),
-            ],
             Advice::LoadUnfinishedSave { file, target } => vec![
                 stop(THIS_SERVER),
                 Step::Rename { from: file.clone(), to: target.clone() },

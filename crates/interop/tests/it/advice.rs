@@ -52,7 +52,6 @@ test_each! { Advice:
     KillScript => servers::a_long_script_or_function_ends,
     ClearSetAside => servers::files_that_were_set_aside_are_found,
     RepairLog => servers::a_damaged_log_is_repaired,
-    LoadKeptSnapshot => servers::a_snapshot_beside_a_new_append_only_file_is_loaded,
     LoadUnfinishedSave => servers::the_snapshot_of_a_killed_process_is_loaded,
     ForgetBackup => servers::a_silent_backup_is_forgotten,
     ForgetLink => servers::a_silent_link_is_forgotten,

@@ -103,11 +103,4 @@ fn backups_are_restored_with_and_without_an_append_only_file_and_never_lost() {
     let without = of_server.replace("appendonly yes", "appendonly no");
     assert_ne!(without, of_server);
     follow(&without, UNCHANGED).1.must();
-    // The operator forgets an option. The server starts empty, and keeps what it did not load.
-    let forgotten = of_server.replace(" --appendonly no", "");
-    assert_ne!(forgotten, of_server);
-    let (local, ran) = follow(&forgotten, UNCHANGED);
-    assert!(!ran.is_ok() && ran.errors.lines().next_back().is_some_and(|line| line.contains("hello")), "{ran}");
-    let read = |name: &str| std::fs::read(local.place().join(name)).unwrap();
-    assert_eq!(read("db/dump.rdb.unloaded-1"), read("backup/dump.rdb"));
 }

@@ -42,13 +42,19 @@ pub enum Source {
 pub fn prepare(storage: &Storage) -> Result<Option<Source>, String> {
     storage.persistence.look_for_snapshot(&storage.config.load());
     if storage.config.load().append_only.enabled {
+        let config = storage.config.load();
         let files = aof::start::find(storage)?;
-        // This also happens without files: no client may write before the append-only file is open.
-        storage.begin_loading(files.as_ref().map_or(0, |files| files.bytes), Loading::Blocking);
-        if files.is_none() {
-            keep_unloaded(&storage.config.load())?;
+        // DIFFERS: Redis starts empty beside a snapshot, which undoes a restore or the switch to `appendonly yes`.
+        let loads_snapshot = files.is_none() && path(&config).is_file() && !config.has_profile();
+        if !loads_snapshot {
+            // This also happens without files: no client may write before the append-only file is open.
+            storage.begin_loading(files.as_ref().map_or(0, |files| files.bytes), Loading::Blocking);
+            if files.is_none() {
+                keep_unloaded(&config)?;
+            }
+            return Ok(files.map(Source::AppendOnly));
         }
-        return Ok(files.map(Source::AppendOnly));
+        log::warning("There is no append-only file yet, so the server loads its RDB file");
     }
     let path = std::path::absolute(path(&storage.config.load())).unwrap_or_default();
     let opened = File::open(&path).and_then(|file| Ok((file.metadata()?.len(), file)));
@@ -61,7 +67,7 @@ pub fn prepare(storage: &Storage) -> Result<Option<Source>, String> {
     Ok(Some(Source::Snapshot { file, bytes, path }))
 }
 
-/// Keeps an RDB file that the server does not load, because the next save replaces it. The log says how to load it.
+/// Keeps an RDB file that the host of a store does not load, because the next save replaces it. The log says how to load it.
 fn keep_unloaded(config: &quorate_config::Config) -> Result<(), String> {
     let path = &path(config);
     if !path.is_file() {
@@ -75,14 +81,11 @@ fn keep_unloaded(config: &quorate_config::Config) -> Result<(), String> {
         )
     })?;
     let name = kept.display();
-    let advice = if config.has_profile() {
-        // The hosts of a store can't take data in one by one.
-        Advice::MakeOwnDeployment { directory: std::path::absolute(&kept).unwrap_or_default().display().to_string() }
-    } else {
-        Advice::LoadKeptSnapshot { name: name.to_string() }
-    };
+    // The hosts of a store can't take data in one by one.
+    let directory = std::path::absolute(&kept).unwrap_or_default().display().to_string();
+    let advice = Advice::MakeOwnDeployment { directory };
     log::warning(&format!(
-        "The dataset is empty, because there is no append-only file yet. With 'appendonly yes', the server does not \
+        "The dataset is empty, because there is no append-only file yet. With a profile, the server does not \
          load the RDB file ('dbfilename'). It is kept as {name}. {advice}"
     ));
     Ok(())

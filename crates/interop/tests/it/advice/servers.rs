@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use quorate_advice::Advice;
 use quorate_interop::deployment::NAME;
-use quorate_interop::{Make, Server, Talk as _, await_that};
+use quorate_interop::{Make, Server, Talk as _};
 
 use super::{await_advice, await_healthy, follow, status};
 use crate::durable::{ALWAYS, set, shard};
@@ -100,27 +100,6 @@ pub(super) fn a_damaged_log_is_repaired() -> Advice {
         await_healthy([&server]);
         assert_eq!(server.ask("GET kept"), "1");
     }
-    advice
-}
-
-pub(super) fn a_snapshot_beside_a_new_append_only_file_is_loaded() -> Advice {
-    let mut server = Server::configured(Make::Ours, "");
-    server.order("SET a 1; SAVE");
-    server.configure("appendonly yes");
-    server.restart();
-    assert_eq!(server.ask("GET a; SAVE"), "nil; OK");
-    let log = server.log();
-    let name = log.split("It is kept as ").nth(1).and_then(|rest| rest.split(". ").next()).unwrap();
-    let advice = Advice::LoadKeptSnapshot { name: name.to_owned() };
-    server.await_log(&advice.to_string());
-    follow(&advice, &mut server);
-    await_that("the append-only file is complete", || {
-        let info = server.ask("INFO persistence");
-        ["aof_enabled:1", "aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"].iter().all(|line| info.contains(line))
-    });
-    server.restart_as(Make::Ours, &["--appendonly", "yes"]);
-    await_healthy([&server]);
-    assert_eq!(server.ask("GET a"), "1");
     advice
 }
 
