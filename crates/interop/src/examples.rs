@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -33,19 +33,12 @@ pub fn build(name: &str, directory: &Path) -> Option<Command> {
         "redisson" => java("RedissonExample", directory),
         "redisson-redlock" => java("RedLockExample", directory),
         "jedis" => java("JedisExample", directory),
-        _ => go(name, directory),
+        _ => go(Path::new(&format!("./{name}")), &directory.join(name)),
     }
 }
 
 fn java(class: &str, directory: &Path) -> Option<Command> {
-    let libraries = installed("java/lib");
-    if !libraries.is_dir() {
-        skip_without("the libraries of examples/java");
-        return None;
-    }
-    if !has_program("javac") {
-        return None;
-    }
+    let libraries = java_libraries()?;
     let sources = repository("examples/java/src/main");
     let classes = directory.join("classes");
     let class_path = format!("{}:{}/resources:{}/*", classes.display(), sources.display(), libraries.display());
@@ -60,7 +53,28 @@ fn java(class: &str, directory: &Path) -> Option<Command> {
     Some(java)
 }
 
-fn go(name: &str, directory: &Path) -> Option<Command> {
+/// Prepares a Java program of one file, with the libraries of the examples. Without them, prints a line and returns `None`.
+pub fn java_file(source: &Path) -> Option<Command> {
+    let libraries = java_libraries()?;
+    let mut java = Command::new("java");
+    java.args(CHEAP_JVM).arg("-cp").arg(libraries.join("*")).arg(source);
+    Some(java)
+}
+
+fn java_libraries() -> Option<PathBuf> {
+    let libraries = installed("java/lib");
+    if !libraries.is_dir() {
+        skip_without("the libraries of examples/java");
+        return None;
+    }
+    has_program("javac").then_some(libraries)
+}
+
+/// Compiles a Go package or file into `program`, with the libraries of the examples. Without them, prints a line and returns `None`.
+///
+/// # Panics
+/// If it does not compile.
+pub fn go(source: &Path, program: &Path) -> Option<Command> {
     let mut go = Command::new(conda_program("go", "go")?);
     let modules = installed("go-modules");
     if !modules.join("go.sum").is_file() {
@@ -70,8 +84,7 @@ fn go(name: &str, directory: &Path) -> Option<Command> {
     // With the settings of `cargo xtask peers`, its cache has all libraries compiled.
     go.env("GOMODCACHE", modules.join("sources")).env("GOCACHE", modules.join("cache"));
     go.env("GOFLAGS", "-modcacherw -trimpath -buildvcs=false").env("CGO_ENABLED", "0").env_remove("GOROOT");
-    let program = directory.join(name);
-    go.current_dir(repository("examples/go")).args(["build", "-o"]).arg(&program).arg(format!("./{name}"));
+    go.current_dir(repository("examples/go")).args(["build", "-o"]).arg(program).arg(source);
     Ran::of(&mut go).must();
     Some(Command::new(program))
 }

@@ -224,7 +224,8 @@ fn save(server: &Arc<Server>) -> bool {
 fn saved(server: &Arc<Server>, mut shutdown: Shutdown) -> Step {
     let saving = shutdown.saving.take();
     if saving.is_some_and(|saving| saving.join().unwrap_or(false)) {
-        crate::data::lock_quarantine::leave_proof(&server.config.load(), &crate::persist::path(&server.config.load()));
+        let config = server.config.load();
+        server.lock_quarantine.leave_proof(&config, &crate::persist::path(&config));
         return Step::End(shutdown.options);
     }
     log::warning("Error trying to save the DB, can't exit.");

@@ -18,6 +18,9 @@ use quorate_stdx::file::sync_directory;
 
 use crate::os::log;
 
+/// The last line of a proof if the append-only file was complete, too.
+const WITH_LOG: &str = "appendonly\n";
+
 #[derive(Debug, Default)]
 pub struct Quarantine {
     /// Its end in microseconds of the monotonic clock; 0 for none.
@@ -28,7 +31,7 @@ impl Quarantine {
     /// Begins the quarantine if there is no proof beside `snapshot`. Returns whether it has begun; the caller publishes
     /// that.
     pub fn begin(&self, config: &Config, snapshot: &Path, now: Mono) -> bool {
-        let is_proven = take_proof(snapshot);
+        let is_proven = take_proof(snapshot, config.append_only.enabled);
         let time = config.locks.quarantine;
         if time.is_zero() || is_proven {
             return false;
@@ -48,6 +51,26 @@ impl Quarantine {
         until != 0 && (mono.0 >= until || config.locks.quarantine.is_zero())
     }
 
+    /// Writes the proof that the snapshot contains everything. Call this when no more writes are possible.
+    pub fn leave_proof(&self, config: &Config, snapshot: &Path) {
+        // During the quarantine, the snapshot still lacks the lost locks.
+        let is_running = self.until.load(Ordering::Relaxed) != 0;
+        if config.locks.quarantine.is_zero() || is_running {
+            return;
+        }
+        let ending = if config.append_only.enabled { WITH_LOG } else { "" };
+        let written = name_of(snapshot).and_then(|name| {
+            let mut file = File::create(proof_of(snapshot))?;
+            file.write_all((name + ending).as_bytes())?;
+            file.sync_all()
+        });
+        if let Err(error) = written {
+            log::warning(&format!(
+                "Can't record that all locks are saved: {error}. The next start refuses locks (lock-quarantine)"
+            ));
+        }
+    }
+
     /// Ends it. The caller publishes this.
     pub fn end(&self) {
         self.until.store(0, Ordering::Relaxed);
@@ -55,30 +78,15 @@ impl Quarantine {
     }
 }
 
-/// Writes the proof that the snapshot contains everything. Call this when no more writes are possible.
-pub fn leave_proof(config: &Config, snapshot: &Path) {
-    if config.locks.quarantine.is_zero() {
-        return;
-    }
-    let written = name_of(snapshot).and_then(|name| {
-        let mut file = File::create(proof_of(snapshot))?;
-        file.write_all(name.as_bytes())?;
-        file.sync_all()
-    });
-    if let Err(error) = written {
-        log::warning(&format!(
-            "Can't record that all locks are saved: {error}. The next start refuses locks (lock-quarantine)"
-        ));
-    }
-}
-
-/// Removes the proof. Returns whether it names this snapshot.
-fn take_proof(snapshot: &Path) -> bool {
+/// Removes the proof. Returns whether it holds for the files that this start loads.
+fn take_proof(snapshot: &Path, loads_log: bool) -> bool {
     let proof = proof_of(snapshot);
     let Ok(claimed) = fs::read_to_string(&proof) else { return false };
     // A proof that can't be removed could be used twice, so it doesn't count.
     let is_gone = fs::remove_file(&proof).and_then(|()| sync_directory(directory_of(&proof)));
-    is_gone.is_ok() && name_of(snapshot).is_ok_and(|name| name == claimed)
+    let covers_source = !loads_log || claimed.ends_with(WITH_LOG);
+    let named = claimed.trim_end_matches(WITH_LOG);
+    is_gone.is_ok() && covers_source && name_of(snapshot).is_ok_and(|name| name == named)
 }
 
 fn proof_of(snapshot: &Path) -> PathBuf {
@@ -106,12 +114,14 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         let snapshot = place.path().join("dump.rdb");
         fs::write(&snapshot, "data").unwrap();
-        assert!(!take_proof(&snapshot));
+        assert!(!take_proof(&snapshot, false));
         let prove = || fs::write(proof_of(&snapshot), name_of(&snapshot).unwrap()).unwrap();
         prove();
-        assert!(take_proof(&snapshot) && !take_proof(&snapshot));
+        assert!(take_proof(&snapshot, false) && !take_proof(&snapshot, false));
+        prove();
+        assert!(!take_proof(&snapshot, true), "an append-only file may be older");
         prove();
         fs::write(&snapshot, "other data").unwrap();
-        assert!(!take_proof(&snapshot) && !proof_of(&snapshot).exists());
+        assert!(!take_proof(&snapshot, false) && !proof_of(&snapshot).exists());
     }
 }

@@ -37,6 +37,9 @@ pub(super) fn persistence(lines: &mut Lines, Subject { server, .. }: &Subject<'_
         DiskState::BlocksWrites => "blocks_writes",
     };
     lines.word("disk_status", disk);
+    if published.settings.refuses_locks {
+        lines.flag("lock_quarantine", true);
+    }
     let old_bytes = progress.map_or(0, Progress::old_bytes);
     lines.field("current_cow_peak", old_bytes);
     lines.field("current_cow_size", old_bytes);
