@@ -1,5 +1,5 @@
-//! Plays drawn runbooks for a primary with two replicas, with Redis 8.8 and with Quorate at the same time. Quorate must lose no more
-//! acknowledged writes, and must not be down or stale for longer.
+//! Plays drawn runbooks for a primary with two replicas, with Redis 8.8 and with Quorate at the same time. Quorate must serve each
+//! acknowledged write that Redis serves, and must not be down or stale for longer. A replica with files must have destroyed nothing.
 //!
 //! `QUORATE_RUNBOOKS` sets their number, and `QUORATE_SEED` the first seed.
 
@@ -18,7 +18,7 @@ const RETRY: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
 struct Outcome {
-    lost: usize,
+    lost: Vec<String>,
     /// The time from the last step until a write succeeds.
     down: Duration,
     /// The time from the last step until all running servers have that write.
@@ -33,7 +33,7 @@ fn play(runbook: &Runbook, make: Make) -> (Outcome, Site) {
     let began = Instant::now();
     let down = time_until(began, || site.takes_last_write());
     let stale = time_until(began, || !site.serves_stale_data());
-    (Outcome { lost: site.count_lost_keys(), down, stale }, site)
+    (Outcome { lost: site.lost_keys(), down, stale }, site)
 }
 
 fn time_until(began: Instant, mut holds: impl FnMut() -> bool) -> Duration {
@@ -51,7 +51,7 @@ fn a_stopped_primary_with_files_returns_as_the_primary() {
         let steps = vec![Write, Stop(0), Pause(Duration::from_secs(1)), TryWrite, Stop(1), Stop(2), Start(0)];
         let runbook = Runbook::new(strategy, persistence, steps);
         let (outcome, _site) = play(&runbook, Make::Ours);
-        assert_eq!(outcome.lost, 0, "{strategy:?}");
+        assert_eq!(outcome.lost.len(), 0, "{strategy:?}");
         quorate_interop::assert_in_time!(outcome.down < script::FAILURE_TIMEOUT, "{strategy:?} waits for a timeout");
     }
 }
@@ -68,7 +68,7 @@ fn a_restored_directory_stays() {
     use Step::*;
     let steps = [Write, BackUp, BackUpDirectory, Flush, Write, Stop(0), RestoreDirectory, ExpectBackup, Start(0)];
     for strategy in [Strategy::Sentinels, Strategy::Cluster] {
-        assert_eq!(require_no_timeout(strategy, "save 3600 1", &steps).lost, 0, "{strategy:?}");
+        assert_eq!(require_no_timeout(strategy, "save 3600 1", &steps).lost.len(), 0, "{strategy:?}");
     }
 }
 
@@ -77,7 +77,7 @@ fn a_foreign_dump_in_a_new_directory_stays() {
     use Step::*;
     let steps = [Write, FetchForeignDump, Stop(0), EmptyDirectory, Restore, ExpectBackup, Start(0)];
     for strategy in [Strategy::Sentinels, Strategy::Cluster] {
-        assert_eq!(require_no_timeout(strategy, "save 3600 1", &steps).lost, 0, "{strategy:?}");
+        assert_eq!(require_no_timeout(strategy, "save 3600 1", &steps).lost.len(), 0, "{strategy:?}");
     }
 }
 
@@ -88,7 +88,26 @@ fn the_right_directory_wins_after_a_start_in_a_wrong_one() {
     let repair = [Pause(Duration::from_secs(3)), Stop(0), RestoreDirectory, Start(0)];
     for strategy in [Strategy::Replicas, Strategy::Sentinels, Strategy::Cluster] {
         let outcome = require_no_timeout(strategy, "save 3600 1", &[&mistake[..], &repair].concat());
-        assert_eq!(outcome.lost, 0, "{strategy:?}");
+        assert_eq!(outcome.lost.len(), 0, "{strategy:?}");
+    }
+}
+
+#[test]
+fn a_dump_in_the_place_of_the_append_only_file_stays() {
+    use Step::*;
+    let steps = [Write, BackUp, Flush, Write, Stop(0), EmptyDirectory, Restore, ExpectBackup, Start(0)];
+    for strategy in [Strategy::Sentinels, Strategy::Cluster] {
+        assert_eq!(require_no_timeout(strategy, "appendonly yes", &steps).lost.len(), 0, "{strategy:?}");
+    }
+}
+
+#[test]
+fn status_tells_how_to_repeat_a_restore_that_a_crash_has_undone() {
+    use Step::*;
+    let steps = vec![Write, BackUp, Flush, Write, Pause(Duration::from_secs(1)), Kill(0), Restore, Start(0)];
+    for strategy in [Strategy::Sentinels, Strategy::Cluster] {
+        let (_, site) = play(&Runbook::new(strategy, "save 3600 1", steps.clone()), Make::Ours);
+        await_that("status has the advice", || site.status().contains("SHUTDOWN"));
     }
 }
 
@@ -96,7 +115,7 @@ fn the_right_directory_wins_after_a_start_in_a_wrong_one() {
 fn the_latest_backup_of_a_cache_is_a_restore_too() {
     use Step::*;
     let steps = [Write, BackUp, Flush, Write, Stop(0), Restore, ExpectBackup, Start(0)];
-    assert_eq!(require_no_timeout(Strategy::Sentinels, "save \"\"", &steps).lost, 0);
+    assert_eq!(require_no_timeout(Strategy::Sentinels, "save \"\"", &steps).lost.len(), 0);
 }
 
 #[test]
@@ -113,7 +132,7 @@ fn the_replica_of_an_empty_primary_does_not_wait_for_an_absent_rival() {
     use Step::*;
     let steps = [Write, Pause(Duration::from_secs(1)), Stop(4), Kill(0), Stop(2), Stop(1), Kill(3)];
     let starts = [Start(2), Start(0), Start(3), Start(4)];
-    assert_eq!(require_no_timeout(Strategy::Cluster, "save 3600 1", &[&steps[..], &starts].concat()).lost, 0);
+    assert_eq!(require_no_timeout(Strategy::Cluster, "save 3600 1", &[&steps[..], &starts].concat()).lost.len(), 0);
 }
 
 #[test]
@@ -139,7 +158,7 @@ fn a_restart_of_a_primary_without_files_keeps_the_keys() {
     let pause = Pause(Duration::from_secs(1));
     for strategy in [Strategy::Sentinels, Strategy::Cluster] {
         assert_eq!(
-            require_no_timeout(strategy, "save \"\"", &[Write, pause, Stop(0), Start(0)]).lost,
+            require_no_timeout(strategy, "save \"\"", &[Write, pause, Stop(0), Start(0)]).lost.len(),
             0,
             "{strategy:?}"
         );
@@ -169,6 +188,32 @@ fn the_wait_for_a_replica_at_a_stop_counts_towards_the_timeout_of_sentinels() {
     quorate_interop::assert_in_time!(outcome.down < script::FAILURE_TIMEOUT - Duration::from_secs(3), "{outcome:?}");
 }
 
+/// Returns our outcome and that of Redis. Our servers print their logs if the test fails while the site lives.
+fn play_beside_redis(runbook: &Runbook) -> (Outcome, Outcome, Site) {
+    std::thread::scope(|scope| {
+        let theirs = scope.spawn(|| {
+            let (outcome, _) = play(runbook, Make::Redis88);
+            outcome
+        });
+        let (ours, site) = play(runbook, Make::Ours);
+        (ours, theirs.join().unwrap(), site)
+    })
+}
+
+#[test]
+fn a_primary_that_crashes_and_returns_empty_or_with_an_old_snapshot_ends_better_than_with_redis() {
+    use Step::*;
+    if Make::Redis88.program().is_none() {
+        return;
+    }
+    let steps = vec![Write, Save, Write, Pause(Duration::from_secs(1)), Kill(0), Start(0)];
+    let without_save = Vec::from_iter(steps.iter().copied().filter(|step| *step != Save));
+    for (strategy, steps) in [(Strategy::Sentinels, steps), (Strategy::Cluster, without_save)] {
+        let (ours, theirs, _site) = play_beside_redis(&Runbook::new(strategy, "save 3600 1", steps));
+        assert!(ours.lost.is_empty() && !theirs.lost.is_empty(), "{strategy:?}: {ours:?}, and at Redis {theirs:?}");
+    }
+}
+
 #[test]
 fn no_runbook_ends_worse_than_with_redis() {
     if Make::Redis88.program().is_none() {
@@ -178,16 +223,12 @@ fn no_runbook_ends_worse_than_with_redis() {
     let first: u64 = setting("QUORATE_SEED", 7);
     for seed in first..first + setting("QUORATE_RUNBOOKS", 2) {
         let runbook = Runbook::draw(seed);
-        // Our servers print their logs if the test fails.
-        let ((ours, _site), theirs) = std::thread::scope(|scope| {
-            let theirs = scope.spawn(|| {
-                let (outcome, _) = play(&runbook, Make::Redis88);
-                outcome
-            });
-            (play(&runbook, Make::Ours), theirs.join().unwrap())
-        });
-        println!("seed {seed}: {runbook:?}\n  Quorate {ours:.1?}\n  Redis   {theirs:.1?}");
-        assert!(ours.lost <= theirs.lost, "seed {seed} loses more writes");
+        println!("seed {seed}: {runbook:?}");
+        let (ours, theirs, site) = play_beside_redis(&runbook);
+        println!("  Quorate {ours:.1?}\n  Redis   {theirs:.1?}");
+        assert!(ours.lost.iter().all(|key| theirs.lost.contains(key)), "seed {seed} loses other writes");
+        let destroyed = site.destroyed_keys();
+        assert!(destroyed.is_empty() || !runbook.has_files(), "seed {seed} destroys the keys {destroyed:?}");
         quorate_interop::assert_in_time!(ours.down <= theirs.down + TOLERANCE, "seed {seed} is down for longer");
         quorate_interop::assert_in_time!(ours.stale <= theirs.stale + TOLERANCE, "seed {seed} is stale for longer");
     }

@@ -10,6 +10,7 @@ pub(super) const FAILURE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The same for a runbook that waits for several of them.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
 const NO_FILES: &str = "save \"\"";
+const LOG: &str = "appendonly yes";
 const SNAPSHOTS: &str = "save 3600 1";
 /// Covers the phases of the timers, and a cache's second attempt to sync.
 pub(super) const TOLERANCE: Duration = Duration::from_secs(6);
@@ -27,6 +28,8 @@ pub(super) enum Step {
     Write,
     /// Writes one key if any server leads.
     TryWrite,
+    /// The same while the primary has the wrong data. The operator's repair may take this key out of service.
+    StrayWrite,
     Stop(usize),
     Kill(usize),
     Start(usize),
@@ -38,6 +41,7 @@ pub(super) enum Step {
     Attach(usize),
     /// The others forget a stopped replica.
     Forget(usize),
+    Save,
     BackUp,
     Flush,
     /// Takes the snapshot of another system as the backup.
@@ -74,23 +78,6 @@ fn take_any<T>(rng: &mut Rng, items: &mut Vec<T>) -> Option<T> {
     if items.is_empty() { None } else { Some(items.remove(rng.below(items.len() as u64) as usize)) }
 }
 
-/// The primary starts with the wrong data. The operator notices that, and starts it with the right directory.
-fn mistake_and_repair(rng: &mut Rng) -> Vec<Step> {
-    use Step::*;
-    let mistake: &[Step] = match rng.below(4) {
-        // A volume is mounted late.
-        0 => &[Stop(0), BackUpDirectory, EmptyDirectory],
-        // Another directory has a forgotten dump.
-        1 => &[FetchForeignDump, Stop(0), BackUpDirectory, EmptyDirectory, Restore],
-        // The dump of another system is restored.
-        2 => &[FetchForeignDump, Stop(0), BackUpDirectory, Restore],
-        // The first restore takes a backup that is too old.
-        _ => &[BackUp, Write, Stop(0), BackUpDirectory, Restore],
-    };
-    let notices = Pause(Duration::from_millis(rng.below(6000)));
-    [&[Write], mistake, &[Start(0), notices, Stop(0), RestoreDirectory, Start(0)]].concat()
-}
-
 impl Runbook {
     pub(super) fn new(strategy: Strategy, persistence: &'static str, steps: Vec<Step>) -> Runbook {
         Runbook { strategy, persistence, sentinels: 3, failure_timeout: FAILURE_TIMEOUT, steps }
@@ -99,12 +86,13 @@ impl Runbook {
     pub(super) fn draw(seed: u64) -> Runbook {
         let mut rng = Rng::new(seed);
         let strategy = [Strategy::Cluster, Strategy::Sentinels, Strategy::Replicas][(seed % 3) as usize];
-        if seed % 5 == 4 {
-            return Runbook::new(strategy, SNAPSHOTS, mistake_and_repair(&mut rng));
-        }
-        let persistence = ["appendonly yes", SNAPSHOTS, NO_FILES][rng.below(3) as usize];
+        let persistence = [LOG, SNAPSHOTS, NO_FILES][rng.below(3) as usize];
         let mut runbook = Runbook::new(strategy, persistence, vec![Step::Write]);
         runbook.sentinels = [1, 2, 3, 3][rng.below(4) as usize];
+        if seed % 5 >= 3 {
+            runbook.repair_mistake(&mut rng);
+            return runbook;
+        }
         if persistence == SNAPSHOTS {
             let backup = if rng.below(3) == 0 { Step::FetchForeignDump } else { Step::BackUp };
             runbook.steps.push(backup);
@@ -132,6 +120,49 @@ impl Runbook {
             Strategy::Sentinels => COPIES + self.sentinels,
             Strategy::Cluster => COPIES + 2,
         }
+    }
+
+    /// The primary starts with the wrong data. The operator notices that, and starts it with the right ones.
+    fn repair_mistake(&mut self, rng: &mut Rng) {
+        use Step::*;
+        let kind = rng.below(5);
+        // The first two replace the whole directory. In the others, an append-only file would hide the restored dump.
+        if kind >= 2 || self.persistence == NO_FILES {
+            self.persistence = SNAPSHOTS;
+        }
+        let mistake: &[Step] = match kind {
+            // A volume is mounted late.
+            0 => &[Stop(0), BackUpDirectory, EmptyDirectory],
+            // Another directory has a forgotten dump.
+            1 => &[FetchForeignDump, Stop(0), BackUpDirectory, EmptyDirectory, Restore],
+            // The dump of another system is restored.
+            2 => &[FetchForeignDump, Stop(0), BackUpDirectory, Restore],
+            // The first restore takes a backup that is too old.
+            3 => &[BackUp, Write, Stop(0), BackUpDirectory, Restore],
+            // It takes one from after the FLUSHALL that it should undo.
+            _ => &[BackUp, Flush, Write, Save, BackUpDirectory, Write, Stop(0), RestoreDirectory],
+        };
+        self.steps.extend(mistake);
+        self.steps.push(Start(0));
+        for _ in 0..2 {
+            self.steps.push(Pause(Duration::from_millis(rng.below(3000))));
+            if rng.below(3) == 0 {
+                self.steps.push(StrayWrite);
+            }
+        }
+        if kind == 4 {
+            // After a crash, rule 3 would undo this restore of older data.
+            self.steps.extend([Stop(0), Restore, ExpectBackup]);
+        } else {
+            // Sentinels and clusters replace a killed primary at once, as rule 3 would.
+            let is_killed = rng.below(2) == 0 && self.strategy == Strategy::Replicas;
+            self.steps.extend([if is_killed { Kill(0) } else { Stop(0) }, RestoreDirectory]);
+        }
+        self.steps.push(Start(0));
+    }
+
+    pub(super) fn has_files(&self) -> bool {
+        self.persistence != NO_FILES
     }
 
     /// Stops the copies or all hosts in any order, perhaps to undo a FLUSHALL. Returns the repairs.

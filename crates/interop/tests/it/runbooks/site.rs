@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use quorate_interop::deployment::{Deployment, NAME};
-use quorate_interop::{Make, Server, await_that, cluster, free_port};
+use quorate_interop::{Make, Server, await_that, cluster, free_port, tool};
 
 use super::script::{COPIES, Runbook, Step, Strategy};
 
 /// Its slot belongs to the first of three shards.
 const TAG: &str = "{b}";
+const LOG_DIRECTORY: &str = "appendonlydir";
 
 pub(super) struct Site {
     strategy: Strategy,
@@ -21,6 +22,8 @@ pub(super) struct Site {
     /// The keys that must be there in the end, and those of the backup.
     expected: Vec<String>,
     backed_up: Vec<String>,
+    /// The keys that each replica has received, and that no fault or command has taken from it.
+    replicated: [Vec<String>; COPIES],
     old_directory: tempfile::TempDir,
     make: Make,
     /// The first lines of a Sentinel about its primary.
@@ -72,6 +75,7 @@ impl Site {
             key_count: 0,
             expected: Vec::new(),
             backed_up: Vec::new(),
+            replicated: Default::default(),
             old_directory: tempfile::tempdir().unwrap(),
             make,
             watch,
@@ -79,18 +83,16 @@ impl Site {
     }
 
     pub(super) fn perform(&mut self, step: Step) {
+        self.excuse_losses(step);
         let hosts = &mut self.hosts;
         let dump = hosts[0].directory().join("dump.rdb");
         match step {
             Step::Write => self.write(),
             Step::TryWrite => {
-                let request = format!("SET {TAG}{} 1", self.key_count);
-                let is_acknowledged = self.copies().any(|copy| copy.try_ask(&request) == "OK");
-                if is_acknowledged {
-                    self.expected.push(self.key_count.to_string());
-                }
-                self.key_count += 1;
+                let acknowledged = self.try_write();
+                self.expected.extend(acknowledged);
             }
+            Step::StrayWrite => drop(self.try_write()),
             Step::Stop(host) => {
                 // Redis refuses to stop while it writes its first append-only file.
                 await_that("the file is written", || hosts[host].info("aof_rewrite_in_progress") != "1");
@@ -113,8 +115,9 @@ impl Site {
             Step::Detach(host) => hosts[host].order("REPLICAOF NO ONE"),
             Step::Attach(host) => hosts[host].order(&hosts[0].replicaof()),
             Step::Forget(host) => self.forget(host),
+            Step::Save => await_that("the primary saves", || hosts[0].ask("SAVE") == "OK"),
             Step::BackUp => {
-                await_that("the primary saves", || hosts[0].ask("SAVE") == "OK");
+                self.perform(Step::Save);
                 std::fs::copy(&dump, dump.with_extension("old")).unwrap();
                 self.backed_up.clone_from(&self.expected);
             }
@@ -126,11 +129,7 @@ impl Site {
             }
             Step::BackUpDirectory => mirror_files(hosts[0].directory(), self.old_directory.path()),
             Step::RestoreDirectory => mirror_files(self.old_directory.path(), hosts[0].directory()),
-            Step::EmptyDirectory => {
-                for file in files_in(hosts[0].directory()) {
-                    std::fs::remove_file(file).unwrap();
-                }
-            }
+            Step::EmptyDirectory => mirror_files(tempfile::tempdir().unwrap().path(), hosts[0].directory()),
             Step::ExpectBackup => self.expected.clone_from(&self.backed_up),
             Step::FailOver => self.fail_over(),
             Step::Rewrite(host) => self.rewrite(host),
@@ -153,6 +152,35 @@ impl Site {
         await_that("the linked replicas have the key", || {
             self.copies().all(|copy| !copy.is_linked() || !lacks(copy, &key))
         });
+        self.note_replicas_with(&key);
+    }
+
+    /// Returns the key if a server has acknowledged it.
+    fn try_write(&mut self) -> Option<String> {
+        let key = self.key_count.to_string();
+        self.key_count += 1;
+        let is_acknowledged = self.copies().any(|copy| copy.try_ask(&format!("SET {TAG}{key} 1")) == "OK");
+        self.note_replicas_with(&key);
+        is_acknowledged.then_some(key)
+    }
+
+    fn note_replicas_with(&mut self, key: &str) {
+        for host in (1..COPIES).filter(|host| !self.frozen.contains(host)) {
+            if self.hosts[host].try_ask(&format!("READONLY; GET {TAG}{key}")).ends_with("; 1") {
+                self.replicated[host].push(key.to_owned());
+            }
+        }
+    }
+
+    fn excuse_losses(&mut self, step: Step) {
+        match step {
+            Step::Flush => self.replicated = Default::default(),
+            Step::Kill(host) | Step::DeleteDump(host) | Step::Freeze(host) if host < COPIES => {
+                self.replicated[host].clear();
+            }
+            Step::Detach(host) if self.strategy == Strategy::Cluster => self.replicated[host].clear(),
+            _ => {}
+        }
     }
 
     fn fail_over(&self) {
@@ -212,8 +240,26 @@ impl Site {
         self.copies().any(|copy| lacks(copy, "last"))
     }
 
-    pub(super) fn count_lost_keys(&self) -> usize {
-        self.expected.iter().filter(|key| !self.answers(&format!("GET {TAG}{key}"), "1")).count()
+    pub(super) fn status(&self) -> String {
+        tool(&format!("status {}", self.hosts[0].address())).out
+    }
+
+    pub(super) fn lost_keys(&self) -> Vec<String> {
+        self.expected.iter().filter(|key| !self.answers(&format!("GET {TAG}{key}"), "1")).cloned().collect()
+    }
+
+    /// The keys that a replica has given up without setting them aside.
+    pub(super) fn destroyed_keys(&self) -> Vec<String> {
+        let mut destroyed = Vec::new();
+        for (host, keys) in self.hosts.iter().zip(&self.replicated) {
+            let mut aside = String::new();
+            for file in host.directory().join("set-aside").read_dir().into_iter().flatten() {
+                aside += &String::from_utf8_lossy(&std::fs::read(file.unwrap().path()).unwrap_or_default());
+            }
+            let is_destroyed = |key: &&String| lacks(host, key) && !aside.contains(&format!("{TAG}{key}"));
+            destroyed.extend(keys.iter().filter(is_destroyed).cloned());
+        }
+        destroyed
     }
 }
 
@@ -221,24 +267,33 @@ fn lacks(copy: &Server, key: &str) -> bool {
     copy.try_ask(&format!("READONLY; GET {TAG}{key}")).ends_with("nil")
 }
 
-/// The files of a server's data. Its configuration and its log are in the same directory.
-fn files_in(directory: &Path) -> impl Iterator<Item = PathBuf> {
-    let paths = directory.read_dir().unwrap().map(|entry| entry.unwrap().path());
-    let is_data = |name: &str| ["dump.rdb", "primary.tenure", "events-"].iter().any(|it| name.starts_with(it));
-    paths.filter(move |path| is_data(&path.file_name().unwrap().to_string_lossy()))
+/// The files of a server's data, relative to its directory. Its configuration and its log are there, too.
+fn files_in(directory: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in directory.read_dir().unwrap() {
+        let name = entry.unwrap().file_name();
+        if ["dump.rdb", "primary.tenure", "events-"].iter().any(|it| name.to_string_lossy().starts_with(it)) {
+            files.push(PathBuf::from(name));
+        }
+    }
+    for entry in directory.join(LOG_DIRECTORY).read_dir().into_iter().flatten() {
+        files.push(Path::new(LOG_DIRECTORY).join(entry.unwrap().file_name()));
+    }
+    files
 }
 
 /// As `rsync --delete`, it leaves equal files alone.
 fn mirror_files(from: &Path, to: &Path) {
     for file in files_in(to) {
-        if std::fs::read(&file).ok() != std::fs::read(from.join(file.file_name().unwrap())).ok() {
-            std::fs::remove_file(file).unwrap();
+        if std::fs::read(to.join(&file)).ok() != std::fs::read(from.join(&file)).ok() {
+            std::fs::remove_file(to.join(file)).unwrap();
         }
     }
     for file in files_in(from) {
-        let copy = to.join(file.file_name().unwrap());
+        let copy = to.join(&file);
         if !copy.exists() {
-            std::fs::copy(&file, copy).unwrap();
+            std::fs::create_dir_all(copy.parent().unwrap()).unwrap();
+            std::fs::copy(from.join(file), copy).unwrap();
         }
     }
 }
