@@ -561,9 +561,9 @@ impl Cluster {
                 Some(Followed { node, ip, port }) => {
                     let consent = match (given, self.has_foreign_data()) {
                         _ if self.config.has(crate::config::Planted::MovesWithoutConsent) => Consent::None,
+                        (None | Some(Consent::Operator), true) if self.has_left_covered => Consent::Discard,
                         (Some(given), _) => given,
                         (None, false) => Consent::None,
-                        (None, true) if self.has_left_covered => Consent::Discard,
                         (None, true) => Consent::Replace,
                     };
                     self.push(Output::Follow { node, ip: ip.to_string(), port, consent });

@@ -218,7 +218,9 @@ pub enum Consent {
     None,
     /// They are set aside: they belong to another shard, or an operator has sent REJOIN.
     Replace,
-    /// They are dropped: the primary that we have left has them, or an operator has named the new one.
+    /// An operator has named the new primary. They are set aside, unless writes are durable.
+    Operator,
+    /// They are dropped, because the primary that we have left has them.
     Discard,
 }
 

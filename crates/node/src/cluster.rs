@@ -328,7 +328,8 @@ pub fn follow_order(node: NodeId, to: replication::Addr, consent: Consent) -> re
     let by = match consent {
         Consent::None => replication::OrderedBy::Nobody,
         Consent::Replace => replication::OrderedBy::Automation,
-        Consent::Discard => replication::OrderedBy::Operator,
+        Consent::Operator => replication::OrderedBy::Operator,
+        Consent::Discard => replication::OrderedBy::CoveredMove,
     };
     replication::Order::Follow { to, by: replication::Authority::Cluster { node, by } }
 }

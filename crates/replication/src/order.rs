@@ -47,7 +47,7 @@ pub enum Order {
 /// The source of an order to follow a primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Authority {
-    /// An operator gave the command, and thereby gives up the writes that this primary lacks.
+    /// An operator gave the command. A member of a sync set thereby gives up the writes that this primary lacks.
     Operator,
     /// A Sentinel gave it, or an operator with REJOIN. The writes that this primary lacks are set aside.
     Automatic,
@@ -68,6 +68,8 @@ pub enum OrderedBy {
     Nobody,
     Automation,
     Operator,
+    /// The cluster has moved us to another shard, and the former one has all our data.
+    CoveredMove,
 }
 
 /// The reply to an order.

@@ -286,6 +286,10 @@ pub(crate) struct Replica {
     is_stuck: bool,
     /// Whether the last stream came from a primary without `sync-replication`.
     pub(crate) has_plain_primary: bool,
+    /// The data with which we have started as a primary, until another primary answers.
+    pub(crate) started_with: Option<Lineage>,
+    /// That primary had other data, and we had taken no write. So it has undone our start if that was a restore.
+    pub(crate) was_outdone: bool,
 }
 
 impl Replica {
@@ -344,6 +348,7 @@ impl Replica {
         self.upstream = None;
         self.stream = None;
         self.is_stuck = false;
+        self.was_outdone = false;
     }
 
     /// Handles an order to follow the current primary again. It accepts a dataset that was refused, and skips the pause after a
@@ -537,6 +542,13 @@ impl Replica {
         }
         if let Some(why) = membership::obstacle(cx.config, &origin, &reply, &answer) {
             return self.keep_data(cx, why, &origin, &answer);
+        }
+        if let Some(theirs) = &origin.lineage
+            && let Some(first) = self.started_with.take()
+        {
+            let is_unused = cx.lineage().last_write() == first.last_write();
+            let may_be_restore = cx.config.member.is_none() && (cx.config.sets_aside || !first.is_blank());
+            self.was_outdone = may_be_restore && is_unused && first.order(theirs) != quorate_stdx::Order::Equal;
         }
         if let Some(upstream) = &mut self.upstream {
             upstream.on_answered(cx.now, &cx.lineage(), &origin, cx.config.has_shard());

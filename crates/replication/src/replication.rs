@@ -232,6 +232,7 @@ impl Replication {
         match start.follow {
             Some(to) => machine.follow(now.mono, to, OrderedBy::Nobody, Takeover::No),
             None => {
+                machine.replica.started_with = Some(start.lineage.clone());
                 machine.out.push_back(Output::Role(Role::Primary));
                 machine.count_writes(now.mono);
             }
@@ -264,6 +265,7 @@ impl Replication {
             failover: self.handover.word(),
             history: self.history.clone(),
             former_primary: self.former_primary.clone(),
+            was_outdone: self.replica.was_outdone,
             offset,
             backlog: self.backlog.held(),
             backlog_size: self.config.backlog_size,

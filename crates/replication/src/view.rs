@@ -23,6 +23,8 @@ pub struct View {
     pub history: History,
     /// `former_primary`: the server that this primary followed before its promotion.
     pub former_primary: Option<Addr>,
+    /// `replaced_at_start`: this replica has started as the primary, and its data have given way to those of another server.
+    pub was_outdone: bool,
     /// `master_repl_offset`.
     pub offset: Offset,
     /// `repl_backlog_*`: the range of our history that the log holds; `None` without a backlog.

@@ -475,6 +475,16 @@ fn warnings(info: &Info) -> Vec<String> {
     if let Some(content) = info.get("set_aside_newest") {
         warnings.push(format!("the last file that it has set aside holds {content}"));
     }
+    if info.flag("lock_quarantine") {
+        warnings.push("grants no lock until its lock-quarantine is over, because it may have lost some".to_owned());
+    }
+    if info.flag("replaced_at_start") {
+        warnings.push(
+            "it has started as the primary, but a replica with other data has replaced it. If that start was a restore, \
+             stop the present primary with SHUTDOWN, put the backup into its directory, and start it"
+                .to_owned(),
+        );
+    }
     if let Some(host) = info.get("lease_majority_host") {
         warnings.push(format!(
             "most of its Sentinels run on {host}, so it holds no writes back when it is cut off from them. Spread them \

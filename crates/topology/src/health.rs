@@ -223,9 +223,12 @@ impl Topology {
             found.add(Degraded, address, text);
         }
         if facts.make == Make::Quorate && !facts.is_durable && primary.is_some_and(|primary| primary.is_durable) {
+            // Without its link, it may have the last copy in its memory.
+            let when =
+                if matches!(facts.role, Role::Replica { is_linked: true, .. }) { "" } else { ", once it has synced" };
             let text =
                 "lacks the sync-replication of its primary, so it is no durable copy. Restart it with that directive";
-            found.add(Healthy, address, text);
+            found.add(Healthy, address, format!("{text}{when}"));
         }
         for replica in facts.replicas.iter().filter(|it| facts.offset.saturating_sub(it.offset) > FAR_BEHIND) {
             if let Some(replica) = self.node(&replica.address).filter(|replica| replica.may_answer()) {

@@ -157,7 +157,8 @@ impl Server {
 
     /// REPLICAOF or FAILOVER. A server that loads refuses them.
     pub(crate) fn command(&mut self, env: &mut Env, order: Order) -> &'static str {
-        self.data.is_given_up |= matches!(order, Order::Follow { by: Authority::Operator, .. });
+        let is_by_operator = matches!(order, Order::Follow { by: Authority::Operator, .. });
+        self.data.is_given_up |= is_by_operator && self.files().settings.is_durable;
         if self.data.state.is_loading { "-LOADING" } else { self.order(env, order).line() }
     }
 

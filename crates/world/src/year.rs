@@ -389,6 +389,8 @@ impl Year {
         let members = self.members.clone();
         let shard = self.machine(victim).shard_id();
         let leads = !self.machine(victim).is_replica();
+        let own_view = self.machine(victim).views().into_iter().find(|view| host_of(view) == victim);
+        let slots = own_view.map(|view| view.slots).unwrap_or_default();
         let siblings: Vec<usize> =
             members.iter().copied().filter(|host| self.machine(*host).shard_id() == shard).collect();
         for host in &members {
@@ -396,14 +398,18 @@ impl Year {
         }
         let damage = self.world.draw(3);
         let backup = self.backups[members.partition_point(|host| *host < victim)].take();
+        let may_be_restore = damage == 0 && leads && !self.world.directory(victim).settings.is_durable;
+        // No replica has seen the crash, so the old data stay. The replicas must set the later keys aside.
+        if may_be_restore && let Some(old) = backup.as_ref().filter(|old| !old.writes.is_empty()) {
+            let ledger = &mut self.world.env.ledger;
+            for key in ledger.promised.in_slots(&slots) {
+                ledger.promised.set(key, old.keys.has(key));
+            }
+        }
         match damage {
             0 => self.world.directory(victim).save(backup),
             1 => self.world.directory(victim).save(None),
             _ => self.world.wipe(victim),
-        }
-        // No replica has seen the crash, so old data may be a restore.
-        if damage == 0 && leads && !self.world.directory(victim).settings.is_durable {
-            self.world.env.ledger.end_promise();
         }
         self.world.narrate(|| format!("host {victim} has damage {damage}"));
         let spread = self.world.pick(&[100, 900]);

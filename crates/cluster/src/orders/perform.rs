@@ -112,7 +112,7 @@ impl Cluster {
             return Err("To set a master the node must be empty and without assigned slots.".into());
         }
         self.follow(primary);
-        self.consent = Some(Consent::Discard);
+        self.consent = Some(Consent::Operator);
         self.state.is_stale = true;
         self.tell(|_| true);
         Ok(())

@@ -60,15 +60,12 @@ fn the_tail_of_an_old_primary_is_set_aside_and_replayed_in_its_databases() {
 }
 
 #[test]
-fn nothing_is_set_aside_for_a_covered_copy_an_operator_or_a_cache() {
+fn nothing_is_set_aside_for_a_covered_copy_or_a_cache() {
     let off = [&AOF[..], &["--set-aside", "no"]].concat();
     let cache = ["--save", ""];
-    for (options, request, command) in [
-        (&AOF[..], "PUBLISH news 1", "REJOIN"),
-        (&AOF, "SET old 1", "REPLICAOF"),
-        (&off, "SET old 1", "REJOIN"),
-        (&cache, "SET old 1", "REJOIN"),
-    ] {
+    for (options, request, command) in
+        [(&AOF[..], "PUBLISH news 1", "REJOIN"), (&off, "SET old 1", "REJOIN"), (&cache, "SET old 1", "REJOIN")]
+    {
         let (old, new) = split(options);
         old.ask(request);
         follow(&old, command, &new);
@@ -82,7 +79,7 @@ fn a_foreign_dataset_is_set_aside_whole_and_its_replay_overwrites_nothing() {
     let theirs = Server::start(&AOF);
     ours.ask("SET both old; SELECT 2; RPUSH list a b; SET brief 1 EX 1000");
     theirs.ask("SET both new");
-    follow(&ours, "REJOIN", &theirs);
+    follow(&ours, "REPLICAOF", &theirs);
     let file = files(&ours)[0].display().to_string();
     let address = theirs.address();
     let status = tool(&format!("status {address}"));
@@ -99,13 +96,16 @@ fn a_foreign_dataset_is_set_aside_whole_and_its_replay_overwrites_nothing() {
 }
 
 #[test]
-fn only_the_newest_snapshots_are_kept() {
+fn only_the_newest_snapshots_and_the_largest_one_are_kept() {
     let ours = Server::start(&AOF);
-    for round in 1..=3 {
+    ours.order("SET first 1; SET second 2; SET third 3");
+    for round in 1..=5 {
         ours.ask("REPLICAOF NO ONE; SET key 1");
         follow(&ours, "REJOIN", &Server::start(&AOF));
-        assert_eq!(files(&ours).len(), round.min(2));
+        assert_eq!(files(&ours).len(), round.min(3));
     }
+    let has_dataset = |file: &PathBuf| String::from_utf8_lossy(&std::fs::read(file).unwrap()).contains("second");
+    assert!(files(&ours).iter().any(has_dataset));
 }
 
 #[test]

@@ -3,8 +3,7 @@
 //! A replica follows its primary, and first sets aside what that one lacks. It keeps its data only while the primary is empty and
 //! has taken no write. With [`Config::keeps_refusing`], it also keeps them from another dataset.
 //!
-//! An order to follow ends each refusal, and an operator's order also gives the writes up. An offer of the process that we have
-//! followed counts as an order, as in a chain of replicas.
+//! An order to follow ends each refusal. An offer of the process that we have followed counts as an order, as in a chain of replicas.
 //!
 //! The decision is made after the first bytes of the snapshot, and before the first change to our dataset.
 
@@ -71,11 +70,14 @@ impl std::fmt::Display for RefusedOffer {
 
 /// Decides about the offered dataset.
 pub fn judge(case: &Replacement<'_>) -> Verdict {
-    if matches!(case.order, Order::Equal | Order::Behind) || case.ordered_by == OrderedBy::Operator {
+    let is_covered = matches!(case.order, Order::Equal | Order::Behind) || case.ordered_by == OrderedBy::CoveredMove;
+    // A sync set keeps each file that it sets aside, so its operator chooses between REPLICAOF and REJOIN.
+    let is_given_up = case.ordered_by == OrderedBy::Operator && case.config.member.is_some();
+    if is_covered || is_given_up {
         return Verdict::Load;
     }
     let was_followed = case.origin.run.is_some() && case.origin.run == case.followed;
-    let is_ordered = case.ordered_by == OrderedBy::Automation || was_followed;
+    let is_ordered = case.ordered_by != OrderedBy::Nobody || was_followed;
     let may_refuse = case.config.refuse_empty_primary && case.ours > 0 && !is_ordered;
     if may_refuse && let Some(why) = refusal(case) {
         return Verdict::Keep(why);
@@ -167,14 +169,19 @@ mod tests {
     }
 
     #[test]
-    fn only_an_operator_gives_up_writes() {
+    fn only_the_operator_of_a_sync_set_gives_up_writes() {
         let row = |order| {
             [OrderedBy::Operator, OrderedBy::Automation, OrderedBy::Nobody]
                 .map(|by| verdict(order, |case, _, _| case.ordered_by = by))
         };
         assert_eq!(row(Behind), [Load; 3]);
-        assert_eq!([row(Ahead), row(Diverged), row(Unknown)], [[Load, SetAside, SetAside]; 3]);
-        assert_eq!(row(Foreign), [Load, SetAside, Keep(RefusedOffer::Foreign)]);
+        assert_eq!([row(Ahead), row(Diverged), row(Unknown)], [[SetAside; 3]; 3]);
+        assert_eq!(row(Foreign), [SetAside, SetAside, Keep(RefusedOffer::Foreign)]);
+        let of_member = verdict(Foreign, |case, config, _| {
+            case.ordered_by = OrderedBy::Operator;
+            config.member = Some((ReplId::NONE, None));
+        });
+        assert_eq!(of_member, Load);
     }
 
     #[test]

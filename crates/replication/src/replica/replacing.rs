@@ -106,7 +106,8 @@ impl Replica {
         self.close_link(cx);
         let Some(upstream) = &mut self.upstream else { return Turn::Stay };
         let why = format!(
-            "keeps its data, because it can't set aside the writes that the master lacks: {error}. Make room on its disk"
+            "keeps its data, because it can't set aside the writes that the master lacks: {error}. Make room on its disk, \
+             or give them up with CONFIG SET set-aside no"
         );
         let pause = upstream.trouble.add(cx.now, cx.backlog.end(), format!("it {why}")).min(REFUSED_RETRY);
         cx.announce(LinkEvent::NotSetAside { why, pause });

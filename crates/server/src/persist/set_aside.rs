@@ -32,7 +32,7 @@ const LOOK: u64 = 4 << 20;
 /// The files are counted again after this time, because an operator may remove them.
 const RECOUNT: Duration = Duration::from_secs(1);
 
-/// Number of files to keep without `sync-replication`.
+/// Number of files to keep without `sync-replication`, besides the largest one.
 const TAILS_KEPT: usize = 16;
 const SNAPSHOTS_KEPT: usize = 2;
 
@@ -141,13 +141,20 @@ impl SetAside {
     }
 }
 
-/// Removes the oldest files of the same kind as `newest`, beyond the number to keep.
+/// Removes the oldest files of the same kind as `newest`, beyond the number to keep. The largest one stays too, because a
+/// primary that keeps restarting empty would push the only copy of the dataset out.
 fn remove_oldest(newest: &Path) {
     let Some(kind) = Kind::of(newest) else { return };
     let mut others = list(Path::new(DIRECTORY)).unwrap_or_default();
-    others.retain(|file| file.kind == kind && file.path != newest);
+    others.retain(|file| file.kind == kind);
+    let largest = others.iter().map(|file| file.bytes).max().unwrap_or(0);
+    let last_of_largest = others.iter().rfind(|file| file.bytes == largest).map(|file| file.path.clone());
+    others.retain(|file| file.path != newest);
     let kept = if kind == Kind::Tail { TAILS_KEPT } else { SNAPSHOTS_KEPT };
-    for file in others.iter().rev().skip(kept - 1).filter(|file| fs::remove_file(&file.path).is_ok()) {
+    for file in others.iter().rev().skip(kept - 1) {
+        if Some(&file.path) == last_of_largest.as_ref() || fs::remove_file(&file.path).is_err() {
+            continue;
+        }
         log::warning(&format!("Removed {}, the oldest of the files that were set aside", file.path.display()));
     }
 }

@@ -107,18 +107,17 @@ impl Day {
         let is_watched = self.sentinels.iter().all(|host| self.named_in_file(*host) == Some(self.primary));
         let primary = self.world.directory(self.primary);
         let waits = primary.was_confirmed && primary.votes.is_some() == self.settings.is_durable;
-        // No Sentinel has seen the primary's end, so its data may be a restore.
         let has_data = primary.data.read().as_ref().is_some_and(|image| !image.writes.is_empty());
-        if has_data && !self.settings.is_durable {
-            return Vec::new();
-        }
         // A member with the proof of its files waits only briefly for the others. `swarm/sync_set/old_disks.rs` checks that.
         let has_proof = self.servers.clone().into_iter().any(|host| self.world.directory(host).is_intact());
         if has_proof || !self.has_sentinels() || !are_intact || !is_watched || !waits {
             return Vec::new();
         }
         let writes = |host| self.world.directory(host).data.read().clone().unwrap_or_default().writes;
-        self.servers.clone().into_iter().map(writes).collect()
+        // No Sentinel has seen the primary's end. So its data may be a restore, and they must stay.
+        let is_kept = has_data && !self.settings.is_durable;
+        let compared = if is_kept { vec![self.primary] } else { self.servers.clone() };
+        compared.into_iter().map(writes).collect()
     }
 
     fn named_in_file(&self, sentinel: usize) -> Option<usize> {

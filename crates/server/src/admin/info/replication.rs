@@ -33,6 +33,9 @@ pub(super) fn section(lines: &mut Lines, &Subject { server, ref config, now, .. 
     if let Some(addr) = &view.former_primary {
         lines.field("former_primary", addr.to_string());
     }
+    if view.was_outdone {
+        lines.flag("replaced_at_start", true);
+    }
     if !server.node_state().is_loading {
         lines.field("lineage", server.control.lineage(server).to_string());
     }
@@ -227,6 +230,7 @@ mod tests {
             good_replicas: 0,
             failover: "no-failover",
             former_primary: None,
+            was_outdone: false,
             history: History::new(ReplId::NONE),
             offset,
             backlog: None,
