@@ -1,5 +1,7 @@
 //! The advice for clusters.
 
+use std::net::SocketAddr;
+
 use quorate_advice::{Advice, THIS_SERVER};
 use quorate_interop::cluster::{join, keys_in, lone, shares, start};
 use quorate_interop::joined::Joined;
@@ -32,6 +34,14 @@ fn restart_blank(node: &mut Server) -> String {
     std::fs::remove_file(node.directory().join("nodes.conf")).unwrap();
     node.restart();
     id
+}
+
+/// Only a node that joins by itself waits for its replica without a limit. Others give their advice for 2 s.
+fn restart_with_seed(node: &mut Server, seed: SocketAddr) {
+    let bus = bus_port(node).to_string();
+    let seed = seed.to_string();
+    let own = ["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-join", &seed];
+    node.restart_as(Make::Ours, &[own, OPTIONS].concat());
 }
 
 fn introduce(new: &Server, member: &Server) {
@@ -90,8 +100,8 @@ pub(super) fn a_shard_without_any_node_is_recovered() -> Advice {
 pub(super) fn an_awaited_replica_is_deleted() -> Advice {
     let mut nodes = pair_with_a_saved_replica();
     let advice = Advice::DeleteAwaitedReplica { entry: nodes[0].address().to_string(), id: nodes[1].id() };
-    nodes.truncate(1);
-    nodes[0].restart();
+    let seed = nodes.remove(1).address();
+    restart_with_seed(&mut nodes[0], seed);
     await_advice(&nodes, &advice);
     follow(&advice, &mut nodes[0]);
     add_replica(&mut nodes, 0);
@@ -112,11 +122,8 @@ pub(super) fn a_replaced_node_is_deleted() -> Advice {
 pub(super) fn a_replica_with_more_data_is_promoted() -> Advice {
     let mut nodes = pair_with_a_saved_replica();
     nodes[1].order("CONFIG SET cluster-replica-no-failover yes");
-    // Only a node that joins by itself waits without a limit.
-    let bus = bus_port(&nodes[0]).to_string();
-    let seed = nodes[1].address().to_string();
-    let own = ["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-join", &seed];
-    nodes[0].restart_as(Make::Ours, &[own, OPTIONS].concat());
+    let seed = nodes[1].address();
+    restart_with_seed(&mut nodes[0], seed);
     let advice = Advice::PromoteReplica { replica: nodes[1].address().to_string() };
     await_advice(&nodes, &advice);
     follow(&advice, &mut nodes[0]);
