@@ -221,6 +221,11 @@ impl LogState {
         has("standby") || (has("link") && self.positions.contains_key(&Position::VOID))
     }
 
+    /// Whether a backup records this shard while no link writes to it. Then only a restore sends batches.
+    pub fn is_backed_up_source(&self) -> bool {
+        self.registered.values().any(|registration| registration.kind == "backup") && !self.is_closed_by_link()
+    }
+
     /// Whether a site that was promoted in `term` may stop the writes of this shard. `name` is the link of the site that it replaces.
     ///
     /// A link that returns after an outage may not know that it has been replaced itself. So only a higher term counts.

@@ -149,19 +149,23 @@ impl Run {
     }
 }
 
+/// The servers know the backup by its location, in a form that fits into INFO.
+fn registered_name(archive: &Archive) -> String {
+    let mut name = String::new();
+    for byte in archive.to_string().bytes() {
+        if byte.is_ascii_graphic() && byte != b',' {
+            name.push(char::from(byte));
+        } else {
+            name += &format!("%{byte:02X}");
+        }
+    }
+    name
+}
+
 impl Source {
-    /// The servers know the backup by its location, in a form that fits into INFO.
     fn open(&self, suffix: &str, address_file: Option<&std::path::Path>) -> Result<(Arc<Archive>, Arc<Deployment>)> {
         let archive = Archive::open(&self.location)?;
-        let mut name = String::new();
-        for byte in archive.to_string().bytes() {
-            if byte.is_ascii_graphic() && byte != b',' {
-                name.push(char::from(byte));
-            } else {
-                name += &format!("%{byte:02X}");
-            }
-        }
-        name += suffix;
+        let name = registered_name(&archive) + suffix;
         let login = self.access.login(&self.servers, Variables::TARGET)?;
         let servers =
             Deployment::watch(&self.servers.addresses, &login, self.access.master_name.as_deref(), &name, address_file);

@@ -10,6 +10,7 @@ use quorate_archive::Archive;
 use quorate_journal::restoration::{DONE_BATCH, Start, Step, Wish, next_step};
 use quorate_journal::{Batch, Position};
 use quorate_stdx::UnixMs;
+use quorate_topology::JournalKind;
 
 use super::breaks::Break;
 use super::inspection::{flushes_of_clients, restorable_periods};
@@ -17,18 +18,18 @@ use super::listing::{Journal, PIN_PREFIX, instants_before_unseen_writes, path, s
 use super::objects::Objects;
 use super::plan::{self, Goal, Plan};
 use super::upload::is_gap;
-use super::{Restore, resumption};
+use super::{Restore, registered_name, resumption};
 use crate::deployment::Deployment;
 use crate::frame::Frame;
 use crate::player::{EMPTYING_ADVICE, KeyCount, Player};
-use crate::timing::{HEARTBEAT, LastingError, TIMEOUT, now, retry};
+use crate::timing::{HEARTBEAT, LastingError, TIMEOUT, now, pause, retry};
 use crate::units::{shown_size, shown_time};
 
 const MAX_SHOWN_BREAKS: usize = 5;
 
 pub(super) fn run(options: &Restore) -> Result<()> {
     let archive = Archive::open(&options.location)?;
-    let journals = Journal::usable(&archive)?;
+    let mut journals = Journal::usable(&archive)?;
     let Some(servers) = &options.servers else {
         return announce(&archive, &journals, &prepare(&archive, &journals, options, None)?.plan, options);
     };
@@ -48,10 +49,17 @@ pub(super) fn run(options: &Restore) -> Result<()> {
         }
         Start::Play { chosen_end } => chosen_end,
     };
+    let mut gate = Gate::default();
+    if options.before_flush && options.at.is_none() && chosen_end.is_none() {
+        gate = catch_up(&archive, &mut journals, &target)?;
+    }
     let Prepared { journal, plan, pin } = prepare(&archive, &journals, options, chosen_end)?;
     retry(TIMEOUT, || player.require_support(plan.header.database_count, plan.header.spans_slots))?;
     // Only a restore that can succeed may advise a FLUSHALL.
-    if let Err(error) = player.require_empty(&advice_for_used_target(&plan, options)) {
+    let is_empty = player.require_empty(&advice_for_used_target(&plan, options));
+    if let Err(error) =
+        is_empty.and_then(|()| gate.pass("Undo the last flush that it has?", options.yes || options.dry_run))
+    {
         let _ = archive.delete(&pin);
         return Err(error);
     }
@@ -91,6 +99,40 @@ pub(super) fn run(options: &Restore) -> Result<()> {
     let _ = archive.delete(&pin);
     println!("Restored the state of {time}, with its functions and users. The password of `default` is unchanged.");
     open(&target, &mut player, journal.id)
+}
+
+/// If the target is the backup's source, the operator means the flush that has just emptied it. Waits until the backup has that one.
+/// The gate has a loss if it doesn't come.
+fn catch_up(archive: &Archive, journals: &mut Vec<Journal>, target: &Deployment) -> Result<Gate> {
+    let name = registered_name(archive);
+    let registrations = || {
+        let mut all =
+            Vec::from_iter(target.primaries().iter().flat_map(|it| quorate_topology::Journal::list(&it.info)));
+        all.retain(|known| known.kind == JournalKind::Backup && known.name == name);
+        all
+    };
+    let mut gate = Gate::default();
+    if registrations().is_empty() {
+        return Ok(gate);
+    }
+    let asked_at = now().unix;
+    let begun = Instant::now();
+    loop {
+        let end = journals.iter().map(Journal::end_time).max().unwrap_or_default();
+        if end >= asked_at {
+            return Ok(gate);
+        }
+        if begun.elapsed() > TIMEOUT || registrations().iter().all(|known| known.is_silent()) {
+            gate.add_loss(format!(
+                "The backup ends at {}, so it may lack the flush that has emptied the target. Start quorate backup run, and repeat \
+                 this command. Or leave --before-flush out, for the last instant that the backup has.",
+                shown_time(end)
+            ));
+            return Ok(gate);
+        }
+        pause(HEARTBEAT);
+        *journals = Journal::usable(archive)?;
+    }
 }
 
 fn refusal(target: &Deployment) -> &'static str {
@@ -266,7 +308,8 @@ fn prepare<'j>(
     }
     ensure!(options.before_flush, "the backup has no instant up to that time. Name a later one");
     bail!(
-        "the backup has no FLUSHALL or FLUSHDB with a full copy before it. A running backup uploads a flush within seconds"
+        "the backup has no FLUSHALL or FLUSHDB{} with a full copy before it. A running backup uploads a flush within seconds",
+        options.at.map(|at| format!(" up to {}", shown_time(at))).unwrap_or_default()
     )
 }
 

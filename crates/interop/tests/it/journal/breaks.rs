@@ -1,6 +1,6 @@
 //! Backups and migrations whose source or target is no longer what it was.
 
-use quorate_interop::{Make, Server, await_that, free_port, side_by_side};
+use quorate_interop::{Make, Server, await_that, free_port, side_by_side, signal};
 
 use super::backup::await_upload;
 use super::tools::Tools;
@@ -140,6 +140,29 @@ fn the_advised_flush_of_a_used_target_spoils_no_restore() {
         tools.must(&format!("{restore} {advice}"));
         assert_eq!(server.ask("MGET order session"), "[paid nil]");
     });
+}
+
+#[test]
+fn an_undo_takes_no_older_flush_and_adds_none() {
+    let tools = Tools::new();
+    let server = Server::start(&[]);
+    let backup = tools.start(&format!("backup run {} archive --dir spool --upload-every 100ms", server.address()));
+    await_upload(&tools, "archive");
+    server.order("SET pilot 1; FLUSHALL; SET order paid");
+    await_upload(&tools, "archive");
+    signal(backup.pid(), "-STOP");
+    server.order("FLUSHALL");
+    let restore = format!("backup restore archive {} --before-flush", server.address());
+    let refusal = tools.run(&restore);
+    assert!(!refusal.is_ok() && refusal.out.contains("may lack the flush that has emptied the target"), "{refusal}");
+
+    signal(backup.pid(), "-CONT");
+    await_upload(&tools, "archive");
+    tools.must(&restore);
+    assert_eq!(server.ask("MGET pilot order"), "[nil paid]");
+    await_upload(&tools, "archive");
+    let list = tools.json("backup list archive");
+    assert_eq!(list["flushes_ms"].as_array().map(Vec::len), Some(2), "{list}");
 }
 
 #[test]

@@ -185,8 +185,12 @@ fn clear(cx: &mut Cx<'_, '_>, slots: &Slots, only_db: Option<Db>) -> Result<(), 
     let space = &cx.data.space;
     let mut dbs = Vec::from_iter((0..space.databases()).map(|number| Db(number as u16)));
     dbs.retain(|db| only_db.is_none_or(|only| only == *db) && space.len(*db) > 0);
-    let is_whole_shard = *slots == cx.data.journal.lock().shard;
-    if is_whole_shard && dispatch::is_known(Args::new(&[b"FLUSHDB"])) {
+    let journal = cx.data.journal.lock();
+    let is_whole_shard = *slots == journal.shard;
+    // The backup would take a flush that a restore repeats for a new one, and `--before-flush` would end in the middle of that restore.
+    let may_flush = dbs.is_empty() || !journal.logged.is_backed_up_source();
+    drop(journal);
+    if is_whole_shard && may_flush && dispatch::is_known(Args::new(&[b"FLUSHDB"])) {
         for db in dbs {
             run(cx, db, &[b"FLUSHDB"])?;
         }
