@@ -1,6 +1,6 @@
 //! Checks that a server will load all of an append-only file, before `quorate init --from` takes it.
 //!
-//! An unfinished last write passes, because the server cuts it off as after a crash.
+//! An unfinished last write passes only if prepared zeros follow it, as after a crash. Without them, the copy may have been cut short.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Seek as _, SeekFrom};
@@ -17,6 +17,8 @@ use crate::text::shell_path;
 struct Flaw {
     file: usize,
     start: u64,
+    /// The last file ends within a write.
+    is_cut: bool,
 }
 
 /// The manifest's files are in the directory of `beside`.
@@ -26,14 +28,22 @@ pub(super) fn check(manifest: &Manifest, beside: &Path, databases: u32) -> Resul
         check_base(&base, databases).with_context(|| format!("can't use {}", base.display()))?;
     }
     let increments = Vec::from_iter(manifest.increments.iter().map(path));
-    let Some(Flaw { file, start }) = find_damage(&increments)? else { return Ok(()) };
+    let Some(Flaw { file, start, is_cut }) = find_damage(&increments)? else { return Ok(()) };
     let mut cuts = format!("  truncate -s {start} {}", shell_path(&increments[file]));
     for later in &increments[file + 1..] {
         cuts += &format!("\n  truncate -s 0 {}", shell_path(later));
     }
+    let problem = if is_cut {
+        format!(
+            "ends within the write at byte {start}, as an interrupted copy does. Compare its size with the original's"
+        )
+    } else {
+        format!(
+            "is damaged from byte {start} on, as happens to the copy of a running server. Copy a stopped server, or a snapshot of its volume"
+        )
+    };
     bail!(
-        "{} is damaged from byte {start} on, as happens to the copy of a running server. Copy a stopped server, or a snapshot of \
-         its volume. To give up all writes from that byte on, run this, and then repeat the command:\n\n{cuts}",
+        "{} {problem}. To give up all writes from that byte on, run this, and then repeat the command:\n\n{cuts}",
         increments[file].display()
     )
 }
@@ -52,11 +62,13 @@ fn find_damage(increments: &[PathBuf]) -> Result<Option<Flaw>> {
     let mut audit = Audit::default();
     let mut rest = Rest::default();
     let mut flaw = None;
+    let mut ends_with_zeros = false;
     for (index, path) in increments.iter().enumerate() {
         let file = File::open(path).with_context(|| format!("can't read {}", path.display()))?;
         let is_last = index + 1 == increments.len();
         let size = file.metadata()?.len();
         let filled = filled_length(&file, size)?;
+        ends_with_zeros = is_last && filled < size;
         // Only the last file may have prepared zeros.
         let length = if is_last { filled } else { size };
         let read = |start: u64, end: u64| {
@@ -66,23 +78,27 @@ fn find_damage(increments: &[PathBuf]) -> Result<Option<Flaw>> {
             rest.add(read(0, length)?, 0)?;
         } else if let Some(start) = audit.find_flaw(read(0, filled)?, length)? {
             rest.add(read(start, length)?, start)?;
-            flaw = Some(Flaw { file: index, start });
-        } else if let Some(start) = find_bad_request(Reader::new(read(0, length)?, 0), is_last)? {
-            return Ok(Some(Flaw { file: index, start }));
+            flaw = Some(Flaw { file: index, start, is_cut: false });
+        } else if let Some(bad) = find_bad_request(Reader::new(read(0, length)?, 0), index)?
+            && !(bad.is_cut && ends_with_zeros)
+        {
+            return Ok(Some(bad));
         }
     }
-    Ok(flaw.filter(|_| !audit.is_torn(&rest)))
+    let Some(flaw) = flaw else { return Ok(None) };
+    let is_cut = audit.is_torn(&rest);
+    Ok(if is_cut && ends_with_zeros { None } else { Some(Flaw { is_cut, ..flaw }) })
 }
 
 /// The audit lets all requests without checksums pass.
-fn find_bad_request(mut reader: Reader<impl std::io::BufRead>, is_last: bool) -> Result<Option<u64>> {
+fn find_bad_request(mut reader: Reader<impl std::io::BufRead>, file: usize) -> Result<Option<Flaw>> {
     loop {
         let start = reader.position();
         match reader.next() {
             Ok(Some(_)) => {}
             Ok(None) => return Ok(None),
-            Err(Error::Truncated { .. }) if is_last => return Ok(None),
-            Err(Error::Truncated { .. } | Error::Malformed { .. }) => return Ok(Some(start)),
+            Err(Error::Truncated { .. }) => return Ok(Some(Flaw { file, start, is_cut: true })),
+            Err(Error::Malformed { .. }) => return Ok(Some(Flaw { file, start, is_cut: false })),
             Err(Error::Io { source, .. }) => return Err(source.into()),
         }
     }
@@ -118,6 +134,17 @@ mod tests {
             std::fs::write(path, bytes).unwrap();
         }
         find_damage(&paths).unwrap().map(|flaw| (flaw.file, flaw.start as usize))
+    }
+
+    #[test]
+    fn a_copy_that_ends_within_a_write_is_refused() {
+        let whole = log(0..5);
+        let borders = Vec::from_iter((0..=5).map(|count| log(0..count).len()));
+        for end in (0..=whole.len()).step_by(13).chain(borders.clone()) {
+            let sound = *borders.iter().rfind(|border| **border <= end).unwrap();
+            assert_eq!(damage_in(&[&whole[..end]]), (sound < end).then_some((0, sound)), "{end}");
+        }
+        assert_eq!(damage_in(&[&[REQUEST, &REQUEST[..9]].concat()]), Some((0, REQUEST.len())));
     }
 
     #[test]
