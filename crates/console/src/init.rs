@@ -181,7 +181,12 @@ impl Options {
         }
         plan.ports.require_distinct()?;
         plan.directives = directives::merged(&plan.directives, &self.set);
-        directives::load(&plan.profile, &plan.directives).map(drop)
+        let config = directives::load(&plan.profile, &plan.directives)?;
+        ensure!(
+            config.dashboard.port == 0 || !plan.has_tls,
+            "a server with TLS can't serve the dashboard; run quorate dashboard instead"
+        );
+        Ok(())
     }
 }
 
@@ -321,9 +326,11 @@ fn change(options: &Options) -> Result<String> {
             text += &format!("{} is missing, so put these lines into the file on that host:\n{lines}", path.display());
         }
     }
-    Ok(
-        text + "Copy each file over the one on its host, and restart one server after the other. Later hosts get these lines, too.\n"
-    )
+    text += "Copy each file over the one on its host, and restart one server after the other. Later hosts get these lines, too.\n";
+    if !options.set.is_empty() {
+        text += "If CONFIG SET has changed one of these directives, send CONFIG SET again. It outlasts a value that the files had before.\n";
+    }
+    Ok(text)
 }
 
 fn renew(directory: &Path) -> Result<String> {

@@ -12,7 +12,7 @@ const RESERVED: [(&str, &str); 10] = [
     ("metrics-bind metrics-port", "use --metrics"),
     ("availability-zone", "name each host as HOST=ZONE"),
     ("requirepass", "use quorate password --stdin when the store runs"),
-    ("user", "send ACL SETUSER when the store runs"),
+    ("user aclfile", "send ACL SETUSER when the store runs"),
     ("profile", "use --profile"),
     ("plain-sentinel-name", "use --sentinel-name"),
     ("tls-cert-file tls-key-file tls-ca-cert-file", "use --certificates"),

@@ -90,6 +90,7 @@ fn the_original_file_may_return_after_a_rewrite() {
         assert_eq!(server.ask("CONFIG GET hz; CONFIG GET timeout; ACL USERS"), "[hz 13]; [timeout 200]; [app default]");
         server.edit(|_| original.clone());
     }
+    server.await_log("CONFIG SET has changed the directive hz, so its value in this node's files has no effect");
 }
 
 #[test]

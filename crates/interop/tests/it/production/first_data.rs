@@ -26,6 +26,8 @@ fn a_snapshot_of_redis_becomes_a_store_whose_password_file_may_end_in_blanks() {
     let password = shop.password();
     fs::write(shop.path("shop/password"), format!("{password} \t\r\n \n")).unwrap();
     super::guides::await_output(&shop, "quorate cli shop get order", "paid");
+    shop.run(binary(), "init shop --set dashboard=7379").require_refusal("run quorate dashboard");
+    assert!(shop.init("--set hz=20").contains("send CONFIG SET again"));
     shop.init("--add #.4");
     assert!(fs::read_to_string(shop.path("shop/#.4/quorate.conf")).unwrap().contains(&format!("\"{password}\"")));
 

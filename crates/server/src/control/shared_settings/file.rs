@@ -71,11 +71,17 @@ impl Stored {
             SharedSettings::parse(&text).map_err(|line| format!("Line {line} of {FILE} is invalid. {remedy}"))?;
         let mut notes = Vec::new();
         if let Some(own) = Some(&sources).filter(|_| !settings.is_empty()).and_then(|sources| Own::read(sources)) {
-            for (Setting { subject, .. }, before) in Vec::from_iter(settings.iter().cloned()) {
+            for (Setting { subject, value, .. }, before) in Vec::from_iter(settings.iter().cloned()) {
                 let effect = settings.on_start(&subject, own.value(&subject));
                 if before.is_in_force() && effect == Some(Effect::Overridden) {
                     notes.push(format!(
                         "This node's files have changed {subject}, so they override the change on the client port"
+                    ));
+                }
+                let is_replaced = matches!(effect, Some(Effect::Replaces(Some(in_files))) if in_files != value);
+                if is_replaced && matches!(subject, Subject::Directive(_)) {
+                    notes.push(format!(
+                        "CONFIG SET has changed {subject}, so its value in this node's files has no effect"
                     ));
                 }
             }
