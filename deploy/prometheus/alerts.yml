@@ -99,6 +99,13 @@ groups:
         annotations:
           summary: "A replica in the shard of {{ $labels.instance }} could not take over"
           description: "The loss of its primary may stop writes. quorate status names the replica and the reason."
+      - alert: QuorateBadPlacement
+        expr: group by (job, namespace, app_kubernetes_io_instance) (quorate_problem{kind="placement"})
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }} would not survive the loss of one host or zone"
+          description: "Too many copies or votes share it. quorate status names the host or the zone."
       - alert: QuoratePeerUnreachable
         expr: quorate_problem{kind="peer_unreachable"}
         for: 2m

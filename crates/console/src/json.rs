@@ -106,7 +106,7 @@ fn said(topology: &Topology, node: &Node, facts: &Facts) -> Value {
         "lag_seconds": lag_seconds,
         "sync_members": facts.sync_members,
         "sync_lagging": facts.sync_lagging,
-        "complaints": facts.complaints,
+        "complaints": Vec::from_iter(facts.complaints.iter().map(|complaint| &complaint.text)),
         "zone": facts.zone,
         "has_plain_port": facts.plain_ports != [0, 0],
         "load": {

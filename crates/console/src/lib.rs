@@ -12,6 +12,7 @@
 #[macro_use]
 extern crate quorate_stdx;
 
+mod advice;
 mod cli;
 mod dashboard;
 mod doctor;

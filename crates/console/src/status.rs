@@ -1,17 +1,23 @@
 //! `quorate status`: explores a deployment once, prints its state, and reports its health as exit status.
 
+use std::time::Duration;
+
 use quorate_access::{Login, TARGET_HELP, Target, call_once, is_tls_mismatch};
 use quorate_topology::{Address, HealthVerdict, Problem, Topology};
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 
 use crate::init::FEWEST_HOSTS;
 use crate::local::RosterDirectory;
 use crate::options::NodeOptions;
 use crate::report;
 use crate::watch::Watch;
-use crate::{json, text};
+use crate::{advice, json, text};
 
 /// The exit status if the state is unknown.
 pub(crate) const UNKNOWN: u8 = 3;
+/// The time that a client port gets to accept a connection.
+const CONNECT_LIMIT: Duration = Duration::from_secs(2);
 
 #[derive(clap::Parser)]
 #[command(
@@ -63,13 +69,11 @@ pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
     let is_whole = watch.explore().await;
     let topology = watch.explorer().topology();
     let mut health = if options.nodes_only { topology.health_of_nodes() } else { topology.health() };
-    let access = options.access.login.words(&target);
-    for problem in health.problems.iter_mut().chain(&mut health.warnings) {
-        problem.text = quorate_advice::with_options(&problem.text, &access);
-        let subject = problem.node.as_ref().map(Address::to_string);
-        problem.text = quorate_advice::with_cli(&problem.text, &access, subject.as_deref());
-    }
+    advice::complete(&mut health, &options.access.login.words(&target));
     health.warnings.extend(absent_hosts(&target, topology));
+    if target.is_listed && !options.quiet {
+        health.warnings.extend(closed_client_ports(topology).await);
+    }
     if options.json {
         println!("{:#}", json::topology(topology, &health));
     } else if !options.quiet {
@@ -85,16 +89,37 @@ pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
 fn absent_hosts(target: &Target, topology: &Topology) -> Vec<Problem> {
     let Some(directory) = target.directory.as_deref().map(text::shell_path) else { return Vec::new() };
     let first_step = if target.addresses.len() > FEWEST_HOSTS { "" } else { "add another host and then " };
-    let warning = |address: &Address| Problem {
-        verdict: HealthVerdict::Healthy,
-        node: Some(address.clone()),
-        text: format!(
+    let warning = |address: &Address| {
+        let text = format!(
             "is in the directory, but does not answer and is no member. \
              Start it, or {first_step}run quorate init {directory} --remove {}",
             address.host
-        ),
+        );
+        Problem::new(HealthVerdict::Healthy, Some(address), text)
     };
     target.addresses.iter().filter(|address| topology.node(address).is_none()).map(warning).collect()
+}
+
+/// The client ports that this machine can't reach. Proxies don't need them, so these are warnings.
+async fn closed_client_ports(topology: &Topology) -> Vec<Problem> {
+    let mut attempts = JoinSet::new();
+    for (node, facts) in topology.live().filter(|(_, facts)| !facts.turns_clients_away) {
+        let Some(port) = facts.plain_ports.into_iter().rfind(|port| *port > 0) else { continue };
+        let address = node.address.clone();
+        attempts.spawn(async move {
+            let connected = tokio::time::timeout(CONNECT_LIMIT, TcpStream::connect((address.host.as_str(), port))).await;
+            if matches!(connected, Ok(Ok(_))) {
+                return None;
+            }
+            let text = format!(
+                "its client port {port} is closed to this machine, so only a proxy could serve applications here. Check the firewall"
+            );
+            Some(Problem::new(HealthVerdict::Healthy, Some(&address), text))
+        });
+    }
+    let mut warnings = Vec::from_iter(attempts.join_all().await.into_iter().flatten());
+    warnings.sort();
+    warnings
 }
 
 /// Sends a PING to each process, without a login. Also a process that wants a password or TLS, or loads its dataset is alive.

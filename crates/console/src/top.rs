@@ -76,6 +76,7 @@ pub(crate) async fn show(options: Options) -> Result<u8> {
     let (target, roster) = options.directory.locate(&options.nodes)?;
     ensure!(terminal::is_terminal(), "standard input and output must be a terminal; use quorate status instead");
     let mut watch = Watch::following(&target, roster, options.access.login(&target)?).with_records();
+    let login_words = &options.access.login.words(&target);
     let mut history = History::default();
     let mut ui = UiState::new(options.sort);
     let mut ended =
@@ -92,7 +93,7 @@ pub(crate) async fn show(options: Options) -> Result<u8> {
             history.add(watch.now().unix, watch.explorer().topology());
         }
         if age >= SHORTEST_DRAW_PAUSE {
-            let scene = Scene { explorer: watch.explorer(), history: &history, now: watch.now().unix };
+            let scene = Scene { explorer: watch.explorer(), history: &history, now: watch.now().unix, login_words };
             screen.draw(|frame| draw::draw(frame, &mut ui, &scene))?;
             drawn = Some(Instant::now());
         }

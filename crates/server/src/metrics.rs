@@ -101,7 +101,7 @@ fn verdict(said: &Said, page: &mut Encoder) {
     let mut series = BTreeSet::new();
     for problem in &health.problems {
         let node = problem.node.as_ref().map(ToString::to_string).unwrap_or_default();
-        for kind in problem.kinds() {
+        for kind in problem.kind_words() {
             series.insert((problem.verdict.word(), kind, node.clone()));
         }
     }

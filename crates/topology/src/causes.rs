@@ -11,8 +11,8 @@ use crate::disk;
 use crate::facts::{Facts, LOADS, Part, Role};
 use crate::health::HealthVerdict::{self, Degraded, Down, Healthy};
 use crate::health::{Health, Problem};
+use crate::kind::{Finding, Kind};
 use crate::node::{Fault, Node, Topology};
-use crate::refusal::Limit;
 
 /// The beginning of a node's own complaint about a lost majority.
 const NO_MAJORITY: &str = "reaches only ";
@@ -35,10 +35,9 @@ pub(crate) enum CauseKind {
 struct Cause {
     kind: CauseKind,
     verdict: HealthVerdict,
-    /// The first sentence is the finding, and the rest is the advice.
-    text: String,
+    finding: Finding,
     /// The consequences that the operator must know.
-    effects: BTreeSet<String>,
+    effects: BTreeSet<Finding>,
 }
 
 #[derive(Default)]
@@ -52,16 +51,16 @@ impl Findings {
     pub(crate) fn of(topology: &Topology) -> Findings {
         let mut found = Findings::default();
         for node in topology.nodes.values() {
-            if let Some((kind, text)) = topology.cause_of(node) {
+            if let Some((kind, finding)) = topology.cause_of(node) {
                 let verdict = if kind == CauseKind::SlowDisk { Healthy } else { Degraded };
-                found.causes.insert(node.address.clone(), Cause { kind, verdict, text, effects: BTreeSet::new() });
+                found.causes.insert(node.address.clone(), Cause { kind, verdict, finding, effects: BTreeSet::new() });
             }
         }
         found
     }
 
-    pub(crate) fn add(&mut self, verdict: HealthVerdict, node: Option<&Address>, text: impl Into<String>) {
-        self.others.insert(Problem { verdict, node: node.cloned(), text: text.into() });
+    pub(crate) fn add(&mut self, verdict: HealthVerdict, node: Option<&Address>, finding: impl Into<Finding>) {
+        self.others.insert(Problem::new(verdict, node, finding));
     }
 
     pub(crate) fn remove(&mut self, is_unwanted: fn(&Problem) -> bool) {
@@ -83,20 +82,20 @@ impl Findings {
         suspect: &Address,
         verdict: HealthVerdict,
         node: &Address,
-        text: impl Into<String>,
+        finding: impl Into<Finding>,
     ) {
         if !self.explains(suspect) {
-            self.add(verdict, Some(node), text);
+            self.add(verdict, Some(node), finding);
         } else if verdict == Down {
-            self.mention(suspect, verdict, &text.into());
+            self.mention(suspect, verdict, finding);
         }
     }
 
     /// Adds a consequence to the cause of a node.
-    pub(crate) fn mention(&mut self, node: &Address, verdict: HealthVerdict, effect: &str) {
+    pub(crate) fn mention(&mut self, node: &Address, verdict: HealthVerdict, effect: impl Into<Finding>) {
         if let Some(cause) = self.causes.get_mut(node) {
             cause.verdict = cause.verdict.max(verdict);
-            cause.effects.insert(effect.to_owned());
+            cause.effects.insert(effect.into());
         }
     }
 
@@ -105,15 +104,16 @@ impl Findings {
         let is_alone = matches!(self.kind_of(node), Some(CauseKind::CutOff | CauseKind::NoMajority));
         let misses_explained_voter = silent_voter(facts)
             .is_some_and(|voter| self.explains(topology.known_as(&voter)) || topology.has_failed(facts));
-        for text in &facts.complaints {
-            let is_cause = self.causes.get(node).is_some_and(|cause| cause.text == *text);
+        for complaint in &facts.complaints {
+            let text = &complaint.text;
+            let is_cause = self.causes.get(node).is_some_and(|cause| cause.finding == *complaint);
             let is_explained = if Some(text) == facts.sync_obstacle.as_ref() {
                 is_alone || misses_explained_voter
             } else {
                 self.explains(node) && text.starts_with(NO_MAJORITY)
             };
             if !is_cause && !is_explained {
-                self.add(Degraded, Some(node), text);
+                self.add(Degraded, Some(node), complaint.clone());
             }
         }
     }
@@ -125,9 +125,13 @@ impl Findings {
 
     pub(crate) fn into_health(mut self) -> Health {
         for (node, cause) in std::mem::take(&mut self.causes) {
-            let (finding, advice) = cause.text.split_at(cause.text.find(". ").unwrap_or(cause.text.len()));
-            let effects = String::from_iter(cause.effects.iter().map(|effect| format!("; {effect}")));
-            self.add(cause.verdict, Some(&node), format!("{finding}{effects}{advice}"));
+            let Finding { text, kind } = cause.finding;
+            let (finding, advice) = text.split_at(text.find(". ").unwrap_or(text.len()));
+            let effects = String::from_iter(cause.effects.iter().map(|effect| format!("; {}", effect.text)));
+            let mut problem =
+                Problem::new(cause.verdict, Some(&node), kind.says(format!("{finding}{effects}{advice}")));
+            problem.kinds.extend(cause.effects.iter().map(|effect| effect.kind));
+            self.others.insert(problem);
         }
         Health::of(self.others)
     }
@@ -140,7 +144,7 @@ fn silent_voter(facts: &Facts) -> Option<Address> {
 }
 
 impl Topology {
-    fn cause_of(&self, node: &Node) -> Option<(CauseKind, String)> {
+    fn cause_of(&self, node: &Node) -> Option<(CauseKind, Finding)> {
         if let Some(fault) = node.fault() {
             let step = match fault {
                 Fault::Denied(_) | Fault::Foreign(_) => return None,
@@ -153,38 +157,37 @@ impl Topology {
             };
             let last_resort = if step.is_empty() { None } else { self.way_to_replace(&node.address) };
             let last_resort = last_resort.map(|text| format!(". {text}")).unwrap_or_default();
-            return Some((CauseKind::Absent, format!("does not answer: {fault}{step}{last_resort}")));
+            return Some((CauseKind::Absent, format!("does not answer: {fault}{step}{last_resort}").into()));
         }
         let facts = node.live()?;
         if self.is_cut_off(facts) {
             return Some((
                 CauseKind::CutOff,
-                "is cut off from the other nodes. Check its network and the firewalls".to_owned(),
+                "is cut off from the other nodes. Check its network and the firewalls".into(),
             ));
         }
-        if let Some(text) = facts.complaints.iter().find(|text| text.starts_with(NO_MAJORITY))
+        if let Some(complaint) = facts.complaint_beginning(NO_MAJORITY)
             && !self.has_failed(facts)
         {
-            return Some((CauseKind::NoMajority, text.clone()));
+            return Some((CauseKind::NoMajority, complaint.clone()));
         }
-        if let Some(text) =
-            facts.complaints.iter().find(|text| [LOADS, disk::FULL, disk::HANGS].contains(&text.as_str()))
+        if let Some(complaint) =
+            facts.complaints.iter().find(|it| [LOADS, disk::FULL, disk::HANGS].contains(&it.text.as_str()))
         {
-            return Some((CauseKind::Unable, text.clone()));
+            return Some((CauseKind::Unable, complaint.clone()));
         }
         if self.has_failed(facts) {
             let text = "has failed according to the cluster, although it answers here. If that lasts, check its network and its log";
-            return Some((CauseKind::Unable, text.to_owned()));
+            return Some((CauseKind::Unable, text.into()));
         }
-        self.slow_disk(&node.address).map(|text| (CauseKind::SlowDisk, text))
+        self.slow_disk(&node.address).map(|text| (CauseKind::SlowDisk, text.into()))
     }
 
     /// Whether no packet of this node reaches the others, although several of them answer us.
     fn is_cut_off(&self, facts: &Facts) -> bool {
         let living = Vec::from_iter(facts.reach.peers.iter().filter(|peer| self.facts_of(&peer.address).is_some()));
         // A node without a profile tries no ports, so only the votes tell.
-        let is_in_minority =
-            self.has_failed(facts) && facts.complaints.iter().any(|text| text.starts_with(NO_MAJORITY));
+        let is_in_minority = self.has_failed(facts) && facts.complaint_beginning(NO_MAJORITY).is_some();
         (living.len() >= 2 || is_in_minority) && living.iter().all(|peer| peer.is_silent())
     }
 
@@ -216,7 +219,7 @@ impl Topology {
         let mut outages = health.problems.iter().filter(|problem| problem.verdict == Down);
         if health.verdict == Down && self.has_only_split_copies() {
             Some("Writes work, but don't reach every server")
-        } else if health.verdict == Down && outages.all(|problem| problem.text == Limit::Memory.problem()) {
+        } else if health.verdict == Down && outages.all(|problem| problem.is_only(&[Kind::MemoryFull])) {
             Some("Writes that need memory fail")
         } else if health.verdict == Down {
             Some("Writes fail or wait")
@@ -258,7 +261,7 @@ impl Topology {
     }
 
     fn fails_its_clients(&self, facts: &Facts) -> bool {
-        let has_wrong_name = facts.complaints.iter().any(|text| text.starts_with(WRONG_NAME));
+        let has_wrong_name = facts.complaint_beginning(WRONG_NAME).is_some();
         facts.turns_clients_away || facts.reach.unreached_primary.is_some() || self.has_failed(facts) || has_wrong_name
     }
 

@@ -6,7 +6,7 @@ use quorate_resp::Reply;
 use quorate_stdx::Slots;
 
 use crate::Address;
-use crate::info::Info;
+use crate::info::{Info, part};
 
 /// The number of slots in a cluster.
 pub(crate) const SLOTS: u32 = 16384;
@@ -60,6 +60,37 @@ pub struct Member {
     /// Whether the reporting node has a connection to it.
     pub is_linked: bool,
     pub slots: Vec<SlotRange>,
+    /// Only the hosts of a store report it, and only for the other hosts.
+    pub place: Option<Place>,
+}
+
+/// The place of a node, and whether it has a vote.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Place {
+    pub zone: Option<String>,
+    pub machine: Option<String>,
+    pub votes: bool,
+}
+
+impl Place {
+    /// `...,votes=1,zone=eu-a,machine=m1`
+    fn read(value: &str) -> Place {
+        let name = |field| part(value, field).filter(|name| !name.is_empty()).map(unescaped);
+        Place { zone: name("zone"), machine: name("machine"), votes: part(value, "votes") == Some("1") }
+    }
+}
+
+/// The bus carries a letter such as a space as a backtick and two hexadecimal digits.
+fn unescaped(name: &str) -> String {
+    let mut pieces = name.split('`');
+    let mut bytes = Vec::from(pieces.next().unwrap_or_default());
+    for piece in pieces {
+        let escaped = piece.split_at_checked(2).and_then(|(hex, rest)| Some((u8::from_str_radix(hex, 16).ok()?, rest)));
+        let (byte, rest) = escaped.unwrap_or((b'`', piece));
+        bytes.push(byte);
+        bytes.extend(rest.bytes());
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 impl Member {
@@ -159,7 +190,12 @@ impl Cluster {
     }
 
     /// Adds the fields of INFO about the cluster.
-    pub(crate) fn with_info(self, info: &Info) -> Cluster {
+    pub(crate) fn with_info(mut self, info: &Info) -> Cluster {
+        let peers = info.numbered("cluster_peer").filter_map(|(_, value)| Some((part(value, "id")?, value)));
+        let peers = BTreeMap::from_iter(peers);
+        for member in &mut self.members {
+            member.place = peers.get(member.id.as_str()).map(|value| Place::read(value));
+        }
         let warnings = info.numbered("cluster_warning").take(MOST_TEXTS).map(|(_, text)| text.to_owned()).collect();
         let digests = [("functions", "cluster_functions_digest"), ("users", "cluster_users_digest")];
         let digests = digests.into_iter().filter_map(|(name, field)| Some((name, info.get(field)?)));
@@ -225,6 +261,7 @@ fn member(line: &str, cluster: &mut Cluster) -> Option<Member> {
         epoch: epoch.parse().ok()?,
         is_linked: link == "connected",
         slots,
+        place: None,
     })
 }
 

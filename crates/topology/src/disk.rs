@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use crate::Address;
 use crate::info::Info;
+use crate::kind::{Finding, Kind};
 use crate::node::Topology;
 
-pub(crate) const FULL_FINDING: &str = "its disk is full";
-pub(crate) const CANNOT_APPEND: &str = "it can't write its append-only file";
 pub(crate) const FULL: &str = "its disk is full. Free space, or enlarge the disk";
 pub(crate) const HANGS: &str = "its disk hangs. Repair the disk, or move this server to another one";
 
@@ -59,16 +58,16 @@ pub(crate) fn fsync_warning(info: &Info) -> Option<String> {
     (info.flag("aof_enabled") && info.says("aof_syncs_each_write", "0")).then(|| TEXT.to_owned())
 }
 
-pub(crate) fn complaints(info: &Info) -> Vec<String> {
+pub(crate) fn complaints(info: &Info) -> Vec<Finding> {
     let mut complaints = Vec::new();
     if info.flag("disk_full") {
-        complaints.push(FULL.to_owned());
+        complaints.push(Kind::AppendOnlyFile.says(FULL));
     }
     if let Some(problem) = info.get("aof_problem") {
-        complaints.push(format!("its files no longer follow its data: {problem}"));
+        complaints.push(format!("its files no longer follow its data: {problem}").into());
     }
     if complaints.is_empty() && info.says("aof_last_write_status", "err") {
-        complaints.push(CANNOT_APPEND.to_owned());
+        complaints.push(Kind::AppendOnlyFile.says("it can't write its append-only file"));
     }
     complaints
 }

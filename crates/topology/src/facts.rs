@@ -10,6 +10,7 @@ use crate::activity::{Totals, Work};
 use crate::cluster::{Cluster, MOST_TEXTS, Member};
 use crate::info::{Info, part};
 use crate::journal::{Journal, ReadOnly};
+use crate::kind::{Finding, Kind};
 use crate::neighbours::{self, Neighbours};
 use crate::proxy::Proxy;
 use crate::question::Question;
@@ -152,8 +153,8 @@ pub struct Facts {
     pub totals: Totals,
     /// The work of the last one or two seconds. None in the first second.
     pub recent: Option<Work>,
-    /// Problems that the node itself reports, as texts for people.
-    pub complaints: Vec<String>,
+    /// Problems that the node itself reports.
+    pub complaints: Vec<Finding>,
     /// Conditions that the node reports, but that an operator may have intended.
     pub warnings: Vec<String>,
     /// `availability-zone`
@@ -201,12 +202,10 @@ pub struct Facts {
 }
 
 pub(crate) const LOADS: &str = "is loading its dataset";
-pub(crate) const ONLY_COPY: &str = "no replica has its acknowledged writes";
 pub(crate) const MAXCLIENTS: &str = "it refuses new applications at maxclients";
-pub(crate) const CERTIFICATE_EXPIRED: &str = "its certificate has expired";
-pub(crate) const NEARLY_FULL: &str =
+const NEARLY_FULL: &str =
     "it uses more than 90 % of maxmemory, and evicts no keys. Delete keys, raise maxmemory, or add a shard";
-pub(crate) const OVERCOMMITTED: &str =
+const OVERCOMMITTED: &str =
     "its maxmemory exceeds 80 % of memory-limit, so it may be killed. Lower maxmemory, or give it more memory";
 
 /// The answers of one round.
@@ -349,7 +348,12 @@ impl Facts {
 
     /// Whether its `cluster-join` leads to another cluster.
     pub(crate) fn has_second_cluster(&self) -> bool {
-        self.complaints.iter().any(|text| text.starts_with("shares cluster-join"))
+        self.complaint_beginning("shares cluster-join").is_some()
+    }
+
+    /// Released servers report the problems of their cluster only as texts.
+    pub(crate) fn complaint_beginning(&self, words: &str) -> Option<&Finding> {
+        self.complaints.iter().find(|complaint| complaint.text.starts_with(words))
     }
 
     /// A cluster node's own line of CLUSTER NODES.
@@ -496,65 +500,68 @@ fn warnings(info: &Info) -> Vec<String> {
     warnings
 }
 
-fn complaints(info: &Info) -> Vec<String> {
+fn complaints(info: &Info) -> Vec<Finding> {
     let mut complaints = Vec::new();
     if info.flag("loading") {
-        complaints.push(LOADS.to_owned());
+        complaints.push(LOADS.into());
     }
     for (field, what) in [
         ("rdb_last_bgsave_status", "its last snapshot failed"),
         ("aof_last_bgrewrite_status", "the last rewrite of its append-only file failed"),
     ] {
         if info.says(field, "err") {
-            complaints.push(what.to_owned());
+            complaints.push(Kind::SnapshotFailed.says(what));
         }
     }
     if info.flag("sentinel_copy_refused") {
         complaints.push(
-            "a Sentinel with a copy of its file was refused, so fewer than three vote. See that one's log".to_owned(),
+            "a Sentinel with a copy of its file was refused, so fewer than three vote. See that one's log".into(),
         );
     }
     complaints.extend(crate::disk::complaints(info));
     if info.get("disk_status").is_some_and(|status| status != "ok") {
-        complaints.push(crate::disk::HANGS.to_owned());
+        complaints.push(crate::disk::HANGS.into());
     }
     let used = info.counted_memory();
     let most = info.number("maxmemory");
     // A cache that evicts keys is always nearly full.
     if most > 0 && used > most / 10 * 9 && info.get("maxmemory_policy") == Some("noeviction") {
-        complaints.push(NEARLY_FULL.to_owned());
+        complaints.push(Kind::MemoryNearlyFull.says(NEARLY_FULL));
     }
     let limit = info.number("memory_limit");
     if limit > 0 && most > limit / 5 * 4 {
-        complaints.push(OVERCOMMITTED.to_owned());
+        complaints.push(Kind::Overcommitted.says(OVERCOMMITTED));
     }
     if info.number("sync_repl_members") == 1 {
-        complaints.push(format!("{ONLY_COPY}: it is alone in its sync set"));
+        complaints.push(Kind::OnlyCopy.says("no replica has its acknowledged writes: it is alone in its sync set"));
     }
     if let Some(skew) = info.parsed::<i64>("clock_skew_ms").filter(|skew| *skew != 0) {
         let seconds = (skew.unsigned_abs() + 500) / 1000;
         let side = if skew > 0 { "ahead of" } else { "behind" };
-        complaints.push(format!(
+        let text = format!(
             "its clock is {seconds} s {side} the time of its group, by which keys expire. Correct the clock, and run NTP"
-        ));
+        );
+        complaints.push(text.into());
     }
     if info.get("clock_source") == Some("unconfirmed") {
         let text = "no majority has confirmed its clock since its machine booted, so it keeps expired keys. Start the other \
                     servers, and check their clocks";
-        complaints.push(text.to_owned());
+        complaints.push(text.into());
     }
     if info.flag("maxclients_reached") {
-        complaints.push(format!(
+        complaints.push(Kind::RefusesClients.says(format!(
             "{MAXCLIENTS} {}. Look for leaks with CLIENT LIST, or raise maxclients and ulimit -n",
             info.number("maxclients")
-        ));
+        )));
     }
     if certificate_lasts(info) == Some(0) {
-        complaints.push(format!("{CERTIFICATE_EXPIRED}. {}", renewal_advice(info)));
+        complaints.push(Kind::RefusesClients.says(format!("its certificate has expired. {}", renewal_advice(info))));
     }
-    complaints.extend(info.get("sync_repl_obstacle").map(str::to_owned));
-    complaints.extend(info.numbered("cluster_problem").take(MOST_TEXTS).map(|(_, text)| text.to_owned()));
-    complaints.extend(info.get("master_link_error").map(|error| format!("it can't follow its primary: {error}")));
+    complaints.extend(info.get("sync_repl_obstacle").map(Finding::from));
+    complaints.extend(info.numbered("cluster_problem").take(MOST_TEXTS).map(|(_, text)| text.into()));
+    if let Some(error) = info.get("master_link_error") {
+        complaints.push(Kind::NoLink.says(format!("it can't follow its primary: {error}")));
+    }
     complaints
 }
 
@@ -602,10 +609,13 @@ mod tests {
             master_link_status:up\r\nslave_repl_offset:40\r\nmaster_repl_offset:41\r\n";
         let facts = Facts::read(&answered(replica)).unwrap();
         assert_eq!((facts.make, facts.offset, facts.primary()), (Make::Quorate, 40, Address::parse("h:7").as_ref()));
-        assert_eq!(facts.complaints, [""; 0]);
+        assert_eq!(facts.complaints, []);
         let stuck = format!("{replica}master_link_error:'new' fails with 'ERR unknown command'\r\n");
         let complaints = Facts::read(&answered(&stuck)).unwrap().complaints;
-        assert_eq!(complaints, ["it can't follow its primary: 'new' fails with 'ERR unknown command'"]);
+        assert_eq!(
+            complaints,
+            [Kind::NoLink.says("it can't follow its primary: 'new' fails with 'ERR unknown command'")]
+        );
     }
 
     #[test]
@@ -673,8 +683,8 @@ mod tests {
                 .unwrap()
                 .complaints
         };
-        assert_eq!(complaints(1000), [""; 0]);
-        assert!(complaints(550)[0].contains("raise maxmemory"));
+        assert_eq!(complaints(1000), []);
+        assert!(complaints(550)[0].text.contains("raise maxmemory"));
     }
 
     #[test]
@@ -682,8 +692,8 @@ mod tests {
         let complaints = |limit: u64| {
             Facts::read(&answered(&format!("role:master\nmaxmemory:750\nmemory_limit:{limit}"))).unwrap().complaints
         };
-        assert_eq!(complaints(0), [""; 0]);
-        assert_eq!(complaints(1000), [""; 0]);
-        assert_eq!(complaints(900), [OVERCOMMITTED]);
+        assert_eq!(complaints(0), []);
+        assert_eq!(complaints(1000), []);
+        assert_eq!(complaints(900), [Kind::Overcommitted.says(OVERCOMMITTED)]);
     }
 }

@@ -10,12 +10,12 @@ use self::HealthVerdict::{Degraded, Down, Healthy, Unreachable};
 use crate::Address;
 use crate::causes::{CauseKind, Findings};
 use crate::cluster::{Cluster, SLOTS};
-use crate::facts::{Attached, Facts, Make, NEARLY_FULL, ONLY_COPY, OVERCOMMITTED, Part, Role};
+use crate::facts::{Attached, Facts, Make, Part, Role};
 use crate::groups::{Group, Shard};
+use crate::kind::{Finding, Kind};
 use crate::node::{Fault, Node, State, Topology};
 use crate::reach::{LACKS_WRITES, OUTSIDE};
 use crate::recovery;
-use crate::refusal::Limit;
 use crate::sentinel::Watched;
 
 /// The problem of a cluster's primary without a replica. A cluster with too few nodes for replicas always has it.
@@ -23,9 +23,9 @@ pub(crate) const NO_REPLICA: &str = "has no replica that could take over";
 
 /// A replica that is more bytes behind than this would lose many writes in a failover.
 const FAR_BEHIND: u64 = 64 << 20;
-pub(crate) const FAR_BEHIND_TEXT: &str = "is more than 64 MiB behind its primary";
-pub(crate) const CLUSTER_DOWN: &str = "the cluster is down";
-pub(crate) const WRITES_HELD: &str = "holds writes back, because it may be cut off from the cluster";
+const FAR_BEHIND_TEXT: &str = "is more than 64 MiB behind its primary";
+const CLUSTER_DOWN: &str = "the cluster is down";
+const WRITES_HELD: &str = "holds writes back, because it may be cut off from the cluster";
 
 /// The state of a topology, from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,17 +71,27 @@ pub struct Problem {
     pub node: Option<Address>,
     /// A description for people.
     pub text: String,
+    /// A cause also has the kinds of its effects.
+    pub kinds: BTreeSet<Kind>,
 }
 
 impl Problem {
+    pub fn new(verdict: HealthVerdict, node: Option<&Address>, finding: impl Into<Finding>) -> Problem {
+        let Finding { text, kind } = finding.into();
+        Problem { verdict, node: node.cloned(), text, kinds: BTreeSet::from([kind]) }
+    }
+
     /// Whether a primary merely has no replica. A deployment with too few nodes for replicas always has such problems.
     pub fn lacks_only_a_replica(&self) -> bool {
-        let beginnings = [NO_REPLICA, "knows no replica of ", ONLY_COPY];
-        beginnings.iter().any(|beginning| self.text.starts_with(beginning))
+        self.is_only(&[Kind::NoReplica, Kind::SentinelKnowsNoReplica, Kind::OnlyCopy])
     }
 
     fn is_about_memory(&self) -> bool {
-        self.text == NEARLY_FULL || self.text == OVERCOMMITTED || self.text == Limit::Memory.problem()
+        self.is_only(&[Kind::MemoryNearlyFull, Kind::Overcommitted, Kind::MemoryFull])
+    }
+
+    pub(crate) fn is_only(&self, kinds: &[Kind]) -> bool {
+        self.kinds.iter().all(|kind| kinds.contains(kind))
     }
 }
 
@@ -118,7 +128,7 @@ impl Topology {
         let mut found = self.judge_nodes();
         self.judge_dangers(&mut found);
         if let Some(text) = self.danger_of_only_zone() {
-            found.add(Degraded, None, text);
+            found.add(Degraded, None, Kind::Placement.says(text));
         }
         let primaries = self.live().filter(|(_, facts)| facts.is_primary());
         let primaries = Vec::from_iter(primaries.map(|(node, _)| node.address.to_string()));
@@ -126,7 +136,7 @@ impl Topology {
             found.add(Degraded, None, text);
         }
         if let Some(text) = self.read_only().and_then(|reason| reason.complaint(&primaries)) {
-            found.add(Down, None, text);
+            found.add(Down, None, Kind::ReadOnly.says(text));
         }
         // While a node has a problem, a proxy mostly repeats it.
         let are_nodes_healthy = found.is_healthy();
@@ -134,7 +144,8 @@ impl Topology {
             if let Some(problem) = proxy.problem()
                 && (are_nodes_healthy || proxy.needs_new_password())
             {
-                found.add(problem.verdict, None, format!("the proxy {} {}", proxy.name(), problem.text));
+                let text = format!("the proxy {} {}", proxy.name(), problem.text);
+                found.add(problem.verdict, None, Kind::Proxy.says(text));
             }
         }
         found.into_health()
@@ -174,10 +185,10 @@ impl Topology {
 
     fn judge_dangers(&self, found: &mut Findings) {
         // Another problem explains more, and a node that is away would count as a copy.
-        let has_asked_all = self.nodes.values().all(|node| node.state != crate::State::Unknown);
-        if found.is_healthy() && has_asked_all {
-            for danger in self.groups().iter().filter_map(|group| self.danger(group)) {
-                found.add(danger.verdict, danger.node.as_ref(), danger.text);
+        let is_placed = |node: &Node| node.state != State::Unknown || self.reported_place(node).is_some();
+        if found.is_healthy() && self.nodes.values().all(is_placed) {
+            for (verdict, danger) in self.groups().iter().filter_map(|group| self.danger(group)) {
+                found.add(verdict, None, danger);
             }
         }
     }
@@ -213,7 +224,7 @@ impl Topology {
                 false => format!("has had no link to its primary {of} for {down_for} s"),
             };
             if !found.explains(&node.address) {
-                found.add_effect(self.known_as(of), Degraded, &node.address, text);
+                found.add_effect(self.known_as(of), Degraded, &node.address, Kind::NoLink.says(text));
             }
         }
         let primary = facts.primary().and_then(|primary| self.facts_of(primary));
@@ -232,7 +243,7 @@ impl Topology {
         }
         for replica in facts.replicas.iter().filter(|it| facts.offset.saturating_sub(it.offset) > FAR_BEHIND) {
             if let Some(replica) = self.node(&replica.address).filter(|replica| replica.may_answer()) {
-                found.add(Degraded, Some(&replica.address), FAR_BEHIND_TEXT);
+                found.add(Degraded, Some(&replica.address), Kind::FarBehind.says(FAR_BEHIND_TEXT));
             }
         }
         for watched in &facts.watched {
@@ -247,8 +258,10 @@ impl Topology {
                 let mut suspects =
                     [&node.address].into_iter().chain(failed.filter_map(|member| member.address.as_ref()));
                 match suspects.find(|suspect| found.explains(suspect)) {
-                    Some(suspect) => found.add_effect(suspect, verdict, &node.address, CLUSTER_DOWN),
-                    None => found.add(verdict, address, format!("says that {CLUSTER_DOWN}")),
+                    Some(suspect) => {
+                        found.add_effect(suspect, verdict, &node.address, Kind::ClusterDown.says(CLUSTER_DOWN))
+                    }
+                    None => found.add(verdict, address, Kind::ClusterDown.says(format!("says that {CLUSTER_DOWN}"))),
                 }
             }
             judge_view(self, &node.address, cluster, found);
@@ -301,18 +314,20 @@ impl Topology {
         let name = &watched.name;
         let primary = self.known_as(&watched.primary);
         if watched.has("o_down") && found.explains(primary) {
-            found.mention(primary, Down, "a quorum of Sentinels finds it down");
+            found.mention(primary, Down, Kind::SentinelFindsDown.says("a quorum of Sentinels finds it down"));
         } else if watched.has("o_down") {
-            found.add(Down, address, format!("finds {name} down, and a quorum of Sentinels agrees"));
+            let text = format!("finds {name} down, and a quorum of Sentinels agrees");
+            found.add(Down, address, Kind::SentinelFindsDown.says(text));
         } else if watched.has("s_down") {
-            found.add_effect(primary, Degraded, &node.address, format!("finds {name} down, but no quorum agrees"));
+            let text = format!("finds {name} down, but no quorum agrees");
+            found.add_effect(primary, Degraded, &node.address, Kind::SentinelFindsDown.says(text));
         }
         if watched.has("failover_in_progress") {
             found.add(Degraded, address, format!("a failover of {name} is under way"));
         }
         if let Some(refusal) = &watched.refusal {
             let text = format!("could not fail {name} over: {}", refusal.split_once(' ').map_or("", |(_, text)| text));
-            found.add(Degraded, address, text);
+            found.add(Degraded, address, Kind::SentinelWithoutQuorum.says(text));
         }
         for peer in watched.replicas.iter().chain(&watched.sentinels).filter(|peer| peer.is_down()) {
             // A peer that doesn't answer us either has a problem of its own in the list.
@@ -328,16 +343,18 @@ impl Topology {
             found.add(Healthy, address, text);
         }
         if watched.replicas.is_empty() {
-            found.add(Degraded, address, format!("knows no replica of {name} that could take over"));
+            let text = format!("knows no replica of {name} that could take over");
+            found.add(Degraded, address, Kind::SentinelKnowsNoReplica.says(text));
         }
     }
 
     fn judge_tree(&self, name: Option<&str>, top: Option<&Address>, found: &mut Findings) {
         let Some((top, node)) = top.and_then(|top| Some((top, self.nodes.get(top)?))) else { return };
         let what = name.unwrap_or("this replication group");
+        let no_writes = |why: &str| Kind::TakesNoWrites.says(format!("{what} takes no writes: its primary {why}"));
         match node.live() {
             None if node.state == State::Unknown || node.denies_access() => {}
-            None => found.add_effect(top, Down, top, format!("{what} takes no writes: its primary does not answer")),
+            None => found.add_effect(top, Down, top, no_writes("does not answer")),
             Some(facts) if name.is_none() && facts.primary().is_some_and(|of| self.is_unasked(of)) => {}
             // A replica outside of a cluster may follow one of its nodes, which is judged there.
             Some(facts) if facts.primary().and_then(|of| self.node(of)?.part()) == Some(Part::ClusterNode) => {}
@@ -361,7 +378,7 @@ impl Topology {
                 found.add(Down, Some(top), text);
             }
             Some(Facts { refusal: Some(refusal), .. }) => {
-                found.add_effect(top, Down, top, format!("{what} takes no writes: its primary {refusal}"));
+                found.add_effect(top, Down, top, no_writes(&refusal.to_string()));
             }
             Some(Facts { limit: Some(limit), .. }) => found.add(Down, Some(top), limit.problem()),
             Some(_) => {}
@@ -386,7 +403,9 @@ impl Topology {
         let plans = recovery::plans(&all(Part::Server), all_answer);
         for plan in plans.into_iter().chain(recovery::plans_of_cluster(&all(Part::ClusterNode), all_answer)) {
             if plan.is_outage {
-                found.add(Down, Some(&plan.subject), plan.to_string());
+                let keeps_keys = matches!(plan.trouble, recovery::Trouble::KeepsKeys { .. });
+                let kind = if keeps_keys { Kind::KeepsData } else { Kind::Other };
+                found.add(Down, Some(&plan.subject), kind.says(plan.to_string()));
             } else if !groups.iter().any(|group| matches!(group, Group::Independent { .. })) {
                 found.add(Healthy, Some(&plan.subject), plan.to_string());
             }
@@ -454,61 +473,8 @@ impl Topology {
         let views = Vec::from_iter(self.views());
         judge_coverage(&views, found);
         for shard in shards.iter().filter(|shard| !shard.slots.is_empty()) {
-            let primary = shard.primary.as_ref();
-            let node = primary.and_then(|primary| self.nodes.get(primary));
-            let is_live = node.is_none_or(|node| node.fault().is_none() || node.denies_access());
-            let slots: u32 = shard.slots.iter().map(|range| range.count()).sum();
-            let mut stops_writes = |why: &str| {
-                let text = format!("{slots} slots take no writes: their owner {why}");
-                match primary {
-                    Some(primary) => found.add_effect(primary, Down, primary, text),
-                    None => found.add(Down, None, text),
-                }
-            };
-            if shard.has_failed || !is_live {
-                stops_writes("does not answer");
-            }
-            if let Some(refusal) = node.and_then(|node| node.live()?.refusal) {
-                stops_writes(&refusal.to_string());
-            }
-            if let Some(limit) = node.and_then(|node| node.live()?.limit) {
-                found.add(Down, primary, limit.problem());
-            }
-            if let Some(node) = node.filter(|node| node.live().is_some_and(|facts| facts.holds_writes)) {
-                found.add_effect(&node.address, Down, &node.address, WRITES_HELD);
-            }
-            let live = |address: &&Address| self.nodes.get(*address).is_some_and(Node::may_answer);
-            if shard.replicas.is_empty() {
-                // A primary that was replaced becomes the missing replica when it returns.
-                let mut replaced =
-                    shards.iter().filter(|other| other.slots.is_empty()).filter_map(|other| other.primary.as_ref());
-                match replaced.find(|node| found.explains(node)).zip(primary) {
-                    Some((node, primary)) => found.mention(node, Degraded, &format!("{primary} {NO_REPLICA}")),
-                    None => found.add(Degraded, primary, NO_REPLICA),
-                }
-            } else if shard.replicas.iter().all(|replica| found.explains(replica)) {
-                for replica in &shard.replicas {
-                    found.mention(replica, Degraded, "its shard has no working replica");
-                }
-            } else if shard.replicas.iter().filter(live).count() == 0 {
-                found.add(Degraded, primary, "no replica of it answers");
-            } else if self.lacks_successor(shard) {
-                let absent = self
-                    .nodes
-                    .keys()
-                    .find(|node| matches!(found.kind_of(node), Some(CauseKind::Absent | CauseKind::CutOff)));
-                let lacks_votes = shard.replicas.iter().any(|replica| self.obstacle_of(replica) == Some("cut_off"));
-                match absent {
-                    Some(absent) if lacks_votes => {
-                        found.mention(absent, Degraded, "one more failure could stop writes")
-                    }
-                    _ => found.add(
-                        Degraded,
-                        primary,
-                        "none of its replicas could take over, so its loss would stop writes",
-                    ),
-                }
-            }
+            self.judge_service(shard, found);
+            self.judge_replicas(shard, shards, found);
         }
         judge_members(&views, found);
         judge_differences(&views, found);
@@ -516,6 +482,70 @@ impl Topology {
             let is_current =
                 |(node, view): &(&Node, &Cluster)| !self.is_outsider(view) && !found.explains(&node.address);
             judge_owners(&Vec::from_iter(views.into_iter().filter(is_current)), found);
+        }
+    }
+
+    /// Checks that a shard takes writes.
+    fn judge_service(&self, shard: &Shard, found: &mut Findings) {
+        let primary = shard.primary.as_ref();
+        let node = primary.and_then(|primary| self.nodes.get(primary));
+        let is_live = node.is_none_or(|node| node.fault().is_none() || node.denies_access());
+        let slots: u32 = shard.slots.iter().map(|range| range.count()).sum();
+        let mut stops_writes = |kind: Kind, why: &str| {
+            let text = kind.says(format!("{slots} slots take no writes: their owner {why}"));
+            match primary {
+                Some(primary) => found.add_effect(primary, Down, primary, text),
+                None => found.add(Down, None, text),
+            }
+        };
+        if shard.has_failed || !is_live {
+            stops_writes(Kind::SlotsFailed, "does not answer");
+        }
+        if let Some(refusal) = node.and_then(|node| node.live()?.refusal) {
+            stops_writes(Kind::TakesNoWrites, &refusal.to_string());
+        }
+        if let Some(limit) = node.and_then(|node| node.live()?.limit) {
+            found.add(Down, primary, limit.problem());
+        }
+        if let Some(node) = node.filter(|node| node.live().is_some_and(|facts| facts.holds_writes)) {
+            found.add_effect(&node.address, Down, &node.address, Kind::WritesHeld.says(WRITES_HELD));
+        }
+    }
+
+    /// Checks that a replica could replace the primary of a shard.
+    fn judge_replicas(&self, shard: &Shard, shards: &[Shard], found: &mut Findings) {
+        let primary = shard.primary.as_ref();
+        let live = |address: &&Address| self.nodes.get(*address).is_some_and(Node::may_answer);
+        if shard.replicas.is_empty() {
+            // A primary that was replaced becomes the missing replica when it returns.
+            let mut replaced =
+                shards.iter().filter(|other| other.slots.is_empty()).filter_map(|other| other.primary.as_ref());
+            match replaced.find(|node| found.explains(node)).zip(primary) {
+                Some((node, primary)) => {
+                    found.mention(node, Degraded, Kind::NoReplica.says(format!("{primary} {NO_REPLICA}")))
+                }
+                None => found.add(Degraded, primary, Kind::NoReplica.says(NO_REPLICA)),
+            }
+        } else if shard.replicas.iter().all(|replica| found.explains(replica)) {
+            for replica in &shard.replicas {
+                found.mention(replica, Degraded, "its shard has no working replica");
+            }
+        } else if shard.replicas.iter().filter(live).count() == 0 {
+            found.add(Degraded, primary, "no replica of it answers");
+        } else if self.lacks_successor(shard) {
+            let absent = self
+                .nodes
+                .keys()
+                .find(|node| matches!(found.kind_of(node), Some(CauseKind::Absent | CauseKind::CutOff)));
+            let lacks_votes = shard.replicas.iter().any(|replica| self.obstacle_of(replica) == Some("cut_off"));
+            match absent {
+                Some(absent) if lacks_votes => found.mention(absent, Degraded, "one more failure could stop writes"),
+                _ => found.add(
+                    Degraded,
+                    primary,
+                    Kind::CannotTakeOver.says("none of its replicas could take over, so its loss would stop writes"),
+                ),
+            }
         }
     }
 }
@@ -541,7 +571,7 @@ fn judge_coverage(views: &[(&Node, &Cluster)], found: &mut Findings) {
     }
     let free = is_owned.iter().filter(|is_owned| !**is_owned).count();
     if free > 0 && !views.is_empty() {
-        found.add(Down, None, format!("{free} slots have no owner"));
+        found.add(Down, None, Kind::ClusterDown.says(format!("{free} slots have no owner")));
     }
 }
 

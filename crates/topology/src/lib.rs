@@ -49,7 +49,7 @@ mod sentinel;
 mod survival;
 
 pub use activity::{Durations, Totals, Work, is_work_for_clients};
-pub use cluster::{Balance, Cluster, Member, OpenSlot, SlotRange};
+pub use cluster::{Balance, Cluster, Member, OpenSlot, Place, SlotRange};
 pub use discovery::Discovery;
 pub use disk::SLOW_FSYNC;
 pub use effect::{Change, Effect, NEWCOMER};
@@ -61,6 +61,7 @@ pub use groups::{Branch, Group, Shard};
 pub use health::{Health, HealthVerdict, Problem};
 pub use info::{Info, part};
 pub use journal::{Journal, JournalKind, ReadOnly};
+pub use kind::{Finding, Kind as ProblemKind};
 pub use neighbours::Neighbours;
 pub use node::{Fault, Node, State, Topology};
 pub use plan::{Action, Plan, PlanStep, SlotMoves};

@@ -4,21 +4,19 @@
 
 use crate::Address;
 use crate::facts::{Facts, MAXCLIENTS};
-use crate::health::HealthVerdict::{self, Degraded, Down};
+use crate::health::HealthVerdict::{Degraded, Down};
 use crate::health::{Health, Problem};
 use crate::info::Info;
+use crate::kind::Kind;
 use crate::node::{Node, State, Topology};
 use crate::proxy::Proxy;
-
-pub(crate) const UNRESPONSIVE: &str = "answers no request";
-pub(crate) const KEEPS_DATA: &str = "keeps data that its primary lacks";
 
 impl Health {
     /// Judges the answers of one process. A proxy has no facts. The process' own problems name no node.
     pub fn seen_by(info: &Info, facts: Option<&Facts>) -> Health {
         let mut problems = Vec::new();
         if let Some(problem) = Proxy::problem_of_itself(info) {
-            problems.push(own(problem.verdict, format!("the proxy {}", problem.text)));
+            problems.push(Problem::new(problem.verdict, None, Kind::Proxy.says(format!("the proxy {}", problem.text))));
         }
         problems.extend(seen_only_from_inside(info, facts));
         if let Some(facts) = facts {
@@ -33,27 +31,23 @@ impl Health {
     }
 }
 
-fn own(verdict: HealthVerdict, text: String) -> Problem {
-    Problem { verdict, node: None, text }
-}
-
 /// The problems for which `quorate status` needs the answer of another node, or sees only that this one gives none.
 fn seen_only_from_inside(info: &Info, facts: Option<&Facts>) -> Vec<Problem> {
     let mut problems = Vec::new();
     let without_it = if facts.is_none_or(Facts::is_primary) { Down } else { Degraded };
     if info.says("data_plane", "hangs") || info.flag("script_busy") {
-        problems.push(own(without_it, UNRESPONSIVE.to_owned()));
+        problems.push(Problem::new(without_it, None, Kind::Unresponsive.says("answers no request")));
     }
     // With a profile, tools still get in, and INFO tells them.
     let connections = info.number("connected_clients") + info.number("connected_slaves");
     if !info.flag("cluster_profile") && info.parsed("maxclients").is_some_and(|most| connections >= most) {
-        problems.push(own(without_it, MAXCLIENTS.to_owned()));
+        problems.push(Problem::new(without_it, None, Kind::RefusesClients.says(MAXCLIENTS)));
     }
     if facts.is_some_and(|facts| facts.copy.keeps_data) {
-        problems.push(own(Down, KEEPS_DATA.to_owned()));
+        problems.push(Problem::new(Down, None, Kind::KeepsData.says("keeps data that its primary lacks")));
     }
     if facts.is_some_and(Facts::has_second_cluster) {
-        problems.push(own(Down, "belongs to one of two clusters".to_owned()));
+        problems.push(Problem::new(Down, None, "belongs to one of two clusters"));
     }
     problems
 }

@@ -8,6 +8,7 @@ use crate::facts::{Facts, LONGEST_LIST, Role};
 use crate::groups::Shard;
 use crate::health::HealthVerdict::{Degraded, Healthy};
 use crate::info::{Info, part};
+use crate::kind::Kind;
 use crate::node::{Node, Topology};
 
 /// The obstacle that `survival` explains.
@@ -89,7 +90,6 @@ impl Topology {
             return;
         }
         let mut complaints = Vec::new();
-        let mut complain = |text: String| complaints.push(text);
         // A peer that doesn't answer us either, or is cut off from all, has a problem of its own in the list.
         let answers_us = |peer: &Address| self.node(peer).is_none_or(Node::may_answer) && !is_cut_off(peer);
         for PeerReach { address: peer, bus, data, error } in &facts.reach.peers {
@@ -97,24 +97,28 @@ impl Topology {
                 continue;
             }
             if *bus == Some(false) {
-                complain(format!("does not reach the bus port of {peer}. Check the firewall"));
+                let text = format!("does not reach the bus port of {peer}. Check the firewall");
+                complaints.push(Kind::PeerUnreachable.says(text));
             }
             if *data == Some(false) {
-                complain(format!(
+                complaints.push(Kind::PeerUnreachable.says(format!(
                     "does not reach the data port of {peer}: {error}. Check the firewall, the certificates and the secrets"
-                ));
+                )));
             }
             if bus.is_none() || data.is_none() {
-                complain(format!("has not reached both ports of {peer} yet"));
+                complaints.push(format!("has not reached both ports of {peer} yet").into());
             }
         }
         if let Some(primary) = facts.reach.unreached_primary.as_ref().filter(|primary| answers_us(primary)) {
-            complain(format!("its client port does not reach the primary {primary}. Send its clients to another host"));
+            let text =
+                format!("its client port does not reach the primary {primary}. Send its clients to another host");
+            complaints.push(Kind::GatewayCutOff.says(text));
         } else if facts.reach.is_port_cut_off && facts.reach.unreached_primary.is_none() && !found.explains(address) {
-            complain("its client port is cut off from most other hosts. Send its clients to another host".to_owned());
+            let text = "its client port is cut off from most other hosts. Send its clients to another host";
+            complaints.push(Kind::GatewayCutOff.says(text));
         }
-        for text in complaints {
-            found.add(Degraded, Some(address), text);
+        for complaint in complaints {
+            found.add(Degraded, Some(address), complaint);
         }
         let is_linked = matches!(facts.role, Role::Replica { is_linked: true, .. });
         let (verdict, reason) = match facts.reach.obstacle.as_deref() {
@@ -131,7 +135,7 @@ impl Topology {
             Some(LACKS_WRITES) => (Degraded, OUTSIDE),
             Some(other) => (Degraded, other),
         };
-        found.add(verdict, Some(address), format!("could not take over: {reason}"));
+        found.add(verdict, Some(address), Kind::CannotTakeOver.says(format!("could not take over: {reason}")));
     }
 
     /// Whether each replica of the shard that may answer says that it could not take over.

@@ -4,6 +4,7 @@
 use std::fmt;
 
 use crate::info::{Info, part};
+use crate::kind::{Finding, Kind};
 
 /// The reason for which a primary takes no writes at the moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,10 +102,14 @@ impl Limit {
         }
     }
 
-    pub(crate) const fn problem(self) -> &'static str {
+    pub(crate) fn problem(self) -> Finding {
         match self {
-            Limit::Memory => "refuses writes that need memory: it is at maxmemory, and has no key to evict",
-            Limit::Replicas => "refuses writes: it has fewer good replicas than min-replicas-to-write",
+            Limit::Memory => {
+                Kind::MemoryFull.says("refuses writes that need memory: it is at maxmemory, and has no key to evict")
+            }
+            Limit::Replicas => {
+                Kind::TakesNoWrites.says("refuses writes: it has fewer good replicas than min-replicas-to-write")
+            }
         }
     }
 }

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Address;
+use crate::cluster::Place;
 use crate::groups::{Branch, Group, Shard};
-use crate::health::HealthVerdict::{Degraded, Healthy};
-use crate::health::Problem;
-use crate::node::{Node, Topology};
+use crate::health::HealthVerdict::{self, Degraded, Healthy};
+use crate::kind::{Finding, Kind};
+use crate::node::{Node, State, Topology};
 
 type Nodes<'t> = BTreeSet<&'t Address>;
 
@@ -58,20 +59,36 @@ impl Topology {
     pub(crate) fn danger_of_only_zone(&self) -> Option<String> {
         let (_, first) = self.live().next()?;
         let zone = first.zone.as_ref()?;
-        let is_only_zone = self.nodes.values().all(|node| node.live().is_some_and(|facts| facts.zone == first.zone));
+        let is_only_zone = self.nodes.values().all(|node| self.zone_of(node) == Some(zone));
         let is_promised = self.views().any(|(_, view)| view.has_profile) && self.by_host().len() > 1;
         let remedy = "Spread them over three zones. To accept one, remove availability-zone, or set separateBy=machine in the chart";
         (is_only_zone && is_promised).then(|| format!("the loss of zone {zone} would take all nodes. {remedy}"))
     }
 
     /// The first danger of a group, all of whose nodes answer.
-    pub(crate) fn danger(&self, group: &Group) -> Option<Problem> {
+    pub(crate) fn danger(&self, group: &Group) -> Option<(HealthVerdict, Finding)> {
         let FatalLoss { text, is_of_placement } = self.first_fatal_loss(group)?;
         let remedy =
             if is_of_placement { "Spread the nodes over more hosts or zones" } else { "Add a node that votes" };
         let breaks_promise = self.views().any(|(_, view)| view.has_profile);
         let verdict = if is_of_placement || breaks_promise { Degraded } else { Healthy };
-        Some(Problem { verdict, node: None, text: format!("{text}. {remedy}") })
+        Some((verdict, Kind::Placement.says(format!("{text}. {remedy}"))))
+    }
+
+    /// The place of a node that was not asked, as another one reports it.
+    pub(crate) fn reported_place(&self, node: &Node) -> Option<&Place> {
+        if node.state != State::Unknown {
+            return None;
+        }
+        let members = self.views().flat_map(|(_, view)| &view.members);
+        members.filter(|member| member.address.as_ref() == Some(&node.address)).find_map(|it| it.place.as_ref())
+    }
+
+    fn zone_of<'t>(&'t self, node: &'t Node) -> Option<&'t String> {
+        match node.live() {
+            Some(facts) => facts.zone.as_ref(),
+            None => self.reported_place(node)?.zone.as_ref(),
+        }
     }
 
     fn down(&self) -> impl Iterator<Item = &Node> {
@@ -80,10 +97,10 @@ impl Topology {
 
     /// Nodes that are down count as lost, too.
     fn first_fatal_loss(&self, group: &Group) -> Option<FatalLoss> {
-        let zone = |address: &Address| Some(format!("zone {}", self.facts_of(address)?.zone.as_ref()?));
+        let zone = |node: &Node| Some(format!("zone {}", self.zone_of(node)?));
         // No deployment survives the loss of its only zone or host.
         let shared = [self.by_host(), self.by_place(zone)].into_iter().filter(|places| places.len() > 1).flatten();
-        let single = self.by_place(|address| Some(address.to_string())).into_iter().map(|place| (place, false));
+        let single = self.by_place(|node| Some(node.address.to_string())).into_iter().map(|place| (place, false));
         single.chain(shared.map(|place| (place, true))).find_map(|((place, mut lost), is_of_placement)| {
             lost.extend(self.down().map(|node| &node.address));
             let result = self.result_of(group, &lost)?;
@@ -92,16 +109,22 @@ impl Topology {
     }
 
     fn by_host(&self) -> BTreeMap<String, Nodes<'_>> {
-        self.by_place(|address| match &self.facts_of(address)?.machine {
-            Some(machine) => Some(format!("machine {machine}")),
-            None => Some(format!("host {}", address.host)),
+        self.by_place(|node| {
+            let machine = match node.live() {
+                Some(facts) => &facts.machine,
+                None => &self.reported_place(node)?.machine,
+            };
+            Some(match machine {
+                Some(machine) => format!("machine {machine}"),
+                None => format!("host {}", node.address.host),
+            })
         })
     }
 
-    fn by_place(&self, place: impl Fn(&Address) -> Option<String>) -> BTreeMap<String, Nodes<'_>> {
+    fn by_place(&self, place: impl Fn(&Node) -> Option<String>) -> BTreeMap<String, Nodes<'_>> {
         let mut places: BTreeMap<String, Nodes<'_>> = BTreeMap::new();
-        for (node, _) in self.live() {
-            if let Some(place) = place(&node.address) {
+        for node in self.nodes.values().filter(|node| node.live().is_some() || self.reported_place(node).is_some()) {
+            if let Some(place) = place(node) {
                 places.entry(place).or_default().insert(&node.address);
             }
         }
@@ -157,6 +180,8 @@ impl Topology {
         let always =
             self.views().filter(|(node, view)| view.always_votes && (view.is_witness || has_work(&node.address)));
         voters.extend(always.map(|(node, _)| node.address.clone()));
+        let reported = self.nodes.values().filter(|node| self.reported_place(node).is_some_and(|place| place.votes));
+        voters.extend(reported.map(|node| node.address.clone()));
         // A node keeps its vote while it is down, also a primary that has lost its slots meanwhile.
         if self.views().any(|(_, view)| view.always_votes) {
             voters.extend(self.down().filter(|node| !was_spare(node)).map(|node| node.address.clone()));
@@ -208,7 +233,6 @@ fn keeps(nodes: &[Address], lost: &Nodes<'_>, needed: usize) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use crate::HealthVerdict;
     use crate::question::Question;
     use crate::sample::{at, bulk, node, topology};
 

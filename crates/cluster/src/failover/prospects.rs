@@ -41,6 +41,9 @@ pub struct PeerView {
     pub has_failed: bool,
     /// Of recent pings on the bus. Zero before the second answer.
     pub round_trip: std::time::Duration,
+    /// `availability-zone` and `machine-name` as the bus carries them; empty if the node announces none.
+    pub zone: String,
+    pub machine: String,
 }
 
 impl Cluster {
@@ -84,6 +87,8 @@ impl Cluster {
             has_slots: node.leads_shard(),
             has_failed: node.is_failed(),
             round_trip: node.round_trip(),
+            zone: node.zone.clone(),
+            machine: node.machine.clone(),
         };
         self.nodes.iter().filter(|node| node.id != self.me && !node.is_in_handshake()).map(view).collect()
     }

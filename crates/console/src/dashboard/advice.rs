@@ -18,8 +18,8 @@ pub(super) fn login_words(options: &LoginOptions, target: &Target) -> Vec<String
 pub(super) fn complete(state: &mut Value, login_words: &[String]) {
     for list in ["problems", "warnings"] {
         for problem in state[list].as_array_mut().into_iter().flatten() {
-            let text = quorate_advice::with_options(problem["text"].as_str().unwrap_or_default(), login_words);
-            problem["text"] = quorate_advice::with_cli(&text, login_words, problem["node"].as_str()).into();
+            let text = problem["text"].as_str().unwrap_or_default();
+            problem["text"] = crate::advice::completed(text, problem["node"].as_str(), login_words).into();
         }
     }
 }

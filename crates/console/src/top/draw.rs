@@ -25,6 +25,8 @@ pub(super) struct Scene<'a> {
     pub(super) explorer: &'a Explorer,
     pub(super) history: &'a History,
     pub(super) now: UnixMs,
+    /// The options with which an advised command logs in.
+    pub(super) login_words: &'a [String],
 }
 
 /// The minimum height for events below the nodes, in lines.
@@ -35,7 +37,8 @@ const ROLE_WIDTH: u16 = 9;
 
 /// Draws the screen, and stores in `ui` which lines can be selected.
 pub(super) fn draw(frame: &mut Frame<'_>, ui: &mut UiState, scene: &Scene<'_>) {
-    let health = scene.explorer.topology().health();
+    let mut health = scene.explorer.topology().health();
+    crate::advice::complete(&mut health, scene.login_words);
     let lines = head_lines(scene, &health, usize::from(frame.area().width));
     let height = u16::try_from(lines.len()).unwrap_or(u16::MAX).min((frame.area().height / 3).max(2));
     let [head, body, foot] =

@@ -228,3 +228,22 @@ fn a_hostile_name_can_t_steer_the_terminal() {
     assert_eq!(code, 1, "{text}");
     assert!(!text.contains(['\x1b', '\x07']), "{text:?}");
 }
+
+#[test]
+fn a_client_port_that_this_machine_does_not_reach_is_a_warning() {
+    let (_open, open) = fake::listen();
+    for (plain_port, is_closed) in [(open.port(), false), (free_port(), true)] {
+        let (listener, host) = fake::listen();
+        fake::serve(listener, move |words, caller| match words[0].as_str() {
+            "INFO" => caller.send_bulk(&format!("role:master\r\nplain_port:{plain_port}")),
+            _ => caller.send("+OK\r\n"),
+        });
+        let shop = tempfile::tempdir().unwrap();
+        let plan = format!(r#"{{"tls": false, "data_port": {}}}"#, host.port());
+        for (name, text) in [("init.json", plan.as_str()), ("hosts", "127.0.0.1"), ("password", "secret")] {
+            std::fs::write(shop.path().join(name), text).unwrap();
+        }
+        let said = tool(&format!("status --timeout 8000 {}", shop.path().display())).must();
+        assert_eq!(said.contains("is closed to this machine"), is_closed, "{said}");
+    }
+}

@@ -3,6 +3,7 @@
 use quorate_resp::Reply;
 
 use super::*;
+use crate::HealthVerdict;
 use crate::question::Question;
 use crate::sample::{bulk, list, node, topology};
 
@@ -22,7 +23,7 @@ fn seen(fields: &str, reply: impl Fn(&Question) -> Reply) -> String {
     let reply = |question: &Question| if *question == Question::Info { bulk(&text) } else { reply(question) };
     let facts = Facts::ask(|questions| Some(questions.iter().map(reply).collect())).map(|(_, facts)| facts);
     let health = Health::seen_by(&Info::of(&text), facts.as_ref());
-    let kinds = std::collections::BTreeSet::from_iter(health.problems.iter().flat_map(Problem::kinds));
+    let kinds = std::collections::BTreeSet::from_iter(health.problems.iter().flat_map(Problem::kind_words));
     format!("{:?} {}", health.verdict, Vec::from_iter(kinds).join(" ")).trim().to_owned()
 }
 
@@ -69,7 +70,7 @@ fn a_node_of_a_cluster_judges_the_others_by_its_view() {
         ("c:1@2 ", &with_witness, "", "Healthy"),
         (":1@2 ", "1 :1@2 master - 0 0 1 connected 0-16383", "loading:1", "Down no_replica takes_no_writes"),
         ("a:1@2 ", &SHARD.replace("16383", "9"), "", "Down cluster_down"),
-        ("b:1@2 ", &failed, "", "Down other slots_failed takes_no_writes"),
+        ("b:1@2 ", &failed, "", "Down other slots_failed"),
         ("a:1@2 ", &forbidden, "", "Degraded cannot_take_over"),
         ("b:1@2 ", SHARD, "cluster_takeover_obstacle:lacks_writes", "Degraded cannot_take_over"),
         ("a:1@2 ", SHARD, "cluster_peer0:ip=b,port=1,bus=up,data=down,error=x", "Degraded peer_unreachable"),
@@ -84,6 +85,37 @@ fn a_node_of_a_cluster_judges_the_others_by_its_view() {
         });
         assert_eq!(found, expected, "{own} {view} {fields}");
     }
+}
+
+#[test]
+fn a_host_sees_the_placement_of_its_store() {
+    let view = "1 a:1@2 myself,master - 0 0 1 connected 0-16383\n2 b:1@2 slave 1 0 0 1 connected\n\
+                3 c:1@2 slave 1 0 0 1 connected\n";
+    for (places, expected) in [
+        (["zone=y", "zone=z"], "Healthy"),
+        (["zone=y", "zone=y"], "Degraded placement"),
+        (["zone=x`2c1", "zone=z"], "Degraded placement"),
+        (["zone=x`2c1", "zone=x`2c1"], "Degraded placement"),
+        (["zone=y,machine=m", "zone=z,machine=m"], "Degraded placement"),
+    ] {
+        let mut fields =
+            format!("redis_mode:cluster {PRIMARY} cluster_profile:1 cluster_vote:always availability_zone:x,1");
+        for (index, (host, place)) in ["b", "c"].into_iter().zip(places).enumerate() {
+            fields += &format!(" cluster_peer{index}:ip={host},port=1,bus=up,data=up,id={},votes=1,{place}", index + 2);
+        }
+        let found = seen(&fields, |question| match question {
+            Question::ClusterNodes => bulk(view),
+            _ => bulk("cluster_state:ok"),
+        });
+        assert_eq!(found, expected, "{places:?}");
+    }
+}
+
+#[test]
+fn a_quoted_text_does_not_change_the_kind() {
+    let text = "role:master\r\naof_problem:can't open /srv/the proxy of shop\r\n";
+    let (info, facts) = Facts::ask(|questions| Some(questions.iter().map(|_| bulk(text)).collect())).unwrap();
+    assert_eq!(Health::seen_by(&info, Some(&facts)).problems[0].kind_words(), ["other"]);
 }
 
 #[test]

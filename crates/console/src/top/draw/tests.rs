@@ -60,7 +60,7 @@ impl World {
     /// The lines of the screen after these keys.
     fn seen(&self, ui: &mut UiState, (width, height): (u16, u16), keys: &[KeyCode]) -> Vec<String> {
         let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
-        let scene = Scene { explorer: &self.explorer, history: &self.history, now: self.now.unix };
+        let scene = Scene { explorer: &self.explorer, history: &self.history, now: self.now.unix, login_words: &[] };
         terminal.draw(|frame| draw(frame, ui, &scene)).unwrap();
         for key in keys {
             ui.press(KeyEvent::from(*key));

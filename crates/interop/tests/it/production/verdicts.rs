@@ -1,7 +1,8 @@
 //! Tests that exit statuses, verdicts and advice stay true while a deployment changes.
 
 use quorate_interop::cluster::lone;
-use quorate_interop::{Process, Ran, Server, await_that, is_redis_installed, tool};
+use quorate_interop::pseudo_terminal::PseudoTerminal;
+use quorate_interop::{Process, Ran, Server, await_that, is_redis_installed, quorate, tool};
 
 use super::guides::{await_output, shell};
 use super::{Shop, three_hosts};
@@ -16,13 +17,16 @@ fn with_one_of_three_hosts_down_no_other_may_stop() {
         return;
     }
     let mut shop = three_hosts(120);
-    let [_, _, lost] = shop.roles();
+    let [_, other, lost] = shop.roles();
     shop.kill(lost);
     await_that("a handover says that the vote is needed", || run(&shop, "quorate handover shop").code == Some(2));
     await_that("the dead host is one problem, with the advice of the guide", || {
         let status = run(&shop, "quorate status shop").out;
         status.contains("one problem") && status.contains("Start it. If it is lost for good, add a new host")
     });
+    shop.kill(other);
+    let top = quorate(&format!("top --timeout 8000 {}", shop.path("shop").display()));
+    PseudoTerminal::start(&top, (500, 24)).await_text("quorate cluster recover --login ");
 }
 
 #[test]

@@ -79,7 +79,10 @@ fn reach_fields(server: &Server, field: &mut impl FnMut(&str, String)) {
         let Some(view) = view else { continue };
         let ports = format!("bus={},data={}", view.bus.word(), data.word());
         let error = failure.map_or(String::new(), |failure| format!(",error={}", failure.text));
-        field(&format!("cluster_peer{number}"), format!("ip={},port={},{ports}{error}", address.host, address.port));
+        let place =
+            format!("id={},votes={},zone={},machine={}", view.id, u8::from(view.is_voter), view.zone, view.machine);
+        let value = format!("ip={},port={},{ports},{place}{error}", address.host, address.port);
+        field(&format!("cluster_peer{number}"), value);
     }
 }
 
