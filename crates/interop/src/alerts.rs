@@ -43,19 +43,15 @@ pub fn check_series(lines: &[String], names: &[&str], wakes: bool) -> Result<(),
     evaluate(lines, &expected)
 }
 
-/// Checks the alerts against the verdict of `quorate status`: a deployment that is down pages in time, and a healthy one never.
+/// Checks that a critical alert fires in time.
 ///
 /// # Errors
-/// promtool's report, if they disagree.
+/// promtool's report, if none does.
 ///
 /// # Panics
 /// If promtool is not installed.
-pub fn check_verdict(scrapes: &[Scrape], verdict: &str) -> Result<(), String> {
-    match verdict {
-        "down" => evaluate(&series(scrapes), &[page_in_time()]),
-        "healthy" => evaluate(&series(scrapes), &[at_end(CRITICAL, &[])]),
-        _ => Ok(()),
-    }
+pub fn check_page(scrapes: &[Scrape]) -> Result<(), String> {
+    evaluate(&series(scrapes), &[page_in_time()])
 }
 
 fn page_in_time() -> Value {

@@ -10,6 +10,7 @@
 //! | `planned.rs`, `membership.rs`, `restore.rs`, `accidents.rs` | the steps |
 //! | `shared_faults.rs`, `destruction.rs` | the steps that only a store has, and the loss of a machine in their middle |
 //! | `checks.rs`, `survival.rs`, `oracles.rs` | observe the deployment, and judge the observations |
+//! | `paging.rs`, `standstill.rs` | Prometheus and the proxies, and the outages for which it must page |
 //! | `offsite.rs`, `services.rs` | the backup and the standby, and their processes |
 //! | `play.rs`, `shrink.rs` | play one day, and make a failed one smaller |
 //! | `command.rs` | the options, and the report on each day |
@@ -30,6 +31,7 @@ mod model;
 mod offsite;
 mod oracles;
 mod outage;
+mod paging;
 mod planned;
 mod play;
 mod restore;
@@ -37,6 +39,7 @@ mod services;
 mod shared_faults;
 mod shrink;
 mod site;
+mod standstill;
 mod survival;
 mod timeline;
 
@@ -44,5 +47,6 @@ pub use command::Options;
 pub use day::{Action, Day, Setting, Step};
 pub use draw::{Restrictions, draw, seed_of_commit};
 pub use oracles::{Oracle, Violation};
+pub use paging::Census;
 pub use play::{Finding, Outcome, play};
 pub use site::Builds;

@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{Process, await_that, free_port, http, repository};
 
 /// The time between two questions. Prometheus evaluates the rules only every few seconds.
 pub const POLL: Duration = Duration::from_millis(500);
+
+const TARGETS: &str = "targets.json";
 
 /// A name, and the addresses of its targets.
 pub type Job = (String, Vec<String>);
@@ -19,20 +21,21 @@ pub type Job = (String, Vec<String>);
 pub struct Prometheus {
     _process: Process,
     port: u16,
-    _place: tempfile::TempDir,
+    place: tempfile::TempDir,
 }
 
 impl Prometheus {
-    /// Starts it with these jobs in the place of the example's, and waits until it has scraped each target.
+    /// Starts it without targets.
     ///
     /// # Panics
-    /// If it is not installed, or a target doesn't answer.
-    pub fn watch(jobs: &[Job]) -> Prometheus {
+    /// If it is not installed.
+    pub fn start() -> Prometheus {
         let place = tempfile::tempdir().expect("a temporary directory can be created");
         let example = std::fs::read_to_string(repository("deploy/prometheus/prometheus.yml")).expect("it is there");
         let (settings, _) = example.split_once("scrape_configs:").expect("the example has a job");
-        let job = |(name, targets): &Job| json!({ "job_name": name, "static_configs": [{ "targets": targets }] });
-        let config = format!("{settings}scrape_configs: {}\n", json!(Vec::from_iter(jobs.iter().map(job))));
+        let jobs =
+            json!([{ "job_name": "all", "file_sd_configs": [{ "files": [TARGETS], "refresh_interval": "2s" }] }]);
+        let config = format!("{settings}scrape_configs: {jobs}\n");
         std::fs::write(place.path().join("prometheus.yml"), config).expect("the file can be written");
         std::fs::copy(repository("deploy/prometheus/alerts.yml"), place.path().join("alerts.yml"))
             .expect("it is there");
@@ -40,26 +43,70 @@ impl Prometheus {
         let mut command = Command::new("prometheus");
         command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"]).current_dir(place.path());
         command.arg(format!("--web.listen-address=127.0.0.1:{port}")).stderr(Stdio::null());
-        let prometheus = Prometheus { _process: Process::start(&mut command), port, _place: place };
+        Prometheus { _process: Process::start(&mut command), port, place }
+    }
+
+    /// Starts it with these jobs in the place of the example's, and waits until it has scraped each target.
+    ///
+    /// # Panics
+    /// If it is not installed, or a target doesn't answer.
+    pub fn watch(jobs: &[Job]) -> Prometheus {
+        let prometheus = Prometheus::start();
+        prometheus.set_jobs(jobs);
         let count: usize = jobs.iter().map(|(_, targets)| targets.len()).sum();
         await_that("Prometheus has scraped each target", || {
             std::thread::park_timeout(POLL);
-            let answer = http::json(port, "/api/v1/query?query=redis_up").unwrap_or_default();
-            answer["data"]["result"].as_array().is_some_and(|series| series.len() == count)
+            prometheus.answering_count() == count
         });
         prometheus
     }
 
-    /// The names of the critical alerts that fire for a job.
+    /// Replaces all targets.
     ///
     /// # Panics
-    /// If Prometheus does not answer.
+    /// If the file can't be written.
+    pub fn set_jobs(&self, jobs: &[Job]) {
+        let group = |(name, targets): &Job| json!({ "labels": { "job": name }, "targets": targets });
+        let new = self.place.path().join("new-targets");
+        std::fs::write(&new, json!(Vec::from_iter(jobs.iter().map(group))).to_string())
+            .and_then(|()| std::fs::rename(&new, self.place.path().join(TARGETS)))
+            .expect("the file can be written");
+    }
+
+    /// The labels of each present series of a metric. There are none while Prometheus starts.
+    fn series(&self, metric: &str) -> Vec<Value> {
+        let answer = http::json(self.port, &format!("/api/v1/query?query={metric}")).unwrap_or_default();
+        answer["data"]["result"].as_array().into_iter().flatten().map(|series| series["metric"].clone()).collect()
+    }
+
+    /// The number of targets that have answered their last scrape.
+    pub fn answering_count(&self) -> usize {
+        self.series("redis_up").len()
+    }
+
+    /// The kinds of the problems with the verdict `down`.
+    pub fn kinds_of_outages(&self) -> BTreeSet<String> {
+        let outages = self.series("quorate_problem").into_iter().filter(|labels| labels["verdict"] == "down");
+        outages.filter_map(|labels| labels["kind"].as_str().map(str::to_owned)).collect()
+    }
+
+    /// The names of the critical alerts that fire for a job.
     pub fn pages(&self, job: &str) -> BTreeSet<String> {
+        self.critical_alerts(job, &["firing"])
+    }
+
+    /// Also those that will fire if their condition lasts.
+    pub fn coming_pages(&self, job: &str) -> BTreeSet<String> {
+        self.critical_alerts(job, &["firing", "pending"])
+    }
+
+    fn critical_alerts(&self, job: &str, states: &[&str]) -> BTreeSet<String> {
         let answer = http::json(self.port, "/api/v1/alerts").expect("Prometheus answers");
         let mut names = BTreeSet::new();
         for alert in answer["data"]["alerts"].as_array().expect("the answer has a list") {
             let labels = &alert["labels"];
-            if alert["state"] == "firing" && labels["job"] == job && labels["severity"] == "critical" {
+            let is_in_state = states.iter().any(|state| alert["state"] == *state);
+            if is_in_state && labels["job"] == job && labels["severity"] == "critical" {
                 names.extend(labels["alertname"].as_str().map(str::to_owned));
             }
         }

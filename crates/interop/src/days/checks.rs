@@ -12,12 +12,12 @@ use super::model::{Loss, Promise};
 use super::oracles::{self, Copy, Oracle, Truth, Usage, Violation};
 use super::site::{Done, NODE_TIMEOUT, Site};
 use crate::deployment::NAME;
+use crate::field;
 use crate::harness::deployment::{Role, Topology};
 use crate::harness::health::Shards;
 use crate::harness::journal::quoted;
 use crate::harness::writer::{Notice, Write, first_error, numbers};
 use crate::router::{Router, words};
-use crate::{alerts, field, peers};
 
 /// The time that `quorate status` gets to agree, and the copies to become equal. Sentinels ask for roles every 10 s.
 const CATCH_UP_MAX: Duration = Duration::from_secs(20);
@@ -138,7 +138,7 @@ impl Site {
     /// Waits until `quorate status` tells the truth. Returns the violation if it never does.
     pub(super) fn await_status(&mut self, truth: Truth<'_>, entry: &str) -> Done<Option<Violation>> {
         // One wrong report is enough, and each further one would cost the whole time limit.
-        let is_known = self.violations.iter().any(|it| matches!(it.oracle, Oracle::Status | Oracle::Alerts));
+        let is_known = self.violations.iter().any(|it| it.oracle == Oracle::Status);
         let deadline = Instant::now() + CATCH_UP_MAX;
         while !is_known && let Some(violation) = self.judge_status(truth, entry)? {
             if Instant::now() > deadline {
@@ -148,6 +148,10 @@ impl Site {
                 self.obey_link()?;
             }
             self.sleep(Duration::from_secs(1))?;
+        }
+        match truth {
+            Truth::Healthy if !is_known => self.judge_silence()?,
+            _ => self.judge_page(Instant::now())?,
         }
         Ok(None)
     }
@@ -159,22 +163,7 @@ impl Site {
         let line = |problem: &serde_json::Value| {
             Some(format!("{} {}", problem["node"].as_str().unwrap_or_default(), problem["text"].as_str()?))
         };
-        let violation = oracles::status(truth, code, &problems.filter_map(line).collect::<Vec<_>>());
-        Ok(violation.or_else(|| self.judge_alerts(report["verdict"].as_str()?)))
-    }
-
-    /// Only the hosts of a store have a port for metrics, and those of the last release export no verdict.
-    fn judge_alerts(&self, verdict: &str) -> Option<Violation> {
-        if !self.model.topology.has_profile() || self.builds.release.is_some() || !peers::has_program("promtool") {
-            return None;
-        }
-        let scrape = |host: usize| (format!("host{host}"), self.deployment.metrics(host));
-        let scrapes = Vec::from_iter(self.deployment.servers().into_iter().map(scrape));
-        let report = alerts::check_verdict(&scrapes, verdict).err()?;
-        Some(Violation {
-            oracle: Oracle::Alerts,
-            text: format!("status says {verdict}, but the alerts don't: {report}"),
-        })
+        Ok(oracles::status(truth, code, &problems.filter_map(line).collect::<Vec<_>>()))
     }
 
     /// Judges the report on a deployment that has not healed, unless it has meanwhile.

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use super::draw::tally;
 use super::shrink::shrink;
-use super::{Builds, Day, Outcome, Restrictions, Setting, draw, play, seed_of_commit};
+use super::{Builds, Census, Day, Outcome, Restrictions, Setting, draw, play, seed_of_commit};
 use crate::harness::are_possible;
 use crate::harness::runs::{Score, Verdict, directory, play_all};
 use crate::{Make, binary};
@@ -73,9 +73,18 @@ impl Options {
         let logs = directory(self.logs, "days")?;
         let runs =
             days.into_iter().map(|(label, day)| (format!("{label}: {day}"), (day, logs.join(label.replace(' ', "-")))));
-        let (played, score) =
+        let (results, score) =
             play_all(self.jobs, runs, |(day, directory)| report(&day, &builds, &directory, self.shrink));
+        let mut played = Vec::new();
+        let mut census = Census::default();
+        for (day, watched) in results {
+            played.push(day);
+            census.add(watched);
+        }
         print!("\n{}", tally(&played));
+        if played.iter().any(|day| day.settings.contains(&Setting::Prometheus)) {
+            print!("{census}");
+        }
         Ok(score)
     }
 
@@ -102,17 +111,18 @@ impl Options {
     }
 }
 
-/// Plays a day, and shrinks it if it fails. The result is the part of the day that was played.
-fn report(day: &Day, builds: &Builds, directory: &Path, attempts: usize) -> Result<Verdict<Day>, String> {
+/// Plays a day, and shrinks it if it fails. The result is the part of the day that was played, with its census.
+fn report(day: &Day, builds: &Builds, directory: &Path, attempts: usize) -> Result<Verdict<(Day, Census)>, String> {
     let begun = Instant::now();
     // An earlier run may have left its logs.
     let _ = std::fs::remove_dir_all(directory);
     let outcome = play(day, builds, directory)?;
     let played = Day { steps: day.steps[..outcome.steps].to_vec(), ..day.clone() };
+    let result = (played, outcome.census.clone());
     let Some(first) = outcome.findings.first().cloned() else {
         let help = if outcome.has_needed_operator { ", with the operator" } else { "" };
         let text = format!("ok, {} writes in {} s{help}", outcome.writes, begun.elapsed().as_secs());
-        return Ok(Verdict { is_good: true, text, result: played });
+        return Ok(Verdict { is_good: true, text, result });
     };
     let mut text = format!("FAILED after {} s\n", begun.elapsed().as_secs());
     for finding in &outcome.findings {
@@ -134,5 +144,5 @@ fn report(day: &Day, builds: &Builds, directory: &Path, attempts: usize) -> Resu
     for line in outcome.commands.lines() {
         text += &format!("    {line}\n");
     }
-    Ok(Verdict { is_good: false, text, result: played })
+    Ok(Verdict { is_good: false, text, result })
 }

@@ -88,6 +88,8 @@ pub enum Setting {
     Backup,
     /// Two links keep a standby at a second site.
     Standby,
+    /// A real Prometheus with the shipped rules watches a store and two proxies.
+    Prometheus,
     /// A cache at `maxmemory`. A client keeps writing to it, with values of changing sizes.
     Cache,
     /// `timeout 2`, and workers that wait longer for their jobs.
@@ -181,6 +183,8 @@ pub enum Action {
     WrongClock,
     /// A machine of a store vanishes with its disk, and an empty one replaces it later.
     Destroy,
+    /// A store takes no writes until its operator is paged.
+    Standstill,
     /// All disks of a store are full.
     FullDisks,
     /// Each fsync of a store takes 200 or 400 ms longer.

@@ -103,6 +103,8 @@ fn percent(setting: Setting, restrictions: &Restrictions) -> u64 {
         Setting::Always | Setting::Expiries | Setting::Databases if has_pressure => 45,
         _ if setting.is_pressure() && has_pressure => 40,
         _ if setting.is_pressure() => 10,
+        // Each step waits for Prometheus.
+        Setting::Prometheus => 15,
         Setting::Durable => 50,
         Setting::Rdb | Setting::Everysec | Setting::Always => 25,
         Setting::Password | Setting::Users | Setting::Ipv6 | Setting::SlowLoad | Setting::LargeValue => 20,
@@ -161,7 +163,7 @@ fn steps(rng: &mut Rng, mut model: Model, restrictions: &Restrictions) -> Option
     };
     let percent = |action: Action| match action {
         _ if restrictions.shared_faults => 100 * u64::from(action.is_shared_fault()),
-        Action::StalledReader | Action::ExpiredCertificates => 60,
+        Action::StalledReader | Action::ExpiredCertificates | Action::Standstill => 60,
         _ if action.needs_store() => 25,
         _ if is_rare(action) || restrictions.pressure && action.is_pressure() => 60,
         _ => 25,

@@ -165,6 +165,7 @@ impl Model {
                 topology.has_profile() && !OF_PROFILE.iter().all(|setting| self.has(*setting)),
                 "the profile has these settings",
             ),
+            (self.has(Prometheus) && !topology.has_profile(), "only the hosts of a store have a port for metrics"),
             (topology == Topology::Witness && !self.has(Durable), "a witness serves durable writes"),
             (self.has(VotingReplicas) && !topology.is_cluster(), "only a cluster has voting replicas"),
             (self.has(SentinelPassword) && topology.discovery() != Discovery::Sentinels, "there are no Sentinels"),
@@ -199,6 +200,7 @@ impl Model {
         let is_by_hand = topology == Topology::Cluster;
         match action {
             _ if action.needs_store() && !topology.has_profile() => false,
+            Standstill => self.has(Prometheus),
             StalledReader => self.has(Maxmemory) || self.has(Cache),
             // A full cache has no room for its values, and a start would pause after each request of its pipe.
             HeavyClient => !self.has(Cache) && !self.has(SlowLoad),

@@ -9,6 +9,7 @@ use super::day::{Action, Day, Setting, Step};
 use super::model::Loss;
 use super::offsite::Plan;
 use super::oracles::{self, Oracle, Violation};
+use super::paging::Census;
 use super::site::{Builds, Done, Site};
 use crate::Shared;
 use crate::traffic::Crew;
@@ -51,6 +52,7 @@ pub struct Outcome {
     pub writes: usize,
     /// The operator has run commands that `quorate status` has named.
     pub has_needed_operator: bool,
+    pub census: Census,
     /// The steps as shell commands, without the set-up.
     pub commands: String,
 }
@@ -126,7 +128,7 @@ pub fn play(day: &Day, builds: &Builds, directory: &Path) -> Result<Outcome, Str
     let writes = site.clients.ledger.lock().writes.iter().filter(|write| write.is_acknowledged).count();
     let has_needed_operator = site.has_needed_operator;
     let commands = script[set_up..].to_owned();
-    Ok(Outcome { findings, steps, writes, has_needed_operator, commands })
+    Ok(Outcome { findings, steps, writes, has_needed_operator, census: site.census.clone(), commands })
 }
 
 fn begin(site: &mut Site, plan: Plan) -> Done {
@@ -139,6 +141,7 @@ fn begin(site: &mut Site, plan: Plan) -> Done {
     site.note(format!("write {} &", hosts.join(" ")));
     site.clients.start(&site.deployment, &site.model)?;
     site.open_offsite(plan)?;
+    site.open_monitoring()?;
     site.await_clients()?;
     site.clients.ledger.lock().notices.clear();
     Ok(())
@@ -248,6 +251,7 @@ fn act(site: &mut Site, step: Step) -> Done {
         Action::HungDisk => site.hang_disk(step),
         Action::WrongClock => site.wrong_clock(step),
         Action::Destroy => site.schedule_destruction(step, Duration::ZERO),
+        Action::Standstill => site.stand_still(step),
         Action::FullDisks => site.fill_disks(step),
         Action::SlowDisks => site.slow_disks(step),
         Action::SlowCommand => site.slow_command(step),

@@ -220,6 +220,7 @@ impl Site {
         if let Some(host) = self.survivors().into_iter().find(|host| self.connect_plain(*host).is_ok()) {
             return Err(format!("the certificate of host {host} has not expired").into());
         }
+        self.judge_page(Instant::now())?;
         self.issue_certificate()?;
         self.wait("the servers use the new certificates", Site::check_reads)
     }

@@ -16,6 +16,7 @@ use super::destruction::Destruction;
 use super::directives::{ADMIN, Process, SENTINEL_PASSWORD};
 use super::model::{Model, spare_hosts};
 use super::oracles::{Oracle, Violation};
+use super::paging::Census;
 use super::services::Services;
 use super::timeline::Timeline;
 use crate::certificates::{Authority, local_names};
@@ -23,6 +24,7 @@ use crate::harness::Topology;
 use crate::harness::deployment::{Deployment, Layout, Program, Role};
 use crate::harness::fault::Fault;
 use crate::harness::journal::quoted;
+use crate::prometheus::Prometheus;
 use crate::router::{Directory, words};
 
 /// Time limit for a tool, and for each condition that is awaited. The balancer replaces a dead replica after 30 s.
@@ -58,6 +60,8 @@ pub(super) struct Interruption {
 pub(super) struct Site {
     pub(super) clients: Clients,
     pub(super) services: Services,
+    pub(super) prometheus: Option<Prometheus>,
+    pub(super) census: Census,
     pub(super) timeline: Timeline,
     /// The servers of the second site.
     pub(super) standby: Option<Directory>,
@@ -109,6 +113,8 @@ impl Site {
         let mut site = Site {
             clients: Clients::default(),
             services: Services::new(),
+            prometheus: None,
+            census: Census::default(),
             timeline: Timeline::default(),
             standby: None,
             may_have_shrunk: false,

@@ -22,7 +22,6 @@ use crate::{Shared, binary, is_redis_installed};
 
 pub(crate) const SERVER_PORT: u16 = 6379;
 const METRICS_PORT: u16 = 9121;
-const SCRAPE_TIME: Duration = Duration::from_secs(2);
 /// The distance from the normal port of a server to its client port.
 pub(crate) const PLAIN_OFFSET: u16 = 21;
 /// The distance between the ports of two servers on one machine.
@@ -284,12 +283,9 @@ impl Deployment {
         SocketAddr::new(self.address(host).ip(), self.address(host).port() + PLAIN_OFFSET)
     }
 
-    /// The page of metrics of a store's host, if it answers.
-    pub(crate) fn metrics(&self, host: usize) -> Option<String> {
-        let port = METRICS_PORT + self.port_offset(host);
-        let answer = self.hosts.lan.within(host, || crate::http::get_within(SCRAPE_TIME, port, "/metrics"));
-        let (status, page) = answer.ok()??;
-        (status == 200).then_some(page)
+    /// The address at which a store's host serves its metrics.
+    pub(crate) fn metrics_address(&self, host: usize) -> SocketAddr {
+        SocketAddr::new(self.address(host).ip(), METRICS_PORT + self.port_offset(host))
     }
 
     fn port_offset(&self, host: usize) -> u16 {
@@ -363,9 +359,12 @@ impl Deployment {
         let join = format!("cluster-join {seeds}\ncluster-replicas 1\ncluster-balance yes\ncluster-shards");
         let profile = |shards| {
             let plain = self.plain_address(host).port();
-            let metrics = METRICS_PORT + self.port_offset(host);
+            let metrics = self.metrics_address(host);
             format!(
-                "profile store\ncluster-join {seeds}\ncluster-shards {shards}\nplain-port {plain}\nmetrics-port {metrics}\n"
+                "profile store\ncluster-join {seeds}\ncluster-shards {shards}\nplain-port {plain}\n\
+                 metrics-port {}\nmetrics-bind {}\n",
+                metrics.port(),
+                metrics.ip()
             )
         };
         match (self.layout.topology, self.role(host)) {

@@ -403,9 +403,9 @@ fn each_kind_of_problem_pages_if_it_stops_writes() {
     if !peers::has_program("promtool") {
         return;
     }
-    for kind in quorate_topology::Problem::all_kinds() {
+    for kind in quorate_topology::ProblemKind::ALL.iter().map(|kind| kind.word()) {
         let scrape = ("a".to_owned(), Some(series_of(kind, "down")));
-        alerts::check_verdict(&[scrape], "down").unwrap_or_else(|report| panic!("{kind}: {report}"));
+        alerts::check_page(&[scrape]).unwrap_or_else(|report| panic!("{kind}: {report}"));
     }
 }
 
