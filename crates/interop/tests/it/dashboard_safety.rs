@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use quorate_interop::browser::Browser;
 use quorate_interop::dashboard::Dashboard;
 use quorate_interop::joined::Joined;
-use quorate_interop::{await_that, fake, free_port, localhost};
+use quorate_interop::{await_that, fake, free_port, is_measurement, localhost};
 
 const ZONES: [&str; 3] = ["eu-a", "eu-b", "eu-c"];
 const SURVIVES: &str = "#survival .word";
@@ -162,6 +162,39 @@ fn six_shards_are_shown_by_zone_healthy_degraded_and_down() {
     store.dead_count.store(2, Ordering::Relaxed);
     let texts = [(SURVIVES, "No"), ("#leader", "5 of 6"), ("#copies", "no primary"), KEYS, LAST_KNOWN, REASON];
     await_page(&browser, "six", "down", 16, &texts);
+    browser.require_no_barriers();
+    assert_eq!(browser.console_errors(), [""; 0]);
+}
+
+/// Eighteen servers need the machine for themselves.
+#[test]
+fn six_real_shards_are_shown_in_the_same_way() {
+    if !is_measurement() {
+        return;
+    }
+    let Some(browser) = Browser::start(1440, 1300) else { return };
+    let mut store = Joined::new(3, "--profile store --cluster-shards 6 --metrics-port 0 --maxmemory 64mb");
+    for (host, zone) in ZONES.iter().cycle().take(18).enumerate() {
+        store.start_with(host, &format!("--availability-zone {zone} --plain-port {}", free_port()));
+    }
+    store.await_whole();
+    store.write(0..300);
+    let dashboard = Dashboard::watch(&[store.running[&17].address()], &[]);
+    browser.open(&dashboard.url());
+    await_page(&browser, "six-real", "healthy", 18, &[(SURVIVES, "Yes"), ("#leader", "6 of 6"), KEYS]);
+    browser.await_count(".cell[aria-label=eu-b] .host", 6);
+    browser.await_count(&format!(".cell[aria-label=eu-b] [data-address$=':{}']", store.running[&1].port()), 1);
+
+    let (primaries, replicas) = store.roles();
+    let port = store.running[&primaries[0]].port().to_string();
+    let followers = Vec::from_iter(replicas.into_iter().filter(|host| store.field(*host, "master_port") == port));
+    store.kill(&primaries[..1]);
+    await_page(&browser, "six-real", "degraded", 17, &[("#leader", "6 of 6"), ("#copies", "no copy"), KEYS, REASON]);
+    browser.await_that("return document.querySelector('#survival .word').innerText !== 'Yes'");
+
+    store.kill(&followers);
+    let texts = [(SURVIVES, "No"), ("#leader", "5 of 6"), ("#copies", "no primary"), KEYS, LAST_KNOWN, REASON];
+    await_page(&browser, "six-real", "down", 15, &texts);
     browser.require_no_barriers();
     assert_eq!(browser.console_errors(), [""; 0]);
 }
