@@ -201,6 +201,45 @@ fn two_stores_share_their_hosts_with_redis_and_one_takes_its_data_and_gives_them
     assert_eq!(run(shop, "quorate cli pages dbsize"), "1\n");
 }
 
+#[test]
+fn a_store_of_two_shards_goes_back_to_one_redis_and_to_a_cluster() {
+    if !is_redis_installed() || Make::Redis88.program().is_none() {
+        return;
+    }
+    let shop = &Shop::new(141);
+    let options = "--port 6479 --no-tls --set cluster-shards=2 --set network-threads=1";
+    run(shop, &format!("quorate init shop --hosts #.1 #.2 #.3 #.4 #.5 #.6 {options}"));
+    let _hosts = start_hosts(shop, "shop", &[1, 2, 3, 4, 5, 6]);
+    prepare_redis(shop, 1);
+    let old = start_redis(shop, "redis1.conf");
+    await_output(shop, "quorate status shop", "cluster of 2 shards");
+    run(shop, "quorate cli shop mset $(seq 200)");
+    let store = Door { address: address(shop, 1, 6479), password: shop.password() };
+    let redis = Door { address: address(shop, 1, 6379), password: OLD_PASSWORD.to_owned() };
+    let mut counter = Counter { value: 0, acknowledged_at: Instant::now() };
+    counter.move_to(&store);
+    go_back(shop, &mut counter, &store);
+    let last = counter.value;
+    println!("the way back from two shards pauses writes for {:.2?}", counter.move_to(&redis));
+    assert_eq!(run(shop, "quorate cli old-1:6379 dbsize"), "101\n");
+
+    drop(old);
+    let _cluster = [1, 2, 3].map(|host| {
+        let options =
+            format!("--bind #.{host} --bind-source-addr #.{host} --requirepass {OLD_PASSWORD} --dbfilename none");
+        start_redis(shop, &format!("{options} --cluster-enabled yes --cluster-config-file nodes{host}.conf"))
+    });
+    for host in 1..=3 {
+        await_output(shop, &localized(&format!("quorate cli #.{host}:6379 ping")), "PONG");
+    }
+    run(shop, "quorate cluster create #.1:6379 #.2:6379 #.3:6379 --replicas 0 --yes");
+    for line in commands("migrate#Go back to a cluster") {
+        run(shop, &line.replace("quorate cluster ", "quorate cluster --yes "));
+    }
+    let get = |key| run(shop, &format!("redis-cli -c -h #.1 -a {OLD_PASSWORD} --no-auth-warning get {key}"));
+    assert_eq!([get("counter"), get("1"), get("199")], [last, 2, 200].map(|value| format!("{value}\n")));
+}
+
 fn metrics(address: SocketAddr) -> String {
     use std::io::Write as _;
     let mut socket = std::net::TcpStream::connect(address).unwrap();
