@@ -90,6 +90,11 @@ impl Effects {
         !self.unheard
     }
 
+    /// The size of the recorded requests in bytes.
+    pub fn recorded_bytes(&self) -> usize {
+        self.wire.len()
+    }
+
     /// As [`Effects::record`], for a request that is in wire form already.
     pub fn record_wire(&mut self, db: Db, request: &[u8]) {
         self.form = Form::Recorded;

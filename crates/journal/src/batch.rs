@@ -16,7 +16,7 @@ pub struct Header {
     pub flushed_slots: Slots,
     /// The number of databases that a target needs for the entries.
     pub database_count: u32,
-    /// Whether a command uses several slots. Only a target with one shard can run it.
+    /// Whether a command uses several slots, and is no [`Derivation`](crate::Derivation). Only a target with one shard can run it.
     pub spans_slots: bool,
     /// Set if it may have changed.
     pub catalog: Option<Catalog>,

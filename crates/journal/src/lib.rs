@@ -40,7 +40,9 @@ pub use clock::SourceClock;
 pub use identity::{Break, Candidate, Identity, Inheritance, Mark, Primary};
 pub use lease::{Claim, Lease, Tenant};
 pub use playback::{Alignment, Holdings, Playback};
-pub use record::{Details, LogState, PollReply, Position, PromotionAge, Record, Registration, Service};
-pub use recorder::{Answer, Batch, Checkpoint, Event, OnBreak, Op, Place, Promotion, Recorder, Snapshot, StreamId};
+pub use record::{Details, LogState, Piece, PollReply, Position, PromotionAge, Record, Registration, Service};
+pub use recorder::{
+    Answer, Batch, Checkpoint, Derivation, Event, OnBreak, Op, Place, Promotion, Recorder, Snapshot, StreamId,
+};
 pub use site::{Origin, Role, Site};
 pub use site_record::{Holder, SiteRecord};

@@ -13,6 +13,8 @@ pub(crate) enum Mistake {
     OldPoll,
     /// A stream counts for slots that its shard doesn't serve.
     AnyStream,
+    /// A derivation counts although its stream doesn't follow the slots of its inputs.
+    AnyInput,
     /// A slot's new owner is followed without proof that it has the same data.
     BlindTake,
     /// A copy counts before its shard was seen to serve the slots.

@@ -2,10 +2,10 @@
 //!
 //! A record is the argument of a PING, or an AUX field of a snapshot. Redis and Valkey ignore both.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_stdx::codec::Wire;
-use quorate_stdx::{Offset, ReplId, Slots, wire};
+use quorate_stdx::{Offset, ReplId, Slots, UnixMs, wire};
 
 use crate::{Holder, Inheritance, Role, SiteRecord};
 
@@ -95,6 +95,18 @@ pub struct Registration {
 
 wire!(struct Registration { kind, term });
 
+/// The reply to JOURNAL VALUE: a part of a key of the target, for a command that needs this key at another shard.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Piece {
+    /// Requests in RESP that add the part to a copy of the key. A key that doesn't exist has none.
+    pub requests: Vec<u8>,
+    pub expiry: Option<UnixMs>,
+    /// The cursor of the next piece; `None` behind the last one.
+    pub next: Option<Vec<u8>>,
+}
+
+wire!(struct Piece { requests, expiry, next });
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Record {
     /// From here on, the log has all writes to these slots. Its commands on other slots only import or drop keys.
@@ -113,6 +125,8 @@ pub enum Record {
     Loading { is_loading: bool },
     /// `None` forgets the role that this link has stored.
     Site { name: String, record: Option<SiteRecord> },
+    /// Whether the process of a registration can record a [`Derivation`](crate::Derivation). Those of version 0.5.0 need its results.
+    ReadsDerivations { name: String, is_able: bool },
 }
 
 wire!(enum Record {
@@ -124,6 +138,7 @@ wire!(enum Record {
     6 => Inherit { inheritance },
     7 => Loading { is_loading },
     8 => Site { name, record },
+    9 => ReadsDerivations { name, is_able },
 });
 
 impl Record {
@@ -151,6 +166,8 @@ pub struct LogState {
     pub owns: Slots,
     positions: BTreeMap<Position, Slots>,
     pub registered: BTreeMap<String, Registration>,
+    /// The names of the registrations that can record a derivation.
+    derivation_readers: BTreeSet<String>,
     /// By the names of their links. A migration has its own.
     pub sites: BTreeMap<String, SiteRecord>,
     /// The oldest first.
@@ -181,6 +198,7 @@ impl LogState {
                 true
             }
             Record::Register { name, registration: None } => {
+                self.derivation_readers.remove(name);
                 let had_site = self.sites.remove(name).is_some();
                 self.registered.remove(name).is_some() || had_site
             }
@@ -195,6 +213,8 @@ impl LogState {
                 let old = self.registered.insert(name.clone(), new.clone());
                 old.as_ref() != Some(new)
             }
+            Record::ReadsDerivations { name, is_able: true } => self.derivation_readers.insert(name.clone()),
+            Record::ReadsDerivations { name, is_able: false } => self.derivation_readers.remove(name),
             Record::Inherit { inheritance } => {
                 self.inherit(inheritance.clone());
                 true
@@ -213,6 +233,16 @@ impl LogState {
             self.inherited.remove(0);
         }
         self.inherited.push(new);
+    }
+
+    /// The names of the backups and links that read the log. Standbys and restores only write.
+    pub fn recorders(&self) -> impl Iterator<Item = &String> {
+        let is_player = |kind: &str| kind == "standby" || kind == crate::restoration::KIND;
+        self.registered.iter().filter(move |(_, registration)| !is_player(&registration.kind)).map(|(name, _)| name)
+    }
+
+    pub fn has_recorder_that_needs_results(&self) -> bool {
+        self.recorders().any(|name| !self.derivation_readers.contains(name))
     }
 
     /// Whether a link has closed the slots for good, as those of a standby or of a fenced site.
@@ -277,6 +307,9 @@ impl LogState {
         }
         for (name, registration) in &self.registered {
             records.push(Record::Register { name: name.clone(), registration: Some(registration.clone()) });
+        }
+        for name in &self.derivation_readers {
+            records.push(Record::ReadsDerivations { name: name.clone(), is_able: true });
         }
         for (name, record) in &self.sites {
             records.push(Record::Site { name: name.clone(), record: Some(record.clone()) });

@@ -22,7 +22,7 @@ pub use self::admission::OnBreak;
 use self::admission::Refusal;
 pub use self::checkpoint::Checkpoint;
 use self::cut::{Cut, Ends};
-pub use self::stream::{Event, Op, Place, StreamId};
+pub use self::stream::{Derivation, Event, Op, Place, StreamId};
 use self::stream::{Phase, SavedStream, Stream, TransferMarks};
 pub use self::writer::Batch;
 use self::writer::Writer;

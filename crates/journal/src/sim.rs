@@ -51,6 +51,7 @@ struct World {
     target: Accounts,
     last_whole_at: Option<UnixMs>,
     copy_count: usize,
+    has_derivations: bool,
     trace: String,
 }
 
@@ -181,14 +182,21 @@ impl World {
         self.now.mono.0 += 1;
         self.recorder.advance(self.now);
         for batch in self.recorder.take_batches() {
-            for entry in Entry::parse_all(&batch.entries).unwrap() {
+            for (index, entry) in Entry::parse_all(&batch.entries).unwrap().into_iter().enumerate() {
                 match entry {
+                    Entry::Write { request, .. }
+                        if index > 0 && matches!(Change::decode(request), Some(Change::Derive { .. })) =>
+                    {
+                        return Err("a derivation within a batch".to_owned());
+                    }
                     Entry::Write { slot, request, .. } => apply(&mut self.target, slot, request),
                     Entry::Clear { slots, .. } => self.target.retain(|slot, _| !slots.has(*slot)),
                     Entry::Swap { .. } => unreachable!(),
                 }
             }
-            self.checkpoint = batch.checkpoint.unwrap().encode();
+            if let Some(checkpoint) = batch.checkpoint {
+                self.checkpoint = checkpoint.encode();
+            }
             self.note(format_args!("{:?} batch of {}", batch.header.kind, batch.header.time.0));
             if batch.header.kind == Kind::Loss && !self.source.may_lack_proof {
                 return Err("a needless break".to_owned());
@@ -231,6 +239,9 @@ impl World {
             self.play_new_batches()?;
             if ms < BUSY_MS {
                 self.source.transfer(&mut self.rng, self.now.mono);
+                if self.has_derivations {
+                    self.source.derive(&mut self.rng);
+                }
                 if self.one_in(ms_per_migration) && (has_faults || self.last_whole_at.is_some()) {
                     self.source.migrate(&mut self.rng, Migration::WholeSlot);
                 }
@@ -252,8 +263,19 @@ impl World {
 
 fn play(seed: u64, mistake: Option<Mistake>) -> Outcome {
     PLANTED.set(mistake);
+    let mut world = new_world(seed);
+    (world.run(), world.trace)
+}
+
+fn play_with_derivations(seed: u64, mistake: Option<Mistake>) -> Outcome {
+    PLANTED.set(mistake);
+    let mut world = World { has_derivations: true, ..new_world(seed) };
+    (world.run(), world.trace)
+}
+
+fn new_world(seed: u64) -> World {
     let mut rng = Rng::new(seed);
-    let mut world = World {
+    World {
         source: Source::new(&mut rng),
         rng,
         now: Now::default(),
@@ -263,9 +285,19 @@ fn play(seed: u64, mistake: Option<Mistake>) -> Outcome {
         target: Accounts::new(),
         last_whole_at: None,
         copy_count: 0,
+        has_derivations: false,
         trace: String::new(),
-    };
-    (world.run(), world.trace)
+    }
+}
+
+#[test]
+fn a_write_that_reads_other_slots_finds_them_as_at_the_source() {
+    assert_all_pass(seeds(5), |seed, _| play_with_derivations(seed, None));
+}
+
+#[test]
+fn a_derivation_needs_the_slots_of_its_inputs() {
+    assert_caught(Mistake::AnyInput, 300, "wrong data", |seed, mistake| play_with_derivations(seed, mistake).0);
 }
 
 #[test]

@@ -291,7 +291,14 @@ impl Deployment {
 
     pub(crate) fn register_at(&self, primary: &mut Connection, registration: &Registration) -> Result<()> {
         let Registration { kind, term } = registration;
-        primary.call(&["JOURNAL", "REGISTER", &self.name, kind, &term.to_string()])?;
+        let term = term.to_string();
+        let reply = primary.ask(&["JOURNAL", "REGISTER", &self.name, kind, &term, "DERIVATIONS"])?;
+        // Version 0.5.0 lacks the option.
+        if reply.error().is_some_and(|error| error.starts_with("ERR wrong number")) {
+            primary.call(&["JOURNAL", "REGISTER", &self.name, kind, &term])?;
+        } else {
+            primary.require_success(reply)?;
+        }
         Ok(())
     }
 

@@ -4,6 +4,7 @@
 //! error it asks again, and goes on from the lowest position.
 
 pub(crate) mod catalog;
+mod divided;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use quorate_stdx::Slots;
 use quorate_stdx::codec::Wire;
 use quorate_topology::{Info, part};
 
+use self::divided::Divided;
 use crate::deployment::{Deployment, Facts};
 use crate::frame::Frame;
 use crate::timing::{HEARTBEAT, LastingError, TIMEOUT};
@@ -225,28 +227,30 @@ impl Player {
     }
 
     /// Applies consecutive batches to the slots that stand right before them. It stops where other slots stand, so that all go on together.
+    /// It also stops before and behind a batch that needs the keys of one shard at another one.
     pub(crate) fn play(&mut self, frames: &[Frame]) -> Result<()> {
         let Some(first) = frames.first().map(|frame| frame.position) else { return Ok(()) };
-        let from = Some(Position { batch: first.batch - 1, ..first });
+        let from = Position { batch: first.batch - 1, ..first };
         let positions = self.positions()?;
-        let first_reached = frames.iter().position(|frame| positions.contains(&Some(frame.position)));
-        let last_index = first_reached.unwrap_or(frames.len() - 1);
-        let to = Some(frames[last_index].position);
-        let mut steps = self.steps_to(|position| if position == from { to } else { position });
-        let slots = Vec::from_iter(steps.iter().map(|step| self.shards[step.shard].slots_at(from)));
-        for frame in &frames[..=last_index] {
+        let mut steps = self.steps_to(|position| if position == Some(from) { Some(first) } else { position });
+        let slots = Vec::from_iter(steps.iter().map(|step| self.shards[step.shard].slots_at(step.from)));
+        for frame in frames {
             self.require_support(frame.header.database_count, frame.header.spans_slots)?;
-            let entries = frame.entries()?;
-            for entry in Entry::parse_all(&entries).context(LastingError("a batch has an unknown entry".to_owned()))? {
-                for (step, slots) in steps.iter_mut().zip(&slots) {
-                    let is_for_step = match entry {
-                        Entry::Write { slot, .. } => slots.has(slot),
-                        Entry::Clear { .. } | Entry::Swap { .. } => true,
-                    };
-                    if is_for_step {
-                        entry.put(&mut step.entries);
-                    }
+            let bytes = frame.entries()?;
+            let entries = Entry::parse_all(&bytes).context(LastingError("a batch has an unknown entry".to_owned()))?;
+            if let Some(divided) = entries.first().and_then(|entry| Divided::find(entry, &slots)) {
+                if frame.position != first {
+                    break;
                 }
+                add_entries(&mut steps, &slots, &entries[1..]);
+                return self.play_divided(&divided, from, steps);
+            }
+            add_entries(&mut steps, &slots, &entries);
+            for step in &mut steps {
+                step.to = Some(frame.position);
+            }
+            if positions.contains(&Some(frame.position)) {
+                break;
             }
         }
         self.apply(steps, OPEN_WORD)
@@ -311,6 +315,21 @@ impl Player {
         }
         self.shards = shards;
         Ok(())
+    }
+}
+
+/// Gives each step the entries for its slots.
+fn add_entries(steps: &mut [Step], slots: &[Slots], entries: &[Entry<'_>]) {
+    for entry in entries {
+        for (step, slots) in steps.iter_mut().zip(slots) {
+            let is_for_step = match entry {
+                Entry::Write { slot, .. } => slots.has(*slot),
+                Entry::Clear { .. } | Entry::Swap { .. } => true,
+            };
+            if is_for_step {
+                entry.put(&mut step.entries);
+            }
+        }
     }
 }
 

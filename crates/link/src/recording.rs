@@ -19,7 +19,7 @@ use quorate_stdx::Mono;
 use quorate_stdx::codec::Wire as _;
 
 pub(crate) use self::copy::{CopiedKey, begins_key};
-pub(crate) use self::decoder::{can_replay, keys_of, slot_of};
+pub(crate) use self::decoder::{can_replay, keys_of, slot_of, spec_of};
 use self::driver::{Driver, Input, Job};
 pub(crate) use self::follower::read_line;
 pub(crate) use self::poller::read_catalog;

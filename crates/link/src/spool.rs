@@ -16,7 +16,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorate_config::disk;
-use quorate_journal::{Catalog, Kind};
+use quorate_journal::{Batch, Catalog, Kind};
 use quorate_stdx::UnixMs;
 use quorate_stdx::codec::Wire;
 
@@ -154,7 +154,7 @@ pub(crate) struct Spool {
     pub(crate) journal: u64,
     /// The bytes at which a recorder stops.
     max_bytes: AtomicU64,
-    directory: PathBuf,
+    pub(crate) directory: PathBuf,
     index: Mutex<Index>,
     version: Mutex<u64>,
     changed: Condvar,
@@ -381,7 +381,11 @@ impl Spool {
         let mut last_read = first;
         let mut read_bytes = first.uncompressed_bytes as usize;
         while let Some(next) = index.get(last_read.number + 1) {
-            if next.file != first.file || next.number > last || read_bytes >= enough_bytes {
+            // A derivation begins a batch even within a transaction, whose parts a standby should apply together.
+            let is_cut_short =
+                last_read.kind == Kind::Partial && (last_read.uncompressed_bytes as usize) < Batch::USUAL_BYTES;
+            let limit = if is_cut_short { enough_bytes.saturating_mul(4) } else { enough_bytes };
+            if next.file != first.file || next.number > last || read_bytes >= limit {
                 break;
             }
             last_read = *next;

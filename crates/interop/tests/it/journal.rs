@@ -6,6 +6,7 @@ mod bank;
 mod breaks;
 mod bucket;
 mod cost;
+mod derivations;
 mod endings;
 mod migration;
 mod sentinels;

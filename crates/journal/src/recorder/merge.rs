@@ -9,7 +9,7 @@ use quorate_stdx::{ReplId, SLOTS, Slots};
 
 use super::Recorder;
 use super::cut::Cut;
-use super::stream::{Event, Op, SavedStream, StreamId};
+use super::stream::{Derivation, Event, Op, SavedStream, StreamId};
 use crate::Entry;
 use crate::mistake::Mistake;
 
@@ -149,6 +149,7 @@ impl Recorder {
                 self.writer.push(&Entry::Write { slot, db, request: &request });
                 self.writer.header.spans_slots |= spans_slots;
             }
+            Op::Derive(derivation) => self.merge_derivation(id, *derivation),
             Op::Trim(slots) => {
                 let slots = slots.intersection(&saved.followed_slots);
                 self.writer.push(&Entry::Clear { slots, db: None });
@@ -161,6 +162,21 @@ impl Recorder {
             Op::Take(transfer, slots) => saved.taken_slots.set(*transfer, slots),
             record => saved.update_ledger(&record),
         }
+    }
+
+    /// If this stream doesn't follow an input's slot, the journal has that input of another time. The result then needs a copy.
+    fn merge_derivation(&mut self, id: StreamId, derivation: Derivation) {
+        let Derivation { slot, db, request, input_slots } = derivation;
+        let followed = &self.streams[&id].saved.followed_slots;
+        if followed.has(slot) {
+            let has_inputs = input_slots.iter().all(|input| followed.has(*input));
+            if has_inputs || Mistake::AnyInput.is_planted() {
+                self.writer.begin_batch();
+            } else {
+                self.unfollow(&Slots::of_range(slot, slot));
+            }
+        }
+        self.merge_op(id, Op::Write { slot, db, request, spans_slots: false });
     }
 
     /// Follows the new slots of a stream, as far as the journal has exactly the data that the shard has taken.

@@ -39,6 +39,19 @@ pub struct Event {
     pub ops: VecDeque<Op>,
 }
 
+/// A write that replaces a key by a value that it makes from keys of other slots, such as RENAME or SUNIONSTORE.
+///
+/// It begins a batch. A target with these slots in several shards then has the inputs between two batches, and can copy them.
+/// A write of its own follows if it removes an input, so a journal treats it as a write to one slot.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Derivation {
+    /// The slot of the key that it replaces.
+    pub slot: u16,
+    pub db: u16,
+    pub request: Vec<u8>,
+    pub input_slots: Vec<u16>,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Op {
     Write {
@@ -47,6 +60,7 @@ pub enum Op {
         request: Vec<u8>,
         spans_slots: bool,
     },
+    Derive(Box<Derivation>),
     /// FLUSHDB, or FLUSHALL without a database.
     Flush(Option<u16>),
     /// Removes the keys of these slots.
@@ -64,7 +78,7 @@ pub enum Op {
 
 impl Op {
     fn changes_keys(&self) -> bool {
-        matches!(self, Op::Write { .. } | Op::Flush(_) | Op::Trim(_) | Op::Swap(..))
+        matches!(self, Op::Write { .. } | Op::Derive(_) | Op::Flush(_) | Op::Trim(_) | Op::Swap(..))
     }
 
     /// Reads the argument of a PING, or an AUX field. `None` if it is no record that concerns the recorder.
@@ -84,6 +98,7 @@ impl Op {
                 | Record::Register { .. }
                 | Record::Inherit { .. }
                 | Record::Loading { .. }
+                | Record::ReadsDerivations { .. }
                 | Record::Site { .. } => {
                     return None;
                 }
@@ -260,7 +275,7 @@ impl Stream {
     }
 
     pub(super) fn push(&mut self, event: Event) {
-        let records = event.ops.iter().filter(|op| !matches!(op, Op::Write { .. }));
+        let records = event.ops.iter().filter(|op| !matches!(op, Op::Write { .. } | Op::Derive(_)));
         self.records.extend(records.map(|op| (event.end, op.clone())));
         self.events.push_back(event);
     }

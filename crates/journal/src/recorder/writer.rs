@@ -51,6 +51,13 @@ impl Writer {
         }
     }
 
+    /// Makes the next entry the first one of its batch.
+    pub(super) fn begin_batch(&mut self) {
+        if !self.entries.is_empty() {
+            self.seal_without_checkpoint();
+        }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }

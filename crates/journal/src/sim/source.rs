@@ -6,7 +6,7 @@ use quorate_stdx::codec::Wire;
 use quorate_stdx::{Mono, Offset, ReplId, Rng, Slots, wire};
 use quorate_txn::TxnId;
 
-use crate::{Event, Inheritance, Mark, Op, Primary, Promotion, Service};
+use crate::{Derivation, Event, Inheritance, Mark, Op, Primary, Promotion, Service};
 
 pub(super) const ACCOUNTS: u16 = 9;
 pub(super) const SHARDS: usize = 3;
@@ -23,12 +23,21 @@ pub(super) type Accounts = BTreeMap<u16, Account>;
 
 /// A write to one account.
 pub(super) enum Change {
-    Add { amount: i64 },
-    Set { account: Account },
+    Add {
+        amount: i64,
+    },
+    Set {
+        account: Account,
+    },
     Remove,
+    /// The balance becomes that of the account `input`, plus `difference`.
+    Derive {
+        input: u16,
+        difference: i64,
+    },
 }
 
-wire!(enum Change { 1 => Add { amount }, 2 => Set { account }, 3 => Remove {} });
+wire!(enum Change { 1 => Add { amount }, 2 => Set { account }, 3 => Remove {}, 4 => Derive { input, difference } });
 
 pub(super) fn write(slot: u16, change: Change) -> Op {
     Op::Write { slot, db: 0, request: change.encode(), spans_slots: false }
@@ -43,6 +52,10 @@ pub(super) fn apply(accounts: &mut Accounts, slot: u16, request: &[u8]) {
         }
         Change::Set { account } => _ = accounts.insert(slot, account),
         Change::Remove => _ = accounts.remove(&slot),
+        Change::Derive { input, difference } => {
+            let balance = accounts.get(&input).map_or(0, |account| account.balance) + difference;
+            accounts.entry(slot).or_default().balance = balance;
+        }
     }
 }
 
@@ -89,6 +102,7 @@ impl Shard {
         for op in &ops {
             match op {
                 Op::Write { slot, request, .. } => apply(&mut self.accounts, *slot, request),
+                Op::Derive(derivation) => apply(&mut self.accounts, derivation.slot, &derivation.request),
                 Op::Prepare(_) | Op::Commit(_) => self.ledger.push(op.clone()),
                 Op::Applied(id) | Op::Abort(id) => self.ledger.retain(|open| *open != Op::Prepare(*id)),
                 Op::Done(id) => self.ledger.retain(|open| *open != Op::Commit(*id)),
@@ -201,6 +215,20 @@ impl Source {
             steps.push((decider, Step::Log(vec![Op::Done(id)])));
         }
         self.begin(&[from, to], steps);
+    }
+
+    /// Makes a balance anew from another one of its shard. It stays the same, unless a target has that input of another time.
+    pub(super) fn derive(&mut self, rng: &mut Rng) {
+        let Some((slot, owner)) = self.free_slot(rng) else { return };
+        let Some((input, input_owner)) = self.free_slot(rng) else { return };
+        if owner != input_owner {
+            return;
+        }
+        let shard = &mut self.shards[owner];
+        let difference = shard.accounts[&slot].balance - shard.accounts[&input].balance;
+        let request = Change::Derive { input, difference }.encode();
+        let derivation = Derivation { slot, db: 0, request, input_slots: vec![input] };
+        shard.append(vec![Op::Derive(Box::new(derivation))], false);
     }
 
     pub(super) fn migrate(&mut self, rng: &mut Rng, method: Migration) {

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use quorate_commands::{Args, Keys, Spec, Split, TABLE};
 use quorate_formats::{dump, rdb};
 use quorate_journal::expiry::made_absolute;
-use quorate_journal::{Event, Op, Place};
+use quorate_journal::{Derivation, Event, Op, Place};
 use quorate_keyspace::Slot;
 use quorate_resp::{Limits, Parsed, RequestParser, encode_request};
 use quorate_stdx::{SLOTS, Slots, UnixMs};
@@ -17,9 +17,17 @@ pub(super) const MAX_COMMAND_BYTES: usize = crate::frame::MAX_BATCH_BYTES / 2;
 /// A request is unknown or malformed.
 struct CantReplay;
 
+#[derive(Clone, Copy)]
+pub(super) struct SourceKind {
+    pub(super) is_clustered: bool,
+    /// It is a server of ours, which logs a derivation between slots only if its result is large. Redis logs all, and a batch for each
+    /// would be too slow.
+    pub(super) has_few_derivations: bool,
+}
+
 pub(super) struct Decoder {
     place: Place,
-    is_clustered: bool,
+    source: SourceKind,
     partial_request: Vec<u8>,
     parser: RequestParser,
     ops: VecDeque<Op>,
@@ -33,7 +41,7 @@ pub(super) struct Decoder {
     renamed: Vec<(String, String)>,
 }
 
-fn spec_of(words: &[&[u8]]) -> Option<&'static Spec> {
+pub(crate) fn spec_of(words: &[&[u8]]) -> Option<&'static Spec> {
     static SPECS: LazyLock<HashMap<&[u8], &Spec>> =
         LazyLock::new(|| TABLE.iter().map(|spec| (spec.name.as_bytes(), *spec)).collect());
     let name = words.first()?.to_ascii_lowercase();
@@ -70,10 +78,10 @@ pub(super) fn write(db: u16, words: &[&[u8]]) -> (Op, usize) {
 }
 
 impl Decoder {
-    pub(super) fn new(place: Place, is_clustered: bool, renamed: Vec<(String, String)>) -> Decoder {
+    pub(super) fn new(place: Place, source: SourceKind, renamed: Vec<(String, String)>) -> Decoder {
         Decoder {
             place,
-            is_clustered,
+            source,
             partial_request: Vec::new(),
             parser: RequestParser::default(),
             ops: VecDeque::new(),
@@ -154,7 +162,7 @@ impl Decoder {
         let mut slots = spec.keys_of(args).map(slot_of);
         let slot = slots.next().ok_or(CantReplay)?;
         let has_other_slots = slots.any(|other| other != slot);
-        let reaches_unnamed_keys = !self.is_clustered && spec.reaches.is_some_and(|reaches| reaches(args));
+        let reaches_unnamed_keys = !self.source.is_clustered && spec.reaches.is_some_and(|reaches| reaches(args));
         let spans_slots = has_other_slots || reaches_unnamed_keys;
         if spans_slots && spec.split == Split::Sum {
             for key in &words[1..] {
@@ -166,6 +174,17 @@ impl Decoder {
             for pair in words[1..].chunks_exact(2) {
                 let (op, _) = write(db, &[b"SET", pair[0], pair[1]]);
                 self.ops.push_back(op);
+            }
+        } else if spans_slots
+            && self.source.has_few_derivations
+            && let Some(keys) = spec.derivation(args)
+        {
+            let slot = slot_of(words[keys.destination]);
+            let input_slots = keys.inputs.iter().map(|at| slot_of(words[*at])).collect();
+            self.ops.push_back(Op::Derive(Box::new(Derivation { slot, db, request: request.to_vec(), input_slots })));
+            if keys.removes_input {
+                let (removal, _) = write(db, &[b"UNLINK", words[keys.inputs[0]]]);
+                self.ops.push_back(removal);
             }
         } else {
             // Most events have one write, and a first push would make room for four.
@@ -223,12 +242,16 @@ mod tests {
     use super::*;
 
     fn read(requests: &str, piece: usize) -> Result<Vec<Vec<Op>>, String> {
+        read_from(SourceKind { is_clustered: false, has_few_derivations: false }, requests, piece)
+    }
+
+    fn read_from(source: SourceKind, requests: &str, piece: usize) -> Result<Vec<Vec<Op>>, String> {
         let mut bytes = Vec::new();
         for request in requests.split("; ") {
             encode_request(&mut bytes, &Vec::from_iter(request.split(' ')));
         }
         let renamed = vec![("wipe".to_owned(), "flushall".to_owned())];
-        let mut decoder = Decoder::new(Place { history: ReplId::NONE, offset: Offset(5), db: 0 }, false, renamed);
+        let mut decoder = Decoder::new(Place { history: ReplId::NONE, offset: Offset(5), db: 0 }, source, renamed);
         let events =
             bytes.chunks(piece).map(|piece| decoder.read(piece, UnixMs(0))).collect::<Result<Vec<_>, _>>()?.concat();
         assert_eq!(events.last().unwrap().end, Offset(5).advance(bytes.len()));
@@ -243,6 +266,17 @@ mod tests {
             let events = read("MULTI; MSET a 1 b 2; SELECT 3; del a b; EXEC; PUBLISH c m; FLUSHDB", piece);
             assert_eq!(events, Ok(vec![transaction.clone(), vec![], vec![Op::Flush(Some(3))]]));
         }
+    }
+
+    #[test]
+    fn a_rename_of_our_servers_is_a_derivation_and_the_removal_of_its_input() {
+        let ours = SourceKind { is_clustered: true, has_few_derivations: true };
+        let events = read_from(ours, "RENAME a b; SDIFFSTORE a b c", 99).unwrap();
+        let [Op::Derive(rename), removal] = &events[0][..] else { panic!("{events:?}") };
+        assert_eq!((rename.slot, &rename.input_slots), (slot_of(b"b"), &vec![slot_of(b"a")]));
+        assert_eq!(*removal, write(0, &[b"UNLINK", b"a"]).0);
+        let [Op::Derive(store)] = &events[1][..] else { panic!("{events:?}") };
+        assert_eq!((store.slot, &store.input_slots), (slot_of(b"a"), &vec![slot_of(b"b"), slot_of(b"c")]));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use quorate_tls::Connection;
 use quorate_topology::Info;
 
 use super::copy::{Copier, PIECE_BYTES, snapshot_error};
-use super::decoder::Decoder;
+use super::decoder::{Decoder, SourceKind};
 use super::poller::{Poller, Question};
 use crate::connection::bytes;
 use crate::deployment::{Deployment, Facts, branches_in};
@@ -123,7 +123,9 @@ impl Follower {
         start_thread(Arc::clone(&tell), move || {
             Poller::connect(&source, &primary, &tell)?.run(place.history, &questions, &tell)
         });
-        let decoder = Decoder::new(place, self.primary.cluster.is_some(), renamed);
+        let is_clustered = self.primary.cluster.is_some();
+        let kind = SourceKind { is_clustered, has_few_derivations: self.primary.has_journal_command };
+        let decoder = Decoder::new(place, kind, renamed);
         self.follow_stream(input, decoder).with_context(|| format!("the stream of {address} has ended"))
     }
 

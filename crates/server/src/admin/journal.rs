@@ -7,10 +7,12 @@ use std::time::Duration;
 use quorate_commands::Arity::{AtLeast, Exactly};
 use quorate_commands::Group::Server;
 use quorate_commands::{Args, Arity, CommandError, Flags, Origin, Outcome};
-use quorate_journal::{Details, PollReply, PromotionAge, Record, Registration, SiteRecord};
+use quorate_journal::{Details, Piece, PollReply, Position, PromotionAge, Record, Registration, SiteRecord};
+use quorate_keyspace::{Db, Slot};
 use quorate_stdx::codec::Wire as _;
 
 use crate::admin::declaration::{ANY_STATE, Declaration, command, container, help};
+use crate::control::cluster::read_piece;
 use crate::data::clients::client::Kind;
 use crate::data::journal::Report;
 use crate::data::published::disk_room::DISK_FULL;
@@ -51,13 +53,14 @@ static SUBCOMMANDS: &[Declaration] = &[
         .about("7.2.0", "Returns the offset and the slots of this primary."),
     command(Server, "positions", Exactly(2), LOOKS, positions)
         .about("7.2.0", "Returns the last batch that each slot has got."),
-    command(Server, "register", Exactly(5), LOGS, register)
+    command(Server, "register", AtLeast(5), LOGS, register)
         .about("7.2.0", "Makes this shard expect a backup or a link."),
     writing("release", Exactly(2), apply::release).about("7.2.0", "Lets clients write to this shard of a standby."),
     command(Server, "report", Exactly(5), LOOKS.and(ANY_STATE), report)
         .about("7.2.0", "Tells this server the lag of a backup or a link."),
     command(Server, "site", Exactly(3), LOGS, site).about("7.2.0", "Stores the role of this site for a link."),
     command(Server, "sites", Exactly(2), LOOKS, sites).about("7.2.0", "Returns the roles that links have stored."),
+    command(Server, "value", Exactly(7), LOOKS, value).about("7.2.0", "Returns a piece of a key of a standby."),
 ];
 
 /// Follows a record from our primary, or from the source of a slot migration.
@@ -170,6 +173,32 @@ fn positions(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     cx.bulk(&(databases, positions).encode())
 }
 
+/// VALUE position db key name cursor
+///
+/// The requests of the reply build a copy of the key under `name`. The first cursor is empty. The key's slot must be at `position`,
+/// so all pieces are of one value. An expired key counts, because only the journal removes it.
+fn value(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    require_lead(cx)?;
+    let position = Position::parse(args.at(2)).ok_or(CommandError::Syntax)?;
+    let db = Db(args.int_within(3, 0, cx.data.space.databases() as i64 - 1, CommandError::Syntax)? as u16);
+    let key = args.at(4);
+    let data = cx.data;
+    let view = cx.view(std::iter::once(key));
+    let slot = Slot::of(key).index() as u16;
+    let journal = data.journal.lock();
+    let positions = journal.logged.positions_of(&journal.service.serves);
+    drop(journal);
+    if !positions.iter().any(|(at, slots)| *at == Some(position) && slots.has(slot)) {
+        return Err(apply::CHANGED);
+    }
+    let piece = match view.peek_raw(db, key) {
+        Some(entry) => read_piece(entry, args.at(5), args.at(6)).ok_or(CommandError::Syntax)?,
+        None => Piece::default(),
+    };
+    drop(view);
+    cx.bulk(&piece.encode())
+}
+
 /// A word that can stand in a line of INFO.
 fn word(bytes: &[u8]) -> Result<String, CommandError> {
     let has_valid_length = (1..=LONGEST_TEXT).contains(&bytes.len());
@@ -184,9 +213,13 @@ fn term(args: Args<'_>, at: usize) -> Result<u64, CommandError> {
     Ok(args.int_within(at, 0, i64::MAX, CommandError::NotInteger)? as u64)
 }
 
-/// REGISTER name kind term, and FORGET name. The reply is 1 if the name was known.
+/// REGISTER name kind term [DERIVATIONS], and FORGET name. The reply is 1 if the name was known.
 fn register(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     require_writable(cx)?;
+    let is_able = args.len() > 5;
+    if is_able && (args.len() > 6 || !args.is(5, "derivations")) {
+        return Err(CommandError::Syntax);
+    }
     let name = word(args.at(2))?;
     let registration = match args.get(3) {
         Some(kind) => Some(Registration { kind: word(kind)?, term: term(args, 4)? }),
@@ -206,7 +239,8 @@ fn register(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if is_new {
         journal.reports.insert(name.clone(), Report { at: cx.now.mono, lag: Duration::ZERO, problem: String::new() });
     }
-    journal.log(&cx.data.replog, &Record::Register { name, registration });
+    journal.log(&cx.data.replog, &Record::Register { name: name.clone(), registration });
+    journal.log(&cx.data.replog, &Record::ReadsDerivations { name, is_able });
     drop(journal);
     cx.data.publish(|_| {});
     cx.int(is_known.into())
@@ -229,6 +263,6 @@ static HELP: &[&str] = &[
     "    Let clients write to this primary of a standby or of an unfinished restore, with the data that it has.",
     "FORGET <name>",
     "    Stop expecting the backup or link that INFO REPLICATION shows under this name.",
-    "APPLY, FENCE, FUNCTIONS, LOADING, POLL, POSITIONS, REGISTER, REPORT, SITE, SITES",
+    "APPLY, FENCE, FUNCTIONS, LOADING, POLL, POSITIONS, REGISTER, REPORT, SITE, SITES, VALUE",
     "    Used by quorate backup and quorate link.",
 ];

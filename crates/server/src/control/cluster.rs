@@ -51,6 +51,7 @@ use crate::data::routing::Routing;
 use crate::os::log;
 
 pub use bus::start;
+pub use export::piece::read_piece;
 use file::Saved;
 use state::Node;
 

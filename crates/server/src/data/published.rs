@@ -27,6 +27,17 @@ const CLIENT_MEMORY_MIN: u64 = 128 << 10;
 /// With a lower threshold in nanoseconds, the primary's slow log would miss the reads at members.
 const MEMBER_READ_NANOS: u64 = 1_000_000;
 
+/// The derivations between slots, such as RENAME and SUNIONSTORE, that enter the log as commands. The others enter it as their results.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LoggedDerivations {
+    All,
+    /// Those with a large result. A journal's target may have to copy the inputs to another shard, which takes longer than a small
+    /// result. And a cluster without a sync set may have replicas of Redis that this primary has not met yet.
+    Large,
+    /// A backup or a link of version 0.5.0 records this shard.
+    None,
+}
+
 /// The state that network threads need besides the data. It is replaced as a whole while all of them are quiet.
 #[derive(Clone)]
 pub struct Published {
@@ -124,6 +135,7 @@ pub struct Published {
     pub is_recorded: bool,
     /// A journal records this primary outside of a cluster, and may be played into any shards.
     pub logs_by_slot: bool,
+    pub logged_derivations: LoggedDerivations,
     /// `plain-replica-reads`, unless another directive needs all reads at the primary.
     pub spreads_reads: bool,
     /// Whether nothing at all can refuse a command of an authenticated client: `gates_open`, and outside a cluster.
@@ -298,6 +310,7 @@ impl Published {
             first_slot_at: None,
             is_recorded: false,
             logs_by_slot: false,
+            logged_derivations: LoggedDerivations::None,
             spreads_reads: false,
             fast_path: true,
         };

@@ -37,7 +37,7 @@ use crate::data::memory::own_expiries::OwnExpiries;
 use crate::data::memory::ttl_clock;
 use crate::data::migrations::Migrations;
 use crate::data::proxy::Proxy;
-use crate::data::published::{Following, Loading, Published, Role};
+use crate::data::published::{Following, Loading, LoggedDerivations, Published, Role};
 use crate::data::push::maintenance::Maintenance;
 use crate::data::push::monitors::Monitors;
 use crate::data::push::pubsub::PubSub;
@@ -311,6 +311,13 @@ impl Data {
         next.is_recorded = journal.is_recorded();
         next.is_standby = is_primary && journal.is_standby();
         next.logs_by_slot = is_primary && !self.is_clustered && journal.is_recorded();
+        next.logged_derivations = if journal.logged.has_recorder_that_needs_results() {
+            LoggedDerivations::None
+        } else if journal.logged.recorders().next().is_some() || !self.commit_point.is_on() {
+            LoggedDerivations::Large
+        } else {
+            LoggedDerivations::All
+        };
         // During a handover, the log must stand still.
         if next.leads() && !next.handover {
             journal.log_slots(&self.replog);

@@ -17,9 +17,9 @@ use super::{drawn, now, size};
 const ONE_WAY: Duration = Duration::from_millis(50);
 
 /// Site 0 begins as the source.
-struct Pair {
-    links: [Service; 2],
-    sites: Vec<Site>,
+pub(super) struct Pair {
+    pub(super) links: [Service; 2],
+    pub(super) sites: Vec<Site>,
     addresses: [SocketAddr; 2],
     network: Network,
     tools: Tools,
@@ -42,7 +42,7 @@ impl Pair {
     }
 
     /// Two empty sites without replicas, with these numbers of shards.
-    fn of(shards: [usize; 2], delay: Duration) -> Pair {
+    pub(super) fn of(shards: [usize; 2], delay: Duration) -> Pair {
         Pair::start(side_by_side(shards, |shards| Site::start(shards, 0)), delay)
     }
 
@@ -56,7 +56,7 @@ impl Pair {
 
     /// Waits until one site follows the other without a problem, and has all writes up to now. Returns the source.
     #[track_caller]
-    fn await_source(&self) -> usize {
+    pub(super) fn await_source(&self) -> usize {
         let asked = now();
         let mut source = None;
         await_that("one site follows the other", || {

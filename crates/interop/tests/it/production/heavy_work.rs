@@ -7,7 +7,7 @@ use quorate_stdx::info::field;
 use super::Shop;
 
 #[test]
-fn a_rename_copies_its_value_only_for_a_backup_and_each_member_keeps_the_backlog_for_that() {
+fn a_rename_copies_its_value_only_for_an_old_backup_and_each_member_keeps_the_backlog_for_that() {
     let mut shop = Shop::unencrypted(107);
     let [primary, ..] = shop.unencrypted_roles();
     let mut client = shop.client_at(primary, 6379);
@@ -34,6 +34,8 @@ fn a_rename_copies_its_value_only_for_a_backup_and_each_member_keeps_the_backlog
     await_data("the files have the RENAME", || client.ask("STRLEN c; EXISTS a b") == format!("{length}; 0"));
 
     let mut node = shop.client_at(primary, 6380);
+    node.ask("JOURNAL REGISTER /archive backup 0 DERIVATIONS");
+    assert!(logged_by(&shop, primary, "COPY c a; BITOP NOT b c; RENAME a c; DEL b") < 10_000);
     node.ask("JOURNAL REGISTER /archive backup 0");
     assert!(logged_by(&shop, primary, "RENAME c a") > 500_000);
     for _ in 0..20 {

@@ -17,7 +17,7 @@ use crate::data::request::{dispatch, gates};
 use crate::data::table::Runner;
 use crate::data::waiters;
 
-const CHANGED: CommandError = CommandError::text("TRYAGAIN The slots have another owner or position");
+pub(super) const CHANGED: CommandError = CommandError::text("TRYAGAIN The slots have another owner or position");
 
 /// APPLY slots from to [AS name holder] [entries ...]
 ///

@@ -21,6 +21,7 @@ mod database;
 mod journal;
 mod libraries;
 mod list;
+pub(super) mod piece;
 mod stream;
 mod tail;
 mod valkey;
@@ -59,6 +60,9 @@ const BITE_BYTES: usize = 64 << 10;
 const WINDOW: u64 = 1 << 20;
 /// Bytes after which the target is asked to confirm.
 const STRIDE: u64 = 64 << 10;
+/// An unfinished large value counts as this many bytes that the target lacks. That is too far for the machine to hold writes for the
+/// handover, and too near to throttle them.
+const UNFINISHED_BYTES: u64 = 512 << 10;
 /// How often to report progress to the machine.
 const REPORT_INTERVAL: Duration = Duration::from_millis(10);
 /// How long to wait for the target when there is nothing to send.
@@ -355,8 +359,10 @@ struct Work<'a> {
     /// The target may own the slots, and then refuses further requests for them.
     is_granted: bool,
     said: Instant,
-    /// The bytes that were sent up to the end of the copy; `None` before that.
-    copied: Option<u64>,
+    /// The machine has been told that the copy is complete.
+    is_copied: bool,
+    /// The bytes that were sent when the target had been sent all that the present drain needs; `None` before that.
+    drained_bytes: Option<u64>,
 }
 
 fn run(server: &Arc<Server>, job: Job, orders: &Receiver<Go>) -> Result<(), End> {
@@ -401,7 +407,8 @@ fn run(server: &Arc<Server>, job: Job, orders: &Receiver<Go>) -> Result<(), End>
         is_marked: false,
         is_granted: false,
         said: Instant::now(),
-        copied: None,
+        is_copied: false,
+        drained_bytes: None,
     };
     let ended = work.run(orders);
     exports.lock().remove(&work.job.id);
@@ -447,7 +454,10 @@ impl Work<'_> {
         let mut yielder = Yielder::begin();
         loop {
             match orders.try_recv() {
-                Ok(Go::Drain(upto)) => self.drain = Some(upto),
+                Ok(Go::Drain(upto)) => {
+                    self.drain = Some(upto);
+                    self.drained_bytes = None;
+                }
                 Ok(Go::Grant(epoch)) => self.grant(epoch)?,
                 Err(TryRecvError::Empty) => {}
                 Err(TryRecvError::Disconnected) => return Err(End::Unwanted),
@@ -480,7 +490,7 @@ impl Work<'_> {
             self.tail.position.set(self.server.replog.end());
         } else {
             self.follow_log(self.server.replog.end())?;
-            self.mark_for_journal();
+            self.end_drain();
         }
         self.mark_if_due();
         if !self.pipe.out.is_empty() {
@@ -510,8 +520,7 @@ impl Work<'_> {
 
     /// Sends the next request of Valkey's protocol, if one is due.
     fn say_if_due(&mut self, stage: Stage) {
-        let is_drained = self.drain.is_some_and(|upto| self.tail.position.get() >= upto);
-        if let Some((subcommand, next)) = stage.next(self.progress.is_complete(), is_drained) {
+        if let Some((subcommand, next)) = stage.next(self.progress.is_complete(), self.is_drained()) {
             // Valkey's own writes begin in database 0 after the copy, so a target may expect that.
             self.progress.selection.reset(&mut self.pipe.out);
             self.pipe.say(subcommand);
@@ -521,24 +530,34 @@ impl Work<'_> {
         }
     }
 
+    /// Whether the target has been sent all writes up to the drain. The last of them may have left a key to be copied again.
+    fn is_drained(&self) -> bool {
+        self.drain.is_some_and(|upto| self.tail.position.get() >= upto) && self.progress.is_complete()
+    }
+
     /// Sends the journal's records behind the last write. The target must confirm them like the copy.
-    fn mark_for_journal(&mut self) {
-        let is_drained = self.drain.is_some_and(|upto| self.tail.position.get() >= upto) && self.progress.is_complete();
-        if is_drained && self.pipe.valkey.is_none() && !std::mem::replace(&mut self.is_marked, true) {
-            journal::give(self.server, &mut self.member, self.job.id, &self.job.slots, &mut self.pipe.out);
-            self.copied = Some(self.pipe.sent + self.pipe.out.len() as u64);
+    fn end_drain(&mut self) {
+        if !self.is_drained() || self.drained_bytes.is_some() {
+            return;
         }
+        if self.pipe.valkey.is_none() && !self.is_marked {
+            self.is_marked = true;
+            journal::give(self.server, &mut self.member, self.job.id, &self.job.slots, &mut self.pipe.out);
+        }
+        self.drained_bytes = Some(self.pipe.sent + self.pipe.out.len() as u64);
     }
 
     fn report(&mut self) {
         // A Valkey node confirms no offset, but it is ready for each step in its turn.
         let (reached, may_follow, may_take) = match self.pipe.valkey {
-            Some(stage) => (self.tail.position.get(), stage >= Stage::Following, stage >= Stage::Asked),
+            Some(stage) => {
+                (self.tail.position.get(), stage >= Stage::Following, stage >= Stage::Asked && self.is_drained())
+            }
             // Without writes, the offset is reached from the start. The target's replicas must have the copy, too.
-            None => (self.pipe.reached, true, self.copied.is_some_and(|copied| self.pipe.confirmed >= copied)),
+            None => (self.pipe.reached, true, self.drained_bytes.is_some_and(|bytes| self.pipe.confirmed >= bytes)),
         };
-        if may_follow && self.progress.is_complete() && self.copied.is_none() {
-            self.copied = Some(self.pipe.sent + self.pipe.out.len() as u64);
+        if may_follow && self.progress.is_complete() && !self.is_copied {
+            self.is_copied = true;
             self.say(ExportNews::Copied);
         }
         if let Some(epoch) = self.pipe.outdated.take() {
@@ -553,7 +572,7 @@ impl Work<'_> {
             self.say(ExportNews::Contended(contended.map(|slot| slot.index() as u16)));
         }
         if self.said.elapsed() >= REPORT_INTERVAL {
-            let backlog = self.progress.partial.as_ref().map_or(0, |partial| partial.backlog);
+            let backlog = self.progress.partial.as_ref().map_or(0, |partial| partial.backlog + UNFINISHED_BYTES);
             self.say(ExportNews::Behind(self.server.replog.end().0.saturating_sub(reached.0) + backlog));
         }
     }
@@ -597,7 +616,7 @@ impl Work<'_> {
                 if copy::is_in_pieces(entry.value(), to_valkey) {
                     large.push(entry.key().into());
                 } else {
-                    copy::whole(&mut bytes, entry, options, payload);
+                    copy::whole(&mut bytes, entry.key(), entry, options, payload);
                 }
             });
             if next == 0 || bytes.len() >= BITE_BYTES {
@@ -649,7 +668,7 @@ impl Work<'_> {
         let view = committed(&mut self.member, Slot::of(&key), &scope);
         let partial = match view.peek_raw(db, &key) {
             Some(entry) if !copy::is_in_pieces(entry.value(), to_valkey) => {
-                copy::whole(&mut bytes, entry, &self.options, &mut self.payload);
+                copy::whole(&mut bytes, entry.key(), entry, &self.options, &mut self.payload);
                 None
             }
             // The key is gone, or its large value follows in pieces. Either way the target must not keep an old value.

@@ -1,6 +1,9 @@
 //! Rewrites the effects of a command on several slots, so that each logged command names only one of them.
 //!
-//! Journals and replicas of Redis rely on that. Without such readers, `request/call.rs` leaves a RENAME as it is.
+//! Journals, slot migrations and replicas of Redis rely on that. The exception is a derivation, such as RENAME or SUNIONSTORE, whose
+//! result may have any size. It stays a command if all readers of the log can follow it.
+
+use std::sync::atomic::Ordering;
 
 use quorate_commands::{Args, CommonDump, Effects, Indices, Keys, Spec, Special, Split, TABLE};
 use quorate_keyspace::{Db, KeyView, Slot};
@@ -8,12 +11,24 @@ use quorate_resp::{Request, Requests};
 use quorate_values::ValueRef;
 use quorate_values::list::End;
 
+use crate::data::published::LoggedDerivations;
+use crate::data::request::call::{Job, Local};
+
+/// A result is large if the effects of its request would exceed this many bytes with it.
+const LARGE_EFFECTS_BYTES: usize = 256 << 10;
+/// A result of at most this many bytes is never large, because a command costs a journal a batch of its own.
+const SMALL_RESULT_BYTES: usize = 4 << 10;
+/// A collection with more elements is large. It would take long to add up their sizes.
+const MOST_MEASURED_ELEMENTS: usize = 16 << 10;
+
 /// Call it right after the command, under its locks.
 #[cold]
-pub fn rewrite(view: &KeyView<'_>, effects: &mut Effects, spec: &Spec, db: Db, args: Args<'_>) {
-    if !needs_rewrite(effects, spec, args) {
+pub fn rewrite(view: &KeyView<'_>, local: &mut Local, job: &Job<'_>) {
+    let Job { spec, db, args, .. } = *job;
+    if !needs_rewrite(&local.effects, spec, args) || stays_a_command(view, local, job) {
         return;
     }
+    let effects = &mut local.effects;
     let dirty = effects.dirty();
     effects.clear();
     effects.changed(dirty as usize);
@@ -34,22 +49,53 @@ pub fn rewrite(view: &KeyView<'_>, effects: &mut Effects, spec: &Spec, db: Db, a
             effects.record(db, &[b"SADD", args.at(2), args.at(3)]);
         }
         Split::Element => record_move(view, effects, db, args),
-        _ if spec.special == Special::Copy => {
-            let option_at = (3..args.len()).rfind(|at| args.is(*at, "DB"));
-            let named_db = option_at.and_then(|at| args.int(at + 1).ok());
-            let destination_db = named_db.map_or(db, |number| Db(number as u16));
-            record_whole(view, effects, destination_db, args.at(2));
-        }
         _ => {
             let mut written = Indices::new();
             for (keys, _) in spec.keys.iter().filter(|(_, access)| access.writes()) {
                 keys.find(args, &mut written);
             }
             for index in written {
-                record_whole(view, effects, db, args.at(index));
+                record_whole(view, effects, destination_db(job), args.at(index));
             }
         }
     }
+}
+
+fn stays_a_command(view: &KeyView<'_>, local: &Local, job: &Job<'_>) -> bool {
+    let Some(has_had_outsider) = &local.has_had_outsider else { return false };
+    let Some(derivation) = job.spec.derivation(job.args) else { return false };
+    // Outside of a cluster, Redis itself logs such commands.
+    let has_strict_replica = local.published.cluster.is_some() && has_had_outsider.load(Ordering::Relaxed);
+    if has_strict_replica || !local.effects.is_verbatim() {
+        return false;
+    }
+    match local.published.logged_derivations {
+        LoggedDerivations::All => true,
+        LoggedDerivations::None => false,
+        LoggedDerivations::Large => {
+            let room = LARGE_EFFECTS_BYTES.saturating_sub(local.total_effects.recorded_bytes());
+            let result = view.peek_raw(destination_db(job), job.args.at(derivation.destination));
+            result.is_some_and(|entry| exceeds(entry.value(), room.max(SMALL_RESULT_BYTES)))
+        }
+    }
+}
+
+fn exceeds(value: ValueRef<'_>, bytes: usize) -> bool {
+    match value {
+        ValueRef::Str(text) => text.text_len() > bytes,
+        _ => value.elements() > MOST_MEASURED_ELEMENTS || value.heap_bytes() > bytes,
+    }
+}
+
+/// The database of the keys that a command has written.
+fn destination_db(job: &Job<'_>) -> Db {
+    let Job { spec, db, args, .. } = *job;
+    if spec.special != Special::Copy {
+        return db;
+    }
+    let option_at = (3..args.len()).rfind(|at| args.is(*at, "DB"));
+    let named_db = option_at.and_then(|at| args.int(at + 1).ok());
+    named_db.map_or(db, |number| Db(number as u16))
 }
 
 fn needs_rewrite(effects: &Effects, spec: &Spec, args: Args<'_>) -> bool {

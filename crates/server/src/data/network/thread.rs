@@ -58,9 +58,7 @@ impl Thread {
         if workers.len() > 1 && data.replog.last_writes().is_none() {
             local.appender = Appender::buffering(index);
         }
-        if data.commit_point.is_on() {
-            local.outsiders = Some(Arc::clone(&data.replicas.outsiders));
-        }
+        local.has_had_outsider = Some(Arc::clone(&data.replicas.has_had_outsider));
         Thread {
             net: Net::new(index, presence.owner(), poll),
             presence,

@@ -42,6 +42,8 @@ pub struct Link {
     acks_only_from_disk: bool,
     /// It is a server, but no cluster node of ours.
     pub may_be_valkey: bool,
+    /// It is a server, a backup or a link of ours.
+    is_ours: bool,
     /// It records the stream for a journal, and is no replica.
     is_recorder: bool,
     /// A copy of the client's socket.
@@ -92,6 +94,7 @@ impl Link {
             is_download: introduction.rdb_only,
             acks_only_from_disk: introduction.sync_disk,
             may_be_valkey: !introduction.names_node && introduction.port != 0,
+            is_ours: introduction.member.is_some() || introduction.has_clock || introduction.is_recorder,
             is_recorder: introduction.is_recorder,
             socket,
             position: OnceLock::new(),
@@ -385,9 +388,9 @@ pub struct Replicas {
     has_unsent: AtomicBool,
     /// Number of replicas that were closed because of `client-output-buffer-limit`.
     pub overflows: AtomicU64,
-    /// Number of readers outside of the sync set that have followed the log. A replica still counts after it has left, because it may
-    /// continue from the backlog.
-    pub outsiders: Arc<AtomicUsize>,
+    /// A replica that may be Redis or Valkey has followed the log. It still counts after it has left, because it may continue from
+    /// the backlog.
+    pub has_had_outsider: Arc<AtomicBool>,
     /// Also counts what we read as a replica.
     pub traffic: Arc<Traffic>,
 }
@@ -425,8 +428,8 @@ impl Replicas {
     }
 
     pub fn add(&self, link: &Arc<Link>) {
-        if link.is_recorder || (link.member.is_none() && !link.is_download) {
-            self.outsiders.fetch_add(1, Ordering::Relaxed);
+        if !link.is_ours && !link.is_download {
+            self.has_had_outsider.store(true, Ordering::Relaxed);
         }
         self.links.rcu(|links| {
             let mut links = Vec::clone(links);
@@ -439,11 +442,7 @@ impl Replicas {
     pub fn remove(&self, replog: &ReplicationLog, client: ClientId) {
         let Some(link) = self.get(client) else { return };
         link.mark_broken();
-        let before =
-            self.links.rcu(|links| links.iter().filter(|link| link.client != client).cloned().collect::<Vec<_>>());
-        if link.is_recorder && before.iter().any(|link| link.client == client) {
-            self.outsiders.fetch_sub(1, Ordering::Relaxed);
-        }
+        self.links.rcu(|links| links.iter().filter(|link| link.client != client).cloned().collect::<Vec<_>>());
         if let Some(position) = link.position.get() {
             replog.forget(position);
         }

@@ -8,7 +8,7 @@ pub mod functions;
 mod general;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::AtomicBool;
 
 use quorate_commands::{Args, Block, Class, CommandError, Effects, Event, Events, Exec, Flags, Origin, Outcome, Spec};
 use quorate_gateway::feed::RecordWriter;
@@ -78,8 +78,8 @@ pub struct Local {
     pub is_out_of_memory: bool,
     /// The current request may use several slots of a cluster, so its effects are logged slot by slot.
     pub logs_by_slot: bool,
-    /// `Replicas::outsiders`, if this thread's effects go straight into the log of a sync set.
-    pub outsiders: Option<Arc<AtomicUsize>>,
+    /// `Replicas::has_had_outsider`, if this thread's effects go straight into the log.
+    pub has_had_outsider: Option<Arc<AtomicBool>>,
     /// The current command is that of a script which doesn't read the reply.
     pub is_reply_unread: bool,
     /// Set while the commands of a request on several shards run.
@@ -228,7 +228,7 @@ impl Local {
             saw_busy_script: false,
             is_out_of_memory: false,
             logs_by_slot: false,
-            outsiders: None,
+            has_had_outsider: None,
             shared_replies: Default::default(),
             is_reply_unread: false,
             remote: None,
@@ -418,18 +418,10 @@ pub fn run_data(view: &mut KeyView<'_>, local: &mut Local, job: &Job<'_>, out: &
     let lent = None;
     let is_plain_port = local.logs_by_slot;
     let end = run_lending(view, local, job, out, lent, is_plain_port);
-    if (local.logs_by_slot || local.published.logs_by_slot) && !may_log_across_slots(local, job.spec) {
-        crate::data::forward::by_slot::rewrite(view, &mut local.effects, job.spec, job.db, job.args);
+    if local.logs_by_slot || local.published.logs_by_slot {
+        crate::data::forward::by_slot::rewrite(view, local, job);
     }
     end
-}
-
-/// Whether the log takes a command on two slots as it is. Slot by slot, a RENAME would need its whole value. Members and exports can
-/// follow it, but a journal and the replicas of Redis can't.
-#[inline]
-fn may_log_across_slots(local: &Local, spec: &Spec) -> bool {
-    let Some(outsiders) = &local.outsiders else { return false };
-    matches!(spec.name, "rename" | "renamenx") && !local.published.is_recorded && outsiders.load(Ordering::Relaxed) == 0
 }
 
 /// As [`run_data`]. The command may lend long strings to `out`, and notes them in `lent`.

@@ -8,7 +8,7 @@ use quorate_keyspace::{Db, Record};
 use quorate_resp::encode_request;
 use quorate_stdx::UnixMs;
 use quorate_values::listpack::Item;
-use quorate_values::{StrRef, ValueRef};
+use quorate_values::{StrRef, StreamId, ValueRef};
 
 use super::list::ListCopy;
 use super::stream::StreamCopy;
@@ -57,12 +57,12 @@ pub(super) fn is_in_pieces(value: ValueRef<'_>, to_valkey: bool) -> bool {
 }
 
 /// Appends the request that creates a key with a small value.
-pub(super) fn whole(out: &mut Vec<u8>, entry: &Record, options: &WriteOptions, payload: &mut Vec<u8>) {
+pub(super) fn whole(out: &mut Vec<u8>, key: &[u8], entry: &Record, options: &WriteOptions, payload: &mut Vec<u8>) {
     payload.clear();
     dump::encode(payload, entry.value(), options);
     let expiry = entry.expiry().map_or(0, |at| at.0);
     let mut digits = itoa::Buffer::new();
-    let words: [&[u8]; 6] = [b"RESTORE", entry.key(), digits.format(expiry).as_bytes(), payload, b"REPLACE", b"ABSTTL"];
+    let words: [&[u8]; 6] = [b"RESTORE", key, digits.format(expiry).as_bytes(), payload, b"REPLACE", b"ABSTTL"];
     encode_request(out, &words);
 }
 
@@ -123,6 +123,25 @@ impl Partial {
         Partial { db, key: entry.key().into(), kind: entry.value().type_name(), cursor, backlog: 0 }
     }
 
+    /// Goes on at a [`Partial::cursor`] of a value that has not changed, and names the copy `key`. `None` if it has no such place.
+    pub(super) fn resume(key: &[u8], entry: &Record, (major, minor): (u64, u64)) -> Option<Partial> {
+        let cursor = match entry.value() {
+            ValueRef::List(list) => Cursor::List(ListCopy::resume(list, usize::try_from(major).ok()?)?),
+            ValueRef::Stream(_) => Cursor::Stream(StreamCopy::resume(StreamId { ms: major, seq: minor })),
+            _ => Cursor::At(major),
+        };
+        Some(Partial { key: key.into(), cursor, ..Partial::begin(Db(0), entry) })
+    }
+
+    /// Where the next piece begins. Only the ID of a stream's entry needs the second number.
+    pub(super) fn cursor(&self) -> (u64, u64) {
+        match &self.cursor {
+            Cursor::At(at) => (*at, 0),
+            Cursor::List(copy) => (copy.copied as u64, 0),
+            Cursor::Stream(copy) => (copy.next.ms, copy.next.seq),
+        }
+    }
+
     /// Appends the next piece of the key's value. The expiry follows the last piece. The log must be read up to now.
     pub(super) fn step(&mut self, entry: Option<&Record>, out: &mut Vec<u8>) -> Pace {
         let Some(entry) = entry.filter(|entry| entry.value().type_name() == self.kind) else { return Pace::Spoiled };
@@ -142,8 +161,8 @@ impl Partial {
         self.backlog = self.backlog.saturating_sub((out.len() - start) as u64);
         if pace == Pace::Done {
             match entry.expiry() {
-                Some(at) => encode_request(out, &[b"PEXPIREAT", entry.key(), at.0.to_string().as_bytes()]),
-                None => encode_request(out, &[b"PERSIST", entry.key()]),
+                Some(at) => encode_request(out, &[b"PEXPIREAT", &*self.key, at.0.to_string().as_bytes()]),
+                None => encode_request(out, &[b"PERSIST", &*self.key]),
             }
         }
         pace

@@ -12,7 +12,7 @@ use super::copy::{Forward, Pace, Words};
 #[derive(Debug)]
 pub(super) struct ListCopy {
     /// Number of elements that the target has.
-    copied: usize,
+    pub(super) copied: usize,
     /// Our length at the point that the log is read to.
     len: usize,
 }
@@ -20,6 +20,11 @@ pub(super) struct ListCopy {
 impl ListCopy {
     pub(super) fn begin(list: &List) -> ListCopy {
         ListCopy { copied: 0, len: list.len() }
+    }
+
+    /// `None` if the list has no element behind the copied ones.
+    pub(super) fn resume(list: &List, copied: usize) -> Option<ListCopy> {
+        (copied < list.len()).then_some(ListCopy { copied, len: list.len() })
     }
 
     pub(super) fn step(&mut self, key: &[u8], list: &List, out: &mut Vec<u8>) -> Pace {

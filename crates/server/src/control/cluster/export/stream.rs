@@ -16,12 +16,16 @@ use super::copy::{Forward, PIECE_BYTES, Pace, Words};
 #[derive(Debug, Default)]
 pub(super) struct StreamCopy {
     /// The target has all entries before this one.
-    next: StreamId,
-    /// Entries at the target that we may not have.
+    pub(super) next: StreamId,
+    /// Entries at the target that we may not have. Pending ones may be missing here after [`StreamCopy::resume`].
     deleted: Vec<StreamId>,
 }
 
 impl StreamCopy {
+    pub(super) fn resume(next: StreamId) -> StreamCopy {
+        StreamCopy { next, deleted: Vec::new() }
+    }
+
     pub(super) fn step(&mut self, key: &[u8], stream: &Stream, out: &mut Vec<u8>) -> Pace {
         let start = out.len();
         for entry in stream.range(self.next, StreamId::MAX) {
@@ -67,7 +71,10 @@ impl StreamCopy {
             None => encode_request(out, &[b"XTRIM".as_slice(), key, b"MAXLEN", b"0"]),
         }
         let mut deletions = Words::of(b"XDEL", key, out);
-        for id in self.deleted.iter().filter(|id| first.is_some_and(|first| first < **id)) {
+        let pending = stream.groups().flat_map(|(_, group)| group.pending_range(StreamId::MIN, StreamId::MAX));
+        let placeholders = pending.map(|(id, _)| id).filter(|id| stream.get(*id).is_none());
+        let deleted = BTreeSet::from_iter(placeholders.chain(self.deleted.iter().copied()));
+        for id in deleted.iter().filter(|id| first.is_some_and(|first| first < **id)) {
             deletions.push(&[Item::Bytes(&id.text())]);
         }
         deletions.end();

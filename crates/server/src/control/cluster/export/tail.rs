@@ -2,8 +2,8 @@
 //!
 //! A key is *in step* at a point of the log if the target holds the value that we held there. Requests on keys in step
 //! are forwarded. Requests on other keys are not, because the copy that follows contains their effect. A request on
-//! keys of both kinds is not forwarded either. Its keys that were in step are then *behind*, and are copied again with
-//! their current values. So no old value has to be kept for the copy, and the target has everything that a forwarded
+//! keys of both kinds, or of several slots, is not forwarded either. The keys in step that it writes are then *behind*, and are
+//! copied again with their current values. So no old value has to be kept for the copy, and the target has everything that a forwarded
 //! request depends on.
 //!
 //! A large value is copied in pieces, each at its own point of the log. Between them, `copy`, `list` and `stream` follow
@@ -31,6 +31,9 @@ use crate::data::request::{dispatch, route};
 const STRETCH: usize = 256 << 10;
 /// If copies in pieces are spoiled more often than this, writes have to wait for them.
 const MOST_SPOILED: u32 = 2;
+
+/// A key with its database.
+type Key<'a> = (Db, &'a [u8]);
 
 /// The copies in pieces that were spoiled since no key was last behind.
 #[derive(Clone, Copy)]
@@ -180,7 +183,7 @@ impl Progress {
             }
             _ => {
                 let keys = self.keys_of(command.spec, args);
-                let forward = self.choose(&command.full_name, args, &keys);
+                let forward = self.choose(&command.full_name, args, &keys, &written_keys(command.spec, args, &keys));
                 let request = match &forward {
                     Forward::No => return Ok(()),
                     Forward::Verbatim => raw,
@@ -194,7 +197,7 @@ impl Progress {
     }
 
     /// The keys of a request, each with its database.
-    fn keys_of<'a>(&self, spec: &Spec, args: Args<'a>) -> Vec<(Db, &'a [u8])> {
+    fn keys_of<'a>(&self, spec: &Spec, args: Args<'a>) -> Vec<Key<'a>> {
         match route::named_destination(spec, args).and_then(|(db, key)| Some((database(db)?, key))) {
             Some(destination) => vec![(self.log_db, args.at(1)), destination],
             None => spec.keys_of(args).map(|key| (self.log_db, key)).collect(),
@@ -215,27 +218,31 @@ impl Progress {
     }
 
     /// Decides what the target gets for a request. Keys in step whose change it doesn't get are behind afterwards.
-    fn choose(&mut self, name: &str, args: Args<'_>, keys: &[(Db, &[u8])]) -> Forward {
+    fn choose(&mut self, name: &str, args: Args<'_>, keys: &[Key<'_>], written: &[Key<'_>]) -> Forward {
         let is_ours = |slot: &Slot| self.slots.has(slot.index() as u16);
-        // Only a RENAME has keys of two slots.
+        // Only a derivation has keys of two slots.
         let slots = || keys.iter().map(|(_, key)| Slot::of(key));
         let Some(slot) = slots().find(is_ours) else { return Forward::No };
         if let Some(forward) = list::moved_between(name, args).and_then(|ends| self.split_move(slot, args, ends)) {
             return forward;
         }
-        if let Some(partial) = self.partial.as_mut().filter(|partial| keys.contains(&(partial.db, &*partial.key))) {
+        if let Some(partial) = self.partial.as_mut().filter(|partial| written.contains(&(partial.db, &*partial.key))) {
             match if keys.len() == 1 { partial.follow(name, args) } else { None } {
                 Some(forward) => return forward,
                 None => self.spoil(),
             }
         }
+        let reads_partial = self.partial.as_ref().is_some_and(|partial| keys.contains(&(partial.db, &*partial.key)));
         let in_step = Vec::from_iter(keys.iter().filter(|(db, key)| self.is_in_step(Slot::of(key), *db, key)));
         let has_one_slot = slots().all(|other| other == slot);
         // The target may lack the second database of a request, and only a SELECT is checked for that.
-        if in_step.len() == keys.len() && has_one_slot && keys.iter().all(|(db, _)| *db == self.log_db) {
+        let has_one_db = keys.iter().all(|(db, _)| *db == self.log_db);
+        if in_step.len() == keys.len() && has_one_slot && has_one_db && !reads_partial {
             return Forward::Verbatim;
         }
-        self.behind.extend(in_step.into_iter().map(|(db, key)| (*db, Box::from(*key))));
+        let changed = written.iter().filter(|(db, key)| self.is_in_step(Slot::of(key), *db, key));
+        let changed = Vec::from_iter(changed.map(|(db, key)| (*db, Box::from(*key))));
+        self.behind.extend(changed);
         Forward::No
     }
 
@@ -260,6 +267,17 @@ impl Progress {
             None => (has_source && !has_destination).then(pop),
         }
     }
+}
+
+/// Those of a request's keys that it may change.
+fn written_keys<'a>(spec: &Spec, args: Args<'_>, keys: &[Key<'a>]) -> Vec<Key<'a>> {
+    let mut written = keys.to_vec();
+    if let Some(derivation) = spec.derivation(args)
+        && !derivation.removes_input
+    {
+        written.retain(|(_, key)| *key == args.at(derivation.destination));
+    }
+    written
 }
 
 /// The first of `slots` from this one on; beyond the last slot if there is none.
@@ -330,6 +348,15 @@ mod tests {
             assert_eq!(follow(&mut progress, request), "");
             assert_eq!(Vec::from_iter(&progress.behind), [&(Db(0), b"{t}1"[..].into())]);
         }
+    }
+
+    #[test]
+    fn a_key_that_a_command_between_slots_only_reads_is_not_copied_again() {
+        let (mut progress, ..) = halfway();
+        progress.advance(0, None);
+        assert_eq!(follow(&mut progress, "COPY {t}1 b"), "");
+        assert_eq!(follow(&mut progress, "SUNIONSTORE {t}2 {t}1 b"), "");
+        assert_eq!(Vec::from_iter(&progress.behind), [&(Db(0), b"{t}2"[..].into())]);
     }
 
     #[test]
