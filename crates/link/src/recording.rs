@@ -5,6 +5,7 @@ mod decoder;
 mod driver;
 mod follower;
 mod poller;
+mod waiting_pieces;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

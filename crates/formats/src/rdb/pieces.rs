@@ -1,15 +1,18 @@
 //! Reads a collection piece by piece, for a reader that only passes values on. `decode.rs` and `expiring.rs` have the layouts.
 //!
 //! Each piece is a value of its own. So a duplicate in another piece is not noticed.
+//!
+//! If a stream has several pieces, the last one has no entries. It alone has the stream's IDs, counters, groups and producers.
 
 use std::io::BufRead;
 
-use quorate_values::{Hash, Node, Set, Value, ZSet};
+use quorate_values::{Hash, Node, Set, Stream, Value, ZSet};
 
 use super::decode::{Decoded, binary_score, list_node, list_of, room_for};
 use super::error::{Error, Malformed};
 use super::reader::ReadOptions;
 use super::source::Source;
+use super::stream::{self, Form};
 use super::{Type, expiring};
 
 /// Each element counts as this many further bytes.
@@ -19,12 +22,16 @@ const ELEMENT_BYTES: usize = 32;
 #[derive(Debug)]
 pub(super) struct Rest {
     kind: Type,
-    /// The number of its elements, or of a list's nodes.
+    /// The number of its elements, or of the nodes of a list or a stream.
     count: u64,
     /// The base of the expiries in [`Type::HashMetadata`].
     soonest: u64,
     /// A piece ends with the element that reaches this size.
     piece_bytes: usize,
+    /// `None` once all that follows the nodes of a stream is read, and for other types.
+    stream_form: Option<Form>,
+    /// The number of a stream's entries in the pieces so far.
+    entries_read: u64,
 }
 
 impl Rest {
@@ -34,22 +41,34 @@ impl Rest {
         kind: Type,
         piece_bytes: usize,
     ) -> Result<Option<Rest>, Error> {
+        let stream_form = match kind {
+            Type::Stream1 => Some(Form::One),
+            Type::Stream2 => Some(Form::Two),
+            Type::Stream3 => Some(Form::Three),
+            Type::Stream4 => Some(Form::Four),
+            Type::Stream5 => Some(Form::Five),
+            _ => None,
+        };
         let soonest = match kind {
             Type::HashMetadata => expiring::soonest(source, kind)?,
             Type::Hash | Type::Hash2 | Type::Set | Type::ZSet | Type::ListQuicklist2 => 0,
+            _ if stream_form.is_some() => 0,
             _ => return Ok(None),
         };
-        Ok(Some(Rest { kind, count: source.length()?, soonest, piece_bytes }))
+        Ok(Some(Rest { kind, count: source.length()?, soonest, piece_bytes, stream_form, entries_read: 0 }))
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.count == 0
+        self.count == 0 && self.stream_form.is_none()
     }
 
     /// `None` if no element is left.
     pub(super) fn read_piece<R: BufRead>(&mut self, source: &mut Source<R>, options: &ReadOptions) -> Decoded {
         if self.is_empty() {
             return Ok(None);
+        }
+        if let Some(form) = self.stream_form {
+            return self.stream(source, form, options);
         }
         match self.kind {
             Type::Set => self.set(source, options),
@@ -111,6 +130,21 @@ impl Rest {
             Ok(field.len() + value.len())
         })?;
         Ok(Some(Value::Hash(Box::new(hash))))
+    }
+
+    fn stream<R: BufRead>(&mut self, source: &mut Source<R>, form: Form, options: &ReadOptions) -> Decoded {
+        let mut piece = Stream::new();
+        // A piece of empty nodes would look like the last one.
+        while piece.is_empty() && self.count > 0 {
+            self.fill(|| stream::read_node(source, &mut piece))?;
+        }
+        let is_whole = self.count == 0 && self.entries_read == 0;
+        if is_whole || piece.is_empty() {
+            piece = stream::read_state(source, form, options, piece, self.entries_read)?;
+            self.stream_form = None;
+        }
+        self.entries_read += piece.len();
+        Ok(Some(Value::Stream(Box::new(piece))))
     }
 
     fn list<R: BufRead>(&mut self, source: &mut Source<R>) -> Decoded {

@@ -125,7 +125,7 @@ impl<R: BufRead> Reader<R> {
         })
     }
 
-    /// Lets large collections come in pieces of about this many bytes. Strings and streams stay whole.
+    /// Lets large collections come in pieces of about this many bytes. Strings stay whole.
     #[must_use]
     pub fn in_pieces(self, bytes: usize) -> Reader<R> {
         Reader { piece_bytes: Some(bytes.max(1)), ..self }

@@ -67,11 +67,25 @@ impl Form {
 /// Reads one stream from `source`.
 pub(crate) fn read<R: BufRead>(source: &mut Source<R>, form: Form, options: &ReadOptions) -> Result<Stream, Error> {
     let mut stream = Stream::new();
-    read_nodes(source, &mut stream)?;
+    source.expected = "a stream's nodes";
+    for _ in 0..source.length()? {
+        read_node(source, &mut stream)?;
+    }
+    let earlier_entries = 0;
+    read_state(source, form, options, stream, earlier_entries)
+}
 
+/// Adds all that follows the nodes. `earlier_entries` is the number of entries in nodes that `stream` lacks.
+pub(super) fn read_state<R: BufRead>(
+    source: &mut Source<R>,
+    form: Form,
+    options: &ReadOptions,
+    mut stream: Stream,
+    earlier_entries: u64,
+) -> Result<Stream, Error> {
     source.expected = "a stream's length and ids";
     let entries = source.length()?;
-    source.require(entries == stream.len(), "a stream's length to match its nodes")?;
+    source.require(entries == earlier_entries + stream.len(), "a stream's length to match its nodes")?;
     let last_id = read_id(source)?;
     source.require(last_id >= stream.last_id, "a stream's last id not to be lower than its last entry")?;
     stream.last_id = last_id;
@@ -89,6 +103,7 @@ pub(crate) fn read<R: BufRead>(source: &mut Source<R>, form: Form, options: &Rea
         let name = source.new_string()?;
         let last_id = read_id(source)?;
         let entries_read = match form {
+            Form::One if earlier_entries > 0 => None,
             Form::One => stream.entries_up_to(last_id),
             // Some servers have written another negative number for an unknown one.
             Form::Two | Form::Three | Form::Four | Form::Five => u64::try_from(source.length()?.cast_signed()).ok(),
@@ -135,20 +150,17 @@ fn read_id<R: BufRead>(source: &mut Source<R>) -> Result<StreamId, Error> {
     Ok(StreamId { ms: source.length()?, seq: source.length()? })
 }
 
-fn read_nodes<R: BufRead>(source: &mut Source<R>, stream: &mut Stream) -> Result<(), Error> {
-    source.expected = "a stream's nodes";
-    let mut id = Vec::new();
-    for _ in 0..source.length()? {
-        source.string_into(&mut id)?;
-        let base = id.as_slice().try_into().map(StreamId::from_bytes);
-        let base = base.map_err(|_| source.malformed(Malformed("a stream node's id of 16 bytes")))?;
-        let entries = source.new_string()?;
-        let pack = Listpack::from_bytes(entries);
-        let pack = pack.map_err(|_| source.malformed(Malformed("a stream node's listpack")))?;
-        let is_valid = stream.push_node(base, pack);
-        source.require(is_valid, "a stream node's entries, in their order")?;
-    }
-    Ok(())
+/// Adds a node to `stream`. Returns its size in bytes.
+pub(super) fn read_node<R: BufRead>(source: &mut Source<R>, stream: &mut Stream) -> Result<usize, Error> {
+    let base = source.new_string()?.as_slice().try_into().map(StreamId::from_bytes);
+    let base = base.map_err(|_| source.malformed(Malformed("a stream node's id of 16 bytes")))?;
+    let entries = source.new_string()?;
+    let bytes = entries.len();
+    let pack = Listpack::from_bytes(entries);
+    let pack = pack.map_err(|_| source.malformed(Malformed("a stream node's listpack")))?;
+    let is_valid = stream.push_node(base, pack);
+    source.require(is_valid, "a stream node's entries, in their order")?;
+    Ok(bytes)
 }
 
 /// The pending entries of a group that no consumer has claimed yet.

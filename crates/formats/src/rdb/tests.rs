@@ -85,6 +85,48 @@ fn the_pieces_of_a_collection_have_its_elements_and_a_damaged_one_causes_no_pani
 }
 
 #[test]
+fn the_last_piece_of_a_stream_has_its_state_and_a_damaged_one_causes_no_panic() {
+    use quorate_values::{Limits, Stream, StreamId, Value, ValueRef};
+    let read = |file: &[u8], piece_bytes| -> Result<Vec<Value>, Error> {
+        let mut reader = Reader::new(file, ReadOptions::default())?.in_pieces(piece_bytes);
+        let Item::Entry(entry) = reader.next()? else { return Ok(Vec::new()) };
+        let mut pieces = vec![entry.value];
+        while let Some(piece) = reader.next_piece()? {
+            pieces.push(piece);
+        }
+        reader.next()?;
+        Ok(pieces)
+    };
+    for seed in 0..200 {
+        let mut rng = Rng::new(seed);
+        let count = rng.below(400);
+        let mut stream = Stream::new();
+        for ms in 1..=count {
+            stream.append(StreamId { ms, seq: 0 }, &[b"field", b"value"], &Limits::default()).unwrap();
+        }
+        stream.last_id.ms = 1000;
+        let mut body = Vec::new();
+        super::stream::push(&mut body, &stream, &WriteOptions::default());
+        let mut bytes = file("REDIS0011", &[&[21, 1, b'k'], &body]);
+        let piece_bytes = rng.below(3000) as usize;
+        let pieces = read(&bytes, piece_bytes).unwrap();
+        let streams = Vec::from_iter(pieces.iter().map(|piece| match piece.as_ref() {
+            ValueRef::Stream(stream) => stream,
+            _ => panic!("seed {seed}"),
+        }));
+        let (last, earlier) = streams.split_last().unwrap();
+        assert_eq!(streams.iter().map(|piece| piece.len()).sum::<u64>(), count, "seed {seed}");
+        assert_eq!((last.last_id.ms, last.entries_added()), (1000, count), "seed {seed}");
+        assert!(earlier.is_empty() || last.is_empty(), "seed {seed}");
+        assert!(earlier.iter().all(|piece| !piece.is_empty()), "seed {seed}");
+        let at = rng.below(bytes.len() as u64) as usize;
+        assert!(read(&bytes[..at], piece_bytes).is_err(), "seed {seed}");
+        bytes[at] = rng.below(256) as u8;
+        let _ = read(&bytes, piece_bytes);
+    }
+}
+
+#[test]
 fn versions_belong_to_the_server_that_the_magic_names() {
     for magic in ["REDIS0001", "REDIS0012", "REDIS0014", "REDIS0015", "VALKEY080", "VALKEY081"] {
         assert_eq!(keys(&file(magic, &[KEY])).unwrap(), ["k"], "{magic}");

@@ -154,12 +154,21 @@ impl Files {
 
     fn add_batch(&mut self, frame: &Frame) -> Result<()> {
         let bytes = frame.entries()?;
+        let mut last_slot = None;
         for entry in Entry::parse_all(&bytes).context("a batch has an unknown entry")? {
-            if frame.header.kind.is_copy() {
-                self.add_key(&entry)?;
-            } else {
+            if !frame.header.kind.is_copy() {
                 self.add_write(&entry)?;
+                continue;
             }
+            // A batch has the keys of one shard, so a key is complete when another one follows it there.
+            if let Entry::Write { slot, .. } = entry
+                && let Some(earlier_slot) = last_slot.replace(slot)
+                && earlier_slot != slot
+                && let Some((db, key)) = self.last_keys.remove(&earlier_slot)
+            {
+                self.write_key(db, &key)?;
+            }
+            self.add_key(&entry)?;
         }
         let Some(catalog) = &frame.header.catalog else { return Ok(()) };
         let changes = self.catalog.advance(catalog);

@@ -1,9 +1,10 @@
 //! Turns the keys of a snapshot into writes, and back.
 //!
 //! A key begins with one SET or RESTORE. Ordinary commands add the further pieces of a large value, so neither this process nor a
-//! target needs a copy of the whole. Its expiry comes last. A stream is one piece.
+//! target needs a copy of the whole. Its expiry comes last.
 
 use std::io::BufRead;
+use std::path::Path;
 use std::str::FromStr;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -12,9 +13,10 @@ use quorate_formats::rdb::{self, Item};
 use quorate_journal::{Batch, Op};
 use quorate_resp::Requests;
 use quorate_stdx::UnixMs;
-use quorate_values::{Limits, Value, ValueRef, write_double_17g};
+use quorate_values::{Limits, Stream, StreamId, Value, ValueRef, write_double_17g};
 
 use super::decoder::{MAX_COMMAND_BYTES, write};
+use super::waiting_pieces::WaitingPieces;
 use crate::timing::LastingError;
 
 /// The size of a piece. The smallest `proto-max-bulk-len` is 1 MiB.
@@ -34,18 +36,22 @@ pub(super) fn snapshot_error(error: rdb::Error) -> anyhow::Error {
 }
 
 /// Gives its writes to `pass_on`, a batch at a time.
-pub(super) struct Copier<F> {
+pub(super) struct Copier<'d, F> {
     pass_on: F,
+    /// The place for the entries of a large stream, until its end is read.
+    directory: &'d Path,
     db: u16,
     writes: Vec<Op>,
     pending_bytes: usize,
     /// The key whose pieces are being read, with its expiry.
     unfinished: Option<(Vec<u8>, Option<String>)>,
+    /// The pieces so far, if that key is a stream.
+    waiting: Option<WaitingPieces>,
 }
 
-impl<F: FnMut(Vec<Op>) -> Result<()>> Copier<F> {
-    pub(super) fn new(pass_on: F) -> Copier<F> {
-        Copier { pass_on, db: 0, writes: Vec::new(), pending_bytes: 0, unfinished: None }
+impl<'d, F: FnMut(Vec<Op>) -> Result<()>> Copier<'d, F> {
+    pub(super) fn new(directory: &'d Path, pass_on: F) -> Copier<'d, F> {
+        Copier { pass_on, directory, db: 0, writes: Vec::new(), pending_bytes: 0, unfinished: None, waiting: None }
     }
 
     /// Call [`Copier::add_pieces`] next.
@@ -62,7 +68,11 @@ impl<F: FnMut(Vec<Op>) -> Result<()>> Copier<F> {
     pub(super) fn add_pieces(&mut self, reader: &mut rdb::Reader<impl BufRead>) -> Result<()> {
         let Some((key, expiry)) = self.unfinished.take() else { return Ok(()) };
         while let Some(piece) = reader.next_piece().map_err(snapshot_error)? {
-            self.add_piece(&key, &piece)?;
+            match piece {
+                Value::Stream(stream) if stream.is_empty() => self.add_stream(&key, *stream)?,
+                Value::Stream(_) => self.let_wait(&piece)?,
+                _ => self.add_piece(&key, &piece)?,
+            }
         }
         self.add_expiry(&key, expiry)
     }
@@ -79,10 +89,46 @@ impl<F: FnMut(Vec<Op>) -> Result<()>> Copier<F> {
         }
         if entry.has_more_pieces {
             self.unfinished = Some((key.to_vec(), expiry.take()));
+            if let Value::Stream(_) = entry.value {
+                return self.let_wait(&entry.value);
+            }
         }
+        self.add_restore(key, entry.value.as_ref(), expiry)
+    }
+
+    fn let_wait(&mut self, piece: &Value) -> Result<()> {
+        let waiting = match &mut self.waiting {
+            Some(waiting) => waiting,
+            None => self.waiting.insert(WaitingPieces::create(self.directory)?),
+        };
+        waiting.push(piece)
+    }
+
+    /// Only RESTORE gives a stream its exact groups, so that comes first. But a snapshot has them behind the entries.
+    fn add_stream(&mut self, key: &[u8], mut state: Stream) -> Result<()> {
+        let last_id = std::mem::take(&mut state.last_id).text();
+        let added = state.entries_added().to_string();
+        let deleted = state.max_deleted_id().text();
+        state.set_first_id(StreamId::MIN);
+        state.set_max_deleted_id(StreamId::MIN);
+        state.set_entries_added(0);
+        self.add_restore(key, ValueRef::Stream(&state), None)?;
+        let mut waiting = self.waiting.take().expect("the first piece of a stream has entries");
+        while let Some(piece) = waiting.pop()? {
+            let Value::Stream(piece) = piece else { bail!("the pieces of a stream have changed on the disk") };
+            for entry in piece.range(StreamId::MIN, StreamId::MAX) {
+                let id = entry.id.text();
+                let fields = Vec::from_iter(entry.fields().flat_map(|(field, value)| [field.to_vec(), value.to_vec()]));
+                self.push(&Vec::from_iter([b"XADD", key, &id].into_iter().chain(fields.iter().map(Vec::as_slice))))?;
+            }
+        }
+        self.push(&[b"XSETID", key, &last_id, b"ENTRIESADDED", added.as_bytes(), b"MAXDELETEDID", &deleted])
+    }
+
+    fn add_restore(&mut self, key: &[u8], value: ValueRef<'_>, expiry: Option<String>) -> Result<()> {
         let mut payload = Vec::new();
         let options = rdb::WriteOptions { version: rdb::Version::Eleven, compress: false, checksum: true };
-        dump::encode(&mut payload, entry.value.as_ref(), &options);
+        dump::encode(&mut payload, value, &options);
         self.push(&[b"RESTORE", key, expiry.as_deref().unwrap_or("0").as_bytes(), &payload, b"REPLACE", b"ABSTTL"])
     }
 
@@ -124,7 +170,7 @@ impl<F: FnMut(Vec<Op>) -> Result<()>> Copier<F> {
                 arguments.extend(hash.iter_all().flat_map(|(field, value)| [field.to_vec(), value.to_vec()]));
                 b"HSET"
             }
-            ValueRef::Str(_) | ValueRef::Stream(_) => unreachable!("the reader divides only collections"),
+            ValueRef::Str(_) | ValueRef::Stream(_) => unreachable!("strings and streams have functions of their own"),
         };
         self.push(&Vec::from_iter([name, key].into_iter().chain(arguments.iter().map(Vec::as_slice))))?;
         if let ValueRef::Hash(hash) = piece.as_ref()
@@ -218,10 +264,27 @@ impl CopiedKey {
             (Value::Hash(hash), [b"HPEXPIREAT", _, at, _, _, field]) => {
                 hash.set_expiry(field, Some(UnixMs(number(at)?)))
             }
+            (Value::Stream(stream), [b"XADD", _, id, pairs @ ..]) => {
+                let id = stream_id(id)?;
+                ensure!(
+                    id > stream.last_id && pairs.len().is_multiple_of(2),
+                    "a copy has an invalid entry of a stream"
+                );
+                stream.append(id, pairs, limits).ok().context("a copy has an entry of more than 1 GiB")?;
+            }
+            (Value::Stream(stream), [b"XSETID", _, last_id, _, added, _, deleted]) => {
+                stream.last_id = stream_id(last_id)?;
+                stream.set_entries_added(number(added)?);
+                stream.set_max_deleted_id(stream_id(deleted)?);
+            }
             _ => bail!("a copy has an unknown entry"),
         }
         Ok(())
     }
+}
+
+fn stream_id(word: &[u8]) -> Result<StreamId> {
+    StreamId::parse(word, 0).context("a copy has an invalid ID")
 }
 
 fn number<T: FromStr>(word: &[u8]) -> Result<T> {
@@ -238,7 +301,7 @@ mod tests {
         let file = b"REDIS0011\xfc\x07\0\0\0\0\0\0\0\x02\x01k\x03\x01a\x01b\x01c";
         let mut reader = rdb::Reader::new(&file[..], Default::default()).unwrap().in_pieces(1);
         let mut writes = Vec::new();
-        let mut copier = Copier::new(|batch| {
+        let mut copier = Copier::new(Path::new("unused"), |batch| {
             writes.extend(batch);
             Ok(())
         });
@@ -248,5 +311,68 @@ mod tests {
         assert!(matches!(&writes[0], Op::Write { request, .. } if begins_key(request)));
         let later = [[&b"SADD"[..], b"k", b"b"], [b"SADD", b"k", b"c"], [b"PEXPIREAT", b"k", b"7"]];
         assert_eq!(writes[1..], later.map(|words| write(0, &words).0));
+    }
+
+    #[test]
+    fn a_large_stream_comes_back_with_its_ids_and_a_pending_entry_that_is_deleted() {
+        use quorate_values::stream::{Group, Owner, Pending};
+        let id = |ms| StreamId { ms, seq: 1 };
+        let mut stream = Stream::new();
+        for ms in 1..=1000 {
+            stream.append(id(ms), &[b"field", b"value"], &Limits::default()).unwrap();
+        }
+        let mut group = Group::new(id(5), Some(5));
+        let owner = Owner::Consumer(group.add_consumer(b"ada", 77));
+        group.set_pending(id(3), Pending { delivered: 78, deliveries: 2, owner });
+        stream.add_group(b"workers", group);
+        stream.delete(id(3));
+        stream.delete(id(1000));
+        stream.set_max_deleted_id(id(1000));
+        let preamble = rdb::Preamble {
+            redis_version: "7.2.0",
+            created: UnixMs(0),
+            used_memory: 0,
+            replication: None,
+            aof_base: false,
+        };
+        let mut writer = rdb::Writer::new(Vec::new(), Default::default(), &preamble);
+        writer.entry(b"k", ValueRef::Stream(&stream), Some(UnixMs(7)), None).unwrap();
+        let file = writer.finish().unwrap();
+
+        let directory = tempfile::tempdir().unwrap();
+        let mut reader = rdb::Reader::new(&file[..], Default::default()).unwrap().in_pieces(1);
+        let mut writes = Vec::new();
+        let mut copier = Copier::new(directory.path(), |batch| {
+            writes.extend(batch);
+            Ok(())
+        });
+        loop {
+            match reader.next().unwrap() {
+                Item::End { .. } => break,
+                item => copier.add(item).unwrap(),
+            }
+            copier.add_pieces(&mut reader).unwrap();
+        }
+        copier.finish().unwrap();
+        assert_eq!(writes.len(), 998 + 3);
+        assert_eq!(directory.path().read_dir().unwrap().count(), 0);
+
+        let mut copy = None;
+        for op in &writes {
+            let Op::Write { request, .. } = op else { panic!("{op:?}") };
+            let mut requests = Requests::new(request);
+            let words = requests.read().unwrap().words;
+            match &mut copy {
+                None => copy = CopiedKey::begin(&words).unwrap(),
+                Some(key) => key.add(&words).unwrap(),
+            }
+        }
+        let Some(CopiedKey { value: Value::Stream(copy), expiry: Some(UnixMs(7)), .. }) = copy else { panic!() };
+        let shown = |stream: &Stream| {
+            let ids = Vec::from_iter(stream.range(StreamId::MIN, StreamId::MAX).map(|entry| entry.id));
+            let counters = (stream.first_id(), stream.last_id, stream.max_deleted_id(), stream.entries_added());
+            format!("{ids:?} {counters:?} {:?}", stream.group(b"workers").unwrap().pending(id(3)))
+        };
+        assert_eq!(shown(&copy), shown(&stream));
     }
 }

@@ -476,6 +476,7 @@ impl Driver {
             primary: Arc::clone(&primary),
             registration: self.job.options.registration.clone(),
             skips_copy: self.job.options.skips_copy && self.job.spool.index().last_number() == 0,
+            directory: self.job.spool.directory.clone(),
             tell: Arc::new(move |news| {
                 inputs.send(Input::Feed(number, news)).map_err(|_| anyhow!("the recording has ended"))
             }),

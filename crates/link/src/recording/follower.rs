@@ -1,6 +1,7 @@
 //! Follows one primary as a replica does: PSYNC, a snapshot if there is no other way, and then the stream.
 
 use std::io::{BufRead, BufReader, Read as _, Write as _};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -59,6 +60,8 @@ pub(super) struct Follower {
     pub(super) primary: Arc<Facts>,
     pub(super) registration: Registration,
     pub(super) skips_copy: bool,
+    /// That of the spool.
+    pub(super) directory: PathBuf,
     pub(super) tell: Tell,
 }
 
@@ -209,7 +212,7 @@ impl Follower {
         candidate.neighbours = self.source.neighbours_of(&self.primary);
         let key_count = if self.skips_copy { None } else { Some(self.primary.info.keys()) };
         (self.tell)(News::Snapshot(Box::new(Snapshot { place, last_write, candidate, ledger, key_count })))?;
-        let mut copier = Copier::new(|writes| (self.tell)(News::Keys(writes)));
+        let mut copier = Copier::new(&self.directory, |writes| (self.tell)(News::Keys(writes)));
         while !matches!(item, Item::End { .. }) {
             copier.add(item)?;
             copier.add_pieces(&mut reader)?;

@@ -46,16 +46,23 @@ fn large_values_of_each_type_come_back_whole() {
         client.fill(100, (0..1000).map(|number| format!("{command} {key} {number}.5 {number}{text}")));
     }
     client.fill(100, (0..1000).map(|number| format!("APPEND string {number}{text}")));
+    client.fill(100, (1..=1000).map(|number| format!("XADD stream {number}-1 field {number}{text}")));
+    client.ask("XGROUP CREATE stream workers 0; XREADGROUP GROUP workers ada COUNT 5 STREAMS stream >");
+    client.ask("XDEL stream 1-1 3-1 1000-1");
     client.ask("HEXPIRE fields 9000 FIELDS 3 1.5 500.5 999.5; EXPIRE set 9000; EXPIRE string 9000");
     tools.must(&format!("backup take {} archive", source.address()));
 
     let target = Site::start(1, 0);
     let said = tools.must(&format!("backup restore archive {} --dry-run", target.address()));
-    assert!(said.contains(" 6 keys of a full copy"), "{said}");
+    assert!(said.contains(" 7 keys of a full copy"), "{said}");
     tools.must(&format!("backup restore archive {}", target.address()));
     let question =
         "DEBUG DIGEST; PEXPIRETIME set; PEXPIRETIME string; HPEXPIRETIME fields FIELDS 4 1.5 2.5 500.5 999.5";
     assert_eq!(target.node(0).ask(question), source.node(0).ask(question));
+    // The number of nodes may differ.
+    let [copy, original] = [&target, &source].map(|site| site.node(0).ask("XINFO STREAM stream FULL COUNT 5"));
+    let [copy, original] = [&copy, &original].map(|text| text.split_once("last-generated-id").unwrap().1);
+    assert_eq!(copy, original);
 }
 
 /// Restores drawn instants of a bank, into each of these numbers of shards. `disturb` runs between the source's faults.
