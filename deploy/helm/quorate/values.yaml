@@ -95,7 +95,7 @@ backup:
   # The most data that wait for the upload. The pod's volume needs more than twice that. An upgrade can't change `size`.
   maxJournal: 10gb
   size: 25Gi
-  # If it is empty, those of a server.
+  # If it is empty, those of a server, with at least 256Mi of memory. docs/hardware.md says when it needs more.
   resources: {}
 
 # A pod that connects this deployment with a standby at another site, or fills it from Redis or Valkey.

@@ -202,6 +202,18 @@ fn texts_that_look_like_other_values_stay_texts_and_the_volume_grows_with_the_me
     manifests("on", &["--set", "mode=sentinel,serviceMonitor.enabled=true"]).unwrap();
 }
 
+#[test]
+fn a_backup_has_the_memory_of_a_server_and_at_least_that_of_its_buffers() {
+    for (of_server, of_backup) in [("128Mi", "256Mi"), ("2Gi", "2Gi")] {
+        let values = format!("backup.enabled=true,backup.location=s3://bucket,resources.limits.memory={of_server}");
+        let Some(documents) = manifests("shop", &["--set", &values]) else { return };
+        for (name, limit) in [("shop", of_server), ("shop-backup", of_backup)] {
+            let pod = &named(&documents, "StatefulSet", name).unwrap()["spec"]["template"]["spec"];
+            assert_eq!(pod["containers"][0]["resources"]["limits"]["memory"], limit, "{name}");
+        }
+    }
+}
+
 /// Starts the command of a pod on this machine. `places` replaces the beginnings of its words, and `secrets` has the Secrets by name.
 fn start_pod(documents: &[Value], name: &str, places: &[(&str, String)], secrets: &Value) -> Process {
     let container = pods(documents).map(|pod| &pod["spec"]["containers"][0]).find(|it| it["name"] == name).unwrap();

@@ -6,6 +6,12 @@ The one pod of a backup or a link, with a volume for its journal. Call it with `
 {{- $own := get .root.Values .component -}}
 {{- $command := concat .command (list "--dir" "/data/journal" "--max-journal" ($own.maxJournal | default "10gb")) -}}
 {{- $secrets := dict "secret" $own.secret "link" .certificate -}}
+{{- /* The memory of a server holds its largest key. But the buffers of a journal need 256 MiB beside a smaller server, too. */ -}}
+{{- $resources := deepCopy (.root.Values.resources | default dict) -}}
+{{- $limit := dig "limits" "memory" 0 $resources | include "quorate.bytes" | int64 -}}
+{{- if and (gt $limit 0) (lt $limit 268435456) -}}
+{{- $_ := set $resources.limits "memory" "256Mi" -}}
+{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -41,7 +47,7 @@ spec:
           livenessProbe: { tcpSocket: { port: link }, periodSeconds: 10, timeoutSeconds: 5, terminationGracePeriodSeconds: 10 }
           readinessProbe: { tcpSocket: { port: link }, periodSeconds: 2 }
           {{- end }}
-          resources: {{- $own.resources | default .root.Values.resources | toYaml | nindent 12 }}
+          resources: {{- $own.resources | default $resources | toYaml | nindent 12 }}
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: files, mountPath: /etc/quorate }
