@@ -145,6 +145,14 @@ impl Flags {
     pub const SCRIPT: Flags = Flags(1 << 36);
     /// A command of the server that changes nothing but the selected database. So a request with it can be taken back.
     pub const NO_EFFECT: Flags = Flags(1 << 37);
+    /// A read whose reply depends on nothing but the data, so a replica may answer it. Cursors and encodings depend on the process,
+    /// and the time that a key has left on its clock. HKEYS and HVALS must have one order.
+    pub const SAME_AT_REPLICAS: Flags = Flags(1 << 38);
+    /// A write that lets a slot migration go on with a large value, whichever of its pieces the target has. It depends on no elements
+    /// but those that it names. For a stream, it changes only what later pieces bring: new entries, the first entry, and groups.
+    pub const ELEMENTWISE: Flags = Flags(1 << 39);
+    /// Redis may log it as it logs an expiry, so only its statistics show that a client has deleted something.
+    pub const LOGS_DELETION: Flags = Flags(1 << 40);
     /// In the ACL category `dangerous`, although it is not for administrators.
     pub const DANGEROUS: Flags = Flags(1 << 34);
 
@@ -388,6 +396,11 @@ impl Spec {
 
     pub(crate) const fn with_flags(self, flags: Flags) -> Spec {
         Spec { flags, ..self }
+    }
+
+    /// Adds flags to those that it has.
+    pub(crate) const fn also(self, flags: Flags) -> Spec {
+        Spec { flags: self.flags.and(flags), ..self }
     }
 
     pub(crate) const fn with_precise_access(self, precisely: fn(Args<'_>) -> Access) -> Spec {

@@ -39,7 +39,7 @@ pub use client::merge::{Answer, Coverage, Merge};
 pub use client::messages::Push;
 pub use client::owner_clocks::OwnerClocks;
 pub use client::pipeline::SessionRequest;
-pub use client::policy::{Policy, is_about_one_node, is_member_read, policy_at_proxy, policy_of};
+pub use client::policy::{Policy, is_about_one_node, policy_at_proxy, policy_of};
 pub use client::proxy::path::Target;
 pub use client::replies::texts_of;
 pub use client::room::{ClientOffer, LinkBytes};

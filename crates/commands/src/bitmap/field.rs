@@ -23,6 +23,7 @@ pub(crate) static BITFIELD_RO: Spec = Spec::of(BITMAP, "bitfield_ro", AtLeast(2)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::READ)])
     .since("6.0.0")
     .complexity("O(1) for each subcommand specified")
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Reads integers of any width, up to 64 bits, within a string.");
 
 /// The treatment of a value that doesn't fit into its field.

@@ -11,8 +11,9 @@ const LOOK: Spec = GENERIC
     .complexity("O(N) for N keys");
 
 /// EXISTS key [key ...]
-pub(crate) static EXISTS: Spec =
-    Spec::of(LOOK, "exists", AtLeast(2), exists).summary("Counts the given keys that exist.");
+pub(crate) static EXISTS: Spec = Spec::of(LOOK, "exists", AtLeast(2), exists)
+    .also(Flags::SAME_AT_REPLICAS)
+    .summary("Counts the given keys that exist.");
 
 /// TOUCH key [key ...]
 pub(crate) static TOUCH: Spec = Spec::of(LOOK, "touch", AtLeast(2), touch)
@@ -22,6 +23,7 @@ pub(crate) static TOUCH: Spec = Spec::of(LOOK, "touch", AtLeast(2), touch)
 /// TYPE key
 pub(crate) static TYPE: Spec = Spec::of(GENERIC, "type", Exactly(2), type_of)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Returns the type of the value at a key.");
 
 fn exists(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {

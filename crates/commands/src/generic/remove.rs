@@ -13,6 +13,7 @@ pub(crate) static DEL: Spec =
     Spec::of(REMOVING, "del", AtLeast(2), |cx, args| remove(cx, args, cx.settings.lazy_user_del))
         .on_keys(Flags::WRITE, EACH)
         .complexity("O(N) for N keys, and O(M) for a key of M elements")
+        .also(Flags::LOGS_DELETION)
         .summary("Removes keys.");
 
 /// UNLINK key [key ...]
@@ -20,6 +21,7 @@ pub(crate) static UNLINK: Spec = Spec::of(REMOVING, "unlink", AtLeast(2), |cx, a
     .on_keys(Flags::FAST_WRITE, EACH)
     .since("4.0.0")
     .complexity("O(1) for each key")
+    .also(Flags::LOGS_DELETION)
     .summary("Removes keys, and may free their memory in the background.");
 
 fn remove(cx: &mut Exec<'_, '_>, args: Args<'_>, lazily: bool) -> Outcome {

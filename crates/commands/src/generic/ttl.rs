@@ -10,12 +10,14 @@ const ASKING: Spec = GENERIC.on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::R
 pub(crate) static EXPIRETIME: Spec =
     Spec::of(ASKING, "expiretime", Exactly(2), |cx, args| answer(cx, args, |at, _| in_seconds(at)))
         .since("7.0.0")
+        .also(Flags::SAME_AT_REPLICAS)
         .summary("Returns the expiration time of a key, as Unix time in seconds.");
 
 /// PEXPIRETIME key
 pub(crate) static PEXPIRETIME: Spec =
     Spec::of(ASKING, "pexpiretime", Exactly(2), |cx, args| answer(cx, args, |at, _| at))
         .since("7.0.0")
+        .also(Flags::SAME_AT_REPLICAS)
         .summary("Returns the expiration time of a key, as Unix time in milliseconds.");
 
 /// PTTL key

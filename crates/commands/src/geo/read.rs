@@ -17,18 +17,21 @@ pub(crate) static GEOADD: Spec = Spec::of(GEO, "geoadd", AtLeast(5), geoadd)
 /// GEODIST key member1 member2 [M | KM | FT | MI]
 pub(crate) static GEODIST: Spec = Spec::of(GEO, "geodist", AtLeast(4), geodist)
     .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Returns the distance between two members of a sorted set.");
 
 /// GEOHASH key [member ...]
 pub(crate) static GEOHASH: Spec = Spec::of(GEO, "geohash", AtLeast(2), geohash)
     .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
     .complexity("O(1) for each member")
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Returns the positions of members as geohash strings.");
 
 /// GEOPOS key [member ...]
 pub(crate) static GEOPOS: Spec = Spec::of(GEO, "geopos", AtLeast(2), geopos)
     .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
     .complexity("O(1) for each member")
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Returns the longitude and latitude of members.");
 
 fn geoadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {

@@ -16,6 +16,7 @@ const EXTENDED: Spec = HASH.since("8.0.0").complexity("O(N) for N fields");
 /// HGETDEL key FIELDS numfields field [field ...]
 pub(crate) static HGETDEL: Spec = Spec::of(EXTENDED, "hgetdel", AtLeast(5), hgetdel)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE)])
+    .also(Flags::LOGS_DELETION)
     .summary("Returns the values of fields of a hash and removes them.");
 
 /// HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS numfields field [field ...]

@@ -9,12 +9,14 @@ use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec}
 /// HINCRBY key field increment
 pub(crate) static HINCRBY: Spec = Spec::of(HASH, "hincrby", Exactly(4), hincrby)
     .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::READ_UPDATE)])
+    .also(Flags::ELEMENTWISE)
     .summary("Increments the integer in a field of a hash. A missing field counts as 0.");
 
 /// HINCRBYFLOAT key field increment
 pub(crate) static HINCRBYFLOAT: Spec = Spec::of(HASH, "hincrbyfloat", Exactly(4), hincrbyfloat)
     .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::READ_UPDATE)])
     .since("2.6.0")
+    .also(Flags::ELEMENTWISE)
     .summary("Increments the floating-point number in a field of a hash. A missing field counts as 0.");
 
 fn hincrby(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {

@@ -19,15 +19,18 @@ const WHOLE: Spec = HASH
 /// HEXISTS key field
 pub(crate) static HEXISTS: Spec = Spec::of(HASH, "hexists", Exactly(3), hexists)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Checks whether a hash has a field.");
 
 /// HGET key field
-pub(crate) static HGET: Spec =
-    Spec::of(FAST, "hget", Exactly(3), hget).summary("Returns the value of a field of a hash.");
+pub(crate) static HGET: Spec = Spec::of(FAST, "hget", Exactly(3), hget)
+    .also(Flags::SAME_AT_REPLICAS)
+    .summary("Returns the value of a field of a hash.");
 
 /// HGETALL key
-pub(crate) static HGETALL: Spec =
-    Spec::of(WHOLE, "hgetall", Exactly(2), hgetall).summary("Returns all fields of a hash with their values.");
+pub(crate) static HGETALL: Spec = Spec::of(WHOLE, "hgetall", Exactly(2), hgetall)
+    .also(Flags::SAME_AT_REPLICAS)
+    .summary("Returns all fields of a hash with their values.");
 
 /// HKEYS key
 pub(crate) static HKEYS: Spec = Spec::of(WHOLE, "hkeys", Exactly(2), hkeys).summary("Returns all fields of a hash.");
@@ -35,11 +38,13 @@ pub(crate) static HKEYS: Spec = Spec::of(WHOLE, "hkeys", Exactly(2), hkeys).summ
 /// HLEN key
 pub(crate) static HLEN: Spec = Spec::of(HASH, "hlen", Exactly(2), hlen)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Returns the number of fields of a hash.");
 
 /// HMGET key field [field ...]
 pub(crate) static HMGET: Spec = Spec::of(FAST, "hmget", AtLeast(3), hmget)
     .complexity("O(N) for N fields")
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Returns the values of several fields of a hash.");
 
 /// HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]
@@ -53,6 +58,7 @@ pub(crate) static HSCAN: Spec = Spec::of(WHOLE, "hscan", AtLeast(3), hscan)
 pub(crate) static HSTRLEN: Spec = Spec::of(HASH, "hstrlen", Exactly(3), hstrlen)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
     .since("3.2.0")
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Returns the length in bytes of the value of a field of a hash.");
 
 /// HVALS key

@@ -12,18 +12,21 @@ use crate::{Access, Args, Exec, Flags, Keys, Outcome, Spec};
 const FAST: Spec = SET.on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)]);
 
 /// SCARD key
-pub(crate) static SCARD: Spec =
-    Spec::of(FAST, "scard", Exactly(2), scard).summary("Returns the number of members of a set.");
+pub(crate) static SCARD: Spec = Spec::of(FAST, "scard", Exactly(2), scard)
+    .also(Flags::SAME_AT_REPLICAS)
+    .summary("Returns the number of members of a set.");
 
 /// SISMEMBER key member
-pub(crate) static SISMEMBER: Spec =
-    Spec::of(FAST, "sismember", Exactly(3), sismember).summary("Checks whether a set has a member.");
+pub(crate) static SISMEMBER: Spec = Spec::of(FAST, "sismember", Exactly(3), sismember)
+    .also(Flags::SAME_AT_REPLICAS)
+    .summary("Checks whether a set has a member.");
 
 /// SMEMBERS key
 pub(crate) static SMEMBERS: Spec = Spec::of(SET, "smembers", Exactly(2), smembers)
     .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
     .with_tips(&["nondeterministic_output_order"])
     .complexity("O(N) for a set of N members")
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Returns all members of a set.");
 
 /// SMISMEMBER key member [member ...]
@@ -31,6 +34,7 @@ pub(crate) static SMISMEMBER: Spec = Spec::of(SET, "smismember", AtLeast(3), smi
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::READ)])
     .since("6.2.0")
     .complexity("O(N) for N members")
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Checks whether a set has each of several members.");
 
 /// SSCAN key cursor [MATCH pattern] [COUNT count]

@@ -9,6 +9,7 @@ use crate::{Access, Args, Class, Exec, Flags, Keys, Outcome, Spec, Split};
 pub(crate) static SADD: Spec = Spec::of(SET, "sadd", AtLeast(3), sadd)
     .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::INSERT)])
     .complexity("O(N) for N members")
+    .also(Flags::ELEMENTWISE)
     .summary("Adds members to a set. Creates the set if it does not exist.");
 
 /// SMOVE source destination member
@@ -21,6 +22,7 @@ pub(crate) static SMOVE: Spec = Spec::of(SET, "smove", Exactly(4), smove)
 pub(crate) static SREM: Spec = Spec::of(SET, "srem", AtLeast(3), srem)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::DELETE)])
     .complexity("O(N) for N members")
+    .also(Flags::ELEMENTWISE)
     .summary("Removes members of a set. Removes the set with its last member.");
 
 fn sadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {

@@ -19,6 +19,7 @@ const RANGE: Spec = SORTED_SET
 
 /// ZRANGE key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]
 pub(crate) static ZRANGE: Spec = Spec::of(RANGE, "zrange", AtLeast(4), |cx, args| answer(cx, args, None, None))
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Returns the members in a range, by rank, by score or in lexicographical order.");
 
 /// ZRANGEBYLEX key min max [LIMIT offset count]
@@ -26,6 +27,7 @@ pub(crate) static ZRANGEBYLEX: Spec =
     Spec::of(RANGE, "zrangebylex", AtLeast(4), |cx, args| answer(cx, args, Some(By::Lex), Some(Order::Forward)))
         .since("2.8.9")
         .replaced_by("6.2.0", "ZRANGE with BYLEX")
+        .also(Flags::SAME_AT_REPLICAS)
         .summary("Returns the members in a lexicographical range. All scores must be equal.");
 
 /// ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]
@@ -33,6 +35,7 @@ pub(crate) static ZRANGEBYSCORE: Spec =
     Spec::of(RANGE, "zrangebyscore", AtLeast(4), |cx, args| answer(cx, args, Some(By::Score), Some(Order::Forward)))
         .since("1.0.5")
         .replaced_by("6.2.0", "ZRANGE with BYSCORE")
+        .also(Flags::SAME_AT_REPLICAS)
         .summary("Returns the members with scores in a range.");
 
 /// ZRANGESTORE destination source min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]
@@ -46,6 +49,7 @@ pub(crate) static ZRANGESTORE: Spec = Spec::of(SORTED_SET, "zrangestore", AtLeas
 pub(crate) static ZREVRANGE: Spec =
     Spec::of(RANGE, "zrevrange", AtLeast(4), |cx, args| answer(cx, args, Some(By::Rank), Some(Order::Reverse)))
         .replaced_by("6.2.0", "ZRANGE with REV")
+        .also(Flags::SAME_AT_REPLICAS)
         .summary("Returns the members in a range of ranks, counted from the highest score.");
 
 /// ZREVRANGEBYLEX key max min [LIMIT offset count]
@@ -53,6 +57,7 @@ pub(crate) static ZREVRANGEBYLEX: Spec =
     Spec::of(RANGE, "zrevrangebylex", AtLeast(4), |cx, args| answer(cx, args, Some(By::Lex), Some(Order::Reverse)))
         .since("2.8.9")
         .replaced_by("6.2.0", "ZRANGE with REV and BYLEX")
+        .also(Flags::SAME_AT_REPLICAS)
         .summary("Returns the members in a lexicographical range, in reverse order. All scores must be equal.");
 
 /// ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]
@@ -60,6 +65,7 @@ pub(crate) static ZREVRANGEBYSCORE: Spec =
     Spec::of(RANGE, "zrevrangebyscore", AtLeast(4), |cx, args| answer(cx, args, Some(By::Score), Some(Order::Reverse)))
         .since("2.2.0")
         .replaced_by("6.2.0", "ZRANGE with REV and BYSCORE")
+        .also(Flags::SAME_AT_REPLICAS)
         .summary("Returns the members with scores in a range, the highest first.");
 
 /// The kind of the bounds.

@@ -18,32 +18,39 @@ const FAST: Spec =
 /// ZCARD key
 pub(crate) static ZCARD: Spec = Spec::of(SORTED_SET, "zcard", Exactly(2), zcard)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Returns the number of members of a sorted set.");
 
 /// ZCOUNT key min max
-pub(crate) static ZCOUNT: Spec =
-    Spec::of(FAST, "zcount", Exactly(4), zcount).since("2.0.0").summary("Counts the members with scores in a range.");
+pub(crate) static ZCOUNT: Spec = Spec::of(FAST, "zcount", Exactly(4), zcount)
+    .since("2.0.0")
+    .also(Flags::SAME_AT_REPLICAS)
+    .summary("Counts the members with scores in a range.");
 
 /// ZLEXCOUNT key min max
 pub(crate) static ZLEXCOUNT: Spec = Spec::of(FAST, "zlexcount", Exactly(4), zlexcount)
     .since("2.8.9")
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Counts the members in a lexicographical range. All scores must be equal.");
 
 /// ZMSCORE key member [member ...]
 pub(crate) static ZMSCORE: Spec = Spec::of(FAST, "zmscore", AtLeast(3), zmscore)
     .since("6.2.0")
     .complexity("O(N) for N requested members")
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Returns the scores of several members.");
 
 /// ZRANK key member [WITHSCORE]
 pub(crate) static ZRANK: Spec = Spec::of(FAST, "zrank", AtLeast(3), |cx, args| rank(cx, args, "zrank", |rank, _| rank))
     .since("2.0.0")
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Returns the rank of a member, counted from the lowest score.");
 
 /// ZREVRANK key member [WITHSCORE]
 pub(crate) static ZREVRANK: Spec =
     Spec::of(FAST, "zrevrank", AtLeast(3), |cx, args| rank(cx, args, "zrevrank", |rank, len| len - 1 - rank))
         .since("2.0.0")
+        .also(Flags::SAME_AT_REPLICAS)
         .summary("Returns the rank of a member, counted from the highest score.");
 
 /// ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]
@@ -57,6 +64,7 @@ pub(crate) static ZSCAN: Spec = Spec::of(SORTED_SET, "zscan", AtLeast(3), zscan)
 /// ZSCORE key member
 pub(crate) static ZSCORE: Spec = Spec::of(SORTED_SET, "zscore", Exactly(3), zscore)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::READ)])
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Returns the score of a member.");
 
 fn zcard(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {

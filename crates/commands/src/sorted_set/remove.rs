@@ -13,6 +13,7 @@ const REMOVING: Spec = SORTED_SET
 pub(crate) static ZREMRANGEBYLEX: Spec =
     Spec::of(REMOVING, "zremrangebylex", Exactly(4), |cx, args| remove(cx, args, By::Lex, "zremrangebylex"))
         .since("2.8.9")
+        .also(Flags::ELEMENTWISE)
         .summary("Removes the members in a lexicographical range. All scores must be equal.");
 
 /// ZREMRANGEBYRANK key start stop
@@ -24,6 +25,7 @@ pub(crate) static ZREMRANGEBYRANK: Spec =
 /// ZREMRANGEBYSCORE key min max
 pub(crate) static ZREMRANGEBYSCORE: Spec =
     Spec::of(REMOVING, "zremrangebyscore", Exactly(4), |cx, args| remove(cx, args, By::Score, "zremrangebyscore"))
+        .also(Flags::ELEMENTWISE)
         .summary("Removes the members with scores in a range.");
 
 fn remove(cx: &mut Exec<'_, '_>, args: Args<'_>, by: By, event: &'static str) -> Outcome {

@@ -17,6 +17,7 @@ pub(crate) static XADD: Spec = Spec::of(STREAM, "xadd", AtLeast(5), xadd)
     .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::UPDATE)])
     .with_tips(&["nondeterministic_output"])
     .complexity("O(1), and O(N) for N entries that are trimmed")
+    .also(Flags::ELEMENTWISE)
     .summary("Adds an entry to a stream. Creates the stream if it does not exist.");
 
 /// XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]
@@ -24,6 +25,7 @@ pub(crate) static XTRIM: Spec = Spec::of(STREAM, "xtrim", AtLeast(4), xtrim)
     .on_keys(Flags::WRITE, &[(Keys::At(1), Access::DELETE)])
     .with_tips(&["nondeterministic_output"])
     .complexity("O(N) for N entries that are removed")
+    .also(Flags::ELEMENTWISE)
     .summary("Removes the oldest entries of a stream.");
 
 /// The place of IDMP or IDMPAUTO among the arguments.

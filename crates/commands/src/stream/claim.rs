@@ -16,6 +16,7 @@ pub(crate) static XAUTOCLAIM: Spec = Spec::of(STREAM, "xautoclaim", AtLeast(6), 
     .with_tips(&["nondeterministic_output"])
     .since("6.2.0")
     .complexity("O(N) for N examined entries, at most ten times the count")
+    .also(Flags::ELEMENTWISE)
     .summary("Transfers pending entries that have been idle for a minimum time to a consumer.");
 
 /// XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-ms] [RETRYCOUNT count] [FORCE] [JUSTID]
@@ -24,6 +25,7 @@ pub(crate) static XCLAIM: Spec = Spec::of(STREAM, "xclaim", AtLeast(6), xclaim)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::UPDATE)])
     .with_tips(&["nondeterministic_output"])
     .complexity("O(log(N)) for each ID, with N pending entries")
+    .also(Flags::ELEMENTWISE)
     .summary("Transfers the given pending entries to a consumer.");
 
 /// The arguments of XCLAIM.

@@ -15,6 +15,7 @@ pub(crate) static XDEL: Spec = Spec::of(STREAM, "xdel", AtLeast(3), xdel)
 /// XLEN key
 pub(crate) static XLEN: Spec = Spec::of(STREAM, "xlen", Exactly(2), xlen)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Counts the entries of a stream.");
 
 /// XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]

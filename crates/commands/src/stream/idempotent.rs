@@ -21,6 +21,7 @@ pub(crate) static XCFGSET: Spec = Spec::of(STREAM, "xcfgset", AtLeast(2), xcfgse
 pub(crate) static XIDMPRECORD: Spec = Spec::of(STREAM, "xidmprecord", Exactly(5), xidmprecord)
     .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::UPDATE)])
     .since("8.6.2")
+    .also(Flags::ELEMENTWISE)
     .summary("Records the idempotent ID of an entry. AOF rewrites of Redis use it.");
 
 /// The producer of a new entry, and the idempotent id that it has given; `None` for one made from the content.

@@ -11,6 +11,7 @@ use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 pub(crate) static XACK: Spec = Spec::of(STREAM, "xack", AtLeast(4), xack)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::UPDATE)])
     .complexity("O(log(N)) for each ID, with N pending entries")
+    .also(Flags::ELEMENTWISE)
     .summary("Acknowledges entries, which removes them from the pending entries of a group.");
 
 /// XPENDING key group [[IDLE min-idle-time] start end count [consumer]]

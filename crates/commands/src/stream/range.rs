@@ -10,10 +10,12 @@ const RANGE: Spec =
 
 /// XRANGE key start end [COUNT count]
 pub(crate) static XRANGE: Spec = Spec::of(RANGE, "xrange", AtLeast(4), |cx, args| range(cx, args, false))
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Returns the entries between two IDs.");
 
 /// XREVRANGE key end start [COUNT count]
 pub(crate) static XREVRANGE: Spec = Spec::of(RANGE, "xrevrange", AtLeast(4), |cx, args| range(cx, args, true))
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Returns the entries between two IDs, the last one first.");
 
 fn range(cx: &mut Exec<'_, '_>, args: Args<'_>, backwards: bool) -> Outcome {

@@ -32,6 +32,7 @@ pub(crate) static XREADGROUP: Spec = Spec::of(STREAM, "xreadgroup", AtLeast(7), 
     .on_keys(Flags::WRITE.and(Flags::BLOCKING), &[(Keys::After { word: "STREAMS", from: 4, many: true }, Access::READ)])
     .with_split(Split::Streams)
     .complexity("O(N) for N entries returned")
+    .also(Flags::ELEMENTWISE)
     .summary("Returns new entries of streams to a consumer of a group, or its pending entries.");
 
 #[derive(Debug, Clone, Copy)]

@@ -13,6 +13,7 @@ pub(crate) static XNACK: Spec = Spec::of(STREAM, "xnack", AtLeast(7), xnack)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::UPDATE)])
     .since("8.8.0")
     .complexity("O(log(N)) for each ID, with N pending entries")
+    .also(Flags::ELEMENTWISE)
     .summary("Releases pending entries of a group, so that other consumers can claim them at once.");
 
 struct Request {

@@ -14,12 +14,14 @@ pub(crate) static DELEX: Spec = Spec::of(STRING, "delex", AtLeast(2), delex)
     .with_precise_access(|args| if args.len() > 2 { Access::DELETE } else { Access::REMOVE })
     .since("8.4.0")
     .complexity("O(N) for a string of N bytes")
+    .also(Flags::LOGS_DELETION)
     .summary("Removes a key if its value, or the digest of its value, meets a condition.");
 
 /// DELIFEQ key value (from Valkey 9)
 pub(crate) static DELIFEQ: Spec = Spec::of(STRING, "delifeq", Exactly(3), delifeq)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::REMOVE)])
     .since("9.0.0")
+    .also(Flags::LOGS_DELETION)
     .summary("Removes a key if its value equals the given string.");
 
 /// DIGEST key

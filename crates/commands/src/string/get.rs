@@ -13,18 +13,21 @@ use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec}
 /// GET key
 pub(crate) static GET: Spec = Spec::of(STRING, "get", Exactly(2), get)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::READ)])
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Returns the string value of a key.");
 
 /// GETDEL key
 pub(crate) static GETDEL: Spec = Spec::of(STRING, "getdel", Exactly(2), getdel)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE)])
     .since("6.2.0")
+    .also(Flags::LOGS_DELETION)
     .summary("Returns the string value of a key and removes the key.");
 
 /// GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]
 pub(crate) static GETEX: Spec = Spec::of(STRING, "getex", AtLeast(2), getex)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_UPDATE)])
     .since("6.2.0")
+    .also(Flags::LOGS_DELETION)
     .summary("Returns the string value of a key, and sets or removes its expiration time.");
 
 /// GETSET key value

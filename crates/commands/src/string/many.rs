@@ -18,6 +18,7 @@ pub(crate) static MGET: Spec = Spec::of(STRING, "mget", AtLeast(2), mget)
     .with_split(Split::Items)
     .with_tips(&["request_policy:multi_shard"])
     .complexity("O(N) for N keys")
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Returns the string values of several keys.");
 
 /// MSET key value [key value ...]

@@ -16,6 +16,7 @@ pub(crate) static GETRANGE: Spec = Spec::of(STRING, "getrange", Exactly(4), getr
     .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
     .since("2.4.0")
     .complexity("O(N) for N bytes returned")
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Returns a part of the string at a key.");
 
 /// SETRANGE key offset value
@@ -23,12 +24,14 @@ pub(crate) static SETRANGE: Spec = Spec::of(STRING, "setrange", Exactly(4), setr
     .on_keys(Flags::GROWING, &[(Keys::At(1), Access::UPDATE)])
     .since("2.2.0")
     .complexity("O(N) for N bytes written")
+    .also(Flags::ELEMENTWISE)
     .summary("Overwrites a part of the string at a key. Fills a gap with zero bytes.");
 
 /// STRLEN key
 pub(crate) static STRLEN: Spec = Spec::of(STRING, "strlen", Exactly(2), strlen)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
     .since("2.2.0")
+    .also(Flags::SAME_AT_REPLICAS)
     .summary("Returns the length in bytes of the string at a key.");
 
 /// SUBSTR key start end

@@ -121,24 +121,6 @@ pub fn policy_at_proxy(full_name: &str, is_about_keys: bool) -> Policy {
     }
 }
 
-/// Whether a replica may answer this read, because its reply depends on nothing but the data.
-///
-/// Cursors and encodings depend on the process, and the time that a key has left on its clock. HKEYS and HVALS must have one order.
-pub fn is_member_read(full_name: &str) -> bool {
-    const BY_TYPE: [&[&str]; 9] = [
-        &["exists", "type", "expiretime", "pexpiretime"],
-        &["get", "mget", "getrange", "strlen", "getbit", "bitfield_ro"],
-        &["hget", "hmget", "hgetall", "hexists", "hlen", "hstrlen"],
-        &["lindex", "llen", "lpos", "lrange"],
-        &["scard", "sismember", "smismember", "smembers"],
-        &["zcard", "zcount", "zlexcount", "zscore", "zmscore", "zrank", "zrevrank"],
-        &["zrange", "zrevrange", "zrangebyscore", "zrevrangebyscore", "zrangebylex", "zrevrangebylex"],
-        &["geodist", "geohash", "geopos"],
-        &["xlen", "xrange", "xrevrange"],
-    ];
-    BY_TYPE.iter().any(|names| names.contains(&full_name))
-}
-
 /// Whether the nodes need different values of a directive, so that CONFIG SET must not give all the same one.
 pub fn is_about_one_node(directive: &[u8]) -> bool {
     let name = String::from_utf8_lossy(directive).to_ascii_lowercase();

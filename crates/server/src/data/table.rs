@@ -290,7 +290,7 @@ fn join(spec: &'static Spec, parent: Option<&'static Spec>, count: &mut usize) -
     let command = Command {
         spec,
         reads_named_keys,
-        is_member_read: reads_named_keys && quorate_gateway::is_member_read(&full_name),
+        is_member_read: reads_named_keys && spec.flags.has(Flags::SAME_AT_REPLICAS),
         name: spec.name.to_owned(),
         runner,
         index,

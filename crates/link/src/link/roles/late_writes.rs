@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
+use quorate_commands::{Flags, TABLE};
 use quorate_journal::{OnBreak, Origin};
 use quorate_topology::{Info, part};
 
@@ -14,10 +15,7 @@ use crate::link::set_aside::{Deletions, count_writes};
 use crate::spool::Spool;
 use crate::timing::{HEARTBEAT, LastingError, SILENCE_LIMIT};
 
-/// The commands of clients that may reach a replica in the form of an expiry.
-const DELETING_COMMANDS: &str = "del unlink hdel getdel getex delex delifeq hgetdel expire pexpire expireat pexpireat";
-
-/// The number of their calls, by the `run_id` of each primary.
+/// The number of calls that may reach a replica in the form of an expiry, by the `run_id` of each primary.
 type Calls = BTreeMap<String, u64>;
 
 #[derive(Default)]
@@ -42,7 +40,8 @@ fn count_calls(source: &Deployment) -> Result<Calls> {
     for primary in source.primaries_of_all_slots()? {
         let info = Info::read(&source.connect(&primary, SILENCE_LIMIT)?.call(&["INFO", "commandstats"])?);
         let calls_of = |name| part(info.get(&format!("cmdstat_{name}"))?, "calls")?.parse::<u64>().ok();
-        calls.insert(primary.run_id.clone(), DELETING_COMMANDS.split(' ').filter_map(calls_of).sum());
+        let deleting = TABLE.iter().filter(|spec| spec.flags.has(Flags::LOGS_DELETION));
+        calls.insert(primary.run_id.clone(), deleting.filter_map(|spec| calls_of(spec.name)).sum());
     }
     Ok(calls)
 }

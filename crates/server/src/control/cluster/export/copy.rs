@@ -1,7 +1,7 @@
 //! Encodes keys for another node. A key becomes one RESTORE, or many small requests if its value is large. So clients
 //! that need its slot never wait long, on either node.
 
-use quorate_commands::Args;
+use quorate_commands::{Args, Flags, Group, Spec};
 use quorate_formats::dump;
 use quorate_formats::rdb::WriteOptions;
 use quorate_keyspace::{Db, Record};
@@ -21,29 +21,6 @@ const LARGEST_WHOLE: usize = 256 << 10;
 const PIECE: usize = 256;
 /// Bytes of elements after which a piece ends.
 pub(super) const PIECE_BYTES: usize = 64 << 10;
-
-/// Requests on single elements of the one value that they name, or on its expiry. Their effect does not depend on
-/// elements that they don't name. The target may have these elements already or get them later; in both cases it ends
-/// with our value.
-const ELEMENTWISE: &[&str] = &[
-    "hdel",
-    "hincrby",
-    "hincrbyfloat",
-    "hmset",
-    "hset",
-    "hsetnx",
-    "persist",
-    "pexpireat",
-    "sadd",
-    "setbit",
-    "setrange",
-    "srem",
-    "zadd",
-    "zincrby",
-    "zrem",
-    "zremrangebylex",
-    "zremrangebyscore",
-];
 
 /// Whether a value is sent in pieces. A Valkey node can't read our payloads of hashes with expiring fields.
 pub(super) fn is_in_pieces(value: ValueRef<'_>, to_valkey: bool) -> bool {
@@ -169,15 +146,17 @@ impl Partial {
     }
 
     /// Follows a request on this key alone; `None` if it spoils the copy.
-    pub(super) fn follow(&mut self, name: &str, args: Args<'_>) -> Option<Forward> {
+    pub(super) fn follow(&mut self, spec: &Spec, args: Args<'_>) -> Option<Forward> {
+        let name = spec.name;
         if matches!(name, "append" | "rpush" | "rpushx" | "xadd") {
             self.backlog += args.from(2).iter().map(|word| word.len() as u64).sum::<u64>();
         }
         match &mut self.cursor {
-            _ if ELEMENTWISE.contains(&name) => Some(Forward::Verbatim),
+            Cursor::Stream(copy) if spec.group == Group::Stream => copy.follow(spec, args),
+            _ if spec.flags.has(Flags::ELEMENTWISE) => Some(Forward::Verbatim),
             Cursor::At(_) => (name == "append").then_some(Forward::No),
             Cursor::List(copy) => copy.follow(name, args),
-            Cursor::Stream(copy) => copy.follow(name, args),
+            Cursor::Stream(_) => None,
         }
     }
 

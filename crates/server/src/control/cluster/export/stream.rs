@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_commands::Args;
+use quorate_commands::{Args, Flags, Spec};
 use quorate_resp::encode_request;
 use quorate_values::listpack::Item;
 use quorate_values::stream::{Group, Owner, Stream, StreamId};
@@ -95,17 +95,13 @@ impl StreamCopy {
     }
 
     /// Follows a request on this stream alone; `None` if it spoils the copy.
-    pub(super) fn follow(&mut self, name: &str, args: Args<'_>) -> Option<Forward> {
-        match name {
-            "xdel" => {
-                let ids = args.from(2).iter().map(|id| StreamId::parse(id, 0)).collect::<Option<Vec<_>>>()?;
-                self.deleted.extend(ids.into_iter().filter(|id| *id < self.next));
-            }
-            "xadd" | "xtrim" | "xack" | "xclaim" | "xautoclaim" | "xreadgroup" | "xnack" | "xidmprecord" => {}
-            _ if name.starts_with("xgroup|") => {}
-            _ => return None,
+    pub(super) fn follow(&mut self, spec: &Spec, args: Args<'_>) -> Option<Forward> {
+        if spec.name == "xdel" {
+            let ids = args.from(2).iter().map(|id| StreamId::parse(id, 0)).collect::<Option<Vec<_>>>()?;
+            self.deleted.extend(ids.into_iter().filter(|id| *id < self.next));
+            return Some(Forward::No);
         }
-        Some(Forward::No)
+        spec.flags.has(Flags::ELEMENTWISE).then_some(Forward::No)
     }
 }
 

@@ -183,7 +183,7 @@ impl Progress {
             }
             _ => {
                 let keys = self.keys_of(command.spec, args);
-                let forward = self.choose(&command.full_name, args, &keys, &written_keys(command.spec, args, &keys));
+                let forward = self.choose(command.spec, args, &keys, &written_keys(command.spec, args, &keys));
                 let request = match &forward {
                     Forward::No => return Ok(()),
                     Forward::Verbatim => raw,
@@ -218,16 +218,16 @@ impl Progress {
     }
 
     /// Decides what the target gets for a request. Keys in step whose change it doesn't get are behind afterwards.
-    fn choose(&mut self, name: &str, args: Args<'_>, keys: &[Key<'_>], written: &[Key<'_>]) -> Forward {
+    fn choose(&mut self, spec: &Spec, args: Args<'_>, keys: &[Key<'_>], written: &[Key<'_>]) -> Forward {
         let is_ours = |slot: &Slot| self.slots.has(slot.index() as u16);
         // Only a derivation has keys of two slots.
         let slots = || keys.iter().map(|(_, key)| Slot::of(key));
         let Some(slot) = slots().find(is_ours) else { return Forward::No };
-        if let Some(forward) = list::moved_between(name, args).and_then(|ends| self.split_move(slot, args, ends)) {
+        if let Some(forward) = list::moved_between(spec.name, args).and_then(|ends| self.split_move(slot, args, ends)) {
             return forward;
         }
         if let Some(partial) = self.partial.as_mut().filter(|partial| written.contains(&(partial.db, &*partial.key))) {
-            match if keys.len() == 1 { partial.follow(name, args) } else { None } {
+            match if keys.len() == 1 { partial.follow(spec, args) } else { None } {
                 Some(forward) => return forward,
                 None => self.spoil(),
             }
