@@ -163,12 +163,15 @@ fn wrong_rules_are_refused_in_redis_words() {
 
 #[test]
 fn categories_have_the_commands_that_they_have_in_redis() {
-    let Some(theirs) = Server::of(Make::Redis, &[]) else { return };
+    let Some(theirs) = Server::of(Make::Redis88, &[]) else { return };
     let ours = Server::start(&[]);
     let list =
         |server: &Server, request: &str| Vec::from_iter(items(&server.connect().reply(request)).iter().map(shown));
-    let categories = list(&theirs, "ACL CAT");
-    assert_eq!(list(&ours, "ACL CAT"), categories);
+    let categories = list(&ours, "ACL CAT");
+    let mut their_categories = list(&theirs, "ACL CAT");
+    // Quorate lacks this type.
+    their_categories.retain(|name| name != "array");
+    assert_eq!(categories, their_categories);
     let all = |server: &Server| -> BTreeMap<String, BTreeSet<String>> {
         let of = |name: &String| (name.clone(), BTreeSet::from_iter(list(server, &format!("ACL CAT {name}"))));
         categories.iter().map(of).collect()
@@ -178,12 +181,10 @@ fn categories_have_the_commands_that_they_have_in_redis() {
     let known =
         |told: &BTreeMap<String, BTreeSet<String>>| -> BTreeSet<String> { told.values().flatten().cloned().collect() };
     let both: BTreeSet<String> = known(&our).intersection(&known(&their)).cloned().collect();
-    // `KNOWN` in `commands.rs` gives the reasons.
-    let is_other =
-        |name: &String| ["wait", "replconf", "pubsub|help"].contains(&name.as_str()) || name.starts_with("cluster");
+    assert!(both.len() > 350, "both servers have only {} commands in common", both.len());
     for category in &categories {
         let shared = |told: &BTreeMap<String, BTreeSet<String>>| -> BTreeSet<String> {
-            told[category].intersection(&both).filter(|name| !is_other(name)).cloned().collect()
+            told[category].intersection(&both).cloned().collect()
         };
         assert_eq!(shared(&our), shared(&their), "@{category}");
     }

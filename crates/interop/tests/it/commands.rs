@@ -18,16 +18,12 @@ const KNOWN: &[(&str, &str, &str)] = &[
     ("cluster|links", "flags", ANSWERS),
     ("cluster|replicas", "flags", ANSWERS),
     ("cluster|slaves", "flags", ANSWERS),
-    ("cluster|count-failure-reports", "categories", RELEASED),
     ("cluster|syncslots", "flags", "only nodes send it, and never in a transaction or a script"),
     ("msetex", "keys", "its keys are found by a function, which COMMAND GETKEYS uses"),
     ("zinter", "arguments", OF_8_8),
     ("zinterstore", "arguments", OF_8_8),
     ("zunion", "arguments", OF_8_8),
     ("zunionstore", "arguments", OF_8_8),
-    ("pubsub|help", "*", "it is about Pub/Sub"),
-    ("wait", "categories", RELEASED),
-    ("waitaof", "categories", RELEASED),
     ("blmove", "flags", RELEASED),
     ("blpop", "flags", RELEASED),
     ("brpop", "flags", RELEASED),
@@ -158,6 +154,14 @@ fn commands_are_described_as_newer_servers_describe_them() {
     let expected = agreed(documented(&mut valkey), &documented(&mut redis));
     found.extend(differences(&expected, &documented(&mut own)));
     assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn the_tools_count_no_write_as_the_work_of_a_replica() {
+    let writes = sorted(&Server::start(&[]).connect().reply("ACL CAT write"));
+    assert!(writes.contains("xnack"));
+    let counted = Vec::from_iter(writes.iter().filter(|name| quorate_topology::is_work_for_clients(name, true)));
+    assert!(counted.is_empty(), "{counted:?}");
 }
 
 const CALLS: &[&str] = &[

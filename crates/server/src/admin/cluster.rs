@@ -87,7 +87,8 @@ static SUBCOMMANDS: &[Declaration] = &[
     sub("cancelslotmigrations", Exactly(2), ORDER, |cx, _| order::give(cx, Order::CancelExports))
         .about("9.0.0", "Cancels all slot migrations from this node."),
     showing("count-failure-reports", Exactly(3), read::count_failure_reports)
-        .about("3.0.0", "Counts the nodes that report a node as failing."),
+        .about("3.0.0", "Counts the nodes that report a node as failing.")
+        .categories(&["admin", "dangerous"]),
     sub("countkeysinslot", Exactly(3), Flags::STALE, read::count_keys).about("3.0.0", "Counts the keys of a slot."),
     sub("delslots", AtLeast(3), ORDER, order::add_slots)
         .about("3.0.0", "Removes the owners of slots in this node's view."),

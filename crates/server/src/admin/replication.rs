@@ -61,12 +61,12 @@ pub(super) static COMMANDS: &[Declaration] = &[
         .about("3.0.0", "Waits until replicas have this connection's writes.")
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .special(Special::Wait)
-        .categories(&["keyspace", "connection"]),
+        .categories(&["connection"]),
     command(Group::Generic, "waitaof", Exactly(4), Flags::BLOCKING, waitaof)
         .about("7.2.0", "Waits until this connection's writes are on disk.")
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .special(Special::WaitAof)
-        .categories(&["keyspace", "connection"]),
+        .categories(&["connection"]),
 ];
 
 // ---- orders -----------------------------------------------------------------------------------------------
