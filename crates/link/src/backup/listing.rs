@@ -118,6 +118,8 @@ pub(super) struct Journal {
     /// The names of all its objects.
     pub(super) object_names: Vec<String>,
     pub(super) bytes: u64,
+    /// The size of each part, by its first batch. Those that were uploaded during the listing are missing.
+    pub(super) part_bytes: BTreeMap<u64, u64>,
     pub(super) has_damaged_head: bool,
 }
 
@@ -150,6 +152,7 @@ impl Journal {
                 let journal = journals.entry(id).or_insert_with(|| Journal { id, ..Journal::default() });
                 if let Some(part) = part {
                     journal.parts.push(part);
+                    journal.part_bytes.insert(part.first_batch, object.bytes);
                 }
                 journal.object_names.push(name.to_owned());
                 journal.bytes += object.bytes;

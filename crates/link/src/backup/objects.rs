@@ -10,6 +10,8 @@ use crate::frame::{BatchId, Frame};
 
 /// Objects that are fetched at the same time. Most have at most 16 MiB.
 const PARALLEL_FETCHES: usize = 8;
+/// No further object is fetched once they have this many bytes together.
+const PREFETCH_BYTES: u64 = 40 << 20;
 
 pub(super) struct Objects<'j> {
     archive: &'j Archive,
@@ -61,11 +63,40 @@ impl<'j> Objects<'j> {
         let journal = self.journal;
         self.prefetched = std::thread::scope(|scope| {
             let mut threads = Vec::new();
+            let mut bytes = 0;
             for (index, part) in journal.parts.iter().enumerate().skip(first).take(PARALLEL_FETCHES) {
+                if bytes >= PREFETCH_BYTES {
+                    break;
+                }
+                bytes += journal.part_bytes.get(&part.first_batch).copied().unwrap_or(0);
                 let name = path(journal.id, part);
                 threads.push(scope.spawn(move || Fetched { index, object: archive.get(&name) }));
             }
             threads.into_iter().map(|thread| thread.join().expect("reading an object doesn't panic")).collect()
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fewer_large_objects_are_fetched_at_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let archive = Archive::open(directory.path().to_str().unwrap()).unwrap();
+        for (bytes, count) in [(1 << 20, PARALLEL_FETCHES), (16 << 20, 3)] {
+            let parts = (1..20).map(|batch| Part {
+                first_batch: batch,
+                last_batch: batch,
+                whole_period: None,
+                last_flush_at: None,
+            });
+            let part_bytes = (1..20).map(|batch| (batch, bytes)).collect();
+            let journal = Journal { parts: parts.collect(), part_bytes, ..Journal::default() };
+            let mut objects = Objects::of(&archive, &journal);
+            objects.fetch_ahead(0);
+            assert_eq!(objects.prefetched.len(), count);
+        }
     }
 }
