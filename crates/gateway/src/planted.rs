@@ -26,6 +26,8 @@ pub enum Planted {
     NeverAsks,
     /// A proxy waits for a primary that only the other hosts reach.
     NoDetour,
+    /// A proxy keeps all its links awake.
+    NeverRests,
     /// A gateway that stops closes a blocked client without asking the owner.
     DrainsWithoutRecall,
     /// A new feed begins at the end of the log.

@@ -13,6 +13,7 @@ pub(crate) mod feeds;
 pub(crate) mod full_disk;
 pub(crate) mod grant;
 mod granting;
+mod link_table;
 pub(crate) mod links;
 mod queries;
 mod room;

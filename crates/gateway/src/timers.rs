@@ -49,6 +49,10 @@ pub(crate) const NOTICEABLE_WAIT: Duration = Duration::from_millis(500);
 pub(crate) const PING_BUSY: Duration = Duration::from_millis(200);
 /// Time between two pings otherwise. They also tell the owner that the gateway lives.
 pub(crate) const PING_IDLE: Duration = Duration::from_secs(1);
+/// A proxy lets a link rest that it has not used for this long.
+pub(crate) const REST_AFTER: Duration = Duration::from_secs(2);
+/// Time between two pings of a resting link. It must stay well below [`GATEWAY_SILENCE_MAX`].
+pub(crate) const PING_RESTING: Duration = Duration::from_secs(5);
 /// A gateway that is silent for this long may miss messages. It pings each second.
 pub const GAP_AFTER: Duration = Duration::from_secs(2);
 /// An owner closes the link of a gateway that is silent for this long. For a gateway of 0.2.0, only this ends blocked requests.

@@ -7,6 +7,7 @@
 
 pub(crate) mod clients;
 mod faults;
+mod idle;
 mod oracles;
 mod session_oracles;
 mod tests;
@@ -64,6 +65,8 @@ struct Store {
 enum Way {
     Hosts,
     Proxy,
+    /// The first fault meets a proxy that has had no request yet.
+    IdleProxy,
 }
 
 fn play(seed: u64, shards: usize, bug: Option<Bug>, is_traced: bool) -> Outcome {
@@ -130,7 +133,7 @@ impl Store {
         for host in 0..self.hosts {
             self.world.at_server(host, |server, env| server.open_client_port(env));
         }
-        if self.way == Way::Proxy {
+        if self.way != Way::Hosts {
             let version = if self.has_old_proxy { LinkVersion::FEEDS } else { LinkVersion::NEWEST };
             let seed = self.world.draw(self.hosts);
             self.world.proxy = Some(Proxy::new(&self.world.env, seed, version));
@@ -138,8 +141,12 @@ impl Store {
             // Until its seed has answered, that host is the only one that it knows.
             self.world.pass(50 * MS)?;
         }
-        self.work_some(300 * MS, LULL)?;
-        self.work(30 * MS, RUSH / 4)?;
+        if self.way == Way::IdleProxy {
+            self.idle()?;
+        } else {
+            self.work_some(300 * MS, LULL)?;
+            self.work(30 * MS, RUSH / 4)?;
+        }
         let calm_until = self.world.env.now;
         let first_syncs = self.full_syncs();
         let victim = self.suffer()?;
@@ -188,7 +195,7 @@ impl Store {
     }
 
     fn host_of(&self, client: usize) -> usize {
-        if self.way == Way::Proxy { PROXY_HOST } else { client % self.hosts }
+        if self.way != Way::Hosts { PROXY_HOST } else { client % self.hosts }
     }
 
     fn connect(&mut self, client: usize) -> usize {

@@ -100,7 +100,7 @@ impl<'c, S: SessionDriver> Client<'c, S> {
     pub(crate) fn reroute_later(&mut self) {
         let timing = self.timing();
         let attempt = &mut self.session.attempt;
-        if !attempt.has_waited {
+        if !attempt.has_waited && !self.links.is_any_waking() {
             attempt.has_waited = true;
             self.driver.count(Counter::Delayed, 1);
         }

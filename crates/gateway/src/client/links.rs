@@ -14,6 +14,7 @@ use crate::client::lateness::Lateness;
 use crate::client::liveness::{Health, Liveness};
 use crate::client::owner_clocks::OwnerClocks;
 use crate::client::proxy::path::Target;
+use crate::client::proxy::rest::Activity;
 use crate::client::session::ClientSession;
 use crate::client::topology::Topology;
 use crate::feed;
@@ -135,6 +136,8 @@ pub struct Outgoing {
     pub(crate) last_failure: Option<LinkFailure>,
     pub(crate) liveness: Liveness,
     pub(crate) health: Health,
+    /// When a client has last needed it.
+    pub(crate) used_at: Mono,
     /// The other end is this process, under an address that another node has named.
     pub(crate) is_loop: bool,
     /// The owner has answered `Message::Open`, so it is known whether writes get a tag.
@@ -175,7 +178,7 @@ pub(crate) struct Timer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reach {
     Usable(usize),
-    /// It is being opened for the first time since it worked.
+    /// It wakes, or is being opened for the first time since it worked.
     Soon,
     No,
 }
@@ -256,6 +259,7 @@ impl Outgoing {
             last_failure: None,
             liveness: Liveness::new(now),
             health: Health::Fine,
+            used_at: now,
             is_loop: false,
             welcome: None,
             version: LinkVersion::NEWEST,
@@ -299,7 +303,8 @@ impl Outgoing {
     pub(crate) fn ping_if_due(&mut self, now: Mono, is_busy: bool) {
         let is_due = self.liveness.on_tick(now, is_busy);
         if is_due {
-            self.send(PING_STREAM, &Message::Ping);
+            let rests = self.liveness.activity == Activity::Resting;
+            self.send(PING_STREAM, if rests { &Message::Rest } else { &Message::Ping });
         }
     }
 
@@ -450,6 +455,7 @@ impl Links {
         link.inbox = Inbox::default();
         link.phase = Phase::Down;
         link.phase_since = now;
+        link.liveness.activity = Activity::Awake;
         link.health = Health::Fine;
         link.failure_count = link.failure_count.saturating_add(1);
         link.last_failure = Some(why);
@@ -499,7 +505,7 @@ impl Links {
     /// The owner at the end of an open link has given a sign of life.
     pub(crate) fn on_heard(&mut self, index: usize, now: Mono) {
         let link = &mut self.outgoing[index];
-        self.has_link_changed |= link.health != Health::Fine;
+        self.has_link_changed |= link.health != Health::Fine || link.is_waking();
         link.liveness.on_heard(now);
         link.health = Health::Fine;
     }
@@ -508,15 +514,28 @@ impl Links {
         self.outgoing[index].answers()
     }
 
-    /// Finds the link to a node, and begins to open it if it is down.
+    /// Finds the link to a node for a client. Begins to open it if it is down, and to wake it if it rests.
     pub(crate) fn reach(&mut self, target: &Target, now: Mono) -> Reach {
+        let index = self.keep_open(target, now);
+        self.outgoing[index].note_use(now);
+        let link = &self.outgoing[index];
+        if self.is_usable(index) && !link.is_waking() {
+            return Reach::Usable(index);
+        }
+        match link.phase {
+            Phase::Resolving | Phase::Opening if link.failure_count == 0 => Reach::Soon,
+            Phase::Open if (!link.is_greeted || link.is_waking()) && link.health == Health::Fine => Reach::Soon,
+            _ => Reach::No,
+        }
+    }
+
+    /// Finds the link to a node, and begins to open it if it is down.
+    #[inline]
+    pub(crate) fn keep_open(&mut self, target: &Target, now: Mono) -> usize {
         let index = match self.find(target) {
             Some(index) => index,
             None => self.add(target, now),
         };
-        if self.is_usable(index) {
-            return Reach::Usable(index);
-        }
         let link = &self.outgoing[index];
         if matches!(link.phase, Phase::Down)
             && now.since(link.phase_since) >= link.retry_delay()
@@ -526,12 +545,7 @@ impl Links {
             self.actions.push_back(Action::Dial { link: index, address });
             self.needs_early_sweep = true;
         }
-        let link = &self.outgoing[index];
-        match link.phase {
-            Phase::Resolving | Phase::Opening if link.failure_count == 0 => Reach::Soon,
-            Phase::Open if !link.is_greeted && link.health == Health::Fine => Reach::Soon,
-            _ => Reach::No,
-        }
+        index
     }
 
     /// The address to which a link connects. The hosts that answer take turns in carrying a detour.
@@ -541,7 +555,8 @@ impl Links {
             Target::At(address) => Some(address),
             Target::Detour(_) if self.bugs.has(Planted::NoDetour) => None,
             Target::Detour(_) => {
-                let may_carry = |other: &&Outgoing| matches!(other.target, Target::At(_)) && other.answers();
+                let may_carry =
+                    |other: &&Outgoing| matches!(other.target, Target::At(_)) && other.answers() && !other.is_waking();
                 let carriers = Vec::from_iter(self.outgoing.iter().filter(may_carry));
                 self.first_hop(carriers[(link.failure_count as usize).checked_rem(carriers.len())?])
             }

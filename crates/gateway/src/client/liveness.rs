@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use quorate_stdx::Mono;
 
-use crate::timers::{PING_BUSY, PING_IDLE};
+use crate::client::proxy::rest::Activity;
+use crate::timers::{PING_BUSY, PING_IDLE, PING_RESTING, SWEEP_INTERVAL};
 
 /// The time after which a node counts as slow, if requests wait for at most `wait_limit`.
 pub(crate) fn short_wait(wait_limit: Duration) -> Duration {
@@ -52,6 +53,7 @@ pub(crate) struct Liveness {
     pub has_blocked: bool,
     /// The owner is a primary that doesn't serve yet. Only the answer to a ping tells when it does.
     pub awaits_service: bool,
+    pub activity: Activity,
 }
 
 impl Liveness {
@@ -63,22 +65,42 @@ impl Liveness {
             stranded_since: None,
             has_blocked: false,
             awaits_service: false,
+            activity: Activity::Awake,
         }
     }
 
     pub(crate) fn on_heard(&mut self, now: Mono) {
         self.heard_at = now;
         self.awaited_since = None;
+        if self.activity == Activity::Waking {
+            self.activity = Activity::Awake;
+        }
+    }
+
+    pub(crate) fn on_pinged(&mut self, now: Mono) {
+        self.pinged_at = now;
+        self.awaited_since.get_or_insert(now);
+    }
+
+    /// Whether a ping of an earlier sweep has no answer yet.
+    pub(crate) fn is_answer_late(&self, now: Mono) -> bool {
+        self.awaited_since.is_some_and(|since| now.since(since) >= SWEEP_INTERVAL)
     }
 
     /// Returns whether to send a ping now. `is_busy` says whether a request waits for the owner.
     pub(crate) fn on_tick(&mut self, now: Mono, is_busy: bool) -> bool {
-        let is_silent = is_busy && self.awaited_since.is_none() && now.since(self.heard_at) >= PING_BUSY;
-        let interval = if self.has_blocked || self.awaits_service { PING_BUSY } else { PING_IDLE };
+        let rests = self.activity == Activity::Resting && self.awaited_since.is_none();
+        let is_silent = is_busy && !rests && self.awaited_since.is_none() && now.since(self.heard_at) >= PING_BUSY;
+        let interval = if self.has_blocked || self.awaits_service {
+            PING_BUSY
+        } else if rests {
+            PING_RESTING
+        } else {
+            PING_IDLE
+        };
         let pings = is_silent || now.since(self.pinged_at) >= interval;
         if pings {
-            self.pinged_at = now;
-            self.awaited_since.get_or_insert(now);
+            self.on_pinged(now);
         }
         pings
     }

@@ -215,6 +215,7 @@ impl<H: Host> Gateway<'_, H> {
                 if is_regular {
                     client.keep_listed();
                 }
+                client.note_used_links();
                 client.note_awaited_links(&mut busy_links);
             });
         }
@@ -232,7 +233,10 @@ impl<H: Host> Gateway<'_, H> {
         links.lateness.on_sweep(now, wait_limit);
         let primaries = if is_on { links.topology.primaries.clone() } else { Vec::new() };
         for target in &primaries {
-            let _ = links.reach(target, now);
+            links.keep_open(target, now);
+        }
+        if is_proxy {
+            links.rest_unused_links(now);
         }
         let limits =
             SilenceLimits { short: short_wait(wait_limit), long: wait_limit.max(busy_threshold + BUSY_MARGIN) };

@@ -5,7 +5,6 @@ pub(crate) mod sender;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use quorate_stdx::{Lineage, Mono, Offset};
@@ -13,7 +12,8 @@ use quorate_stdx::{Lineage, Mono, Offset};
 use crate::planted::Planted;
 use crate::primary::driver::{Commit, Log, LogState};
 use crate::primary::feeds::sender::Source;
-use crate::primary::links::{Link, LinkId, OWN_LINK, Primary};
+use crate::primary::link_table::LinkTable;
+use crate::primary::links::{LinkId, OWN_LINK, Primary};
 use crate::wire::feed::record::Excerpt;
 use crate::wire::feed::{LoggedMessage, Request};
 use crate::wire::frame::FEED_STREAM;
@@ -24,11 +24,11 @@ use crate::wire::query::LogPosition;
 struct ThreadSource<'s, W> {
     state: LogState,
     log: &'s dyn Log<Wait = W>,
-    links: &'s BTreeMap<LinkId, Link>,
+    links: &'s LinkTable,
 }
 
 impl<'s, W> ThreadSource<'s, W> {
-    fn new(log: &'s dyn Log<Wait = W>, links: &'s BTreeMap<LinkId, Link>) -> Self {
+    fn new(log: &'s dyn Log<Wait = W>, links: &'s LinkTable) -> Self {
         ThreadSource { state: log.state(), log, links }
     }
 }

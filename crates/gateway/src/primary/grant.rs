@@ -172,7 +172,7 @@ impl Grantor {
         (before != Some(grant)).then_some(grant)
     }
 
-    fn fence(&self) {
+    pub(crate) fn fence(&self) {
         if let Some(incarnation) = &self.incarnation {
             incarnation.fence();
         }

@@ -20,7 +20,7 @@ struct Unfinished {
 impl<W> Primary<W> {
     /// Opens a new incarnation for each link that needs one.
     fn renew_grants(&mut self, position: Option<LogPosition>, log: &mut dyn Log<Wait = W>) {
-        for Link { grantor, proxy, .. } in self.links.values_mut() {
+        for Link { grantor, proxy, .. } in self.links.active.values_mut().filter(|link| !link.rests) {
             let Some(grantor) = grantor else { continue };
             grantor.renew(position, || {
                 let mut id = log.random();
@@ -39,7 +39,8 @@ impl<N: Node> Owner<'_, N> {
     /// Gives new and fenced links a grant, before their next batches run.
     #[inline]
     pub(super) fn replace_fenced_grants(&mut self) {
-        let mut grantors = self.node.primary().links.values().filter_map(|link| link.grantor.as_ref());
+        let awake = self.node.primary().links.active.values().filter(|link| !link.rests);
+        let mut grantors = awake.filter_map(|link| link.grantor.as_ref());
         if grantors.any(|grantor| grantor.is_fenced()) {
             self.sweep_grants();
         }
@@ -57,10 +58,10 @@ impl<N: Node> Owner<'_, N> {
         primary.swept_log_end = log_end;
         primary.has_blocked = false;
         primary.needs_early_sweep = false;
-        for id in Vec::from_iter(primary.links.keys().copied()) {
+        for id in Vec::from_iter(primary.links.active.keys().copied()) {
             let unfinished = self.sweep_writers(id, log_end);
             let primary = self.node.primary();
-            let Some(link) = primary.links.get_mut(&id) else { continue };
+            let Some(link) = primary.links.get_mut(&id).filter(|link| !link.rests) else { continue };
             let Some(grantor) = &mut link.grantor else { continue };
             if link.outbox.keeps_order() {
                 grantor.advance(unfinished.receipts_from.0);

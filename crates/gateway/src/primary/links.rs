@@ -10,6 +10,7 @@ use crate::client::driver::ClientId;
 use crate::planted::Bugs;
 use crate::primary::feeds::sender::{Round, Sender};
 use crate::primary::grant::{Grantor, Incarnations};
+use crate::primary::link_table::LinkTable;
 use crate::timers::{POLL_INTERVAL, SWEEP_INTERVAL, WATCH_INTERVAL};
 use crate::wire::frame::{Inbox, Malformed, Outbox, PING_STREAM};
 use crate::wire::layout::Layout;
@@ -27,7 +28,7 @@ const REPORT_MAX_BYTES: usize = 16 << 10;
 
 /// The state of the primary's end on one thread. `W` is the driver's wait for a commit.
 pub struct Primary<W> {
-    pub(super) links: BTreeMap<LinkId, Link>,
+    pub(super) links: LinkTable,
     pub(super) incarnations: Arc<Incarnations>,
     pub(super) incarnation_of: fn(u64) -> u64,
     pub(super) settings: NodeSettings,
@@ -74,6 +75,8 @@ pub(super) struct Link {
     /// The time for which this thread has listened in vain.
     pub(super) silent_for: Duration,
     pub(super) is_broken: bool,
+    /// Its last message was `Message::Rest`.
+    pub(super) rests: bool,
     /// The remote session of each stream.
     pub(super) remotes: BTreeMap<u64, ClientId>,
     /// Those whose output waits for room.
@@ -100,7 +103,7 @@ pub(super) struct Link {
 #[derive(Default)]
 pub(super) struct ProxyLink {
     /// The last one that the proxy was sent.
-    layout: Layout,
+    layout: Arc<Layout>,
     report: Arc<ProxyReport>,
     /// The id of its present incarnation, which is the hash of `secret`.
     pub(super) incarnation: u64,
@@ -179,7 +182,14 @@ impl Link {
         settings: &NodeSettings,
         availability: impl Fn() -> Availability,
     ) {
-        match Message::decode(bytes) {
+        let message = Message::decode(bytes);
+        if matches!(message, Ok(Message::Rest)) && self.proxy.is_some() {
+            self.rests = true;
+            if let Some(grantor) = &self.grantor {
+                grantor.fence();
+            }
+        }
+        match message {
             Ok(greeting @ (Message::Open | Message::Hello { .. })) => {
                 if let Message::Hello { key, version } = greeting {
                     self.key = Some(key);
@@ -231,7 +241,7 @@ impl<W> Default for Primary<W> {
             reports_positions: false,
         };
         Primary {
-            links: BTreeMap::new(),
+            links: LinkTable::default(),
             incarnations: Arc::default(),
             incarnation_of: std::convert::identity,
             settings: NodeSettings::default(),
@@ -265,7 +275,7 @@ impl<W> Primary<W> {
     pub fn new(now: Mono, incarnations: Arc<Incarnations>, incarnation_of: fn(u64) -> u64, bugs: Bugs) -> Primary<W> {
         let mut primary = Primary { incarnations, incarnation_of, bugs, ..Primary::default() };
         primary.feeds.sender.bugs = bugs;
-        primary.links.insert(OWN_LINK, Link { grantor: Some(Grantor::new(now)), ..Link::default() });
+        primary.links.active.insert(OWN_LINK, Link { grantor: Some(Grantor::new(now)), ..Link::default() });
         primary
     }
 
@@ -273,7 +283,7 @@ impl<W> Primary<W> {
     pub fn open_link(&mut self, proxy: Option<ProxyReport>) -> LinkId {
         let proxy = proxy.map(|report| ProxyLink { report: Arc::new(report), ..ProxyLink::default() });
         self.last_link += 1;
-        self.links.insert(self.last_link, Link { proxy, ..Link::default() });
+        self.links.active.insert(self.last_link, Link { proxy, ..Link::default() });
         self.last_link
     }
 
@@ -286,7 +296,8 @@ impl<W> Primary<W> {
 
     /// Closes a link that its gateway has given up, so that its remote sessions count no longer.
     pub fn forget_link(&mut self, key: u64) {
-        for link in self.links.values_mut() {
+        self.links.activate(|link| link.key == Some(key));
+        for link in self.links.active.values_mut() {
             link.is_broken |= link.key == Some(key);
         }
     }
@@ -314,6 +325,7 @@ impl<W> Primary<W> {
         }
         let mut inbox = std::mem::take(&mut link.inbox);
         let drained = inbox.drain_owned(|stream, message| {
+            link.rests = false;
             match stream {
                 PING_STREAM => link.on_link_message(&message, clock(), &self.settings, &availability),
                 _ => self.arrived.push_back(Arrived { link: id, stream, message: message.into_owned() }),
@@ -327,7 +339,18 @@ impl<W> Primary<W> {
         link.is_broken |= drained == Err(Malformed);
     }
 
-    /// The messages that wait for the socket of a link; `None` if it is closed.
+    /// The messages that wait for the sockets. Resting links without any are left out.
+    #[inline]
+    pub fn outboxes(&self) -> impl Iterator<Item = (LinkId, &Outbox)> {
+        self.links.active.iter().map(|(id, link)| (*id, &link.outbox))
+    }
+
+    #[inline]
+    pub fn outboxes_mut(&mut self) -> impl Iterator<Item = (LinkId, &mut Outbox)> {
+        self.links.active.iter_mut().map(|(id, link)| (*id, &mut link.outbox))
+    }
+
+    /// `None` if the link is closed.
     #[inline]
     pub fn outbox(&self, id: LinkId) -> Option<&Outbox> {
         self.links.get(&id).map(|link| &link.outbox)
@@ -336,6 +359,11 @@ impl<W> Primary<W> {
     #[inline]
     pub fn outbox_mut(&mut self, id: LinkId) -> Option<&mut Outbox> {
         self.links.get_mut(&id).map(|link| &mut link.outbox)
+    }
+
+    /// The socket of a link has room again, so [`Primary::outboxes`] includes it in this turn.
+    pub fn on_writable(&mut self, id: LinkId) {
+        self.links.get_mut(&id);
     }
 
     /// Whether the gateway of a link wants all messages that are published at this node, and not only those that no bus carries.
@@ -355,17 +383,21 @@ impl<W> Primary<W> {
             return;
         }
         self.settings = settings;
-        for link in self.links.values_mut().filter(|link| link.key.is_some()) {
+        self.links.activate(|_| true);
+        for link in self.links.active.values_mut().filter(|link| link.key.is_some()) {
             link.send_settings(&self.settings);
         }
     }
 
     /// Sends a proxy the layout, unless it has it.
-    pub fn follow_layout(&mut self, id: LinkId, layout: Layout) {
-        let Some(link) = self.links.get_mut(&id) else { return };
-        if let Some(proxy) = link.proxy.as_mut().filter(|proxy| proxy.layout != layout) {
-            proxy.layout = layout.clone();
-            link.send(PING_STREAM, &Message::Layout(layout));
+    pub fn follow_layout(&mut self, id: LinkId, layout: &Arc<Layout>) {
+        let proxy = self.links.get(&id).and_then(|link| link.proxy.as_ref());
+        if proxy.is_some_and(|proxy| proxy.layout != *layout)
+            && let Some(link) = self.links.get_mut(&id)
+            && let Some(proxy) = &mut link.proxy
+        {
+            proxy.layout = Arc::clone(layout);
+            link.send(PING_STREAM, &Message::Layout(Layout::clone(layout)));
         }
     }
 
@@ -377,14 +409,15 @@ impl<W> Primary<W> {
 
     /// The thread has run a slow command, and has told the gateways that it lives.
     pub fn on_busy(&mut self, busy_for: Duration) {
-        for grantor in self.links.values_mut().filter_map(|link| link.grantor.as_mut()) {
+        for grantor in self.links.active.values_mut().filter_map(|link| link.grantor.as_mut()) {
             grantor.on_busy(busy_for);
         }
     }
 
     /// Memory of the requests and replies on their way, in bytes.
     pub fn heap_bytes(&self) -> usize {
-        let of_links: usize = self.links.values().map(|link| link.inbox.heap_bytes() + link.outbox.heap_bytes()).sum();
+        let of_links: usize =
+            self.links.active.values().map(|link| link.inbox.heap_bytes() + link.outbox.heap_bytes()).sum();
         let arrived: usize = self.arrived.iter().map(|arrived| arrived.message.len()).sum();
         of_links + arrived
     }
@@ -395,7 +428,7 @@ impl<W> Primary<W> {
             let has_room = !link.stalled.is_empty() && !link.outbox.is_full();
             link.is_broken || has_room || (*id == OWN_LINK && !link.outbox.is_empty())
         };
-        if !self.arrived.is_empty() || self.feeds.has_more || self.links.iter().any(has_work) {
+        if !self.arrived.is_empty() || self.feeds.has_more || self.links.active.iter().any(has_work) {
             Duration::ZERO
         } else if !self.queries.is_empty() {
             POLL_INTERVAL

@@ -64,7 +64,7 @@ impl<W> Primary<W> {
     /// Tells the gateways the longest request that this node can hold, in bytes; 0 is no limit.
     pub fn tell_limit(&mut self, limit: u64) {
         self.limit = limit;
-        for link in self.links.values_mut() {
+        for link in self.links.active.values_mut() {
             link.tell_limit(limit);
             link.outbox.feed_limit = (limit > 0).then_some(FEED_MIN_BYTES.max(limit as usize / FEED_DIVISOR));
         }
@@ -81,7 +81,7 @@ impl<W> Primary<W> {
         if !self.arrived.is_empty() {
             return offers;
         }
-        for (&id, link) in &self.links {
+        for (&id, link) in &self.links.active {
             for offer in link.inbox.offers() {
                 let client = link.remotes.get(&offer.stream).copied();
                 offers.push(ClientOffer { link: id, stream: offer.stream, client, len: offer.len });
@@ -102,7 +102,7 @@ impl<W> Primary<W> {
 
     #[inline]
     pub fn count_bytes(&self, bytes: &mut LinkBytes) {
-        for link in self.links.values() {
+        for link in self.links.active.values() {
             bytes.large_requests += link.inbox.large_bytes();
             bytes.large_replies += link.outbox.large_bytes();
             bytes.small_replies += link.outbox.small_bytes();
@@ -114,7 +114,7 @@ impl<W> Primary<W> {
 
     /// Closes the links that hold at least `least_bytes`, and have been silent for `patience`. Their gateways lose no request by that.
     pub fn break_stalled_links(&mut self, least_bytes: usize, patience: Duration) {
-        for link in self.links.values_mut() {
+        for link in self.links.active.values_mut() {
             let bytes = link.inbox.large_bytes() + link.outbox.large_bytes() + link.outbox.small_bytes();
             link.is_broken |= link.silent_for >= patience && bytes >= least_bytes;
         }

@@ -31,7 +31,7 @@ impl<N: Node> Owner<'_, N> {
         }
         let mut broken = Vec::new();
         let mut stalled = Vec::new();
-        for (id, link) in &mut self.node.primary().links {
+        for (id, link) in &mut self.node.primary().links.active {
             if link.is_broken {
                 broken.push(*id);
             }
@@ -180,7 +180,7 @@ impl<N: Node> Owner<'_, N> {
 
     fn close_link(&mut self, id: LinkId, was_malformed: bool) {
         let primary = self.node.primary();
-        let Some(link) = primary.links.remove(&id) else { return };
+        let Some(link) = primary.links.active.remove(&id) else { return };
         assert!(id != OWN_LINK, "a thread sends itself only valid messages");
         primary.feeds.sender.on_link_down(id);
         self.node.notify(Notice::LinkLost { link: id });
@@ -202,15 +202,16 @@ impl<N: Node> Owner<'_, N> {
             let listened_for =
                 primary.swept_at.replace(now).map_or(Duration::ZERO, |at| now.since(at).min(SWEEP_GAP_MAX));
             let mut silent_links = Vec::new();
-            for (&id, link) in primary.links.range_mut(OWN_LINK + 1..) {
+            for (&id, link) in primary.links.active.range_mut(OWN_LINK + 1..) {
                 link.outbox.on_sweep();
                 link.silent_for += listened_for;
                 link.is_broken |= link.silent_for > GATEWAY_SILENCE_MAX;
-                if link.silent_for > GAP_AFTER {
+                if link.silent_for > GAP_AFTER && !link.rests {
                     silent_links.push(id);
                 }
             }
-            let remotes = Vec::from_iter(primary.links.values().flat_map(|link| link.remotes.values().copied()));
+            primary.links.sweep(listened_for);
+            let remotes = Vec::from_iter(primary.links.active.values().flat_map(|link| link.remotes.values().copied()));
             for link in silent_links {
                 self.node.notify(Notice::LinkLost { link });
             }
@@ -246,7 +247,7 @@ impl<N: Node> Owner<'_, N> {
         // A buffer that grows may have twice the memory that it uses.
         let limit = largest_message.saturating_add(Outbox::FULL_BYTES).saturating_mul(2);
         let mut senders_of_too_much = Vec::new();
-        for link in self.node.primary().links.values_mut().filter(|link| link.proxy.is_some()) {
+        for link in self.node.primary().links.active.values_mut().filter(|link| link.proxy.is_some()) {
             // All clients of a proxy share the link, so it must outlast the large request of one. Earlier releases make no offers.
             for stream in link.inbox.drop_above(largest_message) {
                 match link.remotes.get(&stream) {

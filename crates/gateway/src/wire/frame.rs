@@ -267,6 +267,11 @@ impl Outbox {
         message
     }
 
+    /// Frees the memory that no frame uses. The limits of the link stay.
+    pub(crate) fn free_buffer(&mut self) {
+        self.ready.shrink_to_fit();
+    }
+
     pub fn heap_bytes(&self) -> usize {
         self.ready.capacity() + self.allocated
     }

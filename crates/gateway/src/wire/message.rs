@@ -32,6 +32,9 @@ pub enum Message<'a> {
     /// The gateway asks for a sign of life. The owner answers on stream 0 with the `End` that a request about data would get, and so
     /// tells its role.
     Ping,
+    /// A proxy's ping that gives up the grant. The owner sends no further grant until another message comes. An owner of 0.5.0 takes it
+    /// for `Ping`.
+    Rest,
     /// An answer that tells no role, as during a busy script.
     Pong,
     /// Creates a remote session, or changes it.
@@ -627,6 +630,7 @@ impl<'a> Message<'a> {
         let mut writer = Writer(out);
         match self {
             Message::Ping => writer.kind(0),
+            Message::Rest => writer.kind(30),
             Message::Pong => writer.kind(1),
             Message::Profile(profile) => writer.kind(2).profile(profile),
             Message::Listen { topic, is_on, names } => writer.kind(3).kind(*topic as u8).number(*is_on).texts(names),
@@ -669,6 +673,7 @@ impl<'a> Message<'a> {
         let mut reader = Reader(bytes);
         Ok(match reader.number::<u8>()? {
             0 => Message::Ping,
+            30 => Message::Rest,
             1 => Message::Pong,
             2 => Message::Profile(reader.profile()?),
             3 => Message::Listen { topic: reader.topic()?, is_on: reader.flag()?, names: reader.list(Reader::text)? },
@@ -775,6 +780,7 @@ mod tests {
             Batch { db: 300, waits: Some(false), watch: 7, scripts, queue, requests: &[9; 200], ..Batch::default() };
         let mut samples = vec![
             Message::Ping,
+            Message::Rest,
             Message::Pong,
             Message::Close,
             Message::Recall,

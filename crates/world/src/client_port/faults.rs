@@ -60,13 +60,15 @@ impl Store {
         if self.is_storm {
             faults.extend(SEVERE);
         }
-        if self.way == Way::Proxy {
+        if self.way != Way::Hosts {
             faults.extend([CutFromProxy, CutFromProxy, CutFromPeers]);
         }
         let fault = self.world.pick(&faults);
         let any = self.world.draw(self.hosts);
         let host = if self.world.one_in(4) { any } else { self.owner(self.topics[0]).unwrap_or(any) };
-        self.work_some(20 * MS, RUSH)?;
+        if self.way != Way::IdleProxy || self.world.one_in(2) {
+            self.work_some(20 * MS, RUSH)?;
+        }
         if self.world.one_in(2) {
             self.await_stream(host)?;
         }
@@ -113,7 +115,7 @@ impl Store {
                 for other in (0..self.hosts).filter(|other| *other != host) {
                     self.world.reset_links(host, other);
                 }
-                if self.way == Way::Proxy {
+                if self.way != Way::Hosts {
                     self.world.reset_links(host, PROXY_HOST);
                 }
             }

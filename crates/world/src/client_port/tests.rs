@@ -33,6 +33,17 @@ fn each_request_of_a_proxy_runs_once_on_three_shards() {
 }
 
 #[test]
+fn an_idle_proxy_costs_the_hosts_little_and_hides_their_faults() {
+    assert_all_pass(seeds(10), |seed, is_traced| play_by(Way::IdleProxy, seed, 1, None, is_traced));
+}
+
+#[test]
+fn a_proxy_that_never_rests_is_caught() {
+    let (verdict, _) = play_by(Way::IdleProxy, 0, 1, Some(Bug::Gateway(Planted::NeverRests)), false);
+    assert!(verdict.is_err_and(|why| why.contains("to an idle proxy")));
+}
+
+#[test]
 fn a_proxy_without_detours_or_queries_is_caught() {
     for mistake in [Planted::NoDetour, Planted::NeverAsks] {
         assert_caught_among(Bug::Gateway(mistake), 0..500, "notices the fault", |seed, bug| {

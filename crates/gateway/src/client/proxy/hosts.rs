@@ -89,7 +89,7 @@ impl<H: Host> Gateway<'_, H> {
         let refused = links.outgoing.iter().filter(|link| link.is_refused() && plan.wanted.contains(&link.target));
         links.gauges.refused_links = refused.count();
         for target in &plan.wanted {
-            let _ = links.reach(target, now.mono);
+            links.keep_open(target, now.mono);
         }
         let mut replaced = Vec::new();
         for (index, link) in links.outgoing.iter().enumerate().skip(OWN + 1) {

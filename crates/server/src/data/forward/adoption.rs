@@ -61,5 +61,6 @@ fn adopt(thread: &mut Thread, client: &Client) -> io::Result<()> {
         _permit: permit,
     };
     net.links.accepted.insert(id, accepted);
+    net.links.readable.push(id);
     Ok(())
 }

@@ -20,6 +20,7 @@ impl Links {
         for link in self.accepted.values_mut() {
             link.transport.is_readable = true;
         }
+        self.readable = self.accepted.keys().copied().collect();
         self.read_incoming(|| now, || Availability::IsBusy);
         self.primary.answer_while_busy(|requests| kill_script(data, requests).map(|()| &b"+OK\r\n"[..]));
         self.flush_incoming();

@@ -1,6 +1,6 @@
 //! The links of one network thread: those of its gateway, and those that it serves as an owner.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -10,7 +10,7 @@ use mio::Token;
 use mio::event::Event;
 use quorate_config::{Config, PipelineOrder, directives};
 use quorate_gateway::{
-    Availability, Bugs, Directive, LinkId, NodeSettings, OWN, Primary, ProxyReport, Settings, Target, Welcome,
+    Availability, Bugs, Directive, Layout, LinkId, NodeSettings, OWN, Primary, ProxyReport, Settings, Target, Welcome,
 };
 use quorate_stdx::Mono;
 
@@ -59,6 +59,13 @@ pub struct Ends {
     pub gateway: SocketAddr,
 }
 
+/// The facts about a proxy's connection on which its layout depends.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct Entrance {
+    pub(super) own_ip: IpAddr,
+    pub(super) is_encrypted: bool,
+}
+
 #[derive(Default)]
 pub struct Links {
     /// The thread has to look at the rest in each turn.
@@ -69,6 +76,10 @@ pub struct Links {
     pub primary: Primary<Held>,
     /// The socket of each link of the primary's end, but for the one in memory.
     pub(super) accepted: HashMap<LinkId, Accepted>,
+    /// Those of them whose sockets may hold input.
+    pub(super) readable: Vec<LinkId>,
+    /// The last layout for each way of proxies to this host. Their links share it.
+    pub(super) layouts: HashMap<Entrance, Arc<Layout>>,
     pub(super) log_reader: Option<Arc<quorate_replog::Position>>,
     /// The one from which the gateways have their settings.
     told_config: Option<Arc<Config>>,
@@ -138,31 +149,32 @@ impl Links {
     /// Records an event that is for no client.
     #[cold]
     pub fn on_event(&mut self, event: &Event) {
-        let wire = match event.token().0 {
+        match event.token().0 {
             token @ FIRST_OUTGOING_TOKEN.. => {
-                self.dialed.get_mut(token - FIRST_OUTGOING_TOKEN).map(|link| &mut link.transport)
+                if let Some(link) = self.dialed.get_mut(token - FIRST_OUTGOING_TOKEN) {
+                    link.transport.on_event(event);
+                }
             }
             token @ FIRST_INCOMING_TOKEN.. => {
-                self.accepted.get_mut(&((token - FIRST_INCOMING_TOKEN) as u64)).map(|link| &mut link.transport)
+                let id = (token - FIRST_INCOMING_TOKEN) as LinkId;
+                let Some(link) = self.accepted.get_mut(&id) else { return };
+                let was_readable = link.transport.is_readable;
+                link.transport.on_event(event);
+                if !link.transport.is_readable {
+                    self.primary.on_writable(id);
+                } else if !was_readable {
+                    self.readable.push(id);
+                }
             }
-            _ => None,
-        };
-        if let Some(wire) = wire
-            && let Some(link) = &wire.link
-        {
-            let is_connecting = || !link.lock().is_open;
-            wire.is_readable |= event.is_readable() || event.is_error() || is_connecting();
-            wire.has_ended |= event.is_read_closed();
+            _ => {}
         }
     }
 
     /// Gives the primary's end the bytes of all gateways.
     pub(super) fn read_incoming(&mut self, clock: impl Fn() -> Mono, availability: impl Fn() -> Availability) {
         self.note_busy_time();
-        for (&id, link) in &mut self.accepted {
-            if !link.transport.is_readable {
-                continue;
-            }
+        for &id in &self.readable {
+            let Some(link) = self.accepted.get_mut(&id) else { continue };
             let mut result = Ok(());
             let read = |inbox: &mut quorate_gateway::Inbox| {
                 inbox.bytes.append(&mut link.early_input);
@@ -173,16 +185,24 @@ impl Links {
                 self.primary.break_link(id);
             }
         }
+        self.readable.retain(|id| self.accepted.get(id).is_some_and(|link| link.transport.is_readable));
     }
 
     /// Writes as much as the sockets of gateways take.
     pub(super) fn flush_incoming(&mut self) {
-        for (&id, link) in &mut self.accepted {
-            if let Some(outbox) = self.primary.outbox_mut(id)
+        if self.accepted.is_empty() {
+            return;
+        }
+        let mut failed = Vec::new();
+        for (id, outbox) in self.primary.outboxes_mut() {
+            if let Some(link) = self.accepted.get_mut(&id)
                 && link.transport.flush(outbox).is_err()
             {
-                self.primary.break_link(id);
+                failed.push(id);
             }
+        }
+        for id in failed {
+            self.primary.break_link(id);
         }
     }
 
@@ -215,12 +235,11 @@ impl Links {
     /// Whether there are bytes for which the next turn must follow at once.
     pub fn has_work(&self) -> bool {
         let outgoing = self.gateway.outgoing();
-        let has_work = |(id, link): (&LinkId, &Accepted)| {
-            self.primary.outbox(*id).is_some_and(|outbox| link.transport.has_work(outbox))
-        };
+        let has_work = |(id, outbox)| self.accepted.get(&id).is_some_and(|link| link.transport.has_work(outbox));
         !outgoing[OWN].outbox().is_empty()
             || self.dialed.iter().zip(outgoing).any(|(dialed, link)| dialed.transport.has_work(link.outbox()))
-            || self.accepted.iter().any(has_work)
+            || !self.readable.is_empty()
+            || (!self.accepted.is_empty() && self.primary.outboxes().any(has_work))
     }
 }
 

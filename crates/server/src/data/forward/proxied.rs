@@ -9,6 +9,7 @@ pub(super) mod rights;
 use std::sync::Arc;
 
 use crate::data::clients::proxies::LinkedProxy;
+use crate::data::forward::links::Entrance;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 
@@ -18,10 +19,18 @@ impl Worker {
     pub(super) fn tell_proxies(&mut self) {
         let Thread { data, net, .. } = &mut self.thread;
         let links = &mut *net.links;
+        let earlier = std::mem::take(&mut links.layouts);
         for (&id, link) in &links.accepted {
-            if links.primary.proxy_of(id).is_some() {
-                links.primary.follow_layout(id, data.drivers().layout(link.ends.own.ip(), link.is_encrypted));
+            if links.primary.proxy_of(id).is_none() {
+                continue;
             }
+            let entrance = Entrance { own_ip: link.ends.own.ip(), is_encrypted: link.is_encrypted };
+            let layout = links.layouts.entry(entrance).or_insert_with(|| {
+                let layout = Arc::new(data.drivers().layout(entrance.own_ip, entrance.is_encrypted));
+                // The same `Arc` compares equal at once.
+                earlier.get(&entrance).filter(|earlier| **earlier == layout).map_or(layout.clone(), Arc::clone)
+            });
+            links.primary.follow_layout(id, layout);
         }
     }
 

@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
+use mio::event::Event;
 use parking_lot::Mutex;
 use quorate_gateway::{Inbox, Outbox};
 
@@ -27,6 +28,13 @@ pub(crate) struct Transport {
 }
 
 impl Transport {
+    pub(crate) fn on_event(&mut self, event: &Event) {
+        let Some(link) = &self.link else { return };
+        let is_connecting = || !link.lock().is_open;
+        self.is_readable |= event.is_readable() || event.is_error() || is_connecting();
+        self.has_ended |= event.is_read_closed();
+    }
+
     /// Whether there is something to read or to write that no event will announce.
     pub(crate) fn has_work(&self, outbox: &Outbox) -> bool {
         self.is_readable || (!outbox.is_empty() && !self.waits_for_socket())

@@ -123,6 +123,8 @@ pub(crate) struct Proxy {
     thread: Thread,
     /// The time of its next timer, by the clock of the world.
     planned: u64,
+    /// The packets that hosts have sent it.
+    pub(crate) received_count: u64,
 }
 
 impl Proxy {
@@ -130,10 +132,11 @@ impl Proxy {
     pub(crate) fn new(env: &Env, seed: usize, version: LinkVersion) -> Proxy {
         let mut thread = Thread::new(env, Some(seed));
         thread.links.limit_version(version);
-        Proxy { thread, planned: u64::MAX }
+        Proxy { thread, planned: u64::MAX, received_count: 0 }
     }
 
     pub(crate) fn on_message(&mut self, env: &mut Env, socket: Socket, message: Option<Message>) {
+        self.received_count += 1;
         self.thread.on_socket(env, socket.conn, message);
     }
 

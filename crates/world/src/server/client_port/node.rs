@@ -118,7 +118,7 @@ impl Turn<'_> {
         self.owner().flush();
         self.thread.needs_turn |= self.thread.primary.timeout().is_zero();
         for (&conn, &link) in &self.thread.links {
-            if let Some(outbox) = self.thread.primary.outbox_mut(link) {
+            if let Some((_, outbox)) = self.thread.primary.outboxes_mut().find(|(id, _)| *id == link) {
                 send_frames(self.env, conn, End::Server, outbox);
             }
         }

@@ -44,7 +44,7 @@ impl Proxies {
         for &link in thread.links.values() {
             if thread.primary.proxy_of(link).is_some() && !self.told_links.contains(&link) {
                 self.told_links.push(link);
-                thread.primary.follow_layout(link, layout(cluster, map, env.host));
+                thread.primary.follow_layout(link, &Arc::new(layout(cluster, map, env.host)));
             }
         }
     }
