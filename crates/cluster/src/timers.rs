@@ -167,6 +167,8 @@ pub(crate) const CANDIDACY_STAGGER: Duration = Duration::from_millis(300);
 pub(crate) const CANDIDACY_TIME: Duration = BACKING_PROMISE;
 /// A node must have answered for this long before it gets work.
 pub(crate) const SETTLING_TIME: Duration = Duration::from_secs(2);
+/// The balancer no longer waits for a migration by hand that has finished no slot for this long.
+pub(crate) const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 /// After this time, another node does the work of one that is down.
 pub(crate) const LOST_AFTER: Duration = Duration::from_secs(30);
 /// Shortest and longest rest between two changes.

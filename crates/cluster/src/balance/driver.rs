@@ -16,7 +16,7 @@ use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::interface::Output;
 use crate::node::Node;
-use crate::timers::{LONGEST_STALL, LONGEST_SYNC, MEASUREMENT_PERIOD};
+use crate::timers::{ABANDONED_AFTER, LONGEST_STALL, LONGEST_SYNC, MEASUREMENT_PERIOD};
 use crate::{Answer, MemoryUse, NodeId, Order, Problems, SLOTS, Slots};
 
 /// One move from a cache takes about this part of its `maxmemory` at most. The target can't evict these keys until the move has ended.
@@ -40,6 +40,9 @@ pub(crate) struct Balance {
     copy_time: Duration,
     /// When it last looked at its change.
     looked_at: Mono,
+    /// The slots that move key by key, and since when they are the same.
+    open_slots: Slots,
+    open_since: Mono,
     load: NodeLoad,
     next_measurement: Mono,
 }
@@ -95,6 +98,11 @@ impl Cluster {
             self.balance.next_measurement = now.mono + MEASUREMENT_PERIOD;
             let grouped = self.grouped_slots().intersection(&self.myself().slots);
             self.push(Output::MeasureLoad(settings.measure, grouped.iter().collect()));
+        }
+        let open_slots = self.open_slots();
+        if open_slots != self.balance.open_slots {
+            self.balance.open_slots = open_slots;
+            self.balance.open_since = now.mono;
         }
         self.look_at_change();
         let own = self.own_state(&settings);
@@ -173,6 +181,17 @@ impl Cluster {
 
     // ---- facts for the balancer -------------------------------------------------------------------------
 
+    fn open_slots(&self) -> Slots {
+        self.migrating.keys().chain(self.importing.keys()).copied().collect()
+    }
+
+    /// Whether an operator has left a migration by hand unfinished. Its slots stay as they are, and the others may move.
+    pub(crate) fn has_abandoned_migration(&self) -> bool {
+        let Balance { open_slots, open_since, .. } = &self.balance;
+        let has_lasted = !open_slots.is_empty() && self.now.mono.since(*open_since) >= ABANDONED_AFTER;
+        self.config.balance.is_some() && has_lasted && *open_slots == self.open_slots()
+    }
+
     fn grouped_slots(&self) -> Slots {
         self.balance.balancer.groups.iter().flatten().copied().collect()
     }
@@ -181,7 +200,8 @@ impl Cluster {
         let me = self.myself();
         let Balance { balancer, load, failure, copy_time, .. } = &self.balance;
         let MemoryUse { used, dataset, limit, evicts } = self.status.memory;
-        let moves_some = !self.exports.is_empty() || !self.migrating.is_empty() || !self.importing.is_empty();
+        let has_open_slots = !self.migrating.is_empty() || !self.importing.is_empty();
+        let moves_some = !self.exports.is_empty() || (has_open_slots && !self.has_abandoned_migration());
         let is_measured = settings.measure != Measure::Slots && load.weights.len() == usize::from(SLOTS);
         let weigh = |slot: u16| load.weights[usize::from(slot)].max(1);
         let grouped = self.grouped_slots();
@@ -296,7 +316,11 @@ impl Cluster {
                     amount.enough =
                         amount.enough.min(self.myself().slots.iter().map(weigh).sum::<u64>() / moves).max(1);
                 }
-                let slots = choice::choose(&self.myself().slots, &self.grouped_slots(), weigh, &amount);
+                let movable = self.myself().slots.without(&self.open_slots());
+                if movable.is_empty() && !self.migrating.is_empty() {
+                    return Err("a migration by hand is unfinished. Run quorate cluster fix".into());
+                }
+                let slots = choice::choose(&movable, &self.grouped_slots(), weigh, &amount);
                 if slots.is_empty() {
                     return Err("each slot has too much weight to move".into());
                 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::checks::ensure;
 use super::world::{Fault, World};
-use crate::{BalanceSettings, Cluster, Config, Input, Order, Steering, VotePolicy};
+use crate::{BalanceSettings, Cluster, Config, Input, Order, SlotOrder, Steering, VotePolicy};
 
 /// The hosts of the new nodes.
 const NEW: [usize; 2] = [6, 7];
@@ -97,6 +97,25 @@ fn a_spare_node_replaces_a_lost_replica() -> Result<(), String> {
     ensure(!world.node(3).is_replica(), || "the fourth node is no spare".into())?;
     world.fault_now(Fault::PowerOff(1));
     world.await_all("a new replica", |world| world.is(3, Cluster::is_replica))
+}
+
+#[test]
+fn a_cluster_grows_around_a_migration_that_an_operator_has_left_unfinished() -> Result<(), String> {
+    let mut world = three_pairs(1, BalanceSettings::default())?;
+    let slot = world.node(0).myself().slots.iter().last().expect("it is a primary");
+    let source = world.id(0);
+    let target = world.id(1);
+    world.order(1, Order::SetSlot { slot, order: SlotOrder::Importing(source), is_empty: true });
+    world.order(0, Order::SetSlot { slot, order: SlotOrder::Migrating(target), is_empty: false });
+    for host in NEW {
+        world.join(host);
+    }
+    world.pass(Duration::from_secs(30))?;
+    ensure(world.node(0).shard_count() == 3, || "the balancer doesn't wait for the operator".into())?;
+    let has_given = |world: &World| (0..3).all(|host| world.node(host).myself().slots.len() < 4800);
+    world.time_until("even shards", Duration::from_secs(1), Duration::from_secs(120), has_given)?;
+    let node = world.node(0);
+    ensure(node.myself().slots.has(slot) && node.migrating.contains_key(&slot), || "the open slot has moved".into())
 }
 
 /// The time from the second move to a new shard until the balancer rests, between hosts with a round trip of 300 ms.

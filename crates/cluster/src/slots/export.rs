@@ -145,10 +145,11 @@ impl Cluster {
         if !self.myself().is_primary() {
             return Err("Slot migration can only be used on primary nodes.".into());
         }
-        if !self.migrating.is_empty() {
+        let is_apart = self.has_abandoned_migration() && !self.migrating.keys().any(|slot| slots.has(*slot));
+        if !self.migrating.is_empty() && !is_apart {
             return Err("Slots are being manually migrated, please finish it first".into());
         }
-        if !self.importing.is_empty() {
+        if !self.importing.is_empty() && !is_apart {
             return Err("Slots are being manually imported, please finish it first".into());
         }
         let owners: std::collections::BTreeSet<_> = slots.iter().map(|slot| self.owner(slot)).collect();
