@@ -27,7 +27,13 @@ pub enum Destination {
 }
 
 /// `owners` has the primary of each slot that the request names, and `primaries` is the number of all.
-pub fn destination(needs: Needs, owners: impl Iterator<Item = Option<usize>> + Clone, primaries: usize) -> Destination {
+/// `draw` chooses among primaries with equally many slots.
+pub fn destination(
+    needs: Needs,
+    owners: impl Iterator<Item = Option<usize>> + Clone,
+    primaries: usize,
+    draw: impl FnOnce() -> usize,
+) -> Destination {
     let first = owners.clone().next().flatten();
     if owners.clone().any(|owner| owner.is_none()) {
         return Destination::Nowhere;
@@ -42,8 +48,12 @@ pub fn destination(needs: Needs, owners: impl Iterator<Item = Option<usize>> + C
     for owner in owners.flatten() {
         counts[owner] += 1;
     }
-    let most = (0..primaries).rev().max_by_key(|owner| counts[*owner]);
-    most.filter(|_| first.is_some()).map_or(Destination::Any, Destination::Home)
+    if first.is_none() {
+        return Destination::Any;
+    }
+    let most = counts.iter().copied().max();
+    let homes = Vec::from_iter((0..primaries).filter(|owner| Some(counts[*owner]) == most));
+    Destination::Home(homes[draw() % homes.len()])
 }
 
 #[cfg(test)]
@@ -68,7 +78,14 @@ mod tests {
             (flush, &[], 1, Any),
             (both, &[Some(0), Some(0)], 1, Owner(0)),
         ] {
-            assert_eq!(destination(needs, owners.iter().copied(), primaries), expected, "{needs:?} {owners:?}");
+            assert_eq!(destination(needs, owners.iter().copied(), primaries, || 0), expected, "{needs:?} {owners:?}");
         }
+    }
+
+    #[test]
+    fn primaries_with_equally_many_slots_share_the_coordination() {
+        let needs = Needs { script: true, ..Needs::default() };
+        let homes = [0, 1, 2].map(|draw| destination(needs, [0, 2, 1, 2, 1].map(Some).into_iter(), 3, || draw));
+        assert_eq!(homes, [1, 2, 1].map(Destination::Home));
     }
 }

@@ -29,12 +29,15 @@ impl<S: SessionDriver> Client<'_, S> {
     }
 
     pub(crate) fn place(&self, mut needs: Needs, slots: &S::Slots) -> Placement {
+        // The same keys get the same home, where their requests queue. A script keeps the first one, which has it in its cache.
+        let is_script = needs.script;
+        let draw = || if is_script { 0 } else { S::slot_numbers(slots).map(usize::from).sum() };
         // A proxy never coordinates. So each of its requests goes where a script would.
         needs.script |= self.links.is_proxy();
         let topology = &self.links.topology;
         let primaries = &self.links.topology.primaries;
         let owners = S::slot_numbers(slots).map(|slot| topology.number_of_owner(slot));
-        match destination(needs, owners, primaries.len()) {
+        match destination(needs, owners, primaries.len(), draw) {
             Destination::Any => self.nearest_primary().cloned().map_or(Placement::Nowhere, Placement::At),
             Destination::Owner(number) => Placement::At(primaries[number].clone()),
             Destination::Home(number) => Placement::Home(primaries[number].clone()),
