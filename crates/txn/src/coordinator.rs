@@ -8,10 +8,11 @@ use std::time::Duration;
 use quorate_stdx::Mono;
 
 use crate::host::{Call, Host, Peer, RequestId};
-use crate::message::{Age, Query, Request, Response, Slot, Terms, TxnId};
+use crate::message::{Age, Query, Request, Response, Slot, Terms, TxnId, Voters};
 use crate::mistake::Mistake;
 use crate::timers::{
     BACKOFF, BACKOFF_MAX, DECISION_TIMEOUT, RENEWAL, REPLACED_DECIDER, REQUEST_TIMEOUT, STALLED, TIMEOUT, TIMEOUT_MAX,
+    TWO_ROUNDS,
 };
 
 /// A request that only reads takes locks after this number of attempts that have met a write.
@@ -22,6 +23,8 @@ const READS_WITHOUT_LOCKS: u32 = 2;
 pub enum Ran {
     /// It needs the answers to these queries; there is at least one. Those for one shard run in this order.
     Needs(Vec<Query>),
+    /// The same, and it will need no others.
+    NeedsLast(Vec<Query>),
     /// It has its reply, which holds if the attempt commits.
     Complete,
     /// It ends with this reply, and changes nothing.
@@ -44,10 +47,11 @@ pub enum Outcome {
 
 enum Stage {
     Running,
-    /// `order` has the participant of each query, and `answers` those that have come.
+    /// `order` has the participant of each query, and `answers` those that have come. `for_voters` leave when this node has answered.
     Asking {
         order: Vec<Peer>,
         answers: BTreeMap<Peer, Vec<Vec<u8>>>,
+        for_voters: BTreeMap<Peer, Vec<Query>>,
     },
     /// `commit` is the request for the decider; `None` if no shard has writes.
     Voting {
@@ -63,10 +67,21 @@ enum Stage {
 struct Share {
     /// One of its slots.
     slot: Slot,
-    /// `None` until it has answered the first request.
-    token: Option<u64>,
+    state: ShareState,
     /// A slot for which it has writes.
     written: Option<Slot>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ShareState {
+    /// It has not answered its first `Run`.
+    Asked,
+    Locked {
+        token: u64,
+    },
+    /// It has not answered its `Vote`.
+    AskedToVote,
+    Voted,
 }
 
 struct Attempt {
@@ -79,6 +94,8 @@ struct Attempt {
     credit: Duration,
     shares: BTreeMap<Peer, Share>,
     awaited: BTreeSet<Peer>,
+    /// Set once a request for a vote has named it.
+    decider: Option<Peer>,
 }
 
 struct Open {
@@ -90,6 +107,8 @@ struct Open {
     backoff: Duration,
     /// Number of attempts that a participant has aborted.
     aborts: u32,
+    /// A later attempt takes two rounds, so that it can wait for its locks.
+    is_first_attempt: bool,
     attempt: Attempt,
 }
 
@@ -100,6 +119,8 @@ pub struct Coordinator {
     /// The participants that have not answered a renewal, each with the time at which it was sent.
     renewing: BTreeMap<Peer, Mono>,
     renewed_at: Mono,
+    /// The participants that get no [`Request::Vote`] before this time.
+    two_rounds_until: BTreeMap<Peer, Mono>,
     /// Number of attempts that were given up for another one.
     pub retries: u64,
 }
@@ -107,7 +128,7 @@ pub struct Coordinator {
 impl Attempt {
     fn new(id: TxnId, stage: Stage, now: Mono) -> Attempt {
         let (shares, awaited) = Default::default();
-        Attempt { id, stage, began_at: now, since: now, credit: Duration::ZERO, shares, awaited }
+        Attempt { id, stage, began_at: now, since: now, credit: Duration::ZERO, shares, awaited, decider: None }
     }
 
     fn call(&mut self, host: &mut impl Host, request: RequestId, peer: Peer, message: Request) {
@@ -129,11 +150,16 @@ impl Attempt {
         assert!(self.awaited.is_empty(), "no participant votes while another one still waits for locks");
         let writers = Vec::from_iter(self.shares.iter().filter_map(|(peer, share)| Some((*peer, share.written?))));
         // This node decides if it has writes. That saves a round trip, and no other node's death leaves the outcome unknown.
-        let decider = writers.iter().find(|(_, slot)| host.serves(*slot)).or(writers.first()).copied();
+        let named = writers.iter().find(|(peer, _)| self.decider == Some(*peer));
+        let decider =
+            named.or_else(|| writers.iter().find(|(_, slot)| host.serves(*slot))).or(writers.first()).copied();
         let id = self.id;
         let mut commit = None;
-        for (peer, token) in Vec::from_iter(self.shares.iter().map(|(peer, share)| (*peer, share.token))) {
-            let token = token.expect("a run follows all answers");
+        for (peer, state) in Vec::from_iter(self.shares.iter().map(|(peer, share)| (*peer, share.state))) {
+            let ShareState::Locked { token } = state else {
+                assert!(state == ShareState::Voted, "a run follows all answers");
+                continue;
+            };
             if decider.is_some_and(|(decider, _)| decider == peer) {
                 let participants = writers.iter().filter(|(other, _)| *other != peer).map(|(_, slot)| *slot).collect();
                 commit = Some((peer, Request::Commit { id, token, participants }));
@@ -143,6 +169,20 @@ impl Attempt {
             }
         }
         self.stage = Stage::Voting { commit };
+    }
+
+    /// Takes the answers of a participant. Returns false if they don't fit its request.
+    fn take_answers(&mut self, peer: Peer, mut more: Vec<Vec<u8>>, state: ShareState, written: Option<Slot>) -> bool {
+        let Stage::Asking { order, answers, .. } = &mut self.stage else { return false };
+        if more.len() != order.iter().filter(|asked| **asked == peer).count() {
+            return false;
+        }
+        more.reverse();
+        answers.insert(peer, more);
+        let share = self.shares.get_mut(&peer).expect("it was asked");
+        share.state = state;
+        share.written = written;
+        true
     }
 
     /// Whether a node that this attempt waits for has been replaced.
@@ -164,30 +204,85 @@ impl Open {
         self.deadline = self.deadline + credit;
     }
 
-    /// Sends the queries to their owners, which are in `order`.
-    fn ask(&mut self, host: &mut impl Host, request: RequestId, queries: Vec<Query>, order: Vec<Peer>) {
+    /// Sends the queries to their owners, which are in `order`. With a `decider`, the others get theirs when that has answered.
+    fn ask(
+        &mut self,
+        host: &mut impl Host,
+        request: RequestId,
+        queries: Vec<Query>,
+        order: Vec<Peer>,
+        decider: Option<Peer>,
+    ) {
         let mut by_peer: BTreeMap<Peer, Vec<Query>> = BTreeMap::new();
         for (query, peer) in queries.into_iter().zip(&order) {
             by_peer.entry(*peer).or_default().push(query);
         }
-        self.attempt.stage = Stage::Asking { order, answers: BTreeMap::new() };
-        let timeout_ms = self.timeout().as_millis() as u32;
-        let takes_locks = !self.only_reads || self.aborts >= READS_WITHOUT_LOCKS;
+        let is_voter = |peer: &Peer, _: &mut Vec<Query>| decider.is_some_and(|decider| decider != *peer);
+        let mut for_voters = BTreeMap::from_iter(by_peer.extract_if(.., is_voter));
+        self.send_steps(host, request, by_peer);
+        if let Some(decider) = decider.filter(|_| Mistake::VoteBeforeDecidersLocks.is_planted()) {
+            let slot = self.attempt.shares[&decider].slot;
+            self.send_votes(host, request, std::mem::take(&mut for_voters), slot);
+        }
+        self.attempt.stage = Stage::Asking { order, answers: BTreeMap::new(), for_voters };
+    }
+
+    /// Follows the answer of this node, the only participant so far. Without writes it can't decide.
+    fn ask_voters(&mut self, host: &mut impl Host, request: RequestId, for_voters: BTreeMap<Peer, Vec<Query>>) {
+        let (&own, share) = self.attempt.shares.first_key_value().expect("it has answered");
+        match share.written {
+            Some(slot) => {
+                self.attempt.decider = Some(own);
+                self.send_votes(host, request, for_voters, slot);
+            }
+            None => self.send_steps(host, request, for_voters),
+        }
+    }
+
+    fn send_steps(&mut self, host: &mut impl Host, request: RequestId, by_peer: BTreeMap<Peer, Vec<Query>>) {
         for (peer, queries) in by_peer {
-            let new = Share { slot: queries[0].slots[0], token: None, written: None };
-            let token = self.attempt.shares.entry(peer).or_insert(new).token;
-            let context = if token.is_none() { self.context.clone() } else { Vec::new() };
-            let terms = Terms { age: self.age, timeout_ms, takes_locks, context };
+            let new = Share { slot: queries[0].slots[0], state: ShareState::Asked, written: None };
+            let state = self.attempt.shares.entry(peer).or_insert(new).state;
+            let token = if let ShareState::Locked { token } = state { Some(token) } else { None };
+            let terms = self.terms(if token.is_none() { self.context.clone() } else { Vec::new() });
             self.attempt.call(host, request, peer, Request::Run { id: self.attempt.id, token, terms, queries });
         }
+    }
+
+    fn send_votes(
+        &mut self,
+        host: &mut impl Host,
+        request: RequestId,
+        by_peer: BTreeMap<Peer, Vec<Query>>,
+        decider: Slot,
+    ) {
+        let voters = if by_peer.len() == 1 { Voters::Alone } else { Voters::Several };
+        for (peer, queries) in by_peer {
+            let share = Share { slot: queries[0].slots[0], state: ShareState::AskedToVote, written: None };
+            self.attempt.shares.insert(peer, share);
+            let terms = self.terms(self.context.clone());
+            let vote = Request::Vote { id: self.attempt.id, terms, queries, decider, voters };
+            self.attempt.call(host, request, peer, vote);
+        }
+    }
+
+    fn terms(&self, context: Vec<u8>) -> Terms {
+        let takes_locks = !self.only_reads || self.aborts >= READS_WITHOUT_LOCKS;
+        Terms { age: self.age, timeout_ms: self.timeout().as_millis() as u32, takes_locks, context }
     }
 }
 
 impl Coordinator {
     /// `process` is a random number that no other process of the cluster has, or has had.
     pub fn new(process: u64) -> Coordinator {
-        let (open, renewing) = Default::default();
-        Coordinator { last_id: TxnId { process, serial: 0 }, open, renewing, renewed_at: Mono(0), retries: 0 }
+        Coordinator {
+            last_id: TxnId { process, serial: 0 },
+            open: BTreeMap::new(),
+            renewing: BTreeMap::new(),
+            renewed_at: Mono(0),
+            two_rounds_until: BTreeMap::new(),
+            retries: 0,
+        }
     }
 
     /// With `only_reads`, the request takes no locks unless writes keep disturbing it. The participants' hosts get `context`.
@@ -197,7 +292,9 @@ impl Coordinator {
         let age = Age { unix_ms: now.unix.0, tie: id };
         let attempt = Attempt::new(id, Stage::Running, now.mono);
         let deadline = now.mono + REQUEST_TIMEOUT;
-        self.open.insert(request, Open { age, only_reads, context, deadline, backoff: BACKOFF, aborts: 0, attempt });
+        let open =
+            Open { age, only_reads, context, deadline, backoff: BACKOFF, aborts: 0, is_first_attempt: true, attempt };
+        self.open.insert(request, open);
         host.run(request, None);
     }
 
@@ -212,19 +309,29 @@ impl Coordinator {
         let Some(open) = self.open.get_mut(&request) else { return };
         let now = host.now().mono;
         open.credit(now, Duration::MAX);
+        let is_only_round = matches!(ran, Ran::NeedsLast(_)) && open.attempt.shares.is_empty();
         match ran {
             Ran::Failed(reply) => self.give_up(host, request, Outcome::Refused(reply)),
             Ran::Again => {
                 open.only_reads = false;
                 self.retry(host, request, false);
             }
-            Ran::Needs(queries) => {
+            // A vote can't be revoked, so its attempt must not wait for a further lock.
+            Ran::Needs(_) | Ran::NeedsLast(_) if open.attempt.decider.is_some() => self.retry(host, request, true),
+            Ran::Needs(queries) | Ran::NeedsLast(queries) => {
                 // Locks on other shards would only delay their clients while one shard is silent.
                 let is_heard = |peer: &Peer| self.renewing.get(peer).is_none_or(|at| now.since(*at) < STALLED);
-                match queries.iter().map(|query| host.owner(query.slots[0]).filter(is_heard)).collect() {
-                    Some(order) => open.ask(host, request, queries, order),
-                    None => self.retry(host, request, true),
-                }
+                let order: Option<Vec<Peer>> =
+                    queries.iter().map(|query| host.owner(query.slots[0]).filter(is_heard)).collect();
+                let Some(order) = order else { return self.retry(host, request, true) };
+                let takes_votes = |peer| self.two_rounds_until.get(peer).is_none_or(|until| now >= *until);
+                let is_simple = is_only_round && open.is_first_attempt && !open.only_reads;
+                let decider = if is_simple && order.iter().all(takes_votes) {
+                    queries.iter().position(|query| host.serves(query.slots[0])).map(|at| order[at])
+                } else {
+                    None
+                };
+                open.ask(host, request, queries, order, decider);
             }
             Ran::Complete => {
                 open.attempt.vote(host, request);
@@ -241,30 +348,33 @@ impl Coordinator {
                 self.renewing.remove(&peer);
                 return;
             }
-            Call::Apply { .. } | Call::Ask { .. } | Call::Notice => return,
+            Call::Apply { .. } | Call::Ask { .. } | Call::Deliver { .. } | Call::Notice => return,
         };
         let Some(open) = self.open.get_mut(&request).filter(|open| open.attempt.id == id) else {
             // The abort may have overtaken the request for these locks.
-            if matches!(response, Some(Response::Answered { .. } | Response::Refused { .. })) {
+            if matches!(response, Some(Response::Answered { .. } | Response::Voted { .. } | Response::Refused { .. })) {
                 host.call(peer, Call::Notice, Request::Abort { id });
             }
             return;
         };
         open.attempt.awaited.remove(&peer);
-        match (&mut open.attempt.stage, response) {
-            (Stage::Asking { order, answers }, Some(Response::Answered { token, answers: mut more, written }))
-                if more.len() == order.iter().filter(|asked| **asked == peer).count() =>
-            {
-                more.reverse();
-                answers.insert(peer, more);
-                let share = open.attempt.shares.get_mut(&peer).expect("it was asked");
-                share.token = Some(token);
-                share.written = written;
+        let was_asked_to_vote = open.attempt.shares[&peer].state == ShareState::AskedToVote;
+        match (&open.attempt.stage, response) {
+            (Stage::Asking { .. }, Some(Response::Answered { token, answers, written })) => {
                 if let Some(late) = open.attempt.awaited.first().filter(|_| Mistake::EarlyVote.is_planted()) {
                     let decider = open.attempt.shares[late].slot;
                     host.call(peer, Call::Notice, Request::Prepare { id, token, decider });
                 }
-                self.advance(host, request);
+                let fits = open.attempt.take_answers(peer, answers, ShareState::Locked { token }, written);
+                if fits { self.advance(host, request) } else { self.retry(host, request, true) }
+            }
+            (_, Some(Response::Voted { answers, written })) if was_asked_to_vote => {
+                let fits = open.attempt.take_answers(peer, answers, ShareState::Voted, written);
+                if fits { self.advance(host, request) } else { self.retry(host, request, true) }
+            }
+            (_, Some(Response::Aborted | Response::Unavailable)) if was_asked_to_vote => {
+                self.two_rounds_until.insert(peer, host.now().mono + TWO_ROUNDS);
+                self.retry(host, request, false);
             }
             (Stage::Voting { .. } | Stage::Deciding, Some(Response::Yes)) => self.advance(host, request),
             (_, Some(Response::Refused { reply })) => self.give_up(host, request, Outcome::Refused(reply)),
@@ -353,7 +463,11 @@ impl Coordinator {
         }
         open.credit(host.now().mono, TIMEOUT_MAX);
         match std::mem::replace(&mut open.attempt.stage, Stage::Running) {
-            Stage::Asking { order, mut answers } => {
+            Stage::Asking { order, answers, for_voters } if !for_voters.is_empty() => {
+                open.attempt.stage = Stage::Asking { order, answers, for_voters: BTreeMap::new() };
+                open.ask_voters(host, request, for_voters);
+            }
+            Stage::Asking { order, mut answers, .. } => {
                 let answers = order.iter().filter_map(|peer| answers.get_mut(peer)?.pop()).collect();
                 host.run(request, Some(answers));
             }
@@ -376,6 +490,7 @@ impl Coordinator {
             return self.give_up(host, request, Outcome::TimedOut);
         }
         self.retries += 1;
+        open.is_first_attempt = false;
         open.attempt.abort(host);
         if backs_off {
             open.attempt = Attempt::new(id, Stage::BackingOff { until: now + open.backoff }, now);

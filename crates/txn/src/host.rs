@@ -43,6 +43,10 @@ pub enum Call {
     Ask {
         id: TxnId,
     },
+    /// For the participant, which has numbered its deliveries.
+    Deliver {
+        number: u64,
+    },
     /// No machine needs the response.
     Notice,
 }
@@ -105,6 +109,9 @@ pub trait Host {
     /// Keeps the attempt's draft, or applies the writes where there is none. Appends them to the log together with the record, all
     /// or nothing.
     fn commit(&mut self, id: TxnId, writes: &[Piece], record: Option<Record>);
+
+    /// Whether clients notice these writes only through the keys of their slots. A published message has no lock.
+    fn only_changes_keys(&self, writes: &[Piece]) -> bool;
 
     /// Appends a record to the log.
     fn log(&mut self, record: Record);

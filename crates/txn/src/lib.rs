@@ -6,7 +6,11 @@
 //! 1. Each participant but one votes. It checks that it has kept its locks. If it has writes, it logs them as
 //!    [`Record::Prepare`], and keeps their slots locked until it learns the outcome.
 //! 2. The last one, the *decider*, logs its own writes together with [`Record::Commit`]. This decides.
-//! 3. The decider tells the others to apply their writes, and logs [`Record::Done`] when all have confirmed.
+//! 3. The decider tells the others to apply their writes, and logs [`Record::Done`] when their replicas have these.
+//!    The client's reply doesn't wait for those replicas, because the votes keep the slots locked at a successor.
+//!
+//! A *simple* request has one round of steps. If the coordinator's own shard writes, that takes its locks first and decides. The
+//! others get their steps together with the request for the vote ([`Request::Vote`]), so the decision needs one round trip.
 //!
 //! A request that only reads takes no locks. In place of a vote, each participant confirms that nothing has changed or is locked.
 //! So all values that the request has read held together between its last answer and the first confirmation.
@@ -35,5 +39,5 @@ mod timers;
 pub use coordinator::{Coordinator, Outcome, Ran};
 pub use host::{Answers, Call, Caller, Host, Mark, Peer, RequestId, Ticket};
 pub use ledger::{Ledger, Record};
-pub use message::{Age, Piece, Query, Request, Response, Slot, Terms, TxnId};
+pub use message::{Age, Delivery, Piece, Query, Receipt, Request, Response, Slot, Terms, TxnId, Voters};
 pub use participant::Participant;

@@ -67,6 +67,12 @@ impl Locks {
         queues.flatten().map(|(_, waiter)| *waiter)
     }
 
+    /// Whether nobody holds these slots or waits for one.
+    pub(crate) fn are_free(&self, slots: &BTreeSet<Slot>) -> bool {
+        let is_free = |slot| !self.owners.contains_key(slot) && !self.queues.contains_key(slot);
+        self.owner_of_all.is_none() && self.queue_for_all.is_empty() && slots.iter().all(is_free)
+    }
+
     pub(crate) fn owner(&self, slot: Slot) -> Option<Owner> {
         self.owners.get(&slot).copied()
     }

@@ -36,7 +36,7 @@ pub struct Age {
     pub tie: TxnId,
 }
 
-/// A write for one slot. Only the host understands the bytes.
+/// A write for one slot. Only the host understands the bytes. Without any, it only keeps the slot locked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Piece {
     pub slot: Slot,
@@ -62,11 +62,36 @@ pub struct Terms {
     pub context: Vec<u8>,
 }
 
+/// The other participants that are asked for their votes together with their steps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Voters {
+    /// The attempt has all its other locks.
+    Alone,
+    /// The attempt may still lack locks elsewhere. So the participant waits for no lock, and frees none with its vote.
+    Several,
+}
+
+/// A commit for the owner of `slot`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Delivery {
+    pub id: TxnId,
+    pub slot: Slot,
+}
+
+/// The moment at which a participant answers a delivery.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Receipt {
+    Applied,
+    Replicated,
+}
+
 /// A `token` proves that the participant has kept the locks since it first granted some.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     /// Locks the slots of the queries, and answers these. `token` is `None` in the attempt's first request.
     Run { id: TxnId, token: Option<u64>, terms: Terms, queries: Vec<Query> },
+    /// The attempt's only `Run` here, and its `Prepare`. One of several voters that has no writes answers as to `Run`.
+    Vote { id: TxnId, terms: Terms, queries: Vec<Query>, decider: Slot, voters: Voters },
     /// These attempts go on.
     Renew { ids: Vec<TxnId> },
     /// Asks for a vote. Without writes, the participant releases its locks and is done.
@@ -75,7 +100,9 @@ pub enum Request {
     Commit { id: TxnId, token: u64, participants: Vec<Slot> },
     /// The attempt will never commit.
     Abort { id: TxnId },
-    /// From the decider to the owner of `slot`: the attempt is committed.
+    /// From the decider: these attempts are committed.
+    Deliver { deliveries: Vec<Delivery>, receipt: Receipt },
+    /// The same for one attempt, with [`Receipt::Replicated`]. It repeats a delivery, also for a node of 0.5.0.
     Apply { id: TxnId, slot: Slot },
     /// From a participant to the owner of `slot`, the decider: asks for the outcome.
     Ask { id: TxnId, slot: Slot },
@@ -89,6 +116,8 @@ pub enum Response {
         /// A slot for which the attempt has writes by now.
         written: Option<Slot>,
     },
+    /// The same with a vote for the commit.
+    Voted { answers: Vec<Vec<u8>>, written: Option<Slot> },
     /// A vote for the commit; the commit itself; or a confirmation that the writes are applied.
     Yes,
     /// The attempt is aborted here. Its locks were revoked, or never existed.
@@ -108,6 +137,10 @@ wire!(struct Age { unix_ms, tie });
 wire!(struct Piece { slot, bytes });
 wire!(struct Query { slots, bytes });
 wire!(struct Terms { age, timeout_ms, takes_locks, context });
+wire!(enum Voters { 1 => Alone {}, 2 => Several {} });
+wire!(struct Delivery { id, slot });
+wire!(enum Receipt { 1 => Applied {}, 2 => Replicated {} });
+// A node answers `Unavailable` to a message that it doesn't know.
 // Nodes of 0.1.0 use the numbers that are missing here for other messages. They still share the end of open votes with ours.
 wire!(enum Request {
     4 => Abort { id },
@@ -117,6 +150,8 @@ wire!(enum Request {
     8 => Renew { ids },
     9 => Prepare { id, token, decider },
     10 => Commit { id, token, participants },
+    11 => Vote { id, terms, queries, decider, voters },
+    12 => Deliver { deliveries, receipt },
 });
 wire!(enum Response {
     2 => Yes {},
@@ -126,6 +161,7 @@ wire!(enum Response {
     7 => Answered { token, answers, written },
     8 => Paused {},
     9 => Refused { reply },
+    10 => Voted { answers, written },
 });
 
 #[cfg(test)]
@@ -139,7 +175,10 @@ mod tests {
         let id = TxnId { process: 7, serial: 9 };
         let queries = vec![Query { slots: vec![Slot(16383), Slot(0)], bytes: b"abc".to_vec() }];
         let terms = Terms { age: Age { unix_ms: -1, tie: id }, timeout_ms: 50, takes_locks: true, context: vec![1] };
+        let voters = Voters::Several;
         let requests = [
+            Request::Vote { id, terms: terms.clone(), queries: queries.clone(), decider: Slot(5), voters },
+            Request::Deliver { deliveries: vec![Delivery { id, slot: Slot(5) }], receipt: Receipt::Applied },
             Request::Run { id, token: Some(3), terms, queries },
             Request::Renew { ids: vec![id] },
             Request::Prepare { id, token: 3, decider: Slot(5) },

@@ -12,6 +12,18 @@ pub(crate) enum Mistake {
     VoteWithoutLocks,
     /// A participant is asked for its vote while another one still waits for locks.
     EarlyVote,
+    /// The steps and the request for the vote leave before the decider has its locks.
+    VoteBeforeDecidersLocks,
+    /// One of several voters waits for a lock.
+    VoterWaits,
+    /// One of several voters frees the slots that it has only read.
+    VoterFreesReadSlots,
+    /// One of several voters votes without writes, and so frees all its slots.
+    ReaderVotes,
+    /// The decider forgets a commit that is applied, but not replicated.
+    DoneBeforeReplicated,
+    /// A new primary answers scans before it has the outcomes of its votes.
+    ScanBeforeOutcomes,
     /// A snapshot has the changes of drafts.
     #[cfg(test)]
     SnapshotOverDraft,
@@ -23,6 +35,8 @@ pub(crate) enum Mistake {
     DraftOutlastsLocks,
     /// A node that doesn't own the slot confirms a delivery.
     ConfirmationWithoutSlot,
+    /// A voter that has got the decider's slot logs the abort, but keeps its vote.
+    AbortKeepsOwnVote,
     /// The release of a lock wakes no waiter.
     LostWakeUp,
 }

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use quorate_stdx::Mono;
 
-use self::recovery::{Decision, Prepared};
+use self::recovery::{Decision, Prepared, SentDeliveries};
 use crate::host::{Caller, Host, Mark, Ticket};
 use crate::ledger::Record;
 use crate::locks::{Locks, Owner};
-use crate::message::{Age, Piece, Query, Request, Response, Slot, Terms, TxnId};
+use crate::message::{Age, Delivery, Piece, Query, Receipt, Request, Response, Slot, Terms, TxnId, Voters};
 use crate::mistake::Mistake;
 use crate::timers::{RETRY_STALLED, SILENCE, STALLED, TIMEOUT_MAX};
 
@@ -28,7 +28,21 @@ struct Locking {
     /// A request for its stalled slots was turned away.
     is_missed: bool,
     /// Its request, while it waits for slots.
-    waiting: Option<(Caller, Vec<Query>)>,
+    waiting: Option<Steps>,
+}
+
+/// A request that runs once it has its slots.
+struct Steps {
+    caller: Caller,
+    queries: Vec<Query>,
+    /// Set if the vote follows at once.
+    ballot: Option<Ballot>,
+}
+
+#[derive(Clone, Copy)]
+struct Ballot {
+    decider: Slot,
+    voters: Voters,
 }
 
 impl Locking {
@@ -56,6 +70,8 @@ pub struct Participant {
     locking: BTreeMap<TxnId, Locking>,
     prepared: BTreeMap<TxnId, Prepared>,
     decisions: BTreeMap<TxnId, Decision>,
+    /// By their numbers, which come from `last_token`.
+    deliveries: BTreeMap<u64, SentDeliveries>,
     held: Vec<HeldResponse>,
     /// Ordinary requests for stalled slots. They are in no queue, where they would hold up requests for other slots.
     set_aside: BTreeSet<Ticket>,
@@ -105,7 +121,7 @@ impl Participant {
     /// Revokes the attempts that have not voted, and have used a slot that is no longer ours. The host calls it for each new map.
     pub fn revoke_moved(&mut self, host: &mut impl Host, is_ours: impl Fn(Slot) -> bool) {
         let has_moved = |(id, locking): &(&TxnId, &Locking)| {
-            let wanted = locking.waiting.iter().flat_map(|(_, queries)| queries).flat_map(|query| &query.slots);
+            let wanted = locking.waiting.iter().flat_map(|steps| &steps.queries).flat_map(|query| &query.slots);
             !self.locks.held_by(Owner::Txn(**id)).chain(wanted.chain(&locking.read).copied()).all(&is_ours)
         };
         for id in Vec::from_iter(self.locking.iter().filter(has_moved).map(|(id, _)| *id)) {
@@ -118,7 +134,13 @@ impl Participant {
             return host.respond(caller, Response::Unavailable);
         }
         let at_once = match request {
-            Request::Run { id, token, terms, queries } => self.on_run(host, caller, (id, token), terms, queries),
+            Request::Run { id, token, terms, queries } => {
+                self.on_run(host, id, token, terms, Steps { caller, queries, ballot: None })
+            }
+            Request::Vote { id, terms, queries, decider, voters } => {
+                let token = None;
+                self.on_run(host, id, token, terms, Steps { caller, queries, ballot: Some(Ballot { decider, voters }) })
+            }
             Request::Renew { ids } => {
                 let now = host.now().mono;
                 for id in &ids {
@@ -128,9 +150,9 @@ impl Participant {
                 }
                 Err(Response::Yes)
             }
-            Request::Prepare { id, token, decider } => {
-                self.end_locking(host, id, token, true).map(|writes| self.prepare(host, caller, id, writes, decider))
-            }
+            Request::Prepare { id, token, decider } => self
+                .end_locking(host, id, token, true)
+                .map(|writes| self.prepare(host, caller, id, writes, decider, Response::Yes)),
             Request::Commit { id, token, participants } => self
                 .end_locking(host, id, token, false)
                 .map(|writes| self.commit(host, caller, id, &writes, participants)),
@@ -139,7 +161,10 @@ impl Participant {
                 self.resolve(host, id, false);
                 Err(Response::Aborted)
             }
-            Request::Apply { id, slot } => self.on_apply(host, caller, id, slot),
+            Request::Deliver { deliveries, receipt } => self.on_deliveries(host, caller, &deliveries, receipt),
+            Request::Apply { id, slot } => {
+                self.on_deliveries(host, caller, &[Delivery { id, slot }], Receipt::Replicated)
+            }
             Request::Ask { id, slot } => self.on_ask(host, caller, id, slot),
         };
         if let Err(response) = at_once {
@@ -161,15 +186,20 @@ impl Participant {
         self.locks.release(Owner::Client(ticket));
     }
 
-    /// Grants free slots, and sends the responses that need not wait any more.
-    pub fn advance(&mut self, host: &mut impl Host) {
-        assert!(self.leads || self.is_idle(), "only a primary keeps locks, votes and decisions");
+    /// Gives free slots to their waiters.
+    pub fn grant_slots(&mut self, host: &mut impl Host) {
         while let Some((owner, slots)) = self.locks.grant() {
             match owner {
                 Owner::Client(ticket) => host.resume(ticket),
                 Owner::Txn(id) => self.on_granted(host, id, slots),
             }
         }
+    }
+
+    /// Grants free slots, and sends the responses that need not wait any more.
+    pub fn advance(&mut self, host: &mut impl Host) {
+        assert!(self.leads || self.is_idle(), "only a primary keeps locks, votes and decisions");
+        self.grant_slots(host);
         for held in std::mem::take(&mut self.held) {
             if host.is_replicated(held.mark) {
                 host.respond(held.caller, held.response);
@@ -224,18 +254,25 @@ impl Participant {
     fn on_run(
         &mut self,
         host: &mut impl Host,
-        caller: Caller,
-        (id, token): (TxnId, Option<u64>),
+        id: TxnId,
+        token: Option<u64>,
         terms: Terms,
-        queries: Vec<Query>,
+        steps: Steps,
     ) -> Result<(), Response> {
         let known = self.locking.get(&id);
         if known.map(|known| known.token) != token || known.is_some_and(|known| known.waiting.is_some()) {
             return Err(Response::Aborted);
         }
-        let slots: BTreeSet<Slot> = queries.iter().flat_map(|query| query.slots.iter().copied()).collect();
+        let slots: BTreeSet<Slot> = steps.queries.iter().flat_map(|query| query.slots.iter().copied()).collect();
         if self.prepared.contains_key(&id) || !slots.iter().all(|slot| host.serves(*slot)) {
             return Err(unavailable(host));
+        }
+        // The votes of other shards can't be revoked, so two such attempts could wait for each other.
+        let is_one_of_several = steps.ballot.is_some_and(|ballot| ballot.voters == Voters::Several);
+        let may_wait = !is_one_of_several || Mistake::VoterWaits.is_planted();
+        let are_free = self.locks.are_free(&slots);
+        if !are_free && !may_wait {
+            return Err(Response::Aborted);
         }
         let now = host.now().mono;
         let age = terms.age;
@@ -248,8 +285,13 @@ impl Participant {
             Locking { terms, token, began_at: now, heard_at: now, read, is_stalled, is_missed, waiting: None }
         });
         locking.heard_at = now;
-        locking.waiting = Some((caller, queries));
-        self.enqueue(host, Owner::Txn(id), age, Some(slots));
+        locking.waiting = Some(steps);
+        if are_free {
+            self.locks.give(Owner::Txn(id), slots.iter().copied());
+            self.on_granted(host, id, slots);
+        } else {
+            self.enqueue(host, Owner::Txn(id), age, Some(slots));
+        }
         Ok(())
     }
 
@@ -304,13 +346,37 @@ impl Participant {
             locking.read.extend(slots);
             self.locks.release(Owner::Txn(id));
         }
-        let (caller, queries) = locking.waiting.take().expect("an attempt is queued with its request");
-        let response = match host.answer(id, &locking.terms, queries) {
-            Ok((answers, written)) => Response::Answered { token: locking.token, answers, written },
-            Err(reply) => Response::Refused { reply },
-        };
+        let Steps { caller, queries, ballot } = locking.waiting.take().expect("an attempt is queued with its request");
+        let answered = host.answer(id, &locking.terms, queries);
         locking.heard_at = host.now().mono;
-        host.respond(caller, response);
+        let token = locking.token;
+        let (answers, written) = match answered {
+            Ok(answered) => answered,
+            Err(reply) => return host.respond(caller, Response::Refused { reply }),
+        };
+        // A vote without writes frees the slots, which must wait until the attempt has all its locks.
+        let may_vote =
+            |ballot: &Ballot| ballot.voters == Voters::Alone || written.is_some() || Mistake::ReaderVotes.is_planted();
+        let Some(Ballot { decider, voters }) = ballot.filter(may_vote) else {
+            return host.respond(caller, Response::Answered { token, answers, written });
+        };
+        match self.end_locking(host, id, token, true) {
+            Ok(mut writes) => {
+                if voters == Voters::Several && written.is_some() && !Mistake::VoterFreesReadSlots.is_planted() {
+                    self.add_read_slots(id, &mut writes);
+                }
+                self.prepare(host, caller, id, writes, decider, Response::Voted { answers, written });
+            }
+            Err(response) => host.respond(caller, response),
+        }
+    }
+
+    /// Lets a vote keep all the attempt's slots locked, also at a successor.
+    fn add_read_slots(&self, id: TxnId, writes: &mut Vec<Piece>) {
+        let written = BTreeSet::from_iter(writes.iter().map(|write| write.slot));
+        for slot in self.locks.held_by(Owner::Txn(id)).filter(|slot| !written.contains(slot)) {
+            writes.push(Piece { slot, bytes: Vec::new() });
+        }
     }
 
     /// Takes an attempt back that has not voted. `response` is for its request, if that waits.
@@ -318,7 +384,7 @@ impl Participant {
         if self.locking.contains_key(&id) && !Mistake::DraftOutlastsLocks.is_planted() {
             host.forget(id, false);
         }
-        if let Some((caller, _)) = self.unlock(host, id).and_then(|locking| locking.waiting) {
+        if let Some(Steps { caller, .. }) = self.unlock(host, id).and_then(|locking| locking.waiting) {
             host.respond(caller, response);
         }
     }
@@ -378,8 +444,8 @@ impl Participant {
     }
 
     /// Confirms a request that leaves no record.
-    fn confirm(&mut self, host: &mut impl Host, caller: Caller) {
-        self.held.push(HeldResponse { mark: mark(host, false), caller, response: Response::Yes });
+    fn confirm(&mut self, host: &mut impl Host, caller: Caller, response: Response) {
+        self.held.push(HeldResponse { mark: mark(host, false), caller, response });
     }
 }
 

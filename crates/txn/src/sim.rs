@@ -3,6 +3,7 @@
 //! A primary can fail after any event. Its successor has the log up to any point that is not below the replicated one. The
 //! old primary may run on without replicas, and its log may return while the successor has replicated nothing. Slots move,
 //! writes pause, primaries hang, snapshots drop drafts, maps are outdated, and messages are lost or overtake each other.
+//! Some primaries are of an earlier release, and lack the newer requests.
 
 mod history;
 mod node;
@@ -27,6 +28,8 @@ const END: u64 = 14 * SECOND;
 #[derive(Debug)]
 enum Event {
     Begin,
+    /// A client writes to these slots.
+    BeginAt([Slot; 2]),
     Request(Peer, Caller, Request),
     Response(Caller, Option<Response>),
     Run(Peer, RequestId, Option<Vec<Vec<u8>>>),
@@ -39,6 +42,8 @@ enum Event {
     /// The source gives up at this time.
     Move(Peer, Slot, u64),
     FailAgain(usize),
+    /// A client scans a primary that has begun to lead at this time.
+    Scan(Peer, u64),
 }
 
 struct Process {
@@ -48,6 +53,7 @@ struct Process {
     is_ticking: bool,
     /// It handles no event before this time.
     hangs_until: u64,
+    is_old: bool,
 }
 
 /// A request without a response.
@@ -76,6 +82,8 @@ struct World {
     history: History,
     /// One of this many events is followed by a fault.
     fault_odds: u64,
+    /// The first error of a scan.
+    scans: Result<(), String>,
 }
 
 impl World {
@@ -93,16 +101,19 @@ impl World {
             calls: BTreeMap::new(),
             serial: 0,
             history: History::default(),
+            scans: Ok(()),
         };
         for shard in 0..SHARDS {
             world.shards.push(Shard { primary: Peer(0), old_tail: None });
             world.start(shard, Vec::new(), 0);
         }
+        // In a burst, most requests meet locks, and take two rounds.
+        let burst_count = [6, 100][world.dice.below(2) as usize];
         for _ in 0..30 {
-            let burst = world.dice.below(6) * FAULTS_END / 6;
+            let burst = world.dice.below(burst_count) * FAULTS_END / burst_count;
             world.queue.put(burst + world.dice.below(10 * MS), Event::Begin);
         }
-        for _ in 0..4 {
+        for _ in 0..8 {
             world.queue.put(CALM, Event::Begin);
         }
         world
@@ -121,7 +132,10 @@ impl World {
         let node = Node::new(peer, shard, log, replicated, self.owners.map(|owner| owner == shard));
         let coordinator = Coordinator::new(seed);
         let participant = Participant::new(seed);
-        self.processes.insert(peer, Process { node, coordinator, participant, is_ticking: false, hangs_until: 0 });
+        let is_old = self.dice.below(10) == 0;
+        self.processes
+            .insert(peer, Process { node, coordinator, participant, is_ticking: false, hangs_until: 0, is_old });
+        self.later(MS, Event::Scan(peer, self.now));
         self.with(peer, |Process { node, participant, .. }| {
             let records = Vec::from_iter(node.ledger.records().cloned());
             participant.lead(node, records.into_iter());
@@ -131,7 +145,8 @@ impl World {
 
     fn spread_map(&mut self) {
         for peer in Vec::from_iter(self.processes.keys().copied()) {
-            self.later(20 * MS, Event::LearnMap(peer));
+            let is_slow = self.dice.below(4) == 0;
+            self.later(if is_slow { 500 * MS } else { 20 * MS }, Event::LearnMap(peer));
         }
     }
 
@@ -156,6 +171,16 @@ impl World {
         self.now < FAULTS_END && self.dice.below(self.fault_odds * 2) == 0
     }
 
+    /// Some requests for votes are slow. Meanwhile another client writes to one of their slots, and to one that they read elsewhere.
+    fn draw_overtaken(&mut self, call: Call, request: &Request) -> Option<[Slot; 2]> {
+        let (Call::Step { request: number, .. }, Request::Vote { queries, .. }) = (call, request) else { return None };
+        let slot = queries[0].slots[0];
+        let shard_of = |slot: Slot| self.owners[usize::from(slot.0)];
+        let read = self.history.read_slots(number).find(|read| shard_of(*read) != shard_of(slot))?;
+        let is_slow = self.now < FAULTS_END && self.dice.below(2) == 0;
+        is_slow.then_some([slot, read])
+    }
+
     fn perform(&mut self, peer: Peer, action: Action) {
         self.trace.note(self.now, || format!("{peer:?}: {action:?}"));
         match action {
@@ -168,7 +193,10 @@ impl World {
                 if is_broken {
                     self.later(MS, Event::Response(caller, None));
                 }
-                if !is_broken || self.dice.below(2) == 0 {
+                if !is_broken && let Some(slots) = self.draw_overtaken(call, &request) {
+                    self.later(5 * MS, Event::BeginAt(slots));
+                    self.queue.put(self.now + 30 * MS, Event::Request(to, caller, request));
+                } else if !is_broken || self.dice.below(2) == 0 {
                     self.later(MS, Event::Request(to, caller, request));
                 }
             }
@@ -193,9 +221,14 @@ impl World {
             return self.write(peer, Ticket(number));
         }
         let may_write = self.dice.below(3) > 0;
-        let slots = (0..2 + self.dice.below(3)).map(|_| (slot(&mut self.dice), may_write && self.dice.below(4) > 0));
+        let slots = (0..2 + self.dice.below(5)).map(|_| (slot(&mut self.dice), may_write && self.dice.below(4) > 0));
         let slots = slots.collect();
-        let request = self.history.add(Operation::spanning(peer, slots, 1 + self.dice.below(3) as usize, self.now));
+        let per_run = [1, 2, SLOTS, SLOTS][self.dice.below(4) as usize];
+        self.coordinate(peer, slots, per_run);
+    }
+
+    fn coordinate(&mut self, peer: Peer, slots: BTreeMap<Slot, bool>, per_run: usize) {
+        let request = self.history.add(Operation::spanning(peer, slots, per_run, self.now));
         let only_reads = self.history.only_reads(request);
         self.with(peer, |process| process.coordinator.begin(&mut process.node, request, only_reads, Vec::new()));
     }
@@ -218,6 +251,20 @@ impl World {
         }
     }
 
+    /// Reads all slots without locks, as KEYS does. Its client gives up before the votes count as stalled.
+    fn scan(&mut self, peer: Peer, leads_since: u64) {
+        let Some(process) = self.processes.get(&peer).filter(|_| self.now < leads_since + 400 * MS) else { return };
+        // Like each reply, that of a scan waits for the replicas.
+        if process.participant.delays_scans() || process.node.is_alone {
+            return self.later(10 * MS, Event::Scan(peer, leads_since));
+        }
+        for (slot, list) in (0..).map(Slot).zip(&process.node.values) {
+            if process.node.serves[usize::from(slot.0)] && self.scans.is_ok() {
+                self.scans = self.history.check_scan(slot, list, leads_since);
+            }
+        }
+    }
+
     fn handle(&mut self, event: Event) {
         let receiver = match &event {
             Event::Request(peer, ..) | Event::Run(peer, ..) | Event::Tick(peer) => Some(*peer),
@@ -230,8 +277,17 @@ impl World {
         }
         match event {
             Event::Begin => self.begin(),
+            Event::BeginAt([slot, other]) => {
+                let peer = self.shards[self.owners[usize::from(slot.0)]].primary;
+                self.coordinate(peer, [(slot, true), (other, true)].into(), 1);
+            }
             Event::Request(to, caller, _) if !self.processes.contains_key(&to) => {
                 self.later(MS, Event::Response(caller, None))
+            }
+            Event::Request(to, caller, Request::Vote { .. } | Request::Deliver { .. })
+                if self.processes[&to].is_old =>
+            {
+                self.later(MS, Event::Response(caller, Some(Response::Unavailable)))
             }
             Event::Request(to, caller, request) => {
                 self.with(to, |it| it.participant.on_request(&mut it.node, caller, request))
@@ -268,6 +324,7 @@ impl World {
                 self.kill(peer);
             }
             Event::EndPause(peer) => self.with(peer, |process| process.node.is_paused = false),
+            Event::Scan(peer, leads_since) => self.scan(peer, leads_since),
             Event::FailAgain(shard) => self.fail_over(shard),
             Event::Move(peer, slot, until) => self.move_slot(peer, slot, until),
         }
@@ -378,6 +435,7 @@ impl World {
         }
         let value = |slot: usize| self.processes[&self.shards[self.owners[slot]].primary].node.values[slot].clone();
         self.history.check(&Vec::from_iter((0..SLOTS).map(value)), CALM)?;
+        self.scans.clone()?;
         match self.processes.values().find(|process| !process.node.is_clean() || process.participant.waiting() > 0) {
             Some(process) => Err(format!("stuck: shard {} keeps an intent, a record or a waiter", process.node.shard)),
             None => Ok(()),
@@ -397,29 +455,53 @@ fn transactions_are_atomic_and_strictly_serializable_and_leave_no_lock() {
 }
 
 #[test]
-fn a_voter_that_gets_the_deciders_slot_takes_its_draft_back_with_the_abort() {
-    let (verdict, _) = play(7_002_288, None, false);
-    assert_eq!(verdict, Ok(()));
+fn a_simple_transaction_is_decided_after_one_request_to_each_other_shard() {
+    for shard_count in [2, 3] {
+        let mut world = World::new(0, true);
+        world.queue = Queue::default();
+        world.now = CALM;
+        let map = world.owners.map(|shard| Some(world.shards[shard].primary));
+        for process in world.processes.values_mut() {
+            process.node.map = map;
+            process.is_old = false;
+        }
+        let home = world.shards[0].primary;
+        world.history.add(Operation::ordinary(home, Slot(0), 0));
+        world.write(home, Ticket(0));
+        world.coordinate(home, (0..shard_count).map(|slot| (Slot(slot), true)).collect(), SLOTS);
+        assert_eq!(world.play(), Ok(()));
+        let trace = world.trace.take();
+        let to_others = |line: &&str| line.contains("Call(") && !line.contains(&format!("Call({home:?}"));
+        let before_decision = trace.lines().take_while(|line| !line.contains("Commit {"));
+        assert_eq!(before_decision.filter(to_others).count(), usize::from(shard_count) - 1, "{trace}");
+    }
 }
 
 #[test]
 fn each_planted_mistake_is_caught() {
     // Each search begins at the seed that finds the mistake, because some take thousands of seeds.
     for (mistake, first_seed, property) in [
-        (Mistake::VoteBeforeReplicated, 1, "atomicity"),
-        (Mistake::AnswerBeforeReplicated, 1, "atomicity"),
-        (Mistake::DeliveryBeforeReplicated, 0, "atomicity"),
-        (Mistake::ConfirmationBeforeReplicated, 17, "atomicity"),
-        (Mistake::AbortBeforeReplicated, 242, "atomicity"),
-        (Mistake::IntentTimesOut, 20, "atomicity"),
+        (Mistake::VoteBeforeReplicated, 0, "atomicity"),
+        (Mistake::AnswerBeforeReplicated, 20, "atomicity"),
+        (Mistake::DeliveryBeforeReplicated, 2, "atomicity"),
+        (Mistake::ConfirmationBeforeReplicated, 6, "atomicity"),
+        (Mistake::AbortBeforeReplicated, 279, "atomicity"),
+        (Mistake::IntentTimesOut, 5, "atomicity"),
         (Mistake::VoteWithoutLocks, 0, "atomicity"),
-        (Mistake::EarlyVote, 2, "stuck"),
-        (Mistake::SnapshotOverDraft, 34, "atomicity"),
-        (Mistake::ReadIgnoresChanges, 5, "isolation"),
-        (Mistake::ReadIgnoresLocks, 2, "isolation"),
+        (Mistake::EarlyVote, 1, "stuck"),
+        (Mistake::VoteBeforeDecidersLocks, 17, "isolation"),
+        (Mistake::VoterWaits, 13, "stuck"),
+        (Mistake::VoterFreesReadSlots, 36, "isolation"),
+        (Mistake::ReaderVotes, 147, "isolation"),
+        (Mistake::DoneBeforeReplicated, 7, "atomicity"),
+        (Mistake::ScanBeforeOutcomes, 181, "isolation"),
+        (Mistake::SnapshotOverDraft, 2, "atomicity"),
+        (Mistake::ReadIgnoresChanges, 0, "isolation"),
+        (Mistake::ReadIgnoresLocks, 47, "isolation"),
         (Mistake::DraftOutlastsLocks, 0, "atomicity"),
-        (Mistake::ConfirmationWithoutSlot, 2058, "atomicity"),
+        (Mistake::ConfirmationWithoutSlot, 84, "atomicity"),
         (Mistake::LostWakeUp, 0, "stuck"),
+        (Mistake::AbortKeepsOwnVote, 5183, "atomicity"),
     ] {
         let seeds = first_seed..first_seed + 3000;
         quorate_sim::assert_caught_among(mistake, seeds, property, |seed, mistake| play(seed, mistake, false).0);
@@ -430,6 +512,18 @@ fn each_planted_mistake_is_caught() {
 fn seeds_replay_and_reach_the_rare_cases() {
     quorate_sim::assert_replays(0..3, 200, |seed| play(seed, None, true).1);
     let faults = ["an old log returns", "moves", "hangs"];
-    let steps = ["Renew {", "Ask {", "Unknown", "Committed", "Resume", "Applied", "Abort {"];
+    let steps = [
+        "Renew {",
+        "Ask {",
+        "Unknown",
+        "Committed",
+        "Resume",
+        "Applied",
+        "Abort {",
+        "Alone",
+        "Several",
+        "Voted",
+        "Apply {",
+    ];
     quorate_sim::assert_reached(0..10, &[&faults[..], &steps].concat(), |seed| play(seed, None, true).1);
 }

@@ -11,6 +11,8 @@ pub(crate) const REPLACED_DECIDER: Duration = Duration::from_millis(1500);
 /// The wait after a shard was unavailable. It doubles with each further time, up to `BACKOFF_MAX`.
 pub(crate) const BACKOFF: Duration = Duration::from_millis(5);
 pub(crate) const BACKOFF_MAX: Duration = Duration::from_millis(100);
+/// After a participant has refused a vote with steps, its requests take two rounds for this long. It is busy, or of an earlier release.
+pub(crate) const TWO_ROUNDS: Duration = Duration::from_millis(200);
 
 /// An attempt that has not voted loses its locks after this silence of its coordinator, if another request needs them.
 pub(crate) const TIMEOUT: Duration = Duration::from_millis(50);

@@ -8,7 +8,7 @@
 //!
 //! The thread starts with the first event, so a server without such transactions doesn't have it. It takes a batch of events
 //! while it is active in the keyspace. So the role and the slot map stay the same during a batch. Like a network thread, it hands
-//! the log to the file and the replicas before it sends a response.
+//! the log to the file and the replicas before it sends a response, unless the response waits for the commit of the next group.
 
 mod awaits;
 mod backup;
@@ -133,7 +133,7 @@ impl Driver {
             self.follow_role();
             for event in events.try_iter().take(BATCH) {
                 self.on_event(event);
-                self.participant.advance(&mut self.node);
+                self.participant.grant_slots(&mut self.node);
             }
             for Done { request, ran, product } in results.try_iter() {
                 match (self.node.works.get_mut(&request), product) {
@@ -146,6 +146,16 @@ impl Driver {
             for (purpose, received) in std::mem::take(&mut self.node.links.received) {
                 self.on_received(purpose, received);
             }
+            self.run_own_steps();
+            self.tick();
+            self.publish_counters();
+            self.node.flush();
+        }
+    }
+
+    /// Takes the requests that this node coordinates as far as they get without other nodes and without the log.
+    fn run_own_steps(&mut self) {
+        while self.node.has_own_steps() {
             while let Some((request, ran)) = self.node.ran.pop() {
                 let Some(work) = self.node.works.get_mut(&request) else { continue };
                 let mut ran = work.timing.on_ran(ran);
@@ -157,14 +167,17 @@ impl Driver {
             for OwnMessage { message, purpose } in std::mem::take(&mut self.node.loopback) {
                 self.on_message(message, Origin::Here(purpose));
             }
-            self.tick();
-            self.publish_counters();
-            self.node.flush();
+            for (call, answers) in std::mem::take(&mut self.node.own_answers) {
+                self.coordinator.on_response(&mut self.node, call, Some(answers));
+            }
         }
     }
 
     /// The time until the next look at the timeouts; `None` if there are none.
     fn timeout(&self) -> Option<Duration> {
+        if let Some(delay) = self.node.store.group_delay {
+            return Some(delay);
+        }
         let txn = &self.node.server.txn;
         let has_records = || txn.with_ledger(|ledger| !ledger.is_empty());
         let is_idle = self.coordinator.is_idle()
@@ -309,6 +322,9 @@ impl Driver {
             self.node.server.txn.is_polling.store(false, Ordering::SeqCst);
         }
         self.participant.advance(&mut self.node);
+        if let Some(term) = self.term.filter(|_| !self.participant.delays_scans()) {
+            self.node.server.txn.allow_scans(term.role_changes);
+        }
         for (request, outcome) in std::mem::take(&mut self.node.finished) {
             self.blocked.finish(&mut self.node, request, outcome);
         }

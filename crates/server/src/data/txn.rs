@@ -32,6 +32,9 @@ pub const REMOTE_TICKET: u64 = 1 << 63;
 /// Most scripts on several shards that this node runs at a time. Further ones wait for a thread, before they lock anything.
 pub const RUNNERS: usize = 31;
 
+/// The first byte of a vote's write on whole databases (`control/txn/query.rs`).
+const WRITE_ON_DATABASES: u8 = 3;
+
 /// The work that an intent has postponed.
 pub enum Postponed {
     Client {
@@ -61,7 +64,7 @@ pub enum Event {
     },
     /// Work needs these slots; `None` stands for all.
     Postponed(Postponed, Option<SlotSet>),
-    /// A request would move a slot that an open record pins. It tries again in a moment.
+    /// A request would move a slot that an open record pins, or a scan would miss a commit. It tries again in a moment.
     Pinned(Postponed),
     Resumed(quorate_txn::Ticket),
     /// A key has changed for which the driver waits.
@@ -143,6 +146,8 @@ pub struct Transactions {
     ledger: Mutex<Ledger>,
     /// Number of times that the ledger was replaced.
     replacements: AtomicU64,
+    /// One more than the number of role changes at which this primary has had the outcomes of its inherited votes.
+    scans_allowed_in: AtomicU64,
     /// Set when the driver has started.
     inbox: OnceLock<Inbox>,
     /// The driver looks at the ledger regularly, and needs no event for a new record.
@@ -210,6 +215,16 @@ impl Transactions {
         self.replacements.load(Ordering::Acquire)
     }
 
+    pub fn allow_scans(&self, role_changes: u64) {
+        self.scans_allowed_in.store(role_changes + 1, Ordering::Release);
+    }
+
+    /// See [`quorate_txn::Participant::delays_scans`]. It holds from a promotion on, before the driver has noticed that.
+    pub fn delays_scans(&self, data: &Data) -> bool {
+        data.space.intents().any()
+            && self.scans_allowed_in.load(Ordering::Acquire) != data.commit_point.role_changes() + 1
+    }
+
     pub fn with_ledger<R>(&self, look: impl FnOnce(&Ledger) -> R) -> R {
         look(&self.ledger.lock())
     }
@@ -221,9 +236,10 @@ impl Transactions {
 
     /// Whether this shard has voted for a write on whole databases, and has not applied it yet.
     pub fn awaits_flush(&self, data: &Data) -> bool {
-        // Only such a vote has pieces that do nothing but lock their slot.
         let is_flush = |record: &Record| match record {
-            Record::Prepare { writes, .. } => writes.iter().any(|write| write.bytes.is_empty()),
+            Record::Prepare { writes, .. } => {
+                writes.iter().any(|write| write.bytes.first() == Some(&WRITE_ON_DATABASES))
+            }
             _ => false,
         };
         data.space.intents().any() && self.ledger.lock().records().any(is_flush)

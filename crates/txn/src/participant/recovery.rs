@@ -3,15 +3,15 @@
 //! The usual course and the recovery after a failover are the same code. A decider repeats its delivery until it is confirmed,
 //! and a participant repeats its question until it is answered.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_stdx::Mono;
 
 use super::{Participant, mark};
-use crate::host::{Call, Caller, Host, Mark};
+use crate::host::{Call, Caller, Host, Mark, Peer};
 use crate::ledger::Record;
 use crate::locks::Owner;
-use crate::message::{Piece, Request, Response, Slot, TxnId};
+use crate::message::{Delivery, Piece, Receipt, Request, Response, Slot, TxnId};
 use crate::mistake::Mistake;
 use crate::timers::{CONFIRMATIONS, NO_RESPONSE, OUTCOME_RETRY, STALLED, TIMEOUT_MAX};
 
@@ -21,6 +21,8 @@ pub(super) struct Prepared {
     writes: Vec<Piece>,
     since: Mono,
     ask_at: Mono,
+    /// An earlier primary has voted, and may have applied the writes.
+    is_inherited: bool,
     pub(super) is_stalled: bool,
 }
 
@@ -28,10 +30,19 @@ pub(super) struct Prepared {
 pub(super) struct Decision {
     /// Set until the record is replicated.
     mark: Option<Mark>,
+    /// The participants that may not have applied it, and those whose replicas may not have.
+    unapplied: BTreeSet<Slot>,
     unconfirmed: BTreeSet<Slot>,
-    deliver_at: Mono,
+    /// When the delivery is repeated; `None` before the first one.
+    deliver_at: Option<Mono>,
     /// The coordinator, with the time at which it is answered without the confirmations.
     caller: Option<(Caller, Mono)>,
+}
+
+/// A [`Request::Deliver`] without a response.
+pub(super) struct SentDeliveries {
+    deliveries: Vec<Delivery>,
+    receipt: Receipt,
 }
 
 impl Decision {
@@ -39,10 +50,22 @@ impl Decision {
         let now = host.now().mono;
         Decision {
             mark: Some(mark(host, true)),
+            unapplied: participants.iter().copied().collect(),
             unconfirmed: participants.into_iter().collect(),
-            deliver_at: now,
+            deliver_at: None,
             caller: caller.map(|caller| (caller, now + CONFIRMATIONS)),
         }
+    }
+
+    fn on_receipt(&mut self, slot: Slot, receipt: Receipt) {
+        self.unapplied.remove(&slot);
+        if receipt == Receipt::Replicated || Mistake::DoneBeforeReplicated.is_planted() {
+            self.unconfirmed.remove(&slot);
+        }
+    }
+
+    fn deliver_again_by(&mut self, latest: Mono) {
+        self.deliver_at = self.deliver_at.map(|at| at.min(latest));
     }
 
     /// Answers the coordinator, because this node no longer leads.
@@ -59,10 +82,21 @@ impl Participant {
         let retry_at = host.now().mono + OUTCOME_RETRY;
         match call {
             Call::Apply { id, slot } => match self.decisions.get_mut(&id) {
-                Some(decision) if response == Some(Response::Yes) => _ = decision.unconfirmed.remove(&slot),
-                Some(decision) => decision.deliver_at = decision.deliver_at.min(retry_at),
+                Some(decision) if response == Some(Response::Yes) => decision.on_receipt(slot, Receipt::Replicated),
+                Some(decision) => decision.deliver_again_by(retry_at),
                 None => {}
             },
+            Call::Deliver { number } => {
+                let Some(SentDeliveries { deliveries, receipt }) = self.deliveries.remove(&number) else { return };
+                for Delivery { id, slot } in deliveries {
+                    let Some(decision) = self.decisions.get_mut(&id) else { continue };
+                    if response == Some(Response::Yes) {
+                        decision.on_receipt(slot, receipt);
+                    } else if receipt == Receipt::Replicated {
+                        decision.deliver_again_by(host.now().mono);
+                    }
+                }
+            }
             Call::Ask { id } => {
                 if let Some(outcome @ (Response::Yes | Response::Aborted)) = response {
                     self.resolve(host, id, outcome == Response::Yes);
@@ -75,12 +109,20 @@ impl Participant {
         }
     }
 
+    /// Whether a request that walks over keys must wait. A client may have the reply of a commit that this primary has not applied yet.
+    pub fn delays_scans(&self) -> bool {
+        let is_awaited = |prepared: &Prepared| prepared.is_inherited && !prepared.is_stalled;
+        self.prepared.values().any(is_awaited) && !Mistake::ScanBeforeOutcomes.is_planted()
+    }
+
     pub(super) fn recover(&mut self, host: &mut impl Host, record: Record) {
         let now = host.now().mono;
         match record {
             Record::Prepare { id, decider, writes } => {
                 self.locks.give(Owner::Txn(id), writes.iter().map(|write| write.slot));
-                self.prepared.insert(id, Prepared { decider, writes, since: now, ask_at: now, is_stalled: false });
+                let prepared =
+                    Prepared { decider, writes, since: now, ask_at: now, is_inherited: true, is_stalled: false };
+                self.prepared.insert(id, prepared);
             }
             Record::Commit { id, participants, .. } => {
                 _ = self.decisions.insert(id, Decision::new(host, participants, None))
@@ -97,20 +139,22 @@ impl Participant {
         id: TxnId,
         writes: Vec<Piece>,
         decider: Slot,
+        vote: Response,
     ) {
         if writes.is_empty() {
             host.forget(id, true);
             self.unlock(host, id);
-            return self.confirm(host, caller);
+            return self.confirm(host, caller, vote);
         }
         assert!(!self.prepared.contains_key(&id), "an attempt has at most one open vote");
         host.log(Record::Prepare { id, decider, writes: writes.clone() });
         self.unlock(host, id);
         self.locks.give(Owner::Txn(id), writes.iter().map(|write| write.slot));
         let now = host.now().mono;
+        let ask_at = now + OUTCOME_RETRY;
         self.prepared
-            .insert(id, Prepared { decider, writes, since: now, ask_at: now + OUTCOME_RETRY, is_stalled: false });
-        self.respond_when_replicated(host, caller, Response::Yes, Mistake::VoteBeforeReplicated);
+            .insert(id, Prepared { decider, writes, since: now, ask_at, is_inherited: false, is_stalled: false });
+        self.respond_when_replicated(host, caller, vote, Mistake::VoteBeforeReplicated);
     }
 
     /// Decides for the commit. The only shard with writes needs no record.
@@ -127,7 +171,7 @@ impl Participant {
         self.unlock(host, id);
         match slot {
             Some(_) => _ = self.decisions.insert(id, Decision::new(host, others, Some(caller))),
-            None => self.confirm(host, caller),
+            None => self.confirm(host, caller, Response::Yes),
         }
     }
 
@@ -150,21 +194,33 @@ impl Participant {
         }
     }
 
-    pub(super) fn on_apply(
+    pub(super) fn on_deliveries(
         &mut self,
         host: &mut impl Host,
         caller: Caller,
-        id: TxnId,
-        slot: Slot,
+        deliveries: &[Delivery],
+        receipt: Receipt,
     ) -> Result<(), Response> {
-        // The owner of the slot lacks the vote only if the writes are applied.
-        let knows =
-            self.prepared.contains_key(&id) || host.serves(slot) || Mistake::ConfirmationWithoutSlot.is_planted();
-        if !knows || !host.may_write() {
+        let mut has_applied_all = host.may_write();
+        for &Delivery { id, slot } in deliveries {
+            has_applied_all &= match self.prepared.get(&id) {
+                // A successor would apply the writes again, and only its locks keep later requests behind them.
+                Some(prepared) => receipt == Receipt::Replicated || host.only_changes_keys(&prepared.writes),
+                // The owner of the slot lacks the vote only if the writes are applied. Their kind is no longer known.
+                None if receipt == Receipt::Applied => false,
+                None => host.serves(slot) || Mistake::ConfirmationWithoutSlot.is_planted(),
+            };
+            self.resolve(host, id, true);
+        }
+        if !has_applied_all {
             return Err(Response::Unavailable);
         }
-        self.resolve(host, id, true);
-        self.respond_when_replicated(host, caller, Response::Yes, Mistake::ConfirmationBeforeReplicated);
+        match receipt {
+            Receipt::Applied => host.respond(caller, Response::Yes),
+            Receipt::Replicated => {
+                self.respond_when_replicated(host, caller, Response::Yes, Mistake::ConfirmationBeforeReplicated)
+            }
+        }
         Ok(())
     }
 
@@ -186,7 +242,7 @@ impl Participant {
         // Without its locks the attempt can't commit here. A former primary may have logged a commit that no replica got.
         // That log can't return once this record is replicated.
         self.revoke(host, id, Response::Aborted);
-        if self.prepared.contains_key(&id) {
+        if self.prepared.contains_key(&id) && !Mistake::AbortKeepsOwnVote.is_planted() {
             // The decider's slot has moved to a voter. The record also ends that vote and its intents, so the draft must go with it.
             self.resolve(host, id, false);
         } else {
@@ -224,20 +280,27 @@ impl Participant {
     /// Delivers the commits that are replicated, and closes those that are confirmed.
     pub(super) fn advance_decisions(&mut self, host: &mut impl Host) {
         let now = host.now().mono;
+        let mut by_peer = BTreeMap::<Peer, Vec<Delivery>>::new();
         self.decisions.retain(|&id, decision| {
             decision.mark.take_if(|mark| host.is_replicated(*mark));
             let is_replicated = decision.mark.is_none();
-            if (is_replicated || Mistake::DeliveryBeforeReplicated.is_planted()) && now >= decision.deliver_at {
-                decision.deliver_at = now + NO_RESPONSE;
+            let is_due = decision.deliver_at.is_none_or(|at| now >= at);
+            if (is_replicated || Mistake::DeliveryBeforeReplicated.is_planted()) && is_due {
+                let is_repeated = decision.deliver_at.replace(now + NO_RESPONSE).is_some();
                 for &slot in &decision.unconfirmed {
-                    if let Some(participant) = host.owner(slot) {
-                        host.call(participant, Call::Apply { id, slot }, Request::Apply { id, slot });
+                    match host.owner(slot) {
+                        Some(peer) if is_repeated => {
+                            host.call(peer, Call::Apply { id, slot }, Request::Apply { id, slot })
+                        }
+                        Some(peer) => by_peer.entry(peer).or_default().push(Delivery { id, slot }),
+                        None => {}
                     }
                 }
             }
             let is_confirmed = decision.unconfirmed.is_empty();
+            let is_applied = decision.unapplied.is_empty();
             let is_due = |(_, at): &mut (Caller, Mono)| {
-                (is_replicated && (is_confirmed || now >= *at)) || Mistake::AnswerBeforeReplicated.is_planted()
+                (is_replicated && (is_applied || now >= *at)) || Mistake::AnswerBeforeReplicated.is_planted()
             };
             if let Some((caller, _)) = decision.caller.take_if(is_due) {
                 host.respond(caller, Response::Yes);
@@ -248,5 +311,16 @@ impl Participant {
             }
             !is_done
         });
+        for (peer, deliveries) in by_peer {
+            self.deliver(host, peer, deliveries.clone(), Receipt::Applied);
+            self.deliver(host, peer, deliveries, Receipt::Replicated);
+        }
+    }
+
+    fn deliver(&mut self, host: &mut impl Host, peer: Peer, deliveries: Vec<Delivery>, receipt: Receipt) {
+        self.last_token = self.last_token.wrapping_add(1);
+        let number = self.last_token;
+        self.deliveries.insert(number, SentDeliveries { deliveries: deliveries.clone(), receipt });
+        host.call(peer, Call::Deliver { number }, Request::Deliver { deliveries, receipt });
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_stdx::codec::Wire;
 
+use crate::timers::{CONFIRMATIONS, STALLED};
 use crate::{Outcome, Peer, Query, Ran, RequestId, Slot};
 
 pub(super) struct Operation {
@@ -46,6 +47,10 @@ impl History {
         self.0[request.0 as usize].written().next().unwrap()
     }
 
+    pub(super) fn read_slots(&self, request: RequestId) -> impl Iterator<Item = Slot> {
+        self.0[request.0 as usize].slots.iter().filter(|(_, writes)| !**writes).map(|(slot, _)| *slot)
+    }
+
     pub(super) fn only_reads(&self, request: RequestId) -> bool {
         self.0[request.0 as usize].written().next().is_none()
     }
@@ -67,7 +72,13 @@ impl History {
             bytes: if writes { request.0.encode() } else { Vec::new() },
         };
         let queries = Vec::from_iter(order[seen.len()..].iter().take(*per_run).map(query));
-        if queries.is_empty() { Ran::Complete } else { Ran::Needs(queries) }
+        // A script doesn't know which round is its last.
+        let is_last = seen.len() + queries.len() == order.len() && !request.0.is_multiple_of(4);
+        match queries.is_empty() {
+            true => Ran::Complete,
+            false if is_last => Ran::NeedsLast(queries),
+            false => Ran::Needs(queries),
+        }
     }
 
     pub(super) fn finish(&mut self, request: RequestId, outcome: Outcome, now: u64) {
@@ -82,11 +93,26 @@ impl History {
         }
     }
 
+    /// Checks a scan of one slot: it shows each commit whose client had its reply before `before`.
+    pub(super) fn check_scan(&self, slot: Slot, list: &[u64], before: u64) -> Result<(), String> {
+        for (number, operation) in (0..).zip(&self.0) {
+            let Some((Outcome::Committed, ended)) = operation.end else { continue };
+            // A later reply has not waited for a shard that is down.
+            let is_promised = ended < before && ended - operation.began < CONFIRMATIONS.as_micros() as u64;
+            if is_promised && operation.written().any(|written| written == slot) && !list.contains(&number) {
+                return Err(format!("isolation: a scan misses request {number}"));
+            }
+        }
+        Ok(())
+    }
+
     /// `lists` are the final values by slot. Requests that began at `calm` or later met no fault.
     pub(super) fn check(&self, lists: &[Vec<u64>], calm: u64) -> Result<(), String> {
         let mut effective = Vec::new();
         for (number, operation) in (0..).zip(&self.0) {
-            let Some((outcome, _)) = &operation.end else { return Err(format!("stuck: request {number} never ends")) };
+            let Some((outcome, ended)) = &operation.end else {
+                return Err(format!("stuck: request {number} never ends"));
+            };
             let count = |slot: Slot| lists[usize::from(slot.0)].iter().filter(|other| **other == number).count();
             let counts: BTreeSet<usize> = operation.written().map(count).collect();
             let allowed = match outcome {
@@ -101,6 +127,9 @@ impl History {
             }
             if operation.began >= calm && operation.per_run > 0 && *outcome != Outcome::Committed {
                 return Err(format!("stuck: request {number} is {outcome:?} without a fault"));
+            }
+            if operation.began >= calm && ended - operation.began >= STALLED.as_micros() as u64 {
+                return Err(format!("stuck: request {number} has stalled without a fault"));
             }
             if *outcome == Outcome::Committed || counts.contains(&1) {
                 effective.push(number);

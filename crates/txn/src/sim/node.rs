@@ -211,8 +211,13 @@ impl Host for Node {
     fn commit(&mut self, id: TxnId, writes: &[Piece], record: Option<Record>) {
         assert!(!self.is_paused, "the log must not grow during a pause");
         self.forget(id, false);
-        let appends = writes.iter().map(|write| (write.slot, u64::decode(&write.bytes).unwrap())).collect();
+        let appends = writes.iter().filter_map(|write| Some((write.slot, u64::decode(&write.bytes)?))).collect();
         self.append(Entry { appends, record, import: None });
+    }
+
+    fn only_changes_keys(&self, writes: &[Piece]) -> bool {
+        // Some requests stand for those that publish a message.
+        writes.iter().all(|write| u64::decode(&write.bytes).is_none_or(|number| !number.is_multiple_of(5)))
     }
 
     fn log(&mut self, record: Record) {

@@ -158,6 +158,38 @@ fn a_vote_survives_restarts_and_rewrites_and_locks_its_slot_until_the_decider_an
 }
 
 #[test]
+fn a_new_primary_counts_its_keys_only_when_it_has_the_outcomes_of_its_votes() {
+    let mut shards = form(0, "--appendonly yes --cluster-require-full-coverage no");
+    plant(&shards, 2, 1, 1, &vote("k{a}"));
+    // The decider answers nothing, so the wait ends only at its limit of 0.5 s.
+    shards.node(0).order("CLIENT PAUSE 600000 WRITE");
+    let began = std::time::Instant::now();
+    shards.restart(2);
+    await_that("the node counts its keys", || shards.node(2).ask("DBSIZE") == "0");
+    assert!(began.elapsed().as_millis() >= 500);
+}
+
+#[test]
+fn simple_transactions_on_all_shards_stay_atomic_while_they_contend() {
+    let shards = form(1, "--sync-replication yes --appendonly yes --appendfsync always");
+    await_that("the shards take writes", || say(&mut shards.connect(0), "mset {a} 0 {b} 0 {c} 0") == "OK");
+    std::thread::scope(|scope| {
+        for node in 0..3 {
+            let mut client = shards.connect(node);
+            scope.spawn(move || {
+                for _ in 0..20 {
+                    let reply = say(&mut client, "multi; incr {a}; get absent{d}; incr {b}; incr {c}; exec");
+                    let words = Vec::from_iter(reply.trim_matches(['[', ']']).split(' '));
+                    let is_whole = matches!(words[..], [a, "nil", b, c] if a == b && b == c);
+                    assert!(is_whole || reply.starts_with("LOADING"), "{reply}");
+                }
+            });
+        }
+    });
+    await_that("no record stays open", || sum(&shards, "txn_open_records") + sum(&shards, "txn_locked_slots") == 0);
+}
+
+#[test]
 fn bgsave_on_the_plain_port_saves_one_instant_of_all_shards() {
     let shards = form(0, "");
     let tally = Tally::default();

@@ -17,7 +17,7 @@ use quorate_txn::{
 
 use super::decisions;
 use super::links::{Links, Purpose, Received};
-use super::query::{Message, error_reply, only_locks};
+use super::query::{Message, error_reply, only_changes_keys, only_locks};
 use super::runner::{Results, Runners};
 use super::sequence::Sequence;
 use super::store::Store;
@@ -28,6 +28,8 @@ use crate::persist::Storage;
 
 /// Without durable writes, a record waits this long for a replica.
 const REPLICA_TIMEOUT: Duration = Duration::from_millis(100);
+/// A request whose votes fail sooner than this has not waited, so it runs although its client has left.
+const FALLBACK_MAX: Duration = Duration::from_millis(100);
 const GIVEN_UP: &str = "LOADING The client has closed its connection while the request waited. Nothing was done";
 pub(super) const HERE: Peer = Peer(u32::MAX);
 
@@ -51,6 +53,8 @@ pub(super) struct Node {
     pub(super) store: Store,
     pub(super) links: Links,
     pub(super) loopback: Vec<OwnMessage>,
+    /// The answers of this shard to this coordinator. No client sees them before a later response, so they need not wait for the log.
+    pub(super) own_answers: Vec<(Call, Response)>,
     pub(super) inbox: Inbox,
     runners: Runners,
     /// The requests that this node coordinates.
@@ -77,6 +81,7 @@ impl Node {
             process: rand::random(),
             links: Links::new(poll),
             loopback: Vec::new(),
+            own_answers: Vec::new(),
             inbox: results.inbox.clone(),
             runners: Runners::new(results),
             ran: Vec::new(),
@@ -92,10 +97,11 @@ impl Node {
     }
 
     pub(super) fn has_work(&self) -> bool {
-        !self.loopback.is_empty()
-            || !self.links.received.is_empty()
-            || !self.ran.is_empty()
-            || !self.finished.is_empty()
+        self.has_own_steps() || !self.links.received.is_empty() || !self.finished.is_empty()
+    }
+
+    pub(super) fn has_own_steps(&self) -> bool {
+        !self.loopback.is_empty() || !self.own_answers.is_empty() || !self.ran.is_empty()
     }
 
     pub(super) fn send(&mut self, to: Peer, message: Message, purpose: Option<Purpose>) {
@@ -192,7 +198,13 @@ impl Host for Node {
         if let (Call::Step { request, id, .. }, Request::Commit { .. }) = (call, &request) {
             self.note_decider(request, id, to);
         }
-        if let (Call::Step { request, id, .. }, Request::Run { queries, .. }) = (call, &request)
+        if let (Call::Step { request, .. }, Request::Vote { .. }) = (call, &request)
+            && let Some(work) = self.works.get_mut(&request)
+        {
+            work.votes_asked_at = Some(self.store.now.mono);
+        }
+        if let (Call::Step { request, id, .. }, Request::Run { queries, .. } | Request::Vote { queries, .. }) =
+            (call, &request)
             && !queries.iter().all(only_locks)
             && let Some(work) = self.works.get_mut(&request)
             && let Some(notice) = work.timing.notice_for(to, id, self.server.now().unix)
@@ -204,7 +216,12 @@ impl Host for Node {
 
     fn respond(&mut self, caller: Caller, response: Response) {
         let origin = self.callers.remove(&caller).expect("a request gets one response");
-        self.reply(origin, response.encode());
+        match (origin, response) {
+            (Origin::Here(Some(Purpose::Call(call))), answers @ Response::Answered { .. }) => {
+                self.own_answers.push((call, answers))
+            }
+            (origin, response) => self.reply(origin, response.encode()),
+        }
     }
 
     fn set_intent(&mut self, slot: Slot, is_set: bool) {
@@ -231,6 +248,10 @@ impl Host for Node {
         let decides = !matches!(record, Some(Record::Applied { .. }));
         let receipt = (decides && self.server.commit_point.is_on()).then(|| decisions::receipt(&self.works, id));
         self.store.commit(id, writes, record, receipt);
+    }
+
+    fn only_changes_keys(&self, writes: &[Piece]) -> bool {
+        writes.iter().all(only_changes_keys)
     }
 
     fn log(&mut self, record: Record) {
@@ -289,7 +310,9 @@ impl Host for Node {
             }
         }
         let is_retry = answers.is_none() && !matches!(work.attempt, Attempt::None);
-        if is_retry && work.job.is_client_gone() {
+        let is_fallback =
+            is_retry && work.votes_asked_at.take().is_some_and(|at| self.store.now.mono.since(at) < FALLBACK_MAX);
+        if is_retry && !is_fallback && work.job.is_client_gone() {
             // The client may have written a newer value through another connection.
             self.ran.push((request, Ran::Failed(error_reply(GIVEN_UP))));
             return;

@@ -77,7 +77,7 @@ impl Timing {
     /// Returns the progress that the coordinator must hear of.
     pub(super) fn on_ran(&mut self, ran: Ran) -> Ran {
         match &ran {
-            Ran::Needs(queries) if self.instant.is_some() => {
+            Ran::Needs(queries) | Ran::NeedsLast(queries) if self.instant.is_some() => {
                 self.slots.extend(queries.iter().flat_map(|query| &query.slots));
             }
             Ran::Complete if self.is_late && self.repeats < REPEATS_MAX => {

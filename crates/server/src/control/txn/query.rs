@@ -204,6 +204,11 @@ pub(super) fn only_locks(query: &Query) -> bool {
     query.bytes.first() == Some(&1)
 }
 
+/// Whether a piece is a [`Write::Effect`], by its number on the wire, or only keeps its slot locked.
+pub(super) fn only_changes_keys(piece: &Piece) -> bool {
+    matches!(piece.bytes.first(), None | Some(1))
+}
+
 pub(super) fn number_of(slot: Slot) -> quorate_txn::Slot {
     quorate_txn::Slot(slot.index() as u16)
 }

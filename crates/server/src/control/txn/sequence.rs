@@ -73,6 +73,8 @@ pub(super) struct Sequence {
     begun: VecDeque<Begun>,
     /// The index of the next call.
     next: usize,
+    /// No step depends on the answers to the present round.
+    is_in_last_round: bool,
 }
 
 /// Whether one shard has all these slots.
@@ -143,6 +145,10 @@ impl Sequence {
         watched.keys.iter().map(query).collect()
     }
 
+    pub(super) fn is_in_last_round(&self) -> bool {
+        self.is_in_last_round
+    }
+
     /// Takes the answers to the last queries.
     ///
     /// # Errors
@@ -204,6 +210,7 @@ impl Sequence {
             self.begun.push_back(begun);
             self.next += 1;
         }
+        self.is_in_last_round = may_go_on;
         while let Some(reply) = self.begun.front_mut().and_then(|begun| begun.reply.take()) {
             self.begun.pop_front();
             out.extend_from_slice(&reply);

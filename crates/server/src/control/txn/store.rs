@@ -5,6 +5,7 @@ mod drafts;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_cluster::{Map, packet};
 use quorate_commands::{Args, Class, Origin};
@@ -61,6 +62,8 @@ pub(super) struct Store {
     client: Option<Private>,
     messages: VecDeque<HeldMessage>,
     has_changed: bool,
+    /// The last batch has left its records for the next group, which is due after this time.
+    pub(super) group_delay: Option<Duration>,
 }
 
 impl Store {
@@ -86,6 +89,7 @@ impl Store {
             client: None,
             messages: VecDeque::new(),
             has_changed: false,
+            group_delay: None,
             data,
         }
     }
@@ -105,17 +109,40 @@ impl Store {
     /// Ends a batch.
     pub(super) fn leave(&mut self) {
         self.pass_messages_on();
+        self.hand_log_on();
         let data = &self.data;
-        if data.disk.follows_log() {
-            data.drivers().write_log();
-        }
-        data.replicas.flush(&data.replog);
         tracking::pass_on(data);
         self.local.tell_freed(&data.memory);
         self.member.leave();
         if std::mem::take(&mut self.has_changed) {
             data.on_change();
         }
+    }
+
+    /// Records that are logged during a commit share the next packet and the next fsync, as the writes of network threads do.
+    fn hand_log_on(&mut self) {
+        let data = &self.data;
+        self.group_delay = None;
+        let has_groups = data.disk.follows_log() && data.commit_point.is_on() && data.disk.holds_replies_back();
+        if !has_groups {
+            if data.disk.follows_log() {
+                data.drivers().write_log();
+            }
+            data.replicas.flush(&data.replog);
+            return;
+        }
+        let now = data.mono();
+        let end = data.replog.end();
+        if let Some(committed) = data.commit_point.committed_offset().filter(|_| self.leads()) {
+            self.group_delay = data.group_commit.delay(now, committed, end);
+        }
+        if self.group_delay.is_some() {
+            data.commit_point.add_waiting_worker(DRIVER);
+            return;
+        }
+        data.group_commit.on_sending(now, end);
+        data.replicas.flush(&data.replog);
+        data.drivers().write_log();
     }
 
     /// A message may tell of a write, so with durable writes it waits until that is committed.

@@ -9,6 +9,7 @@ use quorate_cluster::Map;
 use quorate_commands::Args;
 use quorate_gateway::PendingDecision;
 use quorate_keyspace::Db;
+use quorate_stdx::Mono;
 use quorate_txn::Ran;
 
 use super::instant::Timing;
@@ -43,6 +44,8 @@ pub(super) struct Work {
     pub(super) timing: Timing,
     /// Its scripts may send calls in batches (`runner/batch.rs`).
     pub(super) may_batch: bool,
+    /// When its first attempt has sent steps together with the request for a vote.
+    pub(super) votes_asked_at: Option<Mono>,
     /// The last commit that it has asked for, if the decider logs receipts.
     pub(super) decision: Option<PendingDecision>,
     /// It ends without a change, and its gateway routes it again.
@@ -80,6 +83,7 @@ impl Work {
             attempt: Attempt::None,
             timing: Timing::default(),
             may_batch: true,
+            votes_asked_at: None,
             decision: None,
             goes_back: false,
         }
@@ -105,7 +109,13 @@ impl Work {
                 None => queries.extend(job.watched.iter().flat_map(|watched| sequence.watch(watched))),
             }
             queries.extend(sequence.advance(&job.calls, &setting, &mut product.notes, &mut product.reply)?);
-            Ok(if queries.is_empty() { Ran::Complete } else { Ran::Needs(queries) })
+            // A watch that fails would waste the votes.
+            let is_last = sequence.is_in_last_round() && job.watched.is_none();
+            Ok(match queries.is_empty() {
+                true => Ran::Complete,
+                false if is_last => Ran::NeedsLast(queries),
+                false => Ran::Needs(queries),
+            })
         };
         run().unwrap_or_else(Ran::Failed)
     }

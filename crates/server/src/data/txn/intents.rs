@@ -3,7 +3,7 @@
 //! A request looks for intents under the slot locks with which it would run. If it finds one, it does nothing, and joins the queue
 //! of the lock (`txn/locks.rs`). A replica has the intents too, but its clients and its primary's stream ignore them.
 
-use quorate_commands::{Args, Flags, Group, Spec, Special};
+use quorate_commands::{Args, Flags, Group, Origin, Spec, Special, Split};
 use quorate_keyspace::{Db, SlotSet};
 
 use crate::data::clients::client::{Blocked, Client, Kind, Session};
@@ -35,7 +35,25 @@ pub fn postpones(
     is_locked
 }
 
-/// The same for a request with exclusive access. A command that may use keys which it doesn't name waits for all slots. A
+/// Postpones a client's request that counts or lists the keys of a new primary, until that has the outcomes of its votes.
+#[inline]
+pub fn postpones_scan(
+    data: &Data,
+    published: &Published,
+    client: &Client,
+    session: &mut Session,
+    spec: &Spec,
+    origin: Origin,
+) -> bool {
+    let is_scan = matches!(spec.split, Split::Shards(_)) && spec.only_reads() && origin == Origin::Client;
+    let waits = is_scan && published.role == Role::Primary && data.txn.delays_scans(data);
+    if waits {
+        block(data, client, session, Event::Pinned);
+    }
+    waits
+}
+
+/// As [`postpones`], for a request with exclusive access. A command that may use keys which it doesn't name waits for all slots. A
 /// script waits for its declared keys here, and for others when it meets them (`request/trial.rs`).
 pub fn postpones_exclusive(
     data: &Data,

@@ -48,8 +48,9 @@ impl Cx<'_, '_> {
         };
         if !self.local.published.fast_path {
             let held_slots = || view.held_slots();
-            let is_postponed =
-                intents::postpones(self.data, &self.local.published, self.client, &mut self.session, held_slots);
+            let published = &self.local.published;
+            let is_postponed = intents::postpones(self.data, published, self.client, &mut self.session, held_slots)
+                || intents::postpones_scan(self.data, published, self.client, &mut self.session, spec, self.origin);
             if is_postponed {
                 self.local.after_command = After::Again;
                 return End::Failed;
