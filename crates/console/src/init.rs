@@ -35,6 +35,8 @@ use self::ports::Ports;
 use self::zones::{Placed, Zones};
 use crate::text::{random_word, shell_path};
 
+/// It is no default, because an existing store keeps its order, and its hosts may be of an earlier release.
+const ORDER_OF_NEW_STORES: &str = "plain-pipeline-order causal";
 /// The copies of a shard in a profile.
 pub(crate) const FEWEST_HOSTS: usize = 3;
 pub(crate) const PLAN: &str = "init.json";
@@ -213,7 +215,7 @@ fn create(options: &Options) -> Result<String> {
         sentinel_name: Some(options.sentinel_name.as_deref().unwrap_or("mymaster").to_owned()),
         ports: Ports::USUAL,
         metrics_bind: None,
-        directives: Vec::new(),
+        directives: vec![Directive::parse(ORDER_OF_NEW_STORES)?],
     };
     options.apply_to(&mut plan)?;
     let certificates = match &options.certificates {

@@ -9,6 +9,7 @@
 
 mod batch;
 pub(crate) mod bundle;
+mod causal;
 pub(crate) mod context;
 pub(crate) mod decision;
 pub(crate) mod destination;
@@ -16,6 +17,7 @@ mod drain;
 pub(crate) mod drain_rule;
 pub(crate) mod driver;
 pub(crate) mod feeds;
+mod finisher;
 pub(crate) mod flow;
 pub(crate) mod forwarder;
 mod gather;

@@ -34,7 +34,7 @@ pub use client::flow::{Admission, Flow, InFlight, Next, Settlement, Timing};
 pub use client::forwarder::{Effect, Forwarder, PendingDecision, Sent};
 pub use client::host::{Audience, Gateway, Host};
 pub use client::lateness::{Age, Lateness};
-pub use client::links::{Action, Level, LinkFailure, Links, OWN, Settings};
+pub use client::links::{Action, Level, LinkFailure, Links, OWN, PipelineOrder, Settings};
 pub use client::merge::{Answer, Coverage, Merge};
 pub use client::messages::Push;
 pub use client::owner_clocks::OwnerClocks;
@@ -56,8 +56,9 @@ pub use primary::full_disk::FullDisk;
 pub use primary::grant::Incarnations;
 pub use primary::links::{Availability, LinkId, NodeSettings, Primary};
 pub use primary::session::{BegunRequest, RemoteSession, WriteRight};
+pub use primary::shares::{OverdueShare, ShareRun, ShareSerial, Shares};
 pub use primary::turn::STATE_FORBIDDEN;
-pub use timers::{DRAIN_LIMIT, GAP_AFTER, GATEWAY_SILENCE_MAX, SWEEP_INTERVAL, WATCH_INTERVAL};
+pub use timers::{DRAIN_LIMIT, GAP_AFTER, GATEWAY_SILENCE_MAX, SHARE_WAIT_MAX, SWEEP_INTERVAL, WATCH_INTERVAL};
 pub use wire::cursor::{cursor_after, cursor_from, slot_of_cursor};
 pub use wire::frame::{FEED_STREAM, Inbox, Malformed, Outbox, PING_STREAM};
 pub use wire::layout::{Layout, LayoutNode};
@@ -68,6 +69,7 @@ pub use wire::message::{
 pub use wire::query::{BatchOutcome, Finding, Grant, LogPosition, StatusQuery};
 pub use wire::receipt::{FENCE_TEXT, Follows, Recorder, STORED_RECEIPT_MAX_BYTES, Tag, fence_record, follows_record};
 pub use wire::report::{ProxyLogin, ProxyReport};
+pub use wire::share::{PipelineId, Share, ShareAddress, ShareRecord, ShareState};
 
 pub use client::info;
 pub use primary::watch;

@@ -60,6 +60,19 @@ pub enum Planted {
     WatchLacksPosition,
     /// An owner answers its share of a read on several shards, although a write has come during the round.
     ReadIgnoresWrites,
+    /// A gateway lets a share run before the others are prepared.
+    ShareRunsEarly,
+    /// A request doesn't wait for a prepared share.
+    RequestPassesShare,
+    SharePassesShare,
+    /// A repeated order runs a share again.
+    ShareRunsAgain,
+    /// No owner finishes the pipeline of a dead gateway.
+    NeverFinishes,
+    /// An owner runs an overdue share although another one may be absent.
+    FinishesUnasked,
+    /// An owner calls a share absent, and sets no fence.
+    AbsentShareMayCome,
 }
 
 /// The planted bug of this run, if there is one.

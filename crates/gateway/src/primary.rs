@@ -19,5 +19,6 @@ mod queries;
 mod room;
 mod search;
 pub(crate) mod session;
+pub(crate) mod shares;
 pub(crate) mod turn;
 pub mod watch;

@@ -9,3 +9,4 @@ pub(crate) mod query;
 pub(crate) mod receipt;
 pub(crate) mod report;
 pub(crate) mod scanner;
+pub(crate) mod share;

@@ -23,6 +23,7 @@ pub mod request;
 pub mod routing;
 pub mod scripts;
 pub mod service;
+pub mod shares;
 pub mod state;
 pub mod stats;
 pub mod table;

@@ -233,7 +233,7 @@ impl Storage {
     /// Takes over the functions, the open transactions and the counters of a snapshot that has become the dataset.
     pub fn took_over(&self, loaded: &Loaded) {
         self.libraries.set(loaded.libraries.clone());
-        self.replace_records(&loaded.records, loaded.journal.clone());
+        self.replace_records(&loaded.records, &loaded.shares, loaded.journal.clone());
         self.persistence.note_loaded(loaded);
     }
 

@@ -63,6 +63,15 @@ pub struct Mark {
 /// The answers to some queries, and a slot for which their attempt has writes by now.
 pub type Answers = (Vec<Vec<u8>>, Option<Slot>);
 
+/// An attempt at one shard, when it is about to vote or to commit.
+pub struct Usage<'a> {
+    pub terms: &'a Terms,
+    /// Those that it has locked or read here.
+    pub slots: &'a [Slot],
+    /// It votes while other shards may not have given it their locks.
+    pub may_lack_locks: bool,
+}
+
 /// The role and the slot map must not change during a call of a machine.
 pub trait Host {
     fn now(&self) -> Now;
@@ -96,6 +105,9 @@ pub trait Host {
 
     /// Whether all that an attempt without locks has read is unchanged.
     fn is_unchanged(&mut self, id: TxnId) -> bool;
+
+    /// Whether a pipeline, which takes no locks, may have run before the attempt at one shard and behind it at another one.
+    fn meets_pipeline(&mut self, id: TxnId, usage: &Usage<'_>) -> bool;
 
     /// Ends the steps of an attempt, and returns its writes. From here on, its draft is only in their slots.
     ///

@@ -37,7 +37,7 @@ mod sim;
 mod timers;
 
 pub use coordinator::{Coordinator, Outcome, Ran};
-pub use host::{Answers, Call, Caller, Host, Mark, Peer, RequestId, Ticket};
+pub use host::{Answers, Call, Caller, Host, Mark, Peer, RequestId, Ticket, Usage};
 pub use ledger::{Ledger, Record};
 pub use message::{Age, Delivery, Piece, Query, Receipt, Request, Response, Slot, Terms, TxnId, Voters};
 pub use participant::Participant;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_stdx::Mono;
 
 use self::recovery::{Decision, Prepared, SentDeliveries};
-use crate::host::{Caller, Host, Mark, Ticket};
+use crate::host::{Caller, Host, Mark, Ticket, Usage};
 use crate::ledger::Record;
 use crate::locks::{Locks, Owner};
 use crate::message::{Age, Delivery, Piece, Query, Receipt, Request, Response, Slot, Terms, TxnId, Voters};
@@ -43,6 +43,15 @@ struct Steps {
 struct Ballot {
     decider: Slot,
     voters: Voters,
+}
+
+/// The step that ends an attempt's locking.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ending {
+    Vote,
+    /// Other shards may not have given it their locks yet.
+    EarlyVote,
+    Commit,
 }
 
 impl Locking {
@@ -151,10 +160,10 @@ impl Participant {
                 Err(Response::Yes)
             }
             Request::Prepare { id, token, decider } => self
-                .end_locking(host, id, token, true)
+                .end_locking(host, id, token, Ending::Vote)
                 .map(|writes| self.prepare(host, caller, id, writes, decider, Response::Yes)),
             Request::Commit { id, token, participants } => self
-                .end_locking(host, id, token, false)
+                .end_locking(host, id, token, Ending::Commit)
                 .map(|writes| self.commit(host, caller, id, &writes, participants)),
             Request::Abort { id } => {
                 self.revoke(host, id, Response::Aborted);
@@ -360,7 +369,8 @@ impl Participant {
         let Some(Ballot { decider, voters }) = ballot.filter(may_vote) else {
             return host.respond(caller, Response::Answered { token, answers, written });
         };
-        match self.end_locking(host, id, token, true) {
+        let ending = if voters == Voters::Several { Ending::EarlyVote } else { Ending::Vote };
+        match self.end_locking(host, id, token, ending) {
             Ok(mut writes) => {
                 if voters == Voters::Several && written.is_some() && !Mistake::VoterFreesReadSlots.is_planted() {
                     self.add_read_slots(id, &mut writes);
@@ -408,7 +418,7 @@ impl Participant {
         host: &mut impl Host,
         id: TxnId,
         token: u64,
-        is_vote: bool,
+        ending: Ending,
     ) -> Result<Vec<Piece>, Response> {
         let verdict = match self.locking.get(&id).filter(|known| known.token == token && known.waiting.is_none()) {
             None if Mistake::VoteWithoutLocks.is_planted() => Ok(Vec::new()),
@@ -417,8 +427,14 @@ impl Participant {
                 Err(Response::Aborted)
             }
             Some(known) => {
-                let mut slots = self.locks.held_by(Owner::Txn(id)).chain(known.read.iter().copied());
-                match slots.all(|slot| host.serves(slot)).then(|| host.seal(id, is_vote)) {
+                let slots = Vec::from_iter(self.locks.held_by(Owner::Txn(id)).chain(known.read.iter().copied()));
+                let usage = Usage { terms: &known.terms, slots: &slots, may_lack_locks: ending == Ending::EarlyVote };
+                if host.meets_pipeline(id, &usage) {
+                    self.revoke(host, id, Response::Aborted);
+                    return Err(Response::Aborted);
+                }
+                let is_vote = ending != Ending::Commit;
+                match slots.iter().all(|slot| host.serves(*slot)).then(|| host.seal(id, is_vote)) {
                     Some(Err(reply)) => Err(Response::Refused { reply }),
                     Some(Ok(writes)) if writes.is_empty() || host.may_write() => Ok(writes),
                     _ => Err(unavailable(host)),

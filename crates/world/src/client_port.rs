@@ -16,7 +16,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quorate_cluster::{Announce, Config, VotePolicy};
-use quorate_gateway::LinkVersion;
+use quorate_gateway::{LinkVersion, PipelineOrder};
 use quorate_sim::{MS, Outcome, SECOND};
 use quorate_stdx::Rng;
 use quorate_syncset::Policy;
@@ -107,6 +107,9 @@ fn play_by(way: Way, seed: u64, shards: usize, bug: Option<Bug>, is_traced: bool
     }
     let topics = [world.draw(TOPICS), world.draw(TOPICS)];
     let has_old_proxy = way == Way::Proxy && world.one_in(4);
+    if shards > 1 && !world.one_in(5) {
+        world.env.clients.order = PipelineOrder::Causal;
+    }
     let mut store = Store {
         world,
         hosts,
@@ -272,6 +275,10 @@ impl Store {
         if self.hosts > COPIES && world.one_in(3) {
             let topics = world.shuffled(self.topics.to_vec());
             return topics.into_iter().map(|topic| (topic, Get)).collect();
+        }
+        if self.hosts > COPIES && world.one_in(2) {
+            let topics = world.shuffled(self.topics.to_vec()).into_iter().cycle().take(3 + world.draw(3));
+            return topics.map(|topic| (topic, world.pick(&[Get, Incr, Incr, Push]))).collect();
         }
         let mut pipeline = Vec::new();
         for _ in 0..world.pick(&[1, 1, 3, 5]) {

@@ -311,6 +311,16 @@ impl World {
         }
     }
 
+    /// The same for those of one host.
+    pub(crate) fn stall_from(&mut self, client: usize, server: usize, time: u64, is_hit: impl Fn(Purpose) -> bool) {
+        for (id, conn) in &self.env.net.conns {
+            if conn.client == client && conn.server == server && is_hit(conn.state) {
+                let until = self.stalled.entry(*id).or_default();
+                *until = (*until).max(self.env.now + time);
+            }
+        }
+    }
+
     fn deliver_soon(&mut self, conn: u64, from: End) {
         let at = self.env.now + self.env.net.delay.draw(&mut self.env.dice);
         self.env.queue.put(at, Event::Deliver { conn, from });

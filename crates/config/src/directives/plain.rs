@@ -35,7 +35,7 @@ directives! {
     pub replica_reads: bool = false,
         switch("plain-replica-reads").ours();
 
-    /// The order in which a pipeline takes effect in a cluster. With `key`, its shards work at the same time.
+    /// [The order](transactions.md#pipelines) in which a pipeline takes effect in a cluster. `quorate init` chooses `causal`.
     pub order: PipelineOrder = PipelineOrder::Connection,
         choice("plain-pipeline-order").ours().is(Flags::AT_PROXIES);
 
@@ -59,13 +59,15 @@ fn check_sentinel_name(name: &[u8]) -> Result<(), Refusal> {
 pub enum PipelineOrder {
     /// As they were sent.
     Connection,
+    /// A client that has seen a write also sees the earlier ones. Shards work side by side.
+    Causal,
     /// As they were sent for each key. Shards work side by side.
     Key,
 }
 
 impl Choice for PipelineOrder {
     const WORDS: &'static [(&'static str, PipelineOrder)] =
-        &[("connection", PipelineOrder::Connection), ("key", PipelineOrder::Key)];
+        &[("connection", PipelineOrder::Connection), ("causal", PipelineOrder::Causal), ("key", PipelineOrder::Key)];
 }
 
 impl Plain {

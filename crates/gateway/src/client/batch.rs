@@ -58,7 +58,7 @@ impl<S: SessionDriver> Client<'_, S> {
             self.reroute_later();
             return;
         }
-        if self.links.topology.primaries.len() > 1 && (self.try_scatter() || self.try_read()) {
+        if self.links.topology.primaries.len() > 1 && (self.try_scatter() || self.try_read() || self.try_causal()) {
             return;
         }
         if self.session.is_watch_lost && self.driver.transaction().is_some() && self.state().watches {

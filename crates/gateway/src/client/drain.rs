@@ -49,8 +49,10 @@ impl<S: SessionDriver> Client<'_, S> {
             }
             return Unanswered::Blocked;
         }
-        let is_at_several_nodes =
-            matches!(self.session.task, Task::Gather(_) | Task::Scatter(_) | Task::Reading(_) | Task::Bundle { .. });
+        let is_at_several_nodes = matches!(
+            self.session.task,
+            Task::Gather(_) | Task::Scatter(_) | Task::Reading(_) | Task::Causal(_) | Task::Bundle { .. }
+        );
         let runs_here = self.state().wait == Wait::Node;
         // The request has run, but its reply is not written yet.
         let has_outcome = self.session.attempt.outcome.is_some();

@@ -9,6 +9,7 @@ use quorate_stdx::{Machine, Mono};
 
 use crate::client::drain_rule::Drain;
 use crate::client::driver::ClientId;
+use crate::client::finisher::Finisher;
 use crate::client::forwarder::Forwarder;
 use crate::client::lateness::Lateness;
 use crate::client::liveness::{Health, Liveness};
@@ -25,6 +26,7 @@ use crate::wire::frame::{Contents, Inbox, Outbox, PING_STREAM};
 use crate::wire::layout::Directory;
 use crate::wire::message::{Address, Directive, LinkVersion, Message, Proxied, Welcome};
 use crate::wire::query::LogPosition;
+use crate::wire::share::PipelineId;
 
 /// The number of a thread's link to itself, at both ends.
 pub const OWN: usize = 0;
@@ -38,8 +40,16 @@ pub struct Settings {
     pub wait_limit: Duration,
     /// `busy-reply-threshold`
     pub busy_threshold: Duration,
-    /// `plain-pipeline-order key`
-    pub orders_by_key: bool,
+    pub order: PipelineOrder,
+}
+
+/// `plain-pipeline-order`
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum PipelineOrder {
+    #[default]
+    Connection,
+    Causal,
+    Key,
 }
 
 /// Work for the driver, in its order.
@@ -149,6 +159,8 @@ pub struct Outgoing {
     pub(crate) log_end: Option<LogPosition>,
     /// That of the owner's stamps; `None` before the first.
     pub(crate) clock_id: Option<u64>,
+    /// The pipelines of which the owner doesn't know yet that they have ended.
+    pub(crate) ended_pipelines: Vec<PipelineId>,
     /// At a proxy: those of the owner.
     pub(crate) directives: Vec<Directive>,
     /// Its name at the owner; see `Message::Hello`.
@@ -237,6 +249,9 @@ pub struct Links {
     /// Set while the process stops.
     pub(crate) drain: Option<Drain>,
     pub(crate) forwarder: Forwarder,
+    pub(crate) finisher: Finisher,
+    /// A link may have [`Outgoing::ended_pipelines`].
+    pub(crate) has_ended_pipelines: bool,
     pub(crate) lateness: Lateness,
     /// The end of the last stall that the client sessions know of.
     pub(crate) noted_stall: Option<Mono>,
@@ -265,6 +280,7 @@ impl Outgoing {
             version: LinkVersion::NEWEST,
             log_end: None,
             clock_id: None,
+            ended_pipelines: Vec::new(),
             directives: Vec::new(),
             key: 0,
             has_led: false,
@@ -451,6 +467,7 @@ impl Links {
         }
         // Only requests that wait for the first try care about a further failure.
         self.has_link_changed |= link.failure_count == 0;
+        link.ended_pipelines.clear();
         link.outbox = Outbox::default();
         link.inbox = Inbox::default();
         link.phase = Phase::Down;
@@ -460,6 +477,7 @@ impl Links {
         link.failure_count = link.failure_count.saturating_add(1);
         link.last_failure = Some(why);
         self.directory.on_link_down(index);
+        self.finisher.on_link_down(index);
         self.feed_receiver.on_link_down(index);
         if self.topology.primaries.contains(&link.target) {
             self.topology.forget_chain();

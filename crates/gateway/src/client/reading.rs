@@ -205,7 +205,7 @@ impl<S: SessionDriver> Client<'_, S> {
 }
 
 /// The whole replies in `bytes`.
-pub(crate) fn split_replies(bytes: &[u8]) -> std::vec::IntoIter<&[u8]> {
+fn split_replies(bytes: &[u8]) -> std::vec::IntoIter<&[u8]> {
     let mut replies = Vec::new();
     let mut start = 0;
     Framer::of_replies().feed(bytes, |frame| {
@@ -216,7 +216,7 @@ pub(crate) fn split_replies(bytes: &[u8]) -> std::vec::IntoIter<&[u8]> {
 }
 
 /// `None` unless the reply is an array.
-fn items_of(reply: &[u8]) -> Option<std::vec::IntoIter<&[u8]>> {
+pub(crate) fn items_of(reply: &[u8]) -> Option<std::vec::IntoIter<&[u8]>> {
     let head_len = reply.strip_prefix(b"*")?.iter().position(|byte| *byte == b'\n')? + 2;
     Some(split_replies(&reply[head_len..]))
 }

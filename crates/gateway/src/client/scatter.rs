@@ -10,7 +10,7 @@ use crate::client::context::Client;
 use crate::client::driver::{Command, Counter, SessionDriver};
 use crate::client::forwarder::Effect;
 use crate::client::lateness::Age;
-use crate::client::links::Reach;
+use crate::client::links::{PipelineOrder, Reach};
 use crate::client::losses::replies_of;
 use crate::client::proxy::path::Target;
 use crate::client::session::{MovedRequest, Scatter, Scattered, Share, Task};
@@ -20,7 +20,8 @@ use crate::wire::query::BatchOutcome;
 impl<S: SessionDriver> Client<'_, S> {
     /// Begins with the requests at the start of the input. Returns false, with nothing done, unless they are for several shards.
     pub(crate) fn try_scatter(&mut self) -> bool {
-        if !self.may_reorder() || self.driver.transaction().is_some() || !self.links.settings.orders_by_key {
+        if !self.may_reorder() || self.driver.transaction().is_some() || self.links.settings.order != PipelineOrder::Key
+        {
             return false;
         }
         let mut requests = Vec::new();
@@ -60,7 +61,7 @@ impl<S: SessionDriver> Client<'_, S> {
     }
 
     /// The command and the slot of a request that may take part.
-    fn simple_request(&self, words: &[&[u8]]) -> Option<(S::Command, u16)> {
+    pub(crate) fn simple_request(&self, words: &[&[u8]]) -> Option<(S::Command, u16)> {
         let command = S::Command::resolve(words).filter(|command| self.driver.is_admitted(*command, words))?;
         Some((command, command.only_slot(words)?))
     }

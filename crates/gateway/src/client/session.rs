@@ -14,6 +14,7 @@ use crate::client::proxy::path::Target;
 use crate::wire::frame::Unfinished;
 use crate::wire::message::{Address, BatchKind, ClientLogin, Proxied, TimeLeft, Topic};
 use crate::wire::query::LogPosition;
+use crate::wire::share::PipelineId;
 
 /// A client on the client port.
 #[derive(Default)]
@@ -27,6 +28,8 @@ pub struct ClientSession {
     pub(crate) last_unbundled_request: u64,
     /// Nor do those up to this one read on several shards in one round.
     pub(crate) last_slow_read: u64,
+    /// Nor do those up to this one form shares.
+    pub(crate) last_unshared_request: u64,
     pub(crate) attempt: Attempt,
     pub(crate) flow: Flow,
     pub(crate) remotes: Vec<RemoteHandle>,
@@ -136,6 +139,7 @@ impl ClientSession {
         match &self.task {
             Task::Scatter(scatter) => scatter.replies.capacity(),
             Task::Reading(reading) => reading.shares.iter().map(|share| share.replies.capacity()).sum(),
+            Task::Causal(pipeline) => pipeline.shares.iter().map(|share| share.reply.capacity()).sum(),
             _ => self
                 .changes
                 .as_ref()
@@ -178,6 +182,7 @@ impl ClientSession {
             | Task::Waiting
             | Task::Scatter(_)
             | Task::Reading(_)
+            | Task::Causal(_)
             | Task::Bundle { .. } => false,
         }
     }
@@ -220,6 +225,7 @@ pub(crate) enum Task {
     Gather(Box<Gather>),
     Scatter(Box<Scatter>),
     Reading(Box<Reading>),
+    Causal(Box<CausalPipeline>),
     /// Its first `count` requests, which have `len` bytes, run as one transaction.
     Bundle {
         len: usize,
@@ -584,4 +590,51 @@ pub(crate) struct ReadShare {
     /// In RESP.
     pub(crate) requests: Vec<u8>,
     pub(crate) replies: Vec<u8>,
+}
+
+/// The requests at the start of a client's input, while their owners prepare and run them.
+pub(crate) struct CausalPipeline {
+    pub(crate) id: PipelineId,
+    /// Their length in the input, in bytes.
+    pub(crate) input_len: usize,
+    /// For each request, an index in `shares`.
+    pub(crate) share_of_request: Vec<usize>,
+    pub(crate) shares: Vec<CausalShare>,
+    pub(crate) began_at: Mono,
+}
+
+pub(crate) struct CausalShare {
+    /// The number that its owner had among the primaries.
+    pub(crate) primary: usize,
+    /// That of its address.
+    pub(crate) slot: u16,
+    /// That of its last batch.
+    pub(crate) link: usize,
+    pub(crate) step: ShareStep,
+    /// In RESP, until they are sent.
+    pub(crate) requests: Vec<u8>,
+    /// That of its last batch.
+    pub(crate) reply: Vec<u8>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ShareStep {
+    Preparing {
+        remote: u64,
+        sent: Sent,
+    },
+    /// A status query asks about the batch with this number.
+    InDoubt {
+        number: u64,
+    },
+    /// It is not prepared, and never will be.
+    Refused,
+    Prepared,
+    Running {
+        remote: u64,
+    },
+    /// The order to run goes out again at the next sweep.
+    Postponed,
+    Done,
+    Unknown,
 }

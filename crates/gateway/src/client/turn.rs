@@ -74,6 +74,8 @@ impl<H: Host> Gateway<'_, H> {
             self.on_link_message(link, message);
         } else if let Some(&id) = self.host.links().outgoing[link].clients.get(&stream) {
             return self.host.serve_client(id, |client| client.on_message(stream, message)).unwrap_or(Ok(()));
+        } else {
+            self.host.links().on_finisher_message(stream, &message);
         }
         Ok(())
     }
@@ -160,6 +162,10 @@ impl<H: Host> Gateway<'_, H> {
                 _ => {}
             });
         }
+        if self.host.links().has_ended_pipelines {
+            let is_sweep = false;
+            self.host.links().report_ended_pipelines(is_sweep);
+        }
         if !self.host.links().pending_feeds.is_empty() {
             self.take_pending_feeds();
         }
@@ -195,6 +201,8 @@ impl<H: Host> Gateway<'_, H> {
         links.needs_early_sweep = false;
         links.gauges.waiting_clients = 0;
         links.follow_welcome();
+        let is_sweep = true;
+        links.report_ended_pipelines(is_sweep);
         for link in &mut links.outgoing {
             link.liveness.has_blocked = false;
             link.has_led |= links.topology.primaries.contains(&link.target);
@@ -290,6 +298,7 @@ impl<S: SessionDriver> Client<'_, S> {
             }
             Task::Scatter(scatter) => busy_links.extend(scatter.shares.iter().map(|share| share.identity.link)),
             Task::Reading(reading) => busy_links.extend(reading.shares.iter().map(|share| share.link)),
+            Task::Causal(pipeline) => busy_links.extend(pipeline.shares.iter().map(|share| share.link)),
             _ => {}
         }
     }

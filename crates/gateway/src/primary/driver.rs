@@ -13,6 +13,7 @@ use crate::wire::feed::LoggedMessage;
 use crate::wire::feed::record::Excerpt;
 use crate::wire::message::{Address, Batch, Profile, TimeLeft, Topic};
 use crate::wire::query::{BatchOutcome, LogPosition, StatusQuery};
+use crate::wire::share::PipelineId;
 
 /// A network thread of a node.
 pub trait Node {
@@ -81,6 +82,8 @@ pub enum Notice {
     AbortDecisions { process: u64, serials: Vec<u64>, unfinished: Arc<()> },
     /// The gateway at this link may miss messages, so the backlog must keep them if it has subscribers.
     LinkLost { link: LinkId },
+    /// A primary that takes writes logs [`ShareRecord::Ended`](crate::ShareRecord::Ended).
+    EndShares(Vec<PipelineId>),
     /// Close the socket.
     LinkClosed { link: LinkId, was_malformed: bool },
 }

@@ -8,6 +8,7 @@ use crate::client::driver::TrackingMode;
 use crate::client::pipeline::SessionRequest;
 use crate::planted::{Bugs, Planted};
 use crate::primary::grant::Incarnation;
+use crate::primary::shares::ShareSerial;
 use crate::wire::message::{BatchKind, Span, Stop};
 use crate::wire::query::LogPosition;
 use crate::wire::receipt::Recorder;
@@ -56,6 +57,8 @@ pub(super) struct RunningBatch {
     pub(super) is_cut_short: bool,
     /// The input is a blocked request that runs again, and no longer the one that the gateway has sent.
     pub(super) has_new_request: bool,
+    /// Set when one of its requests has first met a prepared share.
+    pub(super) share_horizon: Option<ShareSerial>,
     pub(super) coverage: u64,
     pub(super) span: Option<Span>,
 }
@@ -231,6 +234,11 @@ impl RemoteSession {
             return None;
         }
         if let BatchKind::Read { since } = self.batch.kind { Some(since) } else { None }
+    }
+
+    /// The requests of a batch have come together, so they have one [`Shares::horizon`](crate::Shares::horizon).
+    pub fn share_horizon_mut(&mut self) -> &mut Option<ShareSerial> {
+        &mut self.batch.share_horizon
     }
 
     /// See [`Batch::is_for_any_node`](crate::Batch::is_for_any_node).

@@ -84,6 +84,7 @@ impl<N: Node> Owner<'_, N> {
                 self.node.with_log(|primary, log| primary.on_feed_request(link, request, log))
             }
             (Message::Forget { key }, None) => self.node.notify(Notice::ForgetLink { key }),
+            (Message::EndShares(ids), None) => self.node.notify(Notice::EndShares(ids)),
             (Message::AskUnlogged, _) => self.report_unlogged(link, stream),
             (Message::AskInvalidation, _) => {
                 known.send(stream, &Message::Output { has_pushes: true, bytes: INVALIDATION_OF_ALL })

@@ -16,6 +16,7 @@ use crate::wire::query::Grant;
 use crate::wire::query::{Finding, LogPosition, StatusQuery};
 use crate::wire::receipt::Tag;
 use crate::wire::report::ProxyReport;
+use crate::wire::share::{PipelineId, ShareAddress};
 
 /// The version of a proxy's link. Hosts must keep serving each released one, because proxies are upgraded later.
 pub const PROXY_VERSION: &[u8] = b"1";
@@ -139,6 +140,8 @@ pub enum Message<'a> {
     },
     /// On stream 0, before the end of a batch, if the log has grown. Only a link that has had a [`BatchKind::Read`] gets it.
     LogEnd(LogPosition),
+    /// All shares of each of these pipelines have run, or none ever will. Needs [`LinkVersion::SHARES`].
+    EndShares(Vec<PipelineId>),
 }
 
 /// Tells which messages a link may carry.
@@ -304,6 +307,8 @@ pub struct Batch<'a> {
     pub tag: Option<Tag>,
     /// Only an owner that has sent `Welcome` knows other kinds than the default.
     pub kind: BatchKind,
+    /// Only with [`BatchKind::Prepare`]: those of all shares of the pipeline.
+    pub addresses: Vec<ShareAddress>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -322,6 +327,12 @@ pub enum BatchKind {
     WatchAgain { since: LogPosition },
     /// Reads that may show no write behind this position. Needs [`LinkVersion::SHARES`].
     Read { since: LogPosition },
+    /// The requests are a share of a pipeline, which the owner only logs. The one reply is OK. It and the next two need the same version.
+    Prepare { id: PipelineId },
+    /// Runs the share with this address. The one reply is an array, or a null if the replies are gone.
+    RunShare { id: PipelineId, slot: u16 },
+    /// The one reply is a [`ShareState`](crate::ShareState). Only a node may ask.
+    AskShare { id: PipelineId, address: ShareAddress },
 }
 
 wire!(enum BatchKind {
@@ -331,6 +342,9 @@ wire!(enum BatchKind {
     3 => Watch {},
     4 => WatchAgain { since },
     5 => Read { since },
+    6 => Prepare { id },
+    7 => RunShare { id, slot },
+    8 => AskShare { id, address },
 });
 
 /// The outcome of a batch.
@@ -573,6 +587,7 @@ impl<'a> Reader<'a> {
     fn batch(&mut self, kind: BatchKind) -> Read<Batch<'a>> {
         Ok(Batch {
             kind,
+            addresses: if matches!(kind, BatchKind::Prepare { .. }) { self.value()? } else { Vec::new() },
             db: self.number()?,
             is_resp3: self.flag()?,
             no_touch: self.flag()?,
@@ -635,6 +650,9 @@ impl<'a> Message<'a> {
             Message::Profile(profile) => writer.kind(2).profile(profile),
             Message::Listen { topic, is_on, names } => writer.kind(3).kind(*topic as u8).number(*is_on).texts(names),
             Message::Run(batch) if batch.kind == BatchKind::Simple => writer.kind(4).batch(batch),
+            Message::Run(batch @ Batch { kind: BatchKind::Prepare { .. }, .. }) => {
+                writer.kind(23).value(&batch.kind).value(&batch.addresses).batch(batch)
+            }
             Message::Run(batch) => writer.kind(23).value(&batch.kind).batch(batch),
             Message::Output { has_pushes, bytes } => writer.kind(5).number(*has_pushes).text(bytes),
             Message::End(end) => writer.kind(6).end(end),
@@ -666,6 +684,7 @@ impl<'a> Message<'a> {
             Message::Watching(position) => writer.kind(24).value(position),
             Message::Unlogged { age_micros } => writer.kind(22).number(*age_micros),
             Message::LogEnd(position) => writer.kind(40).value(position),
+            Message::EndShares(ids) => writer.kind(41).value(ids),
         };
     }
 
@@ -717,6 +736,7 @@ impl<'a> Message<'a> {
             29 => Message::Directives(reader.value()?),
             40 => Message::LogEnd(reader.value()?),
             35 => Message::Stamp { clock_id: reader.value()?, micros: reader.number()? },
+            41 => Message::EndShares(reader.value()?),
             _ => return Err(Malformed),
         })
     }

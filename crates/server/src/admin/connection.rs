@@ -73,6 +73,12 @@ fn ping(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             if let Some(record) = quorate_txn::Record::parse(text) {
                 cx.data.txn.follow(cx.data, record);
             }
+            if let Some(record) = quorate_gateway::ShareRecord::parse(text) {
+                cx.data.shares.follow(cx.data, record);
+                // The usual reply would copy the whole share.
+                cx.reply().simple("PONG");
+                return Ok(());
+            }
         }
         super::journal::on_ping(cx, text);
     }

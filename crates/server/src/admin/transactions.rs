@@ -23,6 +23,7 @@ use crate::data::request::call::{
 use crate::data::request::guard;
 use crate::data::request::nested::run_nested;
 use crate::data::request::receipts;
+use crate::data::request::shares;
 use crate::data::request::slow;
 use crate::data::request::trial;
 use crate::data::state::Data;
@@ -191,6 +192,11 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
         local.after_command = After::Again;
         return;
     }
+    let share = shares::running_share(session);
+    if share.is_some_and(|id| shares::has_run(data, id)) {
+        cx.out.extend_from_slice(b"-TRYAGAIN\r\n");
+        return;
+    }
     let is_aborted = end_watch(watch.as_deref(), &mut view);
     if is_aborted {
         drop(view);
@@ -236,8 +242,12 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
         gather_effects(&mut view, local, session.db, args);
     }
     local.unmute();
-    receipts::prepare_total(session, local, &cx.out[start..]);
-    log_total_effects_in(data, local, view.locked_slots());
+    if let Some(id) = share {
+        shares::log_run(data, local, id, &cx.out[start..], view.locked_slots());
+    } else {
+        receipts::prepare_total(session, local, &cx.out[start..]);
+        log_total_effects_in(data, local, view.locked_slots());
+    }
     let later = blocked::serve(data, local, &mut view);
     drop(view);
     if !later.is_empty() {

@@ -174,7 +174,7 @@ fn perform_task(server: &Arc<Server>, node: &Node, everyone: &mut Everyone<'_, '
 }
 
 fn drop_everything(server: &Arc<Server>, everyone: &mut Everyone<'_, '_>) {
-    server.replace_records(&[], Default::default());
+    server.replace_records(&[], &[], Default::default());
     for number in 0..server.space.databases() {
         server.space.reclaim().tables(everyone.exclusive().flush(Db(number as u16)));
     }

@@ -12,6 +12,7 @@
 
 mod awaits;
 mod backup;
+mod behind_shares;
 mod blocking;
 mod decisions;
 mod host;
@@ -35,6 +36,7 @@ use quorate_stdx::{Mono, UnixMs};
 use quorate_txn::{Call, Coordinator, Host as _, Participant, Ran, Request, RequestId, Response};
 
 use self::awaits::Awaits;
+use self::behind_shares::BehindShares;
 use self::blocking::Blocked;
 use self::host::{Node, Origin, OwnMessage};
 use self::instant::Timing;
@@ -81,6 +83,7 @@ struct Driver {
     node: Node,
     coordinator: Coordinator,
     participant: Participant,
+    behind_shares: BehindShares,
     awaits: Awaits,
     blocked: Blocked,
     /// The counts when this node began to lead; `None` if it doesn't.
@@ -106,6 +109,7 @@ pub fn start(server: &Arc<Storage>) -> Inbox {
             coordinator: Coordinator::new(node.process),
             participant: Participant::new(rand::random()),
             node,
+            behind_shares: BehindShares::default(),
             awaits: Awaits::default(),
             blocked: Blocked::default(),
             term: None,
@@ -131,6 +135,7 @@ impl Driver {
             self.node.links.wait(&server, timeout);
             self.node.store.enter();
             self.follow_role();
+            self.behind_shares.advance(&mut self.participant, &mut self.node);
             for event in events.try_iter().take(BATCH) {
                 self.on_event(event);
                 self.participant.grant_slots(&mut self.node);
@@ -184,6 +189,7 @@ impl Driver {
             && self.participant.is_idle()
             && self.holds.is_empty()
             && self.pinned.is_empty()
+            && self.behind_shares.is_empty()
             && self.node.store.is_idle()
             && !self.awaits.is_waking();
         if !is_idle || has_records() {
@@ -264,7 +270,7 @@ impl Driver {
         match message {
             Message::Request { request } => {
                 let caller = self.node.caller(origin);
-                self.participant.on_request(&mut self.node, caller, request);
+                self.behind_shares.on_request(&mut self.participant, &mut self.node, caller, request);
             }
             Message::Instant { id, instant, sent_at } => {
                 let store = &mut self.node.store;

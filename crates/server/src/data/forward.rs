@@ -33,6 +33,7 @@ mod reporting;
 mod scripts;
 mod session;
 mod settings;
+mod shares;
 pub mod spanning;
 pub mod topology;
 mod transport;

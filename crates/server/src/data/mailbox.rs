@@ -114,6 +114,8 @@ pub enum ThreadMessage {
     Look(ClientId),
     /// Clients that a pause (CLIENT PAUSE) holds back may continue.
     Resume,
+    /// One of its clients has waited for the share of a pipeline, and may try again.
+    ShareEnded(ClientId),
     /// One of its clients has met an intent, and may try again.
     Turn { client: ClientId, turn: Turn },
     /// A request of one of its clients has spanned shards, and is over.

@@ -12,6 +12,7 @@ pub mod receipts;
 pub mod route;
 pub mod script_host;
 pub mod shared_replies;
+pub mod shares;
 pub(crate) mod shown;
 pub mod shutdown;
 pub mod slow;

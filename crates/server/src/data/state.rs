@@ -51,6 +51,7 @@ use crate::data::replication::stream_position::StreamPosition;
 use crate::data::scripts::Scripts;
 use crate::data::scripts::functions::Libraries;
 use crate::data::service::ServiceState;
+use crate::data::shares::OpenShares;
 use crate::data::stats::Statistics;
 use crate::data::stats::latency::Latency;
 use crate::data::stats::progress::{Pace, Progress};
@@ -155,6 +156,7 @@ pub struct Data {
     pub migrations: Migrations,
     /// Transactions over shards.
     pub txn: Transactions,
+    pub shares: OpenShares,
     pub journal: Journal,
     pub grants: Grants,
     pub killed_clients: Mutex<KilledClients>,
@@ -192,6 +194,7 @@ impl Data {
             own_expiries: OwnExpiries::default(),
             migrations: Migrations::default(),
             txn: Transactions::default(),
+            shares: OpenShares::default(),
             journal: Journal::default(),
             grants: Grants::default(),
             killed_clients: Mutex::default(),
@@ -325,7 +328,13 @@ impl Data {
     }
 
     /// Takes the state of a snapshot that has replaced the data.
-    pub fn replace_records(&self, transactions: &[quorate_txn::Record], journal: quorate_journal::LogState) {
+    pub fn replace_records(
+        &self,
+        transactions: &[quorate_txn::Record],
+        shares: &[quorate_gateway::ShareRecord],
+        journal: quorate_journal::LogState,
+    ) {
+        self.shares.replace(self, shares);
         self.txn.replace(self, transactions);
         let mut state = self.journal.lock();
         state.logged = journal;

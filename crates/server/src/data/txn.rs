@@ -267,6 +267,7 @@ impl Transactions {
     pub fn delays_migration(&self, data: &Data) -> bool {
         let published = data.published();
         let Some(routing) = &published.cluster else { return false };
-        self.pins(|slot| routing.map.is_held(slot))
+        let is_held = |slot| routing.map.is_held(slot);
+        self.pins(is_held) || data.shares.pins(is_held)
     }
 }

@@ -59,6 +59,7 @@ pub struct Loaded {
     pub libraries: LibrarySet,
     /// The open records of transactions over shards.
     pub records: Vec<quorate_txn::Record>,
+    pub shares: Vec<quorate_gateway::ShareRecord>,
     pub journal: quorate_journal::LogState,
 }
 
@@ -314,6 +315,9 @@ impl<'a, F: FnMut(Batch) -> Result<(), LoadError>> Loader<'a, F> {
                 if let Some(record) = quorate_txn::Record::parse(value) {
                     loaded.records.push(record);
                 }
+            }
+            _ if key == quorate_gateway::ShareRecord::FIELD.as_bytes() => {
+                loaded.shares.extend(quorate_gateway::ShareRecord::parse(value));
             }
             _ if key == quorate_journal::Record::FIELD.as_bytes() => {
                 if let Some(record) = quorate_journal::Record::parse(value) {

@@ -296,6 +296,9 @@ fn preamble(storage: &Storage, options: &WriteOptions, aof_base: bool) -> Vec<u8
             rdb::write_aux(&mut head, "quorate-txn", &record.to_text());
         }
     });
+    for record in storage.shares.lock().shares.records() {
+        rdb::write_aux(&mut head, quorate_gateway::ShareRecord::FIELD, &record.to_text());
+    }
     for record in storage.journal.lock().logged.records() {
         rdb::write_aux(&mut head, quorate_journal::Record::FIELD, &record.to_text());
     }

@@ -10,7 +10,7 @@ use quorate_stdx::codec::Wire;
 use crate::mistake::Mistake;
 use crate::{
     Answers, Call, Caller, Host, Ledger, Mark, Outcome, Peer, Piece, Query, Record, Request, RequestId, Response, Slot,
-    Terms, Ticket, TxnId,
+    Terms, Ticket, TxnId, Usage,
 };
 
 #[derive(Debug, Clone, Default)]
@@ -193,6 +193,10 @@ impl Host for Node {
         let drafted = |slot| self.drafts.values().filter(|draft| draft.applied.contains(slot)).count();
         let watched = &self.drafts[&id].watched;
         watched.iter().all(|(slot, len)| self.values[usize::from(slot.0)].len() - drafted(slot) == *len)
+    }
+
+    fn meets_pipeline(&mut self, _: TxnId, _: &Usage<'_>) -> bool {
+        false
     }
 
     fn seal(&mut self, id: TxnId, _: bool) -> Result<Vec<Piece>, Vec<u8>> {

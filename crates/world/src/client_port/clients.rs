@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use quorate_cluster::SLOTS;
+use quorate_gateway::{PipelineOrder, ShareRecord};
 use quorate_resp::{Reply, encode_request, parse_reply};
 
 use crate::keys::{Key, Keys, slot_of};
@@ -211,6 +212,18 @@ pub(crate) struct Clients {
     /// For the last run of each request with a message: the connections that PUBLISH would count.
     pub(crate) counted: BTreeMap<usize, Vec<usize>>,
     pub(crate) runs: [Vec<Run>; TOPICS],
+    pub(crate) share_records: Vec<LoggedRecord>,
+    /// The next key of each topic is at least this one.
+    least_keys: [Key; TOPICS],
+    pub(crate) order: PipelineOrder,
+}
+
+/// A record of a share. It survives if its key does.
+pub(crate) struct LoggedRecord {
+    pub(crate) key: Key,
+    pub(crate) topic: usize,
+    pub(crate) at: u64,
+    pub(crate) record: ShareRecord,
 }
 
 impl Clients {
@@ -311,17 +324,31 @@ impl Clients {
         }
     }
 
-    /// Returns the key that stands for this run of a write.
-    pub(crate) fn note_run(&mut self, now: u64, request: Request) -> Key {
-        let serial = self.runs.iter().map(Vec::len).sum();
-        let runs = &mut self.runs[request.topic];
-        let slots = slots_of(request.topic);
-        let mut key = runs.last().map_or(0, |run| run.key + 1);
-        while !slots.contains(&slot_of(key)) {
+    pub(crate) fn next_key(&mut self, topic: usize) -> Key {
+        let mut key = self.least_keys[topic];
+        while !slots_of(topic).contains(&slot_of(key)) {
             key += 1;
         }
-        runs.push(Run { key, request, at: now, serial });
+        self.least_keys[topic] = key + 1;
         key
+    }
+
+    /// `key` stands for this run of a write.
+    pub(crate) fn note_run(&mut self, now: u64, request: Request, key: Key) {
+        let serial = self.runs.iter().map(Vec::len).sum();
+        self.runs[request.topic].push(Run { key, request, at: now, serial });
+    }
+
+    /// Returns the key that stands for the record.
+    pub(crate) fn note_share_record(&mut self, now: u64, topic: usize, record: ShareRecord) -> Key {
+        let key = self.next_key(topic);
+        self.share_records.push(LoggedRecord { key, topic, at: now, record });
+        key
+    }
+
+    /// Whether a key of a topic stands for no write.
+    pub(crate) fn is_only_record(&self, key: Key) -> bool {
+        topic_of(key).is_some_and(|topic| self.runs[topic].binary_search_by_key(&key, |run| run.key).is_err())
     }
 
     /// Whether a key stands for several effects, which a real log has between MULTI and EXEC. Replicas take all of them or none.

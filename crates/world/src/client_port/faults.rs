@@ -5,7 +5,7 @@ use quorate_gateway::DRAIN_LIMIT;
 use quorate_sim::{MS, SECOND};
 
 use super::clients::{Fate, TOPICS, slots_of};
-use super::{COPIES, LULL, RUSH, Store, Way};
+use super::{CLIENTS, COPIES, LULL, RUSH, Store, WATCHERS, Way};
 use crate::env::Purpose;
 use crate::server::Server;
 use crate::world::{PROXY_HOST, Stop};
@@ -27,6 +27,10 @@ enum Fault {
     BreakLinks,
     /// The same, while a topic moves to another shard.
     MoveTopic,
+    /// The messages between a gateway and one primary are late, so its pipelines stop halfway.
+    StallHalfway,
+    /// The same, and that gateway loses power.
+    DieHalfway,
     /// One host doesn't reach another.
     Cut,
     /// A primary's replicas hear nothing of its last writes and status queries, and then it loses power.
@@ -55,7 +59,10 @@ impl Store {
     pub(super) fn suffer(&mut self) -> Result<Option<usize>, String> {
         let mut faults = SINGLE.to_vec();
         if self.hosts > COPIES {
-            faults.extend([MoveTopic; 3]);
+            faults.extend([MoveTopic, MoveTopic, MoveTopic, StallHalfway, StallHalfway, StallHalfway]);
+        }
+        if self.hosts > COPIES && self.is_storm && self.way == Way::Hosts {
+            faults.extend([DieHalfway; 3]);
         }
         if self.is_storm {
             faults.extend(SEVERE);
@@ -121,6 +128,11 @@ impl Store {
             }
             BreakLinks => return self.break_links(host),
             MoveTopic => return self.move_topic(),
+            StallHalfway => _ = self.stall_gateway(host)?,
+            DieHalfway => {
+                let gateway = self.stall_gateway(host)?;
+                self.stop(gateway, Stop::Power);
+            }
             Cut => {
                 let other = self.world.draw(self.hosts);
                 let (from, to) = self.world.pick(&[(host, other), (other, host)]);
@@ -225,6 +237,18 @@ impl Store {
         self.work_some(5 * MS, RUSH)?;
         self.give_links_up(owner);
         Ok(())
+    }
+
+    /// Delays the link of a busy gateway to `owner` while the others go on. Returns that gateway's host.
+    fn stall_gateway(&mut self, owner: usize) -> Result<usize, String> {
+        self.work(3 * MS, RUSH / 4)?;
+        let busy = Vec::from_iter((WATCHERS.end..CLIENTS).filter(|client| self.awaited_count(*client) > 2));
+        let client = if busy.is_empty() { WATCHERS.end } else { self.world.pick(&busy) };
+        let gateway = self.host_of(client);
+        let time = self.world.pick(&[50 * MS, 450 * MS]);
+        self.world.stall_from(gateway, owner, time, is_link);
+        self.work(15 * MS, RUSH / 2)?;
+        Ok(gateway)
     }
 
     fn give_links_up(&mut self, owner: usize) {

@@ -1,5 +1,7 @@
 //! Replays the surviving log on one plain server, and compares that with all that clients have seen.
 
+use quorate_gateway::PipelineOrder;
+
 use super::clients::{Call, Clients, Command, Fate, Run, Values};
 use crate::keys::Keys;
 
@@ -70,7 +72,13 @@ impl<'a> Replay<'a> {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        for check in [Replay::check_once, Replay::check_reply, Replay::check_order, Replay::check_lateness] {
+        for check in [
+            Replay::check_once,
+            Replay::check_reply,
+            Replay::check_order,
+            Replay::check_earlier_write,
+            Replay::check_lateness,
+        ] {
             for call in &self.clients.calls {
                 check(self, call).map_err(|why| format!("{why}: {call:?}"))?;
             }
@@ -138,6 +146,9 @@ impl<'a> Replay<'a> {
                 continue;
             }
             let shares_topic = earlier.request.topic == call.request.topic;
+            if !shares_topic && self.may_overlap(earlier, call) {
+                continue;
+            }
             let counts_less = shares_topic && place.is_some() && place < self.place(earlier);
             let runs_first =
                 logged.zip(self.logged(earlier)).is_some_and(|(own, other)| own.run.serial < other.run.serial);
@@ -146,6 +157,43 @@ impl<'a> Replay<'a> {
             }
             if counts_less || runs_first {
                 return Err(format!("a reply doesn't fit the log behind {earlier:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// The requests that a client has sent together with this one.
+    fn pipeline_of<'c>(&'c self, call: &'c Call) -> impl Iterator<Item = &'c Call> {
+        let is_together = |other: &&Call| other.connection == call.connection && other.sent_at == call.sent_at;
+        let (before, behind) = self.clients.calls.split_at(call.request.id);
+        let before = before.iter().rev().take_while(is_together);
+        before.chain(behind.iter().take_while(is_together))
+    }
+
+    /// With the causal order, the shards of a pipeline that writes work at the same time.
+    fn may_overlap(&self, earlier: &Call, call: &Call) -> bool {
+        self.clients.order == PipelineOrder::Causal
+            && (earlier.connection, earlier.sent_at) == (call.connection, call.sent_at)
+            && self.pipeline_of(call).any(|other| other.request.command != Command::Get)
+    }
+
+    /// A write of a pipeline survives if a later one does. Each request sees it that was sent after a client had seen the later one.
+    fn check_earlier_write(&self, call: &Call) -> Result<(), String> {
+        if !matches!(call.request.command, Command::Incr | Command::Push) || call.fate == Fate::Refused {
+            return Ok(());
+        }
+        let on_topic = |topic| self.clients.calls.iter().filter(move |other| other.request.topic == topic);
+        let is_later_write = |other: &&Call| other.request.id > call.request.id && self.logged(other).is_some();
+        for later in self.pipeline_of(call).filter(is_later_write) {
+            if self.logged(call).is_none() {
+                return Err(format!("a write is missing before {later:?}"));
+            }
+            let (Some(place), Some(later_place)) = (self.place(call), self.place(later)) else { continue };
+            let witnesses = on_topic(later.request.topic).filter(|other| self.place(other) >= Some(later_place));
+            let seen_at = witnesses.map(|witness| witness.ended_at).min().unwrap_or(u64::MAX);
+            let misses = |other: &&Call| other.sent_at > seen_at && self.place(other).is_some_and(|own| own < place);
+            if let Some(other) = on_topic(call.request.topic).find(misses) {
+                return Err(format!("{other:?} misses a write before {later:?}"));
             }
         }
         Ok(())

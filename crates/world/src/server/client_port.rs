@@ -7,6 +7,7 @@ mod log;
 mod node;
 mod proxied;
 mod session;
+mod shares;
 
 use std::sync::Arc;
 
@@ -136,9 +137,16 @@ impl Server {
         proxies.tell(env, primary, self.cluster().expect("it has a map"), &map);
         let mut turn = Turn { thread: primary, env, server: self };
         turn.follow_role();
+        turn.follow_shares();
         if turn.env.mono() >= *sweeps_at {
             *sweeps_at = turn.env.mono() + SWEEP_INTERVAL;
             turn.sweep();
+            let shares = &turn.thread.shared.shares;
+            if shares.open_count() > 0 {
+                let now = turn.env.mono();
+                thread.links.finish_shares(shares.overdue(shares::THREAD, now, host::SETTINGS.wait_limit), now);
+                thread.wakes_at = now;
+            }
         }
         loop {
             thread.turn(turn.env, Some((turn.server, &mut turn.thread.shared)));

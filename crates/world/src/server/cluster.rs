@@ -31,6 +31,8 @@ pub(super) struct ClusterNode {
     wants_occupied: bool,
     /// The write fence holds writes, because this primary may be cut off.
     is_isolated: bool,
+    /// The migrations that wait for open shares.
+    holds: Vec<quorate_cluster::TransferId>,
     /// Slots whose keys are to be deleted.
     drops: Option<Slots>,
     /// By their connections.
@@ -62,6 +64,7 @@ impl ClusterNode {
             persisted: 0,
             wants_occupied: false,
             is_isolated: false,
+            holds: Vec::new(),
             drops: None,
             exports,
         })
@@ -203,6 +206,12 @@ impl Server {
             has_acted |= !matches!(output, Output::Send { .. });
             self.perform_on_bus(env, output);
         }
+        if !self.node().holds.is_empty() && !self.delays_migration() {
+            for id in std::mem::take(&mut self.node().holds) {
+                self.tell_cluster(env, Input::SlotsHeld { id, offset: self.data.end().0 });
+            }
+            has_acted = true;
+        }
         self.drain_exports(env);
         has_acted | self.perform_tasks(env, persisted)
     }
@@ -299,6 +308,7 @@ impl Server {
                 let node = self.node();
                 node.is_isolated = node.part.machine().holds_writes();
             }
+            Output::HoldSlots { id } if self.delays_migration() => self.node().holds.push(id),
             Output::HoldSlots { id } => self.tell_cluster(env, Input::SlotsHeld { id, offset: self.data.end().0 }),
             Output::DropKeys(slots) => {
                 let drops = &mut self.node().drops;

@@ -64,3 +64,86 @@ fn a_read_on_several_shards_shows_one_instant() {
         is_over.store(true, Ordering::Relaxed);
     });
 }
+
+const CAUSAL: [&str; 2] = ["--plain-pipeline-order", "causal"];
+/// It changes the shard six times.
+const PIPELINE: &str = "INCR a; INCR b; INCR c; INCR {a}2; INCR {b}2; INCR {c}2; INCR {a}3";
+
+fn open_shares(nodes: &Nodes) -> u64 {
+    nodes.running().map(|node| node.figure("txn_open_shares")).sum()
+}
+
+#[test]
+fn pipelines_with_the_same_keys_need_no_transaction() {
+    let (nodes, proxy) = durable_shards(&CAUSAL);
+    await_that("all shards take writes", || nodes.connect(0).ask("MSET a 0 b 0 c 0") == "OK");
+    for mut client in clients(&nodes, &proxy) {
+        await_that("it reaches all shards", || client.ask("GET a; GET b; GET c") == "0; 0; 0");
+    }
+    let before = transaction_count(&nodes);
+    std::thread::scope(|scope| {
+        for mut client in clients(&nodes, &proxy).into_iter().chain(clients(&nodes, &proxy)) {
+            scope.spawn(move || {
+                for _ in 0..20 {
+                    client.ask(PIPELINE);
+                }
+            });
+        }
+    });
+    for mut client in clients(&nodes, &proxy) {
+        let replies = client.ask("SET {a}s x; GET b; LPUSH c x; GET {a}s; GET {b}none; GET {c}2; GET {a}3");
+        assert!(replies.starts_with("OK; 80; WRONGTYPE") && replies.ends_with("; x; nil; 80; 80"), "{replies}");
+    }
+    assert_eq!(transaction_count(&nodes), before);
+    await_that("all shares have ended", || open_shares(&nodes) == 0);
+}
+
+#[test]
+fn a_client_that_has_seen_a_write_of_a_pipeline_sees_the_earlier_ones() {
+    let (nodes, proxy) = durable_shards(&CAUSAL);
+    await_that("all shards take writes", || nodes.connect(0).ask("MSET a 0 b 0 c 0") == "OK");
+    let is_over = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        for (node, requests) in [
+            (1, "GET c; GET b; GET a"),
+            (2, "MGET c b a"),
+            (3, "MULTI; GET c; GET b; GET a; EXEC"),
+            (0, "MULTI; INCRBY c 0; INCRBY b 0; INCRBY a 0; EXEC"),
+        ] {
+            let is_over = &is_over;
+            let mut reader = nodes.connect(node);
+            scope.spawn(move || {
+                for _ in (0..100_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                    let reply = reader.ask(requests);
+                    let values = reply.split(|letter: char| !letter.is_ascii_digit()).flat_map(str::parse::<u64>);
+                    assert!(values.is_sorted(), "{requests}: {reply}");
+                }
+            });
+        }
+        let [_, mut writer] = clients(&nodes, &proxy);
+        for _ in 0..60 {
+            writer.ask(PIPELINE);
+        }
+        is_over.store(true, Ordering::Relaxed);
+    });
+}
+
+#[test]
+fn the_shards_finish_the_pipeline_of_a_dead_proxy() {
+    let (nodes, proxy) = durable_shards(&[&CAUSAL[..], &["--enable-debug-command", "yes"]].concat());
+    let [mut reader, mut writer] = clients(&nodes, &proxy);
+    await_that("all shards take writes", || writer.ask("MSET a 0 b 0 c 0") == "OK");
+    await_that("it reaches all shards", || writer.ask("GET a; GET b; GET c") == "0; 0; 0");
+    // The third shard prepares its share, but can't commit it.
+    let ports = [3, 4, 5].map(|node| nodes.node(node).figure("master_port"));
+    let replica = 3 + ports.iter().position(|port| *port == u64::from(nodes.node(2).port())).unwrap();
+    nodes.signal(replica, "STOP");
+    writer.send(PIPELINE);
+    await_that("all shares are prepared", || (0..3).all(|node| nodes.node(node).figure("txn_open_shares") == 1));
+    drop(proxy);
+    assert_eq!(nodes.node(0).connect().ask("DEBUG RELOAD"), "OK");
+    nodes.signal(replica, "CONT");
+    await_that("a write shows", || reader.ask("GET {a}3") == "1");
+    assert_eq!(reader.ask("GET b; GET c; GET {b}2; GET {c}2"), "1; 1; 1; 1");
+    await_that("all shares have ended", || open_shares(&nodes) == 0);
+}

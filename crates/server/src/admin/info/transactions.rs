@@ -20,6 +20,7 @@ pub(super) fn fields(lines: &mut Lines, data: &Data) {
     lines.field("txn_tried_commands", counters.tried_commands.load(Ordering::Relaxed));
     lines.field("txn_waiting_requests", counters.waiting.load(Ordering::Relaxed));
     lines.field("txn_locked_slots", data.space.intents().slots());
+    lines.field("txn_open_shares", data.shares.lock().shares.open_count());
     lines.field("txn_open_records", data.txn.with_ledger(|ledger| ledger.records().len()));
 }
 

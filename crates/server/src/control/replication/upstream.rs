@@ -471,7 +471,7 @@ fn replace(
         allocator::purge();
     }
     server.libraries.flush();
-    server.replace_records(&[], Default::default());
+    server.replace_records(&[], &[], Default::default());
     let result = load(&mut member);
     let flushed = member.exclusively(|exclusive| {
         let flushed = if result.is_err() { flush_all(server, exclusive) } else { Vec::new() };

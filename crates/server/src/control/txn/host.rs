@@ -12,16 +12,16 @@ use quorate_stdx::codec::Wire as _;
 use quorate_stdx::{Now, Offset};
 use quorate_txn::{
     Answers, Call, Caller, Host, Mark, Outcome, Peer, Piece, Query, Ran, Record, Request, RequestId, Response, Slot,
-    Terms, Ticket, TxnId,
+    Terms, Ticket, TxnId, Usage,
 };
 
-use super::decisions;
 use super::links::{Links, Purpose, Received};
 use super::query::{Message, error_reply, only_changes_keys, only_locks};
 use super::runner::{Results, Runners};
 use super::sequence::Sequence;
 use super::store::Store;
 use super::work::{Attempt, Product, Work};
+use super::{behind_shares, decisions};
 use crate::data::mailbox::ThreadMessage;
 use crate::data::txn::{self, DRIVER, Event, Inbox, JobKind, Postponed, Turn, slot_of};
 use crate::persist::Storage;
@@ -234,6 +234,10 @@ impl Host for Node {
 
     fn is_unchanged(&mut self, id: TxnId) -> bool {
         self.store.is_unchanged(id)
+    }
+
+    fn meets_pipeline(&mut self, id: TxnId, usage: &Usage<'_>) -> bool {
+        behind_shares::meets_pipeline(self, id, usage)
     }
 
     fn seal(&mut self, id: TxnId, is_vote: bool) -> Result<Vec<Piece>, Vec<u8>> {

@@ -184,6 +184,10 @@ impl Store {
         !self.is_outdated && self.local.published.role == Role::Primary && self.local.published.loading == Loading::No
     }
 
+    pub(super) fn is_causal_pipeline(&self, id: TxnId) -> bool {
+        self.drafts.get(&id).is_some_and(|draft| draft.asker.is_causal_pipeline)
+    }
+
     pub(super) fn owns(&self, slot: u16) -> bool {
         self.leads() && self.map().is_some_and(|map| map.is_ours(slot))
     }

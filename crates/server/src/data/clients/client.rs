@@ -17,7 +17,7 @@ use quorate_resp::{Lent, Limits, Protocol, ReplyWriter, RequestParser};
 use quorate_stdx::{Mono, Offset};
 
 use crate::data::clients::claim::Claim;
-use crate::data::clients::client_port::{Detour, PortClient, PortRemote, PortSession, ProxiedRemote};
+use crate::data::clients::client_port::{Detour, PortClient, PortRemote, PortSession, ProxiedRemote, ShareWait};
 use crate::data::clients::durability::Durability;
 pub use crate::data::clients::id::ClientId;
 use crate::data::clients::permit::ConnectionPermit;
@@ -291,6 +291,8 @@ pub struct RoutingState {
     pub import: Option<TransferId>,
     /// Set by CLIENT CAPA redirect.
     pub redirect: bool,
+    /// The last time that one of its requests had to wait for the share of a pipeline.
+    pub share_wait: Option<Box<ShareWait>>,
 }
 
 /// Set by CLIENT SETINFO.

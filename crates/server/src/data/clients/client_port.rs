@@ -43,3 +43,11 @@ pub struct ProxiedRemote {
     pub key: Option<u64>,
     pub login: Option<ClientLogin>,
 }
+
+/// The wait of a request for the share of a pipeline.
+pub struct ShareWait {
+    pub horizon: quorate_gateway::ShareSerial,
+    /// That of the session, with this try of the request.
+    pub command_count: u64,
+    pub since: quorate_stdx::Mono,
+}

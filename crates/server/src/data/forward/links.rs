@@ -88,6 +88,8 @@ pub struct Links {
     pub unfinished_drain: Option<crossbeam_channel::Sender<()>>,
     /// The requests on several shards that wait for the outcome of their decision.
     pub decisions: HashMap<ClientId, Box<InDoubt>>,
+    /// This thread may have prepared a share that is still open.
+    pub(super) has_shares: bool,
     /// At a proxy: its last report to the hosts.
     pub(super) own_report: ProxyReport,
 }
@@ -99,7 +101,11 @@ pub(super) fn settings_of(data: &Data) -> Settings {
         is_clustered: data.is_clustered,
         wait_limit: config.plain.wait_limit,
         busy_threshold: config.busy_reply_threshold.0,
-        orders_by_key: config.plain.order == PipelineOrder::Key,
+        order: match config.plain.order {
+            PipelineOrder::Connection => quorate_gateway::PipelineOrder::Connection,
+            PipelineOrder::Causal => quorate_gateway::PipelineOrder::Causal,
+            PipelineOrder::Key => quorate_gateway::PipelineOrder::Key,
+        },
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_gateway::{
     Check, Execution, Log, Node, Notice, Order, Owner, Permission, Primary, Profile, Progress, RemoteSession,
-    RemoteWait, Rest, TimeLeft, Topic,
+    RemoteWait, Rest, SHARE_WAIT_MAX, TimeLeft, Topic,
 };
 use quorate_stdx::{Mono, Now};
 use quorate_txn::TxnId;
@@ -139,6 +139,7 @@ impl Node for Worker {
             Notice::LinkLost { link } => data.pubsub.on_link_lost(self.thread.net.index, link),
             Notice::Fenced => data.send_to_all(|| ThreadMessage::Fenced),
             Notice::ForgetLink { key } => data.send_to_all(|| ThreadMessage::ForgetLink(key)),
+            Notice::EndShares(ids) => self.end_shares(ids),
             Notice::AbortDecisions { .. } if !data.is_clustered => {}
             Notice::AbortDecisions { process, serials, unfinished } => {
                 let ids = serials.into_iter().map(|serial| TxnId { process, serial }).collect();
@@ -165,6 +166,13 @@ struct RemoteExecution<'e> {
 }
 
 impl RemoteExecution<'_> {
+    /// Such a wait is part of normal work, so the request goes back only after some time.
+    fn awaits_share(&self) -> bool {
+        self.session.routing.share_wait.as_ref().is_some_and(|wait| {
+            wait.command_count == self.session.command_count && self.now.mono.since(wait.since) < SHARE_WAIT_MAX
+        })
+    }
+
     /// A gateway decides about the users of its clients. But it may have missed a change on the client port, which all nodes share.
     #[cold]
     fn has_lost_right(&self, topic: Topic, names: &[&[u8]]) -> bool {
@@ -190,6 +198,7 @@ impl Execution for RemoteExecution<'_> {
             Some(Blocked::OnPause) if self.published.pause.is_some_and(|pause| unix_now() < pause.until) => {
                 RemoteWait::OperatorPause
             }
+            Some(Blocked::OnPause) if self.awaits_share() => RemoteWait::Other,
             Some(Blocked::OnPause) => RemoteWait::Pause,
             Some(Blocked::OnDisk) => RemoteWait::Commit,
             Some(Blocked::OnLink) => RemoteWait::Link,

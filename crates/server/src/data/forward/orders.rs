@@ -108,6 +108,8 @@ impl Worker {
         take_state(&mut self.thread, client, batch);
         match batch.kind {
             BatchKind::Bundle => self.begin_bundle(client),
+            BatchKind::Prepare { id } => self.prepare_share(client, id, batch),
+            BatchKind::AskShare { id, address } => self.answer_about_share(client, id, address),
             // Offsets of different branches can't be compared.
             BatchKind::Read { since } if since.branch != self.thread.data.history.load().id() => {
                 hand_back(&mut self.thread.presence.session(client), Stop::Wait)
@@ -235,7 +237,7 @@ fn has_lost_watch(published: &Published, session: &Session, batch: &Batch<'_>) -
 }
 
 /// The transaction with these requests. It is broken if this node doesn't know one of their commands.
-fn decode_transaction(queue: &[u8]) -> Transaction {
+pub(super) fn decode_transaction(queue: &[u8]) -> Transaction {
     let mut transaction = Transaction::default();
     let mut requests = Requests::new(queue);
     while let Some(Request { words, .. }) = requests.read() {

@@ -86,6 +86,9 @@ impl Worker {
         if remote.batch_kind() == BatchKind::Simple {
             return run(self);
         }
+        if let BatchKind::RunShare { id, slot } = remote.batch_kind() {
+            return self.run_share(client, id, slot);
+        }
         if let Some(since) = remote.read_since() {
             return self.read_unless_disturbed(client, since, run);
         }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_acl::Context;
-use quorate_commands::{Args, CommandError, Flags};
+use quorate_commands::{Args, CommandError, Flags, Special};
+use quorate_config::PipelineOrder;
 use quorate_gateway::{BatchKind, BatchOutcome, ClientSession, Span, Stop};
 use quorate_keyspace::{Db, Slot, SlotSet};
 use quorate_resp::ReplyWriter;
@@ -154,6 +155,10 @@ pub(super) fn submit(
         None => session.tracking.as_ref().is_some_and(|tracking| tracking.remembers_reads()),
     };
     let noloop = session.tracking.as_ref().is_some_and(|tracking| tracking.noloop);
+    let is_causal_pipeline = kind == JobKind::Pipeline
+        && data.config.load().plain.order == PipelineOrder::Causal
+        && calls.iter().any(|call| call.command.spec.flags.has(Flags::WRITE))
+        && !calls.iter().any(|call| call.command.spec.special == Special::Exec);
     let job = Job {
         worker: client.worker,
         client: client.id,
@@ -164,6 +169,7 @@ pub(super) fn submit(
             no_touch: session.no_touch,
             caches,
             noloop,
+            is_causal_pipeline,
         },
         db: session.db,
         protocol: session.protocol,

@@ -72,6 +72,7 @@ impl Worker {
                 }
             }
             self.sweep_incoming();
+            self.finish_shares();
         }
         if self.thread.net.links.gateway.take_new_map() {
             self.tell_proxies();

@@ -418,6 +418,11 @@ impl Worker {
             }
             ThreadMessage::Denied { client, reason, object, user } => self.note_denied(client, reason, &object, &user),
             ThreadMessage::Answer { client, reply } => self.take_answer(client, &reply),
+            ThreadMessage::ShareEnded(client) => {
+                if let Some(client) = self.thread.client(client) {
+                    self.end_pause(&client);
+                }
+            }
             ThreadMessage::Look(client) => {
                 let Some(client) = self.thread.client(client) else { return };
                 if client.is_condemned.load(Ordering::Acquire) {

@@ -19,6 +19,7 @@ use crate::data::request::call::{Access, After, Cx, Local, Parts, Request};
 use crate::data::request::gates::{self, Asked, Gate};
 use crate::data::request::guard;
 use crate::data::request::route;
+use crate::data::request::shares;
 use crate::data::request::shutdown::ends_scripts;
 use crate::data::request::{shown, stream};
 use crate::data::state::Data;
@@ -125,8 +126,14 @@ fn admit(
     {
         return Err(reject(local, session, command, &error));
     }
-    let asked = Asked { args, is_out_of_memory: local.is_out_of_memory };
+    let asked = Asked { args, is_out_of_memory: local.is_out_of_memory && shares::running_share(session).is_none() };
     match gates::pass(data, &local.published, session, command, asked) {
+        Gate::Open | Gate::OpenIfPresent
+            if data.shares.has_prepared()
+                && shares::postpones(data, &local.published, client, session, command, args) =>
+        {
+            Err(Step::Postponed)
+        }
         Gate::Open => Ok(false),
         Gate::OpenIfPresent => Ok(!route::checks_its_own_keys(command)),
         Gate::Elsewhere(error) => {

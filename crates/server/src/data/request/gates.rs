@@ -17,6 +17,7 @@ use crate::data::published::{Loading, Published, Role};
 use crate::data::request::guard::{self, Refusal};
 use crate::data::request::route::relay;
 use crate::data::request::route::{self, Verdict};
+use crate::data::request::shares;
 use crate::data::routing::Routing;
 use crate::data::scripts::script_flags::flags_of;
 use crate::data::state::Data;
@@ -197,6 +198,8 @@ fn pass_in_cluster(
     let open = match route::judge(data, routing, session, command, asked.args) {
         Verdict::Here => Gate::Open,
         Verdict::IfPresent => Gate::OpenIfPresent,
+        // The migration waits for the share.
+        Verdict::Held if shares::running_share(session).is_some() => Gate::Open,
         Verdict::Held => return Gate::Wait,
         Verdict::Refused(error) => return Gate::Elsewhere(error),
     };

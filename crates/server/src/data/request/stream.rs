@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use quorate_commands::Split;
 use quorate_commands::{Args, CommandError, Special};
 use quorate_gateway::feed::is_stored_record;
-use quorate_gateway::{FENCE_TEXT, Follows, STORED_RECEIPT_MAX_BYTES, follows_record};
+use quorate_gateway::{FENCE_TEXT, Follows, STORED_RECEIPT_MAX_BYTES, ShareRecord, follows_record};
 use quorate_keyspace::Expiry;
 use quorate_node::reads::RECALL_TEXT;
 use quorate_replication::wire::Request as ToPrimary;
@@ -288,7 +288,10 @@ impl Matter {
 }
 
 fn is_record(text: &[u8]) -> bool {
-    quorate_txn::Record::is_text(text) || quorate_journal::Record::is_text(text) || text == FENCE_TEXT
+    quorate_txn::Record::is_text(text)
+        || quorate_journal::Record::is_text(text)
+        || ShareRecord::is_text(text)
+        || text == FENCE_TEXT
 }
 
 fn is_getack(words: &[&[u8]]) -> bool {

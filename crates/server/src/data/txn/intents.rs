@@ -67,7 +67,7 @@ pub fn postpones_exclusive(
     }
     if spec.special == Special::SetSlot
         && let Ok(moved) = args.int(2)
-        && data.txn.pins(|slot| i64::from(slot) == moved)
+        && (data.txn.pins(|slot| i64::from(slot) == moved) || data.shares.pins(|slot| i64::from(slot) == moved))
     {
         block(data, client, session, Event::Pinned);
         return true;

@@ -8,7 +8,7 @@ use quorate_commands::{Args, Flags};
 use quorate_gateway::{PendingDecision, Reads, WriteRight};
 use quorate_keyspace::Db;
 use quorate_resp::Protocol;
-use quorate_stdx::wire;
+use quorate_stdx::codec::Wire;
 
 use crate::data::clients::client::{ClientId, Peer};
 use crate::data::table::Command;
@@ -64,9 +64,34 @@ pub struct Asker {
     pub caches: bool,
     /// It wants no invalidations for its own writes.
     pub noloop: bool,
+    /// Its requests are a pipeline that writes, with `plain-pipeline-order causal`.
+    pub is_causal_pipeline: bool,
 }
 
-wire!(struct Asker { client_key, address, no_touch, caches, noloop });
+/// The last field is left out unless it is set, because the release 0.5.0 doesn't know it.
+impl Wire for Asker {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.client_key.put(out);
+        self.address.put(out);
+        self.no_touch.put(out);
+        self.caches.put(out);
+        self.noloop.put(out);
+        if self.is_causal_pipeline {
+            self.is_causal_pipeline.put(out);
+        }
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Asker> {
+        Some(Asker {
+            client_key: Wire::take(input)?,
+            address: Wire::take(input)?,
+            no_touch: Wire::take(input)?,
+            caches: Wire::take(input)?,
+            noloop: Wire::take(input)?,
+            is_causal_pipeline: !input.is_empty() && bool::take(input)?,
+        })
+    }
+}
 
 /// The keys that a client watches when it sends EXEC.
 #[derive(Clone)]

@@ -30,6 +30,9 @@ pub(in crate::persist) fn head(storage: &Storage) -> Vec<u8> {
             encode_request(&mut head, &[b"PING", &record.to_text()[..]]);
         }
     });
+    for record in storage.shares.lock().shares.records() {
+        record.write(&mut head);
+    }
     head.extend(storage.journal.lock().logged.records().iter().flat_map(crate::data::journal::request));
     head
 }

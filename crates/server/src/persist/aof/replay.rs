@@ -228,7 +228,7 @@ impl<'a, 'b> Player<'a, 'b> {
         };
         let loaded = loaded.map_err(Trouble::Snapshot)?;
         storage.libraries.set(loaded.libraries.clone());
-        storage.replace_records(&loaded.records, loaded.journal.clone());
+        storage.replace_records(&loaded.records, &loaded.shares, loaded.journal.clone());
         self.loaded = loaded;
         Ok(self.loaded.bytes)
     }

@@ -42,6 +42,7 @@ impl Rendering {
                         encode_request(&mut bytes, &["SELECT", "0"]);
                     }
                     let topic = if let Entry::Set(key) | Entry::Delete(key) = entry { topic_of(*key) } else { None };
+                    let topic = topic.filter(|_| !matches!(entry, Entry::Set(key) if clients.is_only_record(*key)));
                     let write = &["INCR", &topic.unwrap_or(TOPICS).to_string()];
                     let requests: &[&[&str]] = match entry {
                         Entry::Set(key) if clients.is_transaction(*key) => &[&["MULTI"], write, write, &["EXEC"]],

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quorate_gateway::feed::{RecentMessages, RecordWriter};
 use quorate_gateway::{
-    Batch, CHECK, Check, Execution, Follows, Listening, LogPosition, Permission, Progress, Recorder, RemoteSession,
-    RemoteWait, Rest, Stop, TimeLeft,
+    Batch, BatchKind, CHECK, Check, Execution, Follows, Listening, LogPosition, Permission, Progress, Recorder,
+    RemoteSession, RemoteWait, Rest, Shares, Stop, TimeLeft,
 };
 use quorate_resp::Requests;
 use quorate_sim::MS;
@@ -15,8 +15,9 @@ use quorate_stdx::{Mono, Offset};
 use super::backlog;
 use super::log::Wait;
 use super::session::write_invalidation;
-use crate::client_port::clients::{Command, Request};
+use crate::client_port::clients::{Command, Request, TOPICS};
 use crate::env::Env;
+use crate::keys::Key;
 use crate::server::{Entry, Server};
 
 /// The state of a server that the commands of all sessions share.
@@ -32,6 +33,9 @@ pub(super) struct Shared {
     pub(super) role_changes: u64,
     /// The topics whose counters have changed since the last invalidations.
     pub(super) changed_topics: BTreeSet<usize>,
+    pub(super) shares: Shares,
+    /// The number of role changes for which `shares` holds, and whether the server had each topic.
+    pub(super) basis_of_shares: Option<(u64, [bool; TOPICS])>,
 }
 
 /// A server while it runs commands.
@@ -57,6 +61,7 @@ pub(super) struct Commands {
     input: Vec<u8>,
     pub(super) phase: Phase,
     is_in_transaction: bool,
+    pub(super) awaits_share_since: Option<Mono>,
     pub(super) replies: Vec<u8>,
     /// Set while there are replies.
     pub(super) held: Option<Wait>,
@@ -121,6 +126,12 @@ impl Commands {
         }
     }
 
+    fn hold(&mut self, store: &Store<'_>, reply: &[u8]) {
+        self.replies.extend(reply);
+        let end = store.server.data.end();
+        self.held.get_or_insert(Wait::begin(store.env, store.shared, end)).end = end;
+    }
+
     /// The request with its length in bytes. A proxy's check looks like the request that it is about.
     fn next_request(&self) -> (Request, usize) {
         let mut requests = Requests::new(&self.input);
@@ -137,6 +148,7 @@ impl Remote {
         }
         commands.caches = batch.caches;
         commands.input = batch.requests.to_vec();
+        commands.awaits_share_since = None;
         commands.is_in_transaction = batch.queue.is_some();
         commands.phase = match batch.requests {
             _ if self.session.is_stopped() => Phase::Stopped,
@@ -159,8 +171,18 @@ impl Remote {
         self.commands.phase = Phase::Stopped;
     }
 
+    /// Ends a batch that has only one reply.
+    pub(super) fn end_with(&mut self, store: &Store<'_>, reply: &[u8]) {
+        self.commands.hold(store, reply);
+        self.commands.input.clear();
+        self.commands.phase = Phase::Idle;
+    }
+
     /// Runs the next request, blocks on it, or hands it back. Returns the topic to whose queue it has pushed.
     pub(super) fn step(&mut self, store: &mut Store<'_>) -> Option<usize> {
+        if let BatchKind::RunShare { id, slot } = self.session.batch_kind() {
+            return self.run_share(store, id, slot);
+        }
         let (request, len) = self.commands.next_request();
         let is_repeatable = quorate_gateway::Command::is_repeatable(request.command);
         // A waiter has begun before it blocked.
@@ -171,18 +193,21 @@ impl Remote {
                 self.commands.phase = Phase::Stopped;
                 return None;
             }
+            if !matches!(request.command, Command::Multi | Command::Queued) && self.follows_share(store, request.topic)
+            {
+                self.await_share(store);
+                return None;
+            }
         }
         let reply = self.run(store, request)?;
         if let Some(begun) = begun {
             self.session.end_request(begun, Some(&reply));
         }
         let commands = &mut self.commands;
-        commands.replies.extend(reply);
+        commands.hold(store, &reply);
         if commands.caches {
             commands.tracked_topics.insert(request.topic);
         }
-        let end = store.server.data.end();
-        commands.held.get_or_insert(Wait::begin(store.env, store.shared, end)).end = end;
         commands.input.drain(..len);
         if commands.input.is_empty() {
             commands.phase = Phase::Idle;
@@ -267,28 +292,41 @@ impl Store<'_> {
     }
 
     fn write(&mut self, request: Request, reply: &[u8], recorder: Option<&mut Recorder>) {
-        let Store { env, server, shared } = self;
-        env.note(|| format!("runs {request:?} at {}", server.data.end()));
-        let mut entries = Vec::new();
         let mut receipt = Vec::new();
         if let Some(recorder) = recorder {
             recorder.write(reply, Follows::Effects, &mut receipt);
+        }
+        let key = self.env.clients.next_key(request.topic);
+        self.log_runs(&[request], key, receipt);
+    }
+
+    /// Logs writes to one topic as one key, behind their messages and their receipt, which may be empty.
+    pub(super) fn log_runs(&mut self, requests: &[Request], key: Key, receipt: Vec<u8>) {
+        let Store { env, server, shared } = self;
+        let mut entries = Vec::new();
+        if !receipt.is_empty() {
             entries.push(Entry::Record(receipt.as_slice().into()));
         }
-        entries.push(Entry::Set(env.clients.note_run(env.now, request)));
-        if request.command.publishes() {
-            let mut writer = RecordWriter::default();
+        entries.push(Entry::Set(key));
+        let mut writer = RecordWriter::default();
+        for &request in requests {
+            env.note(|| format!("runs {request:?} at {}", server.data.end()));
+            env.clients.note_run(env.now, request, key);
+            if request.command.publishes() {
+                writer.add_event(request.topic.to_string().as_bytes(), request.id.to_string().as_bytes());
+                let counted = shared.counted.iter().filter(|(topic, _)| *topic == request.topic);
+                let connections = counted.map(|(_, connection)| *connection).collect();
+                env.clients.counted.insert(request.id, connections);
+                shared.changed_topics.insert(request.topic);
+            }
+        }
+        if requests.iter().any(|request| request.command.publishes()) {
             let mut record = Vec::new();
-            writer.add_event(request.topic.to_string().as_bytes(), request.id.to_string().as_bytes());
             writer.finish(receipt.len(), Follows::Effects, &mut record);
             entries.insert(0, Entry::Record(record.into()));
             let start = server.data.end();
-            shared.changed_topics.insert(request.topic);
             shared.messages_end = start.advance(1);
             shared.recent_messages.add(env.mono(), start);
-            let counted = shared.counted.iter().filter(|(topic, _)| *topic == request.topic);
-            let connections = counted.map(|(_, connection)| *connection).collect();
-            env.clients.counted.insert(request.id, connections);
         }
         for entry in entries {
             server.change(env, entry);

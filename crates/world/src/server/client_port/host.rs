@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_gateway::feed::LoggedMessage;
 use quorate_gateway::{
     Action, Address, Audience, BatchOutcome, Client, ClientId, ClientSession, Commit, Connection as _, Decision,
-    Gateway, Host, LinkFailure, LinkVersion, Links, OWN, Settings, Target, Welcome,
+    Gateway, Host, LinkFailure, LinkVersion, Links, OWN, PipelineOrder, Settings, Target, Welcome,
 };
 use quorate_resp::Requests;
 use quorate_sim::End;
@@ -16,17 +16,17 @@ use super::commands::{Shared, Store};
 use super::log::Wait;
 use super::session::{SessionState, WorldSession};
 use super::{Forwarded, bugs_of, send_frames};
-use crate::client_port::clients::{Clients, Command, Fate, Request, TOPICS};
+use crate::client_port::clients::{Clients, Command, Fate, Request, TOPICS, slots_of};
 use crate::env::{Env, Message, PORT, Purpose, Socket, host_at, ip_of};
 use crate::server::Server;
 
 /// The defaults of the directives.
-const SETTINGS: Settings = Settings {
+pub(super) const SETTINGS: Settings = Settings {
     is_on: true,
     is_clustered: true,
     wait_limit: Duration::from_secs(4),
     busy_threshold: Duration::from_secs(5),
-    orders_by_key: false,
+    order: PipelineOrder::Connection,
 };
 /// An idle thread has a turn so often.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ fn address_of(host: usize) -> Address {
 impl Thread {
     /// A proxy has a `seed`.
     pub(super) fn new(env: &Env, seed: Option<usize>) -> Thread {
-        let settings = Settings { is_clustered: seed.is_none(), ..SETTINGS };
+        let settings = Settings { is_clustered: seed.is_none(), order: env.clients.order, ..SETTINGS };
         let mut links = Links::new(settings, seed.map(|host| vec![address_of(host)]), Default::default(), Mono(0));
         links.plant(bugs_of(env));
         links.set_welcome(Welcome { has_feed: seed.is_none(), ..Welcome::default() });
@@ -343,12 +343,14 @@ impl Host for Turn<'_> {
         let now = self.env.clock();
         let has_left = self.env.clients.connections[connection].is_closed;
         let mut own_topics = [false; TOPICS];
-        if let Some((server, _)) = &mut self.node
+        if let Some((server, Shared { shares, .. })) = &mut self.node
             && !state.input.is_empty()
             && server.data.state.leads()
             && server.may_write(self.env)
         {
-            own_topics = std::array::from_fn(|topic| server.serves_topic(topic));
+            // A request that must wait for a share does that in a remote session.
+            let is_free = |topic| shares.obstacle(Some(&[slots_of(topic).start]), shares.horizon()).is_none();
+            own_topics = std::array::from_fn(|topic| server.serves_topic(topic) && is_free(topic));
         }
         let session = WorldSession { connection, state, now, has_left, own_topics, dice: &mut self.env.dice };
         Some(work(&mut Client::new(id, now.mono, &mut self.thread.links, client_session, session)))

@@ -140,6 +140,16 @@ impl Turn<'_> {
         self.thread.incarnations.fence_all();
     }
 
+    pub(super) fn follow_shares(&mut self) {
+        let PrimaryThread { remotes, shared, .. } = &mut *self.thread;
+        let are_new = Store { env: self.env, server: self.server, shared }.follow_shares();
+        if are_new {
+            for remote in remotes.values_mut() {
+                *remote.session.share_horizon_mut() = None;
+            }
+        }
+    }
+
     fn run_commands(&mut self) {
         let PrimaryThread { primary, remotes, shared, .. } = &mut *self.thread;
         let now = self.env.mono();
@@ -243,6 +253,8 @@ impl Node for Turn<'_> {
             Order::Run(batch) => {
                 self.thread.shared.scripts.extend(batch.scripts.iter().flatten().map(|source| number(source)));
                 remote.begin(batch);
+                let mut store = Store { env: self.env, server: self.server, shared: &mut self.thread.shared };
+                remote.begin_share(&mut store, &self.thread.primary, batch);
                 self.run_commands();
             }
             Order::Recall => {
@@ -270,6 +282,9 @@ impl Node for Turn<'_> {
             Notice::ForgetLink { .. } => {}
             // The backlog of this world has a fixed length.
             Notice::LinkLost { .. } => {}
+            Notice::EndShares(ids) => {
+                Store { env: self.env, server: self.server, shared: &mut self.thread.shared }.end_shares(&ids)
+            }
             Notice::Fenced => self.thread.needs_turn = true,
             Notice::AbortDecisions { .. } => unreachable!("this world has no transactions over shards"),
             Notice::LinkClosed { link, was_malformed } => {

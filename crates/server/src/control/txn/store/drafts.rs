@@ -58,7 +58,7 @@ struct Flush {
 
 /// An attempt at this shard.
 pub(super) struct Draft {
-    asker: Asker,
+    pub(super) asker: Asker,
     /// The client's remote session here, if it tracks keys.
     remote: Option<Holder>,
     /// The time stands still for all its steps.
