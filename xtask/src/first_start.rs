@@ -257,15 +257,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_screen_runs_tests_and_fails_over() {
+    fn the_first_screen_fails_over_and_runs_tests() {
         let readme = fs::read_to_string(root().join("README.md")).unwrap();
         let expected = [
             "cargo run --release -- up --dashboard",
-            CHECKS,
             "redis-cli set hello world",
             "target/release/quorate chaos kill primary",
             "redis-cli get hello",
             "target/release/quorate down --delete",
+            CHECKS,
         ];
         assert_eq!(first_screen(&readme), expected);
         assert!(readme.contains(&format!("http://127.0.0.1:{DASHBOARD}")) && readme.contains("\n!["), "{readme}");
