@@ -416,6 +416,10 @@ impl Node {
             self.link.want_hello();
             return;
         }
+        // A new process may soon announce its end there.
+        if let Conn::Idle { at } = &mut self.link.events {
+            *at = now;
+        }
         self.link.local = local;
         self.link.pending = said;
         self.link.was_up = true;

@@ -514,7 +514,7 @@ impl Primary {
         server.info_text = text;
         let restarted = server.has_restarted(&info);
         let was_stopped = server.was_stopped();
-        server.run_id = info.run_id.or(server.run_id);
+        server.note_run(&info);
         let followed = server.following().map(|following| following.of.clone());
         let leads = matches!(info.role, Role::Primary { .. });
         let turned = leads != server.says_it_leads;

@@ -93,6 +93,23 @@ fn the_right_directory_wins_after_a_start_in_a_wrong_one() {
 }
 
 #[test]
+fn a_restore_stays_after_a_start_that_has_failed_to_load() {
+    use Step::*;
+    let steps = [Write, BackUp, Flush, Write, Stop(0), FailToLoad, Pause(Duration::from_secs(2))];
+    let steps = [&steps[..], &[Restore, ExpectBackup, Start(0)]].concat();
+    assert_eq!(require_no_timeout(Strategy::Sentinels, "save 3600 1", &steps).lost.len(), 0);
+}
+
+#[test]
+fn sentinels_hear_a_stop_soon_after_a_start() {
+    use Step::*;
+    let mistake = [Write, FetchForeignDump, Stop(0), BackUpDirectory, EmptyDirectory, Restore, Start(0)];
+    let repair = [Pause(Duration::from_millis(600)), Stop(0), RestoreDirectory, Start(0)];
+    let outcome = require_no_timeout(Strategy::Sentinels, "save 3600 1", &[&mistake[..], &repair].concat());
+    assert_eq!(outcome.lost.len(), 0);
+}
+
+#[test]
 fn a_dump_in_the_place_of_the_append_only_file_stays() {
     use Step::*;
     let steps = [Write, BackUp, Flush, Write, Stop(0), EmptyDirectory, Restore, ExpectBackup, Start(0)];

@@ -23,6 +23,8 @@ pub(crate) struct Server {
     pub(crate) script_killed: bool,
     /// The run id of its last process that has announced its own end.
     stopped_run: Option<ReplId>,
+    /// The present process still loads its files, and the one before it has announced its end.
+    loads_after_stop: bool,
     /// Whether it was the primary before a failover, and has not reported the role of a replica since.
     pub(crate) was_primary: bool,
     /// The time at which this former primary was first seen in the role of a primary again.
@@ -80,6 +82,7 @@ impl Server {
             follows_since: now,
             script_killed: false,
             stopped_run: None,
+            loads_after_stop: false,
             was_primary: false,
             leads_since: None,
             rebooted: None,
@@ -109,7 +112,14 @@ impl Server {
 
     /// Whether its process has ended on request. As in Redis, it then has `down-after-milliseconds` to return.
     pub(crate) fn was_stopped(&self) -> bool {
-        self.run_id.is_some() && self.run_id == self.stopped_run
+        self.loads_after_stop || (self.run_id.is_some() && self.run_id == self.stopped_run)
+    }
+
+    /// A start that fails while it loads has changed no data, so it is no crash.
+    pub(crate) fn note_run(&mut self, info: &Info) {
+        self.loads_after_stop =
+            info.is_loading && (self.loads_after_stop || (self.was_stopped() && self.has_restarted(info)));
+        self.run_id = info.run_id.or(self.run_id);
     }
 
     /// Its INFO, if that is not older than `since`.

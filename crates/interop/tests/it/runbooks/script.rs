@@ -48,6 +48,8 @@ pub(super) enum Step {
     FetchForeignDump,
     /// Puts the backup in the place of the first primary's snapshot.
     Restore,
+    /// The first primary starts with a dump that is cut off, and ends after it has loaded for seconds.
+    FailToLoad,
     /// Copies the first primary's whole directory.
     BackUpDirectory,
     /// Puts that copy in the place of the directory.

@@ -127,6 +127,7 @@ impl Site {
                 std::fs::copy(other.directory().join("dump.rdb"), dump.with_extension("old")).unwrap();
                 self.backed_up = vec!["foreign".to_owned()];
             }
+            Step::FailToLoad => self.fail_to_load(&dump),
             Step::BackUpDirectory => mirror_files(hosts[0].directory(), self.old_directory.path()),
             Step::RestoreDirectory => mirror_files(self.old_directory.path(), hosts[0].directory()),
             Step::EmptyDirectory => mirror_files(tempfile::tempdir().unwrap().path(), hosts[0].directory()),
@@ -142,6 +143,22 @@ impl Site {
                 await_that("the operator goes on", || began.elapsed() >= time);
             }
         }
+    }
+
+    fn fail_to_load(&mut self, dump: &Path) {
+        let other = Server::configured(self.make, "");
+        for key in 0..30 {
+            other.order(&format!("SET {TAG}other{key} 1"));
+        }
+        other.order("SAVE");
+        let whole = std::fs::read(other.directory().join("dump.rdb")).unwrap();
+        std::fs::write(dump, &whole[..whole.len() - 20]).unwrap();
+        let primary = &mut self.hosts[0];
+        let config = primary.read("conf");
+        primary.configure("key-load-delay 100000");
+        primary.spawn();
+        assert!(!primary.await_end());
+        primary.edit(|_| config);
     }
 
     fn write(&mut self) {
