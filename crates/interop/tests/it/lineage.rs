@@ -99,6 +99,10 @@ fn a_foreign_dataset_is_set_aside_whole_and_its_replay_overwrites_nothing() {
 fn only_the_newest_snapshots_and_the_largest_one_are_kept() {
     let ours = Server::start(&AOF);
     ours.order("SET first 1; SET second 2; SET third 3");
+    // The lineage in each later file is longer than these keys.
+    for key in 0..100 {
+        ours.order(&format!("SET filler{key} 1"));
+    }
     for round in 1..=5 {
         ours.ask("REPLICAOF NO ONE; SET key 1");
         follow(&ours, "REJOIN", &Server::start(&AOF));
@@ -116,8 +120,10 @@ fn a_replica_that_cannot_set_its_writes_aside_keeps_them() {
     assert_eq!(old.ask(&format!("SET old 1; REJOIN 127.0.0.1 {}", new.port())), "OK; OK");
     await_that("the replica reports the obstacle", || old.ask("INFO replication").contains("can't set aside"));
     assert_eq!(old.ask("MGET old new"), "[1 nil]");
+    assert_eq!(old.info("slave_priority"), "0", "its promotion would undo the primary's writes");
     std::fs::remove_file(obstacle).unwrap();
     old.await_link();
+    assert_eq!(old.info("slave_priority"), "100");
     assert_eq!((old.ask("MGET old new"), files(&old).len()), ("[nil 1]".to_owned(), 1));
 }
 

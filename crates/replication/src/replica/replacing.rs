@@ -105,6 +105,7 @@ impl Replica {
         let Err(error) = result else { return Turn::Replace { is_covered: false } };
         self.close_link(cx);
         let Some(upstream) = &mut self.upstream else { return Turn::Stay };
+        upstream.lacks_new_writes = cx.config.member.is_none();
         let why = format!(
             "keeps its data, because it can't set aside the writes that the master lacks: {error}. Make room on its disk, \
              or give them up with CONFIG SET set-aside no"

@@ -48,7 +48,7 @@ pub(super) struct Upstream {
     pub(super) down_since: Option<Mono>,
     /// Whether its last dataset was refused.
     pub(super) refused: bool,
-    /// Whether that dataset had writes. A promotion would undo them, so only an operator may order one.
+    /// Whether that dataset had writes, or could not be taken. A promotion would undo them, so only an operator may order one.
     pub(super) lacks_new_writes: bool,
     /// Whether its last answer has shown that it can't be the primary of our sync set.
     pub(super) is_stranger: bool,
