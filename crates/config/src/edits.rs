@@ -8,7 +8,7 @@ use std::path::Path;
 use crate::config::Config;
 use crate::directives;
 use crate::line;
-use crate::parse::{Loaded, Mode, Source, load};
+use crate::parse::{Kept, Loaded, Mode, Source, load};
 use crate::spec::{Flags, How, Spec};
 
 /// The state at the start or at the last rewrite, against which edits show.
@@ -17,18 +17,30 @@ pub struct Baseline {
     /// It differs from `in_force` by the options of the command line.
     of_file: Config,
     in_force: Config,
+    /// The names of the users in the file, without those of edits.
+    users: Vec<Vec<u8>>,
 }
 
 impl Baseline {
     /// `in_force` has just been read from the file at `path`, and from the command line.
     pub fn at_start(path: &Path, in_force: &Config) -> Baseline {
-        let of_file = read(path).map_or_else(|| in_force.clone(), |loaded| loaded.config);
-        Baseline { of_file, in_force: in_force.clone() }
+        let Some(file) = read(path) else { return Baseline::after_rewrite(in_force, Vec::new()) };
+        let users = file.users.iter().filter_map(|line| line.arguments.first().cloned()).collect();
+        Baseline { of_file: file.config, in_force: in_force.clone(), users }
     }
 
-    /// The file now has these values, apart from the edits that were kept.
-    pub fn after_rewrite(in_force: &Config) -> Baseline {
-        Baseline { of_file: in_force.clone(), in_force: in_force.clone() }
+    /// The file now has these values and users, apart from the edits that were kept.
+    pub fn after_rewrite(in_force: &Config, users: Vec<Vec<u8>>) -> Baseline {
+        Baseline { of_file: in_force.clone(), in_force: in_force.clone(), users }
+    }
+
+    /// The lines of the users that were added to the file at `path`, and are not among `in_force`.
+    pub fn added_users(&self, path: &Path, in_force: &[Vec<u8>]) -> Vec<Kept> {
+        let mut lines = read(path).map(|file| file.users).unwrap_or_default();
+        lines.retain(|line| {
+            line.arguments.first().is_some_and(|name| !self.users.contains(name) && !in_force.contains(name))
+        });
+        lines
     }
 
     /// The configuration for the next start: that in force, with the edits of the file at `path`.
@@ -97,7 +109,7 @@ mod tests {
             let in_force = config(in_force);
             for _ in 0..2 {
                 rewrite(&path, &baseline.with_edits(&path, &in_force), Scope::Changed, UserLines::default()).unwrap();
-                baseline = Baseline::after_rewrite(&in_force);
+                baseline = Baseline::after_rewrite(&in_force, Vec::new());
                 assert_eq!(read(&path).unwrap().config, config(next), "{edited}");
             }
         }

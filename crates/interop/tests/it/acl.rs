@@ -442,3 +442,12 @@ fn redis_cli_logs_in_as_a_user() {
     assert_eq!(cli("ACL WHOAMI"), "u\n");
     assert_eq!(cli("SET a 1").trim_end(), "NOPERM User u has no permissions to run the 'set' command");
 }
+
+#[test]
+fn a_rewrite_keeps_a_user_that_awaits_a_restart() {
+    let mut server = Server::configured(quorate_interop::Make::Ours, "user gone on nopass +ping");
+    server.configure("user app on >secret +ping");
+    assert_eq!(server.ask("ACL DELUSER gone; CONFIG REWRITE; CONFIG REWRITE"), "1; OK; OK");
+    server.restart();
+    assert_eq!(server.ask("ACL USERS"), "[app default]");
+}

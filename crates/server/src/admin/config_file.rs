@@ -38,8 +38,10 @@ pub(super) fn rewrite(server: &Arc<Server>, scope: Scope) -> Outcome {
     let rewrite = move || {
         let mut baseline = owner.config_baseline.lock();
         let next = baseline.as_ref().map_or_else(|| Config::clone(&config), |it| it.with_edits(&path, &config));
-        write(&path, &next, scope, &KeptLines::of(&config, &users, users::terms(&config)))?;
-        *baseline = Some(Baseline::after_rewrite(&config));
+        let names = Vec::from_iter(users.iter().map(|user| user.name().to_vec()));
+        let added = baseline.as_ref().map(|it| it.added_users(&path, &names)).unwrap_or_default();
+        write(&path, &next, scope, &KeptLines::of(&config, &users, users::terms(&config)).with_added(added))?;
+        *baseline = Some(Baseline::after_rewrite(&config, names));
         owner.shared.on_new_sources();
         Ok(())
     };

@@ -108,6 +108,19 @@ impl<'a> KeptLines<'a> {
         KeptLines { lines: users.lines(), are_defined_by: Box::new(are_defined_by) }
     }
 
+    /// Adds lines that await a restart.
+    pub fn with_added(mut self, added: Vec<Kept>) -> KeptLines<'a> {
+        for line in &added {
+            self.lines.push([b"user ", &line.arguments.join(&b' ')[..]].concat());
+        }
+        let are_defined_by = move |lines: &[Kept]| {
+            let is_added = |line: &Kept| added.iter().any(|other| other.arguments == line.arguments);
+            let others = Vec::from_iter(lines.iter().filter(|line| !is_added(line)).cloned());
+            lines.len() == others.len() + added.len() && (self.are_defined_by)(&others)
+        };
+        KeptLines { lines: self.lines, are_defined_by: Box::new(are_defined_by) }
+    }
+
     /// The lines for the function that rewrites the file.
     pub fn lines(&self) -> UserLines<'_> {
         UserLines { lines: &self.lines, are_defined_by: &*self.are_defined_by }
