@@ -71,6 +71,10 @@ pub struct SharedSettings {
 }
 
 impl Subject {
+    fn is_default_user(&self) -> bool {
+        matches!(self, Subject::User(name) if name == b"default")
+    }
+
     fn words(&self) -> Vec<u8> {
         match self {
             Subject::Directive(name) => [b"directive ", &quoted(name)[..]].concat(),
@@ -111,14 +115,18 @@ impl Setting {
 
     /// Whether files with `own` ask for nothing else. `quorate password` writes the newest of the valid passwords into them.
     fn agrees_with(&self, own: &[u8], earlier: &[FileValue]) -> bool {
-        if self.subject != Subject::User(b"default".to_vec()) {
+        if !self.subject.is_default_user() {
             return own == self.value;
         }
         let own = Rules::of(own);
         let shared = Rules::of(&self.value);
         let has_known_rights =
             own.rights == shared.rights || earlier.iter().flatten().any(|value| Rules::of(value).rights == own.rights);
-        has_known_rights && own.passwords.iter().all(|password| shared.passwords.contains(password))
+        let is_known = |password: &&[u8]| {
+            shared.passwords.contains(password)
+                || earlier.iter().flatten().any(|value| Rules::of(value).passwords.contains(password))
+        };
+        has_known_rights && own.passwords.iter().all(is_known)
     }
 
     /// The form in which it travels between nodes. It has no line break.
@@ -211,6 +219,20 @@ impl SharedSettings {
         }
         if let Some((before, _)) = self.entries.insert(setting.subject.clone(), (setting, effect)) {
             self.digest ^= before.version.hash();
+            if before.subject.is_default_user() {
+                self.note_former_passwords(before);
+            }
+        }
+    }
+
+    /// `quorate password` writes each password into the files of the deployment, and a node may get those at any later time.
+    fn note_former_passwords(&mut self, former: Setting) {
+        let Some(values) = self.file_values.get(&former.subject) else { return };
+        let present = values.last().cloned();
+        let subject = former.subject;
+        self.note_files(&subject, Some(former.value));
+        if let Some(present) = present {
+            self.note_files(&subject, present);
         }
     }
 
@@ -465,6 +487,17 @@ mod tests {
             let steps = format!("=on #old #new +@all -keys, on #old +@all, {files}");
             assert_eq!(is_in_force_after(&subject, &steps), is_in_force, "{files}");
         }
+    }
+
+    #[test]
+    fn a_file_with_a_former_password_does_not_bring_it_back() {
+        let subject = Subject::User(b"default".to_vec());
+        let mut node = SharedSettings::default();
+        for value in ["on #a #b", "on #b #c", "on #c"] {
+            node.record(subject.clone(), value.into(), UnixMs(0), 1);
+            node.set_effect(&subject, Effect::Replaces(Some("on #a".into())));
+        }
+        assert!(node.on_start(&subject, Some("on #b".into())).unwrap().is_in_force());
     }
 
     #[test]
