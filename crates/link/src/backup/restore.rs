@@ -73,25 +73,8 @@ pub(super) fn run(options: &Restore) -> Result<()> {
     let verb = if positions.is_empty() { "Restoring" } else { "Resuming" };
     println!("{verb} the state of {time}: {}", shown_size(plan.entry_bytes));
     let objects = Objects::of(&archive, journal);
-    let mut replay = Replay { objects, journal, plan: &plan, frames: Vec::new(), shown_at: Instant::now() };
-    let catalog = plan.header.catalog.clone().unwrap_or_default();
-    let mut step = || {
-        let is_done = replay.step(&mut player)?;
-        if !is_done {
-            return Ok(false);
-        }
-        for server in target.servers() {
-            options.users.give_catalog(&target, &server, &catalog, &BTreeSet::new())?;
-        }
-        // A failover may have lost the last batches meanwhile.
-        player.await_replicas()?;
-        player.refresh_positions()?;
-        replay.step(&mut player)
-    };
-    let mut is_complete = false;
-    while !is_complete {
-        is_complete = retry(TIMEOUT, &mut step).context("the restore is not complete. The same command resumes it")?;
-    }
+    let replay = Replay { objects, journal, plan: &plan, frames: Vec::new(), shown_at: Instant::now() };
+    play_all(replay, &target, &mut player, options)?;
     retry(TIMEOUT, || gate_before_opening(&target))?
         .pass("Open the target?", options.yes)
         .context("the target stays read-only, and the same command resumes")?;
@@ -99,6 +82,29 @@ pub(super) fn run(options: &Restore) -> Result<()> {
     let _ = archive.delete(&pin);
     println!("Restored the state of {time}, with its functions and users. The password of `default` is unchanged.");
     open(&target, &mut player, journal.id)
+}
+
+/// Gives the target all data, functions and users of the plan.
+fn play_all(mut replay: Replay<'_>, target: &Deployment, player: &mut Player, options: &Restore) -> Result<()> {
+    let catalog = replay.plan.header.catalog.clone().unwrap_or_default();
+    let mut step = || {
+        let is_done = replay.step(player)?;
+        if !is_done {
+            return Ok(false);
+        }
+        for server in target.servers() {
+            options.users.give_catalog(target, &server, &catalog, &BTreeSet::new())?;
+        }
+        // A failover may have lost the last batches meanwhile.
+        player.await_replicas()?;
+        player.refresh_positions()?;
+        replay.step(player)
+    };
+    let mut is_complete = false;
+    while !is_complete {
+        is_complete = retry(TIMEOUT, &mut step).context("the restore is not complete. The same command resumes it")?;
+    }
+    Ok(())
 }
 
 /// If the target is the backup's source, the operator means the flush that has just emptied it. Waits until the backup has that one.
@@ -165,6 +171,18 @@ fn warn_of_earlier_flush(archive: &Archive, journals: &[Journal], plan: &Plan) -
     Ok(true)
 }
 
+/// Warns if `--at` is no flush's own time, and may mean the next one.
+fn warn_of_later_flush(archive: &Archive, journals: &[Journal], plan: &Plan, options: &Restore) -> Result<()> {
+    if let (Some(at), Some(undone)) = (options.at, plan.flushed_at)
+        && at != undone
+        && let Some(next) = flushes_of_clients(archive, journals)?.into_iter().find(|time| *time > undone.0)
+    {
+        let next = shown_time(UnixMs(next));
+        eprintln!("Warning: this undoes the flush of {}. For the next one, use --at {next}", shown_time(undone));
+    }
+    Ok(())
+}
+
 /// Tells the operator all that may be unexpected about the instant, and asks if it may be the wrong one.
 fn announce(archive: &Archive, journals: &[Journal], plan: &Plan, options: &Restore) -> Result<()> {
     let time = shown_time(plan.header.time);
@@ -196,6 +214,7 @@ fn announce(archive: &Archive, journals: &[Journal], plan: &Plan, options: &Rest
             println!("A later flush may be unknown: {}.", gap.text);
         }
     }
+    warn_of_later_flush(archive, journals, plan, options)?;
     let mut unseen = if options.before_flush { instants_before_unseen_writes(journals) } else { Vec::new() };
     unseen.retain(|instant| *instant >= plan.header.time && options.at.is_none_or(|at| *instant < at));
     unseen.retain(|instant| !plan.takes_break_for_flush || *instant != plan.header.time);
@@ -252,6 +271,11 @@ fn is_edge(archive: &Archive, journals: &[Journal], at: UnixMs) -> Result<bool> 
         || instants_before_unseen_writes(journals).contains(&at))
 }
 
+/// A time in whole seconds names each flush of that second.
+fn end_of_second(time: UnixMs) -> UnixMs {
+    if time.0 % 1000 == 0 { UnixMs(time.0 + 999) } else { time }
+}
+
 /// Finds the journal and the batch at which the restore ends.
 fn prepare<'j>(
     archive: &Archive,
@@ -259,7 +283,10 @@ fn prepare<'j>(
     options: &Restore,
     chosen_end: Option<Position>,
 ) -> Result<Prepared<'j>> {
-    let at = options.at.unwrap_or(UnixMs(i64::MAX));
+    let at = match options.at {
+        Some(at) if options.before_flush => end_of_second(at),
+        at => at.unwrap_or(UnixMs(i64::MAX)),
+    };
     let has_flush = |journal: &&Journal| {
         start_of(journal.id) <= at && journal.parts.iter().any(|part| part.last_flush_at.is_some())
     };

@@ -58,10 +58,12 @@ fn user_requests<'c>(
 }
 
 /// Returns false if the server has no file for its users.
-fn save_users(connection: &mut Connection) -> Result<bool> {
+fn save_users(server: &Facts, connection: &mut Connection) -> Result<bool> {
     let is_saved = connection.try_call(&["ACL", "SAVE"])?;
-    if is_saved {
-        return Ok(true);
+    // On the way back to Redis, a rewrite would save a role that lasts only until the handover.
+    let is_redis_replica = !server.is_primary && !server.has_journal_command;
+    if is_saved || is_redis_replica {
+        return Ok(is_saved);
     }
     connection.try_call(&["CONFIG", "REWRITE"])
 }
@@ -129,7 +131,7 @@ impl KeptUsers {
         if server.plain_address.is_some() {
             return result;
         }
-        let is_saved = save_users(&mut connection)?;
+        let is_saved = save_users(server, &mut connection)?;
         if !is_saved {
             let address = &server.address;
             log(format_args!("{address} can't save its users, and loses them at a restart. Give it an aclfile"));

@@ -163,6 +163,11 @@ fn an_undo_takes_no_older_flush_and_adds_none() {
     await_upload(&tools, "archive");
     let list = tools.json("backup list archive");
     assert_eq!(list["flushes_ms"].as_array().map(Vec::len), Some(2), "{list}");
+
+    let flush = list["flushes_ms"][1].as_i64().unwrap();
+    let target = Server::start(&[]);
+    tools.must(&format!("backup restore archive {} --before-flush --at {}", target.address(), flush / 1000));
+    assert_eq!(target.ask("MGET pilot order"), "[nil paid]", "a time in seconds names each flush of that second");
 }
 
 #[test]

@@ -132,7 +132,8 @@ fn each_command_for_backups_works() {
             if line.contains(" restore ") {
                 await_output(&shop, "quorate cli new-shop flushall", "OK");
             }
-            must(&shop, &line);
+            // Here the target is the source, and its backup has stopped. So the command asks whether it lacks a flush.
+            must(&shop, &line.replace("new-shop --before-flush", "new-shop --before-flush --yes"));
         }
     }
     assert_eq!(must(&shop, "quorate cli shop get hello"), "world\n");

@@ -139,7 +139,8 @@ fn go_back(shop: &Shop, counter: &mut Counter, proxy: &Door) {
         await_output(shop, "quorate link status back", "");
         run(shop, password);
         run(shop, follow);
-        await_output(shop, &localized("quorate status relay:7777 | grep -F old-1:6379"), " 0 B behind");
+        await_output(shop, &localized("quorate status relay:7777 | grep -F old-1:6379"), "replica");
+        await_output(shop, &localized("quorate status relay:7777"), "healthy");
     });
     // Nobody stops the application.
     counter.during(proxy, || {
@@ -193,7 +194,9 @@ fn two_stores_share_their_hosts_with_redis_and_one_takes_its_data_and_gives_them
     }
 
     drop(sentinels);
+    run(shop, "quorate cli shop acl setuser app on '>secret' '~*' +@all");
     go_back(shop, &mut counter, &proxy);
+    assert!(!run(shop, "cat redis1.conf").contains("7777"), "the next start would follow the relay");
     let _sentinels = start_sentinels(shop);
     println!("the way back pauses writes for {:.2?}", counter.move_to(&redis));
     await_output(shop, &localized("quorate status old-1:26379"), "");
