@@ -28,8 +28,8 @@ pub use options::{LoginOptions, Variables, password_in, passwords_in, secret, se
 pub use quorate_client::{ANSWER_TIMEOUT, Login};
 pub use quorate_topology::Address;
 pub use target::{
-    ADDRESSES, APPLICATION, InitFile, OWN_PORT, PLAIN_PORT, PROXY_PASSWORD, TARGET_HELP, TRIAL_LIST, Target,
-    percent_decoded, port_of_host,
+    ADDRESSES, APPLICATION, InitFile, OWN_PORT, PLAIN_PORT, PROXY_PASSWORD, PROXY_PORT, TARGET_HELP, TRIAL_LIST,
+    Target, percent_decoded, port_of_host,
 };
 
 /// The way forward if a source refuses a command that a link needs.

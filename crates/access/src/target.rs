@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use quorate_tls::Encryption;
 use quorate_topology::Address;
 
-pub use files::{ADDRESSES, APPLICATION, PROXY_PASSWORD, TRIAL_LIST, port_of_host};
+pub use files::{ADDRESSES, APPLICATION, PROXY_PASSWORD, PROXY_PORT, TRIAL_LIST, port_of_host};
 pub use init_file::InitFile;
 pub use url::percent_decoded;
 

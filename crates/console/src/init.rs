@@ -330,7 +330,8 @@ fn change(options: &Options) -> Result<String> {
     }
     text += "Copy each file over the one on its host, and restart one server after the other. Later hosts get these lines, too.\n";
     if !options.set.is_empty() {
-        text += "If CONFIG SET has changed one of these directives, send CONFIG SET again. It outlasts a value that the files had before.\n";
+        text += "If CONFIG SET has changed one of these directives, send CONFIG SET again. \
+                 It outlasts a value that the files had before.\n";
     }
     Ok(text)
 }

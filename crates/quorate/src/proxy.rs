@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use clap::{CommandFactory as _, Parser};
-use quorate_access::{LoginOptions, TARGET_HELP, Target, Variables};
+use quorate_access::{APPLICATION, LoginOptions, PROXY_PORT, TARGET_HELP, Target, Variables};
 use quorate_server::data::proxy::Address;
 use quorate_server::os::log;
 use quorate_server::program::proxy::{MaxMemory, Remember, Settings};
@@ -36,7 +36,7 @@ const MEMORY_HELP: &str = "Stay within this size plus 30 MB, by letting large re
 struct Options {
     #[arg(value_name = "TARGET", help = TARGET_HELP)]
     target: Target,
-    /// Accept clients at this HOST:PORT, or at the Unix socket with this path.
+    /// Accept clients at this HOST:PORT, or at the Unix socket with this path. The default port moves with --port of quorate init.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7000", value_parser = listener)]
     listen: Listener,
     /// Allow an address that other machines can reach. Their passwords and data travel unencrypted.
@@ -81,9 +81,15 @@ pub(crate) fn command() -> clap::Command {
 }
 
 pub fn run(words: &[OsString]) -> ExitCode {
-    let options: Options = quorate_grammar::parse("quorate proxy", words);
+    let mut options: Options = quorate_grammar::parse("quorate proxy", words);
+    let is_given = |option: &[u8]| words.iter().any(|word| word.as_encoded_bytes().starts_with(option));
+    if !is_given(b"--listen")
+        && let (Listener::Tcp(address), Some(port)) = (&mut options.listen, planned_port(&options.target))
+    {
+        address.set_port(port);
+    }
     // The default of the option is that of the hosts' directive, which counts unless the option is given.
-    let has_own_wait_limit = words.iter().any(|word| word.as_encoded_bytes().starts_with(b"--wait-limit"));
+    let has_own_wait_limit = is_given(b"--wait-limit");
     match settings(&options, has_own_wait_limit) {
         Ok(settings) => quorate_server::program::proxy::run(settings, directives(&options)),
         Err(error) => {
@@ -91,6 +97,14 @@ pub fn run(words: &[OsString]) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// The port that `quorate init` has named for the proxies of a deployment, unless it is the usual one.
+fn planned_port(target: &Target) -> Option<u16> {
+    let directory = target.path.as_ref()?;
+    let files = [directory.join(PROXY_PORT), directory.join(APPLICATION).join(PROXY_PORT)];
+    let text = files.iter().find_map(|file| quorate_stdx::file::read_text(file).ok())?;
+    String::from_utf8_lossy(&text).trim().parse().ok()
 }
 
 fn settings(options: &Options, has_own_wait_limit: bool) -> Result<Settings> {

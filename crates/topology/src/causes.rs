@@ -229,7 +229,7 @@ impl Topology {
             Some("Not every host serves applications")
         } else if self.has_lost_all_sentinels() {
             Some("Applications that ask the Sentinels find no primary")
-        } else if health.verdict == Degraded && self.proxies().iter().any(|proxy| !proxy.is_ready) {
+        } else if health.verdict == Degraded && self.proxies().iter().any(|proxy| !proxy.is_ready || proxy.is_full) {
             Some("Not every proxy serves applications")
         } else if self.live().any(|(node, facts)| self.delays_writes(&node.address, facts)) {
             Some("Writes are slow")

@@ -227,20 +227,7 @@ impl Topology {
                 found.add_effect(self.known_as(of), Degraded, &node.address, Kind::NoLink.says(text));
             }
         }
-        let primary = facts.primary().and_then(|primary| self.facts_of(primary));
-        if facts.is_durable && primary.is_some_and(|primary| !primary.is_durable) {
-            let text =
-                "has sync-replication, but its primary does not: writes are not durable. Hand over to this replica";
-            found.add(Degraded, address, text);
-        }
-        if facts.make == Make::Quorate && !facts.is_durable && primary.is_some_and(|primary| primary.is_durable) {
-            // Without its link, it may have the last copy in its memory.
-            let when =
-                if matches!(facts.role, Role::Replica { is_linked: true, .. }) { "" } else { ", once it has synced" };
-            let text =
-                "lacks the sync-replication of its primary, so it is no durable copy. Restart it with that directive";
-            found.add(Healthy, address, format!("{text}{when}"));
-        }
+        self.judge_switch(&node.address, facts, found);
         for replica in facts.replicas.iter().filter(|it| facts.offset.saturating_sub(it.offset) > FAR_BEHIND) {
             if let Some(replica) = self.node(&replica.address).filter(|replica| replica.may_answer()) {
                 found.add(Degraded, Some(&replica.address), Kind::FarBehind.says(FAR_BEHIND_TEXT));
@@ -265,6 +252,24 @@ impl Topology {
                 }
             }
             judge_view(self, &node.address, cluster, found);
+        }
+    }
+
+    /// Finds a switch to durable writes that is half done.
+    fn judge_switch(&self, address: &Address, facts: &Facts, found: &mut Findings) {
+        let primary = facts.primary().and_then(|primary| self.facts_of(primary));
+        if facts.is_durable && primary.is_some_and(|primary| !primary.is_durable) {
+            let text =
+                "has sync-replication, but its primary does not: writes are not durable. Hand over to this replica";
+            found.add(Degraded, Some(address), text);
+        }
+        if facts.make == Make::Quorate && !facts.is_durable && primary.is_some_and(|primary| primary.is_durable) {
+            // Without its link, it may have the last copy in its memory.
+            let when =
+                if matches!(facts.role, Role::Replica { is_linked: true, .. }) { "" } else { ", once it has synced" };
+            let text =
+                "lacks the sync-replication of its primary, so it is no durable copy. Restart it with that directive";
+            found.add(Healthy, Some(address), format!("{text}{when}"));
         }
     }
 
@@ -500,6 +505,8 @@ impl Topology {
         };
         if shard.has_failed || !is_live {
             stops_writes(Kind::SlotsFailed, "does not answer");
+        } else if primary.is_none() {
+            stops_writes(Kind::SlotsFailed, "has not told the other nodes its address. Start it");
         }
         if let Some(refusal) = node.and_then(|node| node.live()?.refusal) {
             stops_writes(Kind::TakesNoWrites, &refusal.to_string());

@@ -27,6 +27,7 @@ pub struct Proxy {
     /// Those that have used the host which has most.
     pub clients: u64,
     pub is_ready: bool,
+    pub is_full: bool,
     detours: u64,
     refused_links: u64,
     login: Login,
@@ -68,6 +69,7 @@ impl Proxy {
             version: text("version").unwrap_or_else(|| SILENT_VERSION.to_owned()),
             clients: number("clients"),
             is_ready: part(line, "ready") != Some("0"),
+            is_full: number("full") == 1,
             detours: number("detours"),
             refused_links: number("refused_links"),
             login: match part(line, "login") {
@@ -126,6 +128,10 @@ impl Proxy {
 
     /// The worst one.
     pub fn problem(&self) -> Option<ProxyProblem> {
+        if self.is_full {
+            let text = "refuses further clients. Raise its --max-clients, or close connections".to_owned();
+            return Some(ProxyProblem { verdict: Degraded, text });
+        }
         let of_links = problem_of_links(self.is_ready, self.refused_links, self.detours);
         let (verdict, text) = match self.login {
             // It may have read a new password from its directory since.

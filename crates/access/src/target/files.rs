@@ -23,6 +23,8 @@ pub const ADDRESSES: &str = "addresses";
 pub const APPLICATION: &str = "application";
 /// The file in it with the password that only opens the links of a proxy.
 pub const PROXY_PASSWORD: &str = "proxy-password";
+/// The file in it with the port at which a proxy listens by default. It is missing for the usual port.
+pub const PROXY_PORT: &str = "proxy-port";
 /// The list of processes in a directory of `quorate up`.
 pub const TRIAL_LIST: &str = "nodes.json";
 

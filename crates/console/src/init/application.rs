@@ -4,9 +4,10 @@
 use std::path::Path;
 
 use anyhow::Result;
-use quorate_access::{ADDRESSES, APPLICATION, PROXY_PASSWORD, port_of_host};
+use quorate_access::{ADDRESSES, APPLICATION, PROXY_PASSWORD, PROXY_PORT, port_of_host};
 
 use super::directory::{Access, NewDirectory, read, replace};
+use super::ports::Ports;
 use super::{CONFIG, PASSWORD, Plan};
 
 pub(super) fn update(directory: &Path, plan: &Plan) -> Result<()> {
@@ -31,6 +32,9 @@ fn write(directory: &Path, path: &Path, plan: &Plan) -> Result<()> {
     let secret = plan.secret.split_ascii_whitespace().next().unwrap_or_default();
     let of_proxies = quorate_tls::proxy_password(secret.as_bytes());
     replace(&path.join(PROXY_PASSWORD), &format!("{of_proxies}\n"), Access::Owner)?;
+    if plan.ports.proxy() != Ports::USUAL.proxy() {
+        replace(&path.join(PROXY_PORT), &format!("{}\n", plan.ports.proxy()), Access::All)?;
+    }
     // With the scheme, a lost ca.crt is an error, and never sends the password without TLS.
     let scheme = if plan.has_tls { "rediss" } else { "redis" };
     let mut lines = String::new();

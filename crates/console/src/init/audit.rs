@@ -39,7 +39,8 @@ pub(super) fn check(manifest: &Manifest, beside: &Path, databases: u32) -> Resul
         )
     } else {
         format!(
-            "is damaged from byte {start} on, as happens to the copy of a running server. Copy a stopped server, or a snapshot of its volume"
+            "is damaged from byte {start} on, as happens to the copy of a running server. \
+             Copy a stopped server, or a snapshot of its volume"
         )
     };
     bail!(

@@ -32,7 +32,8 @@ pub(super) fn remove(directory: &Path, hosts: &[Host]) -> Result<String> {
         if own.exists() {
             let aside = directory.join(format!("removed-{}-{}", time_stamp(), host.name()));
             std::fs::rename(&own, &aside).with_context(|| format!("can't rename {}", own.display()))?;
-            text += &format!("The directory of {} is now {}. You may delete it.\n", host.name(), aside.display());
+            text += &format!("The directory of {} is now {}. ", host.name(), aside.display());
+            text += "It may have data, so delete it only when quorate status says healthy.\n";
         }
     }
     let link = directory.join(super::standby::LINK);

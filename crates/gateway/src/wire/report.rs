@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use quorate_stdx::codec::Wire;
 use quorate_stdx::wire;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -22,6 +23,8 @@ pub struct ProxyReport {
     pub refused_links: u64,
     /// The login of its next link.
     pub login: ProxyLogin,
+    /// It has as many clients as it takes.
+    pub is_full: bool,
 }
 
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -30,9 +33,41 @@ pub struct ProxyLogin {
     pub passwords: Vec<Vec<u8>>,
 }
 
-wire!(struct ProxyReport {
-    id, number, machine, listener, version, wait_limit_millis, is_ready, detours, refused_links, login
-});
+/// A proxy of 0.5.0 sends no `is_full`, and a host of that release ignores it.
+impl Wire for ProxyReport {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.id.put(out);
+        self.number.put(out);
+        self.machine.put(out);
+        self.listener.put(out);
+        self.version.put(out);
+        self.wait_limit_millis.put(out);
+        self.is_ready.put(out);
+        self.detours.put(out);
+        self.refused_links.put(out);
+        self.login.put(out);
+        if self.is_full {
+            self.is_full.put(out);
+        }
+    }
+
+    fn take(input: &mut &[u8]) -> Option<ProxyReport> {
+        Some(ProxyReport {
+            id: Wire::take(input)?,
+            number: Wire::take(input)?,
+            machine: Wire::take(input)?,
+            listener: Wire::take(input)?,
+            version: Wire::take(input)?,
+            wait_limit_millis: Wire::take(input)?,
+            is_ready: Wire::take(input)?,
+            detours: Wire::take(input)?,
+            refused_links: Wire::take(input)?,
+            login: Wire::take(input)?,
+            is_full: !input.is_empty() && bool::take(input)?,
+        })
+    }
+}
+
 wire!(struct ProxyLogin { user, passwords });
 
 /// Leaves out the passwords.

@@ -189,7 +189,8 @@ fn every_page_of_docs_is_in_a_table_of_contents() {
 
 /// The code that words the problems of `quorate status`, without comments and tests. Each string is on one line.
 fn code_of_problems() -> String {
-    let directories = ["topology", "cluster", "server"].map(|name| repository(&format!("crates/{name}/src")));
+    let directories =
+        ["topology", "cluster", "server", "console"].map(|name| repository(&format!("crates/{name}/src")));
     let files = must(Command::new("find").args(directories).args(["-name", "*.rs", "-not", "-name", "tests.rs"]));
     let mut code = String::new();
     for file in files.lines() {

@@ -274,7 +274,7 @@ fn init_keeps_secrets_private_overwrites_nothing_and_leaves_nothing_after_a_fail
     assert_eq!(shop.run("ls", "-A shop/application").out, "addresses\nca.crt\npassword\nproxy-password\n");
     let read = || std::fs::read_to_string(shop.path("shop/db1/quorate.conf")).unwrap();
     let before = read();
-    assert!(before.lines().count() <= 9, "{before}");
+    assert!(before.lines().count() <= 10, "{before}");
     for (line, error) in [
         ("shop --hosts a b c", "exists already"),
         ("shop --add db4 DB1", "has the host db1 already"),

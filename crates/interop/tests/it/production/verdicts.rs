@@ -30,6 +30,42 @@ fn with_one_of_three_hosts_down_no_other_may_stop() {
 }
 
 #[test]
+fn a_full_proxy_is_a_problem() {
+    let shop = Shop::unencrypted(157);
+    shop.unencrypted_roles();
+    let proxy = shop.proxy("--max-clients 2");
+    let clients = [(); 2].map(|()| proxy.log_in(&shop.password()));
+    await_that("status names it", || run(&shop, "quorate status shop").out.contains("Raise its --max-clients"));
+    run(&shop, "quorate status shop").require(1, "Not every proxy serves applications");
+    drop(clients);
+    await_output(&shop, "quorate status shop", "nothing is wrong");
+}
+
+#[test]
+fn a_store_is_down_until_the_host_with_its_first_data_has_started() {
+    let mut shop = Shop::new(158);
+    let old = Server::start(&[]);
+    old.order("SET a 1; SAVE");
+    shop.init(&format!("--hosts #.1 #.2 #.3 --from {}", old.directory().join("dump.rdb").display()));
+    for host in [2, 3] {
+        shop.start(host);
+    }
+    await_that("status names the owner", || run(&shop, "quorate status shop").out.contains("slots take no writes"));
+    run(&shop, "quorate status shop").require(2, "Writes fail or wait");
+    shop.start(1);
+    shop.await_health("3 nodes");
+}
+
+#[test]
+fn a_proxy_listens_at_the_port_that_init_has_named() {
+    let shop = Shop::new(159);
+    let port = quorate_interop::free_port();
+    shop.init(&format!("--hosts #.1 #.2 #.3 --port {}", port - (7000 - 6379)));
+    let _proxy = Process::start(&mut quorate(&format!("proxy {}", shop.path("shop/application").display())));
+    await_that("it listens", || std::net::TcpStream::connect(quorate_interop::localhost(port)).is_ok());
+}
+
+#[test]
 fn a_store_that_rejects_each_write_is_down() {
     if !is_redis_installed() {
         return;

@@ -70,6 +70,7 @@ fn proxies(lines: &mut Lines, subject: &Subject<'_>) {
             line += &format!(",machine={machine},listener={listener},version={version}");
             line += &format!(",wait_limit_ms={},ready={}", report.wait_limit_millis, u8::from(report.is_ready));
             line += &format!(",detours={},refused_links={}", report.detours, report.refused_links);
+            line += &format!(",full={}", u8::from(report.is_full));
         }
         lines.named(format!("plain_proxy{index}"), line);
     }

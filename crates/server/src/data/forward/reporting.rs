@@ -9,7 +9,7 @@ use crate::data::proxy::Proxy;
 
 impl Links {
     /// Runs after each sweep of a proxy.
-    pub(super) fn report(&mut self, proxy: &Proxy) {
+    pub(super) fn report(&mut self, proxy: &Proxy, is_full: bool) {
         let gateway = &mut self.gateway;
         if gateway.has_any_serving_primary() {
             *proxy.hosts.lock() = gateway.hosts();
@@ -20,6 +20,7 @@ impl Links {
             is_ready: gateway.has_only_serving_primaries(),
             detours: gateway.gauges().detours as u64,
             refused_links: gateway.gauges().refused_links as u64,
+            is_full,
             ..proxy.report.lock().clone()
         };
         if report != self.own_report {

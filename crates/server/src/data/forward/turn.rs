@@ -65,7 +65,9 @@ impl Worker {
             self.thread.net.links.primary.tell_limit(limit);
             self.publish_gauges();
             if let Some(proxy) = self.thread.data.proxy.get() {
-                self.thread.net.links.report(proxy);
+                let data = &self.thread.data;
+                let is_full = data.clients.count() >= data.config.load().clients.max as usize;
+                self.thread.net.links.report(proxy, is_full);
                 let limit = proxy.buffer_limit.load(Ordering::Relaxed);
                 if self.thread.net.links.gateway.buffer_limit() != Some(limit) {
                     self.follow_buffer_limit(limit);
