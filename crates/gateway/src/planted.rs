@@ -43,6 +43,10 @@ pub enum Planted {
     BarrierOvertakes,
     /// A subscription starts when it reaches the primary.
     SubscriptionStartsAtEnd,
+    /// A subscription behind another request begins when that is done.
+    SubscriptionStartsAtItsTurn,
+    /// A replica doesn't note when messages arrive.
+    SuccessorLacksTimes,
     /// A start barrier that comes too late for its place brings no messages.
     SendsNoOvertaking,
     /// A client that renews a subscription gets those messages a second time.

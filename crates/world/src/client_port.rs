@@ -168,6 +168,9 @@ impl Store {
         ending?;
         self.replay()?.check_sessions(self.has_moved.then_some(self.topics[0]), self.is_storm)?;
         self.replay()?.check_starts(calm_until)?;
+        if !self.has_old_proxy {
+            self.replay()?.check_counts()?;
+        }
         // A short backlog is a fault from the start: a subscriber that falls behind it is closed, as on Redis at its buffer's limit.
         if !self.has_old_proxy && self.backlog == FULL_BACKLOG {
             self.replay()?.check_edges(calm_until)?;
@@ -217,6 +220,13 @@ impl Store {
         self.awaited_count(client) == 0
     }
 
+    /// A gateway knows only the time of a client's latest input, so none follows a subscription that waits for a read.
+    fn awaits_few_changes(&self, client: usize) -> bool {
+        let connection = self.connections[client];
+        let mut latest = self.world.env.clients.calls.iter().rev().filter(|call| call.connection == connection);
+        self.awaited_count(client) < 4 && latest.nth(1).is_none_or(|call| call.request.command != Command::Get)
+    }
+
     fn awaited_count(&self, client: usize) -> usize {
         self.world.env.clients.connections[self.connections[client]].awaited.len()
     }
@@ -225,7 +235,7 @@ impl Store {
     fn send(&mut self, client: usize) {
         let host = self.host_of(client);
         // Subscribers don't wait for their confirmations.
-        let may_send = self.is_idle(client) || (SUBSCRIBERS.contains(&client) && self.awaited_count(client) < 4);
+        let may_send = self.is_idle(client) || (SUBSCRIBERS.contains(&client) && self.awaits_few_changes(client));
         if !may_send || (host != PROXY_HOST && !self.world.is_up(host)) {
             return;
         }
@@ -259,7 +269,9 @@ impl Store {
             let mut calls = world.env.clients.calls.iter();
             let last = calls.rfind(|call| call.connection == connection && call.request.topic == topic);
             if last.is_none_or(|call| call.request.command == Unsubscribe) {
-                return vec![(topic, Subscribe)];
+                let is_idle = world.env.clients.connections[connection].awaited.is_empty();
+                let before: &[Command] = if is_idle { world.pick(&[&[][..], &[], &[Get]]) } else { &[] };
+                return before.iter().chain(&[Subscribe]).map(|command| (topic, *command)).collect();
             }
             let ending: &[Command] =
                 world.pick(&[&[][..], &[], &[], &[Unsubscribe], &[Unsubscribe], &[Unsubscribe, Subscribe]]);

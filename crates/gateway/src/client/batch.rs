@@ -59,6 +59,7 @@ impl<S: SessionDriver> Client<'_, S> {
             return;
         }
         if self.links.topology.primaries.len() > 1 && (self.try_scatter() || self.try_read() || self.try_causal()) {
+            self.session.limits_start = true;
             return;
         }
         if self.session.is_watch_lost && self.driver.transaction().is_some() && self.state().watches {
@@ -67,6 +68,7 @@ impl<S: SessionDriver> Client<'_, S> {
             return;
         }
         let bundle = self.find_bundle(link);
+        self.session.limits_start |= bundle.is_some();
         if !self.links.is_proxy()
             && let Some(bundle) = bundle
         {
@@ -96,13 +98,10 @@ impl<S: SessionDriver> Client<'_, S> {
         assert!(self.session.flow.batch().is_none(), "a client has one batch at a time");
         let identity = self.name_batch(link, effect);
         let queue = self.driver.transaction().map(encode_queue);
-        let mut watched = Vec::new();
-        let mut is_watch_broken = false;
-        if is_exec && self.state().watches {
-            watched = self.driver.watched_keys();
-            let is_unchecked = !self.can_restore_watch() && self.has_watch_moved(remote, &watched);
-            is_watch_broken = is_unchecked || self.driver.is_watch_broken();
-        }
+        let watches = is_exec && self.state().watches;
+        let watched = if watches { self.driver.watched_keys() } else { Vec::new() };
+        let is_unchecked = || !self.can_restore_watch() && self.has_watch_moved(remote, &watched);
+        let is_watch_broken = watches && (is_unchecked() || self.driver.is_watch_broken());
         let sends_scripts = self.session.attempt.sends_scripts;
         let scripts = sends_scripts.then(|| sources.iter().map(|source| &**source).collect());
         let batch = Batch {
@@ -186,6 +185,7 @@ impl<S: SessionDriver> Client<'_, S> {
             batch.input_len = input.len() - requests.rest().len();
             batch.request_count += follower.request_count;
             batch.effect = batch.effect.max(follower.effect);
+            self.session.limits_start |= follower.command.may_publish() || follower.command.role() == Role::Exec;
             self.driver.note_command(follower.command);
             self.note_scripts(follower.command);
         }
@@ -213,7 +213,7 @@ impl<S: SessionDriver> Client<'_, S> {
             }
             SessionRequest::Select(db) => db.is_some(),
             SessionRequest::Caching(mode) => self.state().tracking.is_some_and(|tracking| tracking.mode == mode),
-            SessionRequest::Echo => true,
+            SessionRequest::Echo => !self.state().is_subscriber,
         };
         is_valid.then_some(Follower { command, request_count: 1, effect: Effect::None, is_about_session: true })
     }

@@ -35,6 +35,10 @@ pub struct ClientSession {
     pub(crate) remotes: Vec<RemoteHandle>,
     /// Set while requests change its subscriptions.
     pub(crate) changes: Option<Box<Changes>>,
+    /// Its last requests may have published a message, ended a subscription or blocked.
+    pub(crate) limits_start: bool,
+    /// A time behind the last of such requests. No later subscription starts before it.
+    pub(crate) earliest_start: Mono,
     /// Since when it has had subscriptions.
     pub(crate) subscribed_at: Mono,
     /// The message that describes the client to its remote sessions.
@@ -305,6 +309,8 @@ pub(crate) struct Gather {
 /// The requests at the start of a client's input that change its subscriptions, or must follow its messages.
 #[derive(Default)]
 pub(crate) struct Changes {
+    /// When the requests before the first change were done.
+    pub(crate) reached_at: Mono,
     /// One for each request, in their order.
     pub(crate) queue: VecDeque<Change>,
     /// The length of those requests, in bytes; 0 until they are read ahead.
@@ -374,6 +380,8 @@ pub(crate) struct Change {
     pub(crate) input_len: usize,
     pub(crate) stage: Stage,
     pub(crate) right: Right,
+    /// A node has not taken its names, and needs them again when the right is checked.
+    pub(crate) is_lacking: bool,
     /// The request runs behind this barrier of the feeds; 0 until it is sent.
     pub(crate) ready_barrier: u64,
     /// The subscriptions that the request may end without naming them.
@@ -389,6 +397,7 @@ impl Change {
             input_len: 0,
             stage: Stage::Unsent,
             right,
+            is_lacking: false,
             ready_barrier: 0,
             at_stake: Vec::new(),
         }

@@ -15,6 +15,7 @@
 use std::collections::BTreeMap;
 
 use quorate_resp::{Request, Requests};
+use quorate_stdx::Mono;
 
 use crate::client::context::Client;
 use crate::client::driver::{Command, Role, SessionDriver, Wait};
@@ -44,6 +45,14 @@ fn channels_of(subscriptions: &[Subscription]) -> Option<Vec<Vec<u8>>> {
     let mut channels = Vec::from_iter(subscriptions.iter().map(|subscription| subscription.name.to_vec()));
     channels.sort_unstable();
     Some(channels)
+}
+
+/// Whether a subscription may match a channel of keyspace events.
+fn may_get_events(topic: Topic, name: &[u8]) -> bool {
+    match topic {
+        Topic::Pattern => name.first().is_some_and(|first| b"_*?[\\".contains(first)),
+        _ => name.starts_with(b"__key"),
+    }
 }
 
 impl<H: Host> Gateway<'_, H> {
@@ -95,9 +104,8 @@ impl<S: SessionDriver> Client<'_, S> {
                 return false;
             }
             change.right = Right::Checked;
-            if !change.listens.is_empty() {
+            if change.is_lacking {
                 change.stage = Stage::Unsent;
-                change.began_at = self.driver.clock().mono;
             }
         }
         let is_late = self.now.since(change.began_at) >= self.links.settings.wait_limit;
@@ -141,15 +149,37 @@ impl<S: SessionDriver> Client<'_, S> {
         }
         self.links.changing_subscribers.insert(self.id);
         let is_checked = !self.links.is_proxy() || !self.is_checked_as_change(self.driver.policy(command, words));
-        let change = Change::new(
-            self.links.next_number(),
-            // The client's own earlier messages are before this time.
-            self.driver.clock().mono,
-            listens,
-            if is_checked { Right::Checked } else { Right::Assumed },
-        );
-        self.session.changes.insert(Box::default()).queue.push_back(change);
+        let reached_at = self.driver.clock().mono;
+        // The time of a turn is older than its input.
+        if self.state().read_at == self.now {
+            self.session.earliest_start = reached_at;
+        }
+        let began_at = self.start_of(&listens, reached_at);
+        let right = if is_checked { Right::Checked } else { Right::Assumed };
+        let change = Change::new(self.links.next_number(), began_at, listens, right);
+        let changes = self.session.changes.insert(Box::default());
+        changes.reached_at = reached_at;
+        changes.queue.push_back(change);
         true
+    }
+
+    /// The time at which a change was read, also if it has waited for earlier requests. Those were done at `reached_at`.
+    fn start_of(&self, listens: &[Listen], reached_at: Mono) -> Mono {
+        let mut start = self.state().read_at.max(self.session.earliest_start);
+        // A backlog need not have older messages.
+        if reached_at.since(start) > self.links.settings.wait_limit {
+            start = reached_at;
+        }
+        if self.links.bugs.has(Planted::SubscriptionStartsAtItsTurn) {
+            start = start.max(reached_at);
+        }
+        for Listen { topic, names, .. } in listens.iter().filter(|listen| listen.is_on) {
+            // The client would get a message twice, or the event of its own earlier write.
+            if names.iter().any(|name| self.driver.is_subscribed(*topic, name) || may_get_events(*topic, name)) {
+                start = start.max(reached_at);
+            }
+        }
+        start
     }
 
     fn listen_of(&self, command: S::Command, words: &[&[u8]]) -> Option<Listen> {
@@ -192,9 +222,11 @@ impl<S: SessionDriver> Client<'_, S> {
         {
             // Each removal of all names costs as much as the client has, and only its request drops them.
             let is_costly = |listens: &[Listen]| {
-                let follows_removal =
-                    || changes.queue.iter().any(|change| change.listens.iter().any(Listen::removes_all));
-                changes.input_len > 0 && listens.iter().any(Listen::removes_all) && follows_removal()
+                let follows_removal = |removal: &Listen| {
+                    let mut earlier = changes.queue.iter().flat_map(|change| &change.listens);
+                    earlier.any(|listen| listen.topic == removal.topic && listen.removes_all())
+                };
+                changes.input_len > 0 && listens.iter().filter(|listen| listen.removes_all()).any(follows_removal)
             };
             let Some((listens, right)) = self.read_change(&words).filter(|(listens, _)| !is_costly(listens)) else {
                 changes.is_closed = true;
@@ -202,8 +234,8 @@ impl<S: SessionDriver> Client<'_, S> {
             };
             // The first request has its change already.
             if changes.input_len > 0 {
-                let read_at = self.state().read_at;
-                let began_at = changes.queue.back().map_or(read_at, |last| last.began_at.max(read_at));
+                let start = self.start_of(&listens, changes.reached_at);
+                let began_at = changes.queue.back().map_or(start, |last| last.began_at.max(start));
                 changes.queue.push_back(Change::new(self.links.next_number(), began_at, listens, right));
             }
             changes.queue.back_mut().expect("changes end with their last request").input_len = bytes.len();
@@ -330,8 +362,9 @@ impl<S: SessionDriver> Client<'_, S> {
                     remote.number,
                     &Message::Change { number: change.number, topic: *topic, is_on: *is_on, names },
                 );
-            } else if change.right == Right::Assumed {
+            } else if change.right != Right::Checked {
                 change.right = Right::Doubted;
+                change.is_lacking = true;
             }
         }
         link.outbox.mark(remote.number);
@@ -344,10 +377,14 @@ impl<S: SessionDriver> Client<'_, S> {
             queue.get_mut(place)
         });
         match change {
-            Some(change) if change.right == Right::Assumed => change.right = Right::Doubted,
-            Some(_) => {}
-            // The request has run, so a new remote session must get all subscriptions.
-            None => self.on_lost(remote),
+            Some(change) if change.right != Right::Checked => {
+                change.right = Right::Doubted;
+                change.is_lacking = true;
+            }
+            // It was sent again.
+            Some(change) if change.is_lacking => {}
+            // The right is checked, so a new remote session must get all subscriptions.
+            _ => self.on_lost(remote),
         }
     }
 
@@ -438,6 +475,7 @@ impl<S: SessionDriver> Client<'_, S> {
     fn settle_names(&mut self, change: Change) {
         let Some(changes) = &mut self.session.changes else { return };
         let is_removal = change.listens.iter().any(|listen| !listen.is_on);
+        self.session.limits_start |= is_removal;
         if change.ready_barrier > 0 {
             for listen in change.listens.iter().filter(|listen| !listen.is_on) {
                 changes.end_removal(listen);

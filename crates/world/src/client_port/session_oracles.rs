@@ -58,6 +58,34 @@ impl Replay<'_> {
         Ok(())
     }
 
+    /// Through each fault, a subscriber that PUBLISH has counted gets the message, or is closed. A primary can't know of an UNSUBSCRIBE
+    /// that a broken link delays.
+    pub(super) fn check_counts(&self) -> Result<(), String> {
+        let is_message = |call: &&Call| {
+            call.request.command.publishes() && matches!(call.fate, Fate::Answered(_)) && self.logged(call).is_some()
+        };
+        for write in self.clients.calls.iter().filter(is_message) {
+            for &connection in &self.clients.counted[&write.request.id] {
+                let is_earlier_change = |call: &&Call| {
+                    let is_change = matches!(call.request.command, Command::Subscribe | Command::Unsubscribe);
+                    let is_meant = call.connection == connection && call.request.topic == write.request.topic;
+                    is_change && is_meant && self.has_run_after(write, call.sent_at)
+                };
+                let last = self.clients.calls.iter().rfind(is_earlier_change);
+                let is_subscribed = last.is_some_and(|call| call.request.command == Command::Subscribe);
+                if is_subscribed
+                    && !self.clients.connections[connection].is_closed
+                    && !self.has_heard(connection, write)
+                {
+                    return Err(format!(
+                        "a message has counted connection {connection}, and doesn't reach it: {write:?}"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// A subscriber gets no message that was acknowledged before its request, as far as its gateway can know that.
     pub(super) fn check_starts(&self, calm_until: u64) -> Result<(), String> {
         let host_of = |call: &Call| self.clients.connections[call.connection].host;
@@ -65,7 +93,11 @@ impl Replay<'_> {
             let first = &self.clients.calls[subscription.first_call];
             let has_news_until = first.sent_at.min(calm_until).saturating_sub(LONGEST_WAY);
             for write in subscription.heard.iter().map(|id| &self.clients.calls[*id]) {
-                let is_known = host_of(write) == host_of(first) || !self.has_run_after(write, has_news_until);
+                // The clock of the next primary is known only up to a message's way.
+                let is_clear =
+                    first.ended_at < calm_until || write.ended_at.saturating_add(LONGEST_WAY) < first.sent_at;
+                let is_known =
+                    (host_of(write) == host_of(first) && is_clear) || !self.has_run_after(write, has_news_until);
                 if write.ended_at < first.sent_at && is_known {
                     return Err(format!("a message is older than its subscription: {write:?} before {first:?}"));
                 }

@@ -101,6 +101,8 @@ fn the_seeds_reach_the_hard_cases() {
 fn each_planted_mistake_is_caught() {
     for (mistake, first, property) in [
         (Planted::SubscriptionStartsAtEnd, 4, "overtakes a subscription"),
+        (Planted::SubscriptionStartsAtItsTurn, 0, "overtakes a subscription"),
+        (Planted::SuccessorLacksTimes, 0, "has counted"),
         (Planted::SendsNoOvertaking, 0, "overtakes a subscription"),
         (Planted::RepeatsOvertaking, 0, "a message"),
         (Planted::CountsBeforeStart, 0, "has counted"),
@@ -142,4 +144,22 @@ fn a_read_on_several_shards_that_ignores_writes_is_caught() {
         let (verdict, _) = play(seed, 3, bug, false);
         verdict
     });
+}
+
+#[test]
+fn each_planted_mistake_of_pipelines_is_caught() {
+    for (mistake, first, property) in [
+        (Planted::ShareRunsEarly, 0, "the log has 2 runs"),
+        (Planted::RequestPassesShare, 0, "misses a write before"),
+        (Planted::SharePassesShare, 0, "misses a write before"),
+        (Planted::ShareRunsAgain, 0, "the log has 2 runs"),
+        (Planted::NeverFinishes, 0, "a write is missing before"),
+        (Planted::FinishesUnasked, 0, "the log has 2 runs"),
+        (Planted::AbsentShareMayCome, 0, "a write is missing before"),
+    ] {
+        assert_caught_among(Bug::Gateway(mistake), first..3000, property, |seed, bug| {
+            let (verdict, _) = play(seed, 3, bug, false);
+            verdict.err().filter(|why| why.contains(property)).map_or(Ok(()), Err)
+        });
+    }
 }

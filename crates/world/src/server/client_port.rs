@@ -1,6 +1,5 @@
 //! The client port of a node, with one network thread. Both of its ends are the machines that ship, and its links carry real frames.
 
-mod backlog;
 mod commands;
 mod host;
 mod log;
@@ -136,6 +135,7 @@ impl Server {
         thread.links.follow_topology(Basis { map: Some(&map), standing }, || None);
         proxies.tell(env, primary, self.cluster().expect("it has a map"), &map);
         let mut turn = Turn { thread: primary, env, server: self };
+        turn.follow_stream();
         turn.follow_role();
         turn.follow_shares();
         if turn.env.mono() >= *sweeps_at {

@@ -16,7 +16,9 @@ struct Append {
     start: Offset,
 }
 
-/// The last appends with messages that a primary has made. All its threads share one, and keep it locked during such an append.
+/// The last appends with messages. All threads of a primary share one, and keep it locked during such an append.
+///
+/// A replica notes the time at which each arrives. As the next primary, it then serves the subscriptions that were under way.
 #[derive(Debug, Default)]
 pub struct RecentMessages {
     appends: VecDeque<Append>,
@@ -29,6 +31,11 @@ impl RecentMessages {
             self.appends.pop_front();
         }
         self.appends.push_back(Append { began_at: now, start });
+    }
+
+    /// Call it when the log may have lost its tail.
+    pub fn forget_from(&mut self, end: Offset) {
+        while self.appends.pop_back_if(|append| append.start >= end).is_some() {}
     }
 
     /// An offset between two appends, before all messages that are later than `time`. `None` if there are none.

@@ -274,13 +274,17 @@ impl Sender {
             }
         }
         for link in gaps {
-            let feed = self.feeds.remove(&link).expect("each feed takes one step");
-            self.replies.push_back((link, Reply::End { feed: feed.number, why: Ending::Gap }));
+            self.end_with_gap(link);
         }
         if !log.takes_messages() {
             self.end_drained(log);
         }
         has_more
+    }
+
+    fn end_with_gap(&mut self, link: u64) {
+        let feed = self.feeds.remove(&link).expect("each feed takes one step");
+        self.replies.push_back((link, Reply::End { feed: feed.number, why: Ending::Gap }));
     }
 
     /// Sends an excerpt to these links, which are sorted. Returns whether a barrier has passed.
@@ -299,7 +303,7 @@ impl Sender {
             }
         }
         let mut has_passed = false;
-        for (&link, messages) in links.iter().zip(wanted) {
+        'links: for (&link, messages) in links.iter().zip(wanted) {
             let feed = self.feeds.get_mut(&link).expect("it has a step");
             feed.cursor = Some(excerpt.end);
             let last_plain_barrier = feed.last_plain_barrier;
@@ -325,7 +329,10 @@ impl Sender {
                 }
             }
             for barrier in &passed {
-                let messages = self.find_overtaking(link, barrier, excerpt.end, log);
+                let Some(messages) = self.find_overtaking(link, barrier, excerpt.end, log) else {
+                    self.end_with_gap(link);
+                    continue 'links;
+                };
                 if !messages.is_empty() {
                     self.report(link, std::mem::take(&mut batch), excerpt.end, None);
                     let feed = self.feeds[&link].number;
@@ -339,18 +346,21 @@ impl Sender {
         has_passed
     }
 
-    /// The messages for the subscriptions of a start barrier that passes only at `end`.
-    fn find_overtaking(&self, link: u64, barrier: &Barrier, end: Offset, log: &impl Source) -> Vec<LoggedMessage> {
+    /// The messages for the subscriptions of a start barrier that passes only at `end`. `None` if the backlog lacks them.
+    fn find_overtaking(
+        &self,
+        link: u64,
+        barrier: &Barrier,
+        end: Offset,
+        log: &impl Source,
+    ) -> Option<Vec<LoggedMessage>> {
         let mut messages = Vec::new();
         let Some(start) = barrier.start.as_ref().filter(|_| !self.bugs.has(Planted::SendsNoOvertaking)) else {
-            return messages;
+            return Some(messages);
         };
         let mut from = barrier.offset;
         while from < end {
-            // The subscriptions then start at `end`. A part of these messages would leave a hole.
-            let Some(excerpt) = log.read(from..end, &self.cuts).filter(|excerpt| excerpt.end > from) else {
-                return Vec::new();
-            };
+            let excerpt = log.read(from..end, &self.cuts).filter(|excerpt| excerpt.end > from)?;
             from = excerpt.end;
             for message in excerpt.messages {
                 if start.channels.as_ref().is_some_and(|channels| channels.binary_search(&message.channel).is_err()) {
@@ -363,7 +373,7 @@ impl Sender {
                 }
             }
         }
-        messages
+        Some(messages)
     }
 
     /// Tells each link its position, so that it stays within the backlog while nothing is published. Call it at each sweep.

@@ -1,3 +1,5 @@
+//! Tests the order of shares, and their records.
+
 use super::*;
 
 const LIMIT: Duration = Duration::from_secs(4);

@@ -53,6 +53,28 @@ fn a_message_behind_a_subscription_reaches_it_and_no_earlier_one_does() {
 }
 
 #[test]
+fn a_subscription_behind_another_request_begins_when_it_is_read() {
+    let shop = Shop::unencrypted(156);
+    shop.unencrypted_roles();
+    let proxy = shop.proxy("");
+    let [mut subscriber, mut publisher] = [(); 2].map(|()| proxy.log_in(&shop.password()));
+    subscriber.ask("HELLO 3");
+    for (room, before) in ["SET a 1", "GET a", "SELECT 0", "CLIENT SETNAME web"].repeat(10).into_iter().enumerate() {
+        subscriber.send(&format!("{before}; SUBSCRIBE room{room}"));
+        publisher.ask(&format!("PUBLISH room{room} joined"));
+        subscriber.hear();
+        assert_eq!(subscriber.hear(), format!(">[subscribe room{room} {}]", room + 1));
+        publisher.ask(&format!("PUBLISH room{room} confirmed"));
+        assert_eq!(subscriber.hear(), format!(">[message room{room} joined]"), "{before}");
+        assert_eq!(subscriber.hear(), format!(">[message room{room} confirmed]"));
+    }
+    assert_eq!(subscriber.ask("PUBLISH own early; SET a 1; SUBSCRIBE own; PING"), "0; OK; >[subscribe own 41]; PONG");
+    subscriber.send("PUBLISH own late; PING");
+    let heard = [(); 3].map(|()| subscriber.hear());
+    assert_eq!(heard[2], "PONG", "{heard:?}");
+}
+
+#[test]
 fn a_message_follows_the_subscriptions_that_a_busy_thread_has_not_read_yet() {
     let server = Server::start(&["--network-threads", "2"]);
     // The threads take new connections in turns.

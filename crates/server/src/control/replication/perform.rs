@@ -292,7 +292,10 @@ impl Inner {
             R::Receive { link, framing } => go(link, Go::Receive(framing)),
             R::Rewind { link, to } => go(link, Go::Rewind(to)),
             R::SetAside { link, tail } => go(link, Go::SetAside(tail)),
-            R::Load { link, is_covered } => go(link, Go::Load { is_covered }),
+            R::Load { link, is_covered } => {
+                *server.pubsub.recent_messages.lock() = Default::default();
+                go(link, Go::Load { is_covered });
+            }
             R::AbortLoad { link } => {
                 if let Some(upstream) = ours(link) {
                     upstream.abort();
@@ -300,6 +303,7 @@ impl Inner {
             }
             R::Stream { link, .. } => {
                 note_streaming(server);
+                server.pubsub.recent_messages.lock().forget_from(server.replog.end());
                 if server.sync_set.is_none() {
                     server.witness.leave_shard();
                 }
@@ -312,7 +316,6 @@ impl Inner {
 /// A forwarded write may run only in the branch that its gateway will ask about.
 fn fence_grants(server: &Server) {
     server.grants.incarnations.fence_all();
-    *server.pubsub.recent_messages.lock() = Default::default();
     server.send_to_all(|| ThreadMessage::Fenced);
 }
 

@@ -71,6 +71,7 @@ pub fn request(thread: &mut Thread, client: &Arc<Client>, words: &[&[u8]], raw: 
     }
     // Only the log needs receipts and messages.
     if let Some(matter) = Matter::of_head(words) {
+        note_messages(data, words);
         append(data, &mut session, raw, matter);
         return Step::Done;
     }
@@ -180,6 +181,7 @@ fn apply_exclusively(
     if !may_apply {
         return;
     }
+    note_messages(data, words);
     let args = Args::new(words);
     match dispatch::resolve(args) {
         Ok(command) => {
@@ -188,6 +190,13 @@ fn apply_exclusively(
             debug_assert!(step == Step::Done, "nothing is in the way of who is alone");
         }
         Err(error) => on_unresolved(data, &mut session, args, &error, raw),
+    }
+}
+
+/// Notes the arrival of a request if it is a record of messages. The log must not have it yet.
+fn note_messages(data: &Data, words: &[&[u8]]) {
+    if is_stored_record(words).is_some() {
+        data.pubsub.recent_messages.lock().add(data.mono(), data.replog.end());
     }
 }
 

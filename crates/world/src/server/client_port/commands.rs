@@ -12,7 +12,7 @@ use quorate_resp::Requests;
 use quorate_sim::MS;
 use quorate_stdx::{Mono, Offset};
 
-use super::backlog;
+use super::log;
 use super::log::Wait;
 use super::session::write_invalidation;
 use crate::client_port::clients::{Command, Request, TOPICS};
@@ -28,6 +28,8 @@ pub(super) struct Shared {
     /// No record of messages ends behind this offset.
     pub(super) messages_end: Offset,
     pub(super) recent_messages: RecentMessages,
+    /// The end of the log at the last turn.
+    pub(super) noted_end: Offset,
     /// Each topic with a connection that PUBLISH would count.
     pub(super) counted: BTreeSet<(usize, usize)>,
     pub(super) role_changes: u64,
@@ -270,7 +272,7 @@ impl Store<'_> {
 
     fn may_have_changed(&self, topic: usize, since: LogPosition) -> bool {
         let shard = self.server.log_position().expect("it leads").shard;
-        backlog::may_have_changed(self.env, &self.server.data, shard, topic, since)
+        log::may_have_changed(self.env, &self.server.data, shard, topic, since)
     }
 
     fn last_write(&self, topic: usize) -> Option<usize> {

@@ -4,18 +4,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_gateway::feed::is_stored_record;
 use quorate_gateway::{
     Availability, ClientId, Commit, Execution, Inbox, Incarnations, LinkId, Listening, Log, Node, NodeSettings, Notice,
-    Order, Owner, Primary, Profile, ProxyReport, RemoteSession, ShortReplies, Stop, Welcome,
+    Order, Owner, Planted, Primary, Profile, ProxyReport, RemoteSession, ShortReplies, Stop, Welcome,
 };
+use quorate_resp::Requests;
 use quorate_sim::{End, MS};
-use quorate_stdx::{Mono, ReplId};
+use quorate_stdx::{Mono, Offset, ReplId};
 
 use super::commands::{Commands, Phase, Remote, Shared, Store};
 use super::log::{Wait, WorldLog};
 use super::{Forwarded, bugs_of, send, send_frames};
+use crate::Bug;
 use crate::client_port::clients::number;
 use crate::env::{Env, Message, Purpose, Socket};
+use crate::server::Entry;
 use crate::server::Server;
 
 pub(super) const OWN_LINK: LinkId = Primary::<Wait>::OWN_LINK;
@@ -124,6 +128,29 @@ impl Turn<'_> {
         }
     }
 
+    /// Notes the records of messages that a replica has got since its last turn. It precedes [`Turn::follow_role`].
+    pub(super) fn follow_stream(&mut self) {
+        let shared = &mut self.thread.shared;
+        let Some(log) = &self.server.data.log else { return };
+        let end = self.server.data.end();
+        let noted_end = std::mem::replace(&mut shared.noted_end, end).clamp(log.start, end);
+        let has_led = self.thread.role.is_none_or(|(leads, _)| leads);
+        if has_led && self.server.data.state.leads() {
+            return;
+        }
+        shared.recent_messages.forget_from(noted_end);
+        if self.env.bug == Some(Bug::Gateway(Planted::SuccessorLacksTimes)) {
+            return;
+        }
+        for offset in noted_end.0..end.0 {
+            if let (Entry::Record(record), _) = &log.entries[(offset - log.start.0) as usize]
+                && Requests::new(record).read().is_some_and(|request| is_stored_record(&request.words).is_some())
+            {
+                shared.recent_messages.add(self.env.mono(), Offset(offset));
+            }
+        }
+    }
+
     pub(super) fn follow_role(&mut self) {
         let data = &self.server.data;
         let leads = data.state.leads() && data.log.is_some();
@@ -133,7 +160,6 @@ impl Turn<'_> {
         }
         self.thread.role = role;
         self.thread.shared.role_changes += 1;
-        self.thread.shared.recent_messages = Default::default();
         if leads {
             self.thread.shared.messages_end = data.end();
         }
