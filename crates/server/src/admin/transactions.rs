@@ -7,7 +7,7 @@ use quorate_acl::Context;
 use quorate_commands::Arity::{AtLeast, Exactly};
 use quorate_commands::Group::Transactions;
 use quorate_commands::{Access as KeyAccess, Args, CommandError, Flags, Keys, Origin, Outcome, Special};
-use quorate_keyspace::{KeyView, SlotSet};
+use quorate_keyspace::{KeyView, Slot, SlotSet};
 use smallvec::SmallVec;
 
 use crate::admin::declaration::{ANY_STATE, Declaration, command};
@@ -184,24 +184,20 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
     let gives_up = || matches!(cx.origin, Origin::Client | Origin::Replication) && data.scripts.is_busy();
     let Some(mut view) = cx.access.view_unless(slots, cx.scope, gives_up) else {
         session.watch = watch;
-        give_way(data, local, cx.origin, cx.out);
-        return;
+        return give_way(data, local, cx.origin, cx.out);
     };
     if intents::postpones(data, &local.published, cx.client, session, || view.held_slots()) {
         session.watch = watch;
         local.after_command = After::Again;
         return;
     }
-    let share = shares::running_share(session);
-    if share.is_some_and(|id| shares::has_run(data, id)) {
-        cx.out.extend_from_slice(b"-TRYAGAIN\r\n");
-        return;
+    if shares::running_share(session).is_some_and(|id| shares::has_run(data, id)) {
+        return cx.out.extend_from_slice(b"-TRYAGAIN\r\n");
     }
     let is_aborted = end_watch(watch.as_deref(), &mut view);
     if is_aborted {
         drop(view);
-        cx.reply().null_array();
-        return;
+        return cx.reply().null_array();
     }
     local.total_effects.clear();
     local.mute_without_log(data);
@@ -242,18 +238,23 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
         gather_effects(&mut view, local, session.db, args);
     }
     local.unmute();
-    if let Some(id) = share {
-        shares::log_run(data, local, id, &cx.out[start..], view.locked_slots());
-    } else {
-        receipts::prepare_total(session, local, &cx.out[start..]);
-        log_total_effects_in(data, local, view.locked_slots());
-    }
+    log_plain(data, local, session, &cx.out[start..], view.locked_slots());
     let later = blocked::serve(data, local, &mut view);
     drop(view);
     if !later.is_empty() {
         blocked::serve_later(data, local, cx.access.reborrow(), cx.scope, later);
     }
     local.effects.clear();
+}
+
+/// Logs the effects of a transaction with its receipt, or with the record of its share. Its slots are still locked.
+fn log_plain(data: &Data, local: &mut Local, session: &mut Session, replies: &[u8], slots: &[Slot]) {
+    if let Some(id) = shares::running_share(session) {
+        shares::log_run(data, local, id, replies, slots);
+    } else {
+        receipts::prepare_total(session, local, replies);
+        log_total_effects_in(data, local, slots);
+    }
 }
 
 /// Stops watching the keys. Returns whether one of them has changed.

@@ -17,6 +17,7 @@ pub mod proxies;
 pub mod registry;
 pub mod relay_state;
 pub mod reserve;
+mod routing_state;
 pub mod sessions;
 pub mod shared_output;
 pub mod skipped;

@@ -15,8 +15,8 @@ use crate::os::log;
 const SHORT_LIVED: u64 = 16;
 /// Signals, the event loops of the acceptor and of the observers, the append-only file, and the link to a primary.
 const OF_EVERY_PROCESS: u64 = 24;
-/// An epoll instance, an eventfd and an io_uring.
-const OF_A_NETWORK_THREAD: u64 = 3;
+/// An epoll instance, its copy for other threads, an eventfd and an io_uring.
+const OF_A_NETWORK_THREAD: u64 = 4;
 /// The event loop of the bus, and two links to each of 14 nodes.
 const OF_A_CLUSTER_NODE: u64 = 32;
 /// The file of votes, and the links to the other voters.

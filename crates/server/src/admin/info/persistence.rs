@@ -28,18 +28,7 @@ pub(super) fn persistence(lines: &mut Lines, Subject { server, .. }: &Subject<'_
     lines.flag("loading", loading == Loading::Blocking);
     lines.flag("async_loading", loading == Loading::Async);
     lines.flag("writes_refused", published.refuses_writes_after_failed_save() || published.disk_room.stops_writes());
-    if published.disk_room == DiskRoom::ReplicasFull {
-        lines.field("replica_disks_full", 1);
-    }
-    let disk = match server.disk.state(server.mono()) {
-        DiskState::Works => "ok",
-        DiskState::Hangs => "hangs",
-        DiskState::BlocksWrites => "blocks_writes",
-    };
-    lines.word("disk_status", disk);
-    if published.settings.refuses_locks {
-        lines.flag("lock_quarantine", true);
-    }
+    obstacles_to_writes(lines, server);
     let old_bytes = progress.map_or(0, Progress::old_bytes);
     lines.field("current_cow_peak", old_bytes);
     lines.field("current_cow_size", old_bytes);
@@ -87,6 +76,22 @@ pub(super) fn persistence(lines: &mut Lines, Subject { server, .. }: &Subject<'_
     files(lines, server, &aof);
     if loading != Loading::No {
         load_progress(lines, &server.persistence.loading);
+    }
+}
+
+fn obstacles_to_writes(lines: &mut Lines, server: &Storage) {
+    let published = server.published();
+    if published.disk_room == DiskRoom::ReplicasFull {
+        lines.field("replica_disks_full", 1);
+    }
+    let disk = match server.disk.state(server.mono()) {
+        DiskState::Works => "ok",
+        DiskState::Hangs => "hangs",
+        DiskState::BlocksWrites => "blocks_writes",
+    };
+    lines.word("disk_status", disk);
+    if published.settings.refuses_locks {
+        lines.flag("lock_quarantine", true);
     }
 }
 

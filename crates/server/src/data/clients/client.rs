@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use quorate_acl::User;
-use quorate_cluster::TransferId;
 use quorate_commands::Spec;
 use quorate_gateway::{ClientSession, Recorder, RemoteSession, WriteRight};
 use quorate_keyspace::{Db, SlotSet, Ticket, WatchFlag};
@@ -17,11 +16,12 @@ use quorate_resp::{Lent, Limits, Protocol, ReplyWriter, RequestParser};
 use quorate_stdx::{Mono, Offset};
 
 use crate::data::clients::claim::Claim;
-use crate::data::clients::client_port::{Detour, PortClient, PortRemote, PortSession, ProxiedRemote, ShareWait};
+use crate::data::clients::client_port::{Detour, PortClient, PortRemote, PortSession, ProxiedRemote};
 use crate::data::clients::durability::Durability;
 pub use crate::data::clients::id::ClientId;
 use crate::data::clients::permit::ConnectionPermit;
 use crate::data::clients::relay_state::RelayState;
+pub use crate::data::clients::routing_state::RoutingState;
 use crate::data::clients::sessions::{Owner, SessionCell};
 use crate::data::clients::shared_output::SharedOutput;
 use crate::data::clients::subscriptions::{self, Subscriptions};
@@ -278,21 +278,6 @@ impl Endpoint {
             _ => None,
         }
     }
-}
-
-/// How a client wants to be routed.
-#[derive(Default)]
-pub struct RoutingState {
-    /// Set by READONLY, in a cluster.
-    pub readonly: bool,
-    /// Set by ASKING, in a cluster; holds for the next request.
-    pub asking: bool,
-    /// The slot migration that a connection of kind [`Kind::Importer`] serves.
-    pub import: Option<TransferId>,
-    /// Set by CLIENT CAPA redirect.
-    pub redirect: bool,
-    /// The last time that one of its requests had to wait for the share of a pipeline.
-    pub share_wait: Option<Box<ShareWait>>,
 }
 
 /// Set by CLIENT SETINFO.

@@ -423,14 +423,7 @@ impl Worker {
                     self.end_pause(&client);
                 }
             }
-            ThreadMessage::Look(client) => {
-                let Some(client) = self.thread.client(client) else { return };
-                if client.is_condemned.load(Ordering::Acquire) {
-                    self.close(&client);
-                } else {
-                    self.resume_requests(&client);
-                }
-            }
+            ThreadMessage::Look(client) => self.close_or_resume(client),
             ThreadMessage::Back { client, back } => self.take_back_from_observers(client, back),
             ThreadMessage::Relay(client) => self.relay(client),
             ThreadMessage::Relayed { client, replies, end } => self.take_relayed(client, &replies, end),
@@ -448,6 +441,15 @@ impl Worker {
             ThreadMessage::Turn { client, turn } => self.retry_postponed(client, turn),
             ThreadMessage::Spanned { client, spanned } => self.on_spanned(client, spanned),
             ThreadMessage::Resume => self.resume_paused_clients(),
+        }
+    }
+
+    fn close_or_resume(&mut self, client: ClientId) {
+        let Some(client) = self.thread.client(client) else { return };
+        if client.is_condemned.load(Ordering::Acquire) {
+            self.close(&client);
+        } else {
+            self.resume_requests(&client);
         }
     }
 
