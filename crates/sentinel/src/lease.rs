@@ -30,9 +30,19 @@ pub(crate) struct Backing {
     pub(crate) until: Mono,
     /// When the candidate is asked next.
     pub(crate) ask_at: Mono,
+    /// The vote is from before a restart, so any other Sentinel may have got it.
+    pub(crate) is_from_file: bool,
 }
 
 impl Primary {
+    /// Lets a Sentinel that has voted before its restart ask the others for the outcome, instead of waiting until `until`.
+    pub(crate) fn back_all_peers(&mut self, now: Mono, until: Mono) {
+        for id in self.peers.keys() {
+            self.backed.insert(*id, Backing { epoch: self.last_vote_epoch, until, ask_at: now, is_from_file: true });
+            self.confirms_from = now;
+        }
+    }
+
     /// Forgets the votes whose failovers have timed out.
     fn expire_backings(&mut self, core: &mut Core) {
         let is_waiting = match self.hold_until {
@@ -40,7 +50,7 @@ impl Primary {
             None => false,
         };
         for (candidate, backing) in std::mem::take(&mut self.backed) {
-            if is_waiting && !core.is_due_or_wake(backing.until, Timer::Lease) {
+            if (is_waiting || backing.is_from_file) && !core.is_due_or_wake(backing.until, Timer::Lease) {
                 self.backed.insert(candidate, backing);
             }
         }

@@ -160,6 +160,9 @@ impl Primary {
                 primary.peers.insert(id, peer);
             }
         }
+        if may_have_elected {
+            primary.back_all_peers(core.mono(), election_ends);
+        }
         primary
     }
 

@@ -88,7 +88,7 @@ impl Primary {
                 // Let the candidate lead the failover. If it does not succeed, stand for election later.
                 self.stands_at = None;
                 let until = self.hold(core);
-                self.backed.insert(candidate, Backing { epoch, until, ask_at: core.mono() });
+                self.backed.insert(candidate, Backing { epoch, until, ask_at: core.mono(), is_from_file: false });
             }
         }
         self.last_vote()

@@ -110,6 +110,14 @@ fn sentinels_hear_a_stop_soon_after_a_start() {
 }
 
 #[test]
+fn sentinels_that_have_voted_before_their_restart_delay_no_write() {
+    use Step::*;
+    let stops = [Write, Stop(2), Stop(1), Kill(0), Pause(Duration::from_secs(2)), Stop(3), Stop(4), Stop(5)];
+    let starts = [Start(1), Start(2), Start(3), Start(4), Start(5), Start(0)];
+    require_no_timeout(Strategy::Sentinels, "appendonly yes", &[&stops[..], &starts].concat());
+}
+
+#[test]
 fn a_dump_in_the_place_of_the_append_only_file_stays() {
     use Step::*;
     let steps = [Write, BackUp, Flush, Write, Stop(0), EmptyDirectory, Restore, ExpectBackup, Start(0)];
