@@ -280,6 +280,8 @@ pub(crate) struct Primary {
     keep_alive_due: Option<Mono>,
     /// The last reported number of replicas that were heard within `min-replicas-max-lag`; 0 if they aren't counted.
     pub(crate) good: usize,
+    /// Replicas that refuse this empty primary until its first write, each with the time until which it counts as good.
+    refusers: BTreeMap<Addr, Mono>,
 }
 
 impl Primary {
@@ -515,6 +517,8 @@ impl Primary {
     fn on_left(&mut self, cx: &mut Cx<'_>, replica: PeerId) {
         if let Some(peer) = self.peers.remove(&replica) {
             cx.announce(PeerEvent::Lost { addr: peer.addr() });
+            let has_refused = peer.has_taken_nothing() && cx.config.min_replicas > 0 && cx.lineage().is_blank();
+            self.refusers.extend(has_refused.then(|| (peer.addr(), cx.now + cx.config.max_lag)));
             self.after_departure(cx);
         }
     }
@@ -693,7 +697,9 @@ impl Primary {
         for peer in self.peers.values_mut() {
             peer.good = counts && peer.is_good(cx.now, cx.config.max_lag);
         }
-        let good = self.peers.values().filter(|peer| peer.good).count();
+        let is_counted = |addr: &Addr| self.peers.values().any(|peer| peer.good && peer.addr() == *addr);
+        self.refusers.retain(|addr, until| counts && cx.now < *until && !is_counted(addr));
+        let good = self.peers.values().filter(|peer| peer.good).count() + self.refusers.len();
         if good != self.good {
             self.good = good;
             cx.push(Output::GoodReplicas(good));
@@ -712,6 +718,7 @@ impl Primary {
             }
         }
         earliest.at(self.next_snapshot(config).map(|snapshot| snapshot.due), Timer::SnapshotDelay);
+        earliest.at(self.refusers.values().min().copied(), Timer::GoodReplicas);
         earliest.at(self.keep_alive_due, Timer::KeepAlive);
         earliest.at(self.ping_due(config, standing, quiet), Timer::Ping);
         earliest.at(self.waits.first_deadline(), Timer::Wait);

@@ -175,6 +175,17 @@ fn replicas_set_their_data_aside_and_follow_an_emptied_primary_that_has_new_keys
 }
 
 #[test]
+fn replicas_that_refuse_an_empty_primary_count_for_its_first_write() {
+    let mut primary = Server::start(&["--min-replicas-to-write", "1"]);
+    let replica = Server::start(&[]);
+    follow(&replica, "REPLICAOF", &primary);
+    await_that("the primary takes writes", || primary.ask("SET price old; WAIT 1 1000") == "OK; 1");
+    primary.restart();
+    await_that("it takes writes again", || primary.ask("SET price new") == "OK");
+    await_data("the replica has the new value", || replica.try_ask("GET price") == "new");
+}
+
+#[test]
 fn replicas_keep_their_keys_from_an_empty_snapshot_and_status_names_the_way_out() {
     let options = ["--save", "3600 1"];
     let plain = free_port();

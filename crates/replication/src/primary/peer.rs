@@ -51,6 +51,11 @@ impl Peer {
         Peer { ip, introduction, legacy, stage, applied: None, fsynced: None, heard: now, good: false }
     }
 
+    /// Whether it is a replica that has acknowledged no snapshot and no stream.
+    pub(super) fn has_taken_nothing(&self) -> bool {
+        self.applied.is_none() && self.introduction.port != 0 && !self.introduction.rdb_only
+    }
+
     /// The address that it announces. If it announces no IP address, this is the one from which it connects.
     pub(super) fn addr(&self) -> Addr {
         Addr::new(self.introduction.ip.clone().unwrap_or_else(|| self.ip.clone()), self.introduction.port)
