@@ -609,7 +609,7 @@ impl Machine for Cluster {
             Input::Closed { link, why } => self.on_closed(link, why),
             Input::Received { link, packet } => self.on_received(link, packet),
             Input::Replication(status) => self.on_replication(status),
-            Input::Lineage(lineage) => self.restart.lineage = Some(lineage),
+            Input::Lineage(lineage) => self.on_lineage(lineage),
             Input::Wrote { lineage, saves } => self.on_wrote(&lineage, saves),
             Input::Stopping => self.on_stopping(),
             Input::SlotStates(states) => self.on_slot_states(states),

@@ -159,7 +159,8 @@ impl ClusterPart {
         if linked_at.is_some() || facts.has_keys {
             self.has_data = true;
         }
-        if !state.leads() && !link.up && !state.is_loading {
+        let has_stream = link.up && !self.machine.follows_former_process();
+        if !state.leads() && !has_stream && !state.is_loading {
             self.handle(now, Input::Lineage(lineage()));
         } else if state.leads() && !state.is_loading && self.machine.watches_writes() {
             self.handle(now, Input::Wrote { lineage: lineage(), saves: facts.saves });

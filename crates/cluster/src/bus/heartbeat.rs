@@ -113,11 +113,13 @@ impl Cluster {
         if to.knows_client_addresses() {
             names.extend(me.client.extensions());
         }
-        if let Some(lineage) = self.lineage_for(to) {
-            names.push(lineage);
-            if self.restart.misses_farewell {
-                names.push(Extension::NoFarewell);
-            }
+        let lineage = self.lineage_for(to);
+        // The primary then waits for the lineage.
+        let owes_lineage = self.myself().primary() == Some(to.id) && self.follows_former_process();
+        let is_compared = lineage.is_some() || owes_lineage;
+        names.extend(lineage);
+        if is_compared && self.restart.misses_farewell {
+            names.push(Extension::NoFarewell);
         }
         if self.restart.is_stopping && to.identity.is_some() {
             names.push(Extension::Stopping);

@@ -71,6 +71,10 @@ impl Cluster {
     /// The driver has reported the state of the data.
     pub(crate) fn note_stream(&mut self) {
         if self.status.is_linked {
+            if self.stream != Stream::Flows {
+                self.restart.followed_run = self.own_primary().and_then(|primary| primary.identity?.run);
+                self.restart.lineage = None;
+            }
             self.stream = Stream::Flows;
             self.restart.misses_farewell = self.own_primary().is_some_and(|primary| !was_stopped(primary));
             return;

@@ -47,6 +47,8 @@ pub(crate) struct Restart {
     pub(crate) is_stopping: bool,
     /// This replica has had the stream of a process of its primary that has announced no stop. If that one has ended, it has crashed.
     pub(crate) misses_farewell: bool,
+    /// The process of its primary whose stream this replica has got last.
+    pub(crate) followed_run: Option<u32>,
     /// This node announces that it saves keys of its shard to disk.
     pub(crate) has_saved_keys: bool,
     /// When that was last true.
@@ -139,8 +141,16 @@ impl Cluster {
         }
     }
 
+    /// Whether the primary has restarted, while the link of this replica has not noticed the end of the former process.
+    pub fn follows_former_process(&self) -> bool {
+        let run = self.own_primary().and_then(|primary| primary.identity?.run);
+        let has_restarted = run.zip(self.restart.followed_run).is_some_and(|(run, followed)| run != followed);
+        has_restarted && self.status.is_linked && self.status.has_data && !self.config.is_durable
+    }
+
     fn own_offer(&self) -> Offer<'_> {
-        let is_compared = if self.is_replica() { !self.status.is_linked } else { !self.restart.has_ended_comparison() };
+        let has_stream = self.status.is_linked && !self.follows_former_process();
+        let is_compared = if self.is_replica() { !has_stream } else { !self.restart.has_ended_comparison() };
         let has_lineage = is_compared && self.status.has_data && !self.status.is_loading && !self.config.is_durable;
         Offer {
             by: self.me,
@@ -155,6 +165,14 @@ impl Cluster {
         let is_counterpart = to.primary() == Some(self.me) || self.myself().primary() == Some(to.id);
         let may_understand = to.knows_extensions() && (to.identity.is_some() || !to.is_heard());
         (is_counterpart && may_understand).then(|| Extension::Lineage(Box::new(lineage.clone())))
+    }
+
+    /// The driver has reported the lineage of this replica.
+    pub(crate) fn on_lineage(&mut self, lineage: Lineage) {
+        let is_first = self.restart.lineage.replace(lineage).is_none();
+        if let Some(primary) = self.myself().primary().filter(|_| is_first && self.follows_former_process()) {
+            self.tell(|node| node.id == primary);
+        }
     }
 
     // ---- the primary ------------------------------------------------------------------------------------
@@ -190,7 +208,8 @@ impl Cluster {
     /// Whether a replica has said how much data it has. Its first ping has no extensions, but its first answer does.
     fn has_told_data(&self, replica: &Node, waits_until: Mono) -> bool {
         let lacks_lineage = self.own_offer().lineage.is_some() && replica.lineage.is_none();
-        let awaits_lineage = lacks_lineage && !replica.has_answered() && self.now.mono < waits_until;
+        let awaits_lineage =
+            lacks_lineage && (!replica.has_answered() || replica.misses_farewell) && self.now.mono < waits_until;
         replica.is_heard() && replica.is_fine() && !replica.is_preparing() && !awaits_lineage
     }
 
