@@ -31,6 +31,17 @@ fn after_a_start_without_proof_locks_are_refused_until_the_longest_is_over() {
 }
 
 #[test]
+fn a_proof_ends_with_the_time_of_the_quarantine() {
+    let mut server = Server::start(&["--save", "3600 1", "--lock-quarantine", "1"]);
+    await_that("the quarantine is over", || server.ask("SET lock holder NX") == "OK");
+    assert!(server.shut_down());
+    let proof = std::fs::File::options().append(true).open(server.directory().join("dump.rdb.complete")).unwrap();
+    proof.set_modified(std::time::SystemTime::now() - std::time::Duration::from_secs(700)).unwrap();
+    server.restart_as(quorate_interop::Make::Ours, &["--lock-quarantine", "600s"]);
+    assert!(server.ask("SET other holder NX").starts_with("QUARANTINE"));
+}
+
+#[test]
 fn a_shutdown_that_saved_everything_is_proof_for_one_start() {
     let mut server = Server::start(&["--lock-quarantine", "600000"]);
     assert!(refuses_locks(&server), "a server without earlier state must refuse locks");

@@ -31,8 +31,11 @@ impl Quarantine {
     /// Begins the quarantine if there is no proof beside `snapshot`. Returns whether it has begun; the caller publishes
     /// that.
     pub fn begin(&self, config: &Config, snapshot: &Path, now: Mono) -> bool {
-        let is_proven = take_proof(snapshot, config.append_only.enabled);
         let time = config.locks.quarantine;
+        let age = fs::metadata(proof_of(snapshot)).and_then(|proof| proof.modified()).map(|written| written.elapsed());
+        // After a longer stop, this server may have granted locks from another directory meanwhile.
+        let is_recent = matches!(age, Ok(Ok(age)) if age < time);
+        let is_proven = take_proof(snapshot, config.append_only.enabled) && is_recent;
         if time.is_zero() || is_proven {
             return false;
         }
