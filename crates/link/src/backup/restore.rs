@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use quorate_access::{Gate, Variables};
@@ -26,6 +26,8 @@ use crate::timing::{HEARTBEAT, LastingError, TIMEOUT, now, pause, retry};
 use crate::units::{shown_size, shown_time};
 
 const MAX_SHOWN_BREAKS: usize = 5;
+/// A backup that runs with its defaults uploads within this time.
+const UPLOAD_WAIT: Duration = Duration::from_secs(15);
 
 pub(super) fn run(options: &Restore) -> Result<()> {
     let archive = Archive::open(&options.location)?;
@@ -107,8 +109,7 @@ fn play_all(mut replay: Replay<'_>, target: &Deployment, player: &mut Player, op
     Ok(())
 }
 
-/// If the target is the backup's source, the operator means the flush that has just emptied it. Waits until the backup has that one.
-/// The gate has a loss if it doesn't come.
+/// The operator means the latest flush, so this waits for the backup's next upload. The gate has a loss if that doesn't come.
 fn catch_up(archive: &Archive, journals: &mut Vec<Journal>, target: &Deployment) -> Result<Gate> {
     let name = registered_name(archive);
     let registrations = || {
@@ -118,9 +119,7 @@ fn catch_up(archive: &Archive, journals: &mut Vec<Journal>, target: &Deployment)
         all
     };
     let mut gate = Gate::default();
-    if registrations().is_empty() {
-        return Ok(gate);
-    }
+    let is_source = !registrations().is_empty();
     let asked_at = now().unix;
     let begun = Instant::now();
     loop {
@@ -128,12 +127,21 @@ fn catch_up(archive: &Archive, journals: &mut Vec<Journal>, target: &Deployment)
         if end >= asked_at {
             return Ok(gate);
         }
-        if begun.elapsed() > TIMEOUT || registrations().iter().all(|known| known.is_silent()) {
-            gate.add_loss(format!(
-                "The backup ends at {}, so it may lack the flush that has emptied the target. Start quorate backup run, and repeat \
-                 this command. Or leave --before-flush out, for the last instant that the backup has.",
+        let is_overdue = now().unix.0 - end.0 > UPLOAD_WAIT.as_millis() as i64;
+        let has_stopped = if is_source { registrations().iter().all(|known| known.is_silent()) } else { is_overdue };
+        if begun.elapsed() > TIMEOUT || has_stopped {
+            let flush = if is_source { "the flush that has emptied the target" } else { "the latest flush" };
+            let text = format!(
+                "The backup ends at {}, so it may lack {flush}. Start quorate backup run, and repeat this command. Or leave \
+                 --before-flush out, for the last instant that the backup has.",
                 shown_time(end)
-            ));
+            );
+            // A script may restore an old backup into a new deployment, and loses nothing by a wrong instant.
+            if is_source || std::io::stdin().is_terminal() {
+                gate.add_loss(text);
+            } else {
+                eprintln!("Warning: {text}");
+            }
             return Ok(gate);
         }
         pause(HEARTBEAT);

@@ -156,6 +156,10 @@ fn an_undo_takes_no_older_flush_and_adds_none() {
     let refusal = tools.run(&restore);
     assert!(!refusal.is_ok() && refusal.out.contains("may lack the flush that has emptied the target"), "{refusal}");
 
+    let other = Server::start(&[]);
+    let said = tools.must(&format!("backup restore archive {} --before-flush", other.address()));
+    assert!(said.contains("may lack the latest flush"), "{said}");
+
     signal(backup.pid(), "-CONT");
     await_upload(&tools, "archive");
     tools.must(&restore);
