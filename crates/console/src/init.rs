@@ -188,6 +188,8 @@ impl Options {
             config.dashboard.port == 0 || !plan.has_tls,
             "a server with TLS can't serve the dashboard; run quorate dashboard instead"
         );
+        let limit = config.memory.limit;
+        ensure!(limit == 0 || limit >= 1 << 20, "a memory-limit of {limit} bytes is too small; add a unit, as in 4gb");
         Ok(())
     }
 }

@@ -130,6 +130,8 @@ impl Topology {
         if let Some(text) = self.danger_of_only_zone() {
             found.add(Degraded, None, Kind::Placement.says(text));
         }
+        // While a node has a problem, a proxy mostly repeats it.
+        let mut are_nodes_healthy = found.is_healthy();
         let primaries = self.live().filter(|(_, facts)| facts.is_primary());
         let primaries = Vec::from_iter(primaries.map(|(node, _)| node.address.to_string()));
         for text in self.journals().into_iter().filter_map(|journal| journal.complaint(&primaries)) {
@@ -137,9 +139,8 @@ impl Topology {
         }
         if let Some(text) = self.read_only().and_then(|reason| reason.complaint(&primaries)) {
             found.add(Down, None, Kind::ReadOnly.says(text));
+            are_nodes_healthy = false;
         }
-        // While a node has a problem, a proxy mostly repeats it.
-        let are_nodes_healthy = found.is_healthy();
         for proxy in self.proxies() {
             if let Some(problem) = proxy.problem()
                 && (are_nodes_healthy || proxy.needs_new_password())
@@ -259,8 +260,8 @@ impl Topology {
     fn judge_switch(&self, address: &Address, facts: &Facts, found: &mut Findings) {
         let primary = facts.primary().and_then(|primary| self.facts_of(primary));
         if facts.is_durable && primary.is_some_and(|primary| !primary.is_durable) {
-            let text =
-                "has sync-replication, but its primary does not: writes are not durable. Hand over to this replica";
+            let text = "has sync-replication, but its primary does not: writes are not durable. If it has a masteruser, give that \
+                 the right +syncset|vote at each server. Hand over to this replica";
             found.add(Degraded, Some(address), text);
         }
         if facts.make == Make::Quorate && !facts.is_durable && primary.is_some_and(|primary| primary.is_durable) {

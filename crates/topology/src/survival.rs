@@ -32,7 +32,7 @@ impl Topology {
     pub fn survival(&self) -> Option<Survival> {
         let groups = self.groups();
         let [cluster @ Group::Cluster { .. }] = &groups[..] else { return None };
-        let verdict = self.health_of_nodes().verdict;
+        let verdict = self.health().verdict;
         if verdict > Degraded {
             return Some(Survival::Fails("it is down or unreachable already".to_owned()));
         }

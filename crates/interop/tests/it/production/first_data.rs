@@ -27,6 +27,7 @@ fn a_snapshot_of_redis_becomes_a_store_whose_password_file_may_end_in_blanks() {
     fs::write(shop.path("shop/password"), format!("{password} \t\r\n \n")).unwrap();
     super::guides::await_output(&shop, "quorate cli shop get order", "paid");
     shop.run(binary(), "init shop --set dashboard=7379").require_refusal("run quorate dashboard");
+    shop.run(binary(), "init shop --set memory-limit=4").require_refusal("add a unit");
     assert!(shop.init("--set hz=20").contains("send CONFIG SET again"));
     shop.init("--add #.4");
     assert!(fs::read_to_string(shop.path("shop/#.4/quorate.conf")).unwrap().contains(&format!("\"{password}\"")));
