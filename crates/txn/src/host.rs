@@ -65,7 +65,6 @@ pub type Answers = (Vec<Vec<u8>>, Option<Slot>);
 
 /// An attempt at one shard, when it is about to vote or to commit.
 pub struct Usage<'a> {
-    pub terms: &'a Terms,
     /// Those that it has locked or read here.
     pub slots: &'a [Slot],
     /// It votes while other shards may not have given it their locks.

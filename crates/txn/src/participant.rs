@@ -181,6 +181,11 @@ impl Participant {
         }
     }
 
+    /// Whether an attempt has locks here or waits for them, and has not voted.
+    pub fn is_locking(&self, id: TxnId) -> bool {
+        self.locking.contains_key(&id)
+    }
+
     /// An ordinary request has met an intent. `slots` are all that it needs; `None` stands for all slots.
     pub fn on_postponed(&mut self, host: &mut impl Host, ticket: Ticket, slots: Option<BTreeSet<Slot>>) {
         if !self.leads {
@@ -428,7 +433,7 @@ impl Participant {
             }
             Some(known) => {
                 let slots = Vec::from_iter(self.locks.held_by(Owner::Txn(id)).chain(known.read.iter().copied()));
-                let usage = Usage { terms: &known.terms, slots: &slots, may_lack_locks: ending == Ending::EarlyVote };
+                let usage = Usage { slots: &slots, may_lack_locks: ending == Ending::EarlyVote };
                 if host.meets_pipeline(id, &usage) {
                     self.revoke(host, id, Response::Aborted);
                     return Err(Response::Aborted);

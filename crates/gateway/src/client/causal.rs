@@ -6,6 +6,8 @@
 //! So no write shows before all earlier ones are certain, and no client can miss these afterwards (`primary/shares.rs`). Pipelines with
 //! the same key don't wait for each other's commits. Two that overlap in time can take effect in opposite orders at two shards.
 //!
+//! Only writes form shares. A read must see one state of all shards, and its reply may be of any size.
+//!
 //! A pipeline runs if and only if all its shares are prepared. So any owner can finish it without its gateway (`finisher.rs`). If an
 //! owner refuses its share, the others drop theirs, and the requests take the way of all others.
 
@@ -70,7 +72,9 @@ impl<S: SessionDriver> Client<'_, S> {
         let id = PipelineId(self.driver.random());
         let (pipeline, last_write) = self.plan_shares(id);
         let change_count = pipeline.share_of_request.windows(2).filter(|pair| pair[0] != pair[1]).count();
-        let last_write = last_write.filter(|_| change_count >= CHANGES_MIN);
+        // Each run of writes between reads would take two commits.
+        let is_main_part = 2 * pipeline.input_len >= self.driver.input().len().min(BATCH_MAX_BYTES);
+        let last_write = last_write.filter(|_| change_count >= CHANGES_MIN && is_main_part);
         if last_write.is_some() && self.links.wake_owners_of(&pipeline, self.now) {
             self.reroute_later();
             return true;
@@ -83,7 +87,7 @@ impl<S: SessionDriver> Client<'_, S> {
         true
     }
 
-    /// Divides the requests at the start of the input among their owners. Also returns the last command that writes.
+    /// Divides the writes at the start of the input among their owners. Also returns the last command.
     fn plan_shares(&self, id: PipelineId) -> (CausalPipeline, Option<S::Command>) {
         let mut pipeline =
             CausalPipeline { id, input_len: 0, share_of_request: Vec::new(), shares: Vec::new(), began_at: self.now };
@@ -93,15 +97,14 @@ impl<S: SessionDriver> Client<'_, S> {
         while let Some(Request { words, bytes }) = input.read()
             && pipeline.input_len + bytes.len() <= BATCH_MAX_BYTES
             && let Some((command, slot)) = self.simple_request(&words)
+            && command.is_write()
             && self.driver.effect(command) != Effect::Unlogged
             && let Some(share) = self.causal_share_of(&mut pipeline, slot)
         {
             pipeline.shares[share].requests.extend_from_slice(bytes);
             pipeline.share_of_request.push(share);
             pipeline.input_len += bytes.len();
-            if !command.is_repeatable() {
-                last_write = Some(command);
-            }
+            last_write = Some(command);
         }
         (pipeline, last_write)
     }

@@ -54,8 +54,8 @@ pub struct Shares {
     /// The number of these for each slot. It ends behind the highest slot so far.
     counts: Vec<u32>,
     last_serial: ShareSerial,
-    /// The end of each slot's claim.
-    claims: BTreeMap<u16, Mono>,
+    /// For each slot, the number of transactions that keep new shares away.
+    claims: BTreeMap<u16, u32>,
     bugs: Bugs,
 }
 
@@ -103,7 +103,8 @@ impl Shares {
 
     /// Forgets all shares. Later ones get later serials.
     pub fn clear(&mut self) {
-        *self = Shares { last_serial: self.last_serial, bugs: self.bugs, ..Shares::default() };
+        let claims = std::mem::take(&mut self.claims);
+        *self = Shares { claims, last_serial: self.last_serial, bugs: self.bugs, ..Shares::default() };
     }
 
     /// The records that bring these shares back, for a snapshot.
@@ -191,9 +192,21 @@ impl Shares {
         Some(*serial)
     }
 
-    /// Keeps new shares out of these slots for a moment, so that a transaction's next attempt can use them.
-    pub fn claim(&mut self, slots: &[u16], until: Mono) {
-        self.claims.extend(slots.iter().map(|slot| (*slot, until)));
+    /// Keeps new shares out of these slots until [`Shares::release`], so that pipelines can't starve a transaction.
+    pub fn claim(&mut self, slots: &[u16]) {
+        for slot in slots {
+            *self.claims.entry(*slot).or_default() += 1;
+        }
+    }
+
+    pub fn release(&mut self, slots: &[u16]) {
+        for slot in slots {
+            let count = self.claims.get_mut(slot).expect("each claim is released once");
+            *count -= 1;
+            if *count == 0 {
+                self.claims.remove(slot);
+            }
+        }
     }
 
     /// Whether a share on one of these slots is prepared, or has run and not ended.
@@ -202,8 +215,8 @@ impl Shares {
     }
 
     /// Whether a share may be prepared. A shard has at most one of each pipeline.
-    pub fn admits(&self, share: &Share, now: Mono) -> bool {
-        let is_claimed = share.slots.iter().any(|slot| self.claims.get(slot).is_some_and(|until| now < *until));
+    pub fn admits(&self, share: &Share) -> bool {
+        let is_claimed = share.slots.iter().any(|slot| self.claims.contains_key(slot));
         !is_claimed && !self.open.contains_key(&share.id)
     }
 

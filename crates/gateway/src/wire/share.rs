@@ -11,7 +11,7 @@ use crate::wire::receipt::PING_HEAD;
 /// Begins the text of a record. The number is the version of its form.
 const PREFIX: &[u8] = b"quorate-share-1 ";
 /// Longer replies are left out, so a gateway that loses them closes its client. In bytes.
-const REPLIES_MAX_BYTES: usize = 256 << 10;
+const REPLIES_MAX_BYTES: usize = 1 << 20;
 
 /// A secret random number, which all shares of a pipeline have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -327,6 +327,7 @@ impl Driver {
             // From here on, a new record wakes this thread. `timeout` looks for earlier ones.
             self.node.server.txn.is_polling.store(false, Ordering::SeqCst);
         }
+        self.behind_shares.advance(&mut self.participant, &mut self.node);
         self.participant.advance(&mut self.node);
         if let Some(term) = self.term.filter(|_| !self.participant.delays_scans()) {
             self.node.server.txn.allow_scans(term.role_changes);

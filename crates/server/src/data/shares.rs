@@ -86,6 +86,12 @@ impl Ledger {
         }
     }
 
+    pub fn wake_waiters(&mut self, data: &Data) {
+        for waiter in self.waiters.drain(..) {
+            data.send_to_worker(waiter.worker, ThreadMessage::ShareEnded(waiter.client));
+        }
+    }
+
     fn publish(&mut self, data: &Data) {
         data.shares.has_prepared.store(self.shares.has_prepared(), Ordering::Release);
         for waiter in self.waiters.extract_if(.., |waiter| !self.shares.is_prepared(waiter.obstacle)) {

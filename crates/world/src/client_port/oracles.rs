@@ -170,11 +170,11 @@ impl<'a> Replay<'a> {
         before.chain(behind.iter().take_while(is_together))
     }
 
-    /// With the causal order, the shards of a pipeline that writes work at the same time.
+    /// With the causal order, the writes of a pipeline run at their shards at the same time.
     fn may_overlap(&self, earlier: &Call, call: &Call) -> bool {
         self.clients.order == PipelineOrder::Causal
             && (earlier.connection, earlier.sent_at) == (call.connection, call.sent_at)
-            && self.pipeline_of(call).any(|other| other.request.command != Command::Get)
+            && [earlier, call].iter().all(|either| either.request.command != Command::Get)
     }
 
     /// A write of a pipeline survives if a later one does. Each request sees it that was sent after a client had seen the later one.

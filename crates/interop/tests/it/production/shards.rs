@@ -91,7 +91,8 @@ fn pipelines_with_the_same_keys_need_no_transaction() {
         }
     });
     for mut client in clients(&nodes, &proxy) {
-        let replies = client.ask("SET {a}s x; GET b; LPUSH c x; GET {a}s; GET {b}none; GET {c}2; GET {a}3");
+        let replies =
+            client.ask("SET {a}s x; INCRBY b 0; LPUSH c x; GETDEL {a}s; LPOP {b}none; INCRBY {c}2 0; GET {a}3");
         assert!(replies.starts_with("OK; 80; WRONGTYPE") && replies.ends_with("; x; nil; 80; 80"), "{replies}");
     }
     assert_eq!(transaction_count(&nodes), before);
@@ -109,6 +110,7 @@ fn a_client_that_has_seen_a_write_of_a_pipeline_sees_the_earlier_ones() {
             (2, "MGET c b a"),
             (3, "MULTI; GET c; GET b; GET a; EXEC"),
             (0, "MULTI; INCRBY c 0; INCRBY b 0; INCRBY a 0; EXEC"),
+            (1, "GET c; GET b; GET a; SET own x"),
         ] {
             let is_over = &is_over;
             let mut reader = nodes.connect(node);
@@ -145,5 +147,33 @@ fn the_shards_finish_the_pipeline_of_a_dead_proxy() {
     nodes.signal(replica, "CONT");
     await_that("a write shows", || reader.ask("GET {a}3") == "1");
     assert_eq!(reader.ask("GET b; GET c; GET {b}2; GET {c}2"), "1; 1; 1; 1");
+    // Owners keep the replies for twice this time.
+    assert_eq!(reader.ask("CONFIG SET plain-wait-limit 1000"), "OK");
     await_that("all shares have ended", || open_shares(&nodes) == 0);
+}
+
+#[test]
+fn pipelines_do_not_starve_a_script_on_their_keys() {
+    let (nodes, proxy) = durable_shards(&CAUSAL);
+    await_that("all shards take writes", || nodes.connect(0).ask("MSET a 0 b 0 c 0") == "OK");
+    let is_over = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        for mut writer in (0..3).flat_map(|_| clients(&nodes, &proxy)) {
+            let is_over = &is_over;
+            scope.spawn(move || {
+                for _ in (0..20_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                    writer.ask(PIPELINE);
+                }
+            });
+        }
+        let script =
+            "return {redis.call('INCRBY', 'c', 0), redis.call('INCRBY', 'b', 0), redis.call('INCRBY', 'a', 0)}";
+        let mut client = nodes.connect(1);
+        let replies = Vec::from_iter((0..20).map(|_| client.ask(&format!("EVAL \"{script}\" 0"))));
+        is_over.store(true, Ordering::Relaxed);
+        for reply in replies {
+            let values = Vec::from_iter(reply.trim_matches(['[', ']']).split(' ').flat_map(str::parse::<u64>));
+            assert!(values.len() == 3 && values.is_sorted(), "{reply}");
+        }
+    });
 }

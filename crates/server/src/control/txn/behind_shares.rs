@@ -1,23 +1,29 @@
 //! Orders transactions and the shares of pipelines (`data/shares.rs`), which take no locks.
 //!
 //! A step waits for the prepared shares on its slots, like any request. A share that is prepared later may still run before the
-//! transaction's step at another shard. So a shard votes against an attempt while there is such a share. A pipeline that runs as a
-//! transaction is exempt, as each pipeline is from the order of another one.
+//! transaction's step at another shard. So a shard votes against an attempt while there is such a share, and an attempt with locks
+//! keeps new ones away. A pipeline of writes that runs as a transaction is exempt, as each pipeline is from the order of another one.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
+use quorate_config::PipelineOrder;
 use quorate_gateway::{SHARE_WAIT_MAX, ShareSerial};
 use quorate_stdx::Mono;
-use quorate_txn::{Caller, Host as _, Participant, Request, Response, TxnId, Usage};
+use quorate_stdx::codec::Wire;
+use quorate_txn::{Caller, Host as _, Participant, Request, Response, Terms, TxnId, Usage};
 
 use super::host::Node;
 use crate::data::clients::id::ClientId;
 use crate::data::shares::Waiter;
-use crate::data::txn::DRIVER;
+use crate::data::txn::{Asker, DRIVER};
 
-/// The requests that wait for shares, in their order.
 #[derive(Default)]
-pub(super) struct BehindShares(Vec<Waiting>);
+pub(super) struct BehindShares {
+    /// The requests that wait for shares, in their order.
+    waiting: Vec<Waiting>,
+    /// The slots on which each attempt admits no new share.
+    claims: BTreeMap<TxnId, Vec<u16>>,
+}
 
 struct Waiting {
     caller: Caller,
@@ -28,7 +34,7 @@ struct Waiting {
 
 impl BehindShares {
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.waiting.is_empty() && self.claims.is_empty()
     }
 
     /// Passes a request to the participant, now or in [`BehindShares::advance`].
@@ -39,6 +45,7 @@ impl BehindShares {
         caller: Caller,
         request: Request,
     ) {
+        self.claim(node, &request);
         let shares = &node.server.shares;
         if !shares.has_prepared() {
             participant.on_request(node, caller, request);
@@ -49,8 +56,25 @@ impl BehindShares {
     }
 
     pub(super) fn advance(&mut self, participant: &mut Participant, node: &mut Node) {
-        for waiting in std::mem::take(&mut self.0) {
+        for waiting in std::mem::take(&mut self.waiting) {
             self.offer(participant, node, waiting);
+        }
+        let waits = |id: TxnId| {
+            self.waiting.iter().any(|waiting| steps_of(&waiting.request).is_some_and(|steps| steps.id == id))
+        };
+        for (_, slots) in self.claims.extract_if(.., |id, _| !participant.is_locking(*id) && !waits(*id)) {
+            node.server.shares.lock().shares.release(&slots);
+        }
+    }
+
+    fn claim(&mut self, node: &Node, request: &Request) {
+        let is_causal = || node.server.config.load().plain.order == PipelineOrder::Causal;
+        let Some(Steps { id, terms, slots }) = is_causal().then(|| steps_of(request)).flatten() else { return };
+        // Only an attempt's first request has its context.
+        let is_pipeline = Asker::decode(&terms.context).is_some_and(|asker| asker.is_causal_pipeline);
+        if terms.takes_locks && !is_pipeline && !node.store.is_causal_pipeline(id) {
+            node.server.shares.lock().shares.claim(&slots);
+            self.claims.entry(id).or_default().extend(slots);
         }
     }
 
@@ -58,17 +82,31 @@ impl BehindShares {
         if !must_wait(node, &waiting) {
             participant.on_request(node, waiting.caller, waiting.request);
         } else if node.store.now.mono.since(waiting.since) < SHARE_WAIT_MAX {
-            self.0.push(waiting);
+            self.waiting.push(waiting);
         } else {
             node.respond(waiting.caller, Response::Unavailable);
         }
     }
 }
 
+/// A request that runs steps.
+struct Steps<'r> {
+    id: TxnId,
+    terms: &'r Terms,
+    slots: Vec<u16>,
+}
+
+fn steps_of(request: &Request) -> Option<Steps<'_>> {
+    let (Request::Run { id, terms, queries, .. } | Request::Vote { id, terms, queries, .. }) = request else {
+        return None;
+    };
+    let slots = queries.iter().flat_map(|query| &query.slots).map(|slot| slot.0).collect();
+    Some(Steps { id: *id, terms, slots })
+}
+
 /// If so, the driver is woken when the share has run.
 fn must_wait(node: &Node, waiting: &Waiting) -> bool {
-    let (Request::Run { queries, .. } | Request::Vote { queries, .. }) = &waiting.request else { return false };
-    let slots = Vec::from_iter(queries.iter().flat_map(|query| &query.slots).map(|slot| slot.0));
+    let Some(Steps { slots, .. }) = steps_of(&waiting.request) else { return false };
     let mut ledger = node.server.shares.lock();
     let Some(obstacle) = ledger.shares.obstacle(Some(&slots), waiting.horizon) else { return false };
     ledger.add_waiter(Waiter { obstacle, worker: DRIVER, client: ClientId(0) });
@@ -82,14 +120,10 @@ pub(super) fn meets_pipeline(node: &Node, id: TxnId, usage: &Usage<'_>) -> bool 
         return false;
     }
     let slots = Vec::from_iter(usage.slots.iter().map(|slot| slot.0));
-    let shares = &mut node.server.shares.lock().shares;
+    let shares = &node.server.shares.lock().shares;
     if usage.may_lack_locks {
         // A share that has run stays open while another one of its pipeline waits for this attempt's lock.
         return shares.is_any_open_on(&slots);
     }
-    let is_awaited = shares.obstacle(Some(&slots), shares.horizon()).is_some();
-    if is_awaited && usage.terms.takes_locks {
-        shares.claim(&slots, node.store.now.mono + Duration::from_millis(usage.terms.timeout_ms.into()));
-    }
-    is_awaited
+    shares.obstacle(Some(&slots), shares.horizon()).is_some()
 }

@@ -1,6 +1,7 @@
 //! The state of a session that decides where and when its requests run in a cluster.
 
 use quorate_cluster::TransferId;
+use quorate_gateway::ShareSerial;
 
 use crate::data::clients::client_port::ShareWait;
 
@@ -17,4 +18,6 @@ pub struct RoutingState {
     pub redirect: bool,
     /// The last time that one of its requests had to wait for the share of a pipeline.
     pub share_wait: Option<Box<ShareWait>>,
+    /// Its present request follows the shares up to this one.
+    pub share_horizon: ShareSerial,
 }

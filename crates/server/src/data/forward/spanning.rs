@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_acl::Context;
-use quorate_commands::{Args, CommandError, Flags, Special};
+use quorate_commands::{Args, CommandError, Flags};
 use quorate_config::PipelineOrder;
 use quorate_gateway::{BatchKind, BatchOutcome, ClientSession, Span, Stop};
 use quorate_keyspace::{Db, Slot, SlotSet};
@@ -157,8 +157,7 @@ pub(super) fn submit(
     let noloop = session.tracking.as_ref().is_some_and(|tracking| tracking.noloop);
     let is_causal_pipeline = kind == JobKind::Pipeline
         && data.config.load().plain.order == PipelineOrder::Causal
-        && calls.iter().any(|call| call.command.spec.flags.has(Flags::WRITE))
-        && !calls.iter().any(|call| call.command.spec.special == Special::Exec);
+        && calls.iter().all(|call| call.command.spec.flags.has(Flags::WRITE));
     let job = Job {
         worker: client.worker,
         client: client.id,

@@ -47,26 +47,33 @@ pub(super) fn postpones(
     let mut ledger = data.shares.lock();
     let horizon = match session.remote_mut() {
         Some(remote) => *remote.share_horizon_mut().get_or_insert(ledger.shares.horizon()),
-        None => earlier_wait.map_or(ledger.shares.horizon(), |wait| wait.horizon),
+        None => earlier_wait.as_ref().map_or(ledger.shares.horizon(), |wait| wait.horizon),
     };
+    session.routing.share_horizon = horizon;
     let obstacle = match share {
         Some(id) => ledger.shares.obstacle_of_share(id),
         None => ledger.shares.obstacle(slots.as_deref(), horizon),
     };
     let Some(obstacle) = obstacle else { return false };
     ledger.add_waiter(Waiter { obstacle, worker: client.worker, client: client.id });
-    session.routing.share_wait =
-        Some(Box::new(ShareWait { horizon, command_count: session.command_count, since: data.mono() }));
+    let since = earlier_wait.map_or(data.mono(), |wait| wait.since);
+    session.routing.share_wait = Some(Box::new(ShareWait { horizon, command_count: session.command_count, since }));
     session.blocked = Some(Blocked::OnPause);
     true
 }
 
-/// `None` if the request may use keys that it doesn't name.
+/// Whether a script has come behind a share on a slot that it has not declared.
+pub fn is_script_behind(data: &Data, session: &Session, slot: Slot) -> bool {
+    let horizon = session.routing.share_horizon;
+    data.shares.has_prepared() && data.shares.lock().shares.obstacle(Some(&[slot.index() as u16]), horizon).is_some()
+}
+
+/// `None` if the request walks over keys that it doesn't name. A script meets those one by one.
 fn slots_of(session: &Session, command: &Command, args: Args<'_>) -> Option<Vec<u16>> {
     let names_its_keys = |command: &Command, args: Args<'_>| {
         let spec = command.spec;
         let walks = spec.keys.is_empty() && spec.flags.any(Flags::READONLY.and(Flags::WRITE));
-        !walks && !spec.flags.has(Flags::SCRIPT) && !command.has_patterns(args)
+        !walks && !command.has_patterns(args)
     };
     let mut queue = session.queued_commands().iter();
     if !names_its_keys(command, args) || !queue.all(|queued| names_its_keys(queued.command, Args::new(&queued.words())))

@@ -10,6 +10,7 @@ use quorate_keyspace::{Slot, SlotSet, Undo};
 use crate::data::published::{Published, Role};
 use crate::data::request::call::{After, Cx};
 use crate::data::request::held_back::{HeldBack, Obstacle, Trial};
+use crate::data::request::shares;
 use crate::data::table::{Command, Runner};
 use crate::data::txn::intents;
 
@@ -93,7 +94,9 @@ pub fn try_admit(cx: &mut Cx<'_, '_>, command: &Command, args: Args<'_>) -> bool
         }
         if may_span && !is_here(&cx.local.published, slot) {
             trial.obstacle.get_or_insert(Obstacle::Elsewhere);
-        } else if cx.data.space.intents().has(slot) {
+        } else if cx.data.space.intents().has(slot)
+            || (may_span && shares::is_script_behind(cx.data, &cx.session, slot))
+        {
             trial.obstacle.get_or_insert(Obstacle::Locked);
         }
     }

@@ -64,7 +64,7 @@ pub struct Asker {
     pub caches: bool,
     /// It wants no invalidations for its own writes.
     pub noloop: bool,
-    /// Its requests are a pipeline that writes, with `plain-pipeline-order causal`.
+    /// Its requests are a pipeline of writes, with `plain-pipeline-order causal`.
     pub is_causal_pipeline: bool,
 }
 

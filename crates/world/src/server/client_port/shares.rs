@@ -118,7 +118,7 @@ impl Remote {
         let slots = Vec::from_iter(requests_in(batch.requests).iter().map(|request| slots_of(request.topic).start));
         let share = primary.share_of(&self.session, id, batch, slots).expect("a gateway sends valid shares");
         assert_eq!(share.slots, [share.slot], "a pipeline on several shards has one topic on each");
-        let is_admitted = store.shared.shares.admits(&share, store.env.mono());
+        let is_admitted = store.shared.shares.admits(&share);
         if !store.server.serves_topic(topic_at(share.slot)) || !is_admitted {
             return None;
         }
