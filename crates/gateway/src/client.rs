@@ -44,6 +44,7 @@ pub(crate) mod room;
 mod scatter;
 mod scripts;
 pub(crate) mod session;
+mod start_times;
 mod subscribing;
 pub(crate) mod topology;
 pub(crate) mod transaction;

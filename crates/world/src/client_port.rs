@@ -220,13 +220,6 @@ impl Store {
         self.awaited_count(client) == 0
     }
 
-    /// A gateway knows only the time of a client's latest input, so none follows a subscription that waits for a read.
-    fn awaits_few_changes(&self, client: usize) -> bool {
-        let connection = self.connections[client];
-        let mut latest = self.world.env.clients.calls.iter().rev().filter(|call| call.connection == connection);
-        self.awaited_count(client) < 4 && latest.nth(1).is_none_or(|call| call.request.command != Command::Get)
-    }
-
     fn awaited_count(&self, client: usize) -> usize {
         self.world.env.clients.connections[self.connections[client]].awaited.len()
     }
@@ -235,7 +228,7 @@ impl Store {
     fn send(&mut self, client: usize) {
         let host = self.host_of(client);
         // Subscribers don't wait for their confirmations.
-        let may_send = self.is_idle(client) || (SUBSCRIBERS.contains(&client) && self.awaits_few_changes(client));
+        let may_send = self.is_idle(client) || (SUBSCRIBERS.contains(&client) && self.awaited_count(client) < 4);
         if !may_send || (host != PROXY_HOST && !self.world.is_up(host)) {
             return;
         }
@@ -290,7 +283,7 @@ impl Store {
         }
         if self.hosts > COPIES && world.one_in(2) {
             let topics = world.shuffled(self.topics.to_vec()).into_iter().cycle().take(3 + world.draw(3));
-            return topics.map(|topic| (topic, world.pick(&[Get, Incr, Incr, Push]))).collect();
+            return topics.map(|topic| (topic, world.pick(&[Get, Incr, Incr, Incr, Incr, Incr, Push, Push]))).collect();
         }
         let mut pipeline = Vec::new();
         for _ in 0..world.pick(&[1, 1, 3, 5]) {

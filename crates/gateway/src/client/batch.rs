@@ -59,7 +59,6 @@ impl<S: SessionDriver> Client<'_, S> {
             return;
         }
         if self.links.topology.primaries.len() > 1 && (self.try_scatter() || self.try_read() || self.try_causal()) {
-            self.session.limits_start = true;
             return;
         }
         if self.session.is_watch_lost && self.driver.transaction().is_some() && self.state().watches {
@@ -68,7 +67,6 @@ impl<S: SessionDriver> Client<'_, S> {
             return;
         }
         let bundle = self.find_bundle(link);
-        self.session.limits_start |= bundle.is_some();
         if !self.links.is_proxy()
             && let Some(bundle) = bundle
         {
@@ -185,7 +183,6 @@ impl<S: SessionDriver> Client<'_, S> {
             batch.input_len = input.len() - requests.rest().len();
             batch.request_count += follower.request_count;
             batch.effect = batch.effect.max(follower.effect);
-            self.session.limits_start |= follower.command.may_publish() || follower.command.role() == Role::Exec;
             self.driver.note_command(follower.command);
             self.note_scripts(follower.command);
         }
@@ -200,6 +197,7 @@ impl<S: SessionDriver> Client<'_, S> {
         if self.driver.policy(command, &words) == Policy::Keys {
             let mut may_follow = !command.is_blocking() && self.runs_at(remote, command, &words);
             if command.role() == Role::Publish {
+                self.limit_starts(command, &words);
                 drop(words);
                 may_follow &= self.driver.may_publish_now(requests.rest().len());
             }

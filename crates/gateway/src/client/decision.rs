@@ -57,11 +57,11 @@ impl<S: SessionDriver> Client<'_, S> {
             self.drop_changes();
         }
         let Some(command) = command else { return Decision::Run };
-        if self.session.limits_start {
-            self.session.earliest_start = self.driver.clock().mono;
+        if self.session.start_times.has_open_requests() {
+            let now = self.driver.clock().mono;
+            self.session.start_times.on_requests_done(now);
         }
-        self.session.limits_start =
-            command.may_publish() || command.is_blocking() || matches!(command.role(), Role::Exec | Role::Wait);
+        self.limit_starts(command, words);
         let is_queued = self.driver.transaction().is_some() && !command.is_never_queued();
         // A batch can fail before a request that needs no owner. Behind a refused MULTI, its commands would run one by one.
         let needs_no_owner = is_queued || command.role() == Role::Multi;

@@ -81,6 +81,8 @@ pub struct State {
     pub command_count: u64,
     /// When its latest input was read.
     pub read_at: Mono,
+    /// The number of bytes that were read from it so far.
+    pub input_end: u64,
     pub has_input_ended: bool,
     pub is_closing: bool,
     /// CLIENT REPLY lets it get the next reply.

@@ -656,6 +656,11 @@ impl Links {
         if has_blocked { until_timer.min(WATCH_INTERVAL) } else { until_timer }
     }
 
+    /// The clients whose changes of subscriptions a PUBLISH of another thread could overtake. With a feed, their start makes up for that.
+    pub fn unconfirmed_subscribers(&self) -> impl Iterator<Item = ClientId> {
+        self.changing_subscribers.iter().copied().filter(|_| !self.welcome.has_feed)
+    }
+
     /// Whether the next [`Gateway::sweep_if_due`](crate::Gateway::sweep_if_due) is a regular one.
     pub fn is_sweep_due(&self, now: Mono) -> bool {
         self.swept_at.is_none_or(|at| now.since(at) >= SWEEP_INTERVAL)

@@ -11,6 +11,7 @@ use crate::client::flow::Flow;
 use crate::client::forwarder::{Effect, Sent};
 use crate::client::merge::{Answer, Merge};
 use crate::client::proxy::path::Target;
+use crate::client::start_times::StartTimes;
 use crate::wire::frame::Unfinished;
 use crate::wire::message::{Address, BatchKind, ClientLogin, Proxied, TimeLeft, Topic};
 use crate::wire::query::LogPosition;
@@ -35,10 +36,7 @@ pub struct ClientSession {
     pub(crate) remotes: Vec<RemoteHandle>,
     /// Set while requests change its subscriptions.
     pub(crate) changes: Option<Box<Changes>>,
-    /// Its last requests may have published a message, ended a subscription or blocked.
-    pub(crate) limits_start: bool,
-    /// A time behind the last of such requests. No later subscription starts before it.
-    pub(crate) earliest_start: Mono,
+    pub(crate) start_times: StartTimes,
     /// Since when it has had subscriptions.
     pub(crate) subscribed_at: Mono,
     /// The message that describes the client to its remote sessions.
@@ -78,6 +76,13 @@ pub struct ClientSession {
 }
 
 impl ClientSession {
+    /// The driver calls it when it reads more of a client that waits, with [`State::input_end`](crate::State::input_end) and
+    /// [`State::read_at`](crate::State::read_at) as they were before.
+    #[cold]
+    pub fn note_earlier_read(&mut self, input_end: u64, at: Mono) {
+        self.start_times.note_earlier_read(input_end, at);
+    }
+
     /// The words of its last request that has left this thread. Empty unless that may block.
     pub fn blocking_request(&self) -> &[Vec<u8>] {
         &self.blocking_request

@@ -18,7 +18,7 @@ use quorate_resp::{Request, Requests};
 use quorate_stdx::Mono;
 
 use crate::client::context::Client;
-use crate::client::driver::{Command, Role, SessionDriver, Wait};
+use crate::client::driver::{Command, Role, SessionDriver, State, Wait};
 use crate::client::gather::is_error;
 use crate::client::host::{Gateway, Host};
 use crate::client::links::{OWN, Timer};
@@ -47,15 +47,14 @@ fn channels_of(subscriptions: &[Subscription]) -> Option<Vec<Vec<u8>>> {
     Some(channels)
 }
 
-/// Whether a subscription may match a channel of keyspace events.
-fn may_get_events(topic: Topic, name: &[u8]) -> bool {
-    match topic {
-        Topic::Pattern => name.first().is_some_and(|first| b"_*?[\\".contains(first)),
-        _ => name.starts_with(b"__key"),
-    }
-}
-
 impl<H: Host> Gateway<'_, H> {
+    /// Runs before waiting clients go on, so that a change which was read meanwhile joins their last one.
+    pub(crate) fn read_changes_ahead(&mut self) {
+        for id in self.host.links().changing_subscribers.clone() {
+            self.host.with_client(id, |client| client.read_changes());
+        }
+    }
+
     /// Sends the changes of subscriptions that clients have asked for. It runs before the batches of the turn.
     pub(crate) fn send_changes(&mut self) {
         let mut with_news = Vec::new();
@@ -150,22 +149,33 @@ impl<S: SessionDriver> Client<'_, S> {
         self.links.changing_subscribers.insert(self.id);
         let is_checked = !self.links.is_proxy() || !self.is_checked_as_change(self.driver.policy(command, words));
         let reached_at = self.driver.clock().mono;
-        // The time of a turn is older than its input.
-        if self.state().read_at == self.now {
-            self.session.earliest_start = reached_at;
-        }
-        let began_at = self.start_of(&listens, reached_at);
         let right = if is_checked { Right::Checked } else { Right::Assumed };
-        let change = Change::new(self.links.next_number(), began_at, listens, right);
+        let change = Change::new(self.links.next_number(), reached_at, listens, right);
         let changes = self.session.changes.insert(Box::default());
         changes.reached_at = reached_at;
         changes.queue.push_back(change);
         true
     }
 
-    /// The time at which a change was read, also if it has waited for earlier requests. Those were done at `reached_at`.
-    fn start_of(&self, listens: &[Listen], reached_at: Mono) -> Mono {
-        let mut start = self.state().read_at.max(self.session.earliest_start);
+    /// Notes a request that later subscriptions must not overtake.
+    #[inline]
+    pub(crate) fn limit_starts(&mut self, command: S::Command, words: &[&[u8]]) {
+        if let (Role::Publish, [_, channel, ..]) = (command.role(), words) {
+            self.session.start_times.use_name(channel);
+        } else if command.is_blocking() || command.role() == Role::Wait {
+            self.session.start_times.note_blocking();
+        }
+    }
+
+    /// The start of a change that `rest_len` bytes of the input follow. The requests before all changes were done at `reached_at`.
+    fn start_of(&self, listens: &[Listen], rest_len: usize, reached_at: Mono) -> Mono {
+        let State { input_end, read_at, .. } = self.state();
+        let times = &self.session.start_times;
+        let mut start = times.read_time(input_end.saturating_sub(rest_len as u64)).unwrap_or(read_at);
+        // The time of a turn is older than its input.
+        if start == self.now {
+            start = start.max(reached_at);
+        }
         // A backlog need not have older messages.
         if reached_at.since(start) > self.links.settings.wait_limit {
             start = reached_at;
@@ -174,9 +184,9 @@ impl<S: SessionDriver> Client<'_, S> {
             start = start.max(reached_at);
         }
         for Listen { topic, names, .. } in listens.iter().filter(|listen| listen.is_on) {
-            // The client would get a message twice, or the event of its own earlier write.
-            if names.iter().any(|name| self.driver.is_subscribed(*topic, name) || may_get_events(*topic, name)) {
-                start = start.max(reached_at);
+            for name in names {
+                let has_messages = self.driver.is_subscribed(*topic, name);
+                start = start.max(if has_messages { reached_at } else { times.earliest_for(name) });
             }
         }
         start
@@ -232,13 +242,16 @@ impl<S: SessionDriver> Client<'_, S> {
                 changes.is_closed = true;
                 break;
             };
+            let start = self.start_of(&listens, input.len() - changes.input_len - bytes.len(), changes.reached_at);
+            let last = changes.queue.back_mut().expect("changes end with their last request");
             // The first request has its change already.
-            if changes.input_len > 0 {
-                let start = self.start_of(&listens, changes.reached_at);
-                let began_at = changes.queue.back().map_or(start, |last| last.began_at.max(start));
-                changes.queue.push_back(Change::new(self.links.next_number(), began_at, listens, right));
+            if changes.input_len == 0 {
+                last.began_at = start;
+                last.input_len = bytes.len();
+            } else {
+                let change = Change::new(self.links.next_number(), last.began_at.max(start), listens, right);
+                changes.queue.push_back(Change { input_len: bytes.len(), ..change });
             }
-            changes.queue.back_mut().expect("changes end with their last request").input_len = bytes.len();
             changes.input_len += bytes.len();
         }
         *self.driver.input_mut() = input;
@@ -475,7 +488,6 @@ impl<S: SessionDriver> Client<'_, S> {
     fn settle_names(&mut self, change: Change) {
         let Some(changes) = &mut self.session.changes else { return };
         let is_removal = change.listens.iter().any(|listen| !listen.is_on);
-        self.session.limits_start |= is_removal;
         if change.ready_barrier > 0 {
             for listen in change.listens.iter().filter(|listen| !listen.is_on) {
                 changes.end_removal(listen);
@@ -505,6 +517,9 @@ impl<S: SessionDriver> Client<'_, S> {
                 continue;
             }
             self.driver.listen(*topic, name, if is_subscribed { Listening::On } else { Listening::Off });
+            if !is_subscribed {
+                self.session.start_times.use_name(name);
+            }
             if !is_subscribed || is_removal {
                 news.entry((*topic, is_subscribed)).or_default().push(name);
             }

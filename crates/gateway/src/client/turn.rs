@@ -144,7 +144,10 @@ impl<H: Host> Gateway<'_, H> {
             links.timers.pop_first();
             links.resumed_clients.push(client);
         }
-        for id in std::mem::take(&mut links.resumed_clients) {
+        if !links.changing_subscribers.is_empty() && !links.resumed_clients.is_empty() {
+            self.read_changes_ahead();
+        }
+        for id in std::mem::take(&mut self.host.links().resumed_clients) {
             self.host.resume(id);
         }
         if !self.host.links().changing_subscribers.is_empty() {

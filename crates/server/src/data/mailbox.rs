@@ -27,6 +27,8 @@ pub struct Sleep {
     pub registry: Registry,
     /// It has run the input of all events that it has taken.
     pub is_asleep: AtomicBool,
+    /// Other nodes may not have all of its subscriptions yet.
+    pub has_unconfirmed: AtomicBool,
 }
 
 /// A message to a network thread. "Its clients" are those of the receiving thread.

@@ -421,7 +421,11 @@ pub(super) fn start_workers(
         let (poll, mailbox) = Worker::prepare().context("can't create an epoll instance")?;
         let registry = (count > 1).then(|| poll.registry().try_clone());
         let registry = registry.transpose().context("can't duplicate the epoll instance")?;
-        let sleep = registry.map(|registry| Sleep { registry, is_asleep: Default::default() });
+        let sleep = registry.map(|registry| Sleep {
+            registry,
+            is_asleep: Default::default(),
+            has_unconfirmed: Default::default(),
+        });
         polls.push(poll);
         handles.push(WorkerHandle { mailbox, stats: Arc::new(Statistics::default()), sleep });
     }

@@ -59,7 +59,8 @@ fn a_subscription_behind_another_request_begins_when_it_is_read() {
     let proxy = shop.proxy("");
     let [mut subscriber, mut publisher] = [(); 2].map(|()| proxy.log_in(&shop.password()));
     subscriber.ask("HELLO 3");
-    for (room, before) in ["SET a 1", "GET a", "SELECT 0", "CLIENT SETNAME web"].repeat(10).into_iter().enumerate() {
+    for (room, before) in ["SET a 1", "PUBLISH other 1", "SELECT 0", "EVAL return 0"].repeat(10).into_iter().enumerate()
+    {
         subscriber.send(&format!("{before}; SUBSCRIBE room{room}"));
         publisher.ask(&format!("PUBLISH room{room} joined"));
         subscriber.hear();
@@ -72,6 +73,16 @@ fn a_subscription_behind_another_request_begins_when_it_is_read() {
     subscriber.send("PUBLISH own late; PING");
     let heard = [(); 3].map(|()| subscriber.hear());
     assert_eq!(heard[2], "PONG", "{heard:?}");
+}
+
+#[test]
+fn without_durable_writes_a_message_follows_the_subscription_of_another_thread() {
+    let nodes = Nodes::replicated(1, &["--network-threads", "2"]);
+    // The threads take new connections in turns.
+    let [mut subscriber, mut publisher] = [(); 2].map(|()| nodes.connect(1));
+    for _ in 0..5 {
+        assert_eq!(greet_rooms(&mut subscriber, &mut publisher), 0);
+    }
 }
 
 #[test]

@@ -58,6 +58,7 @@ impl Connection for ClientDriver<'_> {
             protocol: session.protocol,
             command_count: session.command_count,
             read_at: session.active_at,
+            input_end: session.traffic.bytes_in,
             has_input_ended: session.has_input_ended,
             is_closing: session.closing.is_some(),
             wants_replies: session.reply_mode == ReplyMode::On,

@@ -3,6 +3,9 @@
 //! A program may send SUBSCRIBE, and then PUBLISH on another connection, without awaiting the confirmation. A server with one thread
 //! reads them in that order. Here the publisher waits until each thread that may have unread input has had a further turn.
 //!
+//! Without durable writes, the two requests may still take different links to the primary. So the publisher also waits until those
+//! subscriptions are confirmed.
+//!
 //! A thread in `epoll_wait` may have taken its events already, and nothing shows that. So a thread that publishers have had to wake
 //! sleeps in `poll` for a while, which leaves the events in place.
 
@@ -11,6 +14,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_commands::Flags;
+use quorate_gateway::Links;
+use quorate_stdx::Mono;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use smallvec::SmallVec;
 
@@ -22,6 +27,16 @@ use crate::data::table::Command;
 /// A thread sleeps so often in `poll` after a publisher has woken it. Each time costs one further system call.
 const VISIBLE_SLEEPS: u32 = 1000;
 
+/// A subscriber that keeps changing its subscriptions, or a silent node, delays a publisher at most this long.
+const CONFIRMATION_WAIT: Duration = Duration::from_millis(100);
+
+/// Publishers of another thread that wait for the confirmations of these subscribers.
+struct Held {
+    publishers: Arc<Publishers>,
+    subscribers: Vec<ClientId>,
+    since: Mono,
+}
+
 /// The part of one thread.
 #[derive(Default)]
 pub struct InputOrder {
@@ -30,6 +45,8 @@ pub struct InputOrder {
     /// Publishers of other threads that have asked in this turn. Its poll may be older than their input.
     awaiting_next_turn: Vec<Arc<Publishers>>,
     awaiting_this_turn: Vec<Arc<Publishers>>,
+    held: Vec<Held>,
+    has_unconfirmed: bool,
     visible_sleeps_left: u32,
 }
 
@@ -52,20 +69,41 @@ impl InputOrder {
         for publishers in self.awaiting_this_turn.drain(..).chain(self.awaiting_next_turn.drain(..)) {
             release(data, publishers);
         }
+        for held in self.held.drain(..) {
+            release(data, held.publishers);
+        }
     }
 
     /// Runs at the end of each turn of the thread `worker`.
     #[inline]
-    pub(crate) fn end_turn(&mut self, data: &Data, worker: usize) {
-        if self.needs_turn() || !self.awaiting_next_turn.is_empty() {
-            for publishers in
-                std::mem::replace(&mut self.awaiting_this_turn, std::mem::take(&mut self.awaiting_next_turn))
-            {
-                release(data, publishers);
-            }
+    pub(crate) fn end_turn(&mut self, data: &Data, worker: usize, gateway: &Links) {
+        let has_unconfirmed = gateway.unconfirmed_subscribers().next().is_some();
+        if has_unconfirmed || self.has_unconfirmed || self.needs_turn() || !self.awaiting_next_turn.is_empty() {
+            self.release_publishers(data, worker, gateway);
         }
         if !self.waiting_clients.is_empty() {
             self.ask_threads(data, worker);
+        }
+    }
+
+    #[inline(never)]
+    fn release_publishers(&mut self, data: &Data, worker: usize, gateway: &Links) {
+        let unconfirmed = Vec::from_iter(gateway.unconfirmed_subscribers());
+        self.has_unconfirmed = !unconfirmed.is_empty();
+        if let Some(sleep) = data.workers.get().and_then(|workers| workers[worker].sleep.as_ref()) {
+            sleep.has_unconfirmed.store(self.has_unconfirmed, Ordering::SeqCst);
+        }
+        let now = data.mono();
+        for publishers in std::mem::replace(&mut self.awaiting_this_turn, std::mem::take(&mut self.awaiting_next_turn))
+        {
+            self.held.push(Held { publishers, subscribers: unconfirmed.clone(), since: now });
+        }
+        for held in &mut self.held {
+            held.subscribers.retain(|subscriber| unconfirmed.binary_search(subscriber).is_ok());
+        }
+        let is_free = |held: &mut Held| held.subscribers.is_empty() || now.since(held.since) >= CONFIRMATION_WAIT;
+        for held in self.held.extract_if(.., is_free) {
+            release(data, held.publishers);
         }
     }
 
@@ -130,7 +168,7 @@ fn threads_with_input(data: &Data, worker: usize) -> SmallVec<[usize; 8]> {
     let mut polls: SmallVec<[PollFd<'_>; 8]> = SmallVec::new();
     for (index, other) in workers.iter().enumerate() {
         let Some(sleep) = other.sleep.as_ref().filter(|_| index != worker) else { continue };
-        if sleep.is_asleep.load(Ordering::SeqCst) {
+        if sleep.is_asleep.load(Ordering::SeqCst) && !sleep.has_unconfirmed.load(Ordering::SeqCst) {
             sleepers.push((index, sleep));
             polls.push(PollFd::new(&sleep.registry, PollFlags::IN));
         } else {

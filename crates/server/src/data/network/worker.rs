@@ -308,7 +308,7 @@ impl Worker {
     #[inline(always)]
     fn end_turn(&mut self) {
         let Thread { data, net, presence, .. } = &mut self.thread;
-        net.input_order.end_turn(data, net.index);
+        net.input_order.end_turn(data, net.index, &net.links.gateway);
         presence.leave();
         let changes = self.thread.local.stats.dirty.get();
         if changes != self.changes_at_last_turn {

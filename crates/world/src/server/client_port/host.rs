@@ -178,12 +178,17 @@ impl Turn<'_> {
         for request in self.env.clients.unread.remove(&self.env.host).unwrap_or_default() {
             let connection = self.env.clients.calls[request.id].connection;
             let links = &self.thread.links;
-            let (_, session) = self
+            let (client_session, session) = self
                 .thread
                 .clients
                 .entry(connection)
                 .or_insert_with(|| (links.new_session(|| connection as u64), SessionState::default()));
+            if session.is_blocked {
+                client_session.note_earlier_read(session.input_end, session.read_at);
+            }
+            let len_before = session.input.len();
             Clients::write(request, &mut session.input);
+            session.input_end += (session.input.len() - len_before) as u64;
             session.read_at = self.env.mono();
             session.caches = self.env.clients.connections[connection].cache.is_some();
             readable.insert(connection);

@@ -310,11 +310,23 @@ pub(super) fn is_condemned(client: &Client, session: &Session) -> bool {
     session.closing == Some(Closing::Now) || client.is_condemned.load(Ordering::Acquire)
 }
 
+#[cold]
+fn note_earlier_read(session: &mut Session) {
+    let input_end = session.traffic.bytes_in;
+    let at = session.active_at;
+    if let Some(client_session) = session.client_session_mut() {
+        client_session.note_earlier_read(input_end, at);
+    }
+}
+
 /// Updates the session after a read from its socket. [`Worker::act_on_received`] does the rest.
 #[inline(always)]
 fn note_read(session: &mut Session, result: io::Result<usize>, stats: &Statistics, now: Now) -> Received {
     match result {
         Ok(count @ 1..) => {
+            if session.blocked.is_some() {
+                note_earlier_read(session);
+            }
             session.traffic.bytes_in += count as u64;
             session.active_at = now.mono;
             stats.bytes_in.add(count as i64);
