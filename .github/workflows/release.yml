@@ -1,4 +1,4 @@
-# For a tag such as v0.5.0: publishes the archives, the Debian packages and the image, each for x86-64 and arm64.
+# For a tag such as v0.6.0: publishes the archives, the Debian packages and the image, each for x86-64 and arm64.
 name: release
 on:
   push:

@@ -16,7 +16,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       initContainers:
         - name: quorate-proxy
-          image: REGISTRY/quorate:0.5.0
+          image: REGISTRY/quorate:0.6.0
           # It starts before the application, and stops after it.
           restartPolicy: Always
           # With tls.secret, mount its ca.crt, and add --tls --cacert FILE.

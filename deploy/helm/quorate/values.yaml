@@ -11,7 +11,7 @@ mode: cluster
 replicas: 6
 
 # Give it a tag or a digest. Otherwise pods that start at different times may run different versions.
-image: quorate:0.5.0
+image: quorate:0.6.0
 # If it is empty: Always for the tag `latest` and for an image without a tag, otherwise IfNotPresent.
 imagePullPolicy: ""
 # Names of Secrets with the login of the registry.

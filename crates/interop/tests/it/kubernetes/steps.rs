@@ -14,7 +14,7 @@ use quorate_interop::{assert_in_time, chart, is_measurement};
 use serde_json::{Value, json};
 
 /// The default of the chart.
-pub(super) const IMAGE: &str = "quorate:0.5.0";
+pub(super) const IMAGE: &str = "quorate:0.6.0";
 pub(super) const RELEASED_IMAGE: &str = "quorate:582cc95";
 const PLAIN: &str = "db-plain";
 const FIRST_CONFIG: &str = "maxmemory-policy allkeys-lru\nuser intern on >secret ~* +@all\n";
