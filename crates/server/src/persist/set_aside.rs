@@ -149,10 +149,10 @@ fn remove_oldest(newest: &Path) {
     others.retain(|file| file.kind == kind);
     let largest = others.iter().map(|file| file.bytes).max().unwrap_or(0);
     let last_of_largest = others.iter().rfind(|file| file.bytes == largest).map(|file| file.path.clone());
-    others.retain(|file| file.path != newest);
+    others.retain(|file| file.path != newest && Some(&file.path) != last_of_largest.as_ref());
     let kept = if kind == Kind::Tail { TAILS_KEPT } else { SNAPSHOTS_KEPT };
     for file in others.iter().rev().skip(kept - 1) {
-        if Some(&file.path) == last_of_largest.as_ref() || fs::remove_file(&file.path).is_err() {
+        if fs::remove_file(&file.path).is_err() {
             continue;
         }
         log::warning(&format!("Removed {}, the oldest of the files that were set aside", file.path.display()));

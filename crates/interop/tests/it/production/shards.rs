@@ -166,10 +166,9 @@ fn pipelines_do_not_starve_a_script_on_their_keys() {
                 }
             });
         }
-        let script =
-            "return {redis.call('INCRBY', 'c', 0), redis.call('INCRBY', 'b', 0), redis.call('INCRBY', 'a', 0)}";
+        let script = "return{redis.call('INCRBY','c',0),redis.call('INCRBY','b',0),redis.call('INCRBY','a',0)}";
         let mut client = nodes.connect(1);
-        let replies = Vec::from_iter((0..20).map(|_| client.ask(&format!("EVAL \"{script}\" 0"))));
+        let replies = Vec::from_iter((0..20).map(|_| client.ask(&format!("EVAL {script} 0"))));
         is_over.store(true, Ordering::Relaxed);
         for reply in replies {
             let values = Vec::from_iter(reply.trim_matches(['[', ']']).split(' ').flat_map(str::parse::<u64>));

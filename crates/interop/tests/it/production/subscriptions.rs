@@ -54,7 +54,7 @@ fn a_message_behind_a_subscription_reaches_it_and_no_earlier_one_does() {
 
 #[test]
 fn a_subscription_behind_another_request_begins_when_it_is_read() {
-    let shop = Shop::unencrypted(156);
+    let shop = Shop::unencrypted(114);
     shop.unencrypted_roles();
     let proxy = shop.proxy("");
     let [mut subscriber, mut publisher] = [(); 2].map(|()| proxy.log_in(&shop.password()));

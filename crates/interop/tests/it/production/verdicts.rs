@@ -31,7 +31,7 @@ fn with_one_of_three_hosts_down_no_other_may_stop() {
 
 #[test]
 fn a_full_proxy_is_a_problem() {
-    let shop = Shop::unencrypted(157);
+    let shop = Shop::unencrypted(115);
     shop.unencrypted_roles();
     let proxy = shop.proxy("--max-clients 2");
     let clients = [(); 2].map(|()| proxy.log_in(&shop.password()));
@@ -43,7 +43,7 @@ fn a_full_proxy_is_a_problem() {
 
 #[test]
 fn a_store_is_down_until_the_host_with_its_first_data_has_started() {
-    let mut shop = Shop::new(158);
+    let mut shop = Shop::new(116);
     let old = Server::start(&[]);
     old.order("SET a 1; SAVE");
     shop.init(&format!("--hosts #.1 #.2 #.3 --from {}", old.directory().join("dump.rdb").display()));
@@ -58,7 +58,7 @@ fn a_store_is_down_until_the_host_with_its_first_data_has_started() {
 
 #[test]
 fn a_proxy_listens_at_the_port_that_init_has_named() {
-    let shop = Shop::new(159);
+    let shop = Shop::new(117);
     let port = quorate_interop::free_port();
     shop.init(&format!("--hosts #.1 #.2 #.3 --port {}", port - (7000 - 6379)));
     let _proxy = Process::start(&mut quorate(&format!("proxy {}", shop.path("shop/application").display())));
