@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_stdx::PersistentMap;
+use rpds::RedBlackTreeMapSync;
 
 use crate::rule::is_torn;
 use crate::{Terms, User};
@@ -12,7 +12,7 @@ pub const DEFAULT: &[u8] = b"default";
 
 /// All users by name. [`DEFAULT`] always exists. A clone takes constant time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Users(PersistentMap<Arc<[u8]>, Arc<User>>);
+pub struct Users(RedBlackTreeMapSync<Arc<[u8]>, Arc<User>>);
 
 /// Whether a user may have this name. White space is not allowed, because it separates the words of a user's line.
 pub fn is_valid_name(name: &[u8]) -> bool {
@@ -22,7 +22,7 @@ pub fn is_valid_name(name: &[u8]) -> bool {
 impl Users {
     /// Only the default user, with all permissions.
     pub fn new(terms: Terms<'_>) -> Users {
-        let mut users = Users(PersistentMap::default());
+        let mut users = Users(RedBlackTreeMapSync::default());
         users.insert(User::new_default(terms));
         users
     }
@@ -37,12 +37,12 @@ impl Users {
 
     /// Adds a user, or replaces the one of the same name.
     pub fn insert(&mut self, user: User) {
-        self.0.insert(user.name().into(), Arc::new(user));
+        self.0.insert_mut(user.name().into(), Arc::new(user));
     }
 
     /// Removes a user, and returns whether it existed. The default user can't be removed.
     pub fn remove(&mut self, name: &[u8]) -> bool {
-        name != DEFAULT && self.0.remove(name).is_some()
+        name != DEFAULT && self.0.remove_mut(name)
     }
 
     /// All users, sorted by name.
@@ -51,7 +51,7 @@ impl Users {
     }
 
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.0.size()
     }
 
     /// Always false, because the default user always exists.

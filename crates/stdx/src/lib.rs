@@ -1,5 +1,5 @@
 //! Basic types that std lacks and all crates of Quorate share: instants that are passed in, a seeded generator,
-//! addresses, ids, lineages, the order of copies, sets of slots, a binary codec, the trait of a state machine, and a persistent map.
+//! addresses, ids, lineages, the order of copies, sets of slots, a binary codec, and the trait of a state machine.
 //! Also the one way in which text files are read, and in which foreign text is printed. Tests take their seeds and ports from here.
 //! A server and its tools find the writes that were set aside through [`set_aside`].
 //!
@@ -18,7 +18,6 @@ pub mod info;
 mod lineage;
 mod machine;
 mod order;
-mod persistent_map;
 mod planting;
 mod port;
 pub mod printable;
@@ -35,7 +34,6 @@ pub use id::ReplId;
 pub use lineage::{Evidence, Junction, Lineage, Relation, TermRecord};
 pub use machine::Machine;
 pub use order::{CopyEnd, Holding, Merit, Order, RedisRank, Term, best_copy};
-pub use persistent_map::PersistentMap;
 pub use port::free_port;
 pub use rng::Rng;
 pub use seeds::{print_trace, seeds};

@@ -7,106 +7,50 @@ use std::net::IpAddr;
 use jiff::Timestamp;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::CertificateDer;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::GeneralName;
+use x509_parser::time::ASN1Time;
 
-use crate::der::{INTEGER, Items, OBJECT, OCTETS, SEQUENCE};
-
-const BOOLEAN: u8 = 0x01;
-const BITS: u8 = 0x03;
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
-const VERSION: u8 = 0xa0;
-const EXTENSIONS: u8 = 0xa3;
-const DNS_NAME: u8 = 0x82;
-const IP_ADDRESS: u8 = 0x87;
-const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 0x11];
-
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(crate) struct Certificate<'a> {
     pub(crate) der: &'a [u8],
     pub(crate) not_before: Timestamp,
     pub(crate) not_after: Timestamp,
-    issuer: &'a [u8],
-    subject: &'a [u8],
-    key_algorithm: &'a [u8],
-    key: &'a [u8],
-    extensions: &'a [u8],
-    signed_part: &'a [u8],
-    signature_algorithm: &'a [u8],
-    signature: &'a [u8],
+    fields: X509Certificate<'a>,
 }
 
 impl<'a> Certificate<'a> {
     pub(crate) fn parse(der: &'a [u8]) -> Option<Certificate<'a>> {
-        let content = Items(der).take(SEQUENCE)?;
-        let mut parts = Items(content);
-        let mut fields = Items(parts.take(SEQUENCE)?);
-        let signed_part = content.strip_suffix(parts.0)?;
-        // Version 1 lacks this field.
-        fields.take(VERSION);
-        // The serial number, and a copy of the signature's algorithm.
-        fields.take(INTEGER)?;
-        fields.take(SEQUENCE)?;
-        let issuer = fields.take(SEQUENCE)?;
-        let mut validity = Items(fields.take(SEQUENCE)?);
-        let subject = fields.take(SEQUENCE)?;
-        let mut key = Items(fields.take(SEQUENCE)?);
-        Some(Certificate {
-            der,
-            not_before: time(&mut validity)?,
-            not_after: time(&mut validity)?,
-            issuer,
-            subject,
-            key_algorithm: key.take(SEQUENCE)?,
-            key: bits(&mut key)?,
-            extensions: fields.take(EXTENSIONS).unwrap_or_default(),
-            signed_part,
-            signature_algorithm: parts.take(SEQUENCE)?,
-            signature: bits(&mut parts)?,
-        })
+        let (_, fields) = x509_parser::parse_x509_certificate(der).ok()?;
+        let not_before = timestamp(fields.validity.not_before);
+        let not_after = timestamp(fields.validity.not_after);
+        Some(Certificate { der, not_before, not_after, fields })
     }
 
     /// The host names and IP addresses that it is for.
     pub(crate) fn names(&self) -> Vec<String> {
-        let list = self.extension(SUBJECT_ALT_NAME).and_then(|value| Items(value).take(SEQUENCE));
-        let mut items = Items(list.unwrap_or_default());
-        let mut names = Vec::new();
-        while let Some(&kind) = items.0.first()
-            && let Some(name) = items.take(kind)
-        {
-            match (kind, <[u8; 4]>::try_from(name), <[u8; 16]>::try_from(name)) {
-                (DNS_NAME, _, _) => names.push(name.to_ascii_lowercase().escape_ascii().to_string()),
-                (IP_ADDRESS, Ok(address), _) => names.push(IpAddr::from(address).to_string()),
-                (IP_ADDRESS, _, Ok(address)) => names.push(IpAddr::from(address).to_string()),
-                _ => {}
-            }
-        }
-        names
+        let Ok(Some(extension)) = self.fields.subject_alternative_name() else { return Vec::new() };
+        extension.value.general_names.iter().filter_map(host_of).collect()
     }
 
-    fn extension(&self, id: &[u8]) -> Option<&'a [u8]> {
-        let mut all = Items(Items(self.extensions).take(SEQUENCE)?);
-        loop {
-            let mut extension = Items(all.take(SEQUENCE)?);
-            if extension.take(OBJECT)? == id {
-                // Only a critical extension has this field.
-                extension.take(BOOLEAN);
-                return extension.take(OCTETS);
-            }
-        }
+    fn key(&self) -> &[u8] {
+        &self.fields.public_key().subject_public_key.data
+    }
+
+    fn names_as_issuer(&self, issuer: &Certificate<'_>) -> bool {
+        self.fields.issuer.as_raw() == issuer.fields.subject.as_raw()
     }
 
     /// The name alone is not enough: an old CA and its successor often have the same one.
     fn is_issued_by(&self, issuer: &Certificate<'_>) -> bool {
-        if self.issuer != issuer.subject {
+        if !self.names_as_issuer(issuer) {
             return false;
         }
-        aws_lc_rs::default_provider().signature_verification_algorithms.all.iter().any(|algorithm| {
-            let fits_key = *algorithm.public_key_alg_id() == *issuer.key_algorithm;
-            let fits_signature = *algorithm.signature_alg_id() == *self.signature_algorithm;
-            fits_key
-                && fits_signature
-                && algorithm.verify_signature(issuer.key, self.signed_part, self.signature).is_ok()
-        })
+        let signed_part = self.fields.tbs_certificate.as_ref();
+        let signature = &self.fields.signature_value.data;
+        // Any algorithm that accepts the signature shows who has made it.
+        let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms.all;
+        algorithms.iter().any(|algorithm| algorithm.verify_signature(issuer.key(), signed_part, signature).is_ok())
     }
 }
 
@@ -119,38 +63,36 @@ pub(crate) fn path<'a>(
     now: Timestamp,
 ) -> Vec<Certificate<'a>> {
     let parse = |list: &'a [CertificateDer<'static>]| list.iter().filter_map(|der| Certificate::parse(der));
-    let (roots, others): (Vec<_>, Vec<_>) = parse(authorities).partition(|it| it.issuer == it.subject);
+    let (roots, others): (Vec<_>, Vec<_>) = parse(authorities).partition(|it| it.names_as_issuer(it));
     let groups = [roots, parse(chain).collect(), others];
-    let mut path = Vec::new();
+    let mut path: Vec<Certificate<'_>> = Vec::new();
     let mut next = chain.first().and_then(|der| Certificate::parse(der));
     while let Some(last) = next {
-        path.push(last);
-        let is_new = |issuer: &&Certificate<'_>| path.iter().all(|known| known.key != issuer.key);
+        path.push(last.clone());
+        let is_new = |issuer: &&Certificate<'_>| path.iter().all(|known| known.key() != issuer.key());
         next = groups.iter().find_map(|group| {
             let issuers = group.iter().filter(is_new).filter(|issuer| last.is_issued_by(issuer));
-            issuers.max_by_key(|issuer| (issuer.not_before <= now, issuer.not_after)).copied()
+            issuers.max_by_key(|issuer| (issuer.not_before <= now, issuer.not_after)).cloned()
         });
     }
     path
 }
 
-/// The first byte only counts unused bits.
-fn bits<'a>(items: &mut Items<'a>) -> Option<&'a [u8]> {
-    items.take(BITS)?.get(1..)
+fn host_of(name: &GeneralName<'_>) -> Option<String> {
+    match *name {
+        GeneralName::DNSName(name) => Some(name.as_bytes().to_ascii_lowercase().escape_ascii().to_string()),
+        GeneralName::IPAddress(bytes) => {
+            let version_4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            let version_6 = <[u8; 16]>::try_from(bytes).map(IpAddr::from);
+            version_4.or(version_6).ok().map(|address| address.to_string())
+        }
+        _ => None,
+    }
 }
 
-fn time(items: &mut Items<'_>) -> Option<Timestamp> {
-    let kind = *items.0.first()?;
-    let text = std::str::from_utf8(items.take(kind)?).ok()?;
-    let century = match kind {
-        UTC_TIME if text < "50" => "20",
-        UTC_TIME => "19",
-        GENERALIZED_TIME => "",
-        _ => return None,
-    };
-    let time = jiff::civil::DateTime::strptime("%Y%m%d%H%M%SZ", format!("{century}{text}")).ok()?;
+fn timestamp(time: ASN1Time) -> Timestamp {
     // The last day of 9999 means "never", and is beyond the range of a timestamp.
-    Some(jiff::tz::Offset::UTC.to_timestamp(time).unwrap_or(Timestamp::MAX))
+    Timestamp::from_second(time.timestamp()).unwrap_or(Timestamp::MAX)
 }
 
 #[cfg(test)]

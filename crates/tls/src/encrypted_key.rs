@@ -6,74 +6,47 @@ use std::num::NonZeroU32;
 
 use aws_lc_rs::cipher::{self, DecryptionContext, PaddedBlockDecryptingKey, UnboundCipherKey};
 use aws_lc_rs::{iv::FixedLength, pbkdf2};
-
-use crate::der::{INTEGER, Items, OBJECT, OCTETS, SEQUENCE};
+use pkcs8::EncryptedPrivateKeyInfoRef;
+use pkcs8::pkcs5::pbes2::{EncryptionScheme, Pbkdf2Params, Pbkdf2Prf};
 
 /// Most rounds of PBKDF2. More would delay the start for long; OpenSSL makes 2,048.
 const MOST_ROUNDS: u32 = 10_000_000;
 
-const PBES2: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x05, 0x0d];
-const PBKDF2: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x05, 0x0c];
-/// Beginning of the digests' OIDs in PBKDF2; the last byte selects the digest.
-const HMAC: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x02];
-/// Beginning of the OIDs of AES; the last byte selects the key length, with CBC.
-const AES: &[u8] = &[0x60, 0x86, 0x48, 0x01, 0x65, 0x03, 0x04, 0x01];
-
 /// Decrypts `der`, an EncryptedPrivateKeyInfo. `None` if it is invalid or not supported, or if the password is wrong.
 pub(crate) fn decrypt(der: &[u8], password: &[u8]) -> Option<Vec<u8>> {
-    let mut whole = Items(Items(der).take(SEQUENCE)?);
-    let mut scheme = Items(whole.take(SEQUENCE)?);
-    let mut encrypted = whole.take(OCTETS)?.to_vec();
-    if scheme.take(OBJECT)? != PBES2 {
-        return None;
-    }
-    let mut parts = Items(scheme.take(SEQUENCE)?);
-    let mut derivation = Items(parts.take(SEQUENCE)?);
-    let mut encryption = Items(parts.take(SEQUENCE)?);
-    let (algorithm, length) = match encryption.take(OBJECT)?.strip_prefix(AES)? {
-        [0x02] => (&cipher::AES_128, 16),
-        [0x16] => (&cipher::AES_192, 24),
-        [0x2a] => (&cipher::AES_256, 32),
+    let info = EncryptedPrivateKeyInfoRef::try_from(der).ok()?;
+    let scheme = info.encryption_algorithm.pbes2()?;
+    let (algorithm, iv) = match scheme.encryption {
+        EncryptionScheme::Aes128Cbc { iv } => (&cipher::AES_128, iv),
+        EncryptionScheme::Aes192Cbc { iv } => (&cipher::AES_192, iv),
+        EncryptionScheme::Aes256Cbc { iv } => (&cipher::AES_256, iv),
         _ => return None,
     };
-    let start: [u8; 16] = encryption.take(OCTETS)?.try_into().ok()?;
-    if derivation.take(OBJECT)? != PBKDF2 {
-        return None;
-    }
-    let mut key = vec![0; length];
-    derive(Items(derivation.take(SEQUENCE)?), password, &mut key)?;
+    let key = derive_key(scheme.kdf.pbkdf2()?, password, scheme.encryption.key_size())?;
     let key = UnboundCipherKey::new(algorithm, &key).ok()?;
     let key = PaddedBlockDecryptingKey::cbc_pkcs7(key).ok()?;
-    let context = DecryptionContext::Iv128(FixedLength::from(start));
+    let context = DecryptionContext::Iv128(FixedLength::from(iv));
+    let mut encrypted = info.encrypted_data.as_bytes().to_vec();
     key.decrypt(&mut encrypted, context).ok().map(|key| key.to_vec())
 }
 
-/// Derives `key` from the password; `None` if the parameters are invalid or not supported.
-fn derive(mut parameters: Items<'_>, password: &[u8], key: &mut [u8]) -> Option<()> {
-    let salt = parameters.take(OCTETS)?;
-    let rounds = number(parameters.take(INTEGER)?).filter(|rounds| *rounds <= MOST_ROUNDS)?;
-    if let Some(length) = parameters.take(INTEGER)
-        && number(length) != u32::try_from(key.len()).ok()
-    {
+/// `None` if the parameters are invalid or not supported.
+fn derive_key(parameters: &Pbkdf2Params, password: &[u8], key_length: usize) -> Option<Vec<u8>> {
+    let has_other_length = parameters.key_length.is_some_and(|length| usize::from(length) != key_length);
+    if has_other_length || parameters.iteration_count > MOST_ROUNDS {
         return None;
     }
-    let digest = match parameters.take(SEQUENCE) {
-        None => pbkdf2::PBKDF2_HMAC_SHA1,
-        Some(digest) => match Items(digest).take(OBJECT)?.strip_prefix(HMAC)? {
-            [7] => pbkdf2::PBKDF2_HMAC_SHA1,
-            [9] => pbkdf2::PBKDF2_HMAC_SHA256,
-            [10] => pbkdf2::PBKDF2_HMAC_SHA384,
-            [11] => pbkdf2::PBKDF2_HMAC_SHA512,
-            _ => return None,
-        },
+    let digest = match parameters.prf {
+        Pbkdf2Prf::HmacWithSha1 => pbkdf2::PBKDF2_HMAC_SHA1,
+        Pbkdf2Prf::HmacWithSha256 => pbkdf2::PBKDF2_HMAC_SHA256,
+        Pbkdf2Prf::HmacWithSha384 => pbkdf2::PBKDF2_HMAC_SHA384,
+        Pbkdf2Prf::HmacWithSha512 => pbkdf2::PBKDF2_HMAC_SHA512,
+        _ => return None,
     };
-    pbkdf2::derive(digest, NonZeroU32::new(rounds)?, salt, password, key);
-    Some(())
-}
-
-fn number(bytes: &[u8]) -> Option<u32> {
-    let bytes = bytes.strip_prefix(&[0]).unwrap_or(bytes);
-    (bytes.len() <= 4).then(|| bytes.iter().fold(0, |number, byte| number << 8 | u32::from(*byte)))
+    let rounds = NonZeroU32::new(parameters.iteration_count)?;
+    let mut key = vec![0; key_length];
+    pbkdf2::derive(digest, rounds, parameters.salt.as_ref(), password, &mut key);
+    Some(key)
 }
 
 #[cfg(test)]

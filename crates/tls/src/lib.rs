@@ -15,7 +15,6 @@ mod blocking;
 mod certificate;
 mod check;
 mod contexts;
-mod der;
 mod encrypted_key;
 mod encryption;
 mod files;

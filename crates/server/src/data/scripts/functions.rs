@@ -14,7 +14,7 @@ use quorate_resp::Protocol;
 use quorate_scripting::{
     Function, Functions, Host, Library, LibraryError, LogLevel, Options, Replicate, ScriptId, Stop,
 };
-use quorate_stdx::PersistentMap;
+use rpds::RedBlackTreeMapSync;
 use smallvec::SmallVec;
 
 use crate::os::log;
@@ -25,9 +25,9 @@ const LOADING_TIME: Duration = Duration::from_millis(500);
 /// A set of libraries, with an index of their functions. A clone takes constant time.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct LibrarySet {
-    libraries: PersistentMap<Arc<[u8]>, Arc<Library>>,
+    libraries: RedBlackTreeMapSync<Arc<[u8]>, Arc<Library>>,
     /// Keyed by name in lower case, because FCALL ignores case.
-    functions: PersistentMap<SmallVec<[u8; 32]>, Found>,
+    functions: RedBlackTreeMapSync<SmallVec<[u8; 32]>, Found>,
 }
 
 /// The key of a function in `LibrarySet::functions`.
@@ -78,17 +78,18 @@ impl LibrarySet {
         let library = Arc::new(library);
         for (index, function) in library.functions.iter().enumerate() {
             let found = Found { library: Arc::clone(&library), index, id: ScriptId::of(&function.name) };
-            self.functions.insert(lower(&function.name), found);
+            self.functions.insert_mut(lower(&function.name), found);
         }
-        self.libraries.insert(library.name.as_slice().into(), library);
+        self.libraries.insert_mut(library.name.as_slice().into(), library);
         Ok(())
     }
 
     /// Removes a library. Returns false if there is none of that name.
     pub fn remove(&mut self, name: &[u8]) -> bool {
-        let Some(library) = self.libraries.remove(name) else { return false };
+        let Some(library) = self.libraries.get(name).cloned() else { return false };
+        self.libraries.remove_mut(name);
         for function in &library.functions {
-            self.functions.remove(&lower(&function.name));
+            self.functions.remove_mut(&lower(&function.name));
         }
         true
     }
@@ -110,7 +111,7 @@ impl LibrarySet {
 
     /// Number of functions.
     pub fn functions(&self) -> usize {
-        self.functions.len()
+        self.functions.size()
     }
 
     /// Bytes of all libraries' sources.
