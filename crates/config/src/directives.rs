@@ -108,3 +108,16 @@ pub(crate) static OTHER_DEFAULTS: &[OtherDefault] = &[
               connects",
     },
 ];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_and_directories_are_about_one_node() {
+        let is_about_one_node = |name: &str| find(name.as_bytes()).unwrap().is_about_one_node();
+        assert!(["PORT", "dir", "slave-announce-ip"].into_iter().all(is_about_one_node));
+        assert!(all().filter(|spec| spec.name.contains("-announce-")).all(Spec::is_about_one_node));
+        assert!(!is_about_one_node("maxmemory"));
+    }
+}

@@ -130,6 +130,8 @@ impl Flags {
     pub(crate) const ALWAYS_APPLIED: Flags = Flags(1 << 6);
     /// It concerns the connections of clients, so each proxy follows the value of its hosts.
     pub(crate) const AT_PROXIES: Flags = Flags(1 << 7);
+    /// The nodes need different values, so the client port, whose CONFIG SET reaches all of them, refuses it.
+    pub(crate) const ONE_NODE: Flags = Flags(1 << 8);
 
     pub(crate) const fn and(self, other: Flags) -> Flags {
         Flags(self.0 | other.0)
@@ -221,6 +223,11 @@ impl Spec {
     /// Whether each proxy follows the value of its hosts.
     pub fn applies_at_proxies(&self) -> bool {
         self.flags.has(Flags::AT_PROXIES)
+    }
+
+    /// Whether the nodes need different values.
+    pub fn is_about_one_node(&self) -> bool {
+        self.flags.has(Flags::ONE_NODE)
     }
 
     /// Whether its value must be kept out of logs.

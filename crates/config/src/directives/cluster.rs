@@ -128,19 +128,20 @@ directives! {
             |name| check_name(name, "%", "cluster-announce-ip contains invalid character"),
         )
         .applies(Apply::ClusterAnnounce)
-        .takes("IP address");
+        .takes("IP address")
+        .is(Flags::ONE_NODE);
 
     /// The port at which others reach `port`. 0 is `port` itself.
     pub announce_port: u16 = 0,
-        port("cluster-announce-port").applies(Apply::ClusterAnnounce);
+        port("cluster-announce-port").applies(Apply::ClusterAnnounce).is(Flags::ONE_NODE);
 
     /// The port at which others reach `tls-port`. 0 is `tls-port` itself.
     pub announce_tls_port: u16 = 0,
-        port("cluster-announce-tls-port").applies(Apply::ClusterAnnounce);
+        port("cluster-announce-tls-port").applies(Apply::ClusterAnnounce).is(Flags::ONE_NODE);
 
     /// The port at which other nodes reach the bus. 0 is the port of the bus itself.
     pub announce_bus_port: u16 = 0,
-        port("cluster-announce-bus-port").applies(Apply::ClusterAnnounce);
+        port("cluster-announce-bus-port").applies(Apply::ClusterAnnounce).is(Flags::ONE_NODE);
 
     /// The address for clients that use IPv4, if it differs from that for nodes.
     ///
@@ -154,7 +155,8 @@ directives! {
         )
         .applies(Apply::ClusterAnnounce)
         .later()
-        .takes("IPv4 address");
+        .takes("IPv4 address")
+        .is(Flags::ONE_NODE);
 
     /// The address for clients that use IPv6, if it differs from that for nodes.
     ///
@@ -168,19 +170,21 @@ directives! {
         )
         .applies(Apply::ClusterAnnounce)
         .later()
-        .takes("IPv6 address");
+        .takes("IPv6 address")
+        .is(Flags::ONE_NODE);
 
     /// The port for clients without TLS. 0 is the one that nodes use.
     pub client_port: u16 = 0,
-        port("cluster-announce-client-port").applies(Apply::ClusterAnnounce).later();
+        port("cluster-announce-client-port").applies(Apply::ClusterAnnounce).later().is(Flags::ONE_NODE);
 
     /// The port for clients with TLS. 0 is the one that nodes use.
     pub client_tls_port: u16 = 0,
-        port("cluster-announce-client-tls-port").applies(Apply::ClusterAnnounce).later();
+        port("cluster-announce-client-tls-port").applies(Apply::ClusterAnnounce).later().is(Flags::ONE_NODE);
 
     /// The name of this node's host in CLUSTER SLOTS, SHARDS and NODES.
     pub announce_hostname: Option<Text> = None,
-        checked_text("cluster-announce-hostname", check_host_name).applies(Apply::ClusterAnnounce).takes("host name");
+        checked_text("cluster-announce-hostname", check_host_name).applies(Apply::ClusterAnnounce).takes("host name")
+            .is(Flags::ONE_NODE);
 
     /// A name by which people recognize this node.
     pub announce_name: Option<Text> = None,
@@ -189,7 +193,8 @@ directives! {
             |name| check_name(name, "", "Announced human node name contained invalid character"),
         )
         .applies(Apply::ClusterAnnounce)
-        .takes("name");
+        .takes("name")
+        .is(Flags::ONE_NODE);
 
     /// The kind of address in redirections and CLUSTER SLOTS. With `unknown-endpoint`, clients keep their host.
     pub endpoint: EndpointKind = EndpointKind::Ip,

@@ -89,7 +89,8 @@ directives! {
         special("dir", |c| c.general.directory.shown().to_vec(), set_directory, Lines::As(directory_lines))
             .is(Flags::PROTECTED.and(Flags::NOT_WHILE_LOADING))
             .applies(Apply::Directory)
-            .takes("path");
+            .takes("path")
+            .is(Flags::ONE_NODE);
 
     /// The frequency of periodic work, such as expiry. Values outside of 1 to 500 count as the nearest one.
     ///
@@ -122,11 +123,11 @@ directives! {
     ///
     /// For clients that prefer a replica nearby.
     pub availability_zone: Text = "".into(),
-        text("availability-zone").later().takes("name");
+        text("availability-zone").later().takes("name").is(Flags::ONE_NODE);
 
     /// The machine of this server, if its address doesn't tell that, as in a container. A cluster places replicas on other machines.
     pub machine_name: Text = "".into(),
-        text("machine-name").ours().takes("name");
+        text("machine-name").ours().takes("name").is(Flags::ONE_NODE);
 
     /// The version of Redis that INFO, HELLO and scripts [report](differences.md#the-version). It changes no command.
     pub reported_version: RedisVersion = RedisVersion::NEWEST,

@@ -19,11 +19,12 @@ directives! {
         special("bind", get_bind, set_bind, Lines::Words)
             .is(Flags::MANY)
             .applies(Apply::Listen)
-            .takes("up to 16 addresses");
+            .takes("up to 16 addresses")
+            .is(Flags::ONE_NODE);
 
     /// The source address of outgoing connections.
     pub source_address: Option<Text> = None,
-        text("bind-source-addr").takes("IP address");
+        text("bind-source-addr").takes("IP address").is(Flags::ONE_NODE);
 
     /// Refuse clients from other hosts while the user `default` needs no password.
     pub protected_mode: bool = true,
@@ -31,7 +32,7 @@ directives! {
 
     /// The TCP port for clients without TLS. 0 is off.
     pub port: u16 = 6379,
-        port("port").applies(Apply::Listen);
+        port("port").applies(Apply::Listen).is(Flags::ONE_NODE);
 
     /// The connections that the kernel queues until the server accepts them. `net.core.somaxconn` limits it.
     pub tcp_backlog: u32 = 511,

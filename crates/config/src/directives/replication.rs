@@ -187,11 +187,11 @@ directives! {
     ///
     /// `None` for the source address of this replica's connection.
     pub announce_ip: Option<Text> = None,
-        text("replica-announce-ip").also(&["slave-announce-ip"]).takes("address or name");
+        text("replica-announce-ip").also(&["slave-announce-ip"]).takes("address or name").is(Flags::ONE_NODE);
 
     /// The port at which others reach this server. 0 is the one that it listens on.
     pub announce_port: u16 = 0,
-        port("replica-announce-port").also(&["slave-announce-port"]);
+        port("replica-announce-port").also(&["slave-announce-port"]).is(Flags::ONE_NODE);
 
     /// Refuse writes with NOREPLICAS while fewer replicas are within `min-replicas-max-lag`. 0 is off.
     pub min_replicas: u32 = 0,

@@ -40,7 +40,7 @@ directives! {
 
     /// The name of the snapshot, inside of `dir`.
     pub file_name: Text = "dump.rdb".into(),
-        checked_text("dbfilename", check_file_name).is(Flags::PROTECTED).takes("file name");
+        checked_text("dbfilename", check_file_name).is(Flags::PROTECTED).takes("file name").is(Flags::ONE_NODE);
 
     kept("rdb-del-sync-files", Form::Switch, "no", "a full sync leaves no RDB file behind");
 

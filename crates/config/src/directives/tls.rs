@@ -14,7 +14,7 @@ directives! {
 
     /// The TCP port for clients with TLS. 0 is off.
     pub port: u16 = 0,
-        port("tls-port").applies(Apply::ListenTls);
+        port("tls-port").applies(Apply::ListenTls).is(Flags::ONE_NODE);
 
     /// The certificate of this server, in PEM. The server reads the files again when they change, and at each CONFIG SET.
     pub certificate: Option<Text> = None,

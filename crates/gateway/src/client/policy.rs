@@ -121,13 +121,6 @@ pub fn policy_at_proxy(full_name: &str, is_about_keys: bool) -> Policy {
     }
 }
 
-/// Whether the nodes need different values of a directive, so that CONFIG SET must not give all the same one.
-pub fn is_about_one_node(directive: &[u8]) -> bool {
-    let name = String::from_utf8_lossy(directive).to_ascii_lowercase();
-    let is_place = ["port", "tls-port", "bind", "bind-source-addr", "dir", "dbfilename", "availability-zone"];
-    is_place.contains(&name.as_str()) || name.contains("-announce-") || name == "machine-name"
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -138,11 +131,5 @@ mod tests {
             assert!(matches!(policy_of(name, false), Policy::Refused(_)), "{name}");
         }
         assert_eq!(policy_of("a-new-command", true), Policy::Keys);
-    }
-
-    #[test]
-    fn addresses_and_directories_are_about_one_node() {
-        assert!([&b"PORT"[..], b"dir", b"replica-announce-ip"].into_iter().all(is_about_one_node));
-        assert!(!is_about_one_node(b"maxmemory"));
     }
 }

@@ -5,9 +5,7 @@ use std::sync::OnceLock;
 use quorate_cluster::Map;
 use quorate_commands::split::Shards;
 use quorate_commands::{Args, CommandError, Flags, Special, Split};
-use quorate_gateway::{
-    Basis, Effect, Needs, Policy, Standing, is_about_one_node, policy_at_proxy, policy_of, slot_of_cursor,
-};
+use quorate_gateway::{Basis, Effect, Needs, Policy, Standing, policy_at_proxy, policy_of, slot_of_cursor};
 use quorate_keyspace::{Slot, SlotSet};
 use quorate_values::parse_u64_leniently;
 
@@ -115,7 +113,8 @@ pub(super) fn refusal_of_config_set(data: &Data, args: Args<'_>) -> Option<Comma
     if sets_password && data.config.load().cluster.secret.is_none() {
         return Some(CommandError::text(PASSWORD));
     }
-    let name = names.find(|name| is_about_one_node(name))?;
+    let name =
+        names.find(|name| quorate_config::directives::find(name).is_some_and(|spec| spec.is_about_one_node()))?;
     let why = b"' is about one node, so the client port refuses it. Set it on that node's data port";
     Some(CommandError::Bytes([b"ERR The directive '", *name, why].concat()))
 }
