@@ -17,6 +17,7 @@
 #![forbid(unsafe_code)]
 
 mod client;
+mod counter;
 mod planted;
 mod primary;
 mod timers;
@@ -28,7 +29,7 @@ pub use client::decision::Decision;
 pub use client::destination::{Destination, Needs, destination};
 pub use client::drain_rule::{Drain, DrainPhase, Unanswered};
 pub use client::driver::{
-    Call, ClientId, Command, Connection, Counter, KeyMerge, Role, SessionDriver, State, Tracking, TrackingMode, Wait,
+    Call, ClientId, Command, Connection, KeyMerge, Role, SessionDriver, State, Tracking, TrackingMode, Wait,
 };
 pub use client::flow::{Admission, Flow, InFlight, Next, Settlement, Timing};
 pub use client::forwarder::{Effect, Forwarder, PendingDecision, Sent};
@@ -39,13 +40,14 @@ pub use client::merge::{Answer, Coverage, Merge};
 pub use client::messages::Push;
 pub use client::owner_clocks::OwnerClocks;
 pub use client::pipeline::SessionRequest;
-pub use client::policy::{Policy, is_about_one_node, policy_at_proxy, policy_of};
+pub use client::policy::{Policy, policy_at_proxy, policy_of};
 pub use client::proxy::path::Target;
 pub use client::replies::texts_of;
 pub use client::room::{ClientOffer, LinkBytes};
 pub use client::session::ClientSession;
 pub use client::topology::{Basis, Standing, address_of};
 pub use client::transaction::{Queued, Transaction};
+pub use counter::Counter;
 pub use planted::{Bugs, Planted};
 pub use primary::batches::ShortReplies;
 pub use primary::driver::{

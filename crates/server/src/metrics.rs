@@ -69,6 +69,7 @@ fn page(said: &Said, format: Format) -> String {
     verdict(said, &mut page);
     memory(info, &mut page);
     fixed(info, FIELDS, &[], &mut page);
+    fixed(info, &table::client_port_counters(), &[], &mut page);
     sync_set(info, &mut page);
     reach(info, &mut page);
     journals(info, &mut page);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_resp::{Request, Requests, encode_request};
 
 use crate::client::context::Client;
-use crate::client::driver::{Command, Counter, Role, SessionDriver, TrackingMode};
+use crate::client::driver::{Command, Role, SessionDriver, TrackingMode};
 use crate::client::flow::Next;
 use crate::client::forwarder::Effect;
 use crate::client::lateness::Age;
@@ -15,6 +15,7 @@ use crate::client::placement::Placement;
 use crate::client::policy::Policy;
 use crate::client::session::{RemoteHandle, RequestOutcome, SentBatch, Task};
 use crate::client::transaction::Transaction;
+use crate::counter::Counter;
 use crate::planted::Planted;
 use crate::wire::message::{Batch, BatchKind, End, Message, Stop};
 
@@ -276,7 +277,7 @@ impl<S: SessionDriver> Client<'_, S> {
             if let Some(remote) = self.session.remotes.iter_mut().find(|remote| remote.number == sent.remote.number) {
                 remote.has_written |= batch.identity.effect != Effect::None;
             }
-            self.driver.count(Counter::Forwarded, batch.reply_count);
+            self.driver.count(Counter::ForwardedRequests, batch.reply_count);
             if let Some(span) = end.span {
                 self.after_span(span);
             }

@@ -8,12 +8,13 @@ use quorate_resp::{Limits, Request, Requests};
 
 use crate::client::batch::BATCH_MAX_BYTES;
 use crate::client::context::Client;
-use crate::client::driver::{Call, Command, Counter, Role, SessionDriver};
+use crate::client::driver::{Call, Command, Role, SessionDriver};
 use crate::client::forwarder::Effect;
 use crate::client::pipeline;
 use crate::client::pipeline::SessionRequest;
 use crate::client::session::Task;
 use crate::client::transaction::Transaction;
+use crate::counter::Counter;
 
 /// Most requests of one transaction.
 const REQUESTS_MAX: usize = 1000;
@@ -160,7 +161,7 @@ impl<S: SessionDriver> Client<'_, S> {
     }
 
     pub(crate) fn coordinate(&mut self, bundle: Bundle<S::Command>) {
-        self.driver.count(Counter::Spanning, 1);
+        self.driver.count(Counter::SpanningRequests, 1);
         self.begin_task(Task::Bundle { len: bundle.input_len, count: bundle.request_count });
         self.driver.coordinate(bundle.calls);
     }
@@ -179,7 +180,7 @@ impl<S: SessionDriver> Client<'_, S> {
             }
             BundleEnd::NotDone => {}
             BundleEnd::Unknown => {
-                self.driver.count(Counter::Unknown, 1);
+                self.driver.count(Counter::UnknownOutcomes, 1);
                 self.driver.close_after_replies();
             }
         }

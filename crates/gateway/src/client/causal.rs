@@ -16,12 +16,13 @@ use quorate_stdx::Mono;
 
 use crate::client::batch::BATCH_MAX_BYTES;
 use crate::client::context::Client;
-use crate::client::driver::{Command, Counter, SessionDriver};
+use crate::client::driver::{Command, SessionDriver};
 use crate::client::flow::Next;
 use crate::client::forwarder::Effect;
 use crate::client::links::{Links, PipelineOrder};
 use crate::client::reading::items_of;
 use crate::client::session::{CausalPipeline, CausalShare, ShareStep, Task};
+use crate::counter::Counter;
 use crate::planted::Planted;
 use crate::wire::frame::QUERY_STREAM;
 use crate::wire::message::{Batch, BatchKind, End, LinkVersion, Message};
@@ -174,7 +175,7 @@ impl<S: SessionDriver> Client<'_, S> {
                 BatchOutcome::Unknown => ShareStep::Unknown,
             };
             if share.step != ShareStep::Unknown {
-                self.driver.count(Counter::Recovered, 1);
+                self.driver.count(Counter::RecoveredOutcomes, 1);
             }
         }
         self.go_on_causal(pipeline);
@@ -267,7 +268,7 @@ impl<S: SessionDriver> Client<'_, S> {
         let count = pipeline.share_of_request.len() as u64;
         self.driver.input_mut().drain(..pipeline.input_len);
         self.session.has_written_anywhere = true;
-        self.driver.count(Counter::Forwarded, count);
+        self.driver.count(Counter::ForwardedRequests, count);
         self.count_answered(count);
         self.resume();
     }

@@ -5,12 +5,13 @@ use std::time::Duration;
 use quorate_resp::Protocol;
 use quorate_stdx::Mono;
 
-use crate::client::driver::{ClientId, Counter, SessionDriver, State, TrackingMode};
+use crate::client::driver::{ClientId, SessionDriver, State, TrackingMode};
 use crate::client::flow::{Next, Timing};
 use crate::client::links::{Links, OWN, Reach, Timer};
 use crate::client::proxy::path::Target;
 use crate::client::session::{Attempt, ClientSession, RemoteHandle, RequestOutcome, Task};
 use crate::client::transaction::Queued;
+use crate::counter::Counter;
 use crate::planted::Planted;
 use crate::wire::message::{Batch, Reads, Span};
 
@@ -84,7 +85,7 @@ impl<'c, S: SessionDriver> Client<'c, S> {
             Next::Route => self.resume(),
             Next::BackOff => self.reroute_later(),
             Next::Close => {
-                self.driver.count(Counter::Unknown, 1);
+                self.driver.count(Counter::UnknownOutcomes, 1);
                 self.driver.close_after_replies();
                 self.resume();
             }
@@ -102,7 +103,7 @@ impl<'c, S: SessionDriver> Client<'c, S> {
         let attempt = &mut self.session.attempt;
         if !attempt.has_waited && !self.links.is_any_waking() {
             attempt.has_waited = true;
-            self.driver.count(Counter::Delayed, 1);
+            self.driver.count(Counter::DelayedRequests, 1);
         }
         let Some(at) = self.session.flow.back_off(timing) else {
             self.give_up();
@@ -137,7 +138,7 @@ impl<'c, S: SessionDriver> Client<'c, S> {
             self.driver.close_after_replies();
         }
         self.session.flow.on_refused(self.now);
-        self.driver.count(Counter::TimedOut, 1);
+        self.driver.count(Counter::TimedOutRequests, 1);
         format!("LOADING The request was not done, because {why}").into_bytes()
     }
 

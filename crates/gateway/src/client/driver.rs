@@ -10,6 +10,7 @@ use crate::client::forwarder::Effect;
 use crate::client::messages::Push;
 use crate::client::policy::Policy;
 use crate::client::transaction::Transaction;
+use crate::counter::Counter;
 use crate::primary::driver::Listening;
 use crate::wire::message::{Address, Proxied, Topic};
 
@@ -133,18 +134,6 @@ pub enum TrackingMode {
     OptOut,
     /// All keys with one of its prefixes (BCAST).
     Broadcast,
-}
-
-/// The fields `plain_...` of INFO.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Counter {
-    Forwarded,
-    Spanning,
-    Delayed,
-    TimedOut,
-    Recovered,
-    Unknown,
-    ClosedSubscribers,
 }
 
 /// A command of a pipeline that runs as one transaction.

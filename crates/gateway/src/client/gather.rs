@@ -7,13 +7,14 @@ use quorate_stdx::Offset;
 
 use crate::client::context::Client;
 use crate::client::destination::Needs;
-use crate::client::driver::{Command, Counter, Role, SessionDriver};
+use crate::client::driver::{Command, Role, SessionDriver};
 use crate::client::links::{OWN, Reach};
 use crate::client::merge::{Answer, Coverage, Merge};
 use crate::client::placement::Placement;
 use crate::client::policy::Policy;
 use crate::client::proxy::path::Target;
 use crate::client::session::{Gather, GatherKind, Part, PartState, RemoteHandle, RequestOutcome, Task};
+use crate::counter::Counter;
 use crate::wire::message::{Batch, BatchKind, End, Message, Stop};
 
 /// Begins the error with which a primary that steps down ends WAIT.
@@ -498,7 +499,7 @@ impl<S: SessionDriver> Client<'_, S> {
         let mut reply = Vec::new();
         gather.merge.write(&answers, self.state().protocol, self.driver.random(), &mut reply);
         self.session.attempt.outcome = Some(RequestOutcome::Reply(reply));
-        self.driver.count(Counter::Forwarded, 1);
+        self.driver.count(Counter::ForwardedRequests, 1);
         self.route_again();
     }
 

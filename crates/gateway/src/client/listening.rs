@@ -12,10 +12,11 @@
 use std::time::Duration;
 
 use crate::client::context::Client;
-use crate::client::driver::{Counter, SessionDriver};
+use crate::client::driver::SessionDriver;
 use crate::client::links::{Links, OWN, Reach};
 use crate::client::proxy::path::Target;
 use crate::client::session::{RemoteHandle, Stage};
+use crate::counter::Counter;
 use crate::wire::message::{Message, Topic};
 
 impl Links {

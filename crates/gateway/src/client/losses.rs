@@ -4,13 +4,14 @@ use quorate_resp::{Framer, Reply, Requests, encode_request, parse_reply};
 use quorate_stdx::Machine;
 
 use crate::client::context::Client;
-use crate::client::driver::{ClientId, Command, Counter, Role, SessionDriver};
+use crate::client::driver::{ClientId, Command, Role, SessionDriver};
 use crate::client::flow::{Next, Settlement};
 use crate::client::forwarder::{Effect, Sent};
 use crate::client::forwarder::{Input, Output};
 use crate::client::host::{Gateway, Host};
 use crate::client::pipeline;
 use crate::client::session::{BlockedRequest, SentBatch, Task};
+use crate::counter::Counter;
 use crate::planted::Planted;
 use crate::wire::frame::QUERY_STREAM;
 use crate::wire::message::{Message, TimeLeft};
@@ -132,7 +133,7 @@ impl<S: SessionDriver> Client<'_, S> {
             self.driver.input_mut().splice(..batch.input_len, request);
         }
         if may_write {
-            self.driver.count(Counter::Recovered, 1);
+            self.driver.count(Counter::RecoveredOutcomes, 1);
         }
         self.perform(next);
     }

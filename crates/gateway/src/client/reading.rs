@@ -10,9 +10,10 @@ use quorate_resp::{Framer, Reply, Request, Requests, parse_reply, push_bulk, pus
 
 use crate::client::batch::BATCH_MAX_BYTES;
 use crate::client::context::Client;
-use crate::client::driver::{Command, Counter, KeyMerge, SessionDriver};
+use crate::client::driver::{Command, KeyMerge, SessionDriver};
 use crate::client::links::Links;
 use crate::client::session::{PlannedRead, ReadShare, Reading, Task};
+use crate::counter::Counter;
 use crate::wire::message::{Batch, BatchKind, End, LinkVersion, Message, Stop};
 use crate::wire::query::LogPosition;
 
@@ -194,7 +195,7 @@ impl<S: SessionDriver> Client<'_, S> {
         let is_answered = !reading.is_disturbed && !reading.has_failed && reading.merge(output).is_some();
         if is_answered {
             self.driver.input_mut().drain(..reading.input_len);
-            self.driver.count(Counter::Forwarded, count);
+            self.driver.count(Counter::ForwardedRequests, count);
             self.count_answered(count);
         } else {
             output.truncate(start);

@@ -7,13 +7,14 @@ use quorate_resp::{Framer, Request, Requests};
 
 use crate::client::batch::BATCH_MAX_BYTES;
 use crate::client::context::Client;
-use crate::client::driver::{Command, Counter, SessionDriver};
+use crate::client::driver::{Command, SessionDriver};
 use crate::client::forwarder::Effect;
 use crate::client::lateness::Age;
 use crate::client::links::{PipelineOrder, Reach};
 use crate::client::losses::replies_of;
 use crate::client::proxy::path::Target;
 use crate::client::session::{MovedRequest, Scatter, Scattered, Share, Task};
+use crate::counter::Counter;
 use crate::wire::message::{Batch, Message, Stop};
 use crate::wire::query::BatchOutcome;
 
@@ -153,7 +154,7 @@ impl<S: SessionDriver> Client<'_, S> {
             let reply_count = share.request_count - share.unanswered.len();
             let replies = replies_of(outcome);
             if replies.is_some() && share.identity.effect != Effect::None {
-                self.driver.count(Counter::Recovered, 1);
+                self.driver.count(Counter::RecoveredOutcomes, 1);
             }
             scatter.has_unknown_outcome |= replies.is_none() && !scatter.is_repeatable(share);
             for reply in replies.into_iter().flatten().skip(reply_count) {
@@ -221,12 +222,12 @@ impl<S: SessionDriver> Client<'_, S> {
             self.write_replies(&scatter.replies[reply]);
         }
         if scatter.has_unknown_outcome {
-            self.driver.count(Counter::Unknown, 1);
+            self.driver.count(Counter::UnknownOutcomes, 1);
             self.driver.close_after_replies();
         }
         let len = scatter.requests.last().map_or(0, |last| last.bytes.end);
         self.driver.input_mut().drain(..len);
-        self.driver.count(Counter::Forwarded, scatter.requests.len() as u64);
+        self.driver.count(Counter::ForwardedRequests, scatter.requests.len() as u64);
         self.count_answered(scatter.requests.len() as u64);
         self.resume();
     }

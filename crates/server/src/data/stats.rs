@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_gateway::Counter;
 use quorate_keyspace::Tally;
 use quorate_stdx::Mono;
 
@@ -104,22 +105,14 @@ pub struct Statistics {
     pub unreported_reads: Mutex<member_reads::MemberReads>,
 }
 
-/// The figures of the client port; docs/plain-port.md explains them. The first four are present values.
+/// The figures of the client port; docs/plain-port.md explains them. All but the counters are present values.
 #[derive(Default)]
 pub struct GatewayStats {
     pub clients: Tally,
     pub waiting: Tally,
     pub remotes: Tally,
     pub links: Tally,
-    pub broken_links: Tally,
-    pub forwarded: Tally,
-    pub member_reads: Tally,
-    pub spanning: Tally,
-    pub waits: Tally,
-    pub timeouts: Tally,
-    pub unknown: Tally,
-    pub closed_subscribers: Tally,
-    pub recovered: Tally,
+    counters: [Tally; Counter::ALL.len()],
     /// At a proxy: the primaries that it reaches through another host.
     pub detours: Tally,
     /// At a proxy: the links whose login fails.
@@ -128,6 +121,13 @@ pub struct GatewayStats {
     pub ready_threads: Tally,
     /// At a proxy: 1 if the hosts won't accept the thread's links again.
     pub locked_out_threads: Tally,
+}
+
+impl GatewayStats {
+    #[inline]
+    pub fn counter(&self, counter: Counter) -> &Tally {
+        &self.counters[counter as usize]
+    }
 }
 
 /// Figures about the thread's clients at this moment. Each sweep updates them. `blocked` is also updated whenever a
@@ -337,18 +337,7 @@ impl Statistics {
         let of_clients = [&self.error_replies, &self.processed, &self.input_overflows, &self.output_overflows];
         let of_sockets = [&self.bytes_in, &self.bytes_out, &self.reads, &self.writes, &self.batches];
         let of_loop = [&self.replica_waits, &self.replica_wait_micros, &self.cpu_nanos, &self.command_nanos];
-        let GatewayStats { broken_links, forwarded, spanning, waits, timeouts, unknown, recovered, .. } = &self.gateway;
-        let of_gateway = [
-            broken_links,
-            forwarded,
-            spanning,
-            waits,
-            timeouts,
-            unknown,
-            recovered,
-            &self.gateway.member_reads,
-            &self.gateway.closed_subscribers,
-        ];
+        let of_gateway = &self.gateway.counters;
         let of_waits = &self.commit_waits.0;
         for tally in of_clients.into_iter().chain(of_sockets).chain(of_loop).chain(of_gateway).chain(of_waits) {
             tally.add(-tally.get());

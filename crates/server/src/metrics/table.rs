@@ -1,5 +1,7 @@
 //! The INFO fields that hold a single figure, with the metric names that dashboards use.
 
+use quorate_gateway::Counter;
+
 use super::encoder::Kind;
 
 pub(super) struct Field {
@@ -38,6 +40,10 @@ const fn counter(name: &'static str, help: &'static str) -> Field {
 
 const fn odd(name: &'static str, help: &'static str) -> Field {
     Field { info: None, name, kind: Kind::OddCounter, scale: 1.0, help }
+}
+
+pub(super) fn client_port_counters() -> Vec<Field> {
+    Counter::ALL.iter().map(|declared| counter(declared.metric(), declared.help())).collect()
 }
 
 pub(super) static FIELDS: &[Field] = &[
@@ -199,15 +205,6 @@ pub(super) static FIELDS: &[Field] = &[
     gauge("quorate_plain_waiting_clients", "Clients of the client port that wait for a primary."),
     gauge("quorate_plain_guests", "Sessions that run the requests of plain clients."),
     gauge("quorate_plain_links", "Open links to other nodes, for the client port."),
-    counter("quorate_plain_broken_links_total", "Such links that were lost."),
-    counter("quorate_plain_replica_reads_total", "Reads that this replica has answered itself."),
-    counter("quorate_plain_forwarded_requests_total", "Requests that a link has carried."),
-    counter("quorate_plain_spanning_requests_total", "Requests that needed several shards."),
-    counter("quorate_plain_delayed_requests_total", "Requests that waited for a primary."),
-    counter("quorate_plain_timed_out_requests_total", "Requests that got LOADING after that."),
-    counter("quorate_plain_recovered_outcomes_total", "Lost batches of writes whose outcome was found."),
-    counter("quorate_plain_unknown_outcomes_total", "Clients closed because an outcome was unknown."),
-    counter("quorate_plain_closed_subscribers_total", "Subscribers closed because they may have missed a message."),
     gauge("quorate_plain_proxies", "Proxies that have a link to this host."),
     gauge("quorate_plain_proxy_guests", "Sessions that run the requests of their clients."),
     gauge("quorate_proxy_ready", "Whether this proxy reaches a primary for each slot."),

@@ -1,6 +1,6 @@
 //! The section Gateway of INFO: the client port. A server without one has no such section.
 
-use quorate_gateway::ProxyLogin;
+use quorate_gateway::{Counter, ProxyLogin};
 use quorate_keyspace::Tally;
 
 use crate::admin::info::{Lines, Subject};
@@ -38,15 +38,9 @@ pub(super) fn gateway(lines: &mut Lines, subject: &Subject<'_>) {
     lines.field("plain_waiting_clients", sum(|stats| &stats.waiting));
     lines.field("plain_guests", sum(|stats| &stats.remotes));
     lines.field("plain_links", sum(|stats| &stats.links));
-    lines.field("plain_broken_links", sum(|stats| &stats.broken_links));
-    lines.field("plain_forwarded_requests", sum(|stats| &stats.forwarded));
-    lines.field("plain_replica_reads", sum(|stats| &stats.member_reads));
-    lines.field("plain_spanning_requests", sum(|stats| &stats.spanning));
-    lines.field("plain_delayed_requests", sum(|stats| &stats.waits));
-    lines.field("plain_timed_out_requests", sum(|stats| &stats.timeouts));
-    lines.field("plain_recovered_outcomes", sum(|stats| &stats.recovered));
-    lines.field("plain_unknown_outcomes", sum(|stats| &stats.unknown));
-    lines.field("plain_closed_subscribers", sum(|stats| &stats.closed_subscribers));
+    for &counter in Counter::ALL {
+        lines.field(counter.info_field(), subject.sum(|stats| stats.gateway.counter(counter).get()));
+    }
     if subject.server.is_proxy() {
         lines.flag("proxy_ready", sum(|stats| &stats.ready_threads) > 0);
         lines.flag("proxy_locked_out", sum(|stats| &stats.locked_out_threads) > 0);

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_cluster::{Map, SLOTS};
+use quorate_gateway::Counter;
 use quorate_node::service::Verdict;
 use quorate_stdx::Mono;
 use quorate_syncset::Closed;
@@ -174,7 +175,10 @@ impl Watch {
             stats.add_errors(&mut errors);
         }
         // Other nodes get this code at each start, so only the requests of applications count.
-        errors.insert(TIMED_OUT.to_owned(), server.sum(|stats| stats.gateway.timeouts.get()).unsigned_abs());
+        errors.insert(
+            TIMED_OUT.to_owned(),
+            server.sum(|stats| stats.gateway.counter(Counter::TimedOutRequests).get()).unsigned_abs(),
+        );
         for (code, meaning) in REFUSALS {
             let [before, total] = [&self.errors, &errors].map(|counts| counts.get(code).copied().unwrap_or(0));
             let count = total.checked_sub(before).unwrap_or(total);

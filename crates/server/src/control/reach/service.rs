@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use quorate_cluster::{Map, SLOTS};
+use quorate_gateway::Counter;
 use quorate_node::service::{self, Facts, Path, Service, Verdict};
 use quorate_stdx::Mono;
 
@@ -63,7 +64,7 @@ impl Driver {
             has_slots: map.is_of_primary() && server.node()?.look(|cluster| cluster.is_in_shard()),
             may_serve: map.may_serve,
             peers: peers.iter().filter_map(describe).collect(),
-            timeouts: server.sum(|stats| stats.gateway.timeouts.get()),
+            timeouts: server.sum(|stats| stats.gateway.counter(Counter::TimedOutRequests).get()),
             wait_limit: config.plain.wait_limit,
         })
     }

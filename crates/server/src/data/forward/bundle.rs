@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_gateway::{Bundle, BundleEnd, Pipeline, Reads, Span, Stop};
+use quorate_gateway::{Bundle, BundleEnd, Counter, Pipeline, Reads, Span, Stop};
 use quorate_keyspace::Db;
 use quorate_resp::Limits;
 
@@ -59,7 +59,7 @@ impl Worker {
             pipeline::cut_short(&mut session);
             return;
         }
-        local.stats.gateway.spanning.add(1);
+        local.stats.gateway.counter(Counter::SpanningRequests).add(1);
         session.blocked = Some(Blocked::OnLink);
         submit(data, client, &mut session, bundle.calls);
     }

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use quorate_commands::{Args, Flags, Origin};
+use quorate_gateway::Counter;
 use quorate_keyspace::{Db, KeyView, Place, SlotSet};
 use quorate_node::reads::Read;
 use quorate_stdx::UnixMs;
@@ -119,7 +120,7 @@ fn run_if_covered(
     if session.out.len() > output_limit {
         output_limit::replace_cut(&local.published, &mut session, start);
     }
-    local.stats.gateway.member_reads.add(1);
+    local.stats.gateway.counter(Counter::ReplicaReads).add(1);
     let mut unreported = local.stats.unreported_reads.lock();
     unreported.hits += locker.counters().hits.get() - hits_before;
     unreported.misses += locker.counters().misses.get() - misses_before;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use mio::{Registry, Token};
 use parking_lot::Mutex;
 use quorate_config::Config;
-use quorate_gateway::{Action, Address, Level, LinkFailure, Message, Target};
+use quorate_gateway::{Action, Address, Counter, Level, LinkFailure, Message, Target};
 use quorate_resp::parse_reply;
 use quorate_stdx::Mono;
 
@@ -110,7 +110,7 @@ impl Worker {
                 Action::Dial { link, address } => self.dial(link, address),
                 Action::Close { link, was_open } => {
                     links.dialed[link] = Dialed::default();
-                    self.thread.local.stats.gateway.broken_links.add(was_open.into());
+                    self.thread.local.stats.gateway.counter(Counter::BrokenLinks).add(was_open.into());
                 }
                 Action::Configure(directives) => self.follow_directives(&directives),
                 Action::Log(Level::Verbose, text) => log::verbose(&text),

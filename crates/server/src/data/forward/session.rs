@@ -122,17 +122,7 @@ impl quorate_gateway::SessionDriver for ClientDriver<'_> {
 
     #[inline]
     fn count(&mut self, counter: Counter, count: u64) {
-        let stats = &self.local.stats.gateway;
-        let tally = match counter {
-            Counter::Forwarded => &stats.forwarded,
-            Counter::Spanning => &stats.spanning,
-            Counter::Delayed => &stats.waits,
-            Counter::TimedOut => &stats.timeouts,
-            Counter::Recovered => &stats.recovered,
-            Counter::Unknown => &stats.unknown,
-            Counter::ClosedSubscribers => &stats.closed_subscribers,
-        };
-        tally.add(count as i64);
+        self.local.stats.gateway.counter(counter).add(count as i64);
     }
 
     fn limits(&self) -> Limits {

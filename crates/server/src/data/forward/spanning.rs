@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use quorate_acl::Context;
 use quorate_commands::{Args, CommandError, Flags};
 use quorate_config::PipelineOrder;
-use quorate_gateway::{BatchKind, BatchOutcome, ClientSession, Span, Stop};
+use quorate_gateway::{BatchKind, BatchOutcome, ClientSession, Counter, Span, Stop};
 use quorate_keyspace::{Db, Slot, SlotSet};
 use quorate_resp::ReplyWriter;
 
@@ -59,7 +59,7 @@ pub fn on_request(thread: &mut Thread, client: &Arc<Client>, command: &'static C
         net.links.primary.note_progress(client.id);
         return Step::Postponed;
     }
-    local.stats.gateway.spanning.add(1);
+    local.stats.gateway.counter(Counter::SpanningRequests).add(1);
     net.links.gateway.on_spanning();
     session.command_count += 1;
     session.last_command = Some(command);
@@ -202,7 +202,7 @@ impl Worker {
             self.on_spanned(id, Spanned::Unknown);
             return;
         }
-        self.thread.local.stats.gateway.recovered.add(1);
+        self.thread.local.stats.gateway.counter(Counter::RecoveredOutcomes).add(1);
         if let (BatchOutcome::Ran { .. }, Some(done)) = (outcome, doubt.done) {
             self.on_spanned(id, done);
         } else if self.thread.presence.session(&client).has_input_ended {
@@ -263,7 +263,12 @@ impl Worker {
                 self.put_request_first(&client, request);
             }
             Spanned::Unknown | Spanned::InDoubt(_) => {
-                self.thread.local.stats.gateway.unknown.add(i64::from(session.client_session().is_some()));
+                self.thread
+                    .local
+                    .stats
+                    .gateway
+                    .counter(Counter::UnknownOutcomes)
+                    .add(i64::from(session.client_session().is_some()));
                 session.closing = Some(Closing::AfterReplies);
             }
         }

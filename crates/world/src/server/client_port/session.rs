@@ -305,7 +305,7 @@ impl SessionDriver for WorldSession<'_> {
     }
 
     fn count(&mut self, counter: Counter, _: u64) {
-        self.state.has_unknown_outcome |= counter == Counter::Unknown;
+        self.state.has_unknown_outcome |= counter == Counter::UnknownOutcomes;
     }
 
     fn limits(&self) -> Limits {
