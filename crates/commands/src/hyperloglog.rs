@@ -13,19 +13,22 @@ const HYPERLOGLOG: Spec = Spec { group: Group::HyperLogLog, since: "2.8.9", ..Sp
 pub(crate) static PFADD: Spec = Spec::of(HYPERLOGLOG, "pfadd", AtLeast(2), pfadd)
     .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::INSERT)])
     .complexity("O(1) for each element")
-    .summary("Adds elements to a HyperLogLog. Creates it if it does not exist.");
+    .summary("Adds elements to a HyperLogLog. Creates it if it does not exist.")
+    .arguments("key=key#0 element?*");
 
 /// PFCOUNT key [key ...]
 pub(crate) static PFCOUNT: Spec = Spec::of(HYPERLOGLOG, "pfcount", AtLeast(2), pfcount)
     .on_keys(Flags::READONLY.and(Flags::MAY_REPLICATE), &[(Keys::all_from(1), Access::of(&["RW", "access"]))])
     .complexity("O(N) for N HyperLogLogs, O(1) for a single one with a cached count")
-    .summary("Estimates the number of distinct elements in one or more HyperLogLogs.");
+    .summary("Estimates the number of distinct elements in one or more HyperLogLogs.")
+    .arguments("key=key#0*");
 
 /// PFDEBUG GETREG | DECODE | ENCODING | TODENSE key
 pub(crate) static PFDEBUG: Spec = Spec::of(HYPERLOGLOG, "pfdebug", Exactly(3), pfdebug)
     .on_keys(Flags::GROWING.and(Flags::ADMIN).and(Flags::SYSTEM), &[(Keys::At(2), Access::of(&["RW", "access"]))])
     .complexity("N/A")
-    .summary("Shows or converts the internal representation of a HyperLogLog.");
+    .summary("Shows or converts the internal representation of a HyperLogLog.")
+    .arguments("subcommand key=key#0");
 
 /// PFMERGE destination [source ...]
 pub(crate) static PFMERGE: Spec = Spec::of(HYPERLOGLOG, "pfmerge", AtLeast(2), pfmerge)
@@ -34,7 +37,8 @@ pub(crate) static PFMERGE: Spec = Spec::of(HYPERLOGLOG, "pfmerge", AtLeast(2), p
         &[(Keys::At(1), Access::of(&["RW", "access", "insert"])), (Keys::all_from(2), Access::READ)],
     )
     .complexity("O(N) for N HyperLogLogs")
-    .summary("Merges HyperLogLogs into one.");
+    .summary("Merges HyperLogLogs into one.")
+    .arguments("destkey=key#0 sourcekey=key#1?*");
 
 /// PFSELFTEST
 pub(crate) static PFSELFTEST: Spec = Spec::of(HYPERLOGLOG, "pfselftest", Exactly(1), pfselftest)

@@ -348,6 +348,18 @@ pub struct Spec {
     pub complexity: &'static str,
     /// The description for COMMAND DOCS, one sentence in our own words.
     pub summary: &'static str,
+    /// The arguments for COMMAND DOCS and the reference, separated by spaces.
+    ///
+    /// ```text
+    /// name                 a string              name( a | b )   one of several
+    /// name=type            another type          name{ a b }     several together
+    /// name"text"           text for people; otherwise it is the name
+    /// #n                   index of the key specification that finds the key
+    /// `WORD`               the token before the value; an argument of type token has no value
+    /// @version !version    the version that added the argument, and the version that deprecated it
+    /// ? * +                optional; may be repeated; each repetition has the token
+    /// ```
+    pub arguments: &'static str,
     pub run: Run,
 }
 
@@ -370,6 +382,7 @@ impl Spec {
         deprecated: None,
         complexity: "O(1)",
         summary: "",
+        arguments: "",
         run: Run::Container,
     };
 
@@ -421,6 +434,10 @@ impl Spec {
 
     pub(crate) const fn summary(self, summary: &'static str) -> Spec {
         Spec { summary, ..self }
+    }
+
+    pub(crate) const fn arguments(self, arguments: &'static str) -> Spec {
+        Spec { arguments, ..self }
     }
 
     pub const fn with_tips(self, tips: &'static [&'static str]) -> Spec {

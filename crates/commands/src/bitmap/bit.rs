@@ -12,14 +12,16 @@ pub(crate) static GETBIT: Spec = Spec::of(BITMAP, "getbit", Exactly(3), getbit)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::READ)])
     .since("2.2.0")
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the bit at an offset in a string.");
+    .summary("Returns the bit at an offset in a string.")
+    .arguments("key=key#0 offset=integer");
 
 /// SETBIT key offset bit
 pub(crate) static SETBIT: Spec = Spec::of(BITMAP, "setbit", Exactly(4), setbit)
     .on_keys(Flags::GROWING, &[(Keys::At(1), Access::READ_UPDATE)])
     .since("2.2.0")
     .also(Flags::ELEMENTWISE)
-    .summary("Sets or clears the bit at an offset in a string, and returns its old value.");
+    .summary("Sets or clears the bit at an offset in a string, and returns its old value.")
+    .arguments("key=key#0 offset=integer value=integer");
 
 /// Parses the bit offset at index 2. Returns the index of its byte, and the mask of the bit in that byte.
 fn place(cx: &Exec<'_, '_>, args: Args<'_>) -> Outcome<(usize, u8)> {

@@ -16,7 +16,13 @@ pub(crate) static BITFIELD: Spec = Spec::of(BITMAP, "bitfield", AtLeast(2), |cx,
     })
     .since("3.2.0")
     .complexity("O(1) for each subcommand specified")
-    .summary("Reads, sets and increments integers of any width, up to 64 bits, within a string.");
+    .summary("Reads, sets and increments integers of any width, up to 64 bits, within a string.")
+    .arguments(
+        "key=key#0 operation?*( get-block`GET`{ encoding offset=integer } | write{ overflow-block`OVERFLOW`?( \
+             wrap=token`WRAP` | sat=token`SAT` | fail=token`FAIL` ) write-operation( set-block`SET`{ encoding \
+             offset=integer value=integer } | incrby-block`INCRBY`{ encoding offset=integer increment=integer } ) \
+             } )",
+    );
 
 /// BITFIELD_RO key [GET type offset ...]
 pub(crate) static BITFIELD_RO: Spec = Spec::of(BITMAP, "bitfield_ro", AtLeast(2), |cx, args| bitfield(cx, args, false))
@@ -24,7 +30,8 @@ pub(crate) static BITFIELD_RO: Spec = Spec::of(BITMAP, "bitfield_ro", AtLeast(2)
     .since("6.0.0")
     .complexity("O(1) for each subcommand specified")
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Reads integers of any width, up to 64 bits, within a string.");
+    .summary("Reads integers of any width, up to 64 bits, within a string.")
+    .arguments("key=key#0 get-block`GET`?*+{ encoding offset=integer }");
 
 /// The treatment of a value that doesn't fit into its field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -15,7 +15,11 @@ pub(crate) static BITOP: Spec = Spec::of(BITMAP, "bitop", AtLeast(4), bitop)
     .on_keys(Flags::GROWING, &[(Keys::At(2), Access::OVERWRITE), (Keys::all_from(3), Access::READ)])
     .since("2.6.0")
     .complexity("O(N) for N bytes in all strings")
-    .summary("Combines strings with a bitwise operation and stores the result.");
+    .summary("Combines strings with a bitwise operation and stores the result.")
+    .arguments(
+        "operation( and=token`AND` | or=token`OR` | xor=token`XOR` | not=token`NOT` | diff=token`DIFF` | \
+             diff1=token`DIFF1` | andor=token`ANDOR` | one=token`ONE` ) destkey=key#0 key=key#1*",
+    );
 
 /// The operations; `X` is the first string.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -12,14 +12,22 @@ pub(crate) static BITCOUNT: Spec = Spec::of(BITMAP, "bitcount", AtLeast(2), bitc
     .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
     .since("2.6.0")
     .complexity("O(N) for N examined bytes")
-    .summary("Counts the set bits in a string or a part of it.");
+    .summary("Counts the set bits in a string or a part of it.")
+    .arguments(
+        "key=key#0 range?{ start=integer end-unit-block?{ end=integer unit@7.0.0?( byte=token`BYTE` | \
+             bit=token`BIT` ) } }",
+    );
 
 /// BITPOS key bit [start [end [BYTE | BIT]]]
 pub(crate) static BITPOS: Spec = Spec::of(BITMAP, "bitpos", AtLeast(3), bitpos)
     .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
     .since("2.8.7")
     .complexity("O(N) for N examined bytes")
-    .summary("Finds the first set or clear bit in a string or a part of it.");
+    .summary("Finds the first set or clear bit in a string or a part of it.")
+    .arguments(
+        "key=key#0 bit=integer range?{ start=integer end-unit-block?{ end=integer unit@7.0.0?( \
+             byte=token`BYTE` | bit=token`BIT` ) } }",
+    );
 
 /// A mask for the byte at index `byte`. It selects the bits in `from..to`, which count from the start of the string.
 fn mask(byte: usize, from: usize, to: usize) -> u8 {

@@ -25,14 +25,19 @@ pub(crate) static DUMP: Spec = Spec::of(GENERIC, "dump", Exactly(2), dump)
     .with_tips(&["nondeterministic_output"])
     .since("2.6.0")
     .complexity("O(N) for a value of N bytes")
-    .summary("Returns the serialized value of a key, which RESTORE accepts.");
+    .summary("Returns the serialized value of a key, which RESTORE accepts.")
+    .arguments("key=key#0");
 
 /// RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
 pub(crate) static RESTORE: Spec = Spec::of(GENERIC, "restore", AtLeast(4), restore)
     .on_keys(Flags::GROWING.and(Flags::DANGEROUS), &[(Keys::At(1), Access::OVERWRITE)])
     .since("2.6.0")
     .complexity("O(N) for a value of N bytes; O(N*log(N)) for a sorted set")
-    .summary("Creates a key from the output of DUMP.");
+    .summary("Creates a key from the output of DUMP.")
+    .arguments(
+        "key=key#0 ttl=integer serialized-value replace=token`REPLACE`@3.0.0? absttl=token`ABSTTL`@5.0.0? \
+             seconds=integer`IDLETIME`@5.0.0? frequency=integer`FREQ`@5.0.0?",
+    );
 
 /// RESTORE-ASKING key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
 pub(crate) static RESTORE_ASKING: Spec = Spec::of(SERVER, "restore-asking", AtLeast(4), restore)
@@ -42,7 +47,11 @@ pub(crate) static RESTORE_ASKING: Spec = Spec::of(SERVER, "restore-asking", AtLe
     )
     .since("3.0.0")
     .complexity("O(N) for a value of N bytes; O(N*log(N)) for a sorted set")
-    .summary("Creates a key from the output of DUMP, in a slot that this node is importing.");
+    .summary("Creates a key from the output of DUMP, in a slot that this node is importing.")
+    .arguments(
+        "key=key#0 ttl=integer serialized-value replace=token`REPLACE`@3.0.0? absttl=token`ABSTTL`@5.0.0? \
+             seconds=integer`IDLETIME`@5.0.0? frequency=integer`FREQ`@5.0.0?",
+    );
 
 fn dump(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     match cx.keys.read(cx.db, args.at(1)) {

@@ -16,34 +16,51 @@ const EXPIRING: Spec = GENERIC.on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access
 pub(crate) static EXPIRE: Spec =
     Spec::of(EXPIRING, "expire", AtLeast(3), |cx, args| expire(cx, args, Unit::Seconds, "expire"))
         .also(Flags::LOGS_DELETION)
-        .summary("Sets the time to live of a key in seconds.");
+        .summary("Sets the time to live of a key in seconds.")
+        .arguments(
+            "key=key#0 seconds=integer condition@7.0.0?( nx=token`NX` | xx=token`XX` | gt=token`GT` | \
+             lt=token`LT` )",
+        );
 
 /// EXPIREAT key unix-seconds [NX | XX | GT | LT]
 pub(crate) static EXPIREAT: Spec =
     Spec::of(EXPIRING, "expireat", AtLeast(3), |cx, args| expire(cx, args, Unit::UnixSeconds, "expireat"))
         .since("1.2.0")
         .also(Flags::LOGS_DELETION)
-        .summary("Sets the expiration time of a key, as Unix time in seconds.");
+        .summary("Sets the expiration time of a key, as Unix time in seconds.")
+        .arguments(
+            "key=key#0 unix-time-seconds=unix-time condition@7.0.0?( nx=token`NX` | xx=token`XX` | gt=token`GT` | \
+             lt=token`LT` )",
+        );
 
 /// PERSIST key
 pub(crate) static PERSIST: Spec = Spec::of(EXPIRING, "persist", Exactly(2), persist)
     .since("2.2.0")
     .also(Flags::ELEMENTWISE)
-    .summary("Removes the expiration time of a key.");
+    .summary("Removes the expiration time of a key.")
+    .arguments("key=key#0");
 
 /// PEXPIRE key milliseconds [NX | XX | GT | LT]
 pub(crate) static PEXPIRE: Spec =
     Spec::of(EXPIRING, "pexpire", AtLeast(3), |cx, args| expire(cx, args, Unit::Milliseconds, "pexpire"))
         .since("2.6.0")
         .also(Flags::LOGS_DELETION)
-        .summary("Sets the time to live of a key in milliseconds.");
+        .summary("Sets the time to live of a key in milliseconds.")
+        .arguments(
+            "key=key#0 milliseconds=integer condition@7.0.0?( nx=token`NX` | xx=token`XX` | gt=token`GT` | \
+             lt=token`LT` )",
+        );
 
 /// PEXPIREAT key unix-milliseconds [NX | XX | GT | LT]
 pub(crate) static PEXPIREAT: Spec =
     Spec::of(EXPIRING, "pexpireat", AtLeast(3), |cx, args| expire(cx, args, Unit::UnixMilliseconds, "pexpireat"))
         .since("2.6.0")
         .also(Flags::ELEMENTWISE.and(Flags::LOGS_DELETION))
-        .summary("Sets the expiration time of a key, as Unix time in milliseconds.");
+        .summary("Sets the expiration time of a key, as Unix time in milliseconds.")
+        .arguments(
+            "key=key#0 unix-time-milliseconds=unix-time condition@7.0.0?( nx=token`NX` | xx=token`XX` | \
+             gt=token`GT` | lt=token`LT` )",
+        );
 
 /// Conditions for replacing an expiry. All that are set must hold.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

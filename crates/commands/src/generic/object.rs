@@ -16,18 +16,22 @@ const ASKING: Spec = GENERIC
     .with_tips(&["nondeterministic_output"])
     .since("2.2.3");
 
-static ENCODING: Spec =
-    Spec::of(ASKING, "encoding", Exactly(3), encoding).summary("Returns the internal encoding of a value.");
+static ENCODING: Spec = Spec::of(ASKING, "encoding", Exactly(3), encoding)
+    .summary("Returns the internal encoding of a value.")
+    .arguments("key=key#0");
 
 static FREQ: Spec = Spec::of(ASKING, "freq", Exactly(3), freq)
     .since("4.0.0")
-    .summary("Returns the access frequency of a key, as a logarithmic counter.");
+    .summary("Returns the access frequency of a key, as a logarithmic counter.")
+    .arguments("key=key#0");
 
-static IDLETIME: Spec =
-    Spec::of(ASKING, "idletime", Exactly(3), idletime).summary("Returns the seconds since the last access to a key.");
+static IDLETIME: Spec = Spec::of(ASKING, "idletime", Exactly(3), idletime)
+    .summary("Returns the seconds since the last access to a key.")
+    .arguments("key=key#0");
 
 static REFCOUNT: Spec = Spec::of(ASKING, "refcount", Exactly(3), refcount)
-    .summary("Returns the number of references to a value, which is 1.");
+    .summary("Returns the number of references to a value, which is 1.")
+    .arguments("key=key#0");
 
 static HELP: Spec = Spec::help(GENERIC, help).since("6.2.0");
 

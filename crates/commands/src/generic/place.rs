@@ -14,23 +14,27 @@ pub(crate) static COPY: Spec = Spec::of(GENERIC, "copy", AtLeast(3), copy)
     .with_special(Special::Copy)
     .since("6.2.0")
     .complexity("O(N) for N elements")
-    .summary("Copies the value and the expiry of a key to another key.");
+    .summary("Copies the value and the expiry of a key to another key.")
+    .arguments("source=key#0 destination=key#1 destination-db=integer`DB`? replace=token`REPLACE`?");
 
 /// MOVE key db
 pub(crate) static MOVE: Spec = Spec::of(GENERIC, "move", Exactly(3), move_key)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_UPDATE)])
     .with_special(Special::Move)
-    .summary("Moves a key to another database.");
+    .summary("Moves a key to another database.")
+    .arguments("key=key#0 db=integer");
 
 /// RENAME key newkey
 pub(crate) static RENAME: Spec = Spec::of(GENERIC, "rename", Exactly(3), rename)
     .on_keys(Flags::WRITE, &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::OVERWRITE)])
-    .summary("Renames a key. Overwrites a key that already has the new name.");
+    .summary("Renames a key. Overwrites a key that already has the new name.")
+    .arguments("key=key#0 newkey=key#1");
 
 /// RENAMENX key newkey
 pub(crate) static RENAMENX: Spec = Spec::of(GENERIC, "renamenx", Exactly(3), renamenx)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::CREATE)])
-    .summary("Renames a key if no other key has the new name.");
+    .summary("Renames a key if no other key has the new name.")
+    .arguments("key=key#0 newkey=key#1");
 
 /// Moves the entry to another key. It keeps its expiry and access data.
 fn renamed(entry: Entry, key: &[u8]) -> Entry {

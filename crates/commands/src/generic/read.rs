@@ -13,18 +13,21 @@ const LOOK: Spec = GENERIC
 /// EXISTS key [key ...]
 pub(crate) static EXISTS: Spec = Spec::of(LOOK, "exists", AtLeast(2), exists)
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Counts the given keys that exist.");
+    .summary("Counts the given keys that exist.")
+    .arguments("key=key#0*");
 
 /// TOUCH key [key ...]
 pub(crate) static TOUCH: Spec = Spec::of(LOOK, "touch", AtLeast(2), touch)
     .since("3.2.1")
-    .summary("Updates the access time of keys, and counts those that exist.");
+    .summary("Updates the access time of keys, and counts those that exist.")
+    .arguments("key=key#0*");
 
 /// TYPE key
 pub(crate) static TYPE: Spec = Spec::of(GENERIC, "type", Exactly(2), type_of)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the type of the value at a key.");
+    .summary("Returns the type of the value at a key.")
+    .arguments("key=key#0");
 
 fn exists(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let found = args.from(1).iter().filter(|key| cx.keys.inspect(cx.db, key).is_some()).count();

@@ -14,7 +14,8 @@ pub(crate) static DEL: Spec =
         .on_keys(Flags::WRITE, EACH)
         .complexity("O(N) for N keys, and O(M) for a key of M elements")
         .also(Flags::LOGS_DELETION)
-        .summary("Removes keys.");
+        .summary("Removes keys.")
+        .arguments("key=key#0*");
 
 /// UNLINK key [key ...]
 pub(crate) static UNLINK: Spec = Spec::of(REMOVING, "unlink", AtLeast(2), |cx, args| remove(cx, args, true))
@@ -22,7 +23,8 @@ pub(crate) static UNLINK: Spec = Spec::of(REMOVING, "unlink", AtLeast(2), |cx, a
     .since("4.0.0")
     .complexity("O(1) for each key")
     .also(Flags::LOGS_DELETION)
-    .summary("Removes keys, and may free their memory in the background.");
+    .summary("Removes keys, and may free their memory in the background.")
+    .arguments("key=key#0*");
 
 fn remove(cx: &mut Exec<'_, '_>, args: Args<'_>, lazily: bool) -> Outcome {
     let removed = args.from(1).iter().filter(|key| cx.delete(key, lazily)).count();

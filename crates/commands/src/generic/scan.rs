@@ -20,7 +20,8 @@ pub(crate) static KEYS: Spec = Spec::of(GENERIC, "keys", Exactly(2), keys)
     .with_split(Split::Shards(Shards::Names))
     .with_tips(&["request_policy:all_shards", "nondeterministic_output_order"])
     .complexity("O(N) for N keys in the database")
-    .summary("Returns all keys that match a pattern.");
+    .summary("Returns all keys that match a pattern.")
+    .arguments("pattern=pattern");
 
 /// RANDOMKEY
 pub(crate) static RANDOMKEY: Spec = Spec::of(GENERIC, "randomkey", Exactly(1), randomkey)
@@ -36,7 +37,8 @@ pub(crate) static SCAN: Spec = Spec::of(GENERIC, "scan", AtLeast(2), scan)
     .with_tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
     .since("2.8.0")
     .complexity("O(1) for each call, O(N) for a complete iteration over N keys")
-    .summary("Iterates over the keys of the selected database.");
+    .summary("Iterates over the keys of the selected database.")
+    .arguments("cursor=integer pattern=pattern`MATCH`? count=integer`COUNT`? type`TYPE`@6.0.0?");
 
 /// What SCAN, HSCAN, SSCAN and ZSCAN iterate over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -37,7 +37,12 @@ pub(crate) static SORT: Spec = Spec::of(SORTED, "sort", AtLeast(2), |cx, args| s
             (Keys::Parsed(destination), Access::OVERWRITE),
         ],
     )
-    .summary("Sorts the elements of a list, set or sorted set, and returns or stores them.");
+    .summary("Sorts the elements of a list, set or sorted set, and returns or stores them.")
+    .arguments(
+        "key=key#0 by-pattern\"pattern\"=pattern#1`BY`? limit`LIMIT`?{ offset=integer count=integer } \
+             get-pattern\"pattern\"=pattern#1`GET`?*+ order?( asc=token`ASC` | desc=token`DESC` ) \
+             sorting=token`ALPHA`? destination=key#2`STORE`?",
+    );
 
 /// SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA]
 pub(crate) static SORT_RO: Spec = Spec::of(SORTED, "sort_ro", AtLeast(2), |cx, args| sort(cx, args, false))
@@ -46,7 +51,12 @@ pub(crate) static SORT_RO: Spec = Spec::of(SORTED, "sort_ro", AtLeast(2), |cx, a
         &[(Keys::At(1), Access::READ), (Keys::Parsed(|_, _| {}), Access::READ)],
     )
     .since("7.0.0")
-    .summary("Sorts the elements of a list, set or sorted set, and returns them.");
+    .summary("Sorts the elements of a list, set or sorted set, and returns them.")
+    .arguments(
+        "key=key#0 by-pattern\"pattern\"=pattern#1`BY`? limit`LIMIT`?{ offset=integer count=integer } \
+             get-pattern\"pattern\"=pattern#1`GET`?*+ order?( asc=token`ASC` | desc=token`DESC` ) \
+             sorting=token`ALPHA`?",
+    );
 
 /// The slot of all keys that match `pattern`, if they share one: the pattern has no wildcard, or a hash tag before it.
 pub fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {

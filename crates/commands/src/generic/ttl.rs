@@ -11,27 +11,31 @@ pub(crate) static EXPIRETIME: Spec =
     Spec::of(ASKING, "expiretime", Exactly(2), |cx, args| answer(cx, args, |at, _| in_seconds(at)))
         .since("7.0.0")
         .also(Flags::SAME_AT_REPLICAS)
-        .summary("Returns the expiration time of a key, as Unix time in seconds.");
+        .summary("Returns the expiration time of a key, as Unix time in seconds.")
+        .arguments("key=key#0");
 
 /// PEXPIRETIME key
 pub(crate) static PEXPIRETIME: Spec =
     Spec::of(ASKING, "pexpiretime", Exactly(2), |cx, args| answer(cx, args, |at, _| at))
         .since("7.0.0")
         .also(Flags::SAME_AT_REPLICAS)
-        .summary("Returns the expiration time of a key, as Unix time in milliseconds.");
+        .summary("Returns the expiration time of a key, as Unix time in milliseconds.")
+        .arguments("key=key#0");
 
 /// PTTL key
 pub(crate) static PTTL: Spec =
     Spec::of(ASKING, "pttl", Exactly(2), |cx, args| answer(cx, args, |at, now| (at - now).max(0)))
         .with_tips(&["nondeterministic_output"])
         .since("2.6.0")
-        .summary("Returns the time to live of a key in milliseconds.");
+        .summary("Returns the time to live of a key in milliseconds.")
+        .arguments("key=key#0");
 
 /// TTL key
 pub(crate) static TTL: Spec =
     Spec::of(ASKING, "ttl", Exactly(2), |cx, args| answer(cx, args, |at, now| in_seconds((at - now).max(0))))
         .with_tips(&["nondeterministic_output"])
-        .summary("Returns the time to live of a key in seconds.");
+        .summary("Returns the time to live of a key in seconds.")
+        .arguments("key=key#0");
 
 fn in_seconds(milliseconds: i64) -> i64 {
     milliseconds.saturating_add(500) / 1000

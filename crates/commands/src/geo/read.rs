@@ -12,27 +12,34 @@ use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec, sorted
 pub(crate) static GEOADD: Spec = Spec::of(GEO, "geoadd", AtLeast(5), geoadd)
     .on_keys(Flags::GROWING, &[(Keys::At(1), Access::UPDATE)])
     .complexity("O(log(N)) for each position, with N members in the sorted set")
-    .summary("Adds members with longitude and latitude to a sorted set, or moves them.");
+    .summary("Adds members with longitude and latitude to a sorted set, or moves them.")
+    .arguments(
+        "key=key#0 condition@6.2.0?( nx=token`NX` | xx=token`XX` ) change=token`CH`@6.2.0? data*{ \
+             longitude=double latitude=double member }",
+    );
 
 /// GEODIST key member1 member2 [M | KM | FT | MI]
 pub(crate) static GEODIST: Spec = Spec::of(GEO, "geodist", AtLeast(4), geodist)
     .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the distance between two members of a sorted set.");
+    .summary("Returns the distance between two members of a sorted set.")
+    .arguments("key=key#0 member1 member2 unit?( m=token`M` | km=token`KM` | ft=token`FT` | mi=token`MI` )");
 
 /// GEOHASH key [member ...]
 pub(crate) static GEOHASH: Spec = Spec::of(GEO, "geohash", AtLeast(2), geohash)
     .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
     .complexity("O(1) for each member")
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the positions of members as geohash strings.");
+    .summary("Returns the positions of members as geohash strings.")
+    .arguments("key=key#0 member?*");
 
 /// GEOPOS key [member ...]
 pub(crate) static GEOPOS: Spec = Spec::of(GEO, "geopos", AtLeast(2), geopos)
     .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
     .complexity("O(1) for each member")
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the longitude and latitude of members.");
+    .summary("Returns the longitude and latitude of members.")
+    .arguments("key=key#0 member?*");
 
 fn geoadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let is_option = |at: &usize| ["NX", "XX", "CH"].iter().any(|option| args.is(*at, option));

@@ -25,7 +25,14 @@ pub(crate) static GEORADIUS: Spec =
         )
         .replaced_by("6.2.0", "GEOSEARCH and GEOSEARCHSTORE with BYRADIUS")
         .complexity(COST)
-        .summary("Finds the members within a radius around a position, and returns or stores them.");
+        .summary("Finds the members within a radius around a position, and returns or stores them.")
+        .arguments(
+            "key=key#0 longitude=double latitude=double radius=double unit( m=token`M` | km=token`KM` | \
+             ft=token`FT` | mi=token`MI` ) withcoord=token`WITHCOORD`? withdist=token`WITHDIST`? \
+             withhash=token`WITHHASH`? count-block?{ count=integer`COUNT` any=token`ANY`@6.2.0? } order?( \
+             asc=token`ASC` | desc=token`DESC` ) store?( storekey\"key\"=key#1`STORE` | \
+             storedistkey\"key\"=key#2`STOREDIST` )",
+        );
 
 /// GEORADIUSBYMEMBER key member radius unit [options] [STORE key | STOREDIST key]
 pub(crate) static GEORADIUSBYMEMBER: Spec =
@@ -40,7 +47,13 @@ pub(crate) static GEORADIUSBYMEMBER: Spec =
         )
         .replaced_by("6.2.0", "GEOSEARCH and GEOSEARCHSTORE with BYRADIUS and FROMMEMBER")
         .complexity(COST)
-        .summary("Finds the members within a radius around another member, and returns or stores them.");
+        .summary("Finds the members within a radius around another member, and returns or stores them.")
+        .arguments(
+            "key=key#0 member radius=double unit( m=token`M` | km=token`KM` | ft=token`FT` | mi=token`MI` ) \
+             withcoord=token`WITHCOORD`? withdist=token`WITHDIST`? withhash=token`WITHHASH`? count-block?{ \
+             count=integer`COUNT` any=token`ANY`? } order?( asc=token`ASC` | desc=token`DESC` ) store?( \
+             storekey\"key\"=key#1`STORE` | storedistkey\"key\"=key#2`STOREDIST` )",
+        );
 
 /// GEORADIUSBYMEMBER_RO key member radius unit [options]
 pub(crate) static GEORADIUSBYMEMBER_RO: Spec =
@@ -49,7 +62,12 @@ pub(crate) static GEORADIUSBYMEMBER_RO: Spec =
         .since("3.2.10")
         .replaced_by("6.2.0", "GEOSEARCH with BYRADIUS and FROMMEMBER")
         .complexity(COST)
-        .summary("Finds the members within a radius around another member.");
+        .summary("Finds the members within a radius around another member.")
+        .arguments(
+            "key=key#0 member radius=double unit( m=token`M` | km=token`KM` | ft=token`FT` | mi=token`MI` ) \
+             withcoord=token`WITHCOORD`? withdist=token`WITHDIST`? withhash=token`WITHHASH`? count-block?{ \
+             count=integer`COUNT` any=token`ANY`? } order?( asc=token`ASC` | desc=token`DESC` )",
+        );
 
 /// GEORADIUS_RO key longitude latitude radius unit [options]
 pub(crate) static GEORADIUS_RO: Spec =
@@ -58,7 +76,13 @@ pub(crate) static GEORADIUS_RO: Spec =
         .since("3.2.10")
         .replaced_by("6.2.0", "GEOSEARCH with BYRADIUS")
         .complexity(COST)
-        .summary("Finds the members within a radius around a position.");
+        .summary("Finds the members within a radius around a position.")
+        .arguments(
+            "key=key#0 longitude=double latitude=double radius=double unit( m=token`M` | km=token`KM` | \
+             ft=token`FT` | mi=token`MI` ) withcoord=token`WITHCOORD`? withdist=token`WITHDIST`? \
+             withhash=token`WITHHASH`? count-block?{ count=integer`COUNT` any=token`ANY`@6.2.0? } order?( \
+             asc=token`ASC` | desc=token`DESC` )",
+        );
 
 /// GEOSEARCH key FROMMEMBER member | FROMLONLAT longitude latitude BYRADIUS radius unit | BYBOX width height unit
 /// [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]
@@ -68,7 +92,15 @@ pub(crate) static GEOSEARCH: Spec = Spec::of(GEO, "geosearch", AtLeast(7), |cx, 
     .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
     .since("6.2.0")
     .complexity(COST)
-    .summary("Finds the members within a circle, a box or a polygon.");
+    .summary("Finds the members within a circle, a box or a polygon.")
+    .arguments(
+        "key=key#0 from?( member`FROMMEMBER` | fromlonlat`FROMLONLAT`{ longitude=double latitude=double } ) \
+             by( circle{ radius=double`BYRADIUS` unit( m=token`M` | km=token`KM` | ft=token`FT` | mi=token`MI` ) \
+             } | box{ width=double`BYBOX` height=double unit( m=token`M` | km=token`KM` | ft=token`FT` | \
+             mi=token`MI` ) } | polygon@9.0.0{ num-vertices=integer`BYPOLYGON` vertices*{ longitude=double \
+             latitude=double } } ) order?( asc=token`ASC` | desc=token`DESC` ) count-block?{ count=integer`COUNT` \
+             any=token`ANY`? } withcoord=token`WITHCOORD`? withdist=token`WITHDIST`? withhash=token`WITHHASH`?",
+    );
 
 /// GEOSEARCHSTORE destination key [options of GEOSEARCH except WITH...] [STOREDIST]
 pub(crate) static GEOSEARCHSTORE: Spec =
@@ -76,7 +108,15 @@ pub(crate) static GEOSEARCHSTORE: Spec =
         .on_keys(Flags::GROWING, &[(Keys::At(1), Access::OVERWRITE), (Keys::At(2), Access::READ)])
         .since("6.2.0")
         .complexity(COST)
-        .summary("Stores the members within a circle, a box or a polygon.");
+        .summary("Stores the members within a circle, a box or a polygon.")
+        .arguments(
+            "destination=key#0 source=key#1 from?( member`FROMMEMBER` | fromlonlat`FROMLONLAT`{ longitude=double \
+             latitude=double } ) by( circle{ radius=double`BYRADIUS` unit( m=token`M` | km=token`KM` | \
+             ft=token`FT` | mi=token`MI` ) } | box{ width=double`BYBOX` height=double unit( m=token`M` | \
+             km=token`KM` | ft=token`FT` | mi=token`MI` ) } | polygon@9.0.0{ num-vertices=integer`BYPOLYGON` \
+             vertices*{ longitude=double latitude=double } } ) order?( asc=token`ASC` | desc=token`DESC` ) \
+             count-block?{ count=integer`COUNT` any=token`ANY`? } storedist=token`STOREDIST`?",
+        );
 
 /// A member within the shape.
 struct Hit {

@@ -22,26 +22,43 @@ const EXPIRING: Spec =
 /// HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
 pub(crate) static HEXPIRE: Spec =
     Spec::of(EXPIRING, "hexpire", AtLeast(6), |cx, args| hexpire(cx, args, Unit::Seconds, "hexpire"))
-        .summary("Sets the time to live of fields of a hash in seconds.");
+        .summary("Sets the time to live of fields of a hash in seconds.")
+        .arguments(
+            "key=key#0 seconds=integer condition?( nx=token`NX` | xx=token`XX` | gt=token`GT` | lt=token`LT` ) \
+             fields`FIELDS`{ numfields=integer field* }",
+        );
 
 /// HEXPIREAT key unix-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
 pub(crate) static HEXPIREAT: Spec =
     Spec::of(EXPIRING, "hexpireat", AtLeast(6), |cx, args| hexpire(cx, args, Unit::UnixSeconds, "hexpireat"))
-        .summary("Sets the expiration time of fields of a hash, as Unix time in seconds.");
+        .summary("Sets the expiration time of fields of a hash, as Unix time in seconds.")
+        .arguments(
+            "key=key#0 unix-time-seconds=unix-time condition?( nx=token`NX` | xx=token`XX` | gt=token`GT` | \
+             lt=token`LT` ) fields`FIELDS`{ numfields=integer field* }",
+        );
 
 /// HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
 pub(crate) static HPEXPIRE: Spec =
     Spec::of(EXPIRING, "hpexpire", AtLeast(6), |cx, args| hexpire(cx, args, Unit::Milliseconds, "hpexpire"))
-        .summary("Sets the time to live of fields of a hash in milliseconds.");
+        .summary("Sets the time to live of fields of a hash in milliseconds.")
+        .arguments(
+            "key=key#0 milliseconds=integer condition?( nx=token`NX` | xx=token`XX` | gt=token`GT` | lt=token`LT` \
+             ) fields`FIELDS`{ numfields=integer field* }",
+        );
 
 /// HPEXPIREAT key unix-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
 pub(crate) static HPEXPIREAT: Spec =
     Spec::of(EXPIRING, "hpexpireat", AtLeast(6), |cx, args| hexpire(cx, args, Unit::UnixMilliseconds, "hpexpireat"))
-        .summary("Sets the expiration time of fields of a hash, as Unix time in milliseconds.");
+        .summary("Sets the expiration time of fields of a hash, as Unix time in milliseconds.")
+        .arguments(
+            "key=key#0 unix-time-milliseconds=unix-time condition?( nx=token`NX` | xx=token`XX` | gt=token`GT` | \
+             lt=token`LT` ) fields`FIELDS`{ numfields=integer field* }",
+        );
 
 /// HPERSIST key FIELDS numfields field [field ...]
-pub(crate) static HPERSIST: Spec =
-    Spec::of(EXPIRING, "hpersist", AtLeast(5), hpersist).summary("Removes the expiration time of fields of a hash.");
+pub(crate) static HPERSIST: Spec = Spec::of(EXPIRING, "hpersist", AtLeast(5), hpersist)
+    .summary("Removes the expiration time of fields of a hash.")
+    .arguments("key=key#0 fields`FIELDS`{ numfields=integer field* }");
 
 const ASKING: Spec =
     HASH.on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::READ)]).since("7.4.0").complexity("O(N) for N fields");
@@ -49,24 +66,28 @@ const ASKING: Spec =
 /// HEXPIRETIME key FIELDS numfields field [field ...]
 pub(crate) static HEXPIRETIME: Spec =
     Spec::of(ASKING, "hexpiretime", AtLeast(5), |cx, args| show(cx, args, |at, _| in_seconds(at)))
-        .summary("Returns the expiration time of fields of a hash, as Unix time in seconds.");
+        .summary("Returns the expiration time of fields of a hash, as Unix time in seconds.")
+        .arguments("key=key#0 fields`FIELDS`{ numfields=integer field* }");
 
 /// HPEXPIRETIME key FIELDS numfields field [field ...]
 pub(crate) static HPEXPIRETIME: Spec =
     Spec::of(ASKING, "hpexpiretime", AtLeast(5), |cx, args| show(cx, args, |at, _| at))
-        .summary("Returns the expiration time of fields of a hash, as Unix time in milliseconds.");
+        .summary("Returns the expiration time of fields of a hash, as Unix time in milliseconds.")
+        .arguments("key=key#0 fields`FIELDS`{ numfields=integer field* }");
 
 /// HTTL key FIELDS numfields field [field ...]
 pub(crate) static HTTL: Spec =
     Spec::of(ASKING, "httl", AtLeast(5), |cx, args| show(cx, args, |at, now| in_seconds((at - now).max(0))))
         .with_tips(&["nondeterministic_output"])
-        .summary("Returns the time to live of fields of a hash in seconds.");
+        .summary("Returns the time to live of fields of a hash in seconds.")
+        .arguments("key=key#0 fields`FIELDS`{ numfields=integer field* }");
 
 /// HPTTL key FIELDS numfields field [field ...]
 pub(crate) static HPTTL: Spec =
     Spec::of(ASKING, "hpttl", AtLeast(5), |cx, args| show(cx, args, |at, now| (at - now).max(0)))
         .with_tips(&["nondeterministic_output"])
-        .summary("Returns the time to live of fields of a hash in milliseconds.");
+        .summary("Returns the time to live of fields of a hash in milliseconds.")
+        .arguments("key=key#0 fields`FIELDS`{ numfields=integer field* }");
 
 /// The point in time at which fields expire. A later one than [`LATEST`] is an error. But Valkey has later ones, which
 /// become this one in its replicas.

@@ -17,18 +17,30 @@ const EXTENDED: Spec = HASH.since("8.0.0").complexity("O(N) for N fields");
 pub(crate) static HGETDEL: Spec = Spec::of(EXTENDED, "hgetdel", AtLeast(5), hgetdel)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE)])
     .also(Flags::LOGS_DELETION)
-    .summary("Returns the values of fields of a hash and removes them.");
+    .summary("Returns the values of fields of a hash and removes them.")
+    .arguments("key=key#0 fields`FIELDS`{ numfields=integer field* }");
 
 /// HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS numfields field [field ...]
 pub(crate) static HGETEX: Spec = Spec::of(EXTENDED, "hgetex", AtLeast(5), hgetex)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_UPDATE)])
-    .summary("Returns the values of fields of a hash, and sets their expiration time.");
+    .summary("Returns the values of fields of a hash, and sets their expiration time.")
+    .arguments(
+        "key=key#0 expiration?( seconds=integer`EX` | milliseconds=integer`PX` | \
+             unix-time-seconds=unix-time`EXAT` | unix-time-milliseconds=unix-time`PXAT` | persist=token`PERSIST` \
+             ) fields`FIELDS`{ numfields=integer field* }",
+    );
 
 /// HSETEX key [NX | XX] [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS numfields field value
 /// [field value ...]
 pub(crate) static HSETEX: Spec = Spec::of(EXTENDED, "hsetex", AtLeast(6), hsetex)
     .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::UPDATE)])
-    .summary("Sets fields of a hash and their expiration time.");
+    .summary("Sets fields of a hash and their expiration time.")
+    .arguments(
+        "key=key#0 key-condition?( nx=token`NX` | xx=token`XX` ) fields-condition?( fnx=token`FNX` | \
+             fxx=token`FXX` ) expiration?( seconds=integer`EX` | milliseconds=integer`PX` | \
+             unix-time-seconds=unix-time`EXAT` | unix-time-milliseconds=unix-time`PXAT` | keepttl=token`KEEPTTL` \
+             ) fields`FIELDS`{ numfields=integer data*{ field value } }",
+    );
 
 /// Replies with the values of `fields`, and returns the fields that exist.
 fn answer<'a>(cx: &mut Exec<'_, '_>, key: &[u8], fields: &[&'a [u8]]) -> Outcome<Vec<&'a [u8]>> {

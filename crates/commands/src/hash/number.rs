@@ -10,14 +10,16 @@ use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec}
 pub(crate) static HINCRBY: Spec = Spec::of(HASH, "hincrby", Exactly(4), hincrby)
     .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::READ_UPDATE)])
     .also(Flags::ELEMENTWISE)
-    .summary("Increments the integer in a field of a hash. A missing field counts as 0.");
+    .summary("Increments the integer in a field of a hash. A missing field counts as 0.")
+    .arguments("key=key#0 field increment=integer");
 
 /// HINCRBYFLOAT key field increment
 pub(crate) static HINCRBYFLOAT: Spec = Spec::of(HASH, "hincrbyfloat", Exactly(4), hincrbyfloat)
     .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::READ_UPDATE)])
     .since("2.6.0")
     .also(Flags::ELEMENTWISE)
-    .summary("Increments the floating-point number in a field of a hash. A missing field counts as 0.");
+    .summary("Increments the floating-point number in a field of a hash. A missing field counts as 0.")
+    .arguments("key=key#0 field increment=double");
 
 fn hincrby(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.at(1);

@@ -15,7 +15,8 @@ pub(crate) static HRANDFIELD: Spec = Spec::of(HASH, "hrandfield", AtLeast(2), hr
     .with_tips(&["nondeterministic_output"])
     .since("6.2.0")
     .complexity("O(N) for N fields returned")
-    .summary("Returns one or more fields of a hash, chosen at random.");
+    .summary("Returns one or more fields of a hash, chosen at random.")
+    .arguments("key=key#0 options?{ count=integer withvalues=token`WITHVALUES`? }");
 
 fn hrandfield(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let request = Count::parse_with(args, "WITHVALUES")?;

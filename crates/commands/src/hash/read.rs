@@ -20,49 +20,58 @@ const WHOLE: Spec = HASH
 pub(crate) static HEXISTS: Spec = Spec::of(HASH, "hexists", Exactly(3), hexists)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Checks whether a hash has a field.");
+    .summary("Checks whether a hash has a field.")
+    .arguments("key=key#0 field");
 
 /// HGET key field
 pub(crate) static HGET: Spec = Spec::of(FAST, "hget", Exactly(3), hget)
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the value of a field of a hash.");
+    .summary("Returns the value of a field of a hash.")
+    .arguments("key=key#0 field");
 
 /// HGETALL key
 pub(crate) static HGETALL: Spec = Spec::of(WHOLE, "hgetall", Exactly(2), hgetall)
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns all fields of a hash with their values.");
+    .summary("Returns all fields of a hash with their values.")
+    .arguments("key=key#0");
 
 /// HKEYS key
-pub(crate) static HKEYS: Spec = Spec::of(WHOLE, "hkeys", Exactly(2), hkeys).summary("Returns all fields of a hash.");
+pub(crate) static HKEYS: Spec =
+    Spec::of(WHOLE, "hkeys", Exactly(2), hkeys).summary("Returns all fields of a hash.").arguments("key=key#0");
 
 /// HLEN key
 pub(crate) static HLEN: Spec = Spec::of(HASH, "hlen", Exactly(2), hlen)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the number of fields of a hash.");
+    .summary("Returns the number of fields of a hash.")
+    .arguments("key=key#0");
 
 /// HMGET key field [field ...]
 pub(crate) static HMGET: Spec = Spec::of(FAST, "hmget", AtLeast(3), hmget)
     .complexity("O(N) for N fields")
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the values of several fields of a hash.");
+    .summary("Returns the values of several fields of a hash.")
+    .arguments("key=key#0 field*");
 
 /// HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]
 pub(crate) static HSCAN: Spec = Spec::of(WHOLE, "hscan", AtLeast(3), hscan)
     .with_tips(&["nondeterministic_output"])
     .since("2.8.0")
     .complexity("O(1) for each call, O(N) for a complete iteration over N fields")
-    .summary("Iterates over the fields and values of a hash.");
+    .summary("Iterates over the fields and values of a hash.")
+    .arguments("key=key#0 cursor=integer pattern=pattern`MATCH`? count=integer`COUNT`? novalues=token`NOVALUES`?");
 
 /// HSTRLEN key field
 pub(crate) static HSTRLEN: Spec = Spec::of(HASH, "hstrlen", Exactly(3), hstrlen)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
     .since("3.2.0")
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the length in bytes of the value of a field of a hash.");
+    .summary("Returns the length in bytes of the value of a field of a hash.")
+    .arguments("key=key#0 field");
 
 /// HVALS key
-pub(crate) static HVALS: Spec = Spec::of(WHOLE, "hvals", Exactly(2), hvals).summary("Returns all values of a hash.");
+pub(crate) static HVALS: Spec =
+    Spec::of(WHOLE, "hvals", Exactly(2), hvals).summary("Returns all values of a hash.").arguments("key=key#0");
 
 fn hget(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let hash = as_hash(cx.keys.read(cx.db, args.at(1)))?;

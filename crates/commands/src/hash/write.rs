@@ -9,7 +9,8 @@ pub(crate) static HDEL: Spec = Spec::of(HASH, "hdel", AtLeast(3), hdel)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::DELETE)])
     .complexity("O(N) for N fields")
     .also(Flags::ELEMENTWISE.and(Flags::LOGS_DELETION))
-    .summary("Removes fields of a hash. Removes the hash with its last field.");
+    .summary("Removes fields of a hash. Removes the hash with its last field.")
+    .arguments("key=key#0 field*");
 
 /// HMSET key field value [field value ...]
 pub(crate) static HMSET: Spec = Spec::of(HASH, "hmset", AtLeast(4), hmset)
@@ -17,20 +18,23 @@ pub(crate) static HMSET: Spec = Spec::of(HASH, "hmset", AtLeast(4), hmset)
     .replaced_by("4.0.0", "HSET")
     .complexity("O(N) for N fields")
     .also(Flags::ELEMENTWISE)
-    .summary("Sets fields of a hash like HSET, and replies OK.");
+    .summary("Sets fields of a hash like HSET, and replies OK.")
+    .arguments("key=key#0 data*{ field value }");
 
 /// HSET key field value [field value ...]
 pub(crate) static HSET: Spec = Spec::of(HASH, "hset", AtLeast(4), hset)
     .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::UPDATE)])
     .complexity("O(N) for N fields")
     .also(Flags::ELEMENTWISE)
-    .summary("Sets fields of a hash. Creates the hash if it does not exist.");
+    .summary("Sets fields of a hash. Creates the hash if it does not exist.")
+    .arguments("key=key#0 data*{ field value }");
 
 /// HSETNX key field value
 pub(crate) static HSETNX: Spec = Spec::of(HASH, "hsetnx", Exactly(4), hsetnx)
     .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::INSERT)])
     .also(Flags::ELEMENTWISE)
-    .summary("Sets a field of a hash if the field does not exist.");
+    .summary("Sets a field of a hash if the field does not exist.")
+    .arguments("key=key#0 field value");
 
 fn hset(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let added = set_fields(cx, args, "hset")?;

@@ -12,25 +12,29 @@ pub(crate) static LINSERT: Spec = Spec::of(LIST, "linsert", Exactly(5), linsert)
     .on_keys(Flags::GROWING, &[(Keys::At(1), Access::INSERT)])
     .since("2.2.0")
     .complexity("O(N) for N elements up to the pivot")
-    .summary("Inserts an element before or after another element of a list.");
+    .summary("Inserts an element before or after another element of a list.")
+    .arguments("key=key#0 where( before=token`BEFORE` | after=token`AFTER` ) pivot element");
 
 /// LREM key count element
 pub(crate) static LREM: Spec = Spec::of(LIST, "lrem", Exactly(4), lrem)
     .on_keys(Flags::WRITE, &[(Keys::At(1), Access::DELETE)])
     .complexity("O(N) for N elements")
-    .summary("Removes elements that equal a value. Removes the list with its last element.");
+    .summary("Removes elements that equal a value. Removes the list with its last element.")
+    .arguments("key=key#0 count=integer element");
 
 /// LSET key index element
 pub(crate) static LSET: Spec = Spec::of(LIST, "lset", Exactly(4), lset)
     .on_keys(Flags::GROWING, &[(Keys::At(1), Access::UPDATE)])
     .complexity("O(log N) for N nodes, and O(M) for the elements of one")
-    .summary("Replaces the element at an index.");
+    .summary("Replaces the element at an index.")
+    .arguments("key=key#0 index=integer element");
 
 /// LTRIM key start stop
 pub(crate) static LTRIM: Spec = Spec::of(LIST, "ltrim", Exactly(4), ltrim)
     .on_keys(Flags::WRITE, &[(Keys::At(1), Access::DELETE)])
     .complexity("O(N) for N elements removed")
-    .summary("Removes all elements outside a range of indices. Removes an empty list.");
+    .summary("Removes all elements outside a range of indices. Removes an empty list.")
+    .arguments("key=key#0 start=integer stop=integer");
 
 fn lset(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.at(1);

@@ -27,15 +27,21 @@ pub(crate) static BLMPOP: Spec =
         .with_split(Split::FirstFound)
         .since("7.0.0")
         .complexity("O(N+M) for N keys and M elements")
-        .summary("Removes and returns elements from one end of the first non-empty list. Waits if all are empty.");
+        .summary("Removes and returns elements from one end of the first non-empty list. Waits if all are empty.")
+        .arguments(
+            "timeout=double numkeys=integer key=key#0* where( left=token`LEFT` | right=token`RIGHT` ) \
+             count=integer`COUNT`?",
+        );
 
 /// BLPOP key [key ...] timeout
 pub(crate) static BLPOP: Spec = Spec::of(BPOP, "blpop", AtLeast(3), |cx, args| bpop(cx, args, End::Front))
-    .summary("Removes and returns the first element of the first non-empty list. Waits if all are empty.");
+    .summary("Removes and returns the first element of the first non-empty list. Waits if all are empty.")
+    .arguments("key=key#0* timeout=double");
 
 /// BRPOP key [key ...] timeout
 pub(crate) static BRPOP: Spec = Spec::of(BPOP, "brpop", AtLeast(3), |cx, args| bpop(cx, args, End::Back))
-    .summary("Removes and returns the last element of the first non-empty list. Waits if all are empty.");
+    .summary("Removes and returns the last element of the first non-empty list. Waits if all are empty.")
+    .arguments("key=key#0* timeout=double");
 
 /// LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]
 pub(crate) static LMPOP: Spec =
@@ -44,15 +50,18 @@ pub(crate) static LMPOP: Spec =
         .with_split(Split::FirstFound)
         .since("7.0.0")
         .complexity("O(N+M) for N keys and M elements")
-        .summary("Removes and returns elements from one end of the first non-empty list.");
+        .summary("Removes and returns elements from one end of the first non-empty list.")
+        .arguments("numkeys=integer key=key#0* where( left=token`LEFT` | right=token`RIGHT` ) count=integer`COUNT`?");
 
 /// LPOP key [count]
 pub(crate) static LPOP: Spec = Spec::of(POP, "lpop", AtLeast(2), |cx, args| pop(cx, args, End::Front))
-    .summary("Removes and returns the first elements of a list. Removes the list with its last element.");
+    .summary("Removes and returns the first elements of a list. Removes the list with its last element.")
+    .arguments("key=key#0 count=integer@6.2.0?");
 
 /// RPOP key [count]
 pub(crate) static RPOP: Spec = Spec::of(POP, "rpop", AtLeast(2), |cx, args| pop(cx, args, End::Back))
-    .summary("Removes and returns the last elements of a list. Removes the list with its last element.");
+    .summary("Removes and returns the last elements of a list. Removes the list with its last element.")
+    .arguments("key=key#0 count=integer@6.2.0?");
 
 /// The event of a pop at this end, which is also the command's name.
 pub(super) fn event(end: End) -> &'static str {

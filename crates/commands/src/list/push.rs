@@ -11,21 +11,25 @@ const PUSH: Spec =
 
 /// LPUSH key element [element ...]
 pub(crate) static LPUSH: Spec = Spec::of(PUSH, "lpush", AtLeast(3), |cx, args| push(cx, args, End::Front))
-    .summary("Adds elements at the start of a list. Creates the list if it does not exist.");
+    .summary("Adds elements at the start of a list. Creates the list if it does not exist.")
+    .arguments("key=key#0 element*");
 
 /// LPUSHX key element [element ...]
 pub(crate) static LPUSHX: Spec = Spec::of(PUSH, "lpushx", AtLeast(3), |cx, args| push_if_there(cx, args, End::Front))
     .since("2.2.0")
-    .summary("Adds elements at the start of a list if it exists.");
+    .summary("Adds elements at the start of a list if it exists.")
+    .arguments("key=key#0 element*");
 
 /// RPUSH key element [element ...]
 pub(crate) static RPUSH: Spec = Spec::of(PUSH, "rpush", AtLeast(3), |cx, args| push(cx, args, End::Back))
-    .summary("Adds elements at the end of a list. Creates the list if it does not exist.");
+    .summary("Adds elements at the end of a list. Creates the list if it does not exist.")
+    .arguments("key=key#0 element*");
 
 /// RPUSHX key element [element ...]
 pub(crate) static RPUSHX: Spec = Spec::of(PUSH, "rpushx", AtLeast(3), |cx, args| push_if_there(cx, args, End::Back))
     .since("2.2.0")
-    .summary("Adds elements at the end of a list if it exists.");
+    .summary("Adds elements at the end of a list if it exists.")
+    .arguments("key=key#0 element*");
 
 /// The event of a push at this end.
 pub(super) fn event(end: End) -> &'static str {

@@ -13,26 +13,30 @@ const READ: Spec = LIST.on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
 pub(crate) static LINDEX: Spec = Spec::of(READ, "lindex", Exactly(3), lindex)
     .complexity("O(log N) for N nodes, and O(M) for the elements of one")
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the element at an index.");
+    .summary("Returns the element at an index.")
+    .arguments("key=key#0 index=integer");
 
 /// LLEN key
 pub(crate) static LLEN: Spec = Spec::of(LIST, "llen", Exactly(2), llen)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the number of elements of a list.");
+    .summary("Returns the number of elements of a list.")
+    .arguments("key=key#0");
 
 /// LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]
 pub(crate) static LPOS: Spec = Spec::of(READ, "lpos", AtLeast(3), lpos)
     .since("6.0.6")
     .complexity("O(N) for N elements")
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the indices of elements that equal a value.");
+    .summary("Returns the indices of elements that equal a value.")
+    .arguments("key=key#0 element rank=integer`RANK`? num-matches=integer`COUNT`? len=integer`MAXLEN`?");
 
 /// LRANGE key start stop
 pub(crate) static LRANGE: Spec = Spec::of(READ, "lrange", Exactly(4), lrange)
     .complexity("O(log N) for N nodes, and O(M) for M elements returned")
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the elements between two indices.");
+    .summary("Returns the elements between two indices.")
+    .arguments("key=key#0 start=integer stop=integer");
 
 fn llen(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let len = as_list(cx.keys.read(cx.db, args.at(1)))?.map_or(0, |list| list.len());

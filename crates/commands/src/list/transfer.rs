@@ -17,24 +17,34 @@ const BLOCKING_MOVE: Spec = MOVE.with_flags(Flags::GROWING.and(Flags::BLOCKING))
 /// BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout
 pub(crate) static BLMOVE: Spec = Spec::of(BLOCKING_MOVE, "blmove", Exactly(6), blmove)
     .since("6.2.0")
-    .summary("Moves an element from an end of one list to an end of another. Waits if the list is empty.");
+    .summary("Moves an element from an end of one list to an end of another. Waits if the list is empty.")
+    .arguments(
+        "source=key#0 destination=key#1 wherefrom( left=token`LEFT` | right=token`RIGHT` ) whereto( \
+             left=token`LEFT` | right=token`RIGHT` ) timeout=double",
+    );
 
 /// BRPOPLPUSH source destination timeout
 pub(crate) static BRPOPLPUSH: Spec = Spec::of(BLOCKING_MOVE, "brpoplpush", Exactly(4), brpoplpush)
     .since("2.2.0")
     .replaced_by("6.2.0", "BLMOVE with RIGHT and LEFT")
-    .summary("Moves the last element of one list to the start of another. Waits if the list is empty.");
+    .summary("Moves the last element of one list to the start of another. Waits if the list is empty.")
+    .arguments("source=key#0 destination=key#1 timeout=double");
 
 /// LMOVE source destination LEFT|RIGHT LEFT|RIGHT
 pub(crate) static LMOVE: Spec = Spec::of(MOVE, "lmove", Exactly(5), lmove)
     .since("6.2.0")
-    .summary("Moves an element from an end of one list to an end of another.");
+    .summary("Moves an element from an end of one list to an end of another.")
+    .arguments(
+        "source=key#0 destination=key#1 wherefrom( left=token`LEFT` | right=token`RIGHT` ) whereto( \
+             left=token`LEFT` | right=token`RIGHT` )",
+    );
 
 /// RPOPLPUSH source destination
 pub(crate) static RPOPLPUSH: Spec = Spec::of(MOVE, "rpoplpush", Exactly(3), rpoplpush)
     .since("1.2.0")
     .replaced_by("6.2.0", "LMOVE with RIGHT and LEFT")
-    .summary("Moves the last element of one list to the start of another.");
+    .summary("Moves the last element of one list to the start of another.")
+    .arguments("source=key#0 destination=key#1");
 
 fn lmove(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let from = super::end(args, 3)?;

@@ -23,39 +23,46 @@ const STORING: Spec = SET
 
 /// SDIFF key [key ...]
 pub(crate) static SDIFF: Spec = Spec::of(READING, "sdiff", AtLeast(2), |cx, args| answer(cx, args, difference))
-    .summary("Returns the members of the first set that are in none of the others.");
+    .summary("Returns the members of the first set that are in none of the others.")
+    .arguments("key=key#0*");
 
 /// SDIFFSTORE destination key [key ...]
 pub(crate) static SDIFFSTORE: Spec =
     Spec::of(STORING, "sdiffstore", AtLeast(3), |cx, args| store(cx, args, difference, "sdiffstore"))
-        .summary("Stores the members of the first set that are in none of the others.");
+        .summary("Stores the members of the first set that are in none of the others.")
+        .arguments("destination=key#0 key=key#1*");
 
 /// SINTER key [key ...]
 pub(crate) static SINTER: Spec = Spec::of(READING, "sinter", AtLeast(2), |cx, args| answer(cx, args, intersection))
     .complexity("O(N*M) for M sets, the smallest of N members")
-    .summary("Returns the members that all sets have.");
+    .summary("Returns the members that all sets have.")
+    .arguments("key=key#0*");
 
 /// SINTERCARD numkeys key [key ...] [LIMIT limit]
 pub(crate) static SINTERCARD: Spec = Spec::of(SET, "sintercard", AtLeast(3), sintercard)
     .on_keys(Flags::READONLY, &[(Keys::Counted { count_at: 1 }, Access::READ)])
     .since("7.0.0")
     .complexity("O(N*M) for M sets, the smallest of N members")
-    .summary("Counts the members that all sets have.");
+    .summary("Counts the members that all sets have.")
+    .arguments("numkeys=integer key=key#0* limit=integer`LIMIT`?");
 
 /// SINTERSTORE destination key [key ...]
 pub(crate) static SINTERSTORE: Spec =
     Spec::of(STORING, "sinterstore", AtLeast(3), |cx, args| store(cx, args, intersection, "sinterstore"))
         .complexity("O(N*M) for M sets, the smallest of N members")
-        .summary("Stores the members that all sets have.");
+        .summary("Stores the members that all sets have.")
+        .arguments("destination=key#0 key=key#1*");
 
 /// SUNION key [key ...]
 pub(crate) static SUNION: Spec = Spec::of(READING, "sunion", AtLeast(2), |cx, args| answer(cx, args, union))
-    .summary("Returns the members that at least one set has.");
+    .summary("Returns the members that at least one set has.")
+    .arguments("key=key#0*");
 
 /// SUNIONSTORE destination key [key ...]
 pub(crate) static SUNIONSTORE: Spec =
     Spec::of(STORING, "sunionstore", AtLeast(3), |cx, args| store(cx, args, union, "sunionstore"))
-        .summary("Stores the members that at least one set has.");
+        .summary("Stores the members that at least one set has.")
+        .arguments("destination=key#0 key=key#1*");
 
 /// The sets at some keys in order; `None` for a missing key.
 type Sources<'s> = Vec<Option<&'s Set>>;

@@ -18,14 +18,16 @@ pub(crate) static SPOP: Spec = Spec::of(SET, "spop", AtLeast(2), spop)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE)])
     .with_tips(&["nondeterministic_output"])
     .complexity("O(N) for N members taken; O(M) for a set of M members if there are several")
-    .summary("Removes and returns one or more members of a set, chosen at random.");
+    .summary("Removes and returns one or more members of a set, chosen at random.")
+    .arguments("key=key#0 count=integer@3.2.0?");
 
 /// SRANDMEMBER key [count]
 pub(crate) static SRANDMEMBER: Spec = Spec::of(SET, "srandmember", AtLeast(2), srandmember)
     .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
     .with_tips(&["nondeterministic_output"])
     .complexity("O(N) for N members returned; O(M) for a set of M members if there are several")
-    .summary("Returns one or more members of a set, chosen at random.");
+    .summary("Returns one or more members of a set, chosen at random.")
+    .arguments("key=key#0 count=integer@2.6.0?");
 
 /// Maximum number of members in one propagated SREM.
 const BATCH: usize = 1024;

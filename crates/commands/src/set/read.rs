@@ -14,12 +14,14 @@ const FAST: Spec = SET.on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
 /// SCARD key
 pub(crate) static SCARD: Spec = Spec::of(FAST, "scard", Exactly(2), scard)
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the number of members of a set.");
+    .summary("Returns the number of members of a set.")
+    .arguments("key=key#0");
 
 /// SISMEMBER key member
 pub(crate) static SISMEMBER: Spec = Spec::of(FAST, "sismember", Exactly(3), sismember)
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Checks whether a set has a member.");
+    .summary("Checks whether a set has a member.")
+    .arguments("key=key#0 member");
 
 /// SMEMBERS key
 pub(crate) static SMEMBERS: Spec = Spec::of(SET, "smembers", Exactly(2), smembers)
@@ -27,7 +29,8 @@ pub(crate) static SMEMBERS: Spec = Spec::of(SET, "smembers", Exactly(2), smember
     .with_tips(&["nondeterministic_output_order"])
     .complexity("O(N) for a set of N members")
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns all members of a set.");
+    .summary("Returns all members of a set.")
+    .arguments("key=key#0");
 
 /// SMISMEMBER key member [member ...]
 pub(crate) static SMISMEMBER: Spec = Spec::of(SET, "smismember", AtLeast(3), smismember)
@@ -35,7 +38,8 @@ pub(crate) static SMISMEMBER: Spec = Spec::of(SET, "smismember", AtLeast(3), smi
     .since("6.2.0")
     .complexity("O(N) for N members")
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Checks whether a set has each of several members.");
+    .summary("Checks whether a set has each of several members.")
+    .arguments("key=key#0 member*");
 
 /// SSCAN key cursor [MATCH pattern] [COUNT count]
 pub(crate) static SSCAN: Spec = Spec::of(SET, "sscan", AtLeast(3), sscan)
@@ -43,7 +47,8 @@ pub(crate) static SSCAN: Spec = Spec::of(SET, "sscan", AtLeast(3), sscan)
     .with_tips(&["nondeterministic_output"])
     .since("2.8.0")
     .complexity("O(1) for each call, O(N) for a complete iteration over N members")
-    .summary("Iterates over the members of a set.");
+    .summary("Iterates over the members of a set.")
+    .arguments("key=key#0 cursor=integer pattern=pattern`MATCH`? count=integer`COUNT`?");
 
 fn scard(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let len = cx.set(args.at(1))?.map_or(0, Set::len);

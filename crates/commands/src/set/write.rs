@@ -10,20 +10,23 @@ pub(crate) static SADD: Spec = Spec::of(SET, "sadd", AtLeast(3), sadd)
     .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::INSERT)])
     .complexity("O(N) for N members")
     .also(Flags::ELEMENTWISE)
-    .summary("Adds members to a set. Creates the set if it does not exist.");
+    .summary("Adds members to a set. Creates the set if it does not exist.")
+    .arguments("key=key#0 member*");
 
 /// SMOVE source destination member
 pub(crate) static SMOVE: Spec = Spec::of(SET, "smove", Exactly(4), smove)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::INSERT)])
     .with_split(Split::Member)
-    .summary("Moves a member from one set to another.");
+    .summary("Moves a member from one set to another.")
+    .arguments("source=key#0 destination=key#1 member");
 
 /// SREM key member [member ...]
 pub(crate) static SREM: Spec = Spec::of(SET, "srem", AtLeast(3), srem)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::DELETE)])
     .complexity("O(N) for N members")
     .also(Flags::ELEMENTWISE)
-    .summary("Removes members of a set. Removes the set with its last member.");
+    .summary("Removes members of a set. Removes the set with its last member.")
+    .arguments("key=key#0 member*");
 
 fn sadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.at(1);

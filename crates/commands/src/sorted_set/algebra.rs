@@ -28,42 +28,61 @@ const STORING: Spec = SORTED_SET
 /// ZDIFF numkeys key [key ...] [WITHSCORES]
 pub(crate) static ZDIFF: Spec =
     Spec::of(READING, "zdiff", AtLeast(3), |cx, args| answer(cx, args, Operation::Difference, "zdiff"))
-        .summary("Returns the members of the first sorted set that are in none of the others.");
+        .summary("Returns the members of the first sorted set that are in none of the others.")
+        .arguments("numkeys=integer key=key#0* withscores=token`WITHSCORES`?");
 
 /// ZDIFFSTORE destination numkeys key [key ...]
 pub(crate) static ZDIFFSTORE: Spec =
     Spec::of(STORING, "zdiffstore", AtLeast(4), |cx, args| combine(cx, args, Operation::Difference, "zdiffstore"))
-        .summary("Stores the members of the first sorted set that are in none of the others.");
+        .summary("Stores the members of the first sorted set that are in none of the others.")
+        .arguments("destination=key#0 numkeys=integer key=key#1*");
 
 /// ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]
 pub(crate) static ZINTER: Spec =
     Spec::of(READING, "zinter", AtLeast(3), |cx, args| answer(cx, args, Operation::Intersection, "zinter"))
         .complexity("O(N*K)+O(M*log(M)) for K sorted sets, the smallest of N members, and M members of the result")
-        .summary("Returns the members that all sorted sets have.");
+        .summary("Returns the members that all sorted sets have.")
+        .arguments(
+            "numkeys=integer key=key#0* weight=integer`WEIGHTS`?* aggregate`AGGREGATE`?( sum=token`SUM` | \
+             min=token`MIN` | max=token`MAX` | count=token`COUNT`@8.8.0 ) withscores=token`WITHSCORES`?",
+        );
 
 /// ZINTERCARD numkeys key [key ...] [LIMIT limit]
 pub(crate) static ZINTERCARD: Spec = Spec::of(READING, "zintercard", AtLeast(3), zintercard)
     .since("7.0.0")
     .complexity("O(N*K) for K sorted sets, the smallest of N members")
-    .summary("Counts the members that all sorted sets have.");
+    .summary("Counts the members that all sorted sets have.")
+    .arguments("numkeys=integer key=key#0* limit=integer`LIMIT`?");
 
 /// ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX|COUNT]
 pub(crate) static ZINTERSTORE: Spec =
     Spec::of(STORING, "zinterstore", AtLeast(4), |cx, args| combine(cx, args, Operation::Intersection, "zinterstore"))
         .since("2.0.0")
         .complexity("O(N*K)+O(M*log(M)) for K sorted sets, the smallest of N members, and M members of the result")
-        .summary("Stores the members that all sorted sets have.");
+        .summary("Stores the members that all sorted sets have.")
+        .arguments(
+            "destination=key#0 numkeys=integer key=key#1* weight=integer`WEIGHTS`?* aggregate`AGGREGATE`?( \
+             sum=token`SUM` | min=token`MIN` | max=token`MAX` | count=token`COUNT`@8.8.0 )",
+        );
 
 /// ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]
 pub(crate) static ZUNION: Spec =
     Spec::of(READING, "zunion", AtLeast(3), |cx, args| answer(cx, args, Operation::Union, "zunion"))
-        .summary("Returns the members that at least one sorted set has.");
+        .summary("Returns the members that at least one sorted set has.")
+        .arguments(
+            "numkeys=integer key=key#0* weight=integer`WEIGHTS`?* aggregate`AGGREGATE`?( sum=token`SUM` | \
+             min=token`MIN` | max=token`MAX` | count=token`COUNT`@8.8.0 ) withscores=token`WITHSCORES`?",
+        );
 
 /// ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX|COUNT]
 pub(crate) static ZUNIONSTORE: Spec =
     Spec::of(STORING, "zunionstore", AtLeast(4), |cx, args| combine(cx, args, Operation::Union, "zunionstore"))
         .since("2.0.0")
-        .summary("Stores the members that at least one sorted set has.");
+        .summary("Stores the members that at least one sorted set has.")
+        .arguments(
+            "destination=key#0 numkeys=integer key=key#1* weight=integer`WEIGHTS`?* aggregate`AGGREGATE`?( \
+             sum=token`SUM` | min=token`MIN` | max=token`MAX` | count=token`COUNT`@8.8.0 )",
+        );
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Operation {

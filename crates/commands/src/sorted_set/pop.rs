@@ -32,17 +32,21 @@ pub(crate) static BZMPOP: Spec =
         .with_split(Split::FirstFound)
         .since("7.0.0")
         .complexity("O(K)+O(M*log(N)) for K keys and M members taken of N")
-        .summary("Removes and returns members from the first non-empty sorted set. Waits if all are empty.");
+        .summary("Removes and returns members from the first non-empty sorted set. Waits if all are empty.")
+        .arguments(
+            "timeout=double numkeys=integer key=key#0* where( min=token`MIN` | max=token`MAX` ) \
+             count=integer`COUNT`?",
+        );
 
 /// BZPOPMAX key [key ...] timeout
 pub(crate) static BZPOPMAX: Spec = Spec::of(BLOCKING, "bzpopmax", AtLeast(3), |cx, args| bzpop(cx, args, End::Max))
-    .summary(
-        "Removes and returns the highest-scored member of the first non-empty sorted set. Waits if all are empty.",
-    );
+    .summary("Removes and returns the highest-scored member of the first non-empty sorted set. Waits if all are empty.")
+    .arguments("key=key#0* timeout=double");
 
 /// BZPOPMIN key [key ...] timeout
 pub(crate) static BZPOPMIN: Spec = Spec::of(BLOCKING, "bzpopmin", AtLeast(3), |cx, args| bzpop(cx, args, End::Min))
-    .summary("Removes and returns the lowest-scored member of the first non-empty sorted set. Waits if all are empty.");
+    .summary("Removes and returns the lowest-scored member of the first non-empty sorted set. Waits if all are empty.")
+    .arguments("key=key#0* timeout=double");
 
 /// ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]
 pub(crate) static ZMPOP: Spec =
@@ -51,15 +55,18 @@ pub(crate) static ZMPOP: Spec =
         .with_split(Split::FirstFound)
         .since("7.0.0")
         .complexity("O(K)+O(M*log(N)) for K keys and M members taken of N")
-        .summary("Removes and returns members from the first non-empty sorted set.");
+        .summary("Removes and returns members from the first non-empty sorted set.")
+        .arguments("numkeys=integer key=key#0* where( min=token`MIN` | max=token`MAX` ) count=integer`COUNT`?");
 
 /// ZPOPMAX key [count]
 pub(crate) static ZPOPMAX: Spec = Spec::of(POPPING, "zpopmax", AtLeast(2), |cx, args| zpop(cx, args, End::Max))
-    .summary("Removes and returns the members with the highest scores.");
+    .summary("Removes and returns the members with the highest scores.")
+    .arguments("key=key#0 count=integer?");
 
 /// ZPOPMIN key [count]
 pub(crate) static ZPOPMIN: Spec = Spec::of(POPPING, "zpopmin", AtLeast(2), |cx, args| zpop(cx, args, End::Min))
-    .summary("Removes and returns the members with the lowest scores.");
+    .summary("Removes and returns the members with the lowest scores.")
+    .arguments("key=key#0 count=integer?");
 
 /// The end from which members are taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

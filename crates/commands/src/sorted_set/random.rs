@@ -15,7 +15,8 @@ pub(crate) static ZRANDMEMBER: Spec = Spec::of(SORTED_SET, "zrandmember", AtLeas
     .with_tips(&["nondeterministic_output"])
     .since("6.2.0")
     .complexity("O(N) for N members returned")
-    .summary("Returns one or more members of a sorted set, chosen at random.");
+    .summary("Returns one or more members of a sorted set, chosen at random.")
+    .arguments("key=key#0 options?{ count=integer withscores=token`WITHSCORES`? }");
 
 fn zrandmember(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let request = Count::parse_with(args, "WITHSCORES")?;

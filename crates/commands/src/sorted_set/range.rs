@@ -20,7 +20,12 @@ const RANGE: Spec = SORTED_SET
 /// ZRANGE key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]
 pub(crate) static ZRANGE: Spec = Spec::of(RANGE, "zrange", AtLeast(4), |cx, args| answer(cx, args, None, None))
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the members in a range, by rank, by score or in lexicographical order.");
+    .summary("Returns the members in a range, by rank, by score or in lexicographical order.")
+    .arguments(
+        "key=key#0 start stop sortby@6.2.0?( byscore=token`BYSCORE` | bylex=token`BYLEX` ) \
+             rev=token`REV`@6.2.0? limit`LIMIT`@6.2.0?{ offset=integer count=integer } \
+             withscores=token`WITHSCORES`?",
+    );
 
 /// ZRANGEBYLEX key min max [LIMIT offset count]
 pub(crate) static ZRANGEBYLEX: Spec =
@@ -28,7 +33,8 @@ pub(crate) static ZRANGEBYLEX: Spec =
         .since("2.8.9")
         .replaced_by("6.2.0", "ZRANGE with BYLEX")
         .also(Flags::SAME_AT_REPLICAS)
-        .summary("Returns the members in a lexicographical range. All scores must be equal.");
+        .summary("Returns the members in a lexicographical range. All scores must be equal.")
+        .arguments("key=key#0 min max limit`LIMIT`?{ offset=integer count=integer }");
 
 /// ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]
 pub(crate) static ZRANGEBYSCORE: Spec =
@@ -36,21 +42,30 @@ pub(crate) static ZRANGEBYSCORE: Spec =
         .since("1.0.5")
         .replaced_by("6.2.0", "ZRANGE with BYSCORE")
         .also(Flags::SAME_AT_REPLICAS)
-        .summary("Returns the members with scores in a range.");
+        .summary("Returns the members with scores in a range.")
+        .arguments(
+            "key=key#0 min=double max=double withscores=token`WITHSCORES`@2.0.0? limit`LIMIT`?{ offset=integer \
+             count=integer }",
+        );
 
 /// ZRANGESTORE destination source min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]
 pub(crate) static ZRANGESTORE: Spec = Spec::of(SORTED_SET, "zrangestore", AtLeast(5), zrangestore)
     .on_keys(Flags::GROWING, &[(Keys::At(1), Access::OVERWRITE), (Keys::At(2), Access::READ)])
     .since("6.2.0")
     .complexity("O(log(N)+M) for M members stored of N")
-    .summary("Stores the members in a range, by rank, by score or in lexicographical order.");
+    .summary("Stores the members in a range, by rank, by score or in lexicographical order.")
+    .arguments(
+        "dst=key#0 src=key#1 min max sortby?( byscore=token`BYSCORE` | bylex=token`BYLEX` ) rev=token`REV`? \
+             limit`LIMIT`?{ offset=integer count=integer }",
+    );
 
 /// ZREVRANGE key start stop [WITHSCORES]
 pub(crate) static ZREVRANGE: Spec =
     Spec::of(RANGE, "zrevrange", AtLeast(4), |cx, args| answer(cx, args, Some(By::Rank), Some(Order::Reverse)))
         .replaced_by("6.2.0", "ZRANGE with REV")
         .also(Flags::SAME_AT_REPLICAS)
-        .summary("Returns the members in a range of ranks, counted from the highest score.");
+        .summary("Returns the members in a range of ranks, counted from the highest score.")
+        .arguments("key=key#0 start=integer stop=integer withscores=token`WITHSCORES`?");
 
 /// ZREVRANGEBYLEX key max min [LIMIT offset count]
 pub(crate) static ZREVRANGEBYLEX: Spec =
@@ -58,7 +73,8 @@ pub(crate) static ZREVRANGEBYLEX: Spec =
         .since("2.8.9")
         .replaced_by("6.2.0", "ZRANGE with REV and BYLEX")
         .also(Flags::SAME_AT_REPLICAS)
-        .summary("Returns the members in a lexicographical range, in reverse order. All scores must be equal.");
+        .summary("Returns the members in a lexicographical range, in reverse order. All scores must be equal.")
+        .arguments("key=key#0 max min limit`LIMIT`?{ offset=integer count=integer }");
 
 /// ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]
 pub(crate) static ZREVRANGEBYSCORE: Spec =
@@ -66,7 +82,11 @@ pub(crate) static ZREVRANGEBYSCORE: Spec =
         .since("2.2.0")
         .replaced_by("6.2.0", "ZRANGE with REV and BYSCORE")
         .also(Flags::SAME_AT_REPLICAS)
-        .summary("Returns the members with scores in a range, the highest first.");
+        .summary("Returns the members with scores in a range, the highest first.")
+        .arguments(
+            "key=key#0 max=double min=double withscores=token`WITHSCORES`? limit`LIMIT`?{ offset=integer \
+             count=integer }",
+        );
 
 /// The kind of the bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

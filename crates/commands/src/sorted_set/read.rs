@@ -19,39 +19,45 @@ const FAST: Spec =
 pub(crate) static ZCARD: Spec = Spec::of(SORTED_SET, "zcard", Exactly(2), zcard)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the number of members of a sorted set.");
+    .summary("Returns the number of members of a sorted set.")
+    .arguments("key=key#0");
 
 /// ZCOUNT key min max
 pub(crate) static ZCOUNT: Spec = Spec::of(FAST, "zcount", Exactly(4), zcount)
     .since("2.0.0")
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Counts the members with scores in a range.");
+    .summary("Counts the members with scores in a range.")
+    .arguments("key=key#0 min=double max=double");
 
 /// ZLEXCOUNT key min max
 pub(crate) static ZLEXCOUNT: Spec = Spec::of(FAST, "zlexcount", Exactly(4), zlexcount)
     .since("2.8.9")
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Counts the members in a lexicographical range. All scores must be equal.");
+    .summary("Counts the members in a lexicographical range. All scores must be equal.")
+    .arguments("key=key#0 min max");
 
 /// ZMSCORE key member [member ...]
 pub(crate) static ZMSCORE: Spec = Spec::of(FAST, "zmscore", AtLeast(3), zmscore)
     .since("6.2.0")
     .complexity("O(N) for N requested members")
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the scores of several members.");
+    .summary("Returns the scores of several members.")
+    .arguments("key=key#0 member*");
 
 /// ZRANK key member [WITHSCORE]
 pub(crate) static ZRANK: Spec = Spec::of(FAST, "zrank", AtLeast(3), |cx, args| rank(cx, args, "zrank", |rank, _| rank))
     .since("2.0.0")
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the rank of a member, counted from the lowest score.");
+    .summary("Returns the rank of a member, counted from the lowest score.")
+    .arguments("key=key#0 member withscore=token`WITHSCORE`?");
 
 /// ZREVRANK key member [WITHSCORE]
 pub(crate) static ZREVRANK: Spec =
     Spec::of(FAST, "zrevrank", AtLeast(3), |cx, args| rank(cx, args, "zrevrank", |rank, len| len - 1 - rank))
         .since("2.0.0")
         .also(Flags::SAME_AT_REPLICAS)
-        .summary("Returns the rank of a member, counted from the highest score.");
+        .summary("Returns the rank of a member, counted from the highest score.")
+        .arguments("key=key#0 member withscore=token`WITHSCORE`?");
 
 /// ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]
 pub(crate) static ZSCAN: Spec = Spec::of(SORTED_SET, "zscan", AtLeast(3), zscan)
@@ -59,13 +65,15 @@ pub(crate) static ZSCAN: Spec = Spec::of(SORTED_SET, "zscan", AtLeast(3), zscan)
     .with_tips(&["nondeterministic_output"])
     .since("2.8.0")
     .complexity("O(1) for each call, O(N) for a complete iteration over N members")
-    .summary("Iterates over the members and scores of a sorted set.");
+    .summary("Iterates over the members and scores of a sorted set.")
+    .arguments("key=key#0 cursor=integer pattern=pattern`MATCH`? count=integer`COUNT`? noscores=token`NOSCORES`?");
 
 /// ZSCORE key member
 pub(crate) static ZSCORE: Spec = Spec::of(SORTED_SET, "zscore", Exactly(3), zscore)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::READ)])
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the score of a member.");
+    .summary("Returns the score of a member.")
+    .arguments("key=key#0 member");
 
 fn zcard(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let len = cx.zset(args.at(1))?.map_or(0, ZSet::len);

@@ -14,19 +14,22 @@ pub(crate) static ZREMRANGEBYLEX: Spec =
     Spec::of(REMOVING, "zremrangebylex", Exactly(4), |cx, args| remove(cx, args, By::Lex, "zremrangebylex"))
         .since("2.8.9")
         .also(Flags::ELEMENTWISE)
-        .summary("Removes the members in a lexicographical range. All scores must be equal.");
+        .summary("Removes the members in a lexicographical range. All scores must be equal.")
+        .arguments("key=key#0 min max");
 
 /// ZREMRANGEBYRANK key start stop
 pub(crate) static ZREMRANGEBYRANK: Spec =
     Spec::of(REMOVING, "zremrangebyrank", Exactly(4), |cx, args| remove(cx, args, By::Rank, "zremrangebyrank"))
         .since("2.0.0")
-        .summary("Removes the members in a range of ranks.");
+        .summary("Removes the members in a range of ranks.")
+        .arguments("key=key#0 start=integer stop=integer");
 
 /// ZREMRANGEBYSCORE key min max
 pub(crate) static ZREMRANGEBYSCORE: Spec =
     Spec::of(REMOVING, "zremrangebyscore", Exactly(4), |cx, args| remove(cx, args, By::Score, "zremrangebyscore"))
         .also(Flags::ELEMENTWISE)
-        .summary("Removes the members with scores in a range.");
+        .summary("Removes the members with scores in a range.")
+        .arguments("key=key#0 min=double max=double");
 
 fn remove(cx: &mut Exec<'_, '_>, args: Args<'_>, by: By, event: &'static str) -> Outcome {
     let key = args.at(1);

@@ -16,21 +16,27 @@ pub(crate) static ZADD: Spec = Spec::of(SORTED_SET, "zadd", AtLeast(4), zadd)
     .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::UPDATE)])
     .complexity("O(log(N)) for each member, with N members in the sorted set")
     .also(Flags::ELEMENTWISE)
-    .summary("Adds members to a sorted set, or updates their scores. Creates the sorted set if it does not exist.");
+    .summary("Adds members to a sorted set, or updates their scores. Creates the sorted set if it does not exist.")
+    .arguments(
+        "key=key#0 condition@3.0.2?( nx=token`NX` | xx=token`XX` ) comparison@6.2.0?( gt=token`GT` | \
+             lt=token`LT` ) change=token`CH`@3.0.2? increment=token`INCR`@3.0.2? data*{ score=double member }",
+    );
 
 /// ZINCRBY key increment member
 pub(crate) static ZINCRBY: Spec = Spec::of(SORTED_SET, "zincrby", Exactly(4), zincrby)
     .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::READ_UPDATE)])
     .complexity("O(log(N)) for N members")
     .also(Flags::ELEMENTWISE)
-    .summary("Increments the score of a member.");
+    .summary("Increments the score of a member.")
+    .arguments("key=key#0 increment=integer member");
 
 /// ZREM key member [member ...]
 pub(crate) static ZREM: Spec = Spec::of(SORTED_SET, "zrem", AtLeast(3), zrem)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::DELETE)])
     .complexity("O(M*log(N)) for M members of N")
     .also(Flags::ELEMENTWISE)
-    .summary("Removes members of a sorted set. Removes the sorted set with its last member.");
+    .summary("Removes members of a sorted set. Removes the sorted set with its last member.")
+    .arguments("key=key#0 member*");
 
 /// The options of ZADD.
 #[derive(Debug, Clone, Copy, Default)]

@@ -18,7 +18,14 @@ pub(crate) static XADD: Spec = Spec::of(STREAM, "xadd", AtLeast(5), xadd)
     .with_tips(&["nondeterministic_output"])
     .complexity("O(1), and O(N) for N entries that are trimmed")
     .also(Flags::ELEMENTWISE)
-    .summary("Adds an entry to a stream. Creates the stream if it does not exist.");
+    .summary("Adds an entry to a stream. Creates the stream if it does not exist.")
+    .arguments(
+        "key=key#0 nomkstream=token`NOMKSTREAM`@6.2.0? condition?( keepref=token`KEEPREF` | \
+             delref=token`DELREF` | acked=token`ACKED` ) idmp@8.6.0?( producer`IDMPAUTO` | idmp`IDMP`{ producer \
+             idempotent-id } ) trim?{ strategy( maxlen=token`MAXLEN` | minid=token`MINID`@6.2.0 ) operator?( \
+             equal=token`=` | approximately=token`~` ) threshold count=integer`LIMIT`@6.2.0? } id-selector( \
+             auto-id=token`*` | id ) data*{ field value }",
+    );
 
 /// XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]
 pub(crate) static XTRIM: Spec = Spec::of(STREAM, "xtrim", AtLeast(4), xtrim)
@@ -26,7 +33,12 @@ pub(crate) static XTRIM: Spec = Spec::of(STREAM, "xtrim", AtLeast(4), xtrim)
     .with_tips(&["nondeterministic_output"])
     .complexity("O(N) for N entries that are removed")
     .also(Flags::ELEMENTWISE)
-    .summary("Removes the oldest entries of a stream.");
+    .summary("Removes the oldest entries of a stream.")
+    .arguments(
+        "key=key#0 trim{ strategy( maxlen=token`MAXLEN` | minid=token`MINID`@6.2.0 ) operator?( \
+             equal=token`=` | approximately=token`~` ) threshold count=integer`LIMIT`@6.2.0? condition?( \
+             keepref=token`KEEPREF` | delref=token`DELREF` | acked=token`ACKED` ) }",
+    );
 
 /// The place of IDMP or IDMPAUTO among the arguments.
 #[derive(Debug, Clone, Copy)]

@@ -17,7 +17,8 @@ pub(crate) static XAUTOCLAIM: Spec = Spec::of(STREAM, "xautoclaim", AtLeast(6), 
     .since("6.2.0")
     .complexity("O(N) for N examined entries, at most ten times the count")
     .also(Flags::ELEMENTWISE)
-    .summary("Transfers pending entries that have been idle for a minimum time to a consumer.");
+    .summary("Transfers pending entries that have been idle for a minimum time to a consumer.")
+    .arguments("key=key#0 group consumer min-idle-time start count=integer`COUNT`? justid=token`JUSTID`?");
 
 /// XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-ms] [RETRYCOUNT count] [FORCE] [JUSTID]
 /// [LASTID id]
@@ -26,7 +27,11 @@ pub(crate) static XCLAIM: Spec = Spec::of(STREAM, "xclaim", AtLeast(6), xclaim)
     .with_tips(&["nondeterministic_output"])
     .complexity("O(log(N)) for each ID, with N pending entries")
     .also(Flags::ELEMENTWISE)
-    .summary("Transfers the given pending entries to a consumer.");
+    .summary("Transfers the given pending entries to a consumer.")
+    .arguments(
+        "key=key#0 group consumer min-idle-time id* ms=integer`IDLE`? unix-time-milliseconds=unix-time`TIME`? \
+             count=integer`RETRYCOUNT`? force=token`FORCE`? justid=token`JUSTID`? lastid`LASTID`?",
+    );
 
 /// The arguments of XCLAIM.
 #[derive(Default)]

@@ -10,18 +10,21 @@ use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec}
 /// XDEL key id [id ...]
 pub(crate) static XDEL: Spec = Spec::of(STREAM, "xdel", AtLeast(3), xdel)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::DELETE)])
-    .summary("Removes entries from a stream.");
+    .summary("Removes entries from a stream.")
+    .arguments("key=key#0 id*");
 
 /// XLEN key
 pub(crate) static XLEN: Spec = Spec::of(STREAM, "xlen", Exactly(2), xlen)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Counts the entries of a stream.");
+    .summary("Counts the entries of a stream.")
+    .arguments("key=key#0");
 
 /// XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]
 pub(crate) static XSETID: Spec = Spec::of(STREAM, "xsetid", AtLeast(3), xsetid)
     .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::UPDATE)])
-    .summary("Sets the last ID of a stream. Replication and AOF rewrites use it.");
+    .summary("Sets the last ID of a stream. Replication and AOF rewrites use it.")
+    .arguments("key=key#0 last-id entries-added=integer`ENTRIESADDED`@7.0.0? max-deleted-id`MAXDELETEDID`@7.0.0?");
 
 fn xlen(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let len = as_stream(cx.keys.read(cx.db, args.at(1)))?.map_or(0, |stream| stream.len());

@@ -16,31 +16,42 @@ pub(crate) static XGROUP: Spec =
 static CREATE: Spec = Spec::of(STREAM, "create", AtLeast(5), create)
     .on_keys(Flags::GROWING, &[(Keys::At(2), Access::INSERT)])
     .also(Flags::ELEMENTWISE)
-    .summary("Creates a consumer group.");
+    .summary("Creates a consumer group.")
+    .arguments(
+        "key=key#0 group id-selector( id | new-id=token`$` ) mkstream=token`MKSTREAM`? \
+             entriesread\"entries-read\"=integer`ENTRIESREAD`?",
+    );
 
 static CREATECONSUMER: Spec = Spec::of(STREAM, "createconsumer", Exactly(5), create_consumer)
     .on_keys(Flags::GROWING, &[(Keys::At(2), Access::INSERT)])
     .since("6.2.0")
     .also(Flags::ELEMENTWISE)
-    .summary("Creates a consumer in a group.");
+    .summary("Creates a consumer in a group.")
+    .arguments("key=key#0 group consumer");
 
 static DELCONSUMER: Spec = Spec::of(STREAM, "delconsumer", Exactly(5), delete_consumer)
     .on_keys(Flags::WRITE, &[(Keys::At(2), Access::DELETE)])
     .also(Flags::ELEMENTWISE)
-    .summary("Removes a consumer of a group, with its pending entries.");
+    .summary("Removes a consumer of a group, with its pending entries.")
+    .arguments("key=key#0 group consumer");
 
 static DESTROY: Spec = Spec::of(STREAM, "destroy", Exactly(4), destroy)
     .on_keys(Flags::WRITE, &[(Keys::At(2), Access::DELETE)])
     .complexity("O(N) for N pending entries")
     .also(Flags::ELEMENTWISE)
-    .summary("Removes a consumer group.");
+    .summary("Removes a consumer group.")
+    .arguments("key=key#0 group");
 
 static HELP: Spec = Spec::help(STREAM, help);
 
 static SETID: Spec = Spec::of(STREAM, "setid", AtLeast(5), set_id)
     .on_keys(Flags::WRITE, &[(Keys::At(2), Access::UPDATE)])
     .also(Flags::ELEMENTWISE)
-    .summary("Sets the last ID that a group has read.");
+    .summary("Sets the last ID that a group has read.")
+    .arguments(
+        "key=key#0 group id-selector( id | new-id=token`$` ) \
+             entriesread\"entries-read\"=integer`ENTRIESREAD`?",
+    );
 
 /// The options after the id.
 #[derive(Debug, Clone, Copy, Default)]

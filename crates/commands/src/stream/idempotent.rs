@@ -15,14 +15,16 @@ use crate::{Access, Args, CommandError, Exec, Flags, Keys, Outcome, Spec};
 pub(crate) static XCFGSET: Spec = Spec::of(STREAM, "xcfgset", AtLeast(2), xcfgset)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::UPDATE)])
     .since("8.6.0")
-    .summary("Sets how long, and how many, idempotent IDs a stream keeps for each producer.");
+    .summary("Sets how long, and how many, idempotent IDs a stream keeps for each producer.")
+    .arguments("key=key#0 duration=integer`IDMP-DURATION`? maxsize=integer`IDMP-MAXSIZE`?");
 
 /// XIDMPRECORD key producer idempotent-id id
 pub(crate) static XIDMPRECORD: Spec = Spec::of(STREAM, "xidmprecord", Exactly(5), xidmprecord)
     .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::UPDATE)])
     .since("8.6.2")
     .also(Flags::ELEMENTWISE)
-    .summary("Records the idempotent ID of an entry. AOF rewrites of Redis use it.");
+    .summary("Records the idempotent ID of an entry. AOF rewrites of Redis use it.")
+    .arguments("key=key#0 producer idempotent-id id");
 
 /// The producer of a new entry, and the idempotent id that it has given; `None` for one made from the content.
 #[derive(Debug, Clone, Copy)]

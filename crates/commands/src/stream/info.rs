@@ -17,14 +17,17 @@ const ASKING: Spec = STREAM.on_keys(Flags::READONLY, &[(Keys::At(2), Access::REA
 
 static CONSUMERS: Spec = Spec::of(ASKING, "consumers", Exactly(4), consumers)
     .with_tips(&["nondeterministic_output"])
-    .summary("Lists the consumers of a group.");
+    .summary("Lists the consumers of a group.")
+    .arguments("key=key#0 group");
 
-static GROUPS: Spec = Spec::of(ASKING, "groups", Exactly(3), groups).summary("Lists the groups of a stream.");
+static GROUPS: Spec =
+    Spec::of(ASKING, "groups", Exactly(3), groups).summary("Lists the groups of a stream.").arguments("key=key#0");
 
 static HELP: Spec = Spec::help(STREAM, help);
 
-static WHOLE: Spec =
-    Spec::of(ASKING, "stream", AtLeast(3), stream).summary("Describes a stream. FULL includes its entries and groups.");
+static WHOLE: Spec = Spec::of(ASKING, "stream", AtLeast(3), stream)
+    .summary("Describes a stream. FULL includes its entries and groups.")
+    .arguments("key=key#0 full-block?{ full=token`FULL` count=integer`COUNT`? }");
 
 /// Writes a pair of a map.
 fn number(reply: &mut ReplyWriter<'_>, name: &str, number: i64) {

@@ -12,14 +12,16 @@ pub(crate) static XACK: Spec = Spec::of(STREAM, "xack", AtLeast(4), xack)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::UPDATE)])
     .complexity("O(log(N)) for each ID, with N pending entries")
     .also(Flags::ELEMENTWISE)
-    .summary("Acknowledges entries, which removes them from the pending entries of a group.");
+    .summary("Acknowledges entries, which removes them from the pending entries of a group.")
+    .arguments("key=key#0 group id*");
 
 /// XPENDING key group [[IDLE min-idle-time] start end count [consumer]]
 pub(crate) static XPENDING: Spec = Spec::of(STREAM, "xpending", AtLeast(3), xpending)
     .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
     .with_tips(&["nondeterministic_output"])
     .complexity("O(N) for N examined entries; without a range, for N consumers")
-    .summary("Returns the pending entries of a group and their consumers.");
+    .summary("Returns the pending entries of a group and their consumers.")
+    .arguments("key=key#0 group filters?{ min-idle-time=integer`IDLE`@6.2.0? start end count=integer consumer? }");
 
 fn xack(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.at(1);

@@ -11,12 +11,14 @@ const RANGE: Spec =
 /// XRANGE key start end [COUNT count]
 pub(crate) static XRANGE: Spec = Spec::of(RANGE, "xrange", AtLeast(4), |cx, args| range(cx, args, false))
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the entries between two IDs.");
+    .summary("Returns the entries between two IDs.")
+    .arguments("key=key#0 start end count=integer`COUNT`?");
 
 /// XREVRANGE key end start [COUNT count]
 pub(crate) static XREVRANGE: Spec = Spec::of(RANGE, "xrevrange", AtLeast(4), |cx, args| range(cx, args, true))
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the entries between two IDs, the last one first.");
+    .summary("Returns the entries between two IDs, the last one first.")
+    .arguments("key=key#0 end start count=integer`COUNT`?");
 
 fn range(cx: &mut Exec<'_, '_>, args: Args<'_>, backwards: bool) -> Outcome {
     let (start_at, end_at) = if backwards { (3, 2) } else { (2, 3) };

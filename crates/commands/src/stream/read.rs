@@ -24,7 +24,8 @@ pub(crate) static XREAD: Spec = Spec::of(STREAM, "xread", AtLeast(4), |cx, args|
     )
     .with_split(Split::Streams)
     .complexity("O(N) for N entries returned")
-    .summary("Returns the entries of streams after the given IDs. BLOCK waits for new ones.");
+    .summary("Returns the entries of streams after the given IDs. BLOCK waits for new ones.")
+    .arguments("count=integer`COUNT`? milliseconds=integer`BLOCK`? streams`STREAMS`{ key=key#0* id* }");
 
 /// XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK]
 /// STREAMS key [key ...] id [id ...]
@@ -33,7 +34,11 @@ pub(crate) static XREADGROUP: Spec = Spec::of(STREAM, "xreadgroup", AtLeast(7), 
     .with_split(Split::Streams)
     .complexity("O(N) for N entries returned")
     .also(Flags::ELEMENTWISE)
-    .summary("Returns new entries of streams to a consumer of a group, or its pending entries.");
+    .summary("Returns new entries of streams to a consumer of a group, or its pending entries.")
+    .arguments(
+        "group-block`GROUP`{ group consumer } count=integer`COUNT`? milliseconds=integer`BLOCK`? \
+             min-idle-time=integer`CLAIM`@8.4.0? noack=token`NOACK`? streams`STREAMS`{ key=key#0* id* }",
+    );
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Request<'a> {

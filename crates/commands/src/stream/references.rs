@@ -19,13 +19,21 @@ pub(crate) static XACKDEL: Spec = Spec::of(STREAM, "xackdel", AtLeast(6), |cx, a
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::of(&["RW", "update", "delete"]))])
     .since("8.2.0")
     .complexity("O(log(N)) for each ID, with N pending entries")
-    .summary("Acknowledges entries of a group, and deletes them from the stream.");
+    .summary("Acknowledges entries of a group, and deletes them from the stream.")
+    .arguments(
+        "key=key#0 group condition?( keepref=token`KEEPREF` | delref=token`DELREF` | acked=token`ACKED` ) \
+             ids`IDS`{ numids=integer id* }",
+    );
 
 /// XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]
 pub(crate) static XDELEX: Spec = Spec::of(STREAM, "xdelex", AtLeast(5), |cx, args| run(cx, args, None))
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::DELETE)])
     .since("8.2.0")
-    .summary("Deletes entries of a stream, and optionally the references of groups to them.");
+    .summary("Deletes entries of a stream, and optionally the references of groups to them.")
+    .arguments(
+        "key=key#0 condition?( keepref=token`KEEPREF` | delref=token`DELREF` | acked=token`ACKED` ) ids`IDS`{ \
+             numids=integer id* }",
+    );
 
 /// The treatment of entries to which a group refers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

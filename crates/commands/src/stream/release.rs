@@ -14,7 +14,11 @@ pub(crate) static XNACK: Spec = Spec::of(STREAM, "xnack", AtLeast(7), xnack)
     .since("8.8.0")
     .complexity("O(log(N)) for each ID, with N pending entries")
     .also(Flags::ELEMENTWISE)
-    .summary("Releases pending entries of a group, so that other consumers can claim them at once.");
+    .summary("Releases pending entries of a group, so that other consumers can claim them at once.")
+    .arguments(
+        "key=key#0 group mode( silent=token`SILENT` | fail=token`FAIL` | fatal=token`FATAL` ) ids`IDS`{ \
+             numids=integer id* } count=integer`RETRYCOUNT`? force=token`FORCE`?",
+    );
 
 struct Request {
     /// Makes the new number of deliveries from the old one.

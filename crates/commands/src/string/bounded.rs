@@ -15,7 +15,13 @@ use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec}
 pub(crate) static INCREX: Spec = Spec::of(STRING, "increx", AtLeast(2), increx)
     .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::READ_UPDATE)])
     .since("8.8.0")
-    .summary("Increments the number at a key within bounds, and sets its expiration time.");
+    .summary("Increments the number at a key within bounds, and sets its expiration time.")
+    .arguments(
+        "key=key#0 increment?( float=double`BYFLOAT` | integer=integer`BYINT` ) saturate=token`SATURATE`? \
+             lowerbound`LBOUND`? upperbound`UBOUND`? expiration?( seconds=integer`EX` | milliseconds=integer`PX` \
+             | unix-time-seconds=unix-time`EXAT` | unix-time-milliseconds=unix-time`PXAT` | \
+             persist=token`PERSIST` ) enx=token`ENX`?",
+    );
 
 /// The two kinds of numbers.
 trait Number: Copy + PartialOrd + From<i64> {

@@ -15,21 +15,27 @@ pub(crate) static DELEX: Spec = Spec::of(STRING, "delex", AtLeast(2), delex)
     .since("8.4.0")
     .complexity("O(N) for a string of N bytes")
     .also(Flags::LOGS_DELETION)
-    .summary("Removes a key if its value, or the digest of its value, meets a condition.");
+    .summary("Removes a key if its value, or the digest of its value, meets a condition.")
+    .arguments(
+        "key=key#0 condition?( ifeq-value`IFEQ` | ifne-value`IFNE` | ifdeq-digest`IFDEQ` | \
+             ifdne-digest`IFDNE` )",
+    );
 
 /// DELIFEQ key value (from Valkey 9)
 pub(crate) static DELIFEQ: Spec = Spec::of(STRING, "delifeq", Exactly(3), delifeq)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::REMOVE)])
     .since("9.0.0")
     .also(Flags::LOGS_DELETION)
-    .summary("Removes a key if its value equals the given string.");
+    .summary("Removes a key if its value equals the given string.")
+    .arguments("key=key#0 value");
 
 /// DIGEST key
 pub(crate) static DIGEST: Spec = Spec::of(STRING, "digest", Exactly(2), digest)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::READ)])
     .since("8.4.0")
     .complexity("O(N) for a string of N bytes")
-    .summary("Returns the XXH3 hash of a string in hexadecimal digits.");
+    .summary("Returns the XXH3 hash of a string in hexadecimal digits.")
+    .arguments("key=key#0");
 
 /// Hexadecimal digits of a digest.
 const DIGITS: usize = 16;

@@ -14,27 +14,35 @@ use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec}
 pub(crate) static GET: Spec = Spec::of(STRING, "get", Exactly(2), get)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::READ)])
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the string value of a key.");
+    .summary("Returns the string value of a key.")
+    .arguments("key=key#0");
 
 /// GETDEL key
 pub(crate) static GETDEL: Spec = Spec::of(STRING, "getdel", Exactly(2), getdel)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_DELETE)])
     .since("6.2.0")
     .also(Flags::LOGS_DELETION)
-    .summary("Returns the string value of a key and removes the key.");
+    .summary("Returns the string value of a key and removes the key.")
+    .arguments("key=key#0");
 
 /// GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]
 pub(crate) static GETEX: Spec = Spec::of(STRING, "getex", AtLeast(2), getex)
     .on_keys(Flags::FAST_WRITE, &[(Keys::At(1), Access::READ_UPDATE)])
     .since("6.2.0")
     .also(Flags::LOGS_DELETION)
-    .summary("Returns the string value of a key, and sets or removes its expiration time.");
+    .summary("Returns the string value of a key, and sets or removes its expiration time.")
+    .arguments(
+        "key=key#0 expiration?( seconds=integer`EX` | milliseconds=integer`PX` | \
+             unix-time-seconds=unix-time`EXAT` | unix-time-milliseconds=unix-time`PXAT` | persist=token`PERSIST` \
+             )",
+    );
 
 /// GETSET key value
 pub(crate) static GETSET: Spec = Spec::of(STRING, "getset", Exactly(3), getset)
     .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::READ_UPDATE)])
     .replaced_by("6.2.0", "SET with GET")
-    .summary("Sets the string value of a key, and returns the old value.");
+    .summary("Sets the string value of a key, and returns the old value.")
+    .arguments("key=key#0 value");
 
 /// Replies with the string at `key` or null, and returns whether there is one.
 #[inline]

@@ -10,7 +10,11 @@ pub(crate) static LCS: Spec = Spec::of(STRING, "lcs", AtLeast(3), lcs)
     .on_keys(Flags::READONLY, &[(Keys::Span { first: 1, last: 2, step: 1 }, Access::READ)])
     .since("7.0.0")
     .complexity("O(N*M) for strings of N and M bytes")
-    .summary("Finds the longest common subsequence of two strings.");
+    .summary("Finds the longest common subsequence of two strings.")
+    .arguments(
+        "key1=key#0 key2=key#0 len=token`LEN`? idx=token`IDX`? min-match-len=integer`MINMATCHLEN`? \
+             withmatchlen=token`WITHMATCHLEN`?",
+    );
 
 #[derive(Default)]
 struct Options {

@@ -19,7 +19,8 @@ pub(crate) static MGET: Spec = Spec::of(STRING, "mget", AtLeast(2), mget)
     .with_tips(&["request_policy:multi_shard"])
     .complexity("O(N) for N keys")
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the string values of several keys.");
+    .summary("Returns the string values of several keys.")
+    .arguments("key=key#0*");
 
 /// MSET key value [key value ...]
 pub(crate) static MSET: Spec = Spec::of(STRING, "mset", AtLeast(3), mset)
@@ -28,7 +29,8 @@ pub(crate) static MSET: Spec = Spec::of(STRING, "mset", AtLeast(3), mset)
     .with_tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
     .since("1.0.1")
     .complexity("O(N) for N keys")
-    .summary("Sets the string values of several keys at once.");
+    .summary("Sets the string values of several keys at once.")
+    .arguments("data*{ key=key#0 value }");
 
 /// MSETEX numkeys key value [key value ...] [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] (from Valkey 9.1)
 pub(crate) static MSETEX: Spec = Spec::of(STRING, "msetex", AtLeast(4), msetex)
@@ -36,14 +38,20 @@ pub(crate) static MSETEX: Spec = Spec::of(STRING, "msetex", AtLeast(4), msetex)
     .with_tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
     .since("9.1.0")
     .complexity("O(N) for N keys")
-    .summary("Sets the string values of several keys, and optionally their expiry.");
+    .summary("Sets the string values of several keys, and optionally their expiry.")
+    .arguments(
+        "numkeys=integer data*{ key=key#0 value } condition?( nx=token`NX` | xx=token`XX` ) expiration?( \
+             seconds=integer`EX` | milliseconds=integer`PX` | unix-time-seconds=unix-time`EXAT` | \
+             unix-time-milliseconds=unix-time`PXAT` | keepttl=token`KEEPTTL` )",
+    );
 
 /// MSETNX key value [key value ...]
 pub(crate) static MSETNX: Spec = Spec::of(STRING, "msetnx", AtLeast(3), msetnx)
     .on_keys(Flags::GROWING, &[(PAIRS, Access::CREATE)])
     .since("1.0.1")
     .complexity("O(N) for N keys")
-    .summary("Sets the string values of several keys if none of the keys exists.");
+    .summary("Sets the string values of several keys if none of the keys exists.")
+    .arguments("data*{ key=key#0 value }");
 
 fn mget(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     cx.reply.array(args.len() - 1);

@@ -11,25 +11,30 @@ const COUNTER: Spec = STRING.on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access
 
 /// DECR key
 pub(crate) static DECR: Spec = Spec::of(COUNTER, "decr", Exactly(2), |cx, args| count(cx, args.at(1), -1))
-    .summary("Decrements the integer at a key by one. A missing key counts as 0.");
+    .summary("Decrements the integer at a key by one. A missing key counts as 0.")
+    .arguments("key=key#0");
 
 /// DECRBY key decrement
 pub(crate) static DECRBY: Spec = Spec::of(COUNTER, "decrby", Exactly(3), decrby)
-    .summary("Decrements the integer at a key by a number. A missing key counts as 0.");
+    .summary("Decrements the integer at a key by a number. A missing key counts as 0.")
+    .arguments("key=key#0 decrement=integer");
 
 /// INCR key
 pub(crate) static INCR: Spec = Spec::of(COUNTER, "incr", Exactly(2), |cx, args| count(cx, args.at(1), 1))
-    .summary("Increments the integer at a key by one. A missing key counts as 0.");
+    .summary("Increments the integer at a key by one. A missing key counts as 0.")
+    .arguments("key=key#0");
 
 /// INCRBY key increment
 pub(crate) static INCRBY: Spec =
     Spec::of(COUNTER, "incrby", Exactly(3), |cx, args| count(cx, args.at(1), args.int(2)?))
-        .summary("Increments the integer at a key by a number. A missing key counts as 0.");
+        .summary("Increments the integer at a key by a number. A missing key counts as 0.")
+        .arguments("key=key#0 increment=integer");
 
 /// INCRBYFLOAT key increment
 pub(crate) static INCRBYFLOAT: Spec = Spec::of(COUNTER, "incrbyfloat", Exactly(3), incrbyfloat)
     .since("2.6.0")
-    .summary("Increments the floating-point number at a key. A missing key counts as 0.");
+    .summary("Increments the floating-point number at a key. A missing key counts as 0.")
+    .arguments("key=key#0 increment=double");
 
 fn decrby(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let by = args.int(2)?.checked_neg().ok_or(CommandError::text("ERR decrement would overflow"))?;

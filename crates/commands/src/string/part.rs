@@ -9,7 +9,8 @@ use crate::{Access, Args, Class, CommandError, Exec, Flags, Keys, Outcome, Spec}
 pub(crate) static APPEND: Spec = Spec::of(STRING, "append", Exactly(3), append)
     .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::INSERT)])
     .since("2.0.0")
-    .summary("Appends to the string at a key. Creates the key if it does not exist.");
+    .summary("Appends to the string at a key. Creates the key if it does not exist.")
+    .arguments("key=key#0 value");
 
 /// GETRANGE key start end
 pub(crate) static GETRANGE: Spec = Spec::of(STRING, "getrange", Exactly(4), getrange)
@@ -17,7 +18,8 @@ pub(crate) static GETRANGE: Spec = Spec::of(STRING, "getrange", Exactly(4), getr
     .since("2.4.0")
     .complexity("O(N) for N bytes returned")
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns a part of the string at a key.");
+    .summary("Returns a part of the string at a key.")
+    .arguments("key=key#0 start=integer end=integer");
 
 /// SETRANGE key offset value
 pub(crate) static SETRANGE: Spec = Spec::of(STRING, "setrange", Exactly(4), setrange)
@@ -25,21 +27,24 @@ pub(crate) static SETRANGE: Spec = Spec::of(STRING, "setrange", Exactly(4), setr
     .since("2.2.0")
     .complexity("O(N) for N bytes written")
     .also(Flags::ELEMENTWISE)
-    .summary("Overwrites a part of the string at a key. Fills a gap with zero bytes.");
+    .summary("Overwrites a part of the string at a key. Fills a gap with zero bytes.")
+    .arguments("key=key#0 offset=integer value");
 
 /// STRLEN key
 pub(crate) static STRLEN: Spec = Spec::of(STRING, "strlen", Exactly(2), strlen)
     .on_keys(Flags::FAST_READ, &[(Keys::At(1), Access::LOOK)])
     .since("2.2.0")
     .also(Flags::SAME_AT_REPLICAS)
-    .summary("Returns the length in bytes of the string at a key.");
+    .summary("Returns the length in bytes of the string at a key.")
+    .arguments("key=key#0");
 
 /// SUBSTR key start end
 pub(crate) static SUBSTR: Spec = Spec::of(STRING, "substr", Exactly(4), getrange)
     .on_keys(Flags::READONLY, &[(Keys::At(1), Access::READ)])
     .replaced_by("2.0.0", "GETRANGE")
     .complexity("O(N) for N bytes returned")
-    .summary("Returns a part of the string at a key. It is the old name of GETRANGE.");
+    .summary("Returns a part of the string at a key. It is the old name of GETRANGE.")
+    .arguments("key=key#0 start=integer end=integer");
 
 fn append(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.at(1);

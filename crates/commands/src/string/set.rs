@@ -17,7 +17,8 @@ pub(crate) static PSETEX: Spec =
     Spec::of(STRING, "psetex", Exactly(4), |cx, args| set_until(cx, args, Unit::Milliseconds, "psetex"))
         .on_keys(Flags::GROWING, &[(Keys::At(1), Access::OVERWRITE)])
         .since("2.6.0")
-        .summary("Sets the string value of a key, and its time to live in milliseconds.");
+        .summary("Sets the string value of a key, and its time to live in milliseconds.")
+        .arguments("key=key#0 milliseconds=integer value");
 
 /// SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
 /// [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
@@ -28,19 +29,28 @@ pub(crate) static SET: Spec = Spec::of(STRING, "set", AtLeast(3), set)
         let reads = (3..args.len()).any(|at| args.is(at, "GET") || Comparison::parse(args, at).is_some());
         if reads { Access::READ_UPDATE } else { Access::OVERWRITE }
     })
-    .summary("Sets the string value of a key, ignoring its type.");
+    .summary("Sets the string value of a key, ignoring its type.")
+    .arguments(
+        "key=key#0 value condition?( nx=token`NX`@2.6.12 | xx=token`XX`@2.6.12 | comparison-value`IFEQ`@8.1.0 \
+             | ifne-value`IFNE`@8.4.0 | ifdeq-digest`IFDEQ`@8.4.0 | ifdne-digest`IFDNE`@8.4.0 ) \
+             get=token`GET`@6.2.0? expiration?( seconds=integer`EX`@2.6.12 | milliseconds=integer`PX`@2.6.12 | \
+             unix-time-seconds=unix-time`EXAT`@6.2.0 | unix-time-milliseconds=unix-time`PXAT`@6.2.0 | \
+             keepttl=token`KEEPTTL`@6.0.0 )",
+    );
 
 /// SETEX key seconds value
 pub(crate) static SETEX: Spec =
     Spec::of(STRING, "setex", Exactly(4), |cx, args| set_until(cx, args, Unit::Seconds, "setex"))
         .on_keys(Flags::GROWING, &[(Keys::At(1), Access::OVERWRITE)])
         .since("2.0.0")
-        .summary("Sets the string value of a key, and its time to live in seconds.");
+        .summary("Sets the string value of a key, and its time to live in seconds.")
+        .arguments("key=key#0 seconds=integer value");
 
 /// SETNX key value
 pub(crate) static SETNX: Spec = Spec::of(STRING, "setnx", Exactly(3), setnx)
     .on_keys(Flags::FAST_GROWING, &[(Keys::At(1), Access::CREATE)])
-    .summary("Sets the string value of a key if the key does not exist.");
+    .summary("Sets the string value of a key if the key does not exist.")
+    .arguments("key=key#0 value");
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition<'a> {

@@ -60,7 +60,7 @@ pub(super) fn page() -> String {
 
 fn described(name: &str, spec: &Spec) -> String {
     assert!(spec.summary.ends_with('.'), "{name} needs a sentence as its summary");
-    let call = format!("{} {}", name.replace('|', " ").to_uppercase(), syntax(name));
+    let call = format!("{} {}", name.replace('|', " ").to_uppercase(), syntax(spec));
     let deprecated = spec.deprecated.map(|(_, instead)| format!(" *Deprecated:* use {instead}.")).unwrap_or_default();
     row(&[&format!("`{}`", call.trim_end()), &[spec.summary, &deprecated].concat()])
 }

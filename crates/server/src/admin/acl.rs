@@ -23,23 +23,33 @@ pub(super) static COMMANDS: &[Declaration] =
 
 static SUBCOMMANDS: &[Declaration] = &[
     command(Server, "cat", AtLeast(2), TELLS, cat)
-        .about("6.0.0", "Lists the command categories, or the commands in one."),
+        .about("6.0.0", "Lists the command categories, or the commands in one.")
+        .arguments("category?"),
     command(Server, "deluser", AtLeast(3), CHANGES, change::deluser)
         .about("6.0.0", "Removes users, and closes their connections.")
+        .arguments("username*")
         .tips(TO_ALL_NODES),
     command(Server, "dryrun", AtLeast(4), RULES, show::dryrun)
-        .about("7.0.0", "Checks whether a user may run a command."),
-    command(Server, "genpass", AtLeast(2), TELLS, genpass).about("6.0.0", "Generates a password."),
-    command(Server, "getuser", Exactly(3), RULES, show::getuser).about("6.0.0", "Returns the rules of a user."),
+        .about("7.0.0", "Checks whether a user may run a command.")
+        .arguments("username command arg?*"),
+    command(Server, "genpass", AtLeast(2), TELLS, genpass)
+        .about("6.0.0", "Generates a password.")
+        .arguments("bits=integer?"),
+    command(Server, "getuser", Exactly(3), RULES, show::getuser)
+        .about("6.0.0", "Returns the rules of a user.")
+        .arguments("username"),
     help(Server, "6.0.0", |cx, _| cx.help(HELP)),
     command(Server, "list", Exactly(2), RULES, show::list).about("6.0.0", "Lists all users with their rules."),
     command(Server, "load", Exactly(2), CHANGES, change::load).about("6.0.0", "Reloads the users from the ACL file."),
-    command(Server, "log", AtLeast(2), RULES, show::log).about("6.0.0", "Lists denied commands and logins."),
+    command(Server, "log", AtLeast(2), RULES, show::log)
+        .about("6.0.0", "Lists denied commands and logins.")
+        .arguments("operation?( count=integer | reset=token`RESET` )"),
     command(Server, "save", Exactly(2), RULES, change::save)
         .about("6.0.0", "Saves the users to the ACL file.")
         .tips(TO_ALL_NODES),
     command(Server, "setuser", AtLeast(3), CHANGES, change::setuser)
         .about("6.0.0", "Creates a user, or changes the rules of a user.")
+        .arguments("username rule?*")
         .tips(TO_ALL_NODES),
     command(Server, "users", Exactly(2), RULES, show::users).about("6.0.0", "Lists the names of all users."),
     command(Server, "whoami", Exactly(2), TELLS, show::whoami).about("6.0.0", "Returns the user of the connection."),

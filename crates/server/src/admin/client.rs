@@ -26,43 +26,92 @@ pub(super) static COMMANDS: &[Declaration] =
 
 static SUBCOMMANDS: &[Declaration] = &[
     command(Connection, "caching", Exactly(3), OWN, tracking::caching)
-        .about("6.0.0", "Turns tracking on or off for one command."),
-    command(Connection, "capa", AtLeast(3), OWN, capa).about("8.0.0", "Declares the capabilities of the client."),
+        .about("6.0.0", "Turns tracking on or off for one command.")
+        .arguments("mode( yes=token`YES` | no=token`NO` )"),
+    command(Connection, "capa", AtLeast(3), OWN, capa)
+        .about("8.0.0", "Declares the capabilities of the client.")
+        .arguments("capability*"),
     command(Connection, "getname", Exactly(2), OWN, getname).about("2.6.9", "Returns the connection's name."),
     command(Connection, "getredir", Exactly(2), OWN, tracking::getredir)
         .about("6.0.0", "Returns the ID of the client that gets invalidation messages."),
     help(Connection, "5.0.0", |cx, _| cx.help(HELP)),
     command(Connection, "id", Exactly(2), OWN, id).about("5.0.0", "Returns the connection's ID."),
     command(Connection, "import-source", Exactly(3), OWN, import_source)
-        .about("8.1.0", "Lets the connection use expired keys during an import."),
+        .about("8.1.0", "Lets the connection use expired keys during an import.")
+        .arguments("enabled( on=token`ON` | off=token`OFF` )"),
     command(Connection, "info", Exactly(2), OWN, info)
         .about("6.2.0", "Describes the connection.")
         .tips(&["nondeterministic_output"]),
-    command(Connection, "kill", AtLeast(3), OTHERS, kill::kill).about("2.4.0", "Closes connections."),
+    command(Connection, "kill", AtLeast(3), OTHERS, kill::kill).about("2.4.0", "Closes connections.").arguments(
+        "filter( old-format\"ip:port\"!2.8.12 | new-format*( client-id=integer`ID`@2.8.12?* | \
+             client-type`TYPE`@2.8.12?( normal=token`NORMAL` | master=token`MASTER`@3.2.0 | \
+             primary=token`PRIMARY`@8.0.0 | slave=token`SLAVE` | replica=token`REPLICA`@5.0.0 | \
+             pubsub=token`PUBSUB` ) | username`USER`? | addr\"ip:port\"`ADDR`? | laddr\"ip:port\"`LADDR`@6.2.0? | \
+             skipme`SKIPME`?( yes=token`YES` | no=token`NO` ) | maxage=integer`MAXAGE`@8.0.0? | name`NAME`@9.0.0? \
+             | idle=integer`IDLE`@9.0.0? | flags`FLAGS`@9.0.0? | lib-name`LIB-NAME`@9.0.0? | \
+             lib-ver`LIB-VER`@9.0.0? | db=integer`DB`@9.0.0? | capa`CAPA`@9.0.0? | ip`IP`@9.0.0? | \
+             not-client-type`NOT-TYPE`@9.0.0?( normal=token`NORMAL` | master=token`MASTER` | \
+             primary=token`PRIMARY` | slave=token`SLAVE` | replica=token`REPLICA` | pubsub=token`PUBSUB` ) | \
+             not-client-id=integer`NOT-ID`@9.0.0?* | not-username`NOT-USER`@9.0.0? | \
+             not-addr\"ip:port\"`NOT-ADDR`@9.0.0? | not-laddr\"ip:port\"`NOT-LADDR`@9.0.0? | \
+             not-name`NOT-NAME`@9.0.0? | not-flags`NOT-FLAGS`@9.0.0? | not-lib-name`NOT-LIB-NAME`@9.0.0? | \
+             not-lib-ver`NOT-LIB-VER`@9.0.0? | not-db=integer`NOT-DB`@9.0.0? | not-capa`NOT-CAPA`@9.0.0? | \
+             not-ip`NOT-IP`@9.0.0? ) )",
+    ),
     command(Connection, "list", AtLeast(2), OTHERS, kill::list)
         .about("2.4.0", "Describes all connections.")
+        .arguments(
+            "client-type`TYPE`@5.0.0?( normal=token`NORMAL` | master=token`MASTER` | replica=token`REPLICA` | \
+             pubsub=token`PUBSUB` ) client-id=integer`ID`@6.2.0?* username`USER`@8.1.0? \
+             addr\"ip:port\"`ADDR`@8.1.0? laddr\"ip:port\"`LADDR`@8.1.0? skipme`SKIPME`@8.1.0?( yes=token`YES` | \
+             no=token`NO` ) maxage=integer`MAXAGE`@8.1.0? name`NAME`@9.0.0? idle=integer`IDLE`@9.0.0? \
+             flags`FLAGS`@9.0.0? lib-name`LIB-NAME`@9.0.0? lib-ver`LIB-VER`@9.0.0? db=integer`DB`@9.0.0? \
+             capa`CAPA`@9.0.0? ip`IP`@9.0.0? not-client-type`NOT-TYPE`@9.0.0?( normal=token`NORMAL` | \
+             master=token`MASTER` | replica=token`REPLICA` | pubsub=token`PUBSUB` ) \
+             not-client-id=integer`NOT-ID`@9.0.0?* not-username`NOT-USER`@9.0.0? \
+             not-addr\"ip:port\"`NOT-ADDR`@9.0.0? not-laddr\"ip:port\"`NOT-LADDR`@9.0.0? \
+             not-name`NOT-NAME`@9.0.0? not-flags`NOT-FLAGS`@9.0.0? not-lib-name`NOT-LIB-NAME`@9.0.0? \
+             not-lib-ver`NOT-LIB-VER`@9.0.0? not-db=integer`NOT-DB`@9.0.0? not-capa`NOT-CAPA`@9.0.0? \
+             not-ip`NOT-IP`@9.0.0?",
+        )
         .tips(&["nondeterministic_output"]),
     command(Connection, "maint_notifications", AtLeast(3), OWN, maintenance::maint_notifications)
-        .about("7.2.0", "Announces planned operations."),
+        .about("7.2.0", "Announces planned operations.")
+        .arguments("enabled( on=token`ON` | off=token`OFF` ) endpoint-type`MOVING-ENDPOINT-TYPE`?"),
     command(Connection, "no-evict", Exactly(3), OWN.and(Flags::ADMIN), no_evict)
-        .about("7.0.0", "Exempts the connection from client eviction."),
+        .about("7.0.0", "Exempts the connection from client eviction.")
+        .arguments("enabled( on=token`ON` | off=token`OFF` )"),
     command(Connection, "no-touch", Exactly(3), OWN, no_touch)
-        .about("7.2.0", "Keeps reads from updating access times."),
+        .about("7.2.0", "Keeps reads from updating access times.")
+        .arguments("enabled( on=token`ON` | off=token`OFF` )"),
     command(Connection, "pause", AtLeast(3), OTHERS, pause::pause)
-        .about("3.0.0", "Delays the commands of all clients."),
-    command(Connection, "reply", Exactly(3), OWN, reply).about("3.2.0", "Switches replies on or off."),
+        .about("3.0.0", "Delays the commands of all clients.")
+        .arguments("timeout=integer mode@6.2.0?( write=token`WRITE` | all=token`ALL` )"),
+    command(Connection, "reply", Exactly(3), OWN, reply)
+        .about("3.2.0", "Switches replies on or off.")
+        .arguments("action( on=token`ON` | off=token`OFF` | skip=token`SKIP` )"),
     command(Connection, "setinfo", Exactly(4), OWN, setinfo)
         .about("7.2.0", "Sets the name or version of the client library.")
+        .arguments("attr( libname`LIB-NAME` | libver`LIB-VER` )")
         .tips(TO_ALL_NODES),
-    command(Connection, "setname", Exactly(3), OWN, setname).about("2.6.9", "Names the connection.").tips(TO_ALL_NODES),
+    command(Connection, "setname", Exactly(3), OWN, setname)
+        .about("2.6.9", "Names the connection.")
+        .arguments("connection-name")
+        .tips(TO_ALL_NODES),
     command(Connection, "sync-replication", Exactly(3), OWN, sync_replication)
-        .about("7.2.0", "Chooses whether replies wait for replicas."),
+        .about("7.2.0", "Chooses whether replies wait for replicas.")
+        .arguments("enabled( on=token`ON` | off=token`OFF` )"),
     command(Connection, "tracking", AtLeast(3), OWN, tracking::tracking)
-        .about("6.0.0", "Switches the tracking of keys on or off."),
+        .about("6.0.0", "Switches the tracking of keys on or off.")
+        .arguments(
+            "status( on=token`ON` | off=token`OFF` ) client-id=integer`REDIRECT`? prefix`PREFIX`?*+ \
+             bcast=token`BCAST`? optin=token`OPTIN`? optout=token`OPTOUT`? noloop=token`NOLOOP`?",
+        ),
     command(Connection, "trackinginfo", Exactly(2), OWN, tracking::trackinginfo)
         .about("6.2.0", "Describes the connection's tracking."),
     command(Connection, "unblock", AtLeast(3), OTHERS, pause::unblock)
-        .about("5.0.0", "Unblocks a client that waits in a blocking command."),
+        .about("5.0.0", "Unblocks a client that waits in a blocking command.")
+        .arguments("client-id=integer unblock-type?( timeout=token`TIMEOUT` | error=token`ERROR` )"),
     command(Connection, "unpause", Exactly(2), OTHERS, pause::unpause).about("6.2.0", "Ends CLIENT PAUSE."),
 ];
 

@@ -28,21 +28,26 @@ static SUBCOMMANDS: &[Declaration] = &[
     describing("count", Exactly(2), count).about("2.8.13", "Returns the number of commands."),
     describing("docs", AtLeast(2), docs)
         .about("7.0.0", "Returns the documentation of commands.")
+        .arguments("command-name?*")
         .complexity("O(N) where N is the number of commands to look up")
         .tips(&["nondeterministic_output_order"]),
     describing("getkeys", AtLeast(3), getkeys)
         .about("2.8.13", "Returns the keys among a command's arguments.")
+        .arguments("command arg?*")
         .complexity("O(N) where N is the number of arguments to the command"),
     describing("getkeysandflags", AtLeast(3), getkeysandflags)
         .about("7.0.0", "Returns the keys among a command's arguments, with access flags.")
+        .arguments("command arg?*")
         .complexity("O(N) where N is the number of arguments to the command"),
     describing("help", Exactly(2), |cx, _| cx.help(HELP)).about("5.0.0", "Describes the subcommands."),
     describing("info", AtLeast(2), info)
         .about("2.8.13", "Describes the given commands, or all.")
+        .arguments("command-name?*")
         .complexity("O(N) where N is the number of commands to look up")
         .tips(&["nondeterministic_output_order"]),
     describing("list", AtLeast(2), list)
         .about("7.0.0", "Lists the names of commands.")
+        .arguments("filterby`FILTERBY`?( module-name`MODULE` | category`ACLCAT` | pattern=pattern`PATTERN` )")
         .complexity("O(N) where N is the total number of commands")
         .tips(&["nondeterministic_output_order"]),
 ];
@@ -106,7 +111,7 @@ fn docs(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             break;
         }
         reply.bulk(command.full_name.as_bytes());
-        describe::documentation(&mut reply, &command.full_name, command.spec, command.spec.subcommands);
+        describe::documentation(&mut reply, command.spec, command.spec.subcommands);
     }
     Ok(())
 }

@@ -19,6 +19,7 @@ pub(super) static COMMANDS: &[Declaration] =
 static SUBCOMMANDS: &[Declaration] = &[
     command(Server, "get", AtLeast(3), OPERATOR, get)
         .about("2.0.0", "Returns the values of directives.")
+        .arguments("parameter*")
         .complexity("O(N) where N is the number of directives times that of patterns"),
     command(Server, "help", Exactly(2), ANY_STATE, |cx, _| cx.help(HELP)).about("5.0.0", "Describes the subcommands."),
     command(Server, "resetstat", Exactly(2), OPERATOR.and(Flags::EXCLUSIVE), resetstat)
@@ -29,6 +30,7 @@ static SUBCOMMANDS: &[Declaration] = &[
         .tips(TO_ALL_NODES),
     command(Server, "set", AtLeast(4), OPERATOR.and(Flags::EXCLUSIVE), set)
         .about("2.0.0", "Changes directives while the server runs.")
+        .arguments("data*{ parameter value }")
         .complexity("O(N) where N is the number of directives")
         .special(Special::ConfigSet)
         .tips(TO_ALL_NODES),

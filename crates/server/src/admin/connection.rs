@@ -29,18 +29,23 @@ const FIRST: Flags = ANYTIME.and(Flags::NO_SCRIPT).and(Flags::NO_AUTH).and(Flags
 pub(super) static COMMANDS: &[Declaration] = &[
     command(Connection, "ping", AtLeast(1), Flags::FAST.and(Flags::SENTINEL).and(Flags::NO_EFFECT), ping)
         .about("1.0.0", "Returns PONG, or the argument.")
+        .arguments("message?")
         .special(Special::Ping)
         .tips(TO_ALL_SHARDS),
     command(Connection, "echo", Exactly(2), ANYTIME.and(Flags::NO_EFFECT), echo)
-        .about("1.0.0", "Returns the argument."),
+        .about("1.0.0", "Returns the argument.")
+        .arguments("message"),
     command(Connection, "select", Exactly(2), ANYTIME.and(Flags::NO_EFFECT), select)
         .about("1.0.0", "Selects the connection's database.")
+        .arguments("index=integer")
         .special(Special::Select),
     command(Connection, "hello", AtLeast(1), FIRST, hello)
         .about("6.0.0", "Sets the protocol version, and describes the server.")
+        .arguments("arguments?{ protover=integer auth`AUTH`?{ username password } clientname`SETNAME`? }")
         .special(Special::Login),
     command(Connection, "auth", AtLeast(2), FIRST, auth)
         .about("1.0.0", "Authenticates the connection.")
+        .arguments("username@6.0.0? password")
         .special(Special::Login),
     command(Connection, "quit", AtLeast(1), FIRST, quit)
         .about("1.0.0", "Closes the connection.")

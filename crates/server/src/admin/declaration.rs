@@ -51,6 +51,10 @@ impl Declaration {
         Declaration { spec: Spec { since, summary, ..self.spec }, ..self }
     }
 
+    pub(super) const fn arguments(self, arguments: &'static str) -> Declaration {
+        Declaration { spec: Spec { arguments, ..self.spec }, ..self }
+    }
+
     pub(super) const fn complexity(self, complexity: &'static str) -> Declaration {
         Declaration { spec: Spec { complexity, ..self.spec }, ..self }
     }

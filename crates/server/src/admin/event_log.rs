@@ -9,6 +9,7 @@ use crate::data::request::call::Cx;
 
 pub(super) static COMMANDS: &[Declaration] = &[command(Server, "eventlog", Exactly(2), OPERATOR, event_log)
     .about("7.2.4", "Lists the recorded events with higher numbers, the oldest first.")
+    .arguments("number=integer")
     .tips(&["nondeterministic_output"])];
 
 fn event_log(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {

@@ -21,6 +21,7 @@ pub(super) static COMMANDS: &[Declaration] = &[
     // FLUSHALL [ASYNC | SYNC]
     command(Server, "flushall", AtLeast(1), WHOLE, flushall)
         .about("1.0.0", "Removes all keys of all databases.")
+        .arguments("flush-type?( async=token`ASYNC`@4.0.0 | sync=token`SYNC`@6.2.0 )")
         .complexity("O(N) for N keys")
         .categories(&["keyspace"])
         .tips(TO_ALL_SHARDS)
@@ -28,6 +29,7 @@ pub(super) static COMMANDS: &[Declaration] = &[
     // FLUSHDB [ASYNC | SYNC]
     command(Server, "flushdb", AtLeast(1), WHOLE, flushdb)
         .about("1.0.0", "Removes all keys of the selected database.")
+        .arguments("flush-type?( async=token`ASYNC`@4.0.0 | sync=token`SYNC`@6.2.0 )")
         .complexity("O(N) for N keys")
         .categories(&["keyspace"])
         .tips(TO_ALL_SHARDS)
@@ -35,6 +37,7 @@ pub(super) static COMMANDS: &[Declaration] = &[
     // SWAPDB index index
     command(Server, "swapdb", Exactly(3), WHOLE.and(Flags::FAST), swapdb)
         .about("4.0.0", "Swaps two databases.")
+        .arguments("index1=integer index2=integer")
         .complexity("O(N) for N hash slots with keys in either database")
         .split(Split::Shards(Shards::Swap))
         .categories(&["keyspace"]),

@@ -24,29 +24,42 @@ const CHANGE: Flags = Flags::NO_SCRIPT.and(Flags::WRITE).and(Flags::EXCLUSIVE);
 
 pub(super) static COMMANDS: &[Declaration] = &[
     // FCALL function numkeys [key ...] [arg ...]
-    script::running("fcall", false, Special::Fcall, fcall).about("7.0.0", "Calls a function."),
+    script::running("fcall", false, Special::Fcall, fcall)
+        .about("7.0.0", "Calls a function.")
+        .arguments("function numkeys=integer key=key#0?* arg?*"),
     // FCALL_RO function numkeys [key ...] [arg ...]
-    script::running("fcall_ro", true, Special::Fcall, fcall).about("7.0.0", "Calls a read-only function."),
+    script::running("fcall_ro", true, Special::Fcall, fcall)
+        .about("7.0.0", "Calls a read-only function.")
+        .arguments("function numkeys=integer key=key#0?* arg?*"),
     container(Scripting, "function", SUBCOMMANDS).about("7.0.0", "A container for commands on functions."),
 ];
 
 static SUBCOMMANDS: &[Declaration] = &[
-    command(Scripting, "delete", Exactly(3), CHANGE, delete).about("7.0.0", "Removes a library.").tips(TO_ALL_SHARDS),
+    command(Scripting, "delete", Exactly(3), CHANGE, delete)
+        .about("7.0.0", "Removes a library.")
+        .arguments("library-name")
+        .tips(TO_ALL_SHARDS),
     command(Scripting, "dump", Exactly(2), Flags::NO_SCRIPT, dump_all)
         .about("7.0.0", "Returns all libraries as a payload for RESTORE."),
-    command(Scripting, "flush", AtLeast(2), CHANGE, flush).about("7.0.0", "Removes all libraries.").tips(TO_ALL_SHARDS),
+    command(Scripting, "flush", AtLeast(2), CHANGE, flush)
+        .about("7.0.0", "Removes all libraries.")
+        .arguments("flush-type?( async=token`ASYNC` | sync=token`SYNC` )")
+        .tips(TO_ALL_SHARDS),
     help(Scripting, "7.0.0", |cx, _| cx.help(HELP)),
     command(Scripting, "kill", Exactly(2), Flags::NO_SCRIPT.and(Flags::ALLOW_BUSY), kill)
         .about("7.0.0", "Kills running functions that have not written data.")
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
     command(Scripting, "list", AtLeast(2), Flags::NO_SCRIPT, list)
         .about("7.0.0", "Lists the libraries.")
+        .arguments("library-name-pattern`LIBRARYNAME`? withcode=token`WITHCODE`?")
         .tips(&["nondeterministic_output_order"]),
     command(Scripting, "load", AtLeast(3), CHANGE.and(Flags::DENY_OOM), load)
         .about("7.0.0", "Adds a library.")
+        .arguments("replace=token`REPLACE`? function-code")
         .tips(TO_ALL_SHARDS),
     command(Scripting, "restore", AtLeast(3), CHANGE.and(Flags::DENY_OOM), restore)
         .about("7.0.0", "Adds the libraries in a payload of DUMP.")
+        .arguments("serialized-value policy?( flush=token`FLUSH` | append=token`APPEND` | replace=token`REPLACE` )")
         .tips(TO_ALL_SHARDS),
     command(Scripting, "stats", Exactly(2), Flags::NO_SCRIPT.and(Flags::ALLOW_BUSY), stats)
         .about("7.0.0", "Returns the busy function, if any.")

@@ -23,26 +23,34 @@ pub(super) static COMMANDS: &[Declaration] = &[container(Server, "gateway", SUBC
 
 static SUBCOMMANDS: &[Declaration] = &[
     command(Server, "address", Exactly(3), OF_NODES, address)
-        .about("7.2.0", "Tells another node at which address this one reaches it."),
+        .about("7.2.0", "Tells another node at which address this one reaches it.")
+        .arguments("node-id"),
     command(Server, "adopt", AtLeast(3), OF_NODES.and(Flags::EXCLUSIVE), adopt)
         .about("7.2.0", "Applies directives and users from another node.")
+        .arguments("setting*")
         .special(Special::OfGateway),
     command(Server, "echo", Exactly(3), OF_NODES, |cx, args| cx.bulk(args.at(2)))
-        .about("7.2.0", "Returns the padding with which another node tests the network."),
+        .about("7.2.0", "Returns the padding with which another node tests the network.")
+        .arguments("padding"),
     command(Server, "hello", Exactly(3), LOGIN, hello)
-        .about("7.2.0", "Returns a challenge for the login of another node."),
+        .about("7.2.0", "Returns a challenge for the login of another node.")
+        .arguments("version=integer"),
     command(Server, "help", Exactly(2), ANYTIME, |cx, _| cx.help(HELP)).about("7.2.0", "Explains the subcommands."),
     command(Server, "open", Exactly(5), LOGIN, open)
-        .about("7.2.0", "Logs another node in, which then acts for any user."),
+        .about("7.2.0", "Logs another node in, which then acts for any user.")
+        .arguments("purpose( link=token`LINK` | commands=token`COMMANDS` ) challenge proof"),
     command(Server, "ports", Exactly(2), OF_NODES, ports)
         .about("7.2.0", "Returns the ports for applications to another node."),
     command(Server, "proxy", AtLeast(6), LOGIN, super::proxy::open)
-        .about("7.2.0", "Opens the link of a proxy, whose clients log in themselves."),
+        .about("7.2.0", "Opens the link of a proxy, whose clients log in themselves.")
+        .arguments("version=integer node user password*"),
     command(Server, "scripts", AtLeast(4), OF_NODES, share)
         .about("7.2.0", "Exchanges the sources of scripts with another node.")
+        .arguments("count=integer sha1?* script?*")
         .special(Special::OfGateway),
     command(Server, "settings", Exactly(3), OF_NODES, settings)
-        .about("7.2.0", "Returns the shared directives and users to another node."),
+        .about("7.2.0", "Returns the shared directives and users to another node.")
+        .arguments("digest"),
 ];
 
 fn hello(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {

@@ -29,7 +29,12 @@ static SUBCOMMANDS: &[Declaration] = &[
         .tips(&["nondeterministic_output"]),
     help(Server, "8.6.0", |cx, _| cx.help(HELP)),
     command(Server, "reset", Exactly(2), CHANGING, reset).about("8.6.0", "Forgets the result of the last measurement."),
-    command(Server, "start", AtLeast(2), CHANGING, start).about("8.6.0", "Starts to measure the load of keys."),
+    command(Server, "start", AtLeast(2), CHANGING, start)
+        .about("8.6.0", "Starts to measure the load of keys.")
+        .arguments(
+            "metrics`METRICS`{ count=integer cpu=token`CPU`? net=token`NET`? } k=integer`COUNT`? \
+             seconds=integer`DURATION`? ratio=integer`SAMPLE`? slots`SLOTS`?{ count=integer slot=integer* }",
+        ),
     command(Server, "stop", Exactly(2), CHANGING, stop).about("8.6.0", "Ends the measurement, and keeps its result."),
 ];
 

@@ -41,6 +41,7 @@ pub(super) static COMMANDS: &[Declaration] = &[
     // INFO [section ...]
     command(Group::Server, "info", AtLeast(1), ANY_STATE.and(Flags::SENTINEL).and(Flags::DANGEROUS), info)
         .about("1.0.0", "Returns the state and the statistics of the server.")
+        .arguments("section?*")
         .special(Special::Info)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
 ];

@@ -43,24 +43,41 @@ pub(super) static COMMANDS: &[Declaration] =
         .about("7.2.0", "A container for the commands of backups and standbys.")];
 
 static SUBCOMMANDS: &[Declaration] = &[
-    writing("apply", AtLeast(5), apply::apply).about("7.2.0", "Applies batches of a journal to slots, exactly once."),
-    writing("fence", Exactly(4), apply::fence).about("7.2.0", "Stops the writes of a site whose standby was promoted."),
-    command(Server, "forget", Exactly(3), LOGS, register).about("7.2.0", "Makes this shard forget a backup or a link."),
-    writing("functions", Exactly(3), apply::functions).about("7.2.0", "Replaces the function libraries of a standby."),
+    writing("apply", AtLeast(5), apply::apply)
+        .about("7.2.0", "Applies batches of a journal to slots, exactly once.")
+        .arguments("slots from to entries?*"),
+    writing("fence", Exactly(4), apply::fence)
+        .about("7.2.0", "Stops the writes of a site whose standby was promoted.")
+        .arguments("name term"),
+    command(Server, "forget", Exactly(3), LOGS, register)
+        .about("7.2.0", "Makes this shard forget a backup or a link.")
+        .arguments("name"),
+    writing("functions", Exactly(3), apply::functions)
+        .about("7.2.0", "Replaces the function libraries of a standby.")
+        .arguments("payload"),
     help(Server, "7.2.0", |cx, _| cx.help(HELP)),
-    command(Server, "loading", Exactly(3), LOGS, loading).about("7.2.0", "Makes a standby refuse reads during a copy."),
+    command(Server, "loading", Exactly(3), LOGS, loading)
+        .about("7.2.0", "Makes a standby refuse reads during a copy.")
+        .arguments("flag"),
     command(Server, "poll", AtLeast(2), LOOKS, poll)
-        .about("7.2.0", "Returns the offset and the slots of this primary."),
+        .about("7.2.0", "Returns the offset and the slots of this primary.")
+        .arguments("details?"),
     command(Server, "positions", Exactly(2), LOOKS, positions)
         .about("7.2.0", "Returns the last batch that each slot has got."),
     command(Server, "register", AtLeast(5), LOGS, register)
-        .about("7.2.0", "Makes this shard expect a backup or a link."),
+        .about("7.2.0", "Makes this shard expect a backup or a link.")
+        .arguments("name kind term derivations?"),
     writing("release", Exactly(2), apply::release).about("7.2.0", "Lets clients write to this shard of a standby."),
     command(Server, "report", Exactly(5), LOOKS.and(ANY_STATE), report)
-        .about("7.2.0", "Tells this server the lag of a backup or a link."),
-    command(Server, "site", Exactly(3), LOGS, site).about("7.2.0", "Stores the role of this site for a link."),
+        .about("7.2.0", "Tells this server the lag of a backup or a link.")
+        .arguments("name lag problem"),
+    command(Server, "site", Exactly(3), LOGS, site)
+        .about("7.2.0", "Stores the role of this site for a link.")
+        .arguments("record"),
     command(Server, "sites", Exactly(2), LOOKS, sites).about("7.2.0", "Returns the roles that links have stored."),
-    command(Server, "value", Exactly(7), LOOKS, value).about("7.2.0", "Returns a piece of a key of a standby."),
+    command(Server, "value", Exactly(7), LOOKS, value)
+        .about("7.2.0", "Returns a piece of a key of a standby.")
+        .arguments("position db key name cursor"),
 ];
 
 /// Follows a record from our primary, or from the source of a slot migration.

@@ -25,13 +25,18 @@ pub(super) static COMMANDS: &[Declaration] =
 
 static SUBCOMMANDS: &[Declaration] = &[
     command(Server, "doctor", Exactly(2), OPERATOR, doctor).about("2.8.13", "Reports latency problems.").tips(REPORTS),
-    command(Server, "graph", Exactly(3), OPERATOR, graph).about("2.8.13", "Draws an event's samples.").tips(REPORTS),
+    command(Server, "graph", Exactly(3), OPERATOR, graph)
+        .about("2.8.13", "Draws an event's samples.")
+        .arguments("event")
+        .tips(REPORTS),
     help(Server, "2.8.13", |cx, _| cx.help(HELP)),
     command(Server, "histogram", AtLeast(2), OPERATOR, histogram)
         .about("7.0.0", "Returns the durations of commands.")
+        .arguments("command?*")
         .tips(REPORTS),
     command(Server, "history", Exactly(3), OPERATOR, history)
         .about("2.8.13", "Lists an event's samples.")
+        .arguments("event")
         .tips(REPORTS),
     // This runs with exclusive access, so that the current commands of other threads have ended and are included.
     command(Server, "latest", Exactly(2), OPERATOR.and(Flags::EXCLUSIVE), latest)
@@ -39,6 +44,7 @@ static SUBCOMMANDS: &[Declaration] = &[
         .tips(REPORTS),
     command(Server, "reset", AtLeast(2), OPERATOR, reset)
         .about("2.8.13", "Removes the samples of events.")
+        .arguments("event?*")
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum"]),
 ];
 

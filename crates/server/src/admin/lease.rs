@@ -28,7 +28,9 @@ pub(super) static COMMANDS: &[Declaration] = &[
 
 static SUBCOMMANDS: &[Declaration] = &[
     command(Group::Server, "confirm", AtLeast(7), ANYTIME, confirm)
-        .about("7.2.0", "Confirms this server as primary for a short time."),
+        .about("7.2.0", "Confirms this server as primary for a short time.")
+        .arguments("monitor-id monitors=integer term=integer timeout=integer stamp=integer replicas=integer?")
+        .arguments("monitor-id monitors=integer term=integer timeout=integer stamp=integer replicas=integer?"),
     command(Group::Server, "help", Exactly(2), ANYTIME, |cx, _| cx.help(HELP))
         .about("7.2.0", "Explains the subcommands."),
 ];

@@ -9,7 +9,9 @@ use crate::data::request::call::Cx;
 
 pub(super) static COMMANDS: &[Declaration] = &[
     // LOLWUT [VERSION version] [voters]
-    command(Server, "lolwut", AtLeast(1), Flags::READONLY.and(Flags::FAST), lolwut).about("5.0.0", "Holds a vote."),
+    command(Server, "lolwut", AtLeast(1), Flags::READONLY.and(Flags::FAST), lolwut)
+        .about("5.0.0", "Holds a vote.")
+        .arguments("version=integer`VERSION`?"),
 ];
 
 /// Most voters that fit into a line.

@@ -35,6 +35,7 @@ static SUBCOMMANDS: &[Declaration] = &[
         .tips(REPORTS),
     command(Server, "usage", AtLeast(3), Flags::READONLY.and(Flags::NO_EFFECT), usage)
         .about("4.0.0", "Returns the memory usage of a key in bytes.")
+        .arguments("key=key#0 count=integer`SAMPLES`?")
         .complexity("O(N) in the number of elements of the value.")
         .keys(&[(Keys::At(2), Access::LOOK)]),
 ];

@@ -38,6 +38,12 @@ pub(super) static COMMANDS: &[Declaration] = &[
     // [KEYS key ...]
     command(Generic, "migrate", AtLeast(6), Flags::WRITE.and(Flags::MOVABLE_KEYS).and(Flags::DANGEROUS), migrate)
         .about("2.6.0", "Moves or copies keys to another server.")
+        .arguments(
+            "host port=integer key-selector( key=key#0 | empty-string=token`` ) destination-db=integer \
+             timeout=integer copy=token`COPY`@3.0.0? replace=token`REPLACE`@3.0.0? authentication?( \
+             auth\"password\"`AUTH`@4.0.7 | auth2`AUTH2`@6.0.0{ username password } ) \
+             keys\"key\"=key#1`KEYS`@3.0.6?*",
+        )
         .complexity("O(N) for values of N bytes, plus their transfer to the other server.")
         .keys(&[(Keys::Parsed(find_keys), Access::READ_DELETE)])
         .special(Special::Migrate)

@@ -17,6 +17,7 @@ pub(super) static COMMANDS: &[Declaration] = &[
     // BGSAVE [SCHEDULE | CANCEL]
     command(Server, "bgsave", AtLeast(1), SAVING, bgsave)
         .about("1.0.0", "Saves the dataset in the background.")
+        .arguments("operation?( schedule=token`SCHEDULE`@3.2.2 | cancel=token`CANCEL`@8.1.0 )")
         .special(Special::BgSave),
     command(Server, "lastsave", Exactly(1), ANY_STATE.and(Flags::FAST), last_save)
         .about("1.0.0", "Returns the Unix time of the last successful save.")

@@ -19,6 +19,11 @@ pub(super) static COMMANDS: &[Declaration] = &[
     // SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]
     command(Server, "shutdown", AtLeast(1), STOPPING, shutdown)
         .about("1.0.0", "Stops the server, and saves the dataset first if configured.")
+        .arguments(
+            "save-selector?( nosave=token`NOSAVE` | save=token`SAVE` ) now=token`NOW`@7.0.0? \
+             force=token`FORCE`@7.0.0? safe=token`SAFE`@9.0.0? failover=token`FAILOVER`? \
+             abort=token`ABORT`@7.0.0?",
+        )
         .complexity(
             "O(N) when saving, where N is the total number of keys in all databases when saving data, otherwise O(1)",
         )

@@ -27,23 +27,31 @@ const fn subscribing(name: &'static str, arity: Arity, run: ServerRun) -> Declar
 
 pub(super) static COMMANDS: &[Declaration] = &[
     subscribing("subscribe", AtLeast(2), |cx, args| subscribe(cx, args, Kind::Channel))
-        .about("2.0.0", "Subscribes to channels."),
+        .about("2.0.0", "Subscribes to channels.")
+        .arguments("channel*"),
     subscribing("psubscribe", AtLeast(2), |cx, args| subscribe(cx, args, Kind::Pattern))
-        .about("2.0.0", "Subscribes to patterns of channels."),
+        .about("2.0.0", "Subscribes to patterns of channels.")
+        .arguments("pattern=pattern*"),
     subscribing("ssubscribe", AtLeast(2), |cx, args| subscribe(cx, args, Kind::Shard))
-        .about("7.0.0", "Subscribes to shard channels."),
+        .about("7.0.0", "Subscribes to shard channels.")
+        .arguments("shardchannel*"),
     subscribing("unsubscribe", AtLeast(1), |cx, args| unsubscribe(cx, args, Kind::Channel))
-        .about("2.0.0", "Unsubscribes from channels."),
+        .about("2.0.0", "Unsubscribes from channels.")
+        .arguments("channel?*"),
     subscribing("punsubscribe", AtLeast(1), |cx, args| unsubscribe(cx, args, Kind::Pattern))
-        .about("2.0.0", "Unsubscribes from patterns of channels."),
+        .about("2.0.0", "Unsubscribes from patterns of channels.")
+        .arguments("pattern=pattern?*"),
     subscribing("sunsubscribe", AtLeast(1), |cx, args| unsubscribe(cx, args, Kind::Shard))
-        .about("7.0.0", "Unsubscribes from shard channels."),
+        .about("7.0.0", "Unsubscribes from shard channels.")
+        .arguments("shardchannel?*"),
     command(PubSub, "publish", Exactly(3), PUBLISHING, publish)
         .about("2.0.0", "Sends a message to a channel.")
+        .arguments("channel message")
         .complexity("O(N+M) for N subscribers of the channel and M patterns of all clients.")
         .split(Split::Message { is_sharded: false }),
     command(PubSub, "spublish", Exactly(3), PUBLISHING, spublish)
         .about("7.0.0", "Sends a message to a shard channel.")
+        .arguments("shardchannel message")
         .complexity("O(N) for N subscribers of the channel.")
         .split(Split::Message { is_sharded: true }),
     container(PubSub, "pubsub", SUBCOMMANDS).about("2.8.0", "A container for Pub/Sub commands."),
@@ -51,15 +59,19 @@ pub(super) static COMMANDS: &[Declaration] = &[
 
 static SUBCOMMANDS: &[Declaration] = &[
     command(PubSub, "channels", AtLeast(2), ASKING, |cx, args| channels(cx, args, Kind::Channel))
-        .about("2.8.0", "Lists the channels that have subscribers."),
+        .about("2.8.0", "Lists the channels that have subscribers.")
+        .arguments("pattern=pattern?"),
     help(PubSub, "6.2.0", |cx, _| cx.help(HELP)),
     command(PubSub, "numpat", Exactly(2), ASKING, numpat).about("2.8.0", "Counts the patterns that have subscribers."),
     command(PubSub, "numsub", AtLeast(2), ASKING, |cx, args| numsub(cx, args, Kind::Channel))
-        .about("2.8.0", "Counts the subscribers of channels."),
+        .about("2.8.0", "Counts the subscribers of channels.")
+        .arguments("channel?*"),
     command(PubSub, "shardchannels", AtLeast(2), ASKING, |cx, args| channels(cx, args, Kind::Shard))
-        .about("7.0.0", "Lists the shard channels that have subscribers."),
+        .about("7.0.0", "Lists the shard channels that have subscribers.")
+        .arguments("pattern=pattern?"),
     command(PubSub, "shardnumsub", AtLeast(2), ASKING, |cx, args| numsub(cx, args, Kind::Shard))
-        .about("7.0.0", "Counts the subscribers of shard channels."),
+        .about("7.0.0", "Counts the subscribers of shard channels.")
+        .arguments("shardchannel?*"),
 ];
 
 /// Confirms a change to the client. The count is of channels and patterns together, or only of sharded channels.

@@ -39,31 +39,41 @@ const ANYTIME: Flags = ANY_STATE.and(Flags::FAST).and(Flags::NO_SCRIPT);
 pub(super) static COMMANDS: &[Declaration] = &[
     command(Group::Server, "replicaof", Exactly(3), ORDER, replicaof)
         .about("5.0.0", "Follows a primary, or becomes one.")
+        .arguments("args( host-port{ host port=integer } | no-one{ no=token`NO` one=token`ONE` } )")
         .special(Special::ReplicaOf),
     command(Group::Server, "rejoin", AtLeast(1), ORDER, rejoin)
-        .about("7.2.0", "Follows a primary, and sets aside the writes that it lacks."),
+        .about("7.2.0", "Follows a primary, and sets aside the writes that it lacks.")
+        .arguments("primary?{ host port=integer newshard?=token`NEWSHARD` } newcluster?=token`NEWCLUSTER`"),
     command(Group::Server, "slaveof", Exactly(3), ORDER, replicaof)
         .about("1.0.0", "Follows a primary, or becomes one.")
+        .arguments("args( host-port{ host port=integer } | no-one{ no=token`NO` one=token`ONE` } )")
         .replaced_by("5.0.0", "REPLICAOF")
         .special(Special::ReplicaOf),
     command(Group::Server, "failover", AtLeast(1), HANDOVER, failover)
-        .about("6.2.0", "Hands the primary role over to an up-to-date replica."),
+        .about("6.2.0", "Hands the primary role over to an up-to-date replica.")
+        .arguments(
+            "target`TO`?{ host port=integer force=token`FORCE`? } abort=token`ABORT`? \
+             milliseconds=integer`TIMEOUT`?",
+        ),
     command(Group::Server, "role", Exactly(1), ANYTIME, role)
         .about("2.8.12", "Returns the replication role, offset and linked servers.")
         .categories(&["admin", "dangerous"]),
     command(Group::Server, "psync", AtLeast(3), SYNCHRONISE, psync)
-        .about("2.8.0", "Starts a partial or full sync of a replica."),
+        .about("2.8.0", "Starts a partial or full sync of a replica.")
+        .arguments("replicationid offset=integer"),
     command(Group::Server, "sync", Exactly(1), SYNCHRONISE, sync).about("1.0.0", "Starts a full sync of a replica."),
     command(Group::Server, "replconf", AtLeast(1), OPERATOR.and(Flags::ALLOW_BUSY).and(Flags::SYSTEM), replconf)
         .about("3.0.0", "Reports the options and the offset of a replica to its primary.")
         .special(Special::ReplConf),
     command(Group::Generic, "wait", Exactly(3), Flags::BLOCKING, wait)
         .about("3.0.0", "Waits until replicas have this connection's writes.")
+        .arguments("numreplicas=integer timeout=integer")
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .special(Special::Wait)
         .categories(&["connection"]),
     command(Group::Generic, "waitaof", Exactly(4), Flags::BLOCKING, waitaof)
         .about("7.2.0", "Waits until this connection's writes are on disk.")
+        .arguments("numlocal=integer numreplicas=integer timeout=integer")
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .special(Special::WaitAof)
         .categories(&["connection"]),

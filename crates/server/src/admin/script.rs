@@ -41,23 +41,33 @@ pub(super) const fn running(name: &'static str, reads_only: bool, special: Speci
 }
 
 pub(super) static COMMANDS: &[Declaration] = &[
-    running("eval", false, Special::Eval, eval).about("2.6.0", "Runs a script."),
-    running("eval_ro", true, Special::Eval, eval).about("7.0.0", "Runs a read-only script."),
-    running("evalsha", false, Special::EvalSha, evalsha).about("2.6.0", "Runs a loaded script by its SHA-1 digest."),
+    running("eval", false, Special::Eval, eval)
+        .about("2.6.0", "Runs a script.")
+        .arguments("script numkeys=integer key=key#0?* arg?*"),
+    running("eval_ro", true, Special::Eval, eval)
+        .about("7.0.0", "Runs a read-only script.")
+        .arguments("script numkeys=integer key=key#0?* arg?*"),
+    running("evalsha", false, Special::EvalSha, evalsha)
+        .about("2.6.0", "Runs a loaded script by its SHA-1 digest.")
+        .arguments("sha1 numkeys=integer key=key#0?* arg?*"),
     running("evalsha_ro", true, Special::EvalSha, evalsha)
-        .about("7.0.0", "Runs a loaded read-only script by its SHA-1 digest."),
+        .about("7.0.0", "Runs a loaded read-only script by its SHA-1 digest.")
+        .arguments("sha1 numkeys=integer key=key#0?* arg?*"),
     container(Scripting, "script", SUBCOMMANDS).about("2.6.0", "A container for commands on scripts."),
 ];
 
 static SUBCOMMANDS: &[Declaration] = &[
     command(Scripting, "debug", Exactly(3), Flags::NO_SCRIPT, debug)
-        .about("3.2.0", "Does nothing, because there is no debugger."),
+        .about("3.2.0", "Does nothing, because there is no debugger.")
+        .arguments("mode( yes=token`YES` | sync=token`SYNC` | no=token`NO` )"),
     command(Scripting, "exists", AtLeast(3), Flags::NO_SCRIPT, exists)
         .about("2.6.0", "Checks which scripts are loaded.")
+        .arguments("sha1*")
         .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
         .special(Special::ScriptExists),
     command(Scripting, "flush", AtLeast(2), Flags::NO_SCRIPT, flush)
         .about("2.6.0", "Removes all scripts.")
+        .arguments("flush-type@6.2.0?( async=token`ASYNC` | sync=token`SYNC` )")
         .tips(TO_ALL_NODES),
     help(Scripting, "5.0.0", |cx, _| cx.help(HELP)),
     command(Scripting, "kill", Exactly(2), Flags::NO_SCRIPT.and(Flags::ALLOW_BUSY), kill)
@@ -65,10 +75,12 @@ static SUBCOMMANDS: &[Declaration] = &[
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
     command(Scripting, "load", Exactly(3), Flags::NO_SCRIPT.and(Flags::STALE), load)
         .about("2.6.0", "Loads a script without running it.")
+        .arguments("script")
         .tips(TO_ALL_NODES)
         .special(Special::ScriptLoad),
     command(Scripting, "show", Exactly(3), Flags::NO_SCRIPT.and(Flags::STALE), show)
-        .about("8.0.0", "Returns the source of a script."),
+        .about("8.0.0", "Returns the source of a script.")
+        .arguments("sha1"),
 ];
 
 const NO_SCRIPT: CommandError = CommandError::text("NOSCRIPT No matching script. Please use EVAL.");

@@ -23,6 +23,7 @@ pub(super) static COMMANDS: &[Declaration] = &[
 static SUBCOMMANDS: &[Declaration] = &[
     command(Server, "get", AtLeast(2), ASKING, get)
         .about("2.2.12", "Lists slow commands, the latest first.")
+        .arguments("count=integer?")
         .tips(&["request_policy:all_nodes", "nondeterministic_output"]),
     help(Server, "6.2.0", |cx, _| cx.help(HELP)),
     command(Server, "len", Exactly(2), ASKING, len)
@@ -39,13 +40,19 @@ static SUBCOMMANDS: &[Declaration] = &[
 static COMMANDLOG_SUBCOMMANDS: &[Declaration] = &[
     command(Server, "get", Exactly(4), ASKING, get_of_kind)
         .about("8.1.0", "Lists slow commands, the latest first.")
+        .arguments(
+            "count=integer type( slow=token`SLOW` | large-request=token`LARGE-REQUEST` | \
+             large-reply=token`LARGE-REPLY` )",
+        )
         .tips(&["request_policy:all_nodes", "nondeterministic_output"]),
     help(Server, "8.1.0", |cx, _| cx.help(HELP_OF_KINDS)),
     command(Server, "len", Exactly(3), ASKING, len_of_kind)
         .about("8.1.0", "Returns the number of entries in the slow log.")
+        .arguments("type( slow=token`SLOW` | large-request=token`LARGE-REQUEST` | large-reply=token`LARGE-REPLY` )")
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"]),
     command(Server, "reset", Exactly(3), ASKING, reset_of_kind)
         .about("8.1.0", "Removes all entries of the slow log.")
+        .arguments("type( slow=token`SLOW` | large-request=token`LARGE-REQUEST` | large-reply=token`LARGE-REPLY` )")
         .tips(TO_ALL_NODES),
 ];
 

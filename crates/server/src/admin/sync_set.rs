@@ -41,11 +41,14 @@ static SUBCOMMANDS: &[Declaration] = &[
     command(Group::Server, "leave", Exactly(2), ANYTIME.and(Flags::EXCLUSIVE), leave)
         .about("7.2.0", "Makes this replica give up its shard and its claim to the data."),
     command(Group::Server, "locate", Exactly(3), ANYTIME.and(Flags::NO_AUTH), locate)
-        .about("7.2.0", "Tells a starting server where its ID runs. Servers use it among themselves."),
+        .about("7.2.0", "Tells a starting server where its ID runs. Servers use it among themselves.")
+        .arguments("request"),
     command(Group::Server, "retire", Exactly(3), ANYTIME, retire)
-        .about("7.2.0", "Removes a voter from the shard of this primary."),
+        .about("7.2.0", "Removes a voter from the shard of this primary.")
+        .arguments("address"),
     command(Group::Server, "vote", Exactly(3), ANYTIME, vote)
-        .about("7.2.0", "Asks this server for its vote. Members use it among themselves."),
+        .about("7.2.0", "Asks this server for its vote. Members use it among themselves.")
+        .arguments("request"),
 ];
 
 /// Asks the node whether the sync set lets a replica follow this server. `ip` is the address of its connection, and `needs_all` means

@@ -48,6 +48,7 @@ pub(super) static COMMANDS: &[Declaration] = &[
         .special(Special::Discard),
     command(Transactions, "watch", AtLeast(2), BASE, watch)
         .about("2.2.0", "Cancels the next transaction if one of the keys changes before EXEC.")
+        .arguments("key=key#0*")
         .complexity("O(1) for every key.")
         .keys(&[(Keys::Span { first: 1, last: -1, step: 1 }, KeyAccess::LOOK)])
         .special(Special::Watch),

@@ -13,6 +13,7 @@ const OF_NODES: Flags =
 
 pub(super) static COMMANDS: &[Declaration] = &[command(Cluster, "txn", AtLeast(3), OF_NODES, txn)
     .about("7.2.0", "Carries a message of a transaction over shards between two nodes.")
+    .arguments("number=integer message")
     .complexity("Depends on the message.")];
 
 /// The driver sends the response later, when the replicas have what it shows.

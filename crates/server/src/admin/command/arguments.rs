@@ -1,8 +1,6 @@
-//! The arguments of commands, for COMMAND DOCS. `arguments.txt` contains them and explains its format.
+//! Reads the notation of `Spec::arguments`, for COMMAND DOCS and the reference.
 
-use std::collections::HashMap;
-use std::sync::OnceLock;
-
+use quorate_commands::Spec;
 use quorate_resp::ReplyWriter;
 
 use crate::admin::reply::Compound;
@@ -22,28 +20,7 @@ struct Argument {
     parts: Vec<Argument>,
 }
 
-/// The arguments of all commands by full name. They are parsed once.
-fn all() -> &'static HashMap<&'static str, Vec<Argument>> {
-    static ALL: OnceLock<HashMap<&'static str, Vec<Argument>>> = OnceLock::new();
-    ALL.get_or_init(|| {
-        let entries = entries(include_str!("arguments.txt")).filter(|entry| !entry.starts_with('#'));
-        entries.filter_map(|entry| entry.split_once(' ')).map(|(name, rest)| (name, Text(rest).arguments())).collect()
-    })
-}
-
-/// Splits the text into entries. A line that begins with a space continues the entry before it.
-fn entries(text: &'static str) -> impl Iterator<Item = &'static str> {
-    let mut rest = text;
-    std::iter::from_fn(move || {
-        let ends = rest.match_indices('\n').map(|(at, _)| at);
-        let end = ends.into_iter().find(|at| !rest[at + 1..].starts_with(' ')).unwrap_or(rest.len());
-        let entry = &rest[..end];
-        rest = rest.get(end + 1..).unwrap_or("");
-        (!entry.is_empty()).then_some(entry)
-    })
-}
-
-/// The rest of an entry.
+/// The part of the notation that is not read yet.
 struct Text(&'static str);
 
 impl Text {
@@ -51,7 +28,7 @@ impl Text {
     fn arguments(&mut self) -> Vec<Argument> {
         let mut arguments = Vec::new();
         loop {
-            self.0 = self.0.trim_start_matches([' ', '\n', '|']);
+            self.0 = self.0.trim_start_matches([' ', '|']);
             if self.0.is_empty() || self.0.starts_with([')', '}']) {
                 self.0 = self.0.get(1..).unwrap_or("");
                 return arguments;
@@ -97,22 +74,16 @@ impl Text {
 
     /// The next name, number or version.
     fn word(&mut self) -> &'static str {
-        let end =
-            self.0.find([' ', '\n', '"', '=', '#', '`', '@', '!', '?', '*', '+', '(', '{']).unwrap_or(self.0.len());
+        let end = self.0.find([' ', '"', '=', '#', '`', '@', '!', '?', '*', '+', '(', '{']).unwrap_or(self.0.len());
         let (word, rest) = self.0.split_at(end);
         self.0 = rest;
         word
     }
 }
 
-/// Whether the arguments of this command are documented.
-pub(super) fn are_known(name: &str) -> bool {
-    all().contains_key(name)
-}
-
 /// Writes the arguments of this command.
-pub(super) fn write(reply: &mut ReplyWriter<'_>, name: &str) {
-    let arguments = all().get(name).map_or(&[][..], Vec::as_slice);
+pub(super) fn write(reply: &mut ReplyWriter<'_>, spec: &Spec) {
+    let arguments = Text(spec.arguments).arguments();
     reply.array(arguments.len());
     for argument in arguments {
         argument.write(reply);
@@ -120,8 +91,8 @@ pub(super) fn write(reply: &mut ReplyWriter<'_>, name: &str) {
 }
 
 /// The arguments of this command in the usual notation, such as `key [NX | XX]`.
-pub fn syntax(name: &str) -> String {
-    let arguments = all().get(name).map_or(&[][..], Vec::as_slice);
+pub fn syntax(spec: &Spec) -> String {
+    let arguments = Text(spec.arguments).arguments();
     arguments.iter().map(Argument::syntax).collect::<Vec<_>>().join(" ")
 }
 
@@ -185,11 +156,9 @@ mod tests {
 
     #[test]
     fn a_line_is_read_as_it_is_written() {
-        assert_eq!(entries("a b\n  c\nd\n").collect::<Vec<_>>(), ["a b\n  c", "d"]);
-        let arguments = Text(
-            "key\"k\"=key#0 trim?{ strategy( max=token`MAX` | min=token`~`@6.2.0 ) count`LIMIT`?*+ }\n    ip:port!1.0",
-        )
-        .arguments();
+        let arguments =
+            Text("key\"k\"=key#0 trim?{ strategy( max=token`MAX` | min=token`~`@6.2.0 ) count`LIMIT`?*+ } ip:port!1.0")
+                .arguments();
         assert_eq!(arguments.len(), 3);
         assert_eq!((arguments[0].kind, arguments[0].key, arguments[0].shown), ("key", Some(0), Some("k")));
         let trim = &arguments[1];
@@ -208,7 +177,7 @@ mod tests {
             let needs_arguments =
                 usize::from(count) > full_name.split('|').count() && !matches!(spec.run, Run::Container);
             // Redis doesn't document DEBUG either.
-            assert!(!needs_arguments || full_name == "debug" || are_known(full_name), "{full_name}");
+            assert!(!needs_arguments || full_name == "debug" || !spec.arguments.is_empty(), "{full_name}");
         }
     }
 }

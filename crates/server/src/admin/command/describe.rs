@@ -200,9 +200,9 @@ fn search(reply: &mut ReplyWriter<'_>, kind: &str, numbers: &[(&str, i64)]) {
     }
 }
 
-/// Writes the entry in COMMAND DOCS of a command with this full name and these subcommands.
-pub(crate) fn documentation(reply: &mut ReplyWriter<'_>, name: &str, spec: &Spec, subcommands: &[&Spec]) {
-    let has_arguments = arguments::are_known(name);
+/// Writes the entry in COMMAND DOCS of a command with these subcommands.
+pub(crate) fn documentation(reply: &mut ReplyWriter<'_>, spec: &Spec, subcommands: &[&Spec]) {
+    let has_arguments = !spec.arguments.is_empty();
     let is_system = spec.flags.has(Flags::SYSTEM);
     let more = [is_system || spec.deprecated.is_some(), has_arguments, !subcommands.is_empty()];
     let of_deprecated = if spec.deprecated.is_some() { 2 } else { 0 };
@@ -221,13 +221,13 @@ pub(crate) fn documentation(reply: &mut ReplyWriter<'_>, name: &str, spec: &Spec
         reply.field("replaced_by").bulk(other.as_bytes());
     }
     if has_arguments {
-        arguments::write(reply.field("arguments"), name);
+        arguments::write(reply.field("arguments"), spec);
     }
     if !subcommands.is_empty() {
         reply.field("subcommands").map(subcommands.len());
         for subcommand in subcommands {
             let name = full_name(spec, subcommand);
-            documentation(reply.field(&name), &name, subcommand, &[]);
+            documentation(reply.field(&name), subcommand, &[]);
         }
     }
 }

@@ -18,9 +18,15 @@ static SUBCOMMANDS: &[Declaration] = &[
     command(Server, "list", Exactly(2), LISTING, list)
         .about("4.0.0", "Lists the loaded modules: always none.")
         .tips(&["nondeterministic_output_order"]),
-    command(Server, "load", AtLeast(3), CHANGING, load).about("4.0.0", "Fails: modules are not supported."),
-    command(Server, "loadex", AtLeast(3), CHANGING, load).about("7.0.0", "Fails: modules are not supported."),
-    command(Server, "unload", Exactly(3), CHANGING, unload).about("4.0.0", "Fails: no module is loaded."),
+    command(Server, "load", AtLeast(3), CHANGING, load)
+        .about("4.0.0", "Fails: modules are not supported.")
+        .arguments("path arg?*"),
+    command(Server, "loadex", AtLeast(3), CHANGING, load)
+        .about("7.0.0", "Fails: modules are not supported.")
+        .arguments("path configs`CONFIG`?*+{ name value } args`ARGS`?*"),
+    command(Server, "unload", Exactly(3), CHANGING, unload)
+        .about("4.0.0", "Fails: no module is loaded.")
+        .arguments("name"),
 ];
 
 fn list(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {

@@ -103,7 +103,7 @@ pub(super) fn command(cx: &mut Cx<'_>) -> Outcome {
             let mut reply = cx.reply();
             reply.map(asked.iter().flatten().count());
             for Listed { name, spec, subcommands } in asked.into_iter().flatten() {
-                documentation(reply.field(&name), &name, spec, &subcommands);
+                documentation(reply.field(&name), spec, &subcommands);
             }
         }
         ("count", _) => return cx.count(commands().count()),

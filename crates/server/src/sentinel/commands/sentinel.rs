@@ -37,41 +37,62 @@ impl Subcommand {
         Subcommand { words: Some((least, most)), ..self }
     }
 
+    const fn arguments(self, arguments: &'static str) -> Subcommand {
+        Subcommand { spec: Spec { arguments, ..self.spec }, ..self }
+    }
+
     const fn flags(self, flags: Flags) -> Subcommand {
         Subcommand { spec: Spec { flags, ..self.spec }, ..self }
     }
 }
 
 pub(super) static SUBCOMMANDS: &[Subcommand] = &[
-    sub("ckquorum", Exactly(3), show::ckquorum, "2.8.4", "Checks whether a failover could be authorized."),
+    sub("ckquorum", Exactly(3), show::ckquorum, "2.8.4", "Checks whether a failover could be authorized.")
+        .arguments("primary-name"),
     sub("config", AtLeast(4), set::config, "6.2.0", "Shows or changes settings that apply to all primaries.")
+        .arguments("action( set`SET`*{ parameter value } | parameter`GET`* )")
         .taking(3, usize::MAX),
-    sub("debug", AtLeast(2), debug, "7.0.0", "Shows or changes the time settings of the protocol."),
+    sub("debug", AtLeast(2), debug, "7.0.0", "Shows or changes the time settings of the protocol.")
+        .arguments("data?*{ parameter value }"),
     sub("explain", Exactly(3), show::explain, "7.2.0", "Explains the last failover."),
-    sub("failover", AtLeast(3), failover, "2.8.4", "Fails over without asking other Sentinels.").taking(3, 6),
+    sub("failover", AtLeast(3), failover, "2.8.4", "Fails over without asking other Sentinels.")
+        .arguments("primary-name coordinated=token`COORDINATED`@9.0.0?")
+        .taking(3, 6),
     sub("flushconfig", Exactly(2), flushconfig, "2.8.4", "Writes the configuration and the state to disk."),
     sub("forget", AtLeast(5), forget, "7.2.0", "Forgets a replica or a Sentinel.").taking(5, 6),
-    sub("get-master-addr-by-name", Exactly(3), show::address, "2.8.4", "Returns the address of a primary."),
-    sub("get-primary-addr-by-name", Exactly(3), show::address, "8.0.0", "Returns the address of a primary."),
+    sub("get-master-addr-by-name", Exactly(3), show::address, "2.8.4", "Returns the address of a primary.")
+        .arguments("primary-name"),
+    sub("get-primary-addr-by-name", Exactly(3), show::address, "8.0.0", "Returns the address of a primary.")
+        .arguments("primary-name"),
     sub("help", Exactly(2), show::help, "6.2.0", "Describes the subcommands.").flags(Flags::LOADING.and(Flags::STALE)),
-    sub("info-cache", AtLeast(3), show::info_cache, "3.2.0", "Returns the last INFO of primaries and their replicas."),
-    sub("is-master-down-by-addr", Exactly(6), is_down, "2.8.4", "Tells whether a primary seems down, and votes."),
-    sub("is-primary-down-by-addr", Exactly(6), is_down, "8.0.0", "Tells whether a primary seems down, and votes."),
-    sub("master", Exactly(3), show::primary, "2.8.4", "Shows the state of a primary."),
+    sub("info-cache", AtLeast(3), show::info_cache, "3.2.0", "Returns the last INFO of primaries and their replicas.")
+        .arguments("nodename*"),
+    sub("is-master-down-by-addr", Exactly(6), is_down, "2.8.4", "Tells whether a primary seems down, and votes.")
+        .arguments("ip port=integer current-epoch=integer runid"),
+    sub("is-primary-down-by-addr", Exactly(6), is_down, "8.0.0", "Tells whether a primary seems down, and votes.")
+        .arguments("ip port=integer current-epoch=integer runid"),
+    sub("master", Exactly(3), show::primary, "2.8.4", "Shows the state of a primary.").arguments("primary-name"),
     sub("masters", Exactly(2), show::primaries, "2.8.4", "Shows the state of all primaries."),
-    sub("monitor", Exactly(6), monitor, "2.8.4", "Starts to monitor a primary."),
+    sub("monitor", Exactly(6), monitor, "2.8.4", "Starts to monitor a primary.")
+        .arguments("name ip port=integer quorum=integer"),
     sub("myid", Exactly(2), show::myid, "6.2.0", "Returns the ID of this Sentinel."),
     sub("pending-scripts", Exactly(2), show::pending_scripts, "2.8.4", "Shows running and waiting scripts."),
     sub("primaries", Exactly(2), show::primaries, "8.0.0", "Shows the state of all primaries."),
-    sub("primary", Exactly(3), show::primary, "8.0.0", "Shows the state of a primary."),
-    sub("remove", Exactly(3), remove, "2.8.4", "Stops monitoring a primary."),
-    sub("replicas", Exactly(3), show::replicas, "5.0.0", "Shows the state of the replicas of a primary."),
-    sub("reset", Exactly(3), reset, "2.8.4", "Forgets what is known about some primaries."),
-    sub("sentinels", Exactly(3), show::sentinels, "2.8.4", "Shows the state of the other Sentinels of a primary."),
-    sub("set", AtLeast(5), set::set, "2.8.4", "Changes the settings of a primary."),
+    sub("primary", Exactly(3), show::primary, "8.0.0", "Shows the state of a primary.").arguments("primary-name"),
+    sub("remove", Exactly(3), remove, "2.8.4", "Stops monitoring a primary.").arguments("primary-name"),
+    sub("replicas", Exactly(3), show::replicas, "5.0.0", "Shows the state of the replicas of a primary.")
+        .arguments("primary-name"),
+    sub("reset", Exactly(3), reset, "2.8.4", "Forgets what is known about some primaries.")
+        .arguments("pattern=pattern"),
+    sub("sentinels", Exactly(3), show::sentinels, "2.8.4", "Shows the state of the other Sentinels of a primary.")
+        .arguments("primary-name"),
+    sub("set", AtLeast(5), set::set, "2.8.4", "Changes the settings of a primary.")
+        .arguments("primary-name data*{ option value }"),
     sub("simulate-failure", AtLeast(3), simulate_failure, "3.2.0", "Makes this Sentinel crash after a given step.")
+        .arguments("mode?*( crash-after-election=token | crash-after-promotion=token | help=token )")
         .taking(2, usize::MAX),
-    sub("slaves", Exactly(3), show::replicas, "2.8.0", "Shows the state of the replicas of a primary."),
+    sub("slaves", Exactly(3), show::replicas, "2.8.0", "Shows the state of the replicas of a primary.")
+        .arguments("primary-name"),
     sub("tilt", Exactly(2), show::tilt, "7.2.0", "Returns the time in TILT mode."),
 ];
 
