@@ -1,6 +1,6 @@
 //! `cargo xtask bench page`: measures all figures of `docs/performance.md` in one run, and writes them there and into the README.
 //!
-//! A run may take at most 10 minutes on two cores, so that people repeat it. It prints each table when it is known, and writes the
+//! A run may take at most 20 minutes on two cores, so that people repeat it. It prints each table when it is known, and writes the
 //! files only at the end. So a page never mixes two runs.
 
 mod chart;
@@ -48,7 +48,7 @@ struct Scale {
 }
 
 const FULL: Scale = Scale {
-    effort: Effort { rounds: 3, window: Duration::from_millis(400), keys: 1_000_000 },
+    effort: Effort { rounds: 3, window: Duration::from_secs(2), keys: 1_000_000 },
     faults: &Fault::ALL,
     contents: &single::CONTENTS,
 };

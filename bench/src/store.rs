@@ -56,6 +56,8 @@ pub(super) enum Way {
     Proxy,
     /// At a peer's primary.
     WaitAof,
+    /// The same without WAITAOF, and with `appendfsync everysec`.
+    EverySecond,
 }
 
 /// The lines of the report, each with our way and that of the peers.
@@ -91,10 +93,13 @@ impl Series<'_> {
     pub(super) fn extend(&mut self, workload: &Workload, effort: &Effort) -> Result<()> {
         let deployment = self.deployment;
         let endpoints = match self.way {
-            Way::Primary | Way::WaitAof => &deployment.hosts[..1],
+            Way::Primary | Way::WaitAof | Way::EverySecond => &deployment.hosts[..1],
             Way::Replica => &deployment.hosts[1..2],
             Way::Proxy => deployment.proxy.as_slice(),
         };
+        if deployment.kind == Kind::Redis {
+            deployment.set_appendfsync(if self.way == Way::EverySecond { "everysec" } else { "always" })?;
+        }
         let mut load = connect(deployment, endpoints, workload, self.way, effort)?.timed();
         let window = load.measure(bounds(effort), || Ok(Duration::ZERO))?;
         self.rates.push((window.requests * workload.pipeline as u64) as f64 / window.elapsed.as_secs_f64());
@@ -145,6 +150,7 @@ pub(super) fn measure<'d>(
     for deployment in deployments {
         let ways: &[Way] = match deployment.kind {
             Kind::Quorate => &[Way::Primary, Way::Replica, Way::Proxy],
+            Kind::Redis if workload.writes() => &[Way::Primary, Way::WaitAof, Way::EverySecond],
             _ if workload.writes() => &[Way::Primary, Way::WaitAof],
             _ => &[Way::Primary],
         };

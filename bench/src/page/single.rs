@@ -43,7 +43,7 @@ pub(super) fn cpu_times(launcher: &Launcher, effort: &Effort) -> Result<Table> {
 }
 
 pub(super) fn memory(launcher: &Launcher, contents: &[&str], effort: &Effort) -> Result<Table> {
-    let mut table = Table::new("resident memory", &COLUMNS);
+    let mut table = Table::new("resident memory", &COLUMNS).of_sizes();
     for name in contents {
         table.push(format!("bytes per {name}"), medians(&memory::per_element_of(launcher, &KINDS, effort, name)?));
     }

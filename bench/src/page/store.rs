@@ -8,7 +8,7 @@ use crate::options::Effort;
 use crate::server::{Kind, Launcher};
 use crate::store::{self, WORKLOADS, Way};
 
-pub(super) const COLUMNS: [&str; 7] = [
+pub(super) const COLUMNS: [&str; 8] = [
     "store, at the primary",
     "store, at a replica",
     "store, through the proxy",
@@ -16,9 +16,10 @@ pub(super) const COLUMNS: [&str; 7] = [
     "Valkey",
     "Redis with WAITAOF",
     "Valkey with WAITAOF",
+    "Redis with everysec",
 ];
 /// The source of each column.
-const SOURCES: [(Kind, Way); 7] = [
+const SOURCES: [(Kind, Way); 8] = [
     (Kind::Quorate, Way::Primary),
     (Kind::Quorate, Way::Replica),
     (Kind::Quorate, Way::Proxy),
@@ -26,6 +27,7 @@ const SOURCES: [(Kind, Way); 7] = [
     (Kind::Valkey, Way::Primary),
     (Kind::Redis, Way::WaitAof),
     (Kind::Valkey, Way::WaitAof),
+    (Kind::Redis, Way::EverySecond),
 ];
 /// The workloads whose latency the page shows.
 const TIMED: [&str; 4] = ["SET of one client", "SET", "GET of one client", "GET"];

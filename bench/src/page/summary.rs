@@ -64,7 +64,7 @@ mod tests {
         pauses.push(Fault::PrimaryFreezes.name(), [Some(1.0), Some(2.0), None, Some(4.0)]);
         let tables = Tables::from([("throughput", throughput), ("pauses", pauses)]);
         let text = table(&tables).unwrap().to_string();
-        assert!(text.contains("\n| [GET](docs/performance.md#durable-writes) | 50.0 |"), "{text}");
+        assert!(text.contains("\n| [GET](docs/performance.md#durable-writes) | 50 |"), "{text}");
         let [writes, pauses] = panels(&tables).unwrap();
         assert_eq!(writes.bars.iter().filter(|bar| bar.is_ours).count(), 3);
         assert_eq!(Vec::from_iter(pauses.bars.iter().map(|bar| bar.figure)), [1.0, 2.0, 4.0]);

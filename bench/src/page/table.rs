@@ -4,6 +4,9 @@ use std::fmt;
 
 use anyhow::{Context, Result};
 
+/// The significant digits of a time or a rate. Further ones would be noise.
+const TIME_DIGITS: i32 = 2;
+
 pub(super) struct Table {
     /// The head of the first column, which names the unit.
     corner: String,
@@ -11,6 +14,7 @@ pub(super) struct Table {
     rows: Vec<Row>,
     /// A paragraph below the table.
     note: Option<String>,
+    digit_count: i32,
 }
 
 struct Row {
@@ -21,11 +25,22 @@ struct Row {
 
 impl Table {
     pub(super) fn new(corner: impl Into<String>, columns: &[&'static str]) -> Table {
-        Table { corner: corner.into(), columns: columns.to_vec(), rows: Vec::new(), note: None }
+        Table {
+            corner: corner.into(),
+            columns: columns.to_vec(),
+            rows: Vec::new(),
+            note: None,
+            digit_count: TIME_DIGITS,
+        }
     }
 
     pub(super) fn with_note(self, note: String) -> Table {
         Table { note: Some(note), ..self }
+    }
+
+    /// Sizes repeat better than times.
+    pub(super) fn of_sizes(self) -> Table {
+        Table { digit_count: 3, ..self }
     }
 
     /// Adds a row, which must have a cell for each column.
@@ -51,7 +66,7 @@ impl fmt::Display for Table {
             write!(f, "| {} |", row.label)?;
             for cell in &row.cells {
                 match cell {
-                    Some(figure) => write!(f, " {} |", rounded(*figure))?,
+                    Some(figure) => write!(f, " {} |", with_digits(*figure, self.digit_count))?,
                     None => write!(f, " |")?,
                 }
             }
@@ -64,16 +79,22 @@ impl fmt::Display for Table {
     }
 }
 
-/// At most three significant digits and two decimals. Further digits would be noise.
+/// A time or a rate.
 pub(super) fn rounded(figure: f64) -> String {
-    match figure {
-        ..9.995 => format!("{figure:.2}"),
-        ..99.95 => format!("{figure:.1}"),
-        _ => {
-            let step = 10_u64.pow((figure.round() as u64).max(100).ilog10() - 2);
-            grouped((figure / step as f64).round() as u64 * step)
-        }
+    with_digits(figure, TIME_DIGITS)
+}
+
+/// At most so many significant digits, and at most two decimals.
+fn with_digits(figure: f64, digit_count: i32) -> String {
+    let limit = 10_f64.powi(digit_count);
+    // The number of decimals is negative for tens and more.
+    let fits = |decimals: &i32| (figure * 10_f64.powi(*decimals)).round() < limit;
+    let decimals = (-18..=2).rev().find(fits).unwrap_or(0);
+    if decimals > 0 {
+        return format!("{figure:.*}", decimals as usize);
     }
+    let step = 10_u64.pow(decimals.unsigned_abs());
+    grouped((figure / step as f64).round() as u64 * step)
 }
 
 /// With a comma between thousands.
@@ -94,7 +115,7 @@ mod tests {
 
     #[test]
     fn a_table_is_markdown_with_its_figures_at_the_right() {
-        let text = "| ms | ours | theirs |\n| --- | ---: | ---: |\n| GET | 0.12 | |\n| SET | 16,700 | 2.00 |\n";
+        let text = "| ms | ours | theirs |\n| --- | ---: | ---: |\n| GET | 0.12 | |\n| SET | 17,000 | 2.0 |\n";
         assert_eq!(table().to_string(), text);
         assert_eq!(table().with_note("A note.".to_owned()).to_string(), format!("{text}\nA note.\n"));
     }
@@ -108,8 +129,9 @@ mod tests {
     }
 
     #[test]
-    fn figures_have_three_digits_also_where_rounding_carries() {
+    fn figures_have_their_digits_also_where_rounding_carries() {
         let figures = [9.996, 12.34, 99.96, 348.4, 999.6, 1_004_999.0];
-        assert_eq!(figures.map(rounded), ["10.0", "12.3", "100", "348", "1,000", "1,000,000"]);
+        assert_eq!(figures.map(rounded), ["10", "12", "100", "350", "1,000", "1,000,000"]);
+        assert_eq!(figures.map(|figure| with_digits(figure, 3)), ["10.0", "12.3", "100", "348", "1,000", "1,000,000"]);
     }
 }

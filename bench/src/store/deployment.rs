@@ -184,6 +184,15 @@ impl Deployment {
         until("the proxy takes writes", POLL_INTERVAL, || Ok(write().is_ok()))
     }
 
+    pub(crate) fn set_appendfsync(&self, policy: &str) -> Result<()> {
+        for node in &self.nodes {
+            let mut client = Client::connect_to(node.address)?;
+            client.call(&["AUTH", &self.password])?;
+            client.call(&["CONFIG", "SET", "appendfsync", policy])?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn await_replicas(&self) -> Result<()> {
         let password = &self.password;
         ensure!(self.nodes[0].info(password, "role")? == "master", "another server has become the primary");
