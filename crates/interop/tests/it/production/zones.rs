@@ -1,5 +1,9 @@
 //! Tests that a store moves its copies apart by itself. `crates/world` plays larger stores.
 
+use std::time::Instant;
+
+use quorate_interop::{Talk as _, is_measurement};
+
 use super::*;
 
 #[test]
@@ -43,4 +47,56 @@ fn a_host_in_a_third_zone_takes_the_place_of_one_in_the_crowded_zone() {
     shop.kill(2);
     await_that("the other zones take a write", || shop.ask(4, 6379, "set parcel sent") == "OK");
     assert_eq!(shop.ask(4, 6379, "get order"), "paid");
+}
+
+/// The host `n` is in the zone `n % 3`.
+fn hosts_in(zone: u8) -> impl Iterator<Item = u8> {
+    (1..=12).filter(move |host| host % 3 == zone)
+}
+
+/// Twelve servers need the machine for themselves.
+#[test]
+fn four_shards_survive_the_crash_and_the_silence_of_each_zone_twice() {
+    if !is_measurement() {
+        return;
+    }
+    let mut shop = Shop::new(112);
+    let hosts = Vec::from_iter((1..=12).map(|host| format!("#.{host}=zone{}", host % 3)));
+    shop.init(&format!("--no-tls --hosts {}", hosts.join(" ")));
+    for host in 1..=12 {
+        shop.start(host);
+    }
+    let await_rest = |shop: &Shop| {
+        await_that("four shards are healthy", || {
+            let status = shop.run(binary(), "status shop");
+            status.is_ok() && status.out.matches("sync set of 3").count() == 4
+        });
+    };
+    await_rest(&shop);
+    let proxy = shop.proxy("");
+    let mut client = proxy.log_in(&shop.password());
+    // So many keys are on all shards.
+    let increments = Vec::from_iter((0..40).map(|key| format!("INCR key{key}"))).join("; ");
+    let mut count = 0;
+    let mut write_on_each_shard = || {
+        count += 1;
+        assert_eq!(client.ask(&increments), vec![count.to_string(); 40].join("; "));
+    };
+    write_on_each_shard();
+    for is_crash in [true, false] {
+        for zone in [0, 0, 1, 1, 2, 2] {
+            for host in hosts_in(zone) {
+                if is_crash { shop.kill(host) } else { shop.servers[&host].signal("-STOP") }
+            }
+            let failed_at = Instant::now();
+            write_on_each_shard();
+            let fault = if is_crash { "crash" } else { "silence" };
+            println!("{fault} of zone {zone}: writes have paused for {:.2?}", failed_at.elapsed());
+            for host in hosts_in(zone) {
+                if is_crash { shop.start(host) } else { shop.servers[&host].signal("-CONT") }
+            }
+            await_rest(&shop);
+            write_on_each_shard();
+        }
+    }
 }
