@@ -82,7 +82,7 @@ pub(crate) fn run(what: &What) -> Result<ExitCode> {
         What::Moves { keys, rate } => {
             name_server(&mut command, workspace::tuned_server)?;
             command.env("MIGRATION_KEYS", keys.to_string()).env("MIGRATION_RATE", rate.to_string());
-            command.args(["quorate-interop", "--test", "it", "cluster_migration_speed::"]);
+            command.args(["quorate-interop", "--test", "it", "cluster::migration_speed::"]);
             command.args(["--", "--nocapture", "--test-threads", "1"]);
         }
     }

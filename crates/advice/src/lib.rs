@@ -1,6 +1,6 @@
 //! The commands that log lines and `quorate status` recommend.
 //!
-//! The text of an [`Advice`] is made from its [`Step`]s. The tests in `interop/tests/it/advice.rs` provoke each kind with real
+//! The text of an [`Advice`] is made from its [`Step`]s. The tests in `interop/tests/it/operations/advice.rs` provoke each kind with real
 //! processes and perform these steps, and they don't compile while a kind has no test. `topology::recovery` plans the steps after an
 //! outage, which depend on all servers.
 

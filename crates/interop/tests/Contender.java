@@ -6,7 +6,7 @@ import org.redisson.api.RLock;
 import org.redisson.api.RedissonClient;
 import org.redisson.config.Config;
 
-/** Keeps asking for a majority lock as a new holder, and never releases it. See `it/lock_node.rs`. */
+/** Keeps asking for a majority lock as a new holder, and never releases it. See `it/redlock/node.rs`. */
 public final class Contender {
     static RedissonClient connect(String port) {
         Config config = new Config();

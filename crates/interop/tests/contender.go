@@ -1,4 +1,4 @@
-// Keeps asking for a majority lock as a new holder, and never releases it. See it/lock_node.rs.
+// Keeps asking for a majority lock as a new holder, and never releases it. See it/redlock/node.rs.
 package main
 
 import (

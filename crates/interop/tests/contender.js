@@ -1,4 +1,4 @@
-// Keeps asking for a majority lock as a new holder, and never releases it. See `it/lock_node.rs`.
+// Keeps asking for a majority lock as a new holder, and never releases it. See `it/redlock/node.rs`.
 const { setTimeout: sleep } = require('node:timers/promises');
 const Redis = require('ioredis');
 const { default: Redlock } = require('redlock');

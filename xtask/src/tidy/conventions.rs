@@ -13,10 +13,10 @@ const UNDONE: &[&str] = &["todo", "unimplemented", "dbg"];
 /// Files whose tests may sleep, with reasons.
 const SLEEPERS: &[(&str, &str)] = &[
     (
-        "crates/interop/tests/it/cluster_migration_speed.rs",
+        "crates/interop/tests/it/cluster/migration_speed.rs",
         "its clients write at a rate, and would take the servers' cores if they spun",
     ),
-    ("crates/interop/tests/it/applications/redis_rs.rs", "the manual's code pauses between attempts"),
+    ("crates/interop/tests/it/compatibility/applications/redis_rs.rs", "the manual's code pauses between attempts"),
 ];
 
 pub(super) fn check(sources: &Sources<'_>, found: &mut Findings) {

@@ -1,5 +1,27 @@
 //! Tests clusters of our nodes and Redis', which redis-cli forms.
 
+mod balance;
+mod bus;
+mod clients;
+mod create;
+mod databases;
+mod faults;
+mod flush;
+mod held_writes;
+mod isolation;
+mod join;
+mod large_values;
+mod libraries;
+mod lifecycle;
+mod migration;
+mod migration_speed;
+mod operator;
+mod outage;
+mod problems;
+mod reshard;
+mod tools;
+mod year;
+
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -2,6 +2,13 @@
 //!
 //! The screenshots are saved in `target/dashboard`.
 
+mod node;
+mod readme_picture;
+mod safety;
+pub(crate) mod status;
+mod top;
+pub(crate) mod views;
+
 use std::net::{SocketAddr, TcpListener};
 
 use quorate_interop::browser::Browser;
@@ -328,7 +335,7 @@ fn rebalance_servers(make: Make, how: &str) -> Option<Vec<Server>> {
 fn slots_move_as_a_whole_between_our_nodes_and_another_node_joins() {
     let Some(nodes) = rebalance_servers(Make::Ours, "as a whole") else { return };
     assert_eq!(nodes[1].migrations().len(), 1);
-    crate::dashboard_status::add_a_node(&nodes);
+    crate::dashboard::status::add_a_node(&nodes);
 }
 
 #[test]
@@ -339,7 +346,7 @@ fn slots_of_real_nodes_move_key_by_key() {
 #[test]
 fn slots_move_in_a_cluster_that_is_watched_over_tls() {
     let authority = Authority::with_both();
-    let nodes = crate::tls_deployments::form(&authority, &[Make::Ours; 3], &UNEVEN);
+    let nodes = crate::tls::deployments::form(&authority, &[Make::Ours; 3], &UNEVEN);
     let addresses = Vec::from_iter(nodes.iter().map(|(_, tls)| localhost(*tls)));
     rebalance(&addresses, &Vec::from_iter(authority.flags().split(' ')), "as a whole");
 }

@@ -1,12 +1,16 @@
 //! Tests that durable writes keep their promise through restarts, maintenance and side paths. This file has the steps that the
 //! subjects share.
 
+mod cost;
 mod exits;
 mod force;
+mod hung_disks;
 mod membership;
 mod old_disks;
+mod replies;
 mod restarts;
 mod timing;
+mod witness;
 
 use quorate_client::Reply;
 use quorate_interop::cluster::shares;

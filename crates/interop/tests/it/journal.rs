@@ -8,9 +8,11 @@ mod bucket;
 mod cost;
 mod derivations;
 mod endings;
+mod hosted_sources;
 mod migration;
 mod sentinels;
 mod site;
+mod stalls;
 mod standby;
 mod tools;
 

@@ -1,5 +1,10 @@
 //! Tests `quorate up`, `chaos` and `down`, and the dashboard that other commands serve.
 
+mod demo;
+mod resize;
+mod sites;
+mod tutorials;
+
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;

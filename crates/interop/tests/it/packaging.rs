@@ -1,6 +1,12 @@
 //! Tests the Debian package, the alert rules and the book. The package is built, installed and started, and its units are
 //! verified.
 
+pub(crate) mod containers;
+mod helm;
+mod kubernetes;
+mod probes;
+mod systemd;
+
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -43,24 +43,44 @@ mod zones;
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
+use std::net::UdpSocket;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use quorate_interop::{Process, Ran, Server, await_data, await_that, binary, is_redis_installed};
 
 struct Shop {
     place: tempfile::TempDir,
-    /// The first three numbers of the hosts' addresses. No other test has them.
+    /// The first three numbers of the hosts' addresses.
     network: String,
+    /// Keeps other tests out of the network.
+    _reservation: UdpSocket,
     servers: BTreeMap<u8, Process>,
     network_threads: &'static str,
 }
 
+/// A loopback network that no other test has. Only one process can bind its last address.
+fn reserve_network() -> (String, UdpSocket) {
+    const NETWORK_COUNT: u32 = 100 * 250;
+    static TRIED: AtomicU32 = AtomicU32::new(0);
+    for _ in 0..NETWORK_COUNT {
+        // Servers of an ended test may still be stopping, so the next one begins elsewhere.
+        let number = (std::process::id() + TRIED.fetch_add(1, Ordering::Relaxed)) % NETWORK_COUNT;
+        let network = format!("127.{}.{}", 100 + number / 250, 1 + number % 250);
+        if let Ok(reservation) = UdpSocket::bind(format!("{network}.254:6379")) {
+            return (network, reservation);
+        }
+    }
+    panic!("no loopback network is free");
+}
+
 impl Shop {
-    fn new(test: u8) -> Shop {
-        let network = format!("127.{}.{}", 100 + test, 1 + std::process::id() % 250);
-        Shop { place: tempfile::tempdir().unwrap(), network, servers: BTreeMap::new(), network_threads: "1" }
+    fn new() -> Shop {
+        let (network, _reservation) = reserve_network();
+        let place = tempfile::tempdir().unwrap();
+        Shop { place, network, _reservation, servers: BTreeMap::new(), network_threads: "1" }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -149,8 +169,8 @@ fn is_healthy(status: &Ran, wanted: &str) -> bool {
     status.is_ok() && status.out.contains(wanted) && !status.out.contains("with warnings")
 }
 
-fn three_hosts(test: u8) -> Shop {
-    let mut shop = Shop::new(test);
+fn three_hosts() -> Shop {
+    let mut shop = Shop::new();
     shop.init("--hosts #.1 #.2 #.3");
     for host in 1..=3 {
         shop.start(host);
@@ -161,8 +181,8 @@ fn three_hosts(test: u8) -> Shop {
 
 #[test]
 fn an_idle_node_takes_less_than_a_hundredth_of_a_core() {
-    let shop = three_hosts(4);
-    crate::idle::require_idle(&Vec::from_iter(shop.servers.values().map(|server| server.id())), 1.0);
+    let shop = three_hosts();
+    crate::server::idle::require_idle(&Vec::from_iter(shop.servers.values().map(|server| server.id())), 1.0);
 }
 
 #[test]
@@ -170,7 +190,7 @@ fn three_hosts_survive_a_new_password_the_loss_of_each_and_a_power_failure_that_
     if !is_redis_installed() {
         return;
     }
-    let mut shop = three_hosts(0);
+    let mut shop = three_hosts();
     assert_eq!(shop.ask(2, 6379, "-n 15 set hello world"), "OK");
     shop.kill(3);
     let old = shop.password();
@@ -235,7 +255,7 @@ fn a_backup_is_restored_further_hosts_become_a_shard_and_certificates_are_renewe
     if !is_redis_installed() {
         return;
     }
-    let mut shop = three_hosts(1);
+    let mut shop = three_hosts();
     restore_a_backup(&shop);
     assert_eq!(shop.ask(1, 6379, "mset a 1 b 2 c 3"), "OK");
     shop.init("--add #.4 #.5 #.6");
@@ -258,7 +278,7 @@ fn a_backup_is_restored_further_hosts_become_a_shard_and_certificates_are_renewe
 
 #[test]
 fn init_keeps_secrets_private_overwrites_nothing_and_leaves_nothing_after_a_failure() {
-    let shop = Shop::new(2);
+    let shop = Shop::new();
     shop.init("--hosts db1 db2 db3");
     for name in [
         "password",

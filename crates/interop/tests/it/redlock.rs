@@ -4,6 +4,10 @@
 //! One more server, the witness, counts the holders: there must never be two. Our holders also write to a store that
 //! compares fencing tokens, and it must refuse none. Every contender must get all its critical sections.
 
+mod command;
+mod node;
+mod signals;
+
 use std::process::Command;
 use std::time::{Duration, Instant};
 

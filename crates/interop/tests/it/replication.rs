@@ -5,6 +5,11 @@
 //! `QUORATE_KEYS` sets the number of keys (default: 20000). `QUORATE_WRITES` sets the writes of each round (default: 20000).
 //! A sync may take at most 60 s.
 
+mod foreign_history;
+mod hostile_primary;
+mod lineage;
+mod unapplied;
+
 use std::process::Command;
 
 use quorate_client::{Client, Reply};
@@ -162,7 +167,7 @@ fn a_dataset_of_a_real_redis_goes_through_ours_and_back() {
             let words: [&[u8]; 5] = [b"RESTORE", b"copy", b"0", payload, b"REPLACE"];
             assert_eq!(client.call(&words).unwrap(), Reply::Simple(b"OK".to_vec()), "{key}");
         }
-        let value = crate::newer_formats::digest;
+        let value = crate::newer::formats::digest;
         assert_eq!(value(&mut from, "copy"), value(&mut from, &key), "{key}");
         assert_eq!(value(&mut to, "copy"), value(&mut to, &key), "{key}");
         assert_eq!(value(&mut to, &key), value(&mut from, &key), "{key}");

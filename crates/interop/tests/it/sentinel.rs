@@ -3,6 +3,13 @@
 //!
 //! `QUORATE_RUNS` sets how often the outage of a `kill -9` is measured (default: 3).
 
+mod busy_primary;
+mod connections;
+mod faults;
+mod lease;
+mod libraries;
+mod outage;
+
 use std::time::{Duration, Instant};
 
 use quorate_client::Reply;

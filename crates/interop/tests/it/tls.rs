@@ -1,6 +1,9 @@
 //! Tests TLS with redis-cli, with our client, with Redis at either end of a replication link, and with clients that do
 //! not speak it.
 
+mod commands;
+pub(crate) mod deployments;
+
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Command;

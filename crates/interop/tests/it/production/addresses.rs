@@ -29,7 +29,7 @@ fn a_host_counts_once_whether_its_further_addresses_answer_or_not() {
     if !are_possible() || !is_redis_installed() {
         return;
     }
-    let mut shop = Shop::new(49);
+    let mut shop = Shop::new();
     shop.init("--hosts db1 db2 db3");
     let names = [1, 2, 3].map(|host| format!("#.{host} db{host}\n#.1{host} db{host}\n#.2{host} db{host}\n"));
     fs::write(shop.path("hosts"), names.concat().replace('#', &shop.network)).unwrap();
@@ -49,7 +49,7 @@ fn hosts_with_the_directories_of_others_are_named_until_they_get_their_own_files
     if !are_possible() {
         return;
     }
-    let mut shop = Shop::new(38);
+    let mut shop = Shop::new();
     shop.init("--hosts db1 db2 db3");
     fs::write(shop.path("hosts"), "#.1 db1\n#.2 db2\n#.3 db3\n".replace('#', &shop.network)).unwrap();
     for (host, directory) in [(1, "db1"), (2, "db1"), (3, "db2")] {

@@ -3,14 +3,14 @@
 use quorate_interop::is_redis_installed;
 
 use super::three_hosts;
-use crate::applications::outlast_at;
+use crate::compatibility::applications::outlast_at;
 
 #[test]
 fn the_code_for_applications_connects_as_it_stands_and_outlasts_a_failover() {
     if !is_redis_installed() {
         return;
     }
-    let mut shop = three_hosts(111);
+    let mut shop = three_hosts();
     let [primary, replica, _] = shop.roles();
     let host = format!("{}.{replica}", shop.network);
     let place = shop.place.path().to_owned();

@@ -38,7 +38,7 @@ fn a_mixed_store_fails_over_in_both_directions_with_equal_data() {
     if !is_redis_installed() {
         return;
     }
-    let mut shop = Shop::new(150);
+    let mut shop = Shop::new();
     shop.init("--hosts #.1 #.2 #.3");
     for host in 1..=3 {
         shop.configure(&format!("shop/#.{host}"), "enable-debug-command yes");

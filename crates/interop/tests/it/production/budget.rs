@@ -16,33 +16,32 @@ use quorate_interop::{assert_in_time, await_that, setting};
 use self::site::Site;
 use self::story::{Entry, Form, Incident, Load, Pace, Scene, Story, Work};
 
-/// No test shares its network with another.
-fn play(test: u8, story: &Story) {
+fn play(story: &Story) {
     println!("{story:?}");
-    let Some(mut site) = Site::start(test, story) else { return };
+    let Some(mut site) = Site::start(story) else { return };
     for (number, scene) in story.scenes.iter().enumerate() {
         site.play(number, scene);
     }
     println!("{}", site.peaks());
 }
 
-fn play_drawn(test: u8, shard_count: u8, seed_of_ci: u64) {
+fn play_drawn(shard_count: u8, seed_of_ci: u64) {
     let first = setting("QUORATE_SEED", seed_of_ci);
     for seed in first..first + setting("QUORATE_STORIES", 1) {
         println!("QUORATE_SEED={seed}");
-        play(test, &Story::draw(seed, shard_count));
+        play(&Story::draw(seed, shard_count));
     }
 }
 
 #[test]
 fn drawn_stories_hold_on_one_shard() {
-    play_drawn(52, 1, 0);
+    play_drawn(1, 0);
 }
 
 #[test]
 fn drawn_stories_hold_on_two_shards() {
     // A crash amid large writes, as with seed 0, still closes some of their clients at times.
-    play_drawn(53, 2, 1);
+    play_drawn(2, 1);
 }
 
 /// `QUORATE_WRITERS=200` is the full size.
@@ -51,7 +50,7 @@ fn many_clients_write_8_mb_at_once_and_the_sync_set_stays() {
     let work = Work::Writes { clients: setting("QUORATE_WRITERS", 16) as usize, bytes: 8 << 20, form: Form::Pipeline };
     let scene = |entry| Scene { loads: vec![Load { entry, work }], incident: Incident::None };
     let story = Story { shard_count: 1, fill_percent: 20, scenes: vec![scene(Entry::Proxy), scene(Entry::Replica)] };
-    let Some(mut site) = Site::start(54, &story) else { return };
+    let Some(mut site) = Site::start(&story) else { return };
     let changes = site.sync_set_changes();
     for (number, scene) in story.scenes.iter().enumerate() {
         site.play(number, scene);
@@ -62,7 +61,7 @@ fn many_clients_write_8_mb_at_once_and_the_sync_set_stays() {
 
 #[test]
 fn a_proxy_follows_the_limit_of_its_container() {
-    let Some(site) = Site::start(50, &Story { shard_count: 1, fill_percent: 0, scenes: Vec::new() }) else { return };
+    let Some(site) = Site::start(&Story { shard_count: 1, fill_percent: 0, scenes: Vec::new() }) else { return };
     let refusal = site.try_write(17 << 20).unwrap();
     assert!(refusal.ends_with("--max-memory of the proxy, which allows 16777216 bytes"), "{refusal}");
     site.resize_proxy(256 << 20);
@@ -75,5 +74,5 @@ fn a_proxy_follows_the_limit_of_its_container() {
 fn the_parts_of_replies_from_two_shards_never_wait_for_each_other() {
     let work = Work::Reads { clients: 40, bytes: 3_000_000, form: Form::Spread, pace: Pace::Fast };
     let scene = Scene { loads: vec![Load { entry: Entry::Primary, work }], incident: Incident::None };
-    play(45, &Story { shard_count: 2, fill_percent: 0, scenes: vec![scene] });
+    play(&Story { shard_count: 2, fill_percent: 0, scenes: vec![scene] });
 }

@@ -20,8 +20,8 @@ struct Hosts {
 }
 
 impl Hosts {
-    fn start(test: u8, profile: &str, lines: &str) -> Hosts {
-        let mut shop = Shop::new(test);
+    fn start(profile: &str, lines: &str) -> Hosts {
+        let mut shop = Shop::new();
         shop.init(&format!("--hosts #.1 #.2 #.3 --no-tls --profile {profile}"));
         for host in 1..=3 {
             let file = shop.path(&format!("shop/#.{host}/quorate.conf"));
@@ -56,7 +56,7 @@ impl Hosts {
 
 #[test]
 fn leaked_connections_keep_out_neither_nodes_nor_tools() {
-    let mut hosts = Hosts::start(36, "store", "maxclients 20\n");
+    let mut hosts = Hosts::start("store", "maxclients 20\n");
     let mut application = hosts.connect(hosts.gateway, PLAIN);
     application.order("SET order paid");
     let mut logged_in = Vec::new();
@@ -90,7 +90,7 @@ fn leaked_connections_keep_out_neither_nodes_nor_tools() {
 fn buffers_of_clients_evict_no_key_and_a_late_reader_gets_all_replies() {
     // On a busy machine, a huge reply must not look like a failure of its host.
     let timeout = "cluster-quick-failover no\ncluster-node-timeout 15000\nplain-wait-limit 60000";
-    let hosts = Hosts::start(37, "cache", &format!("maxmemory 16mb\nmaxmemory-clients 48mb\n{timeout}\n"));
+    let hosts = Hosts::start("cache", &format!("maxmemory 16mb\nmaxmemory-clients 48mb\n{timeout}\n"));
     let page = "x".repeat(PAGE_BYTES);
     let mut honest = hosts.connect(hosts.gateway, PLAIN);
     honest.order(&format!("SET page {page}"));

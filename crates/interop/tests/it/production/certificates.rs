@@ -35,7 +35,7 @@ impl Shop {
 
 #[test]
 fn init_refuses_certificates_that_nodes_would_refuse_and_warns_of_missing_names() {
-    let shop = Shop::new(47);
+    let shop = Shop::new();
     shop.init("--hosts #.1 #.2 #.3");
     let init = |line: &str| shop.run(binary(), &format!("init {line}"));
     init("other --hosts #.1 #.2 #.4").must();
@@ -65,7 +65,7 @@ fn hosts_replace_expired_certificates_by_themselves_and_refuse_those_of_others()
     if !is_redis_installed() {
         return;
     }
-    let mut shop = Shop::new(48);
+    let mut shop = Shop::new();
     shop.init("--hosts #.1 #.2 #.3");
     let advice = shop.init("--renew");
     let renewed = advice.split(' ').nth(1).unwrap().trim_end_matches('.');
@@ -96,7 +96,7 @@ fn a_primary_is_replaced_when_only_its_certificate_expires() {
     if !is_redis_installed() {
         return;
     }
-    let shop = three_hosts(46);
+    let shop = three_hosts();
     let [primary, first, second] = shop.roles();
     assert_eq!(shop.ask(first, 6379, "set order paid"), "OK");
     await_that("the server takes the certificate before it expires", || {

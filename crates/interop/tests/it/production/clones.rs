@@ -51,7 +51,7 @@ fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
 }
 
 pub(crate) fn copies_of_all_hosts_stay_out_and_their_advice_makes_a_deployment_of_their_own() -> Advice {
-    let mut shop = three_hosts(60);
+    let mut shop = three_hosts();
     shop.roles();
     shop.await_reply(1, "set order paid", "OK");
     for host in 1..=3 {
@@ -69,7 +69,7 @@ pub(crate) fn copies_of_all_hosts_stay_out_and_their_advice_makes_a_deployment_o
     shop.await_refusal(13);
     assert!((11..=13).all(|host| !shop.output_of(host).contains("Server initialized")));
 
-    let mut staging = Shop::new(61);
+    let mut staging = Shop::new();
     let advice = Advice::MakeOwnDeployment { directory: shop.path("host12").display().to_string() };
     assert!(refusal.ends_with(&advice.to_string()), "{refusal}");
     let line = between(&refusal, "run quorate ", "\n").replace("DIRECTORY", "shop").replace("HOST...", "#.1 #.2 #.3");
@@ -96,7 +96,7 @@ pub(crate) fn copies_of_all_hosts_stay_out_and_their_advice_makes_a_deployment_o
 }
 
 pub(crate) fn a_refused_copy_replaces_its_original_only_on_request_and_all_hosts_may_move_at_once() -> Advice {
-    let mut shop = three_hosts(62);
+    let mut shop = three_hosts();
     shop.roles();
     shop.await_reply(1, "set order paid", "OK");
     shop.clone_host(3);
@@ -170,7 +170,7 @@ fn a_copy_of_a_standby_takes_writes_and_expects_no_link_also_after_a_restart() {
     original.kill();
     let settings = "user app \"on nopass +get\" 1 1 applied\nuser default off 2 1 applied\n";
     std::fs::write(original.directory().join("shared-settings.conf"), settings).unwrap();
-    let mut shop = Shop::new(87);
+    let mut shop = Shop::new();
     shop.init(&format!("--hosts #.1 #.2 #.3 --from {}", original.directory().display()));
     for _ in 0..2 {
         shop.servers.clear();

@@ -8,7 +8,7 @@ use quorate_interop::{Process, Ran, await_data, await_that, is_redis_installed, 
 use serde_json::Value;
 
 use super::Shop;
-use crate::containers::{health_check, shell};
+use crate::packaging::containers::{health_check, shell};
 
 const HOSTS: [&str; 3] = ["db1", "db2", "db3"];
 
@@ -19,9 +19,9 @@ struct Compose {
 }
 
 impl Compose {
-    fn new(test: u8) -> Option<Compose> {
+    fn new() -> Option<Compose> {
         let all = peers::manifests().filter(|_| is_redis_installed())?;
-        Some(Compose { shop: Shop::new(test), services: all["docker/store.yml"][0]["services"].clone() })
+        Some(Compose { shop: Shop::new(), services: all["docker/store.yml"][0]["services"].clone() })
     }
 
     /// The service's directory `/data`.
@@ -81,7 +81,7 @@ impl Compose {
 
 #[test]
 fn the_compose_file_starts_a_store_that_outlasts_its_containers() {
-    let Some(compose) = Compose::new(151) else { return };
+    let Some(compose) = Compose::new() else { return };
     for round in ["1", "2"] {
         let [_proxy, mut dashboard, db1, db2, _db3] = compose.up();
         assert_eq!(compose.ask_proxy("incr starts"), round);
@@ -97,7 +97,7 @@ fn the_compose_file_starts_a_store_that_outlasts_its_containers() {
 
 #[test]
 fn the_compose_store_keeps_its_new_password_and_its_keys_when_a_volume_is_lost() {
-    let Some(compose) = Compose::new(152) else { return };
+    let Some(compose) = Compose::new() else { return };
     let mut containers = compose.up();
     assert_eq!(compose.ask_proxy("set order paid"), "OK");
     let old = compose.shop.password();
@@ -117,7 +117,7 @@ fn the_compose_store_keeps_its_new_password_and_its_keys_when_a_volume_is_lost()
 
 #[test]
 fn a_lasting_command_of_the_service_init_gets_the_stop_signal() {
-    let Some(compose) = Compose::new(138) else { return };
+    let Some(compose) = Compose::new() else { return };
     let mut dashboard = compose.container("init", &["entrypoint"]);
     dashboard.args(["quorate", "dashboard", "--watch", "shop", "--listen", "127.0.0.1:0"]);
     let mut container = Process::start(&mut dashboard);
@@ -129,7 +129,7 @@ fn a_lasting_command_of_the_service_init_gets_the_stop_signal() {
 
 #[test]
 fn the_hosts_of_the_compose_store_take_renewed_certificates_while_they_run() {
-    let Some(compose) = Compose::new(137) else { return };
+    let Some(compose) = Compose::new() else { return };
     let _containers = compose.up();
     compose.run("quorate init shop --renew").must();
     for host in HOSTS {

@@ -30,7 +30,7 @@ fn publish_all_kinds(client: &mut Client, name: &str) -> Vec<String> {
 
 #[test]
 fn messages_watches_and_waits_outlast_a_failover_that_the_proxy_sleeps_through() {
-    let mut shop = Shop::unencrypted(134);
+    let mut shop = Shop::unencrypted();
     let [primary, replica, _] = shop.unencrypted_roles();
     let proxy = shop.proxy("");
     let mut other = shop.client_at(replica, 6379);
@@ -64,7 +64,7 @@ fn messages_watches_and_waits_outlast_a_failover_that_the_proxy_sleeps_through()
 
 #[test]
 fn a_host_that_restarts_repeats_no_event_and_has_all_their_classes() {
-    let mut shop = Shop::unencrypted(147);
+    let mut shop = Shop::unencrypted();
     let [_, replica, other] = shop.unencrypted_roles();
     let [mut writer, mut subscriber] = [(); 2].map(|()| shop.client_at(other, 6379));
     writer.order("CONFIG SET notify-keyspace-events EAn; FLUSHDB; SET a 1");
@@ -79,7 +79,7 @@ fn a_host_that_restarts_repeats_no_event_and_has_all_their_classes() {
 
 #[test]
 fn a_subscriber_is_closed_only_if_the_backlog_lacks_its_gap() {
-    let mut shop = Shop::unencrypted(135);
+    let mut shop = Shop::unencrypted();
     let [primary, replica, _] = shop.unencrypted_roles();
     let proxy = shop.proxy("");
     let mut other = shop.client_at(replica, 6379);
@@ -158,7 +158,7 @@ fn a_subscriber_is_closed_if_a_primary_that_it_never_reached_is_replaced() {
 
 #[test]
 fn an_outage_closes_a_new_subscriber_and_its_end_invalidates_a_broadcast_cache() {
-    let mut shop = Shop::unencrypted(139);
+    let mut shop = Shop::unencrypted();
     let hosts = shop.unencrypted_roles();
     let proxy = shop.proxy("");
     let [mut subscriber, mut tracker] = [(); 2].map(|()| proxy.log_in(&shop.password()));
@@ -212,7 +212,7 @@ fn compare_pipelines(client: &mut Client, seed: u64, goes_on: impl Fn(usize) -> 
 
 #[test]
 fn a_pipeline_with_transactions_gets_the_replies_of_one_server_through_faults() {
-    let mut shop = Shop::unencrypted(136);
+    let mut shop = Shop::unencrypted();
     let proxy = shop.proxy("--wait-limit 20s");
     let mut client = proxy.log_in(&shop.password());
     let is_over = AtomicBool::new(false);
@@ -262,7 +262,7 @@ fn a_pipeline_with_transactions_for_several_shards_runs_as_a_few() {
 
 #[test]
 fn no_reply_to_a_subscriber_overtakes_an_acknowledged_message() {
-    let shop = Shop::unencrypted(21);
+    let shop = Shop::unencrypted();
     let [primary, replica, _] = shop.unencrypted_roles();
     let mut publisher = shop.client_at(primary, 6379);
     for request in ["PING", "RESET", "QUIT"].repeat(30) {
@@ -276,7 +276,7 @@ fn no_reply_to_a_subscriber_overtakes_an_acknowledged_message() {
 
 #[test]
 fn blocked_clients_of_a_proxy_keep_their_order_through_a_failover() {
-    let mut shop = Shop::unencrypted(22);
+    let mut shop = Shop::unencrypted();
     let [primary, replica, other] = shop.unencrypted_roles();
     let proxy = shop.proxy("");
     let blocked_at = |shop: &Shop, host| shop.client_at(host, 6380).ask("CLIENT LIST").matches(" cmd=blpop ").count();
@@ -306,7 +306,7 @@ fn a_cut_off_cache_is_emptied_before_its_ping_is_answered() {
 
 #[test]
 fn a_client_that_could_overlook_a_refusal_is_closed() {
-    let mut shop = Shop::unencrypted(20);
+    let mut shop = Shop::unencrypted();
     let hosts = shop.unencrypted_roles();
     let proxy = shop.proxy("--wait-limit 1s");
     let [mut silent, mut skipping, mut selecting] = [(); 3].map(|()| proxy.log_in(&shop.password()));

@@ -11,8 +11,8 @@ fn await_status(shop: &Shop, host: u8, text: &str) {
     await_that(&format!("the status says '{text}'"), || shop.run(binary(), &line).out.contains(text));
 }
 
-fn three_hosts_of_cache(test: u8) -> Shop {
-    let mut shop = Shop::new(test);
+fn three_hosts_of_cache() -> Shop {
+    let mut shop = Shop::new();
     shop.init("--hosts #.1 #.2 #.3 --profile cache");
     for host in 1..=3 {
         shop.start(host);
@@ -21,8 +21,8 @@ fn three_hosts_of_cache(test: u8) -> Shop {
 }
 
 /// One replica is away, and the other does a long full sync. Also returns the primary.
-fn store_with_one_copy(test: u8) -> (Shop, u8) {
-    let mut shop = three_hosts(test);
+fn store_with_one_copy() -> (Shop, u8) {
+    let mut shop = three_hosts();
     let [primary, syncing, absent] = shop.roles();
     assert!(shop.ask(primary, 6380, "syncset alone").starts_with("ERR A replica stores a second copy"));
     let pairs = Vec::from_iter((0..600).map(|number| format!("{{old}}{number} 1")));
@@ -40,7 +40,7 @@ fn a_store_acknowledges_with_one_copy_only_after_the_operator_has_allowed_it() {
     if !is_redis_installed() {
         return;
     }
-    let (shop, primary) = store_with_one_copy(10);
+    let (shop, primary) = store_with_one_copy();
     await_that("a write gets the remedy", || {
         let reply = shop.ask(primary, 6380, "set order paid");
         assert_ne!(reply, "OK");
@@ -57,7 +57,7 @@ fn heartbeats_stop_no_reads_while_a_store_has_one_copy() {
     if !is_redis_installed() {
         return;
     }
-    let (shop, primary) = store_with_one_copy(12);
+    let (shop, primary) = store_with_one_copy();
     await_status(&shop, primary, "SYNCSET ALONE");
     assert_eq!(shop.ask(primary, 6380, "config set repl-ping-replica-period 1"), "OK");
     let offset = || shop.ask(primary, 6380, "role").lines().nth(1).unwrap().to_owned();
@@ -71,7 +71,7 @@ fn the_last_host_with_the_keys_of_a_cache_joins_those_that_have_begun_empty() {
     if !is_redis_installed() {
         return;
     }
-    let mut shop = three_hosts_of_cache(13);
+    let mut shop = three_hosts_of_cache();
     let [primary, first, second] = shop.roles();
     assert_eq!(shop.ask(first, 6379, "set page old"), "OK");
     let process = Pid::from_raw(shop.servers[&primary].id().cast_signed()).unwrap();
@@ -92,7 +92,7 @@ fn a_cache_returns_without_its_last_primary() {
     if !is_redis_installed() {
         return;
     }
-    let mut shop = three_hosts_of_cache(11);
+    let mut shop = three_hosts_of_cache();
     let [primary, first, second] = shop.roles();
     assert_eq!(shop.ask(first, 6379, "set page old"), "OK");
     for host in [first, second, primary] {

@@ -18,7 +18,7 @@ fn start_copy(shop: &mut Shop, host: u8) {
 
 #[test]
 fn the_printed_steps_work_with_a_space_and_a_quote_in_the_path() {
-    let shop = Shop::new(100);
+    let shop = Shop::new();
     std::os::unix::fs::symlink(binary(), shop.path("quorate")).unwrap();
     let shell = |line: &str| {
         let mut shell = Command::new("sh");
@@ -43,7 +43,7 @@ fn the_printed_steps_work_with_a_space_and_a_quote_in_the_path() {
 
 #[test]
 fn a_former_standby_that_gets_a_standby_begins_as_the_source() {
-    let shop = Shop::new(154);
+    let shop = Shop::new();
     shop.run(binary(), "init east --hosts #.1 #.2 #.3").must();
     shop.run(binary(), "init west --hosts #.4 #.5 #.6 --standby-of east").must();
     shop.run(binary(), "init north --hosts #.7 #.8 #.9 --standby-of west").must();
@@ -53,7 +53,7 @@ fn a_former_standby_that_gets_a_standby_begins_as_the_source() {
 
 #[test]
 fn the_directories_follow_the_password_the_certificates_and_the_hosts() {
-    let mut shop = Shop::new(101);
+    let mut shop = Shop::new();
     shop.init("--hosts #.1 #.2 #.3");
     shop.run(binary(), "init west --hosts #.11 #.12 #.13 --standby-of shop").must();
     for host in 1..=3 {
@@ -95,7 +95,7 @@ fn the_directories_follow_the_password_the_certificates_and_the_hosts() {
 
 #[test]
 fn a_command_that_gets_the_wrong_kind_of_directory_names_the_right_one() {
-    let shop = Shop::new(108);
+    let shop = Shop::new();
     shop.init("--hosts #.1 #.2 #.3");
     shop.run(binary(), "set-aside list shop").require_refusal("on each host");
     shop.run(binary(), "password shop/#.1").require_refusal("the whole deployment");
@@ -103,7 +103,7 @@ fn a_command_that_gets_the_wrong_kind_of_directory_names_the_right_one() {
 
 #[test]
 fn ports_zones_and_directives_reach_each_later_host_and_mistakes_are_named() {
-    let shop = Shop::new(144);
+    let shop = Shop::new();
     let said = shop.init("--hosts db1=a, db2=b,db3=c --port 6479 --set hz=11 --set timeout=5");
     assert!(said.contains("redis://default:PASSWORD@127.0.0.1:7100") && !said.contains("warning"), "{said}");
     shop.init("--metrics :: --set hz=12");
@@ -150,7 +150,7 @@ fn the_advice_of_the_dashboard_works_in_another_directory() {
     if !is_redis_installed() {
         return;
     }
-    let mut shop = three_hosts(146);
+    let mut shop = three_hosts();
     let port = free_port();
     let _dashboard =
         Process::start(&mut shell(&shop, &format!("exec quorate dashboard shop --listen 127.0.0.1:{port}")));
@@ -173,7 +173,7 @@ fn no_version_of_the_config_file_ends_or_revives_a_password() {
     if !is_redis_installed() {
         return;
     }
-    let mut shop = Shop::new(147);
+    let mut shop = Shop::new();
     shop.init("--hosts #.1 #.2 #.3");
     let original = read(&shop, "shop/#.1/quorate.conf");
     let old = shop.password();

@@ -45,7 +45,7 @@ fn await_cause(target: impl Display, entrance: SocketAddr, requests: &str, parts
 
 #[test]
 fn a_healthy_store_has_no_cause_and_a_slow_disk_a_throttled_cpu_and_a_script_are_named_with_their_host() {
-    let mut shop = Shop::new(89);
+    let mut shop = Shop::new();
     shop.init("--hosts #.1 #.2 #.3 --no-tls");
     let disk = SlowDisk::default();
     shop.start(1);

@@ -52,7 +52,7 @@ pub(super) struct Site {
 
 impl Site {
     pub(super) fn start(hosts: u8, way: Way) -> Site {
-        let mut shop = Shop::new(110);
+        let mut shop = Shop::new();
         shop.network = Lan::ip(0).to_string().rsplit_once('.').unwrap().0.to_owned();
         shop.init(&format!("--hosts {}", Vec::from_iter((1..=hosts).map(|host| format!("#.{host}"))).join(" ")));
         let mut site = Site { proxy: None, shop, lan: Lan::create(usize::from(hosts) + 1).unwrap(), hosts };

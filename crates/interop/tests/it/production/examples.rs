@@ -160,9 +160,9 @@ fn require_exclusion(findings: &[String]) {
     assert!(!findings.iter().any(|finding| finding.contains("held twice")), "a lock was held twice");
 }
 
-fn outlast_at_a_store(test: u8, client: &str, port: u16) {
+fn outlast_at_a_store(client: &str, port: u16) {
     let Some(mut programs) = chosen().and_then(Programs::build) else { return };
-    let mut shop = Shop::unencrypted(test);
+    let mut shop = Shop::unencrypted();
     let [primary, ..] = shop.unencrypted_roles();
     let addresses = [1, 2, 3].map(|host| format!("{}.{host}:{port}", shop.network));
     let examples = programs.start(client, &addresses, Some(&shop.password()));
@@ -171,12 +171,12 @@ fn outlast_at_a_store(test: u8, client: &str, port: u16) {
 
 #[test]
 fn as_sentinel_clients_the_examples_outlast_a_failover_of_a_store() {
-    outlast_at_a_store(24, "sentinel", 26379);
+    outlast_at_a_store("sentinel", 26379);
 }
 
 #[test]
 fn as_cluster_clients_the_examples_outlast_a_failover_of_a_store() {
-    outlast_at_a_store(25, "cluster", 6380);
+    outlast_at_a_store("cluster", 6380);
 }
 
 fn up(strategy: &str, directives: &str) -> Local {

@@ -10,7 +10,7 @@ use super::Shop;
 fn a_snapshot_of_redis_becomes_a_store_whose_password_file_may_end_in_blanks() {
     let Some(redis) = Server::of(Make::Redis, &[]) else { return };
     redis.order("SET order paid; SELECT 3; SET session 1 EX 1000; SAVE");
-    let mut shop = Shop::new(88);
+    let mut shop = Shop::new();
     let snapshot = fs::read(redis.directory().join("dump.rdb")).unwrap();
     fs::write(shop.path("dump.rdb"), &snapshot[..snapshot.len() - 12]).unwrap();
     shop.run(binary(), "init shop --hosts a b c --from dump.rdb").require_refusal("no snapshot that Quorate can load");
@@ -57,7 +57,7 @@ fn a_copy_with_a_hole_is_refused_and_its_advice_keeps_the_earlier_writes() {
     bytes[start..start + 1000].fill(0);
     fs::write(log, bytes).unwrap();
 
-    let mut shop = Shop::new(145);
+    let mut shop = Shop::new();
     let options = format!("--hosts #.1 #.2 #.3 --from {}", original.directory().display());
     let refusal = shop.run(binary(), &format!("init shop {options}"));
     refusal.require_refusal("is damaged from byte");

@@ -54,7 +54,7 @@ fn a_store_serves_reads_with_any_disks_full_and_writes_while_two_have_room() {
     if !is_redis_installed() {
         return;
     }
-    let mut shop = Shop::new(40);
+    let mut shop = Shop::new();
     shop.init("--hosts #.1 #.2 #.3");
     for (host, disk) in (1..).zip(&disks) {
         Ran::of(Command::new("cp").arg("-aT").arg(shop.path(&format!("shop/#.{host}"))).arg(disk.path())).must();
@@ -195,7 +195,7 @@ fn a_store_writes_its_deleted_files_again_and_reports_what_it_cannot_mend() {
     if !is_redis_installed() {
         return;
     }
-    let mut shop = three_hosts(41);
+    let mut shop = three_hosts();
     assert_eq!(shop.ask(primary(&shop), 6379, "set order paid"), "OK");
     let homes = [1, 2, 3].map(|host| shop.path(&format!("host{host}")));
     for home in &homes {

@@ -75,7 +75,7 @@ fn no_command_needs_a_variable_an_option_for_tls_or_the_own_port() {
 
 #[test]
 fn each_command_for_maintenance_works() {
-    let mut shop = three_hosts(95);
+    let mut shop = three_hosts();
     shop.init("--add #.6");
     shop.start(6);
     await_output(&shop, "quorate status shop", "4 nodes");
@@ -91,7 +91,7 @@ fn roles_are_stored_after_a_handover_without_a_cluster() {
     if !is_redis_installed() {
         return;
     }
-    let shop = Shop::new(91);
+    let shop = Shop::new();
     let primary = Server::configured(Make::Ours, "");
     let replica = primary.replica("");
     await_that("the replica is linked", || replica.is_linked());
@@ -110,7 +110,7 @@ fn each_command_for_backups_works() {
     if !is_redis_installed() {
         return;
     }
-    let shop = three_hosts(92);
+    let shop = three_hosts();
     must(&shop, "ln -s shop new-shop");
     await_output(&shop, "quorate cli shop set hello world", "OK");
     let mut instant = String::new();
@@ -142,7 +142,7 @@ fn each_command_for_backups_works() {
 
 #[test]
 fn each_command_for_a_standby_works() {
-    let mut shop = Shop::new(93);
+    let mut shop = Shop::new();
     // `standby.rs` has sites with TLS.
     must(&shop, "quorate init east --hosts #.1 #.2 #.3 --no-tls");
     let mut links = Vec::new();
@@ -181,7 +181,7 @@ fn each_command_for_a_standby_works() {
 
 #[test]
 fn links_of_other_deployments_share_a_file_with_the_secret() {
-    let shop = Shop::new(94);
+    let shop = Shop::new();
     let [east, west] = [(); 2].map(|()| Server::start(&[]));
     let lines = Vec::from_iter(commands("standby").into_iter().filter(|line| line.contains("secret")));
     must(&shop, &lines[0]);

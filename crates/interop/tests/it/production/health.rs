@@ -83,7 +83,7 @@ fn a_missing_successor_and_a_gateway_that_is_cut_off_are_reported() {
     if !is_redis_installed() || !peers::has_program("promtool") {
         return;
     }
-    let mut shop = Shop::new(31);
+    let mut shop = Shop::new();
     shop.init("--hosts #.1 #.2 #.3 --profile cache");
     for systemd in HOSTS.map(|host| Systemd::start(&mut shop, host)) {
         systemd.await_ready();
@@ -121,7 +121,7 @@ fn hosts_start_one_after_the_other_and_a_restarted_one_is_ready_only_with_all_da
     if !is_redis_installed() {
         return;
     }
-    let mut shop = Shop::new(32);
+    let mut shop = Shop::new();
     shop.init("--hosts #.1 #.2 #.3");
     for host in HOSTS {
         Systemd::start(&mut shop, host).await_ready();
@@ -158,7 +158,7 @@ fn no_unit_gives_up_restarting() {
 
 #[test]
 fn a_host_is_ready_only_when_the_store_has_formed() {
-    let mut shop = Shop::new(128);
+    let mut shop = Shop::new();
     shop.init("--hosts #.1 #.2 #.3");
     let [systemd, _] = [1, 2].map(|host| Systemd::start(&mut shop, host));
     // systemd must go on to start the last host.

@@ -8,7 +8,7 @@ use super::Shop;
 
 #[test]
 fn a_rename_copies_its_value_only_for_an_old_backup_and_each_member_keeps_the_backlog_for_that() {
-    let mut shop = Shop::unencrypted(107);
+    let mut shop = Shop::unencrypted();
     let [primary, ..] = shop.unencrypted_roles();
     let mut client = shop.client_at(primary, 6379);
     let numbers = String::from_iter((0..200_000_u64).map(|number| (number * number).to_string()));
@@ -65,7 +65,7 @@ fn a_flood_of_messages_deposes_nobody_and_passes_the_bus_completely() {
     const PUBLISHERS: usize = 20;
     const PIPES: usize = 40;
     const DEPTH: usize = 100;
-    let shop = Shop::unencrypted(126);
+    let shop = Shop::unencrypted();
     let [primary, replica, _] = shop.unencrypted_roles();
     // Any subscriber makes the bus carry all messages to its node.
     let mut subscriber = shop.client_at(replica, 6380);
@@ -90,7 +90,7 @@ fn a_flood_of_messages_deposes_nobody_and_passes_the_bus_completely() {
 #[test]
 fn one_entry_for_many_readers_closes_none_of_them() {
     const READERS: usize = 200;
-    let shop = Shop::unencrypted(58);
+    let shop = Shop::unencrypted();
     let [primary, ..] = shop.unencrypted_roles();
     let mut writer = shop.client_at(primary, 6379);
     writer.order("CONFIG SET maxmemory-clients 32mb");
@@ -111,7 +111,7 @@ fn one_entry_for_many_readers_closes_none_of_them() {
 #[test]
 fn many_large_writes_enter_the_log_no_faster_than_the_members_commit() {
     const WRITERS: usize = 50;
-    let shop = Shop::unencrypted(125);
+    let shop = Shop::unencrypted();
     let [primary, ..] = shop.unencrypted_roles();
     let value = "v".repeat(1 << 20);
     let write = || pipe(&mut shop.client_at(primary, 6379), &["SET", "large", &value], 2);
@@ -136,7 +136,7 @@ fn many_large_writes_enter_the_log_no_faster_than_the_members_commit() {
 
 #[test]
 fn a_replica_leaves_a_long_reply_to_the_primary() {
-    let shop = Shop::unencrypted(126);
+    let shop = Shop::unencrypted();
     let [_, replica, _] = shop.unencrypted_roles();
     let mut client = shop.client_at(replica, 6379);
     let mut node = shop.client_at(replica, 6380);

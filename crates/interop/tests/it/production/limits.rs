@@ -9,7 +9,7 @@ fn lower_limits_cost_no_logged_write() {
     if !is_redis_installed() {
         return;
     }
-    let mut shop = three_hosts(14);
+    let mut shop = three_hosts();
     let [primary, replica, _] = shop.roles();
     for line in [
         "setbit bit 12000000 1",

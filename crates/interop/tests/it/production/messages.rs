@@ -10,7 +10,7 @@ use super::proxy::Proxy;
 
 #[test]
 fn the_bus_carries_messages_only_to_a_data_port_with_subscribers() {
-    let shop = Shop::unencrypted(55);
+    let shop = Shop::unencrypted();
     let [primary, replica, _] = shop.unencrypted_roles();
     let mut publisher = shop.client_at(primary, 6379);
     let mut at_client_port = shop.client_at(replica, 6379);
@@ -40,7 +40,7 @@ fn the_bus_carries_messages_only_to_a_data_port_with_subscribers() {
 
 #[test]
 fn the_backlog_keeps_the_messages_for_a_proxy_that_is_away() {
-    let shop = Shop::unencrypted(56);
+    let shop = Shop::unencrypted();
     let [primary, ..] = shop.unencrypted_roles();
     let mut writer = shop.client_at(primary, 6379);
     writer.order("CONFIG SET repl-backlog-size 100mb");
@@ -77,7 +77,7 @@ fn count_fsyncs(shop: &Shop, host: u8) -> u64 {
 
 #[test]
 fn a_write_needs_an_fsync_and_a_message_none_of_its_own() {
-    let shop = Shop::unencrypted(57);
+    let shop = Shop::unencrypted();
     let hosts @ [_, replica, _] = shop.unencrypted_roles();
     let mut client = shop.client_at(replica, 6379);
     let count_all = || hosts.iter().map(|host| count_fsyncs(&shop, *host)).sum::<u64>();
@@ -98,7 +98,7 @@ fn a_write_needs_an_fsync_and_a_message_none_of_its_own() {
 
 #[test]
 fn messages_for_a_node_that_hangs_take_little_memory() {
-    let mut shop = Shop::new(59);
+    let mut shop = Shop::new();
     shop.init("--no-tls --hosts #.1 #.2 #.3");
     for host in 1..=3 {
         // Otherwise the links to the node would be closed meanwhile.

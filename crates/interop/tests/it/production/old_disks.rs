@@ -43,7 +43,7 @@ fn a_primary_with_a_cut_log_yields_to_its_replicas() {
     if !is_redis_installed() {
         return;
     }
-    let mut shop = three_hosts(70);
+    let mut shop = three_hosts();
     let [primary, ..] = shop.roles();
     write(&shop, "earlier");
     write(&shop, "acknowledged");
@@ -54,7 +54,7 @@ fn a_primary_with_a_cut_log_yields_to_its_replicas() {
 
 #[test]
 fn a_recovery_prefers_the_whole_replica_to_a_primary_with_a_cut_log() {
-    let mut shop = Shop::new(118);
+    let mut shop = Shop::new();
     shop.init("--hosts #.1 #.2 #.3 #.4 #.5");
     for host in 1..=5 {
         shop.start(host);
@@ -83,7 +83,7 @@ fn a_recovery_prefers_the_whole_replica_to_a_primary_with_a_cut_log() {
 
 #[test]
 fn hosts_that_return_after_a_recovery_do_not_replace_the_recovered_one() {
-    let mut shop = three_hosts(84);
+    let mut shop = three_hosts();
     let [primary, replica, survivor] = shop.roles();
     let lost = [primary, replica];
     write(&shop, "before");
@@ -110,7 +110,7 @@ fn hosts_that_return_after_a_recovery_do_not_replace_the_recovered_one() {
 
 #[test]
 fn hosts_that_return_after_a_recovery_join_by_themselves_if_that_loses_nothing() {
-    let mut shop = three_hosts(153);
+    let mut shop = three_hosts();
     let [primary, replica, survivor] = shop.roles();
     write(&shop, "before");
     shop.servers[&replica].signal("-STOP");
@@ -150,7 +150,7 @@ fn emptied_hosts_found_no_second_store_and_admit_no_ended_password() {
     if !is_redis_installed() {
         return;
     }
-    let mut shop = Shop::new(71);
+    let mut shop = Shop::new();
     shop.init("--hosts #.1 #.2 #.3");
     shop.run("cp", "-a shop fresh").must();
     for host in HOSTS {
@@ -205,7 +205,7 @@ fn parts_of(shop: &Shop, host: u8, ending: &str) -> Vec<std::path::PathBuf> {
 
 #[test]
 fn a_changed_byte_or_an_emptied_base_harms_only_its_own_host() {
-    let mut shop = three_hosts(72);
+    let mut shop = three_hosts();
     let [primary, replica, _] = shop.roles();
     write(&shop, "acknowledged");
     lose_power(&mut shop);
@@ -224,7 +224,7 @@ fn a_changed_byte_or_an_emptied_base_harms_only_its_own_host() {
 
 #[test]
 fn a_longer_log_that_was_written_elsewhere_harms_only_its_own_host() {
-    let mut shop = three_hosts(119);
+    let mut shop = three_hosts();
     for (round, (is_primary, is_related)) in [(false, true), (true, true), (false, false)].into_iter().enumerate() {
         await_that("all hosts are in sync", || {
             shop.run(binary(), "status --tls --cacert shop/ca.crt #.1:6380").out.contains("sync set of 3")

@@ -9,7 +9,7 @@ use super::Shop;
 
 #[test]
 fn a_subscriber_gets_exactly_the_messages_that_were_acknowledged_during_its_subscription() {
-    let shop = Shop::unencrypted(144);
+    let shop = Shop::unencrypted();
     let proxy = shop.proxy("");
     let client = |way: u8| if way == 0 { proxy.log_in(&shop.password()) } else { shop.client_at(way, 6379) };
     for way in 0..4 {
@@ -28,7 +28,7 @@ fn a_subscriber_gets_exactly_the_messages_that_were_acknowledged_during_its_subs
 
 #[test]
 fn no_message_comes_twice_when_the_node_of_its_publisher_dies() {
-    let mut shop = Shop::unencrypted(146);
+    let mut shop = Shop::unencrypted();
     for is_at_primary in [true, false] {
         let [primary, replica, gateway] = shop.unencrypted_roles();
         let victim = if is_at_primary { primary } else { replica };
@@ -63,7 +63,7 @@ fn no_message_comes_twice_when_the_node_of_its_publisher_dies() {
 
 #[test]
 fn a_slow_read_gets_its_reply_and_other_clients_only_wait() {
-    let shop = Shop::unencrypted(145);
+    let shop = Shop::unencrypted();
     let [primary, replica, other] = shop.unencrypted_roles();
     let proxy = shop.proxy("");
     let mut report = shop.client_at(replica, 6379);

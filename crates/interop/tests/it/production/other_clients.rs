@@ -103,7 +103,7 @@ fn sentinel_clients_and_cluster_clients_outlast_a_failover() {
     let Some(python) = peers::python("redis", "other_clients.py") else { return };
     let Some(node) = peers::node("ioredis", "other_clients.js") else { return };
     let Some(hosts_file) = std::env::var_os(HOSTS_FILE) else { return repeat_with_own_names() };
-    let mut shop = Shop::new(132);
+    let mut shop = Shop::new();
     std::fs::write(hosts_file, "#.1 db1\n#.2 db2\n#.3 db3\n".replace('#', &shop.network)).unwrap();
     start(&mut shop);
     shop.await_health("sync set of 3");

@@ -48,7 +48,7 @@ fn prometheus_pages_within_a_minute_for_each_outage_and_for_no_healthy_store() {
     if !peers::has_program("prometheus") {
         return;
     }
-    let healthy = Shop::unencrypted(33);
+    let healthy = Shop::unencrypted();
     let mut shops = [34, 35, 36, 37].map(Shop::unencrypted);
     let [served, cut_off] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
     let _proxies = [healthy.proxy(&format!("--metrics {served}")), shops[3].proxy(&format!("--metrics {cut_off}"))];

@@ -74,8 +74,8 @@ impl Drop for Proxy {
 }
 
 impl Shop {
-    pub(super) fn unencrypted(test: u8) -> Shop {
-        let mut shop = Shop::new(test);
+    pub(super) fn unencrypted() -> Shop {
+        let mut shop = Shop::new();
         shop.network_threads = "2";
         shop.init("--no-tls --hosts #.1 #.2 #.3");
         shop.start_all();
@@ -114,7 +114,7 @@ impl Shop {
 
 #[test]
 fn a_connection_keeps_its_state_through_a_handover_and_a_crash() {
-    let mut shop = Shop::unencrypted(140);
+    let mut shop = Shop::unencrypted();
     let [_, replica, _] = shop.unencrypted_roles();
     let proxy = Proxy::start(&format!("redis://:{}@{}", shop.password(), shop.socket_address(replica, 6379)));
     let [mut client, mut subscriber, mut worker] = [(); 3].map(|()| proxy.log_in(&shop.password()));
@@ -160,7 +160,7 @@ fn a_connection_keeps_its_state_through_a_handover_and_a_crash() {
 
 #[test]
 fn the_requests_of_a_slow_reader_wait() {
-    let shop = Shop::unencrypted(148);
+    let shop = Shop::unencrypted();
     let proxy = shop.proxy("--max-memory 16mb");
     let [mut slow, mut other] = [(); 2].map(|()| proxy.log_in(&shop.password()));
     other.ask("SETRANGE large 1000000 x");
@@ -174,7 +174,7 @@ fn the_requests_of_a_slow_reader_wait() {
 
 #[test]
 fn a_primary_without_a_majority_makes_no_proxy_ready() {
-    let mut shop = Shop::unencrypted(129);
+    let mut shop = Shop::unencrypted();
     let [primary, first, second] = shop.unencrypted_roles();
     let metrics = free_port();
     let readiness = || http::get(metrics, "/ready").unwrap().0;
@@ -198,7 +198,7 @@ fn a_primary_without_a_majority_makes_no_proxy_ready() {
 
 #[test]
 fn it_starts_before_its_store_refuses_another_one_and_stops_cleanly() {
-    let mut shop = Shop::new(141);
+    let mut shop = Shop::new();
     shop.init("--no-tls --hosts #.1 #.2 #.3");
     let metrics = free_port();
     let directory = shop.path("shop/application");

@@ -48,7 +48,7 @@ fn await_local(client: &mut Client, request: &str) {
 
 #[test]
 fn a_replica_answers_only_reads_that_the_primary_need_not_see() {
-    let shop = Shop::unencrypted(80);
+    let shop = Shop::unencrypted();
     let [primary, replica, _] = shop.unencrypted_roles();
     let mut at_primary = shop.client_at(primary, 6379);
     let client = &mut shop.client_at(replica, 6379);
@@ -100,7 +100,7 @@ fn a_replica_answers_only_reads_that_the_primary_need_not_see() {
 
 #[test]
 fn a_value_that_was_only_read_reaches_no_disk_and_a_healthy_store_frees_its_backlog() {
-    let shop = Shop::unencrypted(81);
+    let shop = Shop::unencrypted();
     let hosts @ [primary, replica, _] = shop.unencrypted_roles();
     let mut client = shop.client_at(replica, 6379);
     let value = "v".repeat(1_000_000);
@@ -118,7 +118,7 @@ fn a_value_that_was_only_read_reaches_no_disk_and_a_healthy_store_frees_its_back
 
 /// Clients at each host count and read. Each reply must be at least as great as all that had come before its request.
 fn play_history(seed: u64) {
-    let mut shop = Shop::new(82);
+    let mut shop = Shop::new();
     shop.network = Lan::ip(0).to_string().rsplit_once('.').unwrap().0.to_owned();
     shop.network_threads = "2";
     let lan = Lan::create(7).unwrap();

@@ -69,8 +69,8 @@ struct Store {
 }
 
 impl Store {
-    fn start(test: u8) -> Store {
-        let mut shop = Shop::new(test);
+    fn start() -> Store {
+        let mut shop = Shop::new();
         shop.init("--no-tls --hosts #.1 #.2 #.3");
         for host in HOSTS {
             let path = shop.path(&format!("shop/#.{host}/quorate.conf"));
@@ -185,7 +185,7 @@ fn measure_restart(store: &mut Store, host: u8, signal: &str, traffic: &Traffic,
 
 #[test]
 fn each_host_restarts_under_load_without_a_full_sync() {
-    let mut store = Store::start(20);
+    let mut store = Store::start();
     let access = store.access.clone();
     let keys = setting("QUORATE_KEYS", size(1000, 10_000_000));
     access.node(access.await_primary(3)).fill(1000, (0..keys).map(|key| format!("SET key:{key:012} {key:064}")));
@@ -216,7 +216,7 @@ fn each_host_restarts_under_load_without_a_full_sync() {
 
 #[test]
 fn a_primary_rewinds_writes_that_only_its_own_file_has_after_two_failovers() {
-    let mut store = Store::start(21);
+    let mut store = Store::start();
     let access = store.access.clone();
     let old = access.await_primary(3);
     let replicas = [old % 3 + 1, (old + 1) % 3 + 1];
@@ -259,7 +259,7 @@ fn a_primary_rewinds_writes_that_only_its_own_file_has_after_two_failovers() {
 
 #[test]
 fn all_hosts_restart_without_a_full_sync_but_an_added_command_needs_one() {
-    let mut store = Store::start(22);
+    let mut store = Store::start();
     let access = store.access.clone();
     let primary = access.await_primary(3);
     let full_syncs = store.full_syncs();

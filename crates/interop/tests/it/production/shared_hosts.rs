@@ -155,7 +155,7 @@ fn two_stores_share_their_hosts_with_redis_and_one_takes_its_data_and_gives_them
     if !is_redis_installed() || Make::Redis88.program().is_none() {
         return;
     }
-    let shop = &Shop::new(142);
+    let shop = &Shop::new();
     let _old = [1, 2, 3].map(|host| {
         prepare_redis(shop, host);
         start_redis(shop, &format!("redis{host}.conf"))
@@ -209,7 +209,7 @@ fn a_store_of_two_shards_goes_back_to_one_redis_and_to_a_cluster() {
     if !is_redis_installed() || Make::Redis88.program().is_none() {
         return;
     }
-    let shop = &Shop::new(141);
+    let shop = &Shop::new();
     let options = "--port 6479 --no-tls --set cluster-shards=2 --set network-threads=1";
     run(shop, &format!("quorate init shop --hosts #.1 #.2 #.3 #.4 #.5 #.6 {options}"));
     let _hosts = start_hosts(shop, "shop", &[1, 2, 3, 4, 5, 6]);

@@ -6,7 +6,7 @@ use super::Shop;
 
 #[test]
 fn a_primary_with_a_slow_disk_hands_over_and_stays_out_until_it_keeps_up() {
-    let mut shop = Shop::new(83);
+    let mut shop = Shop::new();
     shop.init("--no-tls --hosts #.1 #.2 #.3");
     for host in 1..=3 {
         shop.configure(&format!("shop/#.{host}"), "enable-debug-command yes");

@@ -23,7 +23,7 @@ fn two_sites_lose_the_hosts_of_their_links_switch_switch_back_and_survive_a_powe
     if !is_redis_installed() {
         return;
     }
-    let mut shop = Shop::new(23);
+    let mut shop = Shop::new();
     shop.init("--hosts #.1 #.2 #.3");
     shop.run(binary(), "init west --hosts #.4 #.5 #.6 --standby-of shop").must();
     for host in 4..=6 {

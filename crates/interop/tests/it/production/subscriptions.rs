@@ -39,7 +39,7 @@ fn greet_rooms(subscriber: &mut Client, publisher: &mut Client) -> usize {
 
 #[test]
 fn a_message_behind_a_subscription_reaches_it_and_no_earlier_one_does() {
-    let shop = Shop::unencrypted(66);
+    let shop = Shop::unencrypted();
     let [primary, replica, _] = shop.unencrypted_roles();
     let proxy = shop.proxy("");
     let [mut subscriber, mut publisher] = [(); 2].map(|()| proxy.log_in(&shop.password()));
@@ -54,7 +54,7 @@ fn a_message_behind_a_subscription_reaches_it_and_no_earlier_one_does() {
 
 #[test]
 fn a_subscription_behind_another_request_begins_when_it_is_read() {
-    let shop = Shop::unencrypted(114);
+    let shop = Shop::unencrypted();
     shop.unencrypted_roles();
     let proxy = shop.proxy("");
     let [mut subscriber, mut publisher] = [(); 2].map(|()| proxy.log_in(&shop.password()));
@@ -103,7 +103,7 @@ fn a_message_follows_the_subscriptions_that_a_busy_thread_has_not_read_yet() {
 
 #[test]
 fn a_message_that_has_counted_a_subscriber_reaches_it_however_it_leaves() {
-    let shop = Shop::unencrypted(69);
+    let shop = Shop::unencrypted();
     let [primary, ..] = shop.unencrypted_roles();
     let proxy = shop.proxy("");
     let at_proxy = [(); 2].map(|()| proxy.log_in(&shop.password()));
@@ -130,7 +130,7 @@ fn a_message_that_has_counted_a_subscriber_reaches_it_however_it_leaves() {
 #[test]
 fn pipelined_changes_get_the_replies_of_one_server_with_its_rights() {
     const USER: &str = "ACL SETUSER reader on >secret +@all -punsubscribe &a &b &c &a*";
-    let shop = Shop::unencrypted(67);
+    let shop = Shop::unencrypted();
     let [primary, replica, _] = shop.unencrypted_roles();
     let proxy = shop.proxy("");
     let alone = Server::start(&[]);
@@ -176,7 +176,7 @@ fn pipelined_changes_get_the_replies_of_one_server_with_its_rights() {
 
 #[test]
 fn a_host_that_has_missed_the_end_of_a_right_gives_its_subscriber_no_later_message() {
-    let shop = Shop::unencrypted(68);
+    let shop = Shop::unencrypted();
     let [primary, replica, _] = shop.unencrypted_roles();
     let mut operator = shop.client_at(primary, 6379);
     operator.order("ACL SETUSER partner on >secret +subscribe &prices");

@@ -133,7 +133,7 @@ fn each_command_takes_each_kind_of_target_and_shows_no_password() {
     if !is_redis_installed() {
         return;
     }
-    let mut shop = three_hosts(90);
+    let mut shop = three_hosts();
     let source = Server::start(&[]);
     shop.await_health("sync set of 3");
     // The hosts' config files keep the first password.

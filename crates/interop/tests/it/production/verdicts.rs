@@ -16,7 +16,7 @@ fn with_one_of_three_hosts_down_no_other_may_stop() {
     if !is_redis_installed() {
         return;
     }
-    let mut shop = three_hosts(120);
+    let mut shop = three_hosts();
     let [_, other, lost] = shop.roles();
     shop.kill(lost);
     await_that("a handover says that the vote is needed", || run(&shop, "quorate handover shop").code == Some(2));
@@ -31,7 +31,7 @@ fn with_one_of_three_hosts_down_no_other_may_stop() {
 
 #[test]
 fn a_full_proxy_is_a_problem() {
-    let shop = Shop::unencrypted(115);
+    let shop = Shop::unencrypted();
     shop.unencrypted_roles();
     let proxy = shop.proxy("--max-clients 2");
     let clients = [(); 2].map(|()| proxy.log_in(&shop.password()));
@@ -43,7 +43,7 @@ fn a_full_proxy_is_a_problem() {
 
 #[test]
 fn a_store_is_down_until_the_host_with_its_first_data_has_started() {
-    let mut shop = Shop::new(116);
+    let mut shop = Shop::new();
     let old = Server::start(&[]);
     old.order("SET a 1; SAVE");
     shop.init(&format!("--hosts #.1 #.2 #.3 --from {}", old.directory().join("dump.rdb").display()));
@@ -58,7 +58,7 @@ fn a_store_is_down_until_the_host_with_its_first_data_has_started() {
 
 #[test]
 fn a_proxy_listens_at_the_port_that_init_has_named() {
-    let shop = Shop::new(117);
+    let shop = Shop::new();
     let port = quorate_interop::free_port();
     shop.init(&format!("--hosts #.1 #.2 #.3 --port {}", port - (7000 - 6379)));
     let _proxy = Process::start(&mut quorate(&format!("proxy {}", shop.path("shop/application").display())));
@@ -70,7 +70,7 @@ fn a_store_that_rejects_each_write_is_down() {
     if !is_redis_installed() {
         return;
     }
-    let shop = three_hosts(127);
+    let shop = three_hosts();
     for (setting, error, problem) in [
         ("maxmemory 1", "OOM", "Writes that need memory fail"),
         ("maxmemory-policy volatile-lru", "OOM", "has no key to evict"),
@@ -87,7 +87,7 @@ fn a_backup_follows_a_new_password_and_a_deleted_node_is_no_outage() {
     if !is_redis_installed() {
         return;
     }
-    let shop = three_hosts(121);
+    let shop = three_hosts();
     await_output(&shop, "quorate cluster call shop flushall", "READONLY");
     run(&shop, "quorate cluster leave host1 --dry-run").require(0, "added a host");
     let _backup = Process::start(&mut shell(&shop, "exec quorate backup run shop bucket --upload-every 200ms"));

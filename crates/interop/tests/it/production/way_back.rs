@@ -12,7 +12,7 @@ fn a_store_goes_back_host_by_host_with_its_keys_users_and_settings() {
         return;
     }
     let earlier = std::env::var_os("QUORATE_EARLIER_BINARY").unwrap_or_else(binary);
-    let mut shop = three_hosts(143);
+    let mut shop = three_hosts();
     shop.roles();
     for line in ["acl setuser app on >secret ~* +@all", "config set slowlog-max-len 77", "config rewrite"] {
         assert_eq!(shop.ask(1, 6379, line), "OK");

@@ -32,7 +32,7 @@ fn a_host_that_is_cut_off_or_loads_refuses_applications_and_admits_the_tools() {
     if !is_redis_installed() {
         return;
     }
-    let mut shop = Shop::new(130);
+    let mut shop = Shop::new();
     shop.init("--hosts #.1 #.2 #.3");
     for host in 1..=3 {
         shop.configure(&format!("shop/#.{host}"), "enable-debug-command yes");
@@ -75,7 +75,7 @@ fn a_host_that_is_cut_off_or_loads_refuses_applications_and_admits_the_tools() {
 
 #[test]
 fn a_primary_that_is_cut_off_closes_a_writer_instead_of_answering_uncommitted() {
-    let shop = Shop::unencrypted(133);
+    let shop = Shop::unencrypted();
     let [primary, second, third] = shop.unencrypted_roles();
     let mut writer = shop.client_at(primary, 6379);
     for replica in [second, third] {
@@ -91,7 +91,7 @@ fn the_load_balancer_takes_its_clients_from_a_frozen_host() {
     if !is_redis_installed() || !peers::has_program("haproxy") {
         return;
     }
-    let shop = three_hosts(131);
+    let shop = three_hosts();
     let [_, frozen, _] = shop.roles();
     let path = shop.path("shop/haproxy.cfg");
     let address = format!("{}.{BALANCER}:{BALANCER_PORT}", shop.network);

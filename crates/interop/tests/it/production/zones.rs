@@ -11,7 +11,7 @@ fn a_host_in_a_third_zone_takes_the_place_of_one_in_the_crowded_zone() {
     if !is_redis_installed() {
         return;
     }
-    let mut shop = Shop::new(113);
+    let mut shop = Shop::new();
     shop.init("--hosts #.1 #.2 #.3");
     let start_in = |shop: &mut Shop, host: u8, zone: &str| {
         shop.configure(&format!("shop/#.{host}"), &format!("availability-zone {zone}"));
@@ -60,7 +60,7 @@ fn four_shards_survive_the_crash_and_the_silence_of_each_zone_twice() {
     if !is_measurement() {
         return;
     }
-    let mut shop = Shop::new(112);
+    let mut shop = Shop::new();
     let hosts = Vec::from_iter((1..=12).map(|host| format!("#.{host}=zone{}", host % 3)));
     shop.init(&format!("--no-tls --hosts {}", hosts.join(" ")));
     for host in 1..=12 {

@@ -35,13 +35,14 @@ pub(super) struct Site {
 
 impl Site {
     /// `None` if this machine has no cgroups for tests.
-    pub(super) fn start(test: u8, story: &Story) -> Option<Site> {
+    pub(super) fn start(story: &Story) -> Option<Site> {
         let hosts = 1..=3 * story.shard_count;
         let mut limits = Vec::from_iter(hosts.clone().map(|host| (format!("host{host}"), HOST_BYTES)));
         limits.extend([("proxy".to_owned(), PROXY_BYTES), ("backup".to_owned(), HOST_BYTES)]);
+        let shop = Shop::new();
         let mut containers = BTreeMap::new();
         for (name, bytes) in limits {
-            match Container::new(&format!("{test}-{name}"), bytes) {
+            match Container::new(&format!("{}-{name}", shop.network), bytes) {
                 Ok(container) => containers.insert(name, container),
                 Err(error) => {
                     quorate_stdx::report_skip(&format!("memory limits of the kernel: {error}"));
@@ -49,7 +50,6 @@ impl Site {
                 }
             };
         }
-        let shop = Shop::new(test);
         let addresses = Vec::from_iter(hosts.clone().map(|host| format!("#.{host}")));
         shop.init(&format!("--no-tls --hosts {}", addresses.join(" ")));
         let mut site = Site {

@@ -17,7 +17,7 @@ fn raw_client(shop: &Shop, proxy: &Proxy) -> Wire {
 
 #[test]
 fn greedy_clients_are_refused_within_the_limit_and_the_others_get_no_error() {
-    let shop = Shop::unencrypted(149);
+    let shop = Shop::unencrypted();
     let proxy = shop.proxy(&format!("--max-memory {MAX_MEMORY} --wait-limit 30s"));
     let mut modest = proxy.log_in(&shop.password());
     modest.order("WATCH n");
@@ -71,7 +71,7 @@ fn a_host_never_holds_the_replies_to_all_clients_of_a_proxy() {
 }
 
 fn require_paced_replies(client_count: usize, reply_len: usize) {
-    let shop = Shop::unencrypted(63);
+    let shop = Shop::unencrypted();
     let [primary, ..] = shop.unencrypted_roles();
     let proxy = shop.proxy("--wait-limit 30s");
     let page = "x".repeat(reply_len);
@@ -96,7 +96,7 @@ fn require_paced_replies(client_count: usize, reply_len: usize) {
 
 #[test]
 fn only_the_scripts_that_a_host_has_accepted_stay() {
-    let shop = Shop::unencrypted(151);
+    let shop = Shop::unencrypted();
     let proxy = shop.proxy("");
     let mut direct = shop.client_at(1, 6379);
     direct.order("ACL SETUSER reader on >word +get +multi +exec");
@@ -115,7 +115,7 @@ fn only_the_scripts_that_a_host_has_accepted_stay() {
 #[test]
 fn writers_wait_in_their_sockets_while_the_primary_stands_still_and_each_write_runs_once() {
     const WRITERS: usize = 200;
-    let shop = Shop::unencrypted(51);
+    let shop = Shop::unencrypted();
     let [primary, ..] = shop.unencrypted_roles();
     shop.client_at(primary, 6379).order("CONFIG SET cluster-node-timeout 60000 cluster-quick-failover no");
     let proxy = shop.proxy(&format!("--max-memory {MAX_MEMORY} --wait-limit 30s"));

@@ -19,7 +19,7 @@ impl Shop {
 
 #[test]
 fn a_new_password_strands_only_the_proxies_that_are_named() {
-    let mut shop = Shop::unencrypted(152);
+    let mut shop = Shop::unencrypted();
     let lasting = Proxy::start(&shop.copy_application("new"));
     let of_earlier_release = shop.copy_application("old");
     fs::remove_file(shop.path("old/proxy-password")).unwrap();
@@ -46,7 +46,7 @@ fn a_new_password_strands_only_the_proxies_that_are_named() {
 
 #[test]
 fn a_restarted_proxy_finds_the_hosts_that_it_has_learned() {
-    let mut shop = Shop::unencrypted(155);
+    let mut shop = Shop::unencrypted();
     let directory = shop.copy_application("application");
     fs::write(shop.path("application/addresses"), format!("redis://{}\n", shop.socket_address(1, 6380))).unwrap();
     let first = Proxy::start(&directory);
@@ -81,7 +81,7 @@ fn proxies_and_sentinel_clients_follow_a_host_whose_address_changes() {
         return;
     }
     let lan = Lan::create(4).unwrap();
-    let mut shop = Shop::new(110);
+    let mut shop = Shop::new();
     shop.network = Lan::ip(0).to_string().rsplit_once('.').unwrap().0.to_owned();
     shop.init("--no-tls --hosts #.1 #.2 #.3");
     for host in 1..=3 {

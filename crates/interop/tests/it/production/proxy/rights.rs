@@ -16,7 +16,7 @@ const READER: &str = "ACL SETUSER reader on >word ~open:* &open +get +set +evals
 
 #[test]
 fn each_client_has_the_rights_of_its_own_login() {
-    let shop = Shop::unencrypted(142);
+    let shop = Shop::unencrypted();
     let [primary, ..] = shop.unencrypted_roles();
     let mut admin = shop.client_at(primary, 6379);
     admin.order(READER);
@@ -169,7 +169,7 @@ fn logged_incarnation(shop: &Shop, host: u8) -> u64 {
 
 #[test]
 fn a_link_gets_no_further_than_the_logins_of_its_guests() {
-    let shop = Shop::unencrypted(143);
+    let shop = Shop::unencrypted();
     let [primary, replica, _] = shop.unencrypted_roles();
     let mut admin = shop.client_at(primary, 6379);
     admin.order(READER);
@@ -199,7 +199,7 @@ fn a_link_gets_no_further_than_the_logins_of_its_guests() {
 
 #[test]
 fn a_proxy_that_has_not_heard_of_a_kill_can_not_bring_its_client_back() {
-    let shop = Shop::unencrypted(19);
+    let shop = Shop::unencrypted();
     let [primary, ..] = shop.unencrypted_roles();
     let mut admin = shop.client_at(primary, 6380);
     admin.order(READER);

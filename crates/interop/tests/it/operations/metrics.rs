@@ -6,7 +6,7 @@ use quorate_interop::deployment::NAME;
 use quorate_interop::{Make, Ran, Server, await_that, free_port, http, metrics, peers, repository};
 use serde_json::Value;
 
-use crate::released::{Deployment, is_shown};
+use crate::compatibility::released::{Deployment, is_shown};
 
 const OPEN: &str = "application/openmetrics-text; version=1.0.0";
 

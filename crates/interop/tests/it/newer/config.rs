@@ -162,7 +162,11 @@ fn users_are_shown_as_newer_servers_show_them() {
             let [our, their] = [&ours, &theirs].map(|server| {
                 let mut client = server.connect();
                 client.must("ACL DELUSER u");
-                assert_eq!(shown(&crate::acl::call(&mut client, &format!("ACL SETUSER u {rules}"))), "OK", "{rules}");
+                assert_eq!(
+                    shown(&crate::server::acl::call(&mut client, &format!("ACL SETUSER u {rules}"))),
+                    "OK",
+                    "{rules}"
+                );
                 let line = items(&client.reply("ACL LIST")).iter().map(shown).find(|line| line.starts_with("user u "));
                 // Redis 8 shows this for every user, and Valkey 9 for none. Only Valkey has rules for databases.
                 line.unwrap().replace(" sanitize-payload", "").replace(" alldbs", "").replace("(alldbs ", "(")

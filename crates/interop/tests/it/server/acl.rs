@@ -28,7 +28,7 @@ fn unordered(told: &str) -> String {
     format!("{rest:?} {:?}", BTreeSet::from_iter(about))
 }
 
-/// Redis 7.0 reports these rules as they were given, except for the order of commands. `newer_config.rs` has those that
+/// Redis 7.0 reports these rules as they were given, except for the order of commands. `newer/config.rs` has those that
 /// newer servers report otherwise.
 const RULES: &[&str] = &[
     "",

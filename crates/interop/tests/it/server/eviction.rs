@@ -3,7 +3,7 @@
 use quorate_client::Client;
 use quorate_interop::{Make, Server, Talk};
 
-use crate::scripts::begin_script;
+use crate::server::scripts::begin_script;
 
 #[test]
 fn news_of_evicted_keys_is_no_reason_to_evict_more() {

@@ -3,7 +3,7 @@
 use quorate_client::Reply;
 use quorate_interop::{Make, Server, Talk};
 
-use crate::scripts::{ENDLESS, await_busy, begin_script};
+use crate::server::scripts::{ENDLESS, await_busy, begin_script};
 
 fn answer_until_closed(server: &Server, text: &str) -> String {
     let mut wire = server.wire();

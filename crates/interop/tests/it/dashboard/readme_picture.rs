@@ -9,7 +9,7 @@ use quorate_interop::local::Local;
 use quorate_interop::{Process, free_port, quorate, repository};
 use quorate_stdx::Rng;
 
-use crate::dashboard_views::await_points;
+use crate::dashboard::views::await_points;
 
 /// Reads and writes keys until the sender of `end` is dropped.
 fn work(port: u16, end: &Receiver<()>) {

@@ -10,7 +10,7 @@ fn a_primary_is_failed_over_from_its_panel_and_a_dead_node_fits_on_a_phone() {
     let [primary, replica] = Server::pair(Make::Ours, &[]).unwrap();
     primary.ask("SET only key");
     let dashboard = Dashboard::watch(&[primary.address(), replica.address()], &["--actions"]);
-    crate::dashboard_status::await_nodes(&dashboard, 2);
+    crate::dashboard::status::await_nodes(&dashboard, 2);
     let address = primary.address().to_string();
     let browser = Browser::start(390, 844);
     if let Some(browser) = &browser {

@@ -238,7 +238,7 @@ fn a_scan_of_a_cluster_finds_the_keys_of_all_nodes() {
     let keys: BTreeSet<String> = (0..100).map(|number| format!("key:{number}")).collect();
     let mut router = cluster.router(0);
     let mut scan = |options: &[&str]| {
-        crate::newer_clients::scan(1, |cursor| {
+        crate::newer::clients::scan(1, |cursor| {
             let words = [&["CLUSTERSCAN", cursor], options].concat();
             router.call(cursor.as_bytes(), &Vec::from_iter(words.into_iter().map(str::as_bytes)))
         })

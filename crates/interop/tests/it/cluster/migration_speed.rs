@@ -2,7 +2,7 @@
 //!
 //! A normal run moves few keys, and only checks that no write is lost. This command prints figures, also for redis-cli
 //! and two Redis nodes without load:
-//! `MIGRATION_KEYS=300000 cargo test -p quorate-interop --test it cluster_migration_speed:: -- --nocapture`
+//! `MIGRATION_KEYS=300000 cargo test -p quorate-interop --test it cluster::migration_speed:: -- --nocapture`
 //! `MIGRATION_RATE` sets the writes per second (default with figures: 30000).
 
 use std::collections::BTreeMap;

@@ -29,7 +29,7 @@ use quorate_interop::{Talk, Traffic, await_that, connect, fake, items, localhost
 use redis::{ConnectionLike, RedisResult};
 
 const PAGES: &str =
-    concat!(include_str!("../../../../docs/applications.md"), include_str!("../../../../docs/howto/locks.md"));
+    concat!(include_str!("../../../../../docs/applications.md"), include_str!("../../../../../docs/howto/locks.md"));
 /// All counters have this hash tag, so one primary has them.
 const TAG: &str = "{orders}";
 const BETWEEN_STEPS: Duration = Duration::from_millis(20);
@@ -269,12 +269,12 @@ fn the_locks_of_all_libraries_exclude_each_other_and_outlast_a_server() {
 /// `production/examples.rs` runs these programs. The indentation may differ.
 fn is_in_an_example(block: &str) -> bool {
     let sources = [
-        include_str!("../../../../examples/java/src/main/resources/application-single.properties"),
-        include_str!("../../../../examples/java/src/main/java/example/RedissonExample.java"),
-        include_str!("../../../../examples/java/src/main/java/example/RedLockExample.java"),
-        include_str!("../../../../examples/java/src/main/java/example/JedisExample.java"),
-        include_str!("../../../../examples/go/goredis/main.go"),
-        include_str!("../../../../examples/go/rueidis/main.go"),
+        include_str!("../../../../../examples/java/src/main/resources/application-single.properties"),
+        include_str!("../../../../../examples/java/src/main/java/example/RedissonExample.java"),
+        include_str!("../../../../../examples/java/src/main/java/example/RedLockExample.java"),
+        include_str!("../../../../../examples/java/src/main/java/example/JedisExample.java"),
+        include_str!("../../../../../examples/go/goredis/main.go"),
+        include_str!("../../../../../examples/go/rueidis/main.go"),
     ];
     let words = |text: &str| Vec::from_iter(text.split_whitespace()).join(" ");
     sources.iter().any(|source| words(source).contains(&words(block)))

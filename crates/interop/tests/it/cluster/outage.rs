@@ -2,7 +2,7 @@
 //! writes, and whether acknowledged writes are lost.
 //!
 //! A normal run kills once. For figures:
-//! `OUTAGE_RUNS=20 cargo test -p quorate-interop --test it cluster_outage:: -- --nocapture`
+//! `OUTAGE_RUNS=20 cargo test -p quorate-interop --test it cluster::outage:: -- --nocapture`
 
 use std::time::Duration;
 

@@ -2,6 +2,15 @@
 //!
 //! With three shards, the tags `{b}` and `{f}` are on the first, `{c}` is on the second, and `{a}` on the third.
 
+mod cost;
+mod faults;
+mod libraries;
+mod receipts;
+mod shared_settings;
+mod slow_nodes;
+mod spanning;
+mod stops;
+
 use std::collections::BTreeSet;
 
 use quorate_client::{Client, Reply};

@@ -1,0 +1,9 @@
+//! Tests that replies, formats and names are those that clients, Redis and our earlier releases expect.
+
+pub(crate) mod applications;
+mod commands;
+mod differential;
+mod formats;
+mod libraries;
+pub(crate) mod released;
+mod script_engine;

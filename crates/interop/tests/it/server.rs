@@ -1,0 +1,32 @@
+//! Tests one server: its connections, commands, memory and files.
+
+pub(crate) mod acl;
+mod blocking;
+mod byte_streams;
+mod connections;
+mod descriptors;
+mod durability;
+mod eviction;
+mod expiry;
+mod files;
+mod full_cache;
+mod growth;
+mod http_requests;
+pub(crate) mod idle;
+mod idle_clients;
+mod late_messages;
+mod linearizability;
+mod logs;
+mod memory;
+mod migrate;
+mod neighbours;
+mod output_limits;
+mod refusals;
+mod renamed_commands;
+pub(crate) mod scripts;
+mod sessions;
+mod soak;
+mod socket_io;
+mod text_files;
+mod tracking;
+mod valgrind;
