@@ -105,7 +105,7 @@ pub enum Action {
     HandOver,
     /// Give it to [`crate::reads::HeldLease`].
     ReadLease(ReadLease),
-    /// Give replication our new identity, which our primary must learn with the next handshake.
+    /// The shard is new. Our primary must learn it with the next handshake, and gateways with their next grant.
     Reconfigure,
     /// Requests that wait for this primary are refused from now on.
     Refuse,

@@ -467,6 +467,13 @@ impl Data {
         Some(LogPosition { shard: shard?, branch, offset })
     }
 
+    /// Call it when the shard or the branch of [`Data::receipt_position`] changes. A forwarded write may run only in the history that
+    /// its gateway will ask about.
+    pub fn fence_grants(&self) {
+        self.grants.incarnations.fence_all();
+        self.send_to_all(|| ThreadMessage::Fenced);
+    }
+
     /// All threads that answer clients.
     pub fn serving(&self) -> impl Iterator<Item = &WorkerHandle> {
         self.network_threads().iter().chain(self.observers.get())

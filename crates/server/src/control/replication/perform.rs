@@ -62,7 +62,7 @@ impl Inner {
             Output::CloseLog => {
                 server.aof.suspend(server);
                 server.replog.close();
-                fence_grants(server);
+                server.fence_grants();
                 if let Some(set) = &server.sync_set {
                     set.on_log_closed(server);
                 }
@@ -72,12 +72,12 @@ impl Inner {
                 everyone.expect("a change of role has exclusive access").exclusive().drop_drafts();
                 events::on_role(server, &role);
                 self.publish_role(server, &role);
-                fence_grants(server);
+                server.fence_grants();
             }
             Output::Adopt(history) => {
                 server.history.store(Arc::new(history));
                 server.aof.renamed(server);
-                fence_grants(server);
+                server.fence_grants();
             }
             Output::RecordTerm(history) => {
                 server.history.store(Arc::new(history));
@@ -311,12 +311,6 @@ impl Inner {
             }
         }
     }
-}
-
-/// A forwarded write may run only in the branch that its gateway will ask about.
-fn fence_grants(server: &Server) {
-    server.grants.incarnations.fence_all();
-    server.send_to_all(|| ThreadMessage::Fenced);
 }
 
 /// Records that our primary's stream starts or ends now. At this moment we hold its data, however briefly the stream

@@ -189,6 +189,7 @@ impl Host for ServerHost<'_> {
                 self.order(Order::Lead);
             }
             Action::Reconfigure => {
+                server.fence_grants();
                 let settings = settings::of(&server.config.load(), server.commit_point.identity());
                 replication::submit(server, Input::Configure(Box::new(settings)));
             }
