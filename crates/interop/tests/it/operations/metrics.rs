@@ -80,7 +80,9 @@ fn prometheus_reads_all_released_names_in_both_formats() {
         let names = Ran::of(parser.args([process.metrics(), fetch(process, OPEN, OPEN)])).must();
         read.insert(place, names.lines().map(str::to_owned).collect());
     }
-    let missing = Vec::from_iter(include_str!("released/metrics.txt").lines().filter(|line| !is_shown(line, &read)));
+    let missing = Vec::from_iter(
+        include_str!("../compatibility/released/metrics.txt").lines().filter(|line| !is_shown(line, &read)),
+    );
     assert!(missing.is_empty(), "the endpoints lack {missing:?}");
 }
 

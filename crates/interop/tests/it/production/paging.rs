@@ -49,7 +49,7 @@ fn prometheus_pages_within_a_minute_for_each_outage_and_for_no_healthy_store() {
         return;
     }
     let healthy = Shop::unencrypted();
-    let mut shops = [34, 35, 36, 37].map(Shop::unencrypted);
+    let mut shops: [Shop; 4] = std::array::from_fn(|_| Shop::unencrypted());
     let [served, cut_off] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
     let _proxies = [healthy.proxy(&format!("--metrics {served}")), shops[3].proxy(&format!("--metrics {cut_off}"))];
     let mut jobs = Vec::from_iter(OUTAGES.iter().zip(&shops).map(|(it, shop)| (it.name.to_owned(), hosts(shop))));
