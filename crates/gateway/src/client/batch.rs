@@ -200,7 +200,7 @@ impl<S: SessionDriver> Client<'_, S> {
             if command.role() == Role::Publish {
                 self.limit_starts(command, &words);
                 drop(words);
-                may_follow &= self.driver.may_publish_now(requests.rest().len());
+                may_follow &= self.driver.may_publish_now(requests.rest().len(), self.links.has_changing_subscribers());
             }
             let effect = self.effect_of(command);
             return may_follow.then_some(Follower { command, request_count: 1, effect, is_about_session: false });
@@ -223,7 +223,7 @@ impl<S: SessionDriver> Client<'_, S> {
                 && self.driver.is_admitted(command, words)
         })?;
         let publishes = transaction.queue.iter().any(|queued| queued.command.role() == Role::Publish);
-        if publishes && !self.driver.may_publish_now(requests.rest().len()) {
+        if publishes && !self.driver.may_publish_now(requests.rest().len(), self.links.has_changing_subscribers()) {
             return None;
         }
         let request_count = transaction.queue.len() as u64 + 2;

@@ -230,7 +230,8 @@ pub trait SessionDriver: Connection {
     /// Whether a request for this node can do without a remote session.
     fn may_run_here(&self, command: Self::Command, needs: Needs, slots: &Self::Slots) -> bool;
     /// Whether the other threads have read the requests that had arrived before a PUBLISH. `rest_len` bytes of the input follow it.
-    fn may_publish_now(&mut self, rest_len: usize) -> bool;
+    /// With `has_changes`, clients of this thread are changing their subscriptions.
+    fn may_publish_now(&mut self, rest_len: usize, has_changes: bool) -> bool;
     /// Whether this node has found that it can't serve.
     fn has_obstacle(&self) -> bool;
     /// Outside of a cluster: the replicas of this node.

@@ -7,7 +7,7 @@ use quorate_stdx::Offset;
 
 use crate::client::context::Client;
 use crate::client::destination::Needs;
-use crate::client::driver::{Command, Role, SessionDriver};
+use crate::client::driver::{Command, Role, SessionDriver, State};
 use crate::client::links::{OWN, Reach};
 use crate::client::merge::{Answer, Coverage, Merge};
 use crate::client::placement::Placement;
@@ -257,6 +257,11 @@ impl<S: SessionDriver> Client<'_, S> {
     pub fn spread(&mut self, policy: Policy, words: &[&[u8]], reply: Vec<u8>, closes_after_reply: bool) {
         self.session.closes_after_reply = closes_after_reply;
         self.session.is_profile_current = false;
+        let State { input_end, read_at, .. } = self.state();
+        if read_at == self.now {
+            // It may end within this turn, behind a PUBLISH that a later SUBSCRIBE of the same read must get.
+            self.session.note_earlier_read(input_end, self.driver.clock().mono);
+        }
         let has_failed = reply.starts_with(b"-");
         let mut targets = self.links.topology.primaries.clone();
         let mut gather = match policy {

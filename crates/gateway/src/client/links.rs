@@ -219,6 +219,8 @@ pub struct Links {
     pub(crate) subscribers: BTreeSet<ClientId>,
     /// Those whose request changes their subscriptions.
     pub(crate) changing_subscribers: BTreeSet<ClientId>,
+    /// Those among them that add a name behind a removal.
+    pub(crate) switching_subscribers: BTreeSet<ClientId>,
     pub(crate) has_unsent_changes: bool,
     pub(crate) feed_receiver: feed::Receiver,
     pub(crate) pending_feeds: feed::Pending,
@@ -495,6 +497,7 @@ impl Links {
     pub fn on_client_closed(&mut self, id: ClientId, session: &ClientSession) {
         self.subscribers.remove(&id);
         self.changing_subscribers.remove(&id);
+        self.switching_subscribers.remove(&id);
         for remote in &session.remotes {
             self.outgoing[remote.link].close_remote(remote.number);
         }
@@ -656,9 +659,17 @@ impl Links {
         if has_blocked { until_timer.min(WATCH_INTERVAL) } else { until_timer }
     }
 
-    /// The clients whose changes of subscriptions a PUBLISH of another thread could overtake. With a feed, their start makes up for that.
+    pub fn has_changing_subscribers(&self) -> bool {
+        !self.changing_subscribers.is_empty()
+    }
+
+    /// The clients whose changes of subscriptions a PUBLISH must not overtake.
+    ///
+    /// With a feed, an addition starts early enough. But a removal ends only with its confirmation, so a client that switches would
+    /// get the message under its old name.
     pub fn unconfirmed_subscribers(&self) -> impl Iterator<Item = ClientId> {
-        self.changing_subscribers.iter().copied().filter(|_| !self.welcome.has_feed)
+        let clients = if self.welcome.has_feed { &self.switching_subscribers } else { &self.changing_subscribers };
+        clients.iter().copied()
     }
 
     /// Whether the next [`Gateway::sweep_if_due`](crate::Gateway::sweep_if_due) is a regular one.

@@ -319,6 +319,9 @@ impl<S: SessionDriver> Client<'_, S> {
                         *changes.removals.entry(removed).or_default() += 1;
                     }
                 }
+                if listen.is_on && !changes.removals.is_empty() {
+                    self.links.switching_subscribers.insert(self.id);
+                }
                 self.listen_here_uncounted(listen);
             }
             for &remote in &remotes {
@@ -465,6 +468,7 @@ impl<S: SessionDriver> Client<'_, S> {
         }
         self.session.changes = None;
         self.links.changing_subscribers.remove(&self.id);
+        self.links.switching_subscribers.remove(&self.id);
         if !self.state().is_subscriber && !self.state().is_monitor {
             self.links.subscribers.remove(&self.id);
         }

@@ -76,6 +76,29 @@ fn a_subscription_behind_another_request_begins_when_it_is_read() {
 }
 
 #[test]
+fn a_message_behind_a_switch_of_subscriptions_comes_once_and_under_the_new_name() {
+    let shop = Shop::unencrypted();
+    let [primary, replica, _] = shop.unencrypted_roles();
+    let proxy = shop.proxy("");
+    let at_proxy = [(); 3].map(|()| proxy.log_in(&shop.password()));
+    let at_hosts = [primary, replica].map(|host| [(); 3].map(|()| shop.client_at(host, 6379)));
+    for [mut subscriber, mut publishers @ ..] in at_hosts.into_iter().chain([at_proxy]) {
+        subscriber.ask("SUBSCRIBE room");
+        for round in 0..100 {
+            let publisher = &mut publishers[round % 2];
+            subscriber.send("UNSUBSCRIBE room; PSUBSCRIBE ro*");
+            publisher.ask("PUBLISH room wide");
+            let heard = [(); 3].map(|()| subscriber.hear());
+            assert_eq!(heard, ["[unsubscribe room 0]", "[psubscribe ro* 1]", "[pmessage ro* room wide]"]);
+            subscriber.send("PUNSUBSCRIBE; SUBSCRIBE room");
+            publisher.ask("PUBLISH room narrow");
+            let heard = [(); 3].map(|()| subscriber.hear());
+            assert_eq!(heard, ["[punsubscribe ro* 0]", "[subscribe room 1]", "[message room narrow]"]);
+        }
+    }
+}
+
+#[test]
 fn without_durable_writes_a_message_follows_the_subscription_of_another_thread() {
     let nodes = Nodes::replicated(1, &["--network-threads", "2"]);
     // The threads take new connections in turns.

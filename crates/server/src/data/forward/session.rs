@@ -226,8 +226,8 @@ impl quorate_gateway::SessionDriver for ClientDriver<'_> {
         !needs_remote && placement::is_settled_here(&self.local.published, slots.iter())
     }
 
-    fn may_publish_now(&mut self, rest_len: usize) -> bool {
-        input_order::is_in_order(self.data, self.client.worker, self.session, rest_len)
+    fn may_publish_now(&mut self, rest_len: usize, has_changes: bool) -> bool {
+        input_order::is_in_order(self.data, self.client.worker, self.session, rest_len, has_changes)
     }
 
     fn has_obstacle(&self) -> bool {

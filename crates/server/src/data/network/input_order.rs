@@ -3,8 +3,8 @@
 //! A program may send SUBSCRIBE, and then PUBLISH on another connection, without awaiting the confirmation. A server with one thread
 //! reads them in that order. Here the publisher waits until each thread that may have unread input has had a further turn.
 //!
-//! Without durable writes, the two requests may still take different links to the primary. So the publisher also waits until those
-//! subscriptions are confirmed.
+//! The two requests may still take different ways to the primary. Where the gateway can't make up for that, the publisher also waits
+//! until those subscriptions are confirmed, at any thread.
 //!
 //! A thread in `epoll_wait` may have taken its events already, and nothing shows that. So a thread that publishers have had to wake
 //! sleeps in `poll` for a while, which leaves the events in place.
@@ -30,7 +30,7 @@ const VISIBLE_SLEEPS: u32 = 1000;
 /// A subscriber that keeps changing its subscriptions, or a silent node, delays a publisher at most this long.
 const CONFIRMATION_WAIT: Duration = Duration::from_millis(100);
 
-/// Publishers of another thread that wait for the confirmations of these subscribers.
+/// Publishers that wait for the confirmations of these subscribers.
 struct Held {
     publishers: Arc<Publishers>,
     subscribers: Vec<ClientId>,
@@ -113,6 +113,9 @@ impl InputOrder {
         for other in threads_with_input(data, worker) {
             data.send_to_worker(other, ThreadMessage::ReadInput(Arc::clone(&publishers)));
         }
+        if self.has_unconfirmed {
+            self.awaiting_this_turn.push(Arc::clone(&publishers));
+        }
         release(data, publishers);
     }
 
@@ -147,13 +150,14 @@ pub fn is_publish(command: &Command) -> bool {
     command.spec.flags.has(Flags::PUBSUB.and(Flags::MAY_REPLICATE))
 }
 
-/// Whether a PUBLISH can run without a wait. `rest_len` bytes of the client's input follow it.
-pub fn is_in_order(data: &Data, worker: usize, session: &mut Session, rest_len: usize) -> bool {
+/// Whether a PUBLISH can run without a wait. `rest_len` bytes of the client's input follow it. With `has_changes`, clients of its own
+/// thread are changing their subscriptions.
+pub fn is_in_order(data: &Data, worker: usize, session: &mut Session, rest_len: usize, has_changes: bool) -> bool {
     let traffic = &mut session.traffic;
     if traffic.bytes_in <= traffic.ordered_bytes_in + rest_len as u64 {
         return true;
     }
-    if !data.scripts.is_busy() && !threads_with_input(data, worker).is_empty() {
+    if !data.scripts.is_busy() && (has_changes || !threads_with_input(data, worker).is_empty()) {
         return false;
     }
     traffic.ordered_bytes_in = traffic.bytes_in;

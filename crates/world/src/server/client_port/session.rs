@@ -368,7 +368,7 @@ impl SessionDriver for WorldSession<'_> {
     }
 
     /// A node of the world has one thread.
-    fn may_publish_now(&mut self, _: usize) -> bool {
+    fn may_publish_now(&mut self, _: usize, _: bool) -> bool {
         true
     }
 

@@ -23,7 +23,7 @@ impl Worker {
         if !has_socket || !table().find(name).is_some_and(is_publish) {
             return false;
         }
-        if is_in_order(data, net.index, &mut session, rest_len) {
+        if is_in_order(data, net.index, &mut session, rest_len, net.links.gateway.has_changing_subscribers()) {
             return false;
         }
         session.traffic.ordered_bytes_in = session.traffic.bytes_in;
