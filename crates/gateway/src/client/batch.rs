@@ -235,7 +235,7 @@ impl<S: SessionDriver> Client<'_, S> {
     }
 
     #[inline]
-    fn effect_of(&self, command: S::Command) -> Effect {
+    pub(crate) fn effect_of(&self, command: S::Command) -> Effect {
         if self.links.bugs.has(Planted::ExecCountsAsRead) && command.role() == Role::Exec {
             return Effect::None;
         }

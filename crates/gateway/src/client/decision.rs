@@ -2,6 +2,7 @@
 
 use crate::client::context::Client;
 use crate::client::driver::{Command, Role, SessionDriver};
+use crate::client::forwarder::Effect;
 use crate::client::links::Reach;
 use crate::client::placement::Placement;
 use crate::client::policy::Policy;
@@ -240,6 +241,14 @@ impl<S: SessionDriver> Client<'_, S> {
         self.route(command, words, &slots)
     }
 
+    /// Whether the client's next request must wait for the commit of this one, as it does behind a batch. Otherwise a write at another
+    /// shard could survive a crash that takes this one.
+    fn needs_commit_first(&self, command: S::Command) -> bool {
+        self.links.topology.primaries.len() > 1
+            && self.links.welcome.has_feed
+            && self.effect_of(command) != Effect::None
+    }
+
     /// Sends a request to the owner of its slots.
     fn route(&mut self, command: S::Command, words: &[&[u8]], slots: &S::Slots) -> Decision<S::Command> {
         let needs = self.driver.needs(command, words);
@@ -257,7 +266,9 @@ impl<S: SessionDriver> Client<'_, S> {
             return Decision::Postponed;
         }
         let reach = match placement {
-            _ if is_own && self.driver.may_run_here(command, needs, slots) => return Decision::Run,
+            _ if is_own && !self.needs_commit_first(command) && self.driver.may_run_here(command, needs, slots) => {
+                return Decision::Run;
+            }
             Placement::At(target) | Placement::Home(target) => self.reach(&target),
             Placement::Gateway if command.is_repeatable() && self.may_read_at_once() => {
                 self.links.ready_clients.push(self.id);

@@ -65,6 +65,22 @@ fn a_read_on_several_shards_shows_one_instant() {
     });
 }
 
+#[test]
+fn a_write_at_another_shard_waits_for_the_commit_of_an_earlier_one_at_its_gateway() {
+    let (nodes, _proxy) = durable_shards(&["--min-sync-replicas", "1"]);
+    let [mut writer, mut reader] = [0, 1].map(|node| nodes.connect(node));
+    await_that("all shards take writes", || writer.ask("SET b 0; SET c 0") == "OK; OK");
+    let end_before = nodes.figure(0, "master_repl_offset");
+    nodes.node(3).signal("-STOP");
+    writer.send("SET b 1; SET c 1");
+    await_that("the first write is in the log", || nodes.figure(0, "master_repl_offset") > end_before);
+    for _ in 0..20 {
+        assert_eq!(reader.ask("GET c"), "0");
+    }
+    nodes.node(3).signal("-CONT");
+    assert_eq!([writer.hear(), writer.hear()], ["OK", "OK"]);
+}
+
 const CAUSAL: [&str; 2] = ["--plain-pipeline-order", "causal"];
 /// It changes the shard six times.
 const PIPELINE: &str = "INCR a; INCR b; INCR c; INCR {a}2; INCR {b}2; INCR {c}2; INCR {a}3";
