@@ -87,7 +87,13 @@ impl<S: SessionDriver> Client<'_, S> {
                 if let Some(scripts) = &mut self.session.sent_scripts {
                     scripts.on_replies(bytes);
                 }
+                let target = &self.links.outgoing[sent.remote.link].target;
+                let is_from_former_primary = !self.links.topology.primaries.contains(target);
                 self.write_replies(bytes);
+                // The invalidation for the change of primaries has overtaken these values.
+                if is_from_former_primary {
+                    self.invalidate_all();
+                }
             }
             Task::Scatter(scatter) => {
                 let has_written = scatter.on_replies(remote, bytes);
