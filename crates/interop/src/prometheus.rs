@@ -84,6 +84,11 @@ impl Prometheus {
         self.series("redis_up").len()
     }
 
+    /// A target that was removed still counts for two scrapes.
+    pub fn target_count(&self) -> usize {
+        self.series("up").len()
+    }
+
     /// The kinds of the problems with the verdict `down`.
     pub fn kinds_of_outages(&self) -> BTreeSet<String> {
         let outages = self.series("quorate_problem").into_iter().filter(|labels| labels["verdict"] == "down");

@@ -100,6 +100,10 @@ impl Site {
             let count = site.ask_prometheus(Prometheus::answering_count)?;
             if count == target_count { Ok(()) } else { Err(format!("{count} of {target_count} answer")) }
         })?;
+        self.wait("Prometheus has dropped the removed hosts", |site| {
+            let count = site.ask_prometheus(Prometheus::target_count)?;
+            if count == target_count { Ok(()) } else { Err(format!("it has {count} targets, not {target_count}")) }
+        })?;
         self.sleep(ROUND)?;
         let alerts = self.ask_prometheus(|prometheus| prometheus.coming_pages(JOB))?;
         if alerts.is_empty() {
