@@ -80,7 +80,7 @@ pub use primary::watch;
 pub mod feed {
     pub use crate::client::feeds::pending::Pending;
     pub use crate::client::feeds::receiver::{Output, Primaries, Receiver};
-    pub use crate::primary::feeds::recent::RecentMessages;
+    pub use crate::primary::feeds::recent::{LaterMessages, RecentMessages};
     pub use crate::wire::feed::record::{Excerpt, RecordWriter, is_stored_record, read_messages};
     pub use crate::wire::feed::{Ending, LoggedMessage, Reply, Request, Start};
 }

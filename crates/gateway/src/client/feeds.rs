@@ -98,7 +98,7 @@ impl<H: Host> Gateway<'_, H> {
 
     /// Delivers the share of this turn.
     pub(crate) fn take_pending_feeds(&mut self) {
-        let now = self.host.now().mono;
+        let now = self.host.clock();
         while self.host.links().deliveries < TURN_DELIVERIES || self.host.links().pending_feeds.is_full() {
             let links = self.host.links();
             let Some((link, reply)) = links.pending_feeds.take_part() else { return };

@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_stdx::{Lineage, Mono, Offset};
 
 use crate::client::driver::ClientId;
+use crate::primary::feeds::recent::LaterMessages;
 use crate::primary::links::{LinkId, Primary};
 use crate::primary::session::RemoteSession;
 use crate::wire::feed::LoggedMessage;
@@ -167,7 +168,7 @@ pub trait Log {
     /// No record of messages ends behind this offset.
     fn messages_end(&self) -> Offset;
     /// See [`RecentMessages::start_after`](crate::feed::RecentMessages::start_after).
-    fn messages_start_after(&self, time: Mono) -> Option<Offset>;
+    fn messages_start_after(&self, time: Mono) -> LaterMessages;
     /// The present time, which may be later than that of the turn.
     fn clock(&self) -> Mono;
     /// The time since the node has last published a message that is in no log.

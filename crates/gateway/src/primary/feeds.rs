@@ -11,6 +11,7 @@ use quorate_stdx::{Lineage, Mono, Offset};
 
 use crate::planted::Planted;
 use crate::primary::driver::{Commit, Log, LogState};
+use crate::primary::feeds::recent::LaterMessages;
 use crate::primary::feeds::sender::Source;
 use crate::primary::link_table::LinkTable;
 use crate::primary::links::{LinkId, OWN_LINK, Primary};
@@ -46,7 +47,7 @@ impl<W> Source for ThreadSource<'_, W> {
         self.log.messages_end()
     }
 
-    fn messages_start_after(&self, time: Mono) -> Option<Offset> {
+    fn messages_start_after(&self, time: Mono) -> LaterMessages {
         self.log.messages_start_after(time)
     }
 

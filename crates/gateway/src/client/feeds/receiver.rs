@@ -14,6 +14,8 @@ use crate::wire::query::LogPosition;
 
 /// While a shard has no primary, only so many start barriers wait for it.
 const STARTS_MAX: usize = 64 << 10;
+/// A shard remembers so many of its positions.
+const POSITIONS_MAX: usize = 256;
 
 /// The primaries that log their messages, as the gateway's map and its links show them.
 #[derive(Debug, Clone, Default)]
@@ -51,12 +53,30 @@ pub struct Place {
 #[derive(Debug)]
 struct Shard {
     position: LogPosition,
+    /// Its last offsets, each with a time at which it had arrived.
+    recent_offsets: VecDeque<(Mono, u64)>,
     /// The feed that has brought this position.
     feed: u64,
     /// The last barrier that has come.
     barrier: u64,
     /// Its last primary has no further messages.
     is_drained: bool,
+}
+
+impl Shard {
+    fn advance(&mut self, now: Mono, position: LogPosition) {
+        if self.recent_offsets.len() == POSITIONS_MAX {
+            self.recent_offsets.pop_front();
+        }
+        self.recent_offsets.push_back((now, position.offset));
+        self.position = position;
+    }
+
+    /// All messages up to this offset were committed before `time`.
+    fn offset_before(&self, time: Mono) -> u64 {
+        let known = self.recent_offsets.iter().rfind(|(arrived_at, _)| *arrived_at < time);
+        known.map_or(0, |(_, offset)| *offset)
+    }
 }
 
 #[derive(Debug)]
@@ -239,6 +259,7 @@ impl Receiver {
         }
     }
 
+    /// `now` must have been read after the reply's arrival.
     pub fn on_reply(&mut self, now: Mono, link: usize, reply: Reply) {
         let (Reply::Messages { feed: number, .. }
         | Reply::Overtaking { feed: number, .. }
@@ -247,12 +268,19 @@ impl Receiver {
             return;
         }
         match reply {
-            Reply::Messages { messages, position, barrier, .. } => self.on_messages(link, messages, position, barrier),
-            Reply::Overtaking { barrier, messages, .. } => {
+            Reply::Messages { messages, position, barrier, .. } => {
+                self.on_messages(now, link, messages, position, barrier)
+            }
+            Reply::Overtaking { barrier, mut messages, .. } => {
                 let shard = self.shards.values_mut().find(|shard| shard.feed == number);
                 // An earlier feed may have brought this barrier.
                 if let Some(shard) = shard.filter(|shard| shard.barrier < barrier) {
                     shard.barrier = barrier;
+                    // A primary that has lagged as a replica takes old messages for later ones.
+                    if let Ok(index) = self.starts.binary_search_by_key(&barrier, |start| start.number) {
+                        let earlier_end = shard.offset_before(Mono(self.starts[index].read_at_micros));
+                        messages.retain(|message| message.offset.0 > earlier_end);
+                    }
                     let place = Place { shard: shard.position.shard, barrier, is_overtaking: true };
                     self.outputs.push_back(Output::Deliver { messages, place });
                 }
@@ -270,6 +298,7 @@ impl Receiver {
 
     fn on_messages(
         &mut self,
+        now: Mono,
         link: usize,
         mut messages: Vec<LoggedMessage>,
         position: LogPosition,
@@ -281,6 +310,7 @@ impl Receiver {
         // A new shard has no messages from before the subscriptions that are in force.
         let new_shard = Shard {
             position: LogPosition { offset: 0, ..position },
+            recent_offsets: VecDeque::new(),
             feed: number,
             barrier: self.passed_barrier.unwrap_or(0),
             is_drained: false,
@@ -302,7 +332,7 @@ impl Receiver {
             self.outputs.push_back(Output::Deliver { messages, place });
         }
         if position.offset >= shard.position.offset {
-            shard.position = position;
+            shard.advance(now, position);
         }
         shard.feed = number;
         shard.barrier = shard.barrier.max(barrier.unwrap_or(0));

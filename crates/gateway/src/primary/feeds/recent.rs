@@ -22,9 +22,24 @@ struct Append {
 #[derive(Debug, Default)]
 pub struct RecentMessages {
     appends: VecDeque<Append>,
+    /// The start of the process or of its last full sync. Earlier messages have no time here.
+    known_since: Mono,
+}
+
+/// The place of the messages that are later than some time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LaterMessages {
+    None,
+    /// An offset between two appends, before all of them.
+    From(Offset),
+    Unknown,
 }
 
 impl RecentMessages {
+    pub fn since(now: Mono) -> RecentMessages {
+        RecentMessages { appends: VecDeque::new(), known_since: now }
+    }
+
     /// Call it before the append, with the end of the log.
     pub fn add(&mut self, now: Mono, start: Offset) {
         if self.appends.len() == APPENDS_MAX {
@@ -38,9 +53,11 @@ impl RecentMessages {
         while self.appends.pop_back_if(|append| append.start >= end).is_some() {}
     }
 
-    /// An offset between two appends, before all messages that are later than `time`. `None` if there are none.
-    pub fn start_after(&self, time: Mono) -> Option<Offset> {
+    pub fn start_after(&self, time: Mono) -> LaterMessages {
+        if time <= self.known_since {
+            return LaterMessages::Unknown;
+        }
         let first = self.appends.partition_point(|append| append.began_at <= time);
-        Some(self.appends.get(first)?.start)
+        self.appends.get(first).map_or(LaterMessages::None, |append| LaterMessages::From(append.start))
     }
 }

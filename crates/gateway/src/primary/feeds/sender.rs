@@ -6,6 +6,7 @@ use std::ops::Range;
 use quorate_stdx::{Lineage, Mono, Offset};
 
 use crate::planted::{Bugs, Planted};
+use crate::primary::feeds::recent::LaterMessages;
 use crate::wire::feed::record::Excerpt;
 use crate::wire::feed::{Ending, LoggedMessage, Reply, Request, Start, StartBarrier};
 use crate::wire::query::LogPosition;
@@ -22,7 +23,7 @@ pub(crate) trait Source {
     fn committed(&self) -> Offset;
     /// No record of messages ends behind this offset.
     fn messages_end(&self) -> Offset;
-    fn messages_start_after(&self, time: Mono) -> Option<Offset>;
+    fn messages_start_after(&self, time: Mono) -> LaterMessages;
     /// Whether further messages enter the log. They don't at a primary without slots.
     fn takes_messages(&self) -> bool;
     /// The end of the log when the shard got its first slot, if this node has led since.
@@ -98,7 +99,13 @@ impl Sender {
             }
             Request::Barrier { number } => self.add_barrier(link, number, log.messages_end(), None),
             Request::StartBarrier { start } => {
-                let offset = self.offset_of(&start, log);
+                let Some(offset) = self.offset_of(&start, log) else {
+                    // An earlier primary may have counted the new subscribers.
+                    if let Some(feed) = self.feeds.get_mut(&link) {
+                        feed.cursor = None;
+                    }
+                    return;
+                };
                 self.add_barrier(link, start.number, offset, Some(start));
             }
             Request::Stop => self.on_link_down(link),
@@ -147,13 +154,17 @@ impl Sender {
         self.add_barrier(link, start.barrier, log.messages_end(), None);
     }
 
-    /// Whatever the clocks say, it lies before each message that will count the new subscribers.
-    fn offset_of(&self, start: &StartBarrier, log: &impl Source) -> Offset {
+    /// Whatever the clocks say, it lies before each message that will count the new subscribers. `None` if this node can't tell.
+    fn offset_of(&self, start: &StartBarrier, log: &impl Source) -> Option<Offset> {
         let messages_end = log.messages_end();
         if self.bugs.has(Planted::SubscriptionStartsAtEnd) {
-            return messages_end;
+            return Some(messages_end);
         }
-        log.messages_start_after(Mono(start.read_at_micros)).map_or(messages_end, |offset| offset.min(messages_end))
+        match log.messages_start_after(Mono(start.read_at_micros)) {
+            LaterMessages::None => Some(messages_end),
+            LaterMessages::From(offset) => Some(offset.min(messages_end)),
+            LaterMessages::Unknown => None,
+        }
     }
 
     fn add_barrier(&mut self, link: u64, number: u64, mut offset: Offset, start: Option<StartBarrier>) {

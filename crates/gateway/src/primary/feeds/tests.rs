@@ -6,6 +6,7 @@ use quorate_stdx::{Lineage, Mono, Offset, ReplId, Rng};
 
 use super::sender::{Sender, Source};
 use crate::feed::*;
+use crate::primary::feeds::recent::LaterMessages;
 use crate::{Follows, LogPosition};
 
 #[test]
@@ -64,8 +65,8 @@ impl Source for Shard {
         Offset(*self.ends.last().unwrap())
     }
 
-    fn messages_start_after(&self, _: Mono) -> Option<Offset> {
-        None
+    fn messages_start_after(&self, _: Mono) -> LaterMessages {
+        LaterMessages::None
     }
 
     fn takes_messages(&self) -> bool {

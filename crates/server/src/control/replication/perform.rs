@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use quorate_gateway::feed::RecentMessages;
 use quorate_node::LinkState;
 use quorate_node::replication::Successor;
 use quorate_replication::primary::{self, Goal, WaitEnd};
@@ -293,7 +294,7 @@ impl Inner {
             R::Rewind { link, to } => go(link, Go::Rewind(to)),
             R::SetAside { link, tail } => go(link, Go::SetAside(tail)),
             R::Load { link, is_covered } => {
-                *server.pubsub.recent_messages.lock() = Default::default();
+                *server.pubsub.recent_messages.lock() = RecentMessages::since(server.mono());
                 go(link, Go::Load { is_covered });
             }
             R::AbortLoad { link } => {

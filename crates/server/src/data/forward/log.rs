@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_gateway::feed::{self, Excerpt, LoggedMessage};
+use quorate_gateway::feed::{self, Excerpt, LaterMessages, LoggedMessage};
 use quorate_gateway::{BatchOutcome, Commit, LinkId, Log, LogState, StatusQuery, fence_record};
 use quorate_stdx::{Lineage, Mono, Offset};
 
@@ -63,7 +63,7 @@ impl Log for OwnLog<'_> {
         self.data.replog.messages_end()
     }
 
-    fn messages_start_after(&self, time: Mono) -> Option<Offset> {
+    fn messages_start_after(&self, time: Mono) -> LaterMessages {
         self.data.pubsub.recent_messages.lock().start_after(time)
     }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use quorate_gateway::feed::{Excerpt, LoggedMessage};
+use quorate_gateway::feed::{Excerpt, LaterMessages, LoggedMessage};
 use quorate_gateway::{
     BatchOutcome, ClientId, Commit, LinkId, Log, LogPosition, LogState, StatusQuery, feed, fence_record, watch,
 };
@@ -89,7 +89,7 @@ impl Log for WorldLog<'_> {
         self.shared.messages_end
     }
 
-    fn messages_start_after(&self, time: Mono) -> Option<Offset> {
+    fn messages_start_after(&self, time: Mono) -> LaterMessages {
         self.shared.recent_messages.start_after(time)
     }
 
