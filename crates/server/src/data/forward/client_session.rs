@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_commands::{Args, CommandError, Special};
+use quorate_commands::{Args, CommandError, Flags, Special};
 use quorate_gateway::{Decision, Policy, Push};
 use quorate_keyspace::Place;
 
@@ -15,6 +15,7 @@ use crate::data::request::call::Request;
 use crate::data::request::dispatch;
 use crate::data::request::dispatch::Step;
 use crate::data::table::{Command, table};
+use crate::data::txn::intents::has_other_shards;
 
 pub(super) const UNSAVED: &[u8] =
     b"-MISCONF The change is in force, but this host's disk is full, so a restart may undo it. Free space, and repeat it\r\n";
@@ -84,7 +85,9 @@ impl Worker {
         let is_simple = command.plain.is_some()
             && command.spec.arity.accepts(args.len())
             && policy(data.is_clustered, command, args) == Policy::Keys;
-        if !is_simple {
+        let needs_commit_first =
+            has_other_shards(&local.published) && command.spec.flags.has(Flags::WRITE) && data.has_feed();
+        if !is_simple || needs_commit_first {
             return None;
         }
         session.durability.outlast_role(data.commit_point.role_changes());
