@@ -106,6 +106,8 @@ function leader(state, shard, short) {
   if (primary?.state !== "up") return { ...answer, tone: "bad", word: "None", why: "No primary answers." };
   const word = nameOf(primary);
   if (state.verdict === "down") return { ...answer, tone: "bad", word, why: `${state.experience}.` };
+  // The other nodes have named it after its own last answer.
+  if (primary.role === "replica") return { ...answer, tone: "plain", word, why: "It is taking over." };
   const sentences = [primary.sync_members ? `Sync set of ${primary.sync_members}.` : "Writes wait for no replica."];
   const failover = state.stories.at(-1);
   if (failover?.to === primary.address) sentences.push(`Took over from ${short(failover.from)} at ${dated(failover.at)}.`);
