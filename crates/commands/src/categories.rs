@@ -43,7 +43,7 @@ pub fn categories(spec: &Spec) -> Vec<&'static str> {
         (!flags.has(Flags::FAST), "slow"),
     ];
     all.extend(of_flags.into_iter().filter(|(holds, _)| *holds).map(|(_, name)| name));
-    // A generic command with categories of its own is not about keys (SORT, WAIT).
+    // A generic command with categories of its own works on values, not on keys (SORT).
     let is_about_values = spec.group == Group::Generic && !spec.categories.is_empty();
     if !matches!(spec.run, Run::Container) && !is_about_values {
         all.extend(of_group(spec.group));
@@ -55,13 +55,13 @@ pub fn categories(spec: &Spec) -> Vec<&'static str> {
     all
 }
 
-/// The category of a group. Server and cluster commands list theirs in their specification, and `pubsub` follows from a flag.
+/// The category of a group. Server and cluster commands list theirs in their specification.
 fn of_group(group: Group) -> Option<&'static str> {
     match group {
         Group::Generic => Some("keyspace"),
         Group::SortedSet => Some("sortedset"),
         Group::Transactions => Some("transaction"),
-        Group::Server | Group::Cluster | Group::Sentinel | Group::PubSub => None,
+        Group::Server | Group::Cluster | Group::Sentinel => None,
         other => Some(other.name()),
     }
 }

@@ -94,8 +94,7 @@ static SUBCOMMANDS: &[Declaration] = &[
         .about("9.0.0", "Cancels all slot migrations from this node."),
     showing("count-failure-reports", Exactly(3), read::count_failure_reports)
         .about("3.0.0", "Counts the nodes that report a node as failing.")
-        .arguments("node-id")
-        .categories(&["admin", "dangerous"]),
+        .arguments("node-id"),
     sub("countkeysinslot", Exactly(3), Flags::STALE, read::count_keys)
         .about("3.0.0", "Counts the keys of a slot.")
         .arguments("slot=integer"),

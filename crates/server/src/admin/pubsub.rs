@@ -7,7 +7,7 @@ use quorate_resp::ReplyWriter;
 use quorate_sentinel::hello::CHANNEL;
 use quorate_values::{Case, glob_matches};
 
-use crate::admin::declaration::{ANY_STATE, Declaration, command, container, help};
+use crate::admin::declaration::{ANY_STATE, Declaration, command, container};
 use crate::admin::observed;
 use crate::data::clients::subscriptions::Kind;
 use crate::data::push::message_log;
@@ -61,7 +61,7 @@ static SUBCOMMANDS: &[Declaration] = &[
     command(PubSub, "channels", AtLeast(2), ASKING, |cx, args| channels(cx, args, Kind::Channel))
         .about("2.8.0", "Lists the channels that have subscribers.")
         .arguments("pattern=pattern?"),
-    help(PubSub, "6.2.0", |cx, _| cx.help(HELP)),
+    command(PubSub, "help", Exactly(2), ASKING, |cx, _| cx.help(HELP)).about("6.2.0", "Explains the subcommands."),
     command(PubSub, "numpat", Exactly(2), ASKING, numpat).about("2.8.0", "Counts the patterns that have subscribers."),
     command(PubSub, "numsub", AtLeast(2), ASKING, |cx, args| numsub(cx, args, Kind::Channel))
         .about("2.8.0", "Counts the subscribers of channels.")

@@ -70,13 +70,13 @@ pub(super) static COMMANDS: &[Declaration] = &[
         .arguments("numreplicas=integer timeout=integer")
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .special(Special::Wait)
-        .categories(&["connection"]),
+        .categories(&["keyspace", "connection"]),
     command(Group::Generic, "waitaof", Exactly(4), Flags::BLOCKING, waitaof)
         .about("7.2.0", "Waits until this connection's writes are on disk.")
         .arguments("numlocal=integer numreplicas=integer timeout=integer")
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .special(Special::WaitAof)
-        .categories(&["connection"]),
+        .categories(&["keyspace", "connection"]),
 ];
 
 // ---- orders -----------------------------------------------------------------------------------------------

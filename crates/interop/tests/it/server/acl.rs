@@ -180,7 +180,11 @@ fn categories_have_the_commands_that_they_have_in_redis() {
     let their = all(&theirs);
     let known =
         |told: &BTreeMap<String, BTreeSet<String>>| -> BTreeSet<String> { told.values().flatten().cloned().collect() };
-    let both: BTreeSet<String> = known(&our).intersection(&known(&their)).cloned().collect();
+    let mut both: BTreeSet<String> = known(&our).intersection(&known(&their)).cloned().collect();
+    // These keep their released categories, on which existing rules rely.
+    for name in ["wait", "waitaof", "pubsub|help", "cluster|count-failure-reports"] {
+        both.remove(name);
+    }
     assert!(both.len() > 350, "both servers have only {} commands in common", both.len());
     for category in &categories {
         let shared = |told: &BTreeMap<String, BTreeSet<String>>| -> BTreeSet<String> {
