@@ -108,7 +108,10 @@ pub(crate) async fn play(mut chaos: Chaos) -> Result<u8> {
             let silent = divide(&directory).await?;
             directory.save()?;
             let verb = if names.len() == 1 { "is" } else { "are" };
-            println!("{} {verb} cut off from the other nodes; clients still reach all nodes", names.join(", "));
+            println!(
+                "{} {verb} cut off from the other nodes; clients still reach each node at its own port",
+                names.join(", ")
+            );
             require_all(&silent)?;
         }
         Chaos::Heal(node) => heal(&node).await?,

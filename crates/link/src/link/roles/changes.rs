@@ -160,7 +160,7 @@ impl Worker {
             (Until::LastWhole, None) => String::new(),
         };
         let other_side_text = if self.saved.is_migration {
-            "The old servers still accept writes, and quorate link status reports any."
+            "The link stops no writes at the other side, and quorate link status reports any."
         } else if is_alone {
             "This link has never met the other site, and can't fence it. Stop that site yourself."
         } else {
