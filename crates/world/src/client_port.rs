@@ -343,6 +343,10 @@ impl Store {
         if self.world.stalled.values().any(|until| *until + 20 * MS > self.world.env.now) {
             return Err("old messages are on their way".to_owned());
         }
+        let mut servers = (0..self.hosts).filter_map(|host| self.world.server(host));
+        if servers.any(|server| server.has_prepared_share()) {
+            return Err("a share of a pipeline never runs".to_owned());
+        }
         let replay = self.replay()?;
         replay.check_last_messages()?;
         replay.check_caches()?;

@@ -107,6 +107,12 @@ impl Server {
         self.client_port.as_ref().is_some_and(|port| port.thread.has_clients())
     }
 
+    /// Whether it leads, and has a share of a pipeline that has not run.
+    pub(crate) fn has_prepared_share(&self) -> bool {
+        let has_share = self.client_port.as_ref().is_some_and(|port| port.primary.shared.shares.has_prepared());
+        has_share && self.data.state.leads()
+    }
+
     /// The gateway sees an error on its link to a host. The bytes that it has sent may still arrive.
     pub(crate) fn break_link(&mut self, env: &mut Env, host: usize) {
         if let Some(port) = &mut self.client_port {
