@@ -87,11 +87,11 @@ impl<S: SessionDriver> Client<'_, S> {
                 if let Some(scripts) = &mut self.session.sent_scripts {
                     scripts.on_replies(bytes);
                 }
-                let target = &self.links.outgoing[sent.remote.link].target;
-                let is_from_former_primary = !self.links.topology.primaries.contains(target);
+                let link = sent.remote.link;
                 self.write_replies(bytes);
-                // The invalidation for the change of primaries has overtaken these values.
-                if is_from_former_primary {
+                // The invalidation for a change of primaries has overtaken the values of the former one.
+                let target = &self.links.outgoing[link].target;
+                if self.state().tracking.is_some() && !self.links.topology.primaries.contains(target) {
                     self.invalidate_all();
                 }
             }
