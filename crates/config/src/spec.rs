@@ -130,7 +130,7 @@ impl Flags {
     pub(crate) const ALWAYS_APPLIED: Flags = Flags(1 << 6);
     /// It concerns the connections of clients, so each proxy follows the value of its hosts.
     pub(crate) const AT_PROXIES: Flags = Flags(1 << 7);
-    /// The nodes need different values, so the client port, whose CONFIG SET reaches all of them, refuses it.
+    /// Each node needs its own value. CONFIG SET at the client port reaches all nodes, so it refuses such a directive.
     pub(crate) const ONE_NODE: Flags = Flags(1 << 8);
 
     pub(crate) const fn and(self, other: Flags) -> Flags {

@@ -85,6 +85,7 @@ impl Worker {
         let is_simple = command.plain.is_some()
             && command.spec.arity.accepts(args.len())
             && policy(data.is_clustered, command, args) == Policy::Keys;
+        // The gateway would send such a write through a remote session (`gateway/client/decision.rs`).
         let needs_commit_first =
             has_other_shards(&local.published) && command.spec.flags.has(Flags::WRITE) && data.has_feed();
         if !is_simple || needs_commit_first {
