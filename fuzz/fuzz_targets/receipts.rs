@@ -17,7 +17,7 @@ fn search(log: &[u8], branch_len: usize, piece_len: usize) -> Vec<BatchOutcome> 
     lineage.advance(Offset(branch_len as u64), Offset(0));
     let numbers = vec![TAG.number];
     let query = StatusQuery { id: 0, incarnation: TAG.incarnation, numbers, is_about_decisions: false, from };
-    query.search(&lineage, |_| Some(log.chunks(piece_len)))
+    query.search(&lineage, |_| Some(log.chunks(piece_len)), |_| None)
 }
 
 fuzz_target!(|input: &[u8]| {

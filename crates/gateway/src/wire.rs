@@ -7,6 +7,7 @@ pub(crate) mod layout;
 pub(crate) mod message;
 pub(crate) mod query;
 pub(crate) mod receipt;
+pub(crate) mod receipt_copy;
 pub(crate) mod report;
 pub(crate) mod scanner;
 pub(crate) mod share;

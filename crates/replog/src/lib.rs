@@ -16,6 +16,7 @@ mod large;
 mod last_writes;
 #[cfg(all(test, loom))]
 mod model;
+mod receipt_copies;
 mod sync;
 #[cfg(all(test, not(loom)))]
 mod tests;
@@ -33,6 +34,8 @@ use crate::block::Block;
 use crate::buffers::Buffers;
 use crate::large::{LARGE, Piece};
 pub use crate::last_writes::{FindSlots, LastWrites};
+pub use crate::receipt_copies::CopyReceipt;
+use crate::receipt_copies::ReceiptCopies;
 use crate::sync::{AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering};
 
 /// Size of a block in bytes. Small enough that the smallest backlog is not mostly rounding, large enough that a new
@@ -99,6 +102,8 @@ struct State {
     notes: Option<Notes>,
     /// The last range of bytes that change no data.
     last_aside: Range<u64>,
+    /// Only a durable log has them.
+    receipt_copies: Option<ReceiptCopies>,
 }
 
 /// Bytes before the word SELECT in its request, in the only form that primaries send.
@@ -199,9 +204,12 @@ impl Default for ReplicationLog {
 }
 
 impl ReplicationLog {
-    /// A log that keeps [`LastWrites`]. These need the offset of each write at once, so no writer may buffer.
-    pub fn with_last_writes(find_slots: FindSlots) -> ReplicationLog {
-        ReplicationLog { last_writes: Some(LastWrites::new(find_slots)), ..ReplicationLog::default() }
+    /// A log that keeps [`LastWrites`] and copies of receipts. The former need the offset of each write at once, so no writer may
+    /// buffer.
+    pub fn durable(find_slots: FindSlots, copy_receipt: CopyReceipt) -> ReplicationLog {
+        let log = ReplicationLog { last_writes: Some(LastWrites::new(find_slots)), ..ReplicationLog::default() };
+        log.lock().receipt_copies = Some(ReceiptCopies::new(copy_receipt));
+        log
     }
 
     /// They cover all effects. A replica notes the writes of its stream itself.
@@ -347,8 +355,14 @@ impl ReplicationLog {
 
     fn push_head(&self, state: &mut State, head: Head<'_>) {
         match head {
-            Head::Data(bytes) => state.push(bytes),
-            Head::Aside(bytes) => state.push_aside(Piece::Small(bytes)),
+            Head::Data(bytes) => {
+                state.copy_receipt(bytes);
+                state.push(bytes);
+            }
+            Head::Aside(bytes) => {
+                state.copy_receipt(bytes);
+                state.push_aside(Piece::Small(bytes));
+            }
             Head::Messages { record, receipt } => {
                 self.push_head(state, *record);
                 self.note_messages(state);
@@ -369,10 +383,12 @@ impl ReplicationLog {
         }
     }
 
-    /// Appends bytes unchanged: those of our primary's stream, or requests that need no database.
+    /// Appends bytes unchanged: those of our primary's stream, or requests that need no database. Only the first request may be a
+    /// receipt.
     pub fn append_raw(&self, bytes: &[u8]) -> Offset {
         let piece = Piece::of(bytes);
         let mut state = self.lock();
+        state.copy_receipt(bytes);
         state.push_piece(piece);
         self.publish(&state)
     }
@@ -395,6 +411,7 @@ impl ReplicationLog {
     pub fn append_aside(&self, bytes: &[u8]) -> Offset {
         let piece = Piece::of(bytes);
         let mut state = self.lock();
+        state.copy_receipt(bytes);
         state.push_aside(piece);
         self.publish(&state)
     }
@@ -488,6 +505,8 @@ impl ReplicationLog {
         }
         let mut state = self.lock();
         state.served_from = at.0.saturating_sub(past.exact);
+        // A piece may have many receipts.
+        state.drop_receipt_copies();
         self.note_messages(&state);
         state.databases = past.databases.into_iter().map(|(offset, db)| (offset.0, db)).collect();
         state.note_database(db);
@@ -502,6 +521,13 @@ impl ReplicationLog {
         let (_, db) = state.databases.iter().rev().find(|(offset, _)| *offset <= from.0)?;
         let is_kept = state.backlog.is_some() && (state.origin.max(state.kept())..=state.end).contains(&from.0);
         is_kept.then(|| (*db, state.stretch(from.0, usize::MAX)))
+    }
+
+    /// The copies of all receipts behind `from`, and of some earlier ones. `None` if any are gone.
+    pub fn receipt_copies_after(&self, from: Offset) -> Option<Vec<u8>> {
+        let state = self.lock();
+        let is_in_history = state.backlog.is_some() && (state.origin..=state.end).contains(&from.0);
+        state.receipt_copies.as_ref().filter(|_| is_in_history)?.after(from)
     }
 
     /// Drops all bytes and readers. The offset stays.
@@ -575,6 +601,7 @@ impl ReplicationLog {
         state.origin = offset.0;
         state.served_from = 0;
         state.released = 0;
+        state.drop_receipt_copies();
         self.note_messages(&state);
         if let Some(last_writes) = &self.last_writes {
             last_writes.restart_at(offset);
@@ -643,7 +670,22 @@ impl State {
         // An `Arc` has two counters of one word each.
         let block = BLOCK + size_of::<Block>() + 2 * size_of::<usize>();
         let lists = self.blocks.capacity() * size_of::<Arc<Block>>() + self.databases.len() * size_of::<(u64, Db)>();
-        (self.blocks.len() + self.spare.len()) * block + lists
+        let copies = self.receipt_copies.as_ref().map_or(0, ReceiptCopies::heap_bytes);
+        (self.blocks.len() + self.spare.len()) * block + lists + copies
+    }
+
+    /// Call it before `bytes` are pushed.
+    #[inline]
+    fn copy_receipt(&mut self, bytes: &[u8]) {
+        if let Some(copies) = &mut self.receipt_copies {
+            copies.note(bytes, Offset(self.end));
+        }
+    }
+
+    fn drop_receipt_copies(&mut self) {
+        if let Some(copies) = &mut self.receipt_copies {
+            copies.restart_at(Offset(self.end));
+        }
     }
 
     /// The next bytes are in `db`.

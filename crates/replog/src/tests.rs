@@ -258,3 +258,35 @@ fn large_writes_are_read_like_small_ones_from_any_offset() {
         }
     }
 }
+
+#[test]
+fn the_newest_receipts_outlast_the_backlog_whichever_way_they_came() {
+    let copy_receipt: CopyReceipt = |bytes, start, out| {
+        if bytes.starts_with(b"R") {
+            out.extend_from_slice(format!("{:99};", start.0).as_bytes());
+        }
+    };
+    let replog = ReplicationLog::durable(|_| None, copy_receipt);
+    let copies_after = |from: Offset| {
+        let copies = String::from_utf8(replog.receipt_copies_after(from)?).unwrap();
+        Some(copies.replace(' ', ""))
+    };
+    replog.open(Offset(100), 1);
+    replog.append_raw(b"R");
+    replog.append_aside(b"R");
+    replog.append_head(Head::Messages { record: &Head::Data(b"M"), receipt: &Head::Aside(b"R") });
+    replog.append_behind(Head::Data(b"R"), &[], [(Db(0), &vec![b'x'; LARGE][..])].into_iter());
+    assert!(replog.after(Offset(100)).is_none());
+    assert_eq!(copies_after(Offset(100)).unwrap(), "100;101;103;127;");
+    assert_eq!(copies_after(Offset(99)), None);
+
+    let ends = Vec::from_iter((0..30_000).map(|_| replog.append_raw(b"R")));
+    assert_eq!(copies_after(Offset(100)), None);
+    assert!(copies_after(ends[15_000]).unwrap().contains(&format!(";{};", ends[15_000].0)));
+    assert!(replog.heap_bytes() < 3 << 20);
+
+    let past = Past { pieces: [b"RR".to_vec()].into_iter(), bytes: 2, exact: 2, databases: Vec::new() };
+    replog.open_behind(Offset(50), Db(0), past, 1);
+    assert_eq!(copies_after(Offset(48)), None);
+    assert_eq!(copies_after(Offset(50)).unwrap(), "");
+}

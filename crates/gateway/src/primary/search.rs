@@ -1,4 +1,4 @@
-//! Finds the receipts of lost batches in a primary's backlog.
+//! Finds the receipts of lost batches in a primary's backlog, or else among the copies of its newest receipts.
 //!
 //! A batch runs only in one branch of its shard's history, and behind an offset that its gateway knows. So a log that is complete from
 //! there on has all of the batch's surviving receipts. Only such a log can prove that a request has not run.
@@ -9,61 +9,108 @@ use quorate_stdx::{Lineage, Offset};
 
 use crate::wire::query::{BatchOutcome, StatusQuery};
 use crate::wire::receipt::{Follows, Receipt};
+use crate::wire::receipt_copy::take_copy;
 use crate::wire::scanner::Scanner;
 
 /// No PING that carries a receipt has a longer argument, in bytes.
 const TEXT_MAX_BYTES: u64 = 2 << 20;
 
+/// The outcomes that the receipts so far give.
+struct Search<'q> {
+    query: &'q StatusQuery,
+    /// All receipts of the batches are behind this offset.
+    start: Offset,
+    branch_end: Offset,
+    outcomes: BTreeMap<u64, BatchOutcome>,
+    /// The batch whose receipt is the last request of the branch, without its effects.
+    torn: Option<u64>,
+}
+
 impl StatusQuery {
     /// The outcome for each number. The incarnation must have ended here, and the log must have a fence record since.
     ///
-    /// `log_from` returns all bytes of the log behind an offset, or `None` if the backlog lacks some.
-    pub fn search<'l, P>(&self, lineage: &Lineage, log_from: impl FnOnce(Offset) -> Option<P>) -> Vec<BatchOutcome>
-    where
-        P: Iterator<Item = &'l [u8]>,
-    {
-        let mut found = self.find(lineage, log_from).unwrap_or_default();
-        self.numbers.iter().map(|number| found.remove(number).unwrap_or(BatchOutcome::Unknown)).collect()
-    }
-
-    /// `None` if the log proves nothing.
-    fn find<'l, P>(
+    /// `log_from` returns all bytes of the log behind an offset, or `None` if the backlog lacks some. `copies_from` does the same
+    /// for the [copies of receipts](crate::copy_receipt).
+    pub fn search<'l, P>(
         &self,
         lineage: &Lineage,
         log_from: impl FnOnce(Offset) -> Option<P>,
-    ) -> Option<BTreeMap<u64, BatchOutcome>>
+        copies_from: impl FnOnce(Offset) -> Option<Vec<u8>>,
+    ) -> Vec<BatchOutcome>
     where
         P: Iterator<Item = &'l [u8]>,
     {
-        let (_, branch_end) = lineage.branch_ends().find(|(id, _)| *id == self.from.branch)?;
-        let start = Offset(self.from.offset).min(branch_end);
-        let mut log = Scanner::new(log_from(start)?, start);
-        let mut found: BTreeMap<u64, BatchOutcome> =
-            self.numbers.iter().map(|number| (*number, BatchOutcome::NotRun)).collect();
-        // The batch whose receipt is the last request of the branch.
-        let mut torn = None;
+        let found = Search::new(self, lineage).and_then(|search| match log_from(search.start) {
+            Some(pieces) => search.read_log(pieces),
+            None => copies_from(search.start).map(|copies| search.read_copies(&copies, lineage)),
+        });
+        let mut found = found.unwrap_or_default();
+        self.numbers.iter().map(|number| found.remove(number).unwrap_or(BatchOutcome::Unknown)).collect()
+    }
+}
+
+impl<'q> Search<'q> {
+    /// `None` if the batches have run in an unknown branch.
+    fn new(query: &'q StatusQuery, lineage: &Lineage) -> Option<Search<'q>> {
+        let (_, branch_end) = lineage.branch_ends().find(|(id, _)| *id == query.from.branch)?;
+        Some(Search {
+            query,
+            start: Offset(query.from.offset).min(branch_end),
+            branch_end,
+            outcomes: query.numbers.iter().map(|number| (*number, BatchOutcome::NotRun)).collect(),
+            torn: None,
+        })
+    }
+
+    /// `None` if the log proves nothing.
+    fn read_log<'l>(mut self, pieces: impl Iterator<Item = &'l [u8]>) -> Option<BTreeMap<u64, BatchOutcome>> {
+        let mut log = Scanner::new(pieces, self.start);
         while log.has_request()? {
             log.read_request(TEXT_MAX_BYTES)?;
-            if let Some(number) = torn.take()
+            if let Some(number) = self.torn.take()
                 && !log.may_begin_branch()
             {
                 // Redis doesn't tell where its branch begins. So these may be the effects, or a write of the next primary.
-                found.insert(number, BatchOutcome::Unknown);
+                self.outcomes.insert(number, BatchOutcome::Unknown);
             }
-            let Some(receipt) = Receipt::parse(&log.text) else { continue };
-            if receipt.tag.incarnation != self.incarnation {
-                continue;
-            }
-            let Some(outcome) = found.get_mut(&receipt.tag.number) else { continue };
-            if log.at > branch_end {
-                *outcome = BatchOutcome::Unknown;
-            } else if log.at == branch_end && receipt.follows == Follows::Effects {
-                torn = Some(receipt.tag.number);
-            } else {
-                outcome.add(receipt.replies);
+            if let Some(receipt) = Receipt::parse(&log.text) {
+                self.note(receipt, log.at);
             }
         }
-        Some(found)
+        Some(self.outcomes)
+    }
+
+    fn read_copies(mut self, mut copies: &[u8], lineage: &Lineage) -> BTreeMap<u64, BatchOutcome> {
+        while let Some((end, receipt)) = take_copy(&mut copies) {
+            if let Some(receipt) = receipt
+                && end > self.start
+            {
+                self.note(receipt, end);
+            }
+        }
+        // Only the last branch is certainly ours. Redis may have begun another one, behind the effects.
+        let later_branch_count = lineage.branch_ends().skip_while(|(id, _)| *id != self.query.from.branch).count() - 1;
+        if let Some(number) = self.torn
+            && later_branch_count != 1
+        {
+            self.outcomes.insert(number, BatchOutcome::Unknown);
+        }
+        self.outcomes
+    }
+
+    /// The receipt ends at `end`.
+    fn note(&mut self, receipt: Receipt<'_>, end: Offset) {
+        if receipt.tag.incarnation != self.query.incarnation {
+            return;
+        }
+        let Some(outcome) = self.outcomes.get_mut(&receipt.tag.number) else { return };
+        if end > self.branch_end {
+            *outcome = BatchOutcome::Unknown;
+        } else if end == self.branch_end && receipt.follows == Follows::Effects {
+            self.torn = Some(receipt.tag.number);
+        } else {
+            outcome.add(receipt.replies);
+        }
     }
 }
 

@@ -75,6 +75,15 @@ impl<'a> Receipt<'a> {
     }
 }
 
+/// The text of a receipt whose replies are left out; `None` if it is no receipt.
+#[cold]
+pub(crate) fn without_replies(text: &[u8]) -> Option<Vec<u8>> {
+    let replies = Receipt::parse(text)?.replies.unwrap_or_default();
+    let mut head = text[..text.len() - replies.len()].to_vec();
+    *head.last_mut()? |= LACKS_REPLY;
+    Some(head)
+}
+
 /// Tells whether effects follow a request of a replication stream; `None` if it is no receipt.
 #[inline]
 pub fn follows_record(words: &[&[u8]]) -> Option<Follows> {

@@ -174,7 +174,7 @@ impl Data {
             space: Arc::new(Keyspace::new(databases as usize)),
             is_clustered: config.cluster.enabled,
             replog: if commit_point.is_on() {
-                ReplicationLog::with_last_writes(find_slots)
+                ReplicationLog::durable(find_slots, quorate_gateway::copy_receipt)
             } else {
                 ReplicationLog::default()
             },

@@ -8,6 +8,7 @@ use quorate_stdx::ReplId;
 use super::*;
 use crate::wire::query::LogPosition;
 use crate::wire::receipt::{Recorder, Tag, fence_record, follows_record};
+use crate::wire::receipt_copy::copy_receipt;
 
 const INCARNATION: u64 = 7;
 const INCR: &[u8] = b"*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n";
@@ -56,7 +57,7 @@ impl Case {
     }
 
     fn search(&self, mut piece_len: impl FnMut() -> usize) -> Vec<BatchOutcome> {
-        self.query.search(&self.lineage, |from| {
+        let log_from = |from: Offset| {
             if from < self.backlog_start {
                 return None;
             }
@@ -66,7 +67,19 @@ impl Case {
                 pieces.extend(rest.split_off(..piece_len().min(rest.len())));
             }
             Some(pieces.into_iter())
-        })
+        };
+        self.query.search(&self.lineage, log_from, |_| None)
+    }
+
+    /// The outcomes if the backlog is gone, and only the copies of the receipts are left.
+    fn search_copies(&self) -> Vec<BatchOutcome> {
+        let mut copies = Vec::new();
+        let mut log = Scanner::new([&self.log[..]].into_iter(), Offset(0));
+        while log.has_request().unwrap() {
+            copy_receipt(&self.log[log.at.0 as usize..], log.at, &mut copies);
+            log.read_request(0).unwrap();
+        }
+        self.query.search(&self.lineage, |_| None::<std::iter::Empty<&[u8]>>, |_| Some(copies))
     }
 
     /// The outcome about batch 0.
@@ -188,7 +201,19 @@ fn the_search_finds_the_surviving_replies_in_any_pieces() {
         for bound in [2, 20, 2000] {
             assert_eq!(case.search(|| dice.below(bound) as usize), outcomes, "seed {seed}");
         }
+        assert_eq!(case.search_copies(), outcomes, "seed {seed}");
     }
+}
+
+#[test]
+fn copies_prove_nothing_about_a_long_reply_or_about_effects_that_redis_may_have_logged() {
+    let outcome = |len: usize| Case::new(&[&receipt(&vec![b'x'; len], Follows::Effects), INCR], &[]).search_copies();
+    assert_eq!(outcome(4000)[0], ran(&[b'x'; 4000]));
+    assert_eq!(outcome(5000)[..2], [BatchOutcome::Unknown, BatchOutcome::NotRun]);
+
+    let mut case = Case::new(&[&receipt(b":1\r\n", Follows::Effects)], &[INCR]);
+    case.lineage.begin(id(3), case.lineage.end());
+    assert_eq!(case.search_copies()[..2], [BatchOutcome::Unknown, BatchOutcome::NotRun]);
 }
 
 #[test]

@@ -25,8 +25,8 @@ fn play(story: &Story) {
     println!("{}", site.peaks());
 }
 
-fn play_drawn(shard_count: u8, seed_of_ci: u64) {
-    let first = setting("QUORATE_SEED", seed_of_ci);
+fn play_drawn(shard_count: u8) {
+    let first = setting("QUORATE_SEED", 0);
     for seed in first..first + setting("QUORATE_STORIES", 1) {
         println!("QUORATE_SEED={seed}");
         play(&Story::draw(seed, shard_count));
@@ -35,13 +35,12 @@ fn play_drawn(shard_count: u8, seed_of_ci: u64) {
 
 #[test]
 fn drawn_stories_hold_on_one_shard() {
-    play_drawn(1, 0);
+    play_drawn(1);
 }
 
 #[test]
 fn drawn_stories_hold_on_two_shards() {
-    // A crash amid large writes, as with seed 0, still closes some of their clients at times.
-    play_drawn(2, 1);
+    play_drawn(2);
 }
 
 /// `QUORATE_WRITERS=200` is the full size.

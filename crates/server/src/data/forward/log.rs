@@ -93,10 +93,11 @@ impl Log for OwnLog<'_> {
 
     fn search(&mut self, query: &StatusQuery, lineage: &Lineage, end: Offset) -> Vec<BatchOutcome> {
         let backlog = OnceCell::new();
-        query.search(lineage, |from| {
+        let log_from = |from| {
             let (_, stretch) = self.data.replog.after(from)?;
             Some(backlog.get_or_init(|| stretch).slices_between(from..end))
-        })
+        };
+        query.search(lineage, log_from, |from| self.data.replog.receipt_copies_after(from))
     }
 
     fn append_fence(&mut self) -> (Offset, Held) {

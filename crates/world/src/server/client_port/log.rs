@@ -218,10 +218,11 @@ fn search(env: &mut Env, data: &Data, lineage: &Lineage, mut query: StatusQuery)
     }
     query.from.offset = rendering.in_bytes(Offset(query.from.offset)).0;
     let piece_len = 1 + env.dice.below(200) as usize;
-    query.search(&in_bytes, |from| {
+    let log_from = |from: Offset| {
         let skipped = from.0.checked_sub(rendering.start.0)?;
         Some(rendering.bytes.get(skipped as usize..)?.chunks(piece_len))
-    })
+    };
+    query.search(&in_bytes, log_from, |_| None)
 }
 
 fn is_torn_at(data: &Data, end: Offset) -> bool {
