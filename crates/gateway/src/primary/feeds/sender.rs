@@ -53,7 +53,14 @@ struct Barrier {
     /// The first round that began after it had come.
     round: u64,
     /// Set for a start barrier.
-    start: Option<StartBarrier>,
+    start: Option<SubscriptionStart>,
+}
+
+#[derive(Debug)]
+struct SubscriptionStart {
+    barrier: StartBarrier,
+    /// The messages for its subscriptions are behind this offset. That of the barrier may have left the backlog long ago.
+    messages_from: Offset,
 }
 
 #[derive(Debug)]
@@ -99,14 +106,17 @@ impl Sender {
             }
             Request::Barrier { number } => self.add_barrier(link, number, log.messages_end(), None),
             Request::StartBarrier { start } => {
-                let Some(offset) = self.offset_of(&start, log) else {
+                let messages_end = log.messages_end();
+                let Some(messages_from) = self.messages_from(&start, log) else {
                     // An earlier primary may have counted the new subscribers.
                     if let Some(feed) = self.feeds.get_mut(&link) {
                         feed.cursor = None;
                     }
                     return;
                 };
-                self.add_barrier(link, start.number, offset, Some(start));
+                let number = start.number;
+                let start = SubscriptionStart { barrier: start, messages_from };
+                self.add_barrier(link, number, messages_from.min(messages_end), Some(start));
             }
             Request::Stop => self.on_link_down(link),
         }
@@ -155,19 +165,19 @@ impl Sender {
     }
 
     /// Whatever the clocks say, it lies before each message that will count the new subscribers. `None` if this node can't tell.
-    fn offset_of(&self, start: &StartBarrier, log: &impl Source) -> Option<Offset> {
-        let messages_end = log.messages_end();
+    fn messages_from(&self, start: &StartBarrier, log: &impl Source) -> Option<Offset> {
+        let end = log.end().map_or(log.messages_end(), |end| Offset(end.offset));
         if self.bugs.has(Planted::SubscriptionStartsAtEnd) {
-            return Some(messages_end);
+            return Some(end);
         }
         match log.messages_start_after(Mono(start.read_at_micros)) {
-            LaterMessages::None => Some(messages_end),
-            LaterMessages::From(offset) => Some(offset.min(messages_end)),
+            LaterMessages::None => Some(end),
+            LaterMessages::From(offset) => Some(offset.min(end)),
             LaterMessages::Unknown => None,
         }
     }
 
-    fn add_barrier(&mut self, link: u64, number: u64, mut offset: Offset, start: Option<StartBarrier>) {
+    fn add_barrier(&mut self, link: u64, number: u64, mut offset: Offset, start: Option<SubscriptionStart>) {
         let Some(feed) = self.feeds.get_mut(&link) else { return };
         feed.barriers.truncate(BARRIERS_MAX - 1);
         if self.bugs.has(Planted::BarrierOvertakes) {
@@ -369,12 +379,13 @@ impl Sender {
         let Some(start) = barrier.start.as_ref().filter(|_| !self.bugs.has(Planted::SendsNoOvertaking)) else {
             return Some(messages);
         };
-        let mut from = barrier.offset;
+        let channels = start.barrier.channels.as_ref();
+        let mut from = start.messages_from;
         while from < end {
             let excerpt = log.read(from..end, &self.cuts).filter(|excerpt| excerpt.end > from)?;
             from = excerpt.end;
             for message in excerpt.messages {
-                if start.channels.as_ref().is_some_and(|channels| channels.binary_search(&message.channel).is_err()) {
+                if channels.is_some_and(|channels| channels.binary_search(&message.channel).is_err()) {
                     continue;
                 }
                 let mut links = Vec::new();

@@ -50,6 +50,8 @@ struct Shard {
     lacks_slots: bool,
     first_slot_at: Option<Offset>,
     is_from_files: bool,
+    /// Only writes follow this offset, and the backlog has lost all earlier ones.
+    last_message: Option<Offset>,
 }
 
 impl Source for Shard {
@@ -58,11 +60,11 @@ impl Source for Shard {
     }
 
     fn committed(&self) -> Offset {
-        self.messages_end()
+        Offset(*self.ends.last().unwrap())
     }
 
     fn messages_end(&self) -> Offset {
-        Offset(*self.ends.last().unwrap())
+        self.last_message.unwrap_or(self.committed())
     }
 
     fn messages_start_after(&self, _: Mono) -> LaterMessages {
@@ -91,6 +93,9 @@ impl Source for Shard {
     }
 
     fn read(&self, range: Range<Offset>, _: &[Offset]) -> Option<Excerpt> {
+        if self.last_message.is_some() && range.start < self.committed() {
+            return None;
+        }
         let message = |offset| LoggedMessage {
             offset: Offset(offset),
             is_sharded: false,
@@ -205,4 +210,19 @@ fn a_new_shard_sends_all_since_its_first_slot_and_an_old_one_must_have_sent_all(
         setup.turn(&[1]);
         assert_eq!(setup.is_closed, !is_drained);
     }
+}
+
+#[test]
+fn a_subscription_needs_no_backlog_from_before_its_time() {
+    let mut setup = Setup::default();
+    setup.receiver.switch_on();
+    setup.receiver.add_start_barrier(Mono(1), None);
+    let barrier = setup.receiver.add_barrier();
+    setup.turn(&[0]);
+    setup.receiver.send_barriers(|_| true);
+    setup.perform();
+    setup.answer(0, &Shard { ends: vec![900], last_message: Some(Offset(3)), ..Shard::default() });
+    assert!(!setup.is_closed);
+    setup.turn(&[0]);
+    assert!(setup.receiver.has_passed(barrier));
 }
