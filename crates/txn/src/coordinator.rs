@@ -121,6 +121,9 @@ pub struct Coordinator {
     renewed_at: Mono,
     /// The participants that get no [`Request::Vote`] before this time.
     two_rounds_until: BTreeMap<Peer, Mono>,
+    /// When each participant has last taken part in a commit.
+    committed_at: BTreeMap<Peer, Mono>,
+    ticked_at: Mono,
     /// Number of attempts that were given up for another one.
     pub retries: u64,
 }
@@ -281,6 +284,8 @@ impl Coordinator {
             renewing: BTreeMap::new(),
             renewed_at: Mono(0),
             two_rounds_until: BTreeMap::new(),
+            committed_at: BTreeMap::new(),
+            ticked_at: Mono(0),
             retries: 0,
         }
     }
@@ -395,6 +400,7 @@ impl Coordinator {
     /// Checks the timeouts, and renews the locks.
     pub fn tick(&mut self, host: &mut impl Host) {
         let now = host.now().mono;
+        self.spare_queued_time(now);
         for request in Vec::from_iter(self.open.keys().copied()) {
             let Open { attempt, deadline, .. } =
                 self.open.get_mut(&request).expect("each step ends only its own request");
@@ -432,6 +438,17 @@ impl Coordinator {
 
     pub fn is_idle(&self) -> bool {
         self.open.is_empty()
+    }
+
+    /// A participant that commits other requests is only busy. It turns a request away itself if its slots are stalled.
+    fn spare_queued_time(&mut self, now: Mono) {
+        let last_tick = std::mem::replace(&mut self.ticked_at, now);
+        let is_working = |peer: &Peer| self.committed_at.get(peer).is_some_and(|at| now.since(*at) < TIMEOUT_MAX);
+        for Open { attempt, deadline, .. } in self.open.values_mut() {
+            if matches!(attempt.stage, Stage::Asking { .. }) && attempt.awaited.iter().all(is_working) {
+                *deadline = *deadline + now.since(last_tick.max(attempt.since));
+            }
+        }
     }
 
     /// Renews the locks of the attempts whose participants all answer. The others lose theirs when a request needs them.
@@ -475,7 +492,12 @@ impl Coordinator {
                 open.attempt.stage = Stage::Deciding;
                 open.attempt.call(host, request, decider, commit);
             }
-            Stage::Voting { commit: None } | Stage::Deciding => self.end(host, request, Outcome::Committed),
+            Stage::Voting { commit: None } | Stage::Deciding => {
+                for peer in open.attempt.shares.keys() {
+                    self.committed_at.insert(*peer, host.now().mono);
+                }
+                self.end(host, request, Outcome::Committed);
+            }
             Stage::Running | Stage::BackingOff { .. } => unreachable!("these stages await no response"),
         }
     }

@@ -424,7 +424,7 @@ impl World {
         self.spread_map();
     }
 
-    fn play(&mut self) -> Result<(), String> {
+    fn handle_all(&mut self) {
         while let Some((at, event)) = self.queue.pop(END) {
             self.now = at;
             let is_step = matches!(event, Event::Request(..) | Event::Response(..) | Event::Run(..));
@@ -433,6 +433,10 @@ impl World {
                 self.fault();
             }
         }
+    }
+
+    fn play(&mut self) -> Result<(), String> {
+        self.handle_all();
         let value = |slot: usize| self.processes[&self.shards[self.owners[slot]].primary].node.values[slot].clone();
         self.history.check(&Vec::from_iter((0..SLOTS).map(value)), CALM)?;
         self.scans.clone()?;
@@ -454,17 +458,35 @@ fn transactions_are_atomic_and_strictly_serializable_and_leave_no_lock() {
     quorate_sim::assert_all_pass(quorate_stdx::seeds(100), |seed, is_traced| play(seed, None, is_traced));
 }
 
+/// A world without faults and requests, in which each request must commit.
+fn calm_world(is_traced: bool) -> World {
+    let mut world = World::new(0, is_traced);
+    world.queue = Queue::default();
+    world.now = CALM;
+    let map = world.owners.map(|shard| Some(world.shards[shard].primary));
+    for process in world.processes.values_mut() {
+        process.node.map = map;
+        process.is_old = false;
+    }
+    world
+}
+
+#[test]
+fn a_request_never_times_out_in_a_queue_that_advances() {
+    let mut world = calm_world(false);
+    let home = world.shards[1].primary;
+    for _ in 0..800 {
+        world.coordinate(home, [(Slot(1), true), (Slot(2), true)].into(), SLOTS);
+    }
+    world.handle_all();
+    assert_eq!(world.history.committed_count(), 800);
+    assert!(world.now > CALM + 4500 * MS, "the queue was too short: {}", world.now);
+}
+
 #[test]
 fn a_simple_transaction_is_decided_after_one_request_to_each_other_shard() {
     for shard_count in [2, 3] {
-        let mut world = World::new(0, true);
-        world.queue = Queue::default();
-        world.now = CALM;
-        let map = world.owners.map(|shard| Some(world.shards[shard].primary));
-        for process in world.processes.values_mut() {
-            process.node.map = map;
-            process.is_old = false;
-        }
+        let mut world = calm_world(true);
         let home = world.shards[0].primary;
         world.history.add(Operation::ordinary(home, Slot(0), 0));
         world.write(home, Ticket(0));

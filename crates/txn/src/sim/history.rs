@@ -93,6 +93,10 @@ impl History {
         }
     }
 
+    pub(super) fn committed_count(&self) -> usize {
+        self.0.iter().filter(|operation| matches!(operation.end, Some((Outcome::Committed, _)))).count()
+    }
+
     /// Checks a scan of one slot: it shows each commit whose client had its reply before `before`.
     pub(super) fn check_scan(&self, slot: Slot, list: &[u64], before: u64) -> Result<(), String> {
         for (number, operation) in (0..).zip(&self.0) {
