@@ -25,7 +25,15 @@ fuzz_target!(|input: Result<(u8, &[u8]), &[u8]>| {
     loop {
         match reader.next() {
             Ok(Item::Entry(entry)) => {
-                write_entry(&mut copy, entry.key, entry.value.as_ref(), entry.expire_at, entry.access, &write);
+                write_entry(
+                    &mut copy,
+                    entry.key,
+                    entry.value.as_ref(),
+                    entry.expire_at,
+                    entry.access,
+                    &write,
+                    &mut |_| {},
+                );
                 entries += 1;
             }
             Ok(Item::End { .. }) | Err(_) => break,

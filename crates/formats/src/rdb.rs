@@ -40,6 +40,7 @@ mod string;
 mod tests;
 mod writer;
 
+pub use encode::Spill;
 pub use error::Error;
 pub(crate) use error::{Malformed, require};
 pub(crate) use reader::read_functions;
@@ -82,7 +83,7 @@ pub(crate) mod payload {
     /// Appends type and body of `value`.
     pub(crate) fn write(out: &mut Vec<u8>, value: ValueRef<'_>, options: &WriteOptions) {
         out.push(encode::type_byte(value, options.version));
-        encode::push_body(out, value, options);
+        encode::push_body(out, value, options, &mut |_| {});
     }
 
     /// The first version of the format with the type that `value` gets in `version`; 0 if all servers know the type.

@@ -11,15 +11,21 @@ use super::decode::{PACKED, PLAIN};
 use super::expiring;
 use super::record::{Version, WriteOptions};
 use super::stream::{self, Form};
-use super::string::{push_int, push_length, push_string};
+use super::string::{LONG_STRING, push_int, push_length, push_long_string, push_string};
+
+/// Gets the output after each element of a value. It may take the bytes away, so that a large value needs little memory.
+pub trait Spill: FnMut(&mut Vec<u8>) {}
+
+impl<F: FnMut(&mut Vec<u8>)> Spill for F {}
 
 /// Appends the body of `value`, in the layout that [`type_byte`] names.
-pub(crate) fn push_body(out: &mut Vec<u8>, value: ValueRef<'_>, options: &WriteOptions) {
+pub(crate) fn push_body(out: &mut Vec<u8>, value: ValueRef<'_>, options: &WriteOptions, spill: &mut impl Spill) {
     let compress = options.compress;
     match value {
+        ValueRef::Str(Item::Bytes(bytes)) if bytes.len() > LONG_STRING => push_long_string(out, bytes, compress, spill),
         ValueRef::Str(text) => push_item(out, text, compress),
-        ValueRef::List(list) => push_list(out, list, compress),
-        ValueRef::Set(set) => push_set(out, set, options),
+        ValueRef::List(list) => push_list(out, list, compress, spill),
+        ValueRef::Set(set) => push_set(out, set, options, spill),
         ValueRef::ZSet(zset) => match zset.view() {
             ZSetView::Listpack(packed) => push_string(out, packed.as_bytes(), compress),
             ZSetView::Table(table) => {
@@ -29,10 +35,11 @@ pub(crate) fn push_body(out: &mut Vec<u8>, value: ValueRef<'_>, options: &WriteO
                 for (member, score) in table.iter_rev() {
                     push_string(out, member, compress);
                     out.extend_from_slice(&score.to_le_bytes());
+                    spill(out);
                 }
             }
         },
-        ValueRef::Hash(hash) if hash.expiring() > 0 => expiring::push(out, hash, options),
+        ValueRef::Hash(hash) if hash.expiring() > 0 => expiring::push(out, hash, options, spill),
         ValueRef::Hash(hash) => match hash.view() {
             HashView::Listpack(packed) => push_string(out, packed.as_bytes(), compress),
             HashView::Table(table) => {
@@ -40,10 +47,11 @@ pub(crate) fn push_body(out: &mut Vec<u8>, value: ValueRef<'_>, options: &WriteO
                 for pair in table.iter() {
                     push_string(out, pair.field(), compress);
                     push_string(out, pair.value(), compress);
+                    spill(out);
                 }
             }
         },
-        ValueRef::Stream(value) => stream::push(out, value, options),
+        ValueRef::Stream(value) => stream::push(out, value, options, spill),
     }
 }
 
@@ -76,7 +84,7 @@ pub(crate) fn type_byte(value: ValueRef<'_>, version: Version) -> u8 {
     layout.number()
 }
 
-fn push_set(out: &mut Vec<u8>, set: &Set, options: &WriteOptions) {
+fn push_set(out: &mut Vec<u8>, set: &Set, options: &WriteOptions, spill: &mut impl Spill) {
     match set.view() {
         SetView::Intset(ints) => push_string(out, ints.as_bytes(), options.compress),
         SetView::Listpack(packed) if options.version >= Version::Eleven => {
@@ -92,12 +100,13 @@ fn push_set(out: &mut Vec<u8>, set: &Set, options: &WriteOptions) {
             push_length(out, table.len() as u64);
             for member in table.iter() {
                 push_string(out, member, options.compress);
+                spill(out);
             }
         }
     }
 }
 
-fn push_list(out: &mut Vec<u8>, list: &List, compress: bool) {
+fn push_list(out: &mut Vec<u8>, list: &List, compress: bool, spill: &mut impl Spill) {
     push_length(out, list.nodes().count() as u64);
     for node in list.nodes() {
         let (container, bytes) = match node {
@@ -106,6 +115,7 @@ fn push_list(out: &mut Vec<u8>, list: &List, compress: bool) {
         };
         push_length(out, container);
         push_string(out, bytes, compress);
+        spill(out);
     }
 }
 

@@ -19,7 +19,7 @@ use quorate_values::{Hash, HashView, Listpack, Value};
 
 use super::Type;
 use super::decode::Decoded;
-use super::encode::push_item;
+use super::encode::{Spill, push_item};
 use super::error::{Error, Malformed, require};
 use super::reader::ReadOptions;
 use super::record::{Version, WriteOptions};
@@ -45,10 +45,10 @@ pub(super) fn type_of(hash: &Hash, version: Version) -> Type {
 }
 
 /// Appends the body of a hash with expiring fields.
-pub(super) fn push(out: &mut Vec<u8>, hash: &Hash, options: &WriteOptions) {
+pub(super) fn push(out: &mut Vec<u8>, hash: &Hash, options: &WriteOptions, spill: &mut impl Spill) {
     let compress = options.compress;
     if options.version == Version::Eighty {
-        return push_with_times(out, hash, compress);
+        return push_with_times(out, hash, compress, spill);
     }
     let soonest = hash.soonest_expiry().map_or(0, |at| at.0);
     out.extend_from_slice(&soonest.to_le_bytes());
@@ -60,6 +60,7 @@ pub(super) fn push(out: &mut Vec<u8>, hash: &Hash, options: &WriteOptions) {
                 push_length(out, after);
                 push_string(out, pair.field(), compress);
                 push_string(out, pair.value(), compress);
+                spill(out);
             }
         }
         HashView::Listpack(_) => {
@@ -81,13 +82,14 @@ pub(super) fn push(out: &mut Vec<u8>, hash: &Hash, options: &WriteOptions) {
 }
 
 /// Appends the body of [`Type::Hash2`].
-fn push_with_times(out: &mut Vec<u8>, hash: &Hash, compress: bool) {
+fn push_with_times(out: &mut Vec<u8>, hash: &Hash, compress: bool, spill: &mut impl Spill) {
     push_length(out, hash.len_of_all() as u64);
     for (field, value) in hash.iter_all() {
         push_item(out, field, compress);
         push_item(out, value, compress);
         let at = hash.expiry(&field.to_vec()).map_or(NEVER, |at| at.0);
         out.extend_from_slice(&at.to_le_bytes());
+        spill(out);
     }
 }
 

@@ -6,7 +6,7 @@
 use quorate_stdx::{Offset, ReplId, UnixMs};
 use quorate_values::ValueRef;
 
-use super::encode::{push_body, type_byte};
+use super::encode::{Spill, push_body, type_byte};
 use super::string::{push_length, push_string};
 use super::{Access, opcode};
 use crate::crc64::Digest;
@@ -133,6 +133,7 @@ pub fn write_entry(
     expire_at: Option<UnixMs>,
     access: Option<Access>,
     options: &WriteOptions,
+    spill: &mut impl Spill,
 ) {
     if let Some(UnixMs(ms)) = expire_at {
         out.push(opcode::EXPIRE_MS);
@@ -148,7 +149,7 @@ pub fn write_entry(
     }
     out.push(type_byte(value, options.version));
     push_string(out, key, options.compress);
-    push_body(out, value, options);
+    push_body(out, value, options, spill);
 }
 
 /// Appends the end of a file. `digest` has taken in all bytes before it. Without a digest, the file says that it has no

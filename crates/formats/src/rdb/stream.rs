@@ -28,6 +28,7 @@ use std::io::BufRead;
 use quorate_values::stream::{Group, Owner, Pending, Producers, Window};
 use quorate_values::{Listpack, Stream, StreamId};
 
+use super::encode::Spill;
 use super::error::{Error, Malformed};
 use super::reader::{ReadOptions, Sanitize};
 use super::record::{Version, WriteOptions};
@@ -237,12 +238,13 @@ fn read_consumer<R: BufRead>(
 
 // ---- Writing -----------------------------------------------------------------------------------------
 
-pub(crate) fn push(out: &mut Vec<u8>, stream: &Stream, options: &WriteOptions) {
+pub(crate) fn push(out: &mut Vec<u8>, stream: &Stream, options: &WriteOptions, spill: &mut impl Spill) {
     let form = Form::of(stream, options.version);
     push_length(out, stream.node_count() as u64);
     for (base, pack) in stream.nodes() {
         push_string(out, &base.to_bytes(), false);
         push_string(out, pack.as_bytes(), options.compress);
+        spill(out);
     }
     push_length(out, stream.len());
     for id in [stream.last_id, stream.first_id(), stream.max_deleted_id()] {
@@ -448,7 +450,7 @@ mod tests {
                 assert_eq!(seen, 1_700_000_000_001);
                 for version in [Version::Ten, Version::Eleven] {
                     let mut out = Vec::new();
-                    push(&mut out, &stream, &WriteOptions { version, ..WriteOptions::default() });
+                    push(&mut out, &stream, &WriteOptions { version, ..WriteOptions::default() }, &mut |_| {});
                     let written = Form::of(&stream, version);
                     if written == form {
                         assert_eq!(out, sample(form).bytes());
@@ -467,7 +469,7 @@ mod tests {
         let stream = decoded(&released, Sanitize::Yes).unwrap();
         let written = |version| {
             let mut out = Vec::new();
-            push(&mut out, &stream, &WriteOptions { version, ..WriteOptions::default() });
+            push(&mut out, &stream, &WriteOptions { version, ..WriteOptions::default() }, &mut |_| {});
             out
         };
         assert_eq!(written(Version::Ten), released.bytes());

@@ -18,6 +18,7 @@ use std::io::BufRead;
 
 use quorate_values::{Value, parse_i64, write_i64};
 
+use super::encode::Spill;
 use super::error::{Error, Malformed};
 use super::source::Source;
 use crate::lzf;
@@ -29,6 +30,10 @@ const LZF: u8 = 0xc3;
 
 /// Shortest string, in bytes, that is compressed. In a shorter one the block's two lengths would use up the gain.
 const WORTH_COMPRESSING: usize = 21;
+
+/// A longer string is compressed only if that leaves a quarter of it, because its block must be whole before it is written. In bytes.
+pub(super) const LONG_STRING: usize = 16 << 20;
+const LONG_STRING_PIECE: usize = 64 << 10;
 
 /// Longest string in bytes; `quorate-values` holds no longer ones in its collections.
 const LONGEST: u64 = i32::MAX as u64;
@@ -177,8 +182,19 @@ pub(crate) fn push_length(out: &mut Vec<u8>, length: u64) {
 pub(crate) fn push_string(out: &mut Vec<u8>, bytes: &[u8], compress: bool) {
     match small_int(bytes) {
         Some(int) => push_small_int(out, int),
-        None if compress && bytes.len() >= WORTH_COMPRESSING && push_compressed(out, bytes) => {}
+        None if compress && bytes.len() >= WORTH_COMPRESSING && push_compressed(out, bytes, bytes.len() - 4) => {}
         None => push_raw(out, bytes),
+    }
+}
+
+pub(super) fn push_long_string(out: &mut Vec<u8>, bytes: &[u8], compress: bool, spill: &mut impl Spill) {
+    if compress && push_compressed(out, bytes, bytes.len() / 4) {
+        return;
+    }
+    push_length(out, bytes.len() as u64);
+    for piece in bytes.chunks(LONG_STRING_PIECE) {
+        out.extend_from_slice(piece);
+        spill(out);
     }
 }
 
@@ -211,11 +227,10 @@ fn push_raw(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Appends `bytes` as a compressed string if that makes them smaller; returns whether it did.
-fn push_compressed(out: &mut Vec<u8>, bytes: &[u8]) -> bool {
+/// Appends `bytes` as a compressed string if its block has at most `limit` bytes; returns whether it did.
+fn push_compressed(out: &mut Vec<u8>, bytes: &[u8], limit: usize) -> bool {
     let start = out.len();
     // The block is written to its most likely position: its length usually takes as many bytes as the limit does.
-    let limit = bytes.len() - 4;
     push_block_header(out, limit, bytes.len());
     let guessed = out.len();
     if !lzf::compress(bytes, out, limit) {

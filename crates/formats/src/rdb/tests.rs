@@ -202,7 +202,7 @@ fn any_hash_comes_back_from_each_version_and_damage_does_no_harm() {
 
             let mut bytes = Vec::new();
             write_header(&mut bytes, version);
-            write_entry(&mut bytes, b"h", ValueRef::Hash(&original), None, None, &options);
+            write_entry(&mut bytes, b"h", ValueRef::Hash(&original), None, None, &options, &mut |_| {});
             write_end(&mut bytes, None);
             assert_eq!(keys(&bytes).unwrap(), ["h"], "seed {seed}, {version:?}");
 
@@ -215,6 +215,53 @@ fn any_hash_comes_back_from_each_version_and_damage_does_no_harm() {
                 let read = dump::decode(&again, &ReadOptions::default());
                 assert!(read.is_ok(), "seed {seed}, {version:?}: {read:?}");
             }
+        }
+    }
+}
+
+#[test]
+fn a_large_value_can_leave_in_pieces_that_make_up_the_same_bytes() {
+    let mut rng = Rng::new(1);
+    let limits = Limits::default();
+    let mut noise = |len: usize| Vec::from_iter((0..len / 8).flat_map(|_| rng.next_u64().to_le_bytes()));
+    let mut list = quorate_values::List::default();
+    let mut set = quorate_values::Set::large(0);
+    let mut zset = quorate_values::ZSet::default();
+    let mut hash = Hash::default();
+    let mut stream = quorate_values::Stream::default();
+    for ms in 1..1000 {
+        let element = noise(1000);
+        list.insert(0, &element, &limits);
+        set.insert(&element, &limits);
+        zset.insert(&element, 1.0, &limits);
+        hash.insert(&element, b"v", &limits);
+        stream.append(quorate_values::StreamId { ms, seq: 0 }, &[b"f", &element], &limits).unwrap();
+    }
+    let mut expiring = hash.clone();
+    expiring.insert(b"f", b"v", &limits);
+    expiring.set_expiry(b"f", Some(UnixMs(5)));
+    let values = [
+        Value::Str(noise(17 << 20)),
+        Value::List(list.into()),
+        Value::Set(set.into()),
+        Value::ZSet(zset.into()),
+        Value::Hash(hash.into()),
+        Value::Hash(expiring.into()),
+        Value::Stream(stream.into()),
+    ];
+    for (index, value) in values.iter().enumerate() {
+        for version in [Version::Twelve, Version::Eighty] {
+            let options = WriteOptions { version, ..WriteOptions::default() };
+            let mut whole = Vec::new();
+            write_entry(&mut whole, b"k", value.as_ref(), None, None, &options, &mut |_| {});
+            let mut pieces = Vec::new();
+            let mut rest = Vec::new();
+            write_entry(&mut rest, b"k", value.as_ref(), None, None, &options, &mut |out| {
+                pieces.push(std::mem::take(out))
+            });
+            pieces.push(rest);
+            assert!(pieces.iter().all(|piece| piece.len() < 100_000), "value {index}");
+            assert!(pieces.concat() == whole, "value {index}");
         }
     }
 }

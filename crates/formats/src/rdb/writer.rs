@@ -60,7 +60,7 @@ impl<W: Write> Writer<W> {
         expire_at: Option<UnixMs>,
         access: Option<Access>,
     ) -> io::Result<()> {
-        write_entry(&mut self.pending, key, value, expire_at, access, &self.options);
+        write_entry(&mut self.pending, key, value, expire_at, access, &self.options, &mut |_| {});
         self.flush_if_worth()
     }
 

@@ -13,7 +13,8 @@
 //! disk costs the snapshot, not the service. Memory is bounded by a tenth of `maxmemory`, the data being taken, and one value
 //! for each writer. It does not count for `maxmemory`, because each evicted key may add to it.
 //!
-//! A large value is not encoded under its slot's lock. It is [frozen](quorate_values::Frozen) there, and the taking thread encodes it.
+//! A large value is not encoded under its slot's lock. It is [frozen](quorate_values::Frozen) there, and the taking thread encodes it
+//! piece by piece.
 
 mod pipe;
 
@@ -24,7 +25,7 @@ use std::time::Duration;
 
 use quorate_config::{Config, Policy};
 use quorate_formats::Digest;
-use quorate_formats::rdb::{self, Access, Preamble, Version, WriteOptions};
+use quorate_formats::rdb::{self, Access, Preamble, Spill, Version, WriteOptions};
 use quorate_keyspace::{AccessPolicy, Db, Exclusive, Member, Record, Sink, Step, Walk, decayed, idle_seconds};
 use quorate_stdx::{Rng, UnixMs};
 use quorate_values::{Frozen, ValueRef};
@@ -157,21 +158,24 @@ impl Form {
     }
 
     #[inline]
-    fn append(&self, out: &mut Vec<u8>, selected: &mut Option<Db>, db: Db, entry: &Record) {
+    fn append(&self, out: &mut Vec<u8>, selected: &mut Option<Db>, db: Db, entry: &Record, spill: &mut impl Spill) {
         let saved =
             Saved { db, key: entry.key(), value: entry.value(), expiry: entry.expiry(), access: entry.access() };
-        self.append_saved(out, selected, saved);
+        self.append_saved(out, selected, saved, spill);
     }
 
-    fn encode_frozen(&self, FrozenEntry { db, key, value, expiry, access, .. }: FrozenEntry) -> Vec<u8> {
-        let mut out = Vec::new();
-        self.append_saved(&mut out, &mut None, Saved { db, key: &key, value: value.value(), expiry, access });
-        out
+    fn write_frozen(&self, entry: &FrozenEntry, put: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        let FrozenEntry { db, expiry, access, .. } = *entry;
+        let saved = Saved { db, key: &entry.key, value: entry.value.value(), expiry, access };
+        let mut output = PieceOutput::new(put);
+        let mut bytes = Vec::new();
+        self.append_saved(&mut bytes, &mut None, saved, &mut |bytes| output.take_piece(bytes));
+        output.take_all(&mut bytes)
     }
 
-    fn append_saved(&self, out: &mut Vec<u8>, selected: &mut Option<Db>, entry: Saved<'_>) {
+    fn append_saved(&self, out: &mut Vec<u8>, selected: &mut Option<Db>, entry: Saved<'_>, spill: &mut impl Spill) {
         if self.spelled {
-            return super::aof::as_commands::entry(out, selected, entry);
+            return super::aof::as_commands::entry(out, selected, entry, spill);
         }
         let db = entry.db;
         if *selected != Some(db) {
@@ -184,7 +188,32 @@ impl Form {
                 Access::Frequency(decayed(entry.access, self.now, decay_minutes) as u8)
             }
         });
-        rdb::write_entry(out, entry.key, entry.value, entry.expiry, access, &self.options);
+        rdb::write_entry(out, entry.key, entry.value, entry.expiry, access, &self.options, spill);
+    }
+}
+
+/// Passes bytes on while a value is being encoded. The encoder can't stop, so an error waits for its end.
+struct PieceOutput<P> {
+    put: P,
+    error: Option<io::Error>,
+}
+
+impl<P: FnMut(&[u8]) -> io::Result<()>> PieceOutput<P> {
+    fn new(put: P) -> Self {
+        PieceOutput { put, error: None }
+    }
+
+    #[inline]
+    fn take_piece(&mut self, bytes: &mut Vec<u8>) {
+        if bytes.len() >= PIECE {
+            self.error = self.take_all(bytes).err();
+        }
+    }
+
+    fn take_all(&mut self, bytes: &mut Vec<u8>) -> io::Result<()> {
+        let result = self.error.take().map_or_else(|| (self.put)(bytes), Err);
+        bytes.clear();
+        result
     }
 }
 
@@ -193,7 +222,7 @@ impl Sink for Collector {
         let mut walked = self.walked.lock().expect(SOUND);
         let Walked { bytes, db: selected, keys } = &mut *walked;
         if self.freeze(db, entry).is_none() {
-            self.form.append(bytes, selected, db, entry);
+            self.form.append(bytes, selected, db, entry, &mut |_| {});
         }
         *keys += 1;
     }
@@ -215,11 +244,12 @@ impl Sink for Collector {
         self.progress.keys.fetch_add(1, Ordering::Relaxed);
         let count = |bytes: usize| _ = self.progress.old_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         if let Some(bytes) = self.freeze(db, entry) {
+            self.pipe.await_room_for_frozen();
             return count(bytes);
         }
         let encode = |piece: &mut Vec<u8>, selected: &mut Option<Db>| {
             let before = piece.len();
-            self.form.append(piece, selected, db, entry);
+            self.form.append(piece, selected, db, entry, &mut |_| {});
             count(piece.len() - before);
         };
         let mut encoded = Vec::new();
@@ -239,7 +269,7 @@ impl Collector {
             return None;
         }
         let bytes = entry.sampled_bytes(SAMPLES);
-        if bytes < LARGE || !self.pipe.has_room_for_frozen() {
+        if bytes < LARGE {
             return None;
         }
         let value = match string {
@@ -419,24 +449,28 @@ impl Snapshot {
 
     fn hand_out(&self, take: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
         let mut digest = (self.checksum && !self.form.spelled).then(Digest::new);
-        let mut hand = |bytes: &[u8]| {
-            if let Some(digest) = &mut digest {
-                digest.update(bytes);
+        let mut yielder = Yielder::begin();
+        let mut hand = |bytes: &[u8]| -> io::Result<()> {
+            // Long values are split, because the kernel may finish a piece before it lets another thread run.
+            for piece in bytes.chunks(PIECE) {
+                if let Some(digest) = &mut digest {
+                    digest.update(piece);
+                }
+                take(piece)?;
+                yielder.take();
             }
-            take(bytes)
+            Ok(())
         };
         hand(&self.head)?;
-        let mut yielder = Yielder::begin();
         loop {
-            let taken = match self.pipe.take()? {
-                Taken::Pieces(pieces) => pieces,
-                Taken::Frozen(entry) => vec![self.form.encode_frozen(entry)],
+            match self.pipe.take()? {
+                Taken::Pieces(pieces) => {
+                    for piece in &pieces {
+                        hand(piece)?;
+                    }
+                }
+                Taken::Frozen(entry) => self.form.write_frozen(&entry, &mut hand)?,
                 Taken::End => break,
-            };
-            // Long values are split, because the kernel may finish a piece before it lets another thread run.
-            for piece in taken.iter().flat_map(|bytes| bytes.chunks(PIECE)) {
-                hand(piece)?;
-                yielder.take();
             }
         }
         if self.walk.is_cancelled() || self.form.spelled {
@@ -508,15 +542,15 @@ pub(super) fn write_exclusively(
     let options = write_options(&config);
     let pause = config.testing.key_save_delay;
     let mut digest = options.checksum.then(Digest::new);
-    let mut put = |bytes: &[u8]| {
+    let mut pieces = PieceOutput::new(|bytes: &[u8]| {
         if let Some(digest) = &mut digest {
             digest.update(bytes);
         }
         process::extend_timeout();
         output.write_all(bytes)
-    };
+    });
     exclusive.drop_drafts();
-    put(&head(storage, &options, base))?;
+    pieces.take_all(&mut head(storage, &options, base))?;
     let published = storage.published();
     let scope = published.scope(storage.now().unix, Rng::new(0));
     let form = Form::new(&published, options, scope.now, base);
@@ -528,18 +562,18 @@ pub(super) fn write_exclusively(
         let mut cursor = 0;
         loop {
             cursor = exclusive.view(&scope).scan_raw(db, cursor, batch, |entry| {
-                form.append(&mut bytes, &mut selected, db, entry);
+                form.append(&mut bytes, &mut selected, db, entry, &mut |bytes| pieces.take_piece(bytes));
                 if !pause.is_zero() {
                     delay(pause, || storage.stopping.load(Ordering::Acquire));
                 }
             });
-            put(&bytes)?;
-            bytes.clear();
+            pieces.take_all(&mut bytes)?;
             if cursor == 0 {
                 break;
             }
         }
     }
+    drop(pieces);
     if form.spelled {
         return Ok(());
     }

@@ -2,7 +2,7 @@
 
 use quorate_formats::aof::Annotation;
 use quorate_formats::dump;
-use quorate_formats::rdb::WriteOptions;
+use quorate_formats::rdb::{Spill, WriteOptions};
 use quorate_keyspace::Db;
 use quorate_resp::encode_request;
 use quorate_values::{ValueRef, write_double_17g};
@@ -38,7 +38,12 @@ pub(in crate::persist) fn head(storage: &Storage) -> Vec<u8> {
 }
 
 /// Appends the requests that create `entry`.
-pub(in crate::persist) fn entry(out: &mut Vec<u8>, selected: &mut Option<Db>, entry: Saved<'_>) {
+pub(in crate::persist) fn entry(
+    out: &mut Vec<u8>,
+    selected: &mut Option<Db>,
+    entry: Saved<'_>,
+    spill: &mut impl Spill,
+) {
     let Saved { db, key, value, expiry, .. } = entry;
     if *selected != Some(db) {
         *selected = Some(db);
@@ -47,22 +52,23 @@ pub(in crate::persist) fn entry(out: &mut Vec<u8>, selected: &mut Option<Db>, en
     match value {
         ValueRef::Str(string) => encode_request(out, &[b"SET", key, &string.to_cow()]),
         ValueRef::List(list) => {
-            spread(out, b"RPUSH", key, 1, list.iter().map(|item| item.to_vec()));
+            spread(out, b"RPUSH", key, 1, list.iter().map(|item| item.to_vec()), spill);
         }
-        ValueRef::Set(set) => spread(out, b"SADD", key, 1, set.iter().map(|item| item.to_vec())),
+        ValueRef::Set(set) => spread(out, b"SADD", key, 1, set.iter().map(|item| item.to_vec()), spill),
         ValueRef::ZSet(zset) => {
             let words = zset.iter().flat_map(|(member, score)| [spelled(score), member.to_vec()]);
-            spread(out, b"ZADD", key, 2, words);
+            spread(out, b"ZADD", key, 2, words, spill);
         }
         ValueRef::Hash(hash) => {
             let words = hash.iter_all().flat_map(|(field, value)| [field.to_vec(), value.to_vec()]);
-            spread(out, b"HMSET", key, 2, words);
+            spread(out, b"HMSET", key, 2, words, spill);
             if hash.expiring() > 0 {
                 for (field, _) in hash.iter_all() {
                     let field = field.to_vec();
                     let Some(at) = hash.expiry(&field) else { continue };
                     let at = at.0.to_string();
                     encode_request(out, &[b"HPEXPIREAT", key, at.as_bytes(), b"FIELDS", b"1", &field]);
+                    spill(out);
                 }
             }
         }
@@ -78,11 +84,19 @@ pub(in crate::persist) fn entry(out: &mut Vec<u8>, selected: &mut Option<Db>, en
 }
 
 /// Appends requests that add elements of `each` words.
-fn spread(out: &mut Vec<u8>, name: &[u8], key: &[u8], each: usize, words: impl Iterator<Item = Vec<u8>>) {
+fn spread(
+    out: &mut Vec<u8>,
+    name: &[u8],
+    key: &[u8],
+    each: usize,
+    words: impl Iterator<Item = Vec<u8>>,
+    spill: &mut impl Spill,
+) {
     let mut words = words.peekable();
     while words.peek().is_some() {
         let request = [name.to_vec(), key.to_vec()].into_iter().chain(words.by_ref().take(TOGETHER * each));
         encode_request(out, &Vec::from_iter(request));
+        spill(out);
     }
 }
 

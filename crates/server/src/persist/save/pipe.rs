@@ -91,7 +91,7 @@ pub(super) struct Pipe {
     bound: AtomicU64,
     /// Bytes above which the walker waits.
     ahead: usize,
-    /// Bytes of frozen entries above which further values are encoded at once.
+    /// Bytes of frozen entries above which a writer waits that adds a further one, unless `bound` is higher.
     frozen_bound: usize,
     timeout: Mutex<Duration>,
     /// The memory of the snapshot in bytes, for eviction.
@@ -152,15 +152,22 @@ impl Pipe {
         }
         self.report(&mut collected);
         let bound = self.bound.load(Ordering::Relaxed) as usize;
-        if collected.len() > bound {
-            self.hold_writer(collected, bound);
+        let is_full = |collected: &Collected| collected.len() > bound;
+        if is_full(&collected) {
+            self.hold_writer(collected, is_full);
         } else {
             self.release(collected, was_empty);
         }
     }
 
-    pub(super) fn has_room_for_frozen(&self) -> bool {
-        self.lock().frozen_bytes <= self.frozen_bound
+    /// A writer calls it after it has added a frozen entry. One entry of any size has room.
+    pub(super) fn await_room_for_frozen(&self) {
+        let bound = self.frozen_bound.max(self.bound.load(Ordering::Relaxed) as usize);
+        let is_full = |collected: &Collected| {
+            let newest_bytes = collected.frozen.back().map_or(0, |entry| entry.bytes);
+            collected.frozen_bytes - newest_bytes > bound
+        };
+        self.hold_writer(self.lock(), is_full);
     }
 
     pub(super) fn add_frozen(&self, entry: FrozenEntry) {
@@ -208,9 +215,9 @@ impl Pipe {
 
     /// Makes a writer, which holds a slot's lock, wait for room. The taking thread needs no slot, so it can make room.
     #[cold]
-    fn hold_writer(&self, mut collected: MutexGuard<'_, Collected>, bound: usize) {
+    fn hold_writer(&self, mut collected: MutexGuard<'_, Collected>, is_full: impl Fn(&Collected) -> bool) {
         let until = Instant::now() + *self.timeout.lock().expect(SOUND);
-        while collected.len() > bound && !collected.closed {
+        while is_full(&collected) && !collected.closed {
             // Set again after each wait: the walker may have used the room before this writer woke up.
             collected.awaited = true;
             self.filled.notify_one();
