@@ -11,6 +11,7 @@ use crate::data::memory::client_memory::{self, may_wait_for_room};
 use crate::data::memory::room::Need;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::{LONG_READ_BYTES, READ_BYTES, Worker};
+use crate::data::published::Role;
 use crate::data::request::dispatch;
 
 /// Bytes to read of a new request while others wait for room. They tell its length, and complete most requests.
@@ -73,9 +74,12 @@ impl Worker {
     /// The error for a request that needs so many bytes; `None` if it may fit.
     fn refusal(&mut self, client: &Client, bytes: usize) -> Option<String> {
         let Thread { data, presence, local, net, .. } = &mut self.thread;
-        let own_limit = data.memory.room.limit();
+        // A host also has the request in a message, as a value and in its log.
+        let at_host = |limit: usize| limit / 2;
+        let is_proxy = local.published.role == Role::Proxy;
+        let own_limit = if is_proxy { data.memory.room.limit() } else { at_host(data.memory.room.limit()) };
         let is_at_gateway = presence.session(client).client_session().is_some();
-        let (name, limit) = match net.links.gateway.limit_of_primaries() {
+        let (name, limit) = match net.links.gateway.limit_of_primaries().map(at_host) {
             Some(limit) if is_at_gateway && limit < own_limit => ("maxmemory-clients of the primary", limit),
             _ => (name_of_limit(&local.published), own_limit),
         };
