@@ -141,9 +141,8 @@ fn exec(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     }
     let queue = &transaction.queue;
     let plain = queue.iter().all(|queued| matches!(queued.command.runner, Runner::Data(_)));
-    let slots = slots_of(cx, queue);
     if plain {
-        exec_plain(cx, queue, slots)
+        exec_plain(cx, queue)
     } else {
         exec_exclusively(cx, queue)
     }
@@ -153,19 +152,15 @@ fn exec(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The slots of all queued commands and of the watched keys.
-fn slots_of(cx: &Cx<'_, '_>, queue: &[Queued]) -> SlotSet {
-    let mut keys: SmallVec<[&[u8]; 8]> = SmallVec::new();
+fn keys_of(queue: &[Queued]) -> SmallVec<[&[u8]; 8]> {
+    let mut keys = SmallVec::new();
     for queued in queue {
         let words = queued.words();
         for index in queued.command.spec.key_indices(Args::new(&words)) {
             keys.push(words[index]);
         }
     }
-    if let Some(watch) = &cx.session.watch {
-        keys.extend(watch.keys.iter().map(|watched| &*watched.key));
-    }
-    SlotSet::of_keys(keys.into_iter())
+    keys
 }
 
 /// The origin of commands in a transaction.
@@ -177,8 +172,11 @@ fn nested(outer: Origin) -> Origin {
 }
 
 /// Runs data commands under one view of all their slots.
-fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
+fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued]) {
     let watch = cx.session.watch.take();
+    let keys = keys_of(queue);
+    let watched_keys = watch.iter().flat_map(|watch| &watch.keys).map(|watched| &*watched.key);
+    let slots = SlotSet::of_keys(keys.iter().copied().chain(watched_keys));
     let data = cx.data;
     let local = &mut *cx.local;
     let session = &mut *cx.session;
@@ -199,6 +197,9 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
     if is_aborted {
         drop(view);
         return cx.reply().null_array();
+    }
+    if keys.spilled() {
+        view.prefetch(session.db, keys.iter().copied());
     }
     local.total_effects.clear();
     local.mute_without_log(data);

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mio::Poll;
-use quorate_gateway::address_of;
 use quorate_replication::{Input, primary};
 use quorate_resp::encode_request;
 use quorate_stdx::codec::Wire as _;
@@ -177,9 +176,7 @@ impl Host for Node {
         if map.is_ours(slot.0) {
             return Some(HERE);
         }
-        let owner = map.owner(slot.0)?;
-        let address = address_of(owner)?;
-        Some(self.links.peer(owner.id, std::net::SocketAddr::new(address.host.parse().ok()?, address.port)))
+        self.links.peer(map.owner(slot.0)?)
     }
 
     fn serves(&self, slot: Slot) -> bool {

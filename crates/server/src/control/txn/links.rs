@@ -5,10 +5,12 @@
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mio::{Events, Poll, Token};
-use quorate_cluster::NodeId;
+use quorate_cluster::{NodeEndpoint, NodeId};
+use quorate_gateway::{Address, address_of};
 use quorate_resp::{Reply, encode_request, parse_reply};
 use quorate_stdx::Mono;
 use quorate_stdx::codec::Wire as _;
@@ -52,9 +54,10 @@ struct PendingLogin {
     queued: Vec<u8>,
 }
 
-#[derive(PartialEq, Eq)]
 struct PeerNode {
     id: NodeId,
+    /// As the map has it.
+    ip: Arc<str>,
     address: SocketAddr,
 }
 
@@ -85,13 +88,17 @@ impl Links {
         Links { poll, events, peers: Vec::new(), connections, serial: 0, warned_at: None, received: Vec::new() }
     }
 
-    pub(super) fn peer(&mut self, id: NodeId, address: SocketAddr) -> Peer {
-        let node = PeerNode { id, address };
-        let index = self.peers.iter().position(|known| *known == node).unwrap_or(self.peers.len());
-        if index == self.peers.len() {
-            self.peers.push(node);
+    /// `None` if the node's address is unknown.
+    pub(super) fn peer(&mut self, node: &NodeEndpoint) -> Option<Peer> {
+        let is_same =
+            |known: &PeerNode| known.id == node.id && known.address.port() == node.port && known.ip == node.ip;
+        if let Some(index) = self.peers.iter().position(is_same) {
+            return Some(Peer(index as u32));
         }
-        Peer(index as u32)
+        let Address { host: ip, port } = address_of(node)?;
+        let address = SocketAddr::new(ip.parse().ok()?, port);
+        self.peers.push(PeerNode { id: node.id, ip, address });
+        Some(Peer(self.peers.len() as u32 - 1))
     }
 
     pub(super) fn address(&self, Peer(index): Peer) -> SocketAddr {

@@ -71,6 +71,9 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
             asked.writes |= writes(data, queued.command, queued_args);
             changes_database |= uses_other_database(queued.command, queued_args);
             key_slots.add(queued.command, queued_args);
+            if key_slots.is_split {
+                break;
+            }
         }
     } else {
         key_slots.add(command, args);
