@@ -129,6 +129,10 @@ impl Shares {
         !self.prepared.is_empty()
     }
 
+    pub fn prepared_ids(&self) -> Vec<PipelineId> {
+        self.prepared.values().map(|share| share.id).collect()
+    }
+
     pub fn is_prepared(&self, serial: ShareSerial) -> bool {
         self.prepared.contains_key(&serial)
     }

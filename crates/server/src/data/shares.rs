@@ -1,13 +1,18 @@
 //! The open shares of pipelines (`quorate_gateway::Shares`), as all threads see them, and the requests that wait for them.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use quorate_gateway::{ShareRecord, ShareSerial, Shares};
+use quorate_gateway::{Share, ShareRecord, ShareSerial, Shares};
+use quorate_stdx::Mono;
 
 use crate::data::clients::id::ClientId;
 use crate::data::mailbox::ThreadMessage;
 use crate::data::state::Data;
+
+/// A request that needs the shard without prepared shares tries again well within this time.
+const DRAIN_STEP: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 pub struct OpenShares {
@@ -21,6 +26,8 @@ pub struct OpenShares {
 pub struct Ledger {
     pub shares: Shares,
     waiters: Vec<Waiter>,
+    /// No share is prepared before this time.
+    closed_until: Mono,
 }
 
 #[derive(PartialEq, Eq)]
@@ -45,6 +52,22 @@ impl OpenShares {
         self.lock().shares.pins().any(is_wanted)
     }
 
+    /// Admits no new share for a moment. Returns whether none is prepared.
+    pub fn drain(&self, now: Mono) -> bool {
+        let mut ledger = self.lock();
+        ledger.closed_until = now + DRAIN_STEP;
+        !ledger.shares.has_prepared()
+    }
+
+    /// Ends all prepared shares, so that they never run.
+    pub fn drop_prepared(&self, data: &Data, worker: usize) {
+        let mut ledger = self.lock();
+        let ids = ledger.shares.prepared_ids();
+        if !ids.is_empty() {
+            ledger.log(data, Vec::new(), ShareRecord::Ended(ids), worker);
+        }
+    }
+
     /// Follows a record of our primary's stream, or of a file.
     pub fn follow(&self, data: &Data, record: ShareRecord) {
         if data.is_clustered {
@@ -66,6 +89,10 @@ impl OpenShares {
 }
 
 impl Ledger {
+    pub fn admits(&self, share: &Share, now: Mono) -> bool {
+        now >= self.closed_until && self.shares.admits(share)
+    }
+
     /// Follows a record that `worker` has appended.
     pub fn follow(&mut self, data: &Data, record: ShareRecord, worker: usize) {
         self.shares.follow(record, worker, data.mono());

@@ -11,10 +11,13 @@ use quorate_stdx::codec::Wire as _;
 use super::{REPLACED, require_writable, term, word};
 use crate::admin::cluster::remove_keys;
 use crate::data::journal;
-use crate::data::request::call::{Cx, End, Job, gather, gather_effects, gather_notices, log_total_effects, run_data};
+use crate::data::request::call::{
+    After, Cx, End, Job, gather, gather_effects, gather_notices, log_total_effects, run_data,
+};
 use crate::data::request::nested::run_nested;
 use crate::data::request::{dispatch, gates};
 use crate::data::table::Runner;
+use crate::data::txn::intents;
 use crate::data::waiters;
 
 pub(super) const CHANGED: CommandError = CommandError::text("TRYAGAIN The slots have another owner or position");
@@ -35,6 +38,12 @@ pub(super) fn apply(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let bytes = args.from(first_entry).concat();
     let entries = Entry::parse_all(&bytes).ok_or(CommandError::Syntax)?;
     check(cx, &slots, from, &entries)?;
+    // A switch of the sites must tear no pipeline.
+    if from.is_none() && to.is_some() && !cx.data.shares.drain(cx.now.mono) {
+        intents::postpone_briefly(cx.data, cx.client, &mut cx.session);
+        cx.local.after_command = After::Again;
+        return Ok(());
+    }
     let mut view = cx.access.exclusive().view(cx.scope);
     if args.is(3, "empty") && each_slot(&slots).any(|slot| view.count_in_all(slot) > 0) {
         return Err(CommandError::text("ERR The target has keys"));
@@ -157,6 +166,10 @@ fn log_position(cx: &mut Cx<'_, '_>, slots: Slots, position: Option<Position>) {
     let is_standby = journal.is_standby();
     drop(journal);
     cx.local.effects.clear();
+    if is_standby {
+        // A fence can't wait for them. They would run when the site opens again, over newer writes.
+        cx.data.shares.drop_prepared(cx.data, cx.local.worker);
+    }
     log_total_effects(cx.data, cx.local);
     if is_standby != cx.local.published.is_standby {
         cx.local.stats.dirty.add(1);

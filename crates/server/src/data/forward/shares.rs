@@ -52,7 +52,7 @@ fn answer(session: &mut Session, reply: &[u8]) {
 
 impl Worker {
     pub(super) fn prepare_share(&mut self, client: &Arc<Client>, id: PipelineId, batch: &Batch<'_>) {
-        let Thread { data, presence, local, net, scope, .. } = &mut self.thread;
+        let Thread { data, presence, local, net, scope, now, .. } = &mut self.thread;
         let (mut session, locker) = presence.split(client);
         if session.blocked.is_some() {
             return;
@@ -66,7 +66,7 @@ impl Worker {
         let mut ledger = data.shares.lock();
         // A question about an absent share sets the fence under this lock.
         let is_fenced = session.write_right().is_none_or(|right| right.is_fenced());
-        let share = share.filter(|share| ledger.shares.admits(share));
+        let share = share.filter(|share| ledger.admits(share, now.mono));
         let (Some(share), Some(recorder), false) = (share, session.recorder(), is_fenced) else {
             hand_back(&mut session, Stop::Wait);
             return;

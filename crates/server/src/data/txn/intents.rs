@@ -48,7 +48,7 @@ pub fn postpones_scan(
     let is_scan = matches!(spec.split, Split::Shards(_)) && spec.only_reads() && origin == Origin::Client;
     let waits = is_scan && published.role == Role::Primary && data.txn.delays_scans(data);
     if waits {
-        block(data, client, session, Event::Pinned);
+        postpone_briefly(data, client, session);
     }
     waits
 }
@@ -69,7 +69,7 @@ pub fn postpones_exclusive(
         && let Ok(moved) = args.int(2)
         && (data.txn.pins(|slot| i64::from(slot) == moved) || data.shares.pins(|slot| i64::from(slot) == moved))
     {
-        block(data, client, session, Event::Pinned);
+        postpone_briefly(data, client, session);
         return true;
     }
     if !data.space.intents().any() {
@@ -114,6 +114,12 @@ fn slots_of_exec(session: &Session, transaction: &Transaction) -> Option<SlotSet
 #[cold]
 pub fn postpone(data: &Data, client: &Client, session: &mut Session, slots: Option<SlotSet>) {
     block(data, client, session, |client| Event::Postponed(client, slots));
+}
+
+/// Lets a client try again in a few milliseconds.
+#[cold]
+pub fn postpone_briefly(data: &Data, client: &Client, session: &mut Session) {
+    block(data, client, session, Event::Pinned);
 }
 
 /// Has the request of a remote session run on several shards. It has done nothing yet.
