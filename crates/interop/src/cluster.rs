@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 pub use crate::router::Router;
-use crate::{Make, Server, Talk as _, await_that, fields, free_port, items, shown, tool};
+use crate::{Hosts, Make, Server, Talk as _, await_that, fields, free_port, items, shown, tool};
 
 /// The slots of three primaries with equal shares.
 pub const EVEN: [&str; 3] = ["0 5460", "5461 10922", "10923 16383"];
 
-/// Starts a node that knows no other node, and returns it with its bus port. `None` as for [`Server::of`].
-pub fn start(make: Make, options: &[&str]) -> Option<(Server, u16)> {
+/// Starts a node that knows no other node. `None` as for [`Server::of`].
+pub fn start(make: Make, options: &[&str]) -> Option<Server> {
     let bus = free_port();
     let own = ["--cluster-enabled", "yes", "--cluster-port", &bus.to_string(), "--repl-diskless-sync-delay", "0"];
-    Some((Server::of(make, &[&own, options].concat())?, bus))
+    Server::of(make, &[&own, options].concat())
 }
 
 /// Like [`start`], for one node of ours.
@@ -21,12 +21,12 @@ pub fn start(make: Make, options: &[&str]) -> Option<(Server, u16)> {
 /// # Panics
 /// If it does not start.
 pub fn lone(options: &[&str]) -> Server {
-    start(Make::Ours, options).expect("our server is built").0
+    start(Make::Ours, options).expect("our server is built")
 }
 
 /// Like [`start`], for a node of each of these makes.
 pub fn start_all(makes: &[Make], options: &[&str]) -> Option<Vec<Server>> {
-    makes.iter().map(|make| Some(start(*make, options)?.0)).collect()
+    makes.iter().map(|make| start(*make, options)).collect()
 }
 
 /// Forms a cluster of running nodes with `quorate cluster create`, and returns its output.
@@ -40,7 +40,7 @@ pub fn addresses<'s>(nodes: impl IntoIterator<Item = &'s Server>) -> Vec<String>
 }
 
 /// Like [`start`], with one thread and a node timeout of 5 s.
-pub fn node(make: Make) -> Option<(Server, u16)> {
+pub fn node(make: Make) -> Option<Server> {
     let threads: &[&str] = if make == Make::Ours { &["--network-threads", "1"] } else { &[] };
     start(make, &[&["--cluster-node-timeout", "5000"], threads].concat())
 }
@@ -49,7 +49,7 @@ pub fn node(make: Make) -> Option<(Server, u16)> {
 ///
 /// # Panics
 /// If the cluster does not form.
-pub fn form<const N: usize>(make: Make, slots: [&str; N]) -> Option<Vec<Server>> {
+pub fn form<const N: usize>(make: Make, slots: [&str; N]) -> Option<Hosts> {
     let started = (0..2 * N).map(|_| node(make)).collect::<Option<_>>()?;
     Some(join(started, &slots))
 }
@@ -60,22 +60,20 @@ pub fn shares(primaries: usize) -> Vec<String> {
     (0..primaries).map(|index| format!("{} {}", bound(index), bound(index + 1) - 1)).collect()
 }
 
-/// Forms a cluster of running servers, each given with its bus port. The first ones get `slots`. With N of these, each
+/// Forms a cluster of running servers. The first ones get `slots`. With N of these, each
 /// further node at `index` follows the one at `index % N`.
 ///
 /// # Panics
 /// If the cluster does not form.
-pub fn join(started: Vec<(Server, u16)>, slots: &[impl AsRef<str>]) -> Vec<Server> {
-    let (first_node, first_bus_port) = &started[0];
-    let first = (first_node.address(), *first_bus_port);
-    let nodes: Vec<Server> = started.into_iter().map(|(node, _)| node).collect();
+pub fn join(nodes: Vec<Server>, slots: &[impl AsRef<str>]) -> Hosts {
+    let first = (nodes[0].address(), nodes[0].bus_port());
     let wait = |what: &str, holds: &dyn Fn() -> bool| {
         await_that(what, holds);
         Ok(())
     };
     let formed = assemble(nodes.len(), slots, first, |index, line| nodes[index].ask(line), wait);
     formed.unwrap_or_else(|why| panic!("{why}"));
-    nodes
+    Hosts::of(nodes)
 }
 
 /// Like [`join`], for `count` nodes that run anywhere. `ask` sends a line to a node, and `wait` waits for a condition.
@@ -149,11 +147,14 @@ impl Server {
         self.myself()[8..].iter().filter_map(slots).flatten().collect()
     }
 
+    pub fn bus_port(&self) -> u16 {
+        let place = self.myself().swap_remove(1);
+        place.split(['@', ',']).nth(1).and_then(|port| port.parse().ok()).expect("a node has a bus port")
+    }
+
     #[track_caller]
     pub fn meet(&self, other: &Server) {
-        let place = other.myself().swap_remove(1);
-        let bus = place.split(['@', ',']).nth(1).expect("a node has a bus port");
-        self.order(&format!("CLUSTER MEET {} {} {bus}", other.address().ip(), other.port()));
+        self.order(&format!("CLUSTER MEET {} {} {}", other.address().ip(), other.port(), other.bus_port()));
     }
 
     /// Makes it a replica, as soon as it knows the primary.

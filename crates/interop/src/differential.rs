@@ -32,7 +32,7 @@ use self::comparison::Rule;
 use self::grammar::Grammar;
 use self::requests::{Request, Requests};
 use crate::harness::runs::{Score, Verdict, play_all};
-use crate::{Make, Nodes, Server};
+use crate::{Hosts, Make, Server};
 
 pub use self::lacking::lacking;
 pub use self::replay::compare_replays;
@@ -125,7 +125,7 @@ pub fn run(source: Source, replies: usize, seed: u64) -> Option<Report> {
     let mut report = Report { is_of_plain_port: source == Source::Plain, ..Report::default() };
     let mut addresses = servers.each_ref().map(Server::address);
     let cluster =
-        (source == Source::Plain).then(|| Nodes::cluster(3, 0, &[options, &["--cluster-databases", "4"]].concat()));
+        (source == Source::Plain).then(|| Hosts::cluster(3, 0, &[options, &["--cluster-databases", "4"]].concat()));
     if let Some(cluster) = &cluster {
         addresses[2].set_port(cluster.plain_ports[0]);
     }

@@ -16,7 +16,7 @@
 
 pub(crate) mod deployment;
 mod disk;
-pub(crate) mod fault;
+pub mod fault;
 pub(crate) mod hardware;
 pub(crate) mod health;
 mod hosts;

@@ -1,6 +1,6 @@
 //! Runs servers and Sentinels with an endpoint for metrics and probes.
 
-use crate::deployment::NAME;
+use crate::sentinels::NAME;
 use crate::{Make, Server, free_port, http};
 
 /// Starts a server of ours with a free `metrics-port`, with DEBUG, and with `lines` in its configuration file.

@@ -10,7 +10,7 @@ use quorate_client::{Client, Reply};
 use quorate_tls::Outgoing;
 
 use crate::cluster::slot;
-use crate::deployment::NAME;
+use crate::sentinels::NAME;
 use crate::{Shared, TIMEOUT, pause};
 
 /// After a node did not answer, a client ignores redirections to it for this time.

@@ -1,9 +1,9 @@
-//! Runs a server or a Sentinel, ours or a peer's, as a process on a free port. It ends with the test.
+//! Runs a server, a Sentinel or a proxy, ours or a peer's, as a process on a free port. It ends with the test.
 
 use std::ffi::{OsStr, OsString};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Instant;
 
 use quorate_client::{Client, Reply};
@@ -12,8 +12,8 @@ pub use quorate_stdx::free_port;
 use crate::deadline::ended_at_start;
 use crate::peers::{conda_program, has_program};
 use crate::talk::{Talk, field, shown};
+use crate::{Process, Ran, assert_in_time, crash, quorate, tool};
 pub(crate) use crate::{TIMEOUT, await_that, binary, pause};
-use crate::{assert_in_time, crash};
 
 /// Whether Debian's Redis is installed. If not, the test is skipped.
 pub fn is_redis_installed() -> bool {
@@ -57,10 +57,12 @@ impl Make {
 #[derive(Debug)]
 pub struct Server {
     /// `None` while a test has killed it.
-    child: Option<Child>,
+    pub(crate) process: Option<Process>,
     argv: Vec<OsString>,
-    address: SocketAddr,
-    directory: tempfile::TempDir,
+    pub(crate) address: SocketAddr,
+    directory: PathBuf,
+    /// `None` if the directory belongs to a store.
+    temporary: Option<tempfile::TempDir>,
 }
 
 const INSTALLED: &str = "the test has looked for the program";
@@ -178,9 +180,30 @@ impl Server {
         }
     }
 
-    fn prepare(address: SocketAddr) -> Server {
-        let directory = tempfile::tempdir().expect("a temporary directory can be created");
-        Server { child: None, argv: Vec::new(), address, directory }
+    /// Starts `quorate proxy` with a target and further options, and waits until it listens.
+    pub fn proxy(line: &str) -> Server {
+        let proxy = Server::launch_proxy(line);
+        proxy.await_log("ready to accept connections");
+        proxy
+    }
+
+    /// Doesn't wait until it listens, for which it needs a store.
+    pub fn launch_proxy(line: &str) -> Server {
+        let mut proxy = Server::prepare(localhost(free_port()));
+        proxy.process = Some(proxy.launch_logged(&mut quorate(&format!("proxy {line} --listen {}", proxy.address))));
+        proxy
+    }
+
+    /// A host with an empty directory, and no process yet.
+    pub(crate) fn prepare(address: SocketAddr) -> Server {
+        let temporary = tempfile::tempdir().expect("a temporary directory can be created");
+        let mut server = Server::in_directory(address, temporary.path().to_owned());
+        server.temporary = Some(temporary);
+        server
+    }
+
+    pub(crate) fn in_directory(address: SocketAddr, directory: PathBuf) -> Server {
+        Server { process: None, argv: Vec::new(), address, directory, temporary: None }
     }
 
     fn with_file(mut self, program: Vec<OsString>, lines: &str, option: Option<&str>) -> Server {
@@ -218,12 +241,6 @@ impl Server {
         self.restart();
     }
 
-    /// Restarts our server with its files on another port.
-    pub fn move_to(&mut self, port: u16, options: &[&str]) {
-        self.address.set_port(port);
-        self.restart_as(Make::Ours, options);
-    }
-
     /// Kills the server and starts an empty one on the same port.
     pub fn replace(self, options: &[&str]) -> Server {
         let port = self.port();
@@ -242,12 +259,11 @@ impl Server {
     /// Like [`Server::restart`], but does not wait.
     pub fn spawn(&mut self) {
         self.kill();
-        let log = std::fs::File::options().create(true).append(true).open(self.directory().join("log"));
-        let log = log.expect("the log can be opened");
-        let errors = log.try_clone().expect("a descriptor can be duplicated");
-        let mut command = Command::new(&self.argv[0]);
-        command.args(&self.argv[1..]).stdin(Stdio::null()).stdout(log).stderr(errors);
-        self.child = Some(command.spawn().expect("the program can be started"));
+        self.process = Some(self.launch_logged(Command::new(&self.argv[0]).args(&self.argv[1..])));
+    }
+
+    pub(crate) fn launch_logged(&self, command: &mut Command) -> Process {
+        Process::logged(command, self.directory.join("log"))
     }
 }
 
@@ -255,21 +271,29 @@ impl Server {
 impl Server {
     /// Kills the process, as `kill -9` does.
     pub fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            crash::stop(&mut child, &format!("port {}", self.port()), || self.log());
-        }
+        self.process = None;
+    }
+
+    /// Whether it has a process that the test has not killed. That may have ended by itself.
+    pub fn is_started(&self) -> bool {
+        self.process.is_some()
     }
 
     /// Whether the process has ended with success; `None` if it runs or a test has killed it.
     pub fn ended(&mut self) -> Option<bool> {
-        Some(self.child.as_mut()?.try_wait().ok()??.success())
+        Some(self.process.as_mut()?.try_wait().ok()??.success())
     }
 
     /// Waits for the end of the process. Returns whether it has succeeded.
     #[track_caller]
     pub fn await_end(&mut self) -> bool {
-        await_that("the process ends", || self.ended().is_some());
-        self.ended() == Some(true)
+        self.await_exit_code() == Some(0)
+    }
+
+    /// See [`Process::await_end`].
+    #[track_caller]
+    pub fn await_exit_code(&mut self) -> Option<i32> {
+        self.process.as_mut().expect("the test has started it").await_end()
     }
 
     /// Ends the process with SIGTERM. Returns whether it has succeeded.
@@ -285,7 +309,7 @@ impl Server {
     }
 
     pub fn pid(&self) -> u32 {
-        self.child.as_ref().expect("the process runs").id()
+        self.process.as_ref().expect("the process runs").id()
     }
 
     /// The most resident memory that the process has had, in bytes.
@@ -303,7 +327,7 @@ impl Server {
 
     /// The directory of its data and its log.
     pub fn directory(&self) -> &Path {
-        self.directory.path()
+        &self.directory
     }
 
     /// Its configuration file, if it was started with one.
@@ -346,6 +370,18 @@ impl Server {
     /// `None` if there is no reply.
     pub fn call(&self, words: &[&str]) -> Option<Reply> {
         Client::connect(self.address, TIMEOUT).ok()?.call(words).ok()
+    }
+
+    /// Connects, and sends AUTH with the words of `login`.
+    pub fn log_in(&self, login: &str) -> Client {
+        let mut client = self.connect();
+        client.order(&format!("AUTH {login}"));
+        client
+    }
+
+    /// Runs a tool. `@` among the words stands for its address.
+    pub fn tool(&self, words: &str) -> Ran {
+        tool(&words.replace('@', &self.address.to_string()))
     }
 
     /// See [`Talk::ask`].
@@ -432,7 +468,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        if self.child.is_none() && std::thread::panicking() {
+        if self.process.is_none() && std::thread::panicking() {
             crash::show_log(&format!("port {}", self.port()), &self.log());
         }
         self.kill();

@@ -113,13 +113,26 @@ impl std::fmt::Display for Ran {
 
 /// A program in the background. It ends with the test, which fails if the program has crashed.
 #[derive(Debug)]
-pub struct Process(Child);
+pub struct Process {
+    child: Child,
+    /// The file whose end a failed test shows.
+    log: Option<PathBuf>,
+}
 
 impl Process {
     /// # Panics
     /// If the program can't be started.
     pub fn start(command: &mut Command) -> Process {
-        Process(command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}")))
+        Process { child: command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}")), log: None }
+    }
+
+    /// Like [`Process::start`], and appends all output to a file.
+    pub(crate) fn logged(command: &mut Command, path: PathBuf) -> Process {
+        let log = std::fs::File::options().create(true).append(true).open(&path).expect("the log can be opened");
+        let errors = log.try_clone().expect("a descriptor can be duplicated");
+        let mut process = Process::start(command.stdin(Stdio::null()).stdout(log).stderr(errors));
+        process.log = Some(path);
+        process
     }
 
     /// Sends a signal, such as `-TERM`.
@@ -143,18 +156,20 @@ impl Deref for Process {
     type Target = Child;
 
     fn deref(&self) -> &Child {
-        &self.0
+        &self.child
     }
 }
 
 impl DerefMut for Process {
     fn deref_mut(&mut self) -> &mut Child {
-        &mut self.0
+        &mut self.child
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        crash::stop(&mut self.0, "a program in the background", String::new);
+        let name = self.log.as_ref().map_or("a program in the background".to_owned(), |log| log.display().to_string());
+        let read = || self.log.as_ref().and_then(|log| std::fs::read_to_string(log).ok()).unwrap_or_default();
+        crash::stop(&mut self.child, &name, read);
     }
 }

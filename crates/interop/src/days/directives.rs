@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::dataset::CACHE_BYTES;
 use super::day::Setting::{self, *};
 use super::model::Model;
-use crate::deployment::NAME;
 use crate::harness::deployment::{PLAIN_OFFSET, Role};
+use crate::sentinels::NAME;
 
 /// The user of clients and tools, if there are several users.
 pub(super) const ADMIN: &str = "admin";

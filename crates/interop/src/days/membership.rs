@@ -2,9 +2,9 @@
 
 use super::day::{Step, Target};
 use super::site::{Done, Site};
-use crate::deployment::NAME;
 use crate::harness::Topology;
 use crate::harness::deployment::Role;
+use crate::sentinels::NAME;
 
 impl Site {
     /// Prepares a new machine with an empty directory, and returns its host.

@@ -6,12 +6,12 @@ use super::clients::LIMITS;
 use super::day::{Setting, Step, Target};
 use super::directives::{SENTINEL_PASSWORD, offsite_users, persistence};
 use super::site::{Done, Site};
-use crate::deployment::NAME;
 use crate::harness::Topology;
 use crate::harness::deployment::{Program, Role};
 use crate::harness::health::Shards;
 use crate::harness::journal::quoted;
 use crate::router::{Discovery, words};
+use crate::sentinels::NAME;
 
 impl Site {
     /// Configures and starts all processes.

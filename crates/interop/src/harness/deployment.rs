@@ -13,11 +13,11 @@ use quorate_client::{Client, Reply};
 
 use super::disk::Disk;
 use super::fault::Fault;
-use super::hosts::Hosts;
+use super::hosts::Machines;
 use super::journal::quoted;
 use crate::cluster::{assemble, shares};
-use crate::deployment::NAME;
 use crate::router::{Directory, Discovery, Limits, text};
+use crate::sentinels::NAME;
 use crate::{Shared, binary, is_redis_installed};
 
 pub(crate) const SERVER_PORT: u16 = 6379;
@@ -164,7 +164,7 @@ pub(crate) struct Deployment {
     pub(crate) layout: Layout,
     /// The hosts that have a process, although a fault may have ended it.
     pub(crate) nodes: BTreeMap<usize, (Role, Program)>,
-    pub(crate) hosts: Hosts,
+    pub(crate) hosts: Machines,
     pub(crate) directory: Shared<Directory>,
     /// The faults that have to be undone.
     pub(crate) damage: Vec<Fault>,
@@ -203,7 +203,7 @@ impl Deployment {
             return Err("redis-sentinel is not installed; cargo xtask peers installs it".to_owned());
         }
         let client_host = roles.len() + layout.spare_hosts;
-        let mut hosts = Hosts::create(client_host + 1)?;
+        let mut hosts = Machines::create(client_host + 1)?;
         hosts.has_names = layout.has_names;
         if topology == Topology::StorePairs {
             let pairs = [(3, 0), (4, 1), (5, 2), (7, 6)].into_iter().filter(|(host, _)| *host < client_host);

@@ -1,10 +1,13 @@
 //! Lists all faults that can hit a deployment, and causes and undoes each.
+//!
+//! Faults of processes and cables can hit any [`Victims`], also [`crate::Hosts`]. Those of disks and clocks need the harness.
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use quorate_stdx::Rng;
 use rustix::process::Signal;
 
+use super::Lan;
 use super::deployment::Deployment;
 use super::hardware::HUNG_SYNC;
 
@@ -12,11 +15,11 @@ use super::hardware::HUNG_SYNC;
 const SLOW_SYNC: Duration = Duration::from_millis(80);
 
 /// Pairs of a sending and a receiving host.
-pub(crate) type Ends = Vec<(usize, usize)>;
+pub type Ends = Vec<(usize, usize)>;
 
 /// A fault, with the hosts that it hits.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub enum Fault {
     /// kill -9. The process starts again when the fault is undone.
     Kill(usize),
     /// kill -9, and a start at once.
@@ -51,6 +54,71 @@ pub(crate) enum Fault {
     NewSentinels,
 }
 
+/// The processes and cables of a deployment.
+pub(crate) trait Victims {
+    fn cables(&self) -> Result<&Lan, String>;
+    fn end_process(&mut self, host: usize);
+    fn begin_process(&mut self, host: usize) -> Result<(), String>;
+    /// Returns the time at which the process stands still.
+    fn freeze(&self, host: usize) -> Result<Instant, String>;
+    fn thaw(&self, host: usize) -> Result<(), String>;
+}
+
+impl Fault {
+    /// Causes a fault of a process or a cable. Returns the time at which it took effect.
+    pub(crate) fn strike(&self, victims: &mut impl Victims) -> Result<Instant, String> {
+        match self {
+            Fault::Kill(host) => {
+                let begun = Instant::now();
+                victims.end_process(*host);
+                Ok(begun)
+            }
+            Fault::Pause(host) => victims.freeze(*host),
+            Fault::Cut(ends) => victims.cables()?.cut(ends),
+            Fault::Lossy(ends, percent) => victims.cables()?.add_loss(ends, *percent),
+            Fault::BlockedPort(ends, port) => victims.cables()?.block_port(ends, *port),
+            Fault::SmallPackets(ends, port) => victims.cables()?.block_large_packets(ends, *port),
+            _ => Err(format!("{self:?} needs the harness")),
+        }
+    }
+
+    /// Undoes [`Fault::strike`].
+    pub(crate) fn heal(&self, victims: &mut impl Victims) -> Result<(), String> {
+        match self {
+            Fault::Kill(host) => victims.begin_process(*host),
+            Fault::Pause(host) => victims.thaw(*host),
+            Fault::Cut(ends) => victims.cables()?.mend(ends).map(drop),
+            Fault::Lossy(ends, _) => victims.cables()?.remove_loss(ends).map(drop),
+            Fault::BlockedPort(ends, _) | Fault::SmallPackets(ends, _) => {
+                victims.cables()?.unblock_port(ends).map(drop)
+            }
+            _ => Err(format!("{self:?} needs the harness")),
+        }
+    }
+}
+
+impl Victims for Deployment {
+    fn cables(&self) -> Result<&Lan, String> {
+        Ok(&self.hosts.lan)
+    }
+
+    fn end_process(&mut self, host: usize) {
+        self.hosts.kill(host);
+    }
+
+    fn begin_process(&mut self, host: usize) -> Result<(), String> {
+        self.start_process(host)
+    }
+
+    fn freeze(&self, host: usize) -> Result<Instant, String> {
+        self.hosts.signal(host, Signal::STOP)
+    }
+
+    fn thaw(&self, host: usize) -> Result<(), String> {
+        self.hosts.signal(host, Signal::CONT).map(drop)
+    }
+}
+
 impl Deployment {
     /// Causes a fault until [`Deployment::mend`]. Returns the time at which the fault took effect.
     pub(crate) fn cause(&mut self, fault: &Fault) -> Result<Instant, String> {
@@ -59,7 +127,6 @@ impl Deployment {
         }
         let begun = Instant::now();
         match fault {
-            Fault::Kill(host) => self.hosts.kill(*host),
             Fault::Restart(host) => {
                 self.hosts.kill(*host);
                 self.start_and_await(*host)?;
@@ -81,7 +148,6 @@ impl Deployment {
                     self.hosts.hardware.boot(*host)?;
                 }
             }
-            Fault::Pause(host) => return self.hosts.signal(*host, Signal::STOP),
             Fault::Block(host) => {
                 let sent = self.with_client(*host, |client| {
                     client.push(&["DEBUG", "SLEEP", "5"]);
@@ -89,10 +155,6 @@ impl Deployment {
                 });
                 sent.ok_or("the server takes no command")?;
             }
-            Fault::Cut(ends) => return self.hosts.lan.cut(ends),
-            Fault::Lossy(ends, percent) => return self.hosts.lan.add_loss(ends, *percent),
-            Fault::BlockedPort(ends, port) => return self.hosts.lan.block_port(ends, *port),
-            Fault::SmallPackets(ends, port) => return self.hosts.lan.block_large_packets(ends, *port),
             Fault::HungDisk(host) => self.hosts.hardware.slow_disk(*host, HUNG_SYNC)?,
             Fault::SlowDisk(host) => self.hosts.hardware.slow_disk(*host, SLOW_SYNC)?,
             Fault::Throttle(host) => self.hosts.throttle(*host)?,
@@ -100,6 +162,7 @@ impl Deployment {
             Fault::Clock(host, seconds) => jump(self, *host, *seconds)?,
             Fault::Failover(host) => self.order(*host, "CLUSTER FAILOVER")?,
             Fault::NewSentinels => self.renew_sentinels()?,
+            _ => return fault.strike(self),
         }
         Ok(begun)
     }
@@ -115,7 +178,6 @@ impl Deployment {
 
     fn undo(&mut self, fault: &Fault) -> Result<(), String> {
         match fault {
-            Fault::Kill(host) => self.start_process(*host),
             Fault::PowerOff(hosts) => {
                 self.reconnect(hosts)?;
                 for host in hosts {
@@ -123,14 +185,11 @@ impl Deployment {
                 }
                 Ok(())
             }
-            Fault::Pause(host) => self.hosts.signal(*host, Signal::CONT).map(drop),
             Fault::Throttle(host) => self.hosts.end_throttle(*host),
             Fault::FullDisk(host) => self.set_disk_full(*host, false),
-            Fault::Cut(ends) => self.hosts.lan.mend(ends).map(drop),
-            Fault::Lossy(ends, _) => self.hosts.lan.remove_loss(ends).map(drop),
-            Fault::BlockedPort(ends, _) | Fault::SmallPackets(ends, _) => self.hosts.lan.unblock_port(ends).map(drop),
             Fault::SlowDisk(host) | Fault::HungDisk(host) => self.hosts.hardware.mend_disk(*host),
             Fault::Restart(_) | Fault::Block(_) | Fault::Clock(..) | Fault::Failover(_) | Fault::NewSentinels => Ok(()),
+            _ => fault.heal(self),
         }
     }
 
@@ -186,6 +245,11 @@ fn jump(deployment: &Deployment, host: usize, seconds: i64) -> Result<(), String
 pub(crate) fn around(hosts: &[usize], clients: usize) -> Ends {
     let others = (0..=clients).rev().filter(|other| !hosts.contains(other));
     others.flat_map(|other| hosts.iter().flat_map(move |host| [(*host, other), (other, *host)])).collect()
+}
+
+/// Both directions of the cables between one host and these others.
+pub fn between(host: usize, others: impl IntoIterator<Item = usize>) -> Ends {
+    others.into_iter().filter(|other| *other != host).flat_map(|other| [(host, other), (other, host)]).collect()
 }
 
 /// Like [`around`], with the cables between these hosts.

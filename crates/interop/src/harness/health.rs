@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Topology;
 use super::deployment::Deployment;
-use crate::deployment::NAME;
 use crate::router::{Discovery, texts};
+use crate::sentinels::NAME;
 
 /// The reply to INFO or CLUSTER INFO; empty if there was none.
 pub(crate) struct Info(String);

@@ -22,25 +22,32 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Lines shown from the end of each log.
 const SHOWN: usize = 25;
 
-pub(crate) struct Hosts {
+pub(crate) struct Machines {
     pub(crate) lan: Lan,
     pub(crate) hardware: Hardware,
     /// The thread of a CPU limit.
     throttle: Crew,
     processes: BTreeMap<usize, Child>,
     directory: tempfile::TempDir,
-    /// Whether programs see the names of [`Hosts::publish`].
+    /// Whether programs see the names of [`Machines::publish`].
     pub(super) has_names: bool,
 }
 
-impl Hosts {
+impl Machines {
     /// Creates `hosts` hosts, without processes.
-    pub(crate) fn create(hosts: usize) -> Result<Hosts, String> {
+    pub(crate) fn create(hosts: usize) -> Result<Machines, String> {
         let lan = Lan::create(hosts)?;
         let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
         let hardware = Hardware::create(directory.path(), hosts)?;
         lan.journal.abbreviate(directory.path().display(), "$D");
-        Ok(Hosts { lan, hardware, throttle: Crew::default(), processes: BTreeMap::new(), directory, has_names: false })
+        Ok(Machines {
+            lan,
+            hardware,
+            throttle: Crew::default(),
+            processes: BTreeMap::new(),
+            directory,
+            has_names: false,
+        })
     }
 
     /// The directory with the files of all processes.
@@ -204,7 +211,7 @@ impl Hosts {
     }
 }
 
-impl Drop for Hosts {
+impl Drop for Machines {
     fn drop(&mut self) {
         // The thread must not signal a process ID that is free again.
         self.throttle.finish();

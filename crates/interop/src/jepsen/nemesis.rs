@@ -10,13 +10,13 @@ use quorate_stdx::Rng;
 use super::operator::Operator;
 use super::workload::name_of;
 use crate::cluster::slot;
-use crate::deployment::NAME;
 use crate::drawing::{one_of, take_one};
 use crate::harness::Topology;
 use crate::harness::deployment::{Deployment, Program};
 use crate::harness::fault::{Fault, partition};
 use crate::harness::runs::name;
 use crate::router::Discovery;
+use crate::sentinels::NAME;
 
 /// The deployment must have been whole for this time before the next fault. Otherwise a fault could hit a server whose
 /// replicas are linked, but not yet in the sync set. Then the loss of its memory may lose writes.

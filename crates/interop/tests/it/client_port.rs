@@ -16,10 +16,10 @@ use std::collections::BTreeSet;
 use quorate_client::{Client, Reply};
 use quorate_interop::certificates::Authority;
 use quorate_interop::cluster::lone;
-use quorate_interop::{Make, Nodes, Ran, Talk, Wire, await_data, await_that, free_port, localhost, quorate};
+use quorate_interop::{Hosts, Make, Ran, Talk, Wire, await_data, await_that, free_port, localhost, quorate};
 
 /// Each check runs through each of these gateways.
-fn is_one_server(nodes: &Nodes, gateways: [usize; 2]) {
+fn is_one_server(nodes: &Hosts, gateways: [usize; 2]) {
     let checks = [keys, transactions, blocking, walks, scripts, messages, tracking, users, clients, role];
     let reversed = [gateways[1], gateways[0]];
     let runs = checks.iter().flat_map(|check| [(check, gateways), (check, reversed)]);
@@ -207,7 +207,7 @@ fn half_closed(port: u16) {
 
 #[test]
 fn a_primary_with_replicas_is_one_server() {
-    let nodes = Nodes::replicated(2, &[]);
+    let nodes = Hosts::replicated(2, &[]);
     is_one_server(&nodes, [1, 2]);
     is_one_server(&nodes, [0, 1]);
     assert_eq!(nodes.connect(1).ask("SET a 1; WAIT 2 0"), "OK; 2");
@@ -217,7 +217,7 @@ fn a_primary_with_replicas_is_one_server() {
 
 #[test]
 fn a_cluster_is_one_server_and_logs_slot_by_slot() {
-    let nodes = Nodes::cluster(
+    let nodes = Hosts::cluster(
         3,
         1,
         &["--cluster-secret", "0123456789abcdef0123456789abcdef", "--enable-debug-command", "yes"],

@@ -22,7 +22,6 @@ mod reshard;
 mod tools;
 mod year;
 
-use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -30,7 +29,7 @@ use quorate_client::Reply;
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::cluster::{EVEN, addresses, ask_any, join, lone, start, start_all};
 use quorate_interop::peers::has_program;
-use quorate_interop::{Make, Nodes, Ran, Server, TIMEOUT, Talk, assert_in_time, await_data, await_that, free_port};
+use quorate_interop::{Hosts, Make, Ran, Server, TIMEOUT, Talk, assert_in_time, await_data, await_that, free_port};
 
 const MIXED: [Make; 6] = [Ours, Redis, Ours, Redis, Ours, Redis];
 const KEYS: usize = 300;
@@ -51,41 +50,25 @@ pub(crate) fn reshard(from: &Server, to: &Server, slots: usize) -> String {
 }
 
 /// Three primaries, and a replica of each if there are six makes.
-pub(crate) fn form(makes: &[Make], options: &[&str]) -> Option<Nodes> {
+pub(crate) fn form(makes: &[Make], options: &[&str]) -> Option<Hosts> {
     let nodes = has_program("redis-cli").then(|| start_all(makes, options))??;
     let all = addresses(&nodes).join(" ");
     let replicas = makes.len() / 3 - 1;
     redis_cli(&format!("create {all} --cluster-replicas {replicas}")).require(0, "[OK] All 16384 slots covered.");
-    let nodes = Nodes::of(nodes);
-    nodes.await_all("the cluster works", |node| node.is_cluster_ok() && (node.is_primary() || node.is_linked()));
+    let nodes = Hosts::of(nodes);
+    // A Redis node gives a replica no vote before it knows that it is one.
+    nodes.await_agreement();
     Some(nodes)
 }
 
 /// The same, with keys that all replicas have.
-fn filled(makes: &[Make], options: &[&str]) -> Option<Nodes> {
+fn filled(makes: &[Make], options: &[&str]) -> Option<Hosts> {
     let nodes = form(makes, options)?;
-    // A Redis node gives a replica no vote before it knows that it is one.
-    await_agreement(&nodes);
     nodes.node(0).write_keys(KEYS);
     await_data("the replicas have the keys", || {
         nodes.running().map(Server::key_count).sum::<usize>() == KEYS * makes.len() / 3
     });
     Some(nodes)
-}
-
-/// Removes the parts of CLUSTER NODES that differ from node to node: `myself`, and the times of the last heartbeats.
-fn told_by(node: &Server) -> BTreeSet<String> {
-    let text = node.ask("CLUSTER NODES");
-    let line = |line: &str| {
-        let mut words: Vec<String> = line.replace("myself,", "").split(' ').map(str::to_owned).collect();
-        words.drain(4..6);
-        words.join(" ")
-    };
-    text.lines().map(line).collect()
-}
-
-fn await_agreement(nodes: &Nodes) {
-    await_that("all nodes report the same cluster", || BTreeSet::from_iter(nodes.running().map(told_by)).len() == 1);
 }
 
 /// redis-cli asks one node after the other while gossip goes on, so a first check can fail.
@@ -96,7 +79,7 @@ pub(crate) fn await_clean_check(node: &Server) {
     });
 }
 
-fn has_all_keys(nodes: &Nodes) -> bool {
+fn has_all_keys(nodes: &Hosts) -> bool {
     (0..KEYS).map(|number| format!("key:{number}")).all(|key| ask_any(nodes.running(), &format!("GET {key}")) == key)
 }
 
@@ -104,8 +87,8 @@ fn has_all_keys(nodes: &Nodes) -> bool {
 fn our_nodes_and_real_ones_are_one_cluster_and_replace_each_other() {
     // redis-cli would choose the pairs by chance. Here each primary has a replica of the other make.
     let Some(started) = MIXED.iter().map(|make| start(*make, &QUICK_GOSSIP)).collect() else { return };
-    let mut nodes = Nodes::of(join(started, &EVEN));
-    await_agreement(&nodes);
+    let mut nodes = join(started, &EVEN);
+    nodes.await_agreement();
     nodes.node(0).write_keys(KEYS);
     await_data("the replicas have the keys", || nodes.running().map(Server::key_count).sum::<usize>() == 2 * KEYS);
     // Our replica takes over before the node timeout. One of Redis can't show that it is complete, and waits for it.
@@ -121,14 +104,14 @@ fn our_nodes_and_real_ones_are_one_cluster_and_replace_each_other() {
     await_that("all slots take writes", || all_answer("SET key:# 2", "OK"));
     assert!(all_answer("GET key:#", "2"));
     assert_eq!(nodes.running().filter(|node| node.is_primary()).count(), 3);
-    await_agreement(&nodes);
+    nodes.await_agreement();
 }
 
 /// However short its link was, the replica has every acknowledged write.
 #[test]
 fn a_replica_whose_primary_dies_as_soon_as_it_has_its_data_takes_over() {
     let Some(mut nodes) = filled(&[Ours; 3], &[]) else { return };
-    nodes.nodes.push(Some(lone(&[])));
+    nodes.push(lone(&[]));
     nodes.node(3).meet(nodes.node(0));
     nodes.await_all("all know each other", |node| node.cluster_info("cluster_known_nodes") == "4");
     let mut replica = nodes.node(3).connect();
@@ -146,11 +129,11 @@ fn a_replica_whose_primary_dies_as_soon_as_it_has_its_data_takes_over() {
 #[test]
 fn a_primary_that_is_back_at_once_with_nothing_yields_to_a_replica_that_has_everything() {
     let Some(mut nodes) = filled(&[Ours; 6], &[]) else { return };
-    nodes.restart(0);
+    nodes.start(0);
     assert!(matches!(nodes.node(0).call(&["SET", "key:0", "2"]), Some(Reply::Error(_))), "the node must refuse writes");
     await_data("the cluster has all keys", || has_all_keys(&nodes));
     nodes.node(0).await_link();
-    await_agreement(&nodes);
+    nodes.await_agreement();
 }
 
 #[test]
@@ -160,13 +143,13 @@ fn our_nodes_and_real_ones_exchange_slots_and_roles_and_lose_nothing() {
         await_clean_check(nodes.node(from));
         let text = redis_cli(&reshard(nodes.node(from), nodes.node(to), 160)).must();
         assert!(!text.contains("ERR"), "{text}");
-        await_agreement(&nodes);
+        nodes.await_agreement();
         assert!(has_all_keys(&nodes), "after {from} to {to}");
     }
     for replica in [3, 4] {
         nodes.node(replica).order("CLUSTER FAILOVER");
         nodes.node(replica).await_info("role", "master");
-        await_agreement(&nodes);
+        nodes.await_agreement();
         assert!(has_all_keys(&nodes), "after the failover to {replica}");
     }
     await_clean_check(nodes.node(0));

@@ -15,8 +15,8 @@ use quorate_interop::browser::Browser;
 use quorate_interop::certificates::Authority;
 use quorate_interop::cluster::slot;
 use quorate_interop::dashboard::{Dashboard, TOKEN};
-use quorate_interop::deployment::{Deployment, NAME};
-use quorate_interop::{Make, Server, Talk, await_that, cluster, fake, free_port, localhost};
+use quorate_interop::sentinels::NAME;
+use quorate_interop::{Hosts, Make, Server, Talk, await_that, cluster, fake, free_port, localhost};
 use serde_json::{Value, json};
 
 fn remove_dead_node(browser: &Browser, dashboard: &Dashboard, killed: SocketAddr) {
@@ -328,7 +328,7 @@ fn rebalance_servers(make: Make, how: &str) -> Option<Vec<Server>> {
     nodes[1].connect().fill(100, keys.map(|key| format!("SET {key} v")));
     rebalance(&nodes.iter().map(Server::address).collect::<Vec<_>>(), &[], how);
     assert_ne!(nodes[0].key_count(), 0, "no key has moved");
-    Some(nodes)
+    Some(nodes.servers)
 }
 
 #[test]
@@ -353,7 +353,7 @@ fn slots_move_in_a_cluster_that_is_watched_over_tls() {
 
 #[test]
 fn a_deployment_that_vanishes_and_returns_is_followed() {
-    let Some(mut all) = Deployment::start(&[Make::Ours; 2], &[Make::Ours; 2], "") else { return };
+    let Some(mut all) = Hosts::watched(&[Make::Ours; 2], &[Make::Ours; 2], "") else { return };
     let dashboard = Dashboard::watch(&[all.servers[0].address()], &[]);
     let is = |verdict: &str| dashboard.state().is_some_and(|state| state["verdict"] == verdict);
     await_that("the deployment is healthy", || is("healthy"));

@@ -12,12 +12,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
 use quorate_interop::dashboard::count_up;
-use quorate_interop::deployment::{Deployment, NAME};
 use quorate_interop::faults::{Lan, are_possible};
 use quorate_interop::local::Local;
+use quorate_interop::sentinels::NAME;
 use quorate_interop::{
-    Make, Process, Ran, Server, Talk, await_data, await_that, binary, connect, free_port, http, is_redis_installed,
-    localhost, quorate, repository, try_ask,
+    Hosts, Make, Process, Ran, Server, Talk, await_data, await_that, binary, connect, free_port, http,
+    is_redis_installed, localhost, quorate, repository, try_ask,
 };
 use serde_json::Value;
 
@@ -83,7 +83,7 @@ fn servers_and_sentinels_serve_the_dashboard_of_what_they_belong_to() {
     assert_eq!(state(port)["actions"], false);
     drop(process);
     let port = free_port();
-    let Some(all) = Deployment::start(&[Make::Ours; 2], &[Make::Ours; 2], "") else { return };
+    let Some(all) = Hosts::watched(&[Make::Ours; 2], &[Make::Ours; 2], "") else { return };
     let watch = format!("sentinel monitor {NAME} 127.0.0.1 {} 2\ndashboard {port}", all.servers[0].port());
     let _third = Server::sentinel(Make::Ours, &watch);
     await_that("the page of a Sentinel shows all nodes", || {

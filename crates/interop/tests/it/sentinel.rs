@@ -14,10 +14,12 @@ use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
 use quorate_interop::Make::{Ours, Redis};
-use quorate_interop::deployment::{Deployment, NAME, QUICK};
 use quorate_interop::numbers::Numbers;
 use quorate_interop::router::Discovery;
-use quorate_interop::{Make, Server, Talk, Traffic, await_data, await_that, free_port, items, median, setting, shown};
+use quorate_interop::sentinels::{NAME, QUICK};
+use quorate_interop::{
+    Hosts, Make, Server, Talk, Traffic, await_data, await_that, free_port, items, median, setting, shown,
+};
 
 /// Sentinels of Redis would take 10 s to make an old primary a replica.
 pub(crate) fn hurry(sentinels: &[Server]) {
@@ -27,7 +29,7 @@ pub(crate) fn hurry(sentinels: &[Server]) {
 }
 
 fn fail_over(servers: &[Make], sentinels: &[Make], lines: &str) {
-    let Some(mut deployment) = Deployment::start(servers, sentinels, lines) else { return };
+    let Some(mut deployment) = Hosts::watched(servers, sentinels, lines) else { return };
     let begun = Instant::now();
     let next = deployment.kill_primary();
     println!("{servers:?} under {sentinels:?}: {} ms", begun.elapsed().as_millis());
@@ -35,9 +37,9 @@ fn fail_over(servers: &[Make], sentinels: &[Make], lines: &str) {
         hurry(&deployment.sentinels);
     }
     deployment.servers[0].restart();
-    let last = deployment.await_stable_roles();
+    deployment.await_agreement();
     // Redis' Sentinels may apply the old primary's state to the new one, and fail over again.
-    assert!(last == next || sentinels.contains(&Redis), "a second failover without need");
+    assert!(deployment.primary() == next || sentinels.contains(&Redis), "a second failover without need");
 }
 
 #[test]
@@ -62,24 +64,22 @@ fn two_real_ones_and_one_of_ours_fail_over() {
 
 #[test]
 fn a_failover_that_is_ordered_is_led_by_either_and_followed_by_all() {
-    let Some(deployment) = Deployment::start(&[Redis, Ours, Redis], &[Ours, Redis, Redis], QUICK) else { return };
+    let Some(deployment) = Hosts::watched(&[Redis, Ours, Redis], &[Ours, Redis, Redis], QUICK) else { return };
     let mut leads = 0;
     for leader in [0, 1, 0] {
-        // If a Redis Sentinel hears of a later failover during its own, it keeps the address of one and the epoch of
-        // the other for good.
-        let is_over = |sentinel: &Server| sentinel.field("flags").as_deref() == Some("master");
-        await_that("all Sentinels have ended the last failover", || deployment.sentinels.iter().all(is_over));
         // Redis refuses while it considers an earlier failover unfinished.
         let order = format!("SENTINEL FAILOVER {NAME}");
         await_that("the Sentinel starts the failover", || deployment.sentinels[leader].try_ask(&order) == "OK");
         leads = deployment.await_successor(deployment.servers[leads].port());
-        deployment.await_links();
+        // If a Redis Sentinel hears of a later failover during its own, it keeps the address of one and the epoch of
+        // the other for good.
+        deployment.await_agreement();
     }
 }
 
 /// Runs a failover under writes, of which none may be lost. `change` returns the index of the new primary. Returns that index, and
 /// the longest time without an acknowledged write.
-fn under_writes(deployment: &mut Deployment, change: fn(&mut Deployment) -> usize) -> (usize, Duration) {
+fn under_writes(deployment: &mut Hosts, change: fn(&mut Hosts) -> usize) -> (usize, Duration) {
     let sentinels = Vec::from_iter(deployment.sentinels.iter().map(Server::address));
     let mut next = 0;
     let writer = |_, traffic: &Traffic| Numbers::write(Discovery::Sentinels, &sentinels, "written", traffic);
@@ -96,10 +96,10 @@ fn under_writes(deployment: &mut Deployment, change: fn(&mut Deployment) -> usiz
 
 /// Returns the outage at default settings, in seconds.
 fn kill_once() -> f64 {
-    let mut deployment = Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap();
+    let mut deployment = Hosts::watched(&[Ours; 3], &[Ours; 3], "").unwrap();
     let mut listener = deployment.sentinels[0].connect();
     listener.ask("PSUBSCRIBE *");
-    let (next, outage) = under_writes(&mut deployment, Deployment::kill_primary);
+    let (next, outage) = under_writes(&mut deployment, Hosts::kill_primary);
 
     let mut events = std::iter::repeat_with(|| listener.hear()).take(1000);
     let switch = events.find(|event| event.starts_with("[pmessage * +switch-master ")).unwrap();
@@ -110,7 +110,8 @@ fn kill_once() -> f64 {
     assert!(told.iter().any(|text| text.contains("refuses connections")), "{told:?}");
 
     deployment.servers[0].restart();
-    assert_eq!(deployment.await_stable_roles(), next, "a second failover without need");
+    deployment.await_agreement();
+    assert_eq!(deployment.primary(), next, "a second failover without need");
     outage.as_secs_f64()
 }
 
@@ -123,29 +124,29 @@ fn a_killed_primary_is_replaced_at_once_without_a_loss_and_the_sentinels_tell_wh
 
 #[test]
 fn a_coordinated_failover_loses_nothing() {
-    under_writes(&mut Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap(), |deployment| {
+    under_writes(&mut Hosts::watched(&[Ours; 3], &[Ours; 3], "").unwrap(), |deployment| {
         deployment.sentinels[0].order(&format!("SENTINEL FAILOVER {NAME} COORDINATED"));
         let next = deployment.await_successor(deployment.servers[0].port());
-        deployment.await_links();
+        deployment.await_agreement();
         next
     });
 }
 
 #[test]
 fn a_primary_that_restarts_at_once_with_nothing_takes_nobodys_data_with_it() {
-    let mut deployment = Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap();
+    let mut deployment = Hosts::watched(&[Ours; 3], &[Ours; 3], "").unwrap();
     deployment.servers[0].connect().fill(100, (0..100).map(|number| format!("SET key:{number} value")));
     let has_keys = |server: &Server| server.try_ask("DBSIZE") == "100";
     await_data("the replicas have all keys", || deployment.servers.iter().all(has_keys));
     deployment.servers[0].restart();
     deployment.await_successor(deployment.servers[0].port());
-    deployment.await_links();
+    deployment.await_agreement();
     await_data("all servers have all keys", || deployment.servers.iter().all(has_keys));
 }
 
 #[test]
 fn a_thawed_primary_is_demoted_when_it_answers() {
-    let deployment = Deployment::start(&[Ours; 3], &[Ours; 3], QUICK).unwrap();
+    let deployment = Hosts::watched(&[Ours; 3], &[Ours; 3], QUICK).unwrap();
     let old = deployment.servers[0].port();
     deployment.servers[0].signal("-STOP");
     let next = deployment.await_successor(old);
@@ -153,13 +154,13 @@ fn a_thawed_primary_is_demoted_when_it_answers() {
     let thawed = Instant::now();
     await_that("the old primary follows", || deployment.servers[0].info("role") == "slave");
     println!("demoted {} ms after it was thawed", thawed.elapsed().as_millis());
-    deployment.await_links();
+    deployment.await_agreement();
     assert_eq!(deployment.await_successor(old), next);
 }
 
 #[test]
 fn hostile_words_are_refused_and_nothing_is_believed() {
-    let deployment = Deployment::start(&[Ours; 2], &[Ours; 1], "").unwrap();
+    let deployment = Hosts::watched(&[Ours; 2], &[Ours; 1], "").unwrap();
     let sentinel = &deployment.sentinels[0];
     let id = "0123456789012345678901234567890123456789";
     let refuses = |words: &[&str], reason: &str| {
@@ -189,7 +190,7 @@ fn hostile_words_are_refused_and_nothing_is_believed() {
 
 #[test]
 fn a_hello_on_a_channel_names_no_primary_that_the_servers_do_not_know() {
-    let Some(deployment) = Deployment::start(&[Redis; 2], &[Ours; 1], "") else { return };
+    let Some(deployment) = Hosts::watched(&[Redis; 2], &[Ours; 1], "") else { return };
     let [primary, replica] = &deployment.servers[..] else { unreachable!() };
     let sentinel = &deployment.sentinels[0];
     let outsider = Server::configured(Ours, "");
@@ -249,7 +250,7 @@ fn the_only_copy_replaces_an_empty_primary_also_from_the_end_of_a_chain() {
 
 #[test]
 fn a_vote_that_can_not_be_saved_is_not_given() {
-    let mut deployment = Deployment::start(&[Ours; 2], &[Ours; 1], "").unwrap();
+    let mut deployment = Hosts::watched(&[Ours; 2], &[Ours; 1], "").unwrap();
     let sentinel = &mut deployment.sentinels[0];
     // A directory replaces the file, because root could write to any file.
     let kept = sentinel.file().with_extension("kept");
@@ -274,7 +275,7 @@ fn a_vote_that_can_not_be_saved_is_not_given() {
 
 #[test]
 fn a_configuration_that_was_cut_off_starts_no_sentinel() {
-    let mut deployment = Deployment::start(&[Ours; 2], &[Ours; 1], "").unwrap();
+    let mut deployment = Hosts::watched(&[Ours; 2], &[Ours; 1], "").unwrap();
     let sentinel = &mut deployment.sentinels[0];
     sentinel.order("SENTINEL FLUSHCONFIG");
     sentinel.kill();
@@ -289,7 +290,7 @@ fn a_configuration_that_was_cut_off_starts_no_sentinel() {
 
 #[test]
 fn a_replica_that_is_gone_for_good_can_be_forgotten() {
-    let mut deployment = Deployment::start(&[Ours; 3], &[Ours; 1], "").unwrap();
+    let mut deployment = Hosts::watched(&[Ours; 3], &[Ours; 1], "").unwrap();
     deployment.servers[2].kill();
     let forget = format!("SENTINEL FORGET {NAME} REPLICA 127.0.0.1 {}", deployment.servers[2].port());
     let sentinel = &deployment.sentinels[0];

@@ -6,12 +6,12 @@ use std::process::{Command, Stdio};
 
 use quorate_interop::idle::cpu;
 use quorate_interop::libraries::{ALL, Rounds};
-use quorate_interop::{Nodes, Server, Talk, await_that, is_measurement, median, size};
+use quorate_interop::{Hosts, Server, Talk, await_that, is_measurement, median, size};
 
 const ONE_THREAD: [&str; 2] = ["--network-threads", "1"];
 
 /// The processor time of all nodes for a GET of `key`, in µs. The load runs on another core than they do.
-fn cost_of_get(nodes: &Nodes, port: u16, key: &str, pipeline: usize) -> f64 {
+fn cost_of_get(nodes: &Hosts, port: u16, key: &str, pipeline: usize) -> f64 {
     let requests = size(800, if pipeline == 1 { 40_000 } else { 320_000 });
     let used = || (0..3).map(|node| cpu(nodes.node(node).pid()).as_secs_f64()).sum::<f64>();
     let before = used();
@@ -22,7 +22,7 @@ fn cost_of_get(nodes: &Nodes, port: u16, key: &str, pipeline: usize) -> f64 {
 
 #[test]
 fn a_get_costs_little_more_on_its_own_node_and_about_twice_as_much_from_another_one() {
-    let nodes = Nodes::cluster(3, 0, &[&ONE_THREAD[..], &["--plain-pipeline-order", "key"]].concat());
+    let nodes = Hosts::cluster(3, 0, &[&ONE_THREAD[..], &["--plain-pipeline-order", "key"]].concat());
     for node in 0..3 {
         let pinned =
             Command::new("taskset").args(["-a", "-p", "-c", "0", &nodes.node(node).pid().to_string()]).output();
@@ -63,7 +63,7 @@ fn each_library_does_its_jobs_on_three_shards() {
     let jobs = size(10, 100);
     let chosen = std::env::var("QUORATE_LIBRARIES").unwrap_or_else(|_| size("huey".to_owned(), ALL.join(",")));
     for library in chosen.split(',') {
-        let nodes = Nodes::cluster(3, 0, &ONE_THREAD);
+        let nodes = Hosts::cluster(3, 0, &ONE_THREAD);
         let Some(mut rounds) = Rounds::start(library, [nodes.plain_ports[0], nodes.plain_ports[1]], jobs, false) else {
             continue;
         };
@@ -81,7 +81,7 @@ fn after_the_balance_job_queues_reach_half_of_their_rate_on_one_server() {
         let server = Server::start(&ONE_THREAD);
         let alone = rate(&mut Rounds::start(library, [server.port(); 2], jobs, false)?);
 
-        let nodes = Nodes::cluster(3, 0, &[&ONE_THREAD[..], &["--cluster-balance", "yes"]].concat());
+        let nodes = Hosts::cluster(3, 0, &[&ONE_THREAD[..], &["--cluster-balance", "yes"]].concat());
         nodes.node(0).order("CLUSTER SETBALANCE PAUSE");
         let mut rounds = Rounds::start(library, [nodes.plain_ports[0], nodes.plain_ports[1]], jobs, false)?;
         let before = rate(&mut rounds);
@@ -105,7 +105,7 @@ fn after_the_balance_job_queues_reach_half_of_their_rate_on_one_server() {
 #[test]
 fn clients_of_a_shard_that_hangs_take_a_bounded_part_of_the_memory() {
     let count: u64 = size(400, 10_000);
-    let nodes = Nodes::cluster(3, 0, &[&ONE_THREAD[..], &["--maxclients", "6000"]].concat());
+    let nodes = Hosts::cluster(3, 0, &[&ONE_THREAD[..], &["--maxclients", "6000"]].concat());
     nodes.connect(0).order("MSET k{a} 1 k{b} 2 k{c} 3");
     let resident = || (nodes.node(0).peak_memory() >> 10) + (nodes.node(1).peak_memory() >> 10);
     let before = resident();

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use quorate_interop::{Nodes, Talk, Traffic, await_that};
+use quorate_interop::{Hosts, Talk, Traffic, await_that};
 
 /// A reply that was wrongly sent comes within this time.
 const A_MOMENT: Duration = Duration::from_millis(150);
 
 /// Increments `keys` through a gateway while `work` runs. No request may fail, be lost or run twice.
-fn count_during(nodes: &Nodes, gateway: usize, keys: &[&str], work: impl FnOnce(&Traffic)) {
+fn count_during(nodes: &Hosts, gateway: usize, keys: &[&str], work: impl FnOnce(&Traffic)) {
     let requests = keys.iter().map(|key| format!("INCR {key}")).collect::<Vec<_>>().join("; ");
     let counter = |_, traffic: &Traffic| {
         let mut talk = nodes.connect(gateway);
@@ -26,7 +26,7 @@ fn count_during(nodes: &Nodes, gateway: usize, keys: &[&str], work: impl FnOnce(
 
 #[test]
 fn requests_follow_a_handover_and_blocked_clients_stay_blocked() {
-    let nodes = Nodes::replicated(2, &[]);
+    let nodes = Hosts::replicated(2, &[]);
     let [mut near, mut far, mut watcher] = [0, 2, 2].map(|node| nodes.connect(node));
     near.send("BLPOP near 0");
     far.send("XREAD BLOCK 0 STREAMS far $");
@@ -46,7 +46,7 @@ fn requests_follow_a_handover_and_blocked_clients_stay_blocked() {
 
 #[test]
 fn a_silent_primary_gives_loading_only_to_requests_that_were_not_done() {
-    let mut nodes = Nodes::replicated(1, &[]);
+    let mut nodes = Hosts::replicated(1, &[]);
     let mut writer = nodes.connect(1);
     let mut reader = nodes.connect(1);
     let mut late = nodes.connect(1);
@@ -75,7 +75,7 @@ fn a_silent_primary_gives_loading_only_to_requests_that_were_not_done() {
 #[test]
 fn forwarded_replies_and_events_wait_for_the_sync_set() {
     let options = ["--sync-replication", "yes", "--min-sync-replicas", "2", "--notify-keyspace-events", "K$"];
-    let nodes = Nodes::replicated(2, &options);
+    let nodes = Hosts::replicated(2, &options);
     let [mut writer, mut reader, mut listener, mut hasty] = [(); 4].map(|()| nodes.connect(1));
     await_that("all are in the sync set", || nodes.figure(0, "sync_repl_members") == 3);
     writer.order("SET k 0");
@@ -94,7 +94,7 @@ fn forwarded_replies_and_events_wait_for_the_sync_set() {
 
 #[test]
 fn slots_move_under_requests_and_a_dead_shard_delays_only_its_own() {
-    let mut nodes = Nodes::cluster(3, 0, &["--cluster-node-timeout", "2000", "--plain-pipeline-order", "key"]);
+    let mut nodes = Hosts::cluster(3, 0, &["--cluster-node-timeout", "2000", "--plain-pipeline-order", "key"]);
     let [mut blocked, mut other] = [0, 2].map(|node| nodes.connect(node));
     let id = |node| nodes.node(node).ask("CLUSTER MYID");
     blocked.send("BLPOP {b}list 0");
@@ -138,7 +138,7 @@ fn slots_move_under_requests_and_a_dead_shard_delays_only_its_own() {
 #[test]
 fn the_link_to_a_silent_primary_opens_again_when_that_answers() {
     let nodes =
-        Nodes::cluster(3, 0, &["--cluster-secret", "the-secret-of-this-cluster", "--busy-reply-threshold", "1"]);
+        Hosts::cluster(3, 0, &["--cluster-secret", "the-secret-of-this-cluster", "--busy-reply-threshold", "1"]);
     let mut talk = nodes.connect(0);
     talk.order("SET c 1");
     nodes.node(0).order("CONFIG SET plain-wait-limit 100");
@@ -154,7 +154,7 @@ fn the_link_to_a_silent_primary_opens_again_when_that_answers() {
 
 #[test]
 fn a_new_password_that_would_lock_the_nodes_out_is_refused() {
-    let nodes = Nodes::replicated(1, &[]);
+    let nodes = Hosts::replicated(1, &[]);
     let mut talk = nodes.connect(1);
     assert!(talk.ask("CONFIG SET masterauth new RequirePass new").contains("ACL SETUSER default >NEW"));
     assert!(!talk.ask("CONFIG GET masterauth").contains("new"));
@@ -162,7 +162,7 @@ fn a_new_password_that_would_lock_the_nodes_out_is_refused() {
 
 #[test]
 fn a_busy_script_of_the_primary_is_killed_through_a_replica() {
-    let nodes = Nodes::replicated(1, &["--busy-reply-threshold", "20", "--network-threads", "1"]);
+    let nodes = Hosts::replicated(1, &["--busy-reply-threshold", "20", "--network-threads", "1"]);
     let mut runner = nodes.connect(1);
     let mut other = nodes.connect(1);
     runner.push(&["EVAL", "while true do end", "0"]);
@@ -176,7 +176,7 @@ fn a_busy_script_of_the_primary_is_killed_through_a_replica() {
 
 #[test]
 fn a_blocked_client_that_loses_its_right_is_closed_and_takes_no_element() {
-    let nodes = Nodes::cluster(3, 0, &[]);
+    let nodes = Hosts::cluster(3, 0, &[]);
     let mut admin = nodes.connect(1);
     for keys in ["list{a}", "list{a} list{c}"] {
         assert_eq!(admin.ask("ACL SETUSER app on nopass ~* +@all; DEL list{a} list{b}"), "OK; 0");
@@ -196,7 +196,7 @@ fn a_blocked_client_that_loses_its_right_is_closed_and_takes_no_element() {
 
 #[test]
 fn a_script_is_loaded_while_a_replica_is_down() {
-    let mut nodes = Nodes::cluster(3, 1, &[]);
+    let mut nodes = Hosts::cluster(3, 1, &[]);
     nodes.kill(5);
     let name = nodes.connect(0).ask("SCRIPT LOAD return(KEYS[1])");
     assert_eq!(nodes.connect(1).ask(&format!("EVALSHA {name} 1 a")), "a");
@@ -205,7 +205,7 @@ fn a_script_is_loaded_while_a_replica_is_down() {
 /// The third server keeps its `replicaof`, and no client sends a request through it.
 #[test]
 fn an_idle_gateway_follows_changes_further_up_its_chain() {
-    let nodes = Nodes::replicated(2, &["--network-threads", "1"]);
+    let nodes = Hosts::replicated(2, &["--network-threads", "1"]);
     let mut listener = nodes.connect(2);
     assert_eq!(listener.ask("SSUBSCRIBE b"), "[ssubscribe b 1]");
     nodes.node(0).order(&format!("FAILOVER TO 127.0.0.1 {}", nodes.node(1).port()));
@@ -220,7 +220,7 @@ fn an_idle_gateway_follows_changes_further_up_its_chain() {
 
 #[test]
 fn a_gateway_leaves_a_primary_from_which_its_chain_was_cut() {
-    let nodes = Nodes::replicated(2, &["--network-threads", "1"]);
+    let nodes = Hosts::replicated(2, &["--network-threads", "1"]);
     nodes.node(2).order(&format!("REPLICAOF 127.0.0.1 {}", nodes.node(1).port()));
     await_that("the gateway has links to both", || nodes.figure(2, "plain_links") >= 2);
     let mut talk = nodes.connect(2);

@@ -3,7 +3,7 @@
 //! `QUORATE_LIBRARIES` names the libraries, or is `all`. Without it, three of them run.
 
 use quorate_interop::libraries::{ALL, Rounds};
-use quorate_interop::{Nodes, Talk, await_that};
+use quorate_interop::{Hosts, Talk, await_that};
 
 const JOBS: usize = 20;
 
@@ -21,25 +21,25 @@ fn with_libraries(usual: &[&str], mut run: impl FnMut(&str) -> Option<Result<usi
     assert!(failures.is_empty(), "{failures}");
 }
 
-fn run_once(nodes: &Nodes, gateways: [usize; 2], library: &str) -> Option<Result<usize, String>> {
+fn run_once(nodes: &Hosts, gateways: [usize; 2], library: &str) -> Option<Result<usize, String>> {
     assert_eq!(nodes.connect(gateways[0]).ask("FLUSHALL"), "OK");
     Some(Rounds::start(library, gateways.map(|node| nodes.plain_ports[node]), JOBS, false)?.finish())
 }
 
 #[test]
 fn libraries_work_through_the_replicas_of_a_primary() {
-    let nodes = Nodes::replicated(2, &[]);
+    let nodes = Hosts::replicated(2, &[]);
     with_libraries(&["huey"], |library| run_once(&nodes, [1, 2], library));
 }
 
 #[test]
 fn libraries_work_through_the_nodes_of_a_cluster() {
-    let nodes = Nodes::cluster(3, 0, &[]);
+    let nodes = Hosts::cluster(3, 0, &[]);
     with_libraries(&["bullmq", "huey", "socket.io"], |library| run_once(&nodes, [0, 1], library));
 }
 
 /// Moves half of each shard's slots to the next shard, and then kills each primary. Returns the number of rounds that it has awaited.
-fn disturb(nodes: &mut Nodes, rounds: &mut Rounds) -> Result<usize, String> {
+fn disturb(nodes: &mut Hosts, rounds: &mut Rounds) -> Result<usize, String> {
     rounds.next_round()?;
     for (source, first) in [(0, 0), (1, 5461), (2, 10922)] {
         let target = nodes.node((source + 1) % 3);
@@ -53,7 +53,7 @@ fn disturb(nodes: &mut Nodes, rounds: &mut Rounds) -> Result<usize, String> {
     }
     for victim in 0..3 {
         await_that("the replica has all writes", || nodes.figure(victim, "sync_repl_members") == 2);
-        nodes.restart(victim);
+        nodes.start(victim);
         await_that("its replica leads", || nodes.node(3 + victim).is_primary());
         rounds.next_round()?;
     }
@@ -64,7 +64,7 @@ fn disturb(nodes: &mut Nodes, rounds: &mut Rounds) -> Result<usize, String> {
 #[test]
 fn with_durable_writes_libraries_finish_every_job_while_slots_move_and_primaries_are_killed() {
     with_libraries(&["bullmq"], |library| {
-        let mut nodes = Nodes::cluster(3, 1, &["--sync-replication", "yes", "--cluster-node-timeout", "1000"]);
+        let mut nodes = Hosts::cluster(3, 1, &["--sync-replication", "yes", "--cluster-node-timeout", "1000"]);
         let mut rounds = Rounds::start(library, [nodes.plain_ports[3], nodes.plain_ports[4]], JOBS, true)?;
         Some(disturb(&mut nodes, &mut rounds).and_then(|awaited| Ok(awaited + rounds.finish()?)))
     });

@@ -1,27 +1,27 @@
 //! Tests that a client of a living gateway gets the true reply of each request, although the primary dies before it answers.
 
-use quorate_interop::{Nodes, Talk, await_that};
+use quorate_interop::{Hosts, Talk, await_that};
 
 /// No reply leaves the primary while one replica hangs.
 const OPTIONS: [&str; 6] = ["--sync-replication", "yes", "--min-sync-replicas", "2", "--plain-wait-limit", "50000"];
 
-fn shard() -> Nodes {
-    let nodes = Nodes::replicated(2, &OPTIONS);
+fn shard() -> Hosts {
+    let nodes = Hosts::replicated(2, &OPTIONS);
     await_that("all are in the sync set", || nodes.figure(0, "sync_repl_members") == 3);
     nodes.connect(1).order("SET ready 1");
     nodes
 }
 
 /// Waits until the gateway has applied a write that is not committed.
-fn await_copy(nodes: &Nodes, request: &str, reply: &str) {
+fn await_copy(nodes: &Hosts, request: &str, reply: &str) {
     let mut talk = nodes.node(1).connect();
     talk.order("CLIENT SYNC-REPLICATION OFF");
     await_that(request, || talk.ask(request) == reply);
 }
 
 /// The primary crashes, and returns without its data.
-fn fail_over(nodes: &mut Nodes) {
-    nodes.restart(0);
+fn fail_over(nodes: &mut Hosts) {
+    nodes.start(0);
     nodes.signal(2, "CONT");
     nodes.node(1).order("REPLICAOF NO ONE");
     for node in [0, 2] {
@@ -100,7 +100,7 @@ fn long_replies_behind_the_last_write_leave_its_outcome_known() {
 
 #[test]
 fn a_silent_gateway_takes_no_job_and_its_worker_goes_on_when_it_wakes() {
-    let nodes = Nodes::replicated(1, &[]);
+    let nodes = Hosts::replicated(1, &[]);
     let mut worker = nodes.connect(1);
     worker.send("BLPOP jobs 0");
     await_that("the worker waits", || nodes.figure(0, "blocked_clients") == 1);
@@ -113,7 +113,7 @@ fn a_silent_gateway_takes_no_job_and_its_worker_goes_on_when_it_wakes() {
 
 #[test]
 fn a_gateway_that_wakes_sends_no_write_that_its_client_has_given_up() {
-    let nodes = Nodes::replicated(1, &[]);
+    let nodes = Hosts::replicated(1, &[]);
     let [mut talk, mut operator] = [(); 2].map(|()| nodes.connect(1));
     talk.order("SET order new");
     operator.order("ACL SETUSER guest off");
@@ -131,7 +131,7 @@ fn a_gateway_that_wakes_sends_no_write_that_its_client_has_given_up() {
 
 #[test]
 fn requests_that_wait_for_a_dead_shard_do_not_run_after_their_client_has_left() {
-    let mut nodes = Nodes::cluster(2, 0, &["--plain-wait-limit", "50000"]);
+    let mut nodes = Hosts::cluster(2, 0, &["--plain-wait-limit", "50000"]);
     let pipelines =
         ["MSET a old b old", "MGET a b; SET b old", "DBSIZE; SET b old", "MULTI; SET a old; SET b old; EXEC"];
     nodes.connect(0).order("MSET a first b first");
@@ -144,7 +144,7 @@ fn requests_that_wait_for_a_dead_shard_do_not_run_after_their_client_has_left() 
     assert_eq!(clients[0].hear_within(std::time::Duration::from_millis(1500)), None);
     drop(clients);
     nodes.connect(0).order("SET b new");
-    nodes.restart(1);
+    nodes.start(1);
     await_that("the clients are gone", || nodes.figure(0, "plain_clients") == 0);
     assert_eq!(nodes.connect(0).ask("GET b"), "new");
 }

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use quorate_interop::{Make, Nodes, Server, Talk, await_that, connect, free_port};
+use quorate_interop::{Hosts, Make, Server, Talk, await_that, connect, free_port};
 
 const LIBRARY: &str = "#!lua name=shop\nredis.register_function('one', function() return 1 end)";
 const CHANGES: &str = "CONFIG SET maxmemory-samples 7 notify-keyspace-events Ex; \
@@ -14,15 +14,15 @@ fn has_changes(node: &Server) -> bool {
 
 #[test]
 fn a_node_that_was_down_gets_the_changes_and_all_keep_them_through_a_power_failure() {
-    let mut nodes = Nodes::cluster(1, 2, &[]);
+    let mut nodes = Hosts::cluster(1, 2, &[]);
     nodes.connect(0).order("ACL SETUSER old on");
-    nodes.nodes[2].as_mut().unwrap().kill();
+    nodes[2].kill();
     assert_eq!(nodes.connect(1).ask(CHANGES), "OK; OK; 1");
     assert!(has_changes(nodes.node(0)), "a running node has them before the reply");
     nodes.connect(1).call(&["FUNCTION", "LOAD", LIBRARY]).unwrap();
     let users = nodes.node(1).ask("ACL LIST");
 
-    nodes.restart(2);
+    nodes.start(2);
     await_that("it has caught up", || {
         has_changes(nodes.node(2)) && nodes.node(2).ask("FUNCTION LIST").contains("shop")
     });
@@ -31,17 +31,17 @@ fn a_node_that_was_down_gets_the_changes_and_all_keep_them_through_a_power_failu
     let file = nodes.node(0).directory().join("shared-settings.conf");
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o077, 0);
 
-    for node in nodes.nodes.iter_mut().flatten() {
+    for node in nodes.iter_mut() {
         node.kill();
     }
-    nodes.restart(1);
+    nodes.start(1);
     assert!(has_changes(nodes.node(1)), "they are in force before the first request, without any other node");
     assert_eq!(nodes.node(1).ask("ACL LIST"), users);
 }
 
 #[test]
 fn a_change_without_a_majority_is_an_error_and_no_client_can_pose_as_a_node() {
-    let mut nodes = Nodes::cluster(1, 2, &[]);
+    let mut nodes = Hosts::cluster(1, 2, &[]);
     let mut admin = nodes.connect(0);
     assert_eq!(admin.ask("ACL SETUSER tuner on nopass +config; AUTH tuner any; CONFIG SET hz 11"), "OK; OK; OK");
     assert_eq!(nodes.node(2).ask("CONFIG GET hz"), "[hz 11]");
@@ -113,8 +113,8 @@ fn a_new_node_gets_no_change_that_the_files_of_the_others_have_replaced() {
 
 #[test]
 fn outside_of_a_cluster_settings_go_to_new_replicas_and_never_to_another_primary() {
-    let nodes = Nodes::replicated(1, &[]);
-    let other = Nodes::replicated(0, &[]);
+    let nodes = Hosts::replicated(1, &[]);
+    let other = Hosts::replicated(0, &[]);
     assert_eq!(nodes.connect(1).ask(CHANGES), "OK; OK; 0");
     let late = Server::start(&["--replicaof", "127.0.0.1", &nodes.node(0).port().to_string()]);
     await_that("a new replica has them", || has_changes(&late));

@@ -3,11 +3,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use quorate_interop::{Nodes, TIMEOUT, Talk as _, await_that};
+use quorate_interop::{Hosts, TIMEOUT, Talk as _, await_that};
 
 #[test]
 fn a_slow_primary_costs_no_message_and_no_watch() {
-    let nodes = Nodes::cluster(1, 1, &["--network-threads", "1", "--cluster-node-timeout", "15000"]);
+    let nodes = Hosts::cluster(1, 1, &["--network-threads", "1", "--cluster-node-timeout", "15000"]);
     await_that("the gateway serves", || nodes.connect(1).ask("SET key 0") == "OK");
     let [mut early, mut late, mut watcher] = [(); 3].map(|()| nodes.connect(1));
     for subscriber in [&mut early, &mut late] {
@@ -38,7 +38,7 @@ fn a_slow_primary_costs_no_message_and_no_watch() {
 
 #[test]
 fn a_function_reaches_all_shards_while_transactions_lock_slots() {
-    let nodes = Nodes::cluster(2, 0, &[]);
+    let nodes = Hosts::cluster(2, 0, &[]);
     await_that("the gateway serves", || nodes.connect(0).ask("MSET a 1 b 1") == "OK");
     let is_over = &AtomicBool::new(false);
     let deadline = Instant::now() + TIMEOUT;

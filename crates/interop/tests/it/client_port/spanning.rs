@@ -10,24 +10,20 @@ mod one_server;
 mod waiting;
 
 use quorate_client::Client;
-use quorate_interop::cluster::{join, shares, start};
-use quorate_interop::{Make, Nodes, Talk, free_port, shown};
+use quorate_interop::{Hosts, Talk, shown};
 
 /// Three shards, with `replicas` replicas each. Keys with the tags `{b}`, `{c}` and `{a}` are on the first, the second and the third.
-fn form(replicas: usize, options: &str) -> Nodes {
+fn form(replicas: usize, options: &str) -> Hosts {
     form_with(3, replicas, options)
 }
 
-/// Unlike those of [`Nodes::cluster`], these nodes have the default number of databases and the default limit for waits.
-fn form_with(primaries: usize, replicas: usize, options: &str) -> Nodes {
-    let plain_ports = Vec::from_iter((0..primaries * (1 + replicas)).map(|_| free_port()));
-    let start = |port| start(Make::Ours, &Vec::from_iter(format!("--plain-port {port} {options}").split_whitespace()));
-    let nodes = join(plain_ports.iter().filter_map(start).collect(), &shares(primaries));
-    Nodes { plain_ports, ..Nodes::of(nodes) }
+/// Unlike those of [`Hosts::cluster`], these nodes have the default number of databases and the default limit for waits.
+fn form_with(primaries: usize, replicas: usize, options: &str) -> Hosts {
+    Hosts::with_client_ports(primaries, replicas, &Vec::from_iter(options.split_whitespace()))
 }
 
 /// The sum of an INFO field over all nodes.
-fn sum(shards: &Nodes, name: &str) -> u64 {
+fn sum(shards: &Hosts, name: &str) -> u64 {
     shards.running().map(|node| node.figure(name)).sum()
 }
 

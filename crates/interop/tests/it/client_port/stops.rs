@@ -1,7 +1,7 @@
 //! Tests that a gateway which gets SIGTERM answers each request that it has forwarded.
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Nodes, Talk as _, await_that};
+use quorate_interop::{Hosts, Talk as _, await_that};
 
 const CLIENTS: usize = 12;
 
@@ -17,7 +17,7 @@ fn count_replies(mut client: Client, words: &[&str]) -> u64 {
 
 #[test]
 fn no_write_runs_and_no_job_is_popped_without_its_reply() {
-    let nodes = Nodes::cluster(1, 2, &["--sync-replication", "yes"]);
+    let nodes = Hosts::cluster(1, 2, &["--sync-replication", "yes"]);
     let mut primary = nodes.node(0).connect();
     await_that("the gateway serves", || nodes.connect(1).ask("SET count 0") == "OK");
     let start = |words: &'static [&'static str]| {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use quorate_interop::cluster::lone;
 use quorate_interop::steady::{Plan, Steady};
-use quorate_interop::{Make, Nodes, Server, TIMEOUT, await_that, cluster, is_measurement, size, tool};
+use quorate_interop::{Hosts, Make, Server, TIMEOUT, await_that, cluster, is_measurement, size, tool};
 
 const OPTIONS: [&str; 6] = ["--cluster-balance", "yes", "--cluster-node-timeout", "3000", "--network-threads", "1"];
 /// The new nodes must have work after this time.
@@ -16,14 +16,14 @@ fn has_work(node: &Server) -> bool {
 }
 
 /// Adds two nodes, and removes one of them. Returns the time until both had work.
-fn grow_and_shrink(cluster: &mut Nodes) -> Duration {
+fn grow_and_shrink(cluster: &mut Hosts) -> Duration {
     let begun = Instant::now();
     for _ in 0..2 {
         let node = lone(&OPTIONS);
         node.meet(cluster.node(0));
-        cluster.nodes.push(Some(node));
+        cluster.push(node);
     }
-    await_that("the new nodes have work", || cluster.nodes[3..].iter().flatten().all(has_work));
+    await_that("the new nodes have work", || cluster[3..].iter().all(has_work));
     let took = begun.elapsed();
     tool(&format!("cluster leave {} --timeout 60", cluster.node(3).address())).must();
     assert!(!has_work(cluster.node(3)), "it still has slots");
@@ -32,9 +32,9 @@ fn grow_and_shrink(cluster: &mut Nodes) -> Duration {
 
 #[test]
 fn new_nodes_get_work_and_one_that_leaves_loses_it_without_an_error_at_a_client() {
-    let mut cluster = Nodes::form(3, 0, &OPTIONS);
+    let mut cluster = Hosts::form(3, 0, &OPTIONS);
     // A Redis node must not notice the balancer, which leaves it alone.
-    let redis = cluster::start(Make::Redis, &[]).map(|(node, _)| node);
+    let redis = cluster::start(Make::Redis, &[]);
     if let Some(redis) = &redis {
         redis.meet(cluster.node(0));
     }
@@ -43,7 +43,7 @@ fn new_nodes_get_work_and_one_that_leaves_loses_it_without_an_error_at_a_client(
     let rate = size(2000, 20_000);
     let client = Steady::start(Plan { seeds: vec![cluster.node(0).address()], rate, timeout: TIMEOUT, password: None });
     let took = grow_and_shrink(&mut cluster);
-    cluster.nodes[3] = None;
+    cluster.kill(3);
     let known = (4 + usize::from(redis.is_some())).to_string();
     cluster.await_all("the others forget the node that has left", |node| {
         node.cluster_info("cluster_known_nodes") == known

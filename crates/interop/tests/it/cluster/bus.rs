@@ -80,7 +80,7 @@ fn introduction(bus_port: u16, primary: Option<NodeId>) -> Header {
 #[test]
 fn a_real_node_takes_us_for_one_and_all_that_it_sends_is_encoded_alike() {
     let options = ["--cluster-announce-hostname", "real.example"];
-    let Some((real, bus)) = cluster::start(Make::Redis, &options) else { return };
+    let Some(real) = cluster::start(Make::Redis, &options) else { return };
     let mut client = real.connect();
     client.ask("CLUSTER ADDSLOTSRANGE 0 16383; CLUSTER BUMPEPOCH");
     let (listener, address) = fake::listen();
@@ -88,7 +88,7 @@ fn a_real_node_takes_us_for_one_and_all_that_it_sends_is_encoded_alike() {
 
     // After a MEET, the node opens a link of its own. It knows us when we have answered there.
     let mut us = introduction(address.port(), Some(real_id));
-    let mut to_it = Link(Wire::to(localhost(bus)).0);
+    let mut to_it = Link(Wire::to(localhost(real.bus_port())).0);
     to_it.send(&us, heartbeat(Heartbeat::Meet));
     let answer = to_it.receive();
     assert!(matches!(answer.body, Body::Heartbeat { kind: Heartbeat::Pong, .. }));
@@ -134,10 +134,10 @@ fn a_real_node_takes_us_for_one_and_all_that_it_sends_is_encoded_alike() {
 
 #[test]
 fn what_is_no_other_node_is_not_met_and_the_log_says_so() {
-    let (node, bus) = cluster::start(Make::Ours, &["--cluster-node-timeout", "1000"]).unwrap();
+    let node = cluster::lone(&["--cluster-node-timeout", "1000"]);
     let meet = |port: u16| node.order(&format!("CLUSTER MEET 127.0.0.1 {port} {port}"));
 
-    meet(bus);
+    meet(node.bus_port());
     node.await_log("The address of a new node belongs to this node itself");
 
     let (server, address) = fake::listen();

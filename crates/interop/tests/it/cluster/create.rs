@@ -25,7 +25,7 @@ fn a_node_of_either_make_that_was_removed_from_a_cluster_can_join_a_new_one() {
 
 #[test]
 fn a_node_with_slots_is_refused_before_any_node_is_changed() {
-    let nodes = [0; 3].map(|_| node(Make::Ours).unwrap().0);
+    let nodes = [0; 3].map(|_| node(Make::Ours).unwrap());
     nodes[2].order("CLUSTER ADDSLOTS 16000");
     tool(&format!("cluster create --yes {}", addresses(&nodes).join(" "))).require_refusal("is not empty");
     assert!(nodes[0].ask("CLUSTER INFO").contains("cluster_slots_assigned:0\r"));

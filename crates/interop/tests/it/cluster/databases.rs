@@ -11,7 +11,7 @@ use quorate_stdx::Rng;
 const SLOT: u16 = 3300;
 const DATABASES: u64 = 4;
 
-fn start(make: Make, databases: &str) -> Option<(Server, u16)> {
+fn start(make: Make, databases: &str) -> Option<Server> {
     let databases: &[&str] = if make == Make::Redis { &[] } else { &["--cluster-databases", databases] };
     cluster::start(make, databases)
 }
@@ -126,7 +126,7 @@ fn no_request_uses_two_databases_while_its_slot_moves_key_by_key() {
 
 #[test]
 fn a_replica_of_redis_is_refused_because_it_would_mix_the_databases() {
-    let (Some((ours, _)), Some((redis, _))) = (start(Make::Ours, "2"), start(Make::Redis, "1")) else { return };
+    let (Some(ours), Some(redis)) = (start(Make::Ours, "2"), start(Make::Redis, "1")) else { return };
     ours.order("CLUSTER ADDSLOTSRANGE 0 16383");
     redis.meet(&ours);
     redis.replicate(&ours);

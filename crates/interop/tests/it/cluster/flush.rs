@@ -1,10 +1,10 @@
 //! Tests CLUSTER FLUSHSLOT, and compares its replies with those of Valkey 9.
 
-use quorate_interop::{Make, Nodes, Server, Talk, cluster};
+use quorate_interop::{Hosts, Make, Server, Talk, cluster};
 
 #[test]
 fn a_flushed_slot_is_empty_here_and_at_replicas() {
-    let cluster = Nodes::form(1, 1, &[]);
+    let cluster = Hosts::form(1, 1, &[]);
     let mut primary = cluster.node(0).connect();
     let mut replica = cluster.node(1).connect();
     for option in ["", " ASYNC", " SYNC"] {
@@ -19,7 +19,7 @@ fn a_flushed_slot_is_empty_here_and_at_replicas() {
 
 #[test]
 fn its_replies_are_those_of_valkey() {
-    for (node, _) in [Make::Ours, Make::Valkey].into_iter().filter_map(cluster::node) {
+    for node in [Make::Ours, Make::Valkey].into_iter().filter_map(cluster::node) {
         node.connect().converse(&[
             ("cluster flushslot 1", "OK"),
             ("cluster flushslot 1 async", "OK"),

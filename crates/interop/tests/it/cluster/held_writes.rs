@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Nodes, Server, Talk, Traffic, await_that, cluster, side_by_side};
+use quorate_interop::{Hosts, Make, Server, Talk, Traffic, await_that, cluster, side_by_side};
 
 fn takes_writes(server: &Server) -> bool {
     let client = Client::connect(server.address(), Duration::from_millis(200));
@@ -13,7 +13,7 @@ fn takes_writes(server: &Server) -> bool {
 
 #[test]
 fn the_stream_stands_still_and_nothing_is_evicted_while_writes_are_held() {
-    let cluster = Nodes::form(1, 1, &["--repl-ping-replica-period", "1"]);
+    let cluster = Hosts::form(1, 1, &["--repl-ping-replica-period", "1"]);
     let primary = cluster.node(0);
     let replica = cluster.node(1);
     let mut writer = primary.connect();
@@ -53,10 +53,10 @@ fn the_stream_stands_still_and_nothing_is_evicted_while_writes_are_held() {
 /// Our primary with all slots, and a real replica; `None` if Redis is not installed.
 fn pair() -> Option<[Server; 2]> {
     let started = vec![cluster::start(Make::Ours, &[])?, cluster::start(Make::Redis, &[])?];
-    let [ours, real] = cluster::join(started, &["0 16383"]).try_into().unwrap();
+    let nodes = cluster::join(started, &["0 16383"]);
     // The primary ignores the wish for a failover before it knows its replica.
-    await_that("the primary knows its replica", || ours.ask("CLUSTER NODES").contains("slave"));
-    Some([ours, real])
+    nodes.await_agreement();
+    nodes.servers.try_into().ok()
 }
 
 /// The large writes make the replica lag, so that WAIT has to wait.

@@ -2,11 +2,11 @@
 //! Stopped processes stand for nodes that are cut off. The key `b` belongs to the first of three primaries.
 
 use quorate_client::Reply;
-use quorate_interop::{Nodes, Talk, await_that};
+use quorate_interop::{Hosts, Talk, await_that};
 
 #[test]
 fn writes_wait_only_if_the_other_primaries_are_as_silent_as_the_replica() {
-    let cluster = Nodes::form(3, 1, &[]);
+    let cluster = Hosts::form(3, 1, &[]);
     let primary = cluster.node(0);
     let replica = cluster.node(3);
     let others = [cluster.node(1), cluster.node(2)];
@@ -40,7 +40,7 @@ fn writes_wait_only_if_the_other_primaries_are_as_silent_as_the_replica() {
 
 #[test]
 fn a_primary_that_stood_still_while_it_was_replaced_accepts_no_write() {
-    let cluster = Nodes::form(3, 1, &["--cluster-node-timeout", "1000"]);
+    let cluster = Hosts::form(3, 1, &["--cluster-node-timeout", "1000"]);
     let primary = cluster.node(0);
     let replica = cluster.node(3);
     let mut client = primary.connect();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use quorate_interop::cluster::{ask_owner, form, node, slot};
 use quorate_interop::steady::{Plan, Steady};
 use quorate_interop::{
-    Make, Nodes, Server, assert_in_time, await_data, await_that, free_port, is_measurement, memory_of, side_by_side,
+    Hosts, Make, Server, assert_in_time, await_data, await_that, free_port, is_measurement, memory_of, side_by_side,
     size, tool,
 };
 use quorate_stdx::Rng;
@@ -17,25 +17,7 @@ fn count_known(node: &Server) -> usize {
     node.cluster_info("cluster_known_nodes").parse().unwrap()
 }
 
-/// The ports of a node: for clients, and of the bus.
-type Ports = (u16, u16);
-
-fn free_ports(count: usize) -> Vec<Ports> {
-    (0..count).map(|_| (free_port(), free_port())).collect()
-}
-
-/// The options of the node with these ports. All nodes have the same, except for the ports.
-fn options((_, bus): Ports, seeds: &[Ports]) -> String {
-    let seeds: String = seeds.iter().map(|(port, bus)| format!(" 127.0.0.1:{port}@{bus}")).collect();
-    format!(
-        "--cluster-enabled yes --appendonly yes --network-threads 1 --cluster-node-timeout 2000 \
-         --cluster-secret correct-horse --cluster-port {bus} --cluster-join{seeds}"
-    )
-}
-
-fn start(ports: Ports, seeds: &[Ports], more: &str) -> Server {
-    Server::start_at(ports.0, &Vec::from_iter(options(ports, seeds).split(' ').chain(more.split_whitespace())))
-}
+const OPTIONS: &str = "--appendonly yes --cluster-node-timeout 2000 --cluster-secret correct-horse";
 
 /// Waits until the nodes are one cluster that works, with three primaries. Returns its ID.
 fn await_cluster(nodes: &[Server]) -> String {
@@ -56,11 +38,10 @@ fn await_cluster(nodes: &[Server]) -> String {
 fn six_nodes_form_one_cluster_whatever_the_order_of_their_starts() {
     for seed in 0..size(2, 20) {
         let mut rng = Rng::new(seed);
-        let seeds = free_ports(6);
-        let mut left = seeds.clone();
-        let mut nodes = Vec::new();
+        let mut nodes = Hosts::with_seeds(6, OPTIONS);
+        let mut left = Vec::from_iter(0..6);
         while !left.is_empty() {
-            nodes.push(start(left.swap_remove(rng.below(left.len() as u64) as usize), &seeds, ""));
+            nodes.start(left.swap_remove(rng.below(left.len() as u64) as usize));
         }
         let begun = Instant::now();
         await_cluster(&nodes);
@@ -75,32 +56,27 @@ fn six_nodes_form_one_cluster_whatever_the_order_of_their_starts() {
 
 #[test]
 fn nodes_find_each_other_again_when_all_have_new_addresses() {
-    let seeds = free_ports(6);
-    let mut nodes: Vec<Server> = seeds.iter().map(|ports| start(*ports, &seeds, "")).collect();
+    let mut nodes = Hosts::with_seeds(6, OPTIONS);
+    nodes.start_all(0..6);
     let id = await_cluster(&nodes);
-    nodes.push(start(free_ports(1)[0], &seeds, ""));
+    nodes.start(6);
     assert_eq!(await_cluster(&nodes), id, "a later node joins the cluster");
     nodes[0].write_keys(KEYS);
     await_data("each replica is linked", || nodes[..6].iter().all(|node| node.is_primary() || node.is_linked()));
 
-    // No node may see another one end.
-    for node in &nodes {
-        node.signal("-STOP");
+    nodes.kill_all();
+    for host in 0..7 {
+        nodes.lose_address(host);
     }
-    for node in &mut nodes {
-        node.kill();
-    }
-    let seeds = free_ports(7);
-    for (node, ports) in nodes.iter_mut().zip(&seeds) {
-        node.move_to(ports.0, &Vec::from_iter(options(*ports, &seeds).split(' ')));
-    }
+    nodes.name_seeds(7);
+    nodes.start_all(0..7);
     assert_eq!(await_cluster(&nodes), id);
     assert_eq!(nodes[0].lost_keys(KEYS), [""; 0]);
 }
 
 #[test]
 fn two_clusters_stay_apart_whoever_meets_whom() {
-    let [one, other] = &[0; 2].map(|_| node(Make::Ours).unwrap().0);
+    let [one, other] = &[0; 2].map(|_| node(Make::Ours).unwrap());
     for node in &[one, other] {
         node.order("CLUSTER ADDSLOTSRANGE 0 16383");
     }
@@ -144,7 +120,7 @@ fn a_replica_copies_nothing_from_another_node_at_the_address_of_its_primary() {
 
 #[test]
 fn a_node_joins_only_with_the_secret_unless_it_can_know_none() {
-    let [member, other] = [0; 2].map(|_| node(Make::Ours).unwrap().0);
+    let [member, other] = [0; 2].map(|_| node(Make::Ours).unwrap());
     member.order("CLUSTER ADDSLOTSRANGE 0 16383");
     member.order("CONFIG SET cluster-secret correct-horse");
     // A handshake without an answer lasts as long as this, and the next one can't begin before.
@@ -163,7 +139,7 @@ fn a_node_joins_only_with_the_secret_unless_it_can_know_none() {
         other.cluster_info("cluster_slots_assigned") == "16384"
     });
 
-    let Some((redis, _)) = node(Make::Redis) else { return };
+    let Some(redis) = node(Make::Redis) else { return };
     redis.order("CONFIG SET cluster-node-timeout 1000");
     tool(&format!("cluster add-node --no-rebalance {} {}", redis.address(), member.address())).must();
     let nodes = [&redis, &member, &other];
@@ -173,8 +149,7 @@ fn a_node_joins_only_with_the_secret_unless_it_can_know_none() {
 #[test]
 fn one_command_recovers_a_cluster_that_has_lost_its_majority() {
     let options = "--cluster-node-timeout 1000 --cluster-allow-reads-when-down yes --network-threads 1";
-    let cluster = Nodes::form(3, 1, &options.split(' ').collect::<Vec<_>>());
-    let mut nodes = Vec::from_iter(cluster.nodes.into_iter().flatten());
+    let mut nodes = Hosts::form(3, 1, &options.split(' ').collect::<Vec<_>>());
     nodes[0].write_keys(KEYS);
     let count_keys = |index: usize| nodes[index].key_count();
     await_data("the replicas have all keys", || (0..3).all(|index| count_keys(index) == count_keys(index + 3)));
@@ -207,11 +182,12 @@ fn one_command_recovers_a_cluster_that_has_lost_its_majority() {
 }
 
 /// A witness, a primary and a replica, in this order.
-fn shard_with_witness() -> Vec<Server> {
-    let seeds = free_ports(3);
-    let shard = "--cluster-shards 1 --cluster-node-timeout 1000 --appendonly no --cluster-vote";
-    let start = |(ports, vote): (&Ports, &str)| start(*ports, &seeds, &format!("{shard} {vote}"));
-    let mut nodes: Vec<Server> = seeds.iter().zip(["witness", "always", "always"]).map(start).collect();
+fn shard_with_witness() -> Hosts {
+    let mut nodes =
+        Hosts::with_seeds(3, &format!("{OPTIONS} --cluster-shards 1 --cluster-node-timeout 1000 --appendonly no"));
+    for (host, vote) in ["witness", "always", "always"].iter().enumerate() {
+        nodes.start_with(host, &format!("--cluster-vote {vote}"));
+    }
     let works = |node: &Server| node.cluster_info("cluster_voters") == "3" && node.is_cluster_ok();
     await_that("all three nodes vote", || nodes.iter().all(works) && nodes.iter().any(Server::is_linked));
     nodes.sort_by_key(Server::is_linked);
@@ -248,7 +224,7 @@ fn a_witness_takes_no_data_and_does_not_vote_beside_redis() {
     tool(&format!("cluster rebalance --yes {}", witness.address())).must();
     println!("the witness has {} bytes resident", memory_of(witness.pid(), "VmRSS"));
 
-    let Some((redis, _)) = node(Make::Redis) else { return };
+    let Some(redis) = node(Make::Redis) else { return };
     witness.meet(&redis);
     await_that("only the primary votes", || nodes.iter().all(|node| node.cluster_info("cluster_voters") == "1"));
     witness.await_log("cluster-vote has no effect");

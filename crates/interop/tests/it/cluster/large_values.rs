@@ -4,15 +4,14 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use quorate_interop::cluster::slot;
-use quorate_interop::joined::Joined;
-use quorate_interop::{Server, Talk, Traffic, await_that, is_measurement, size, tool};
+use quorate_interop::{Hosts, Server, Talk, Traffic, await_that, is_measurement, size, tool};
 use quorate_stdx::Rng;
 
 /// The node that has the keys `{t}...`, and the other one.
 fn source_and_target(options: &str) -> [Server; 2] {
     let cluster =
-        Joined::form(2, &format!("--cluster-shards 2 --cluster-replicas 0 --proto-max-bulk-len 1mb {options}"));
-    let mut nodes = Vec::from_iter(cluster.running.into_values());
+        Hosts::joined(2, &format!("--cluster-shards 2 --cluster-replicas 0 --proto-max-bulk-len 1mb {options}"));
+    let mut nodes = Vec::from_iter(cluster.servers);
     nodes.sort_by_key(|node| node.ask("EXISTS {t}") != "0");
     nodes.try_into().unwrap()
 }

@@ -4,7 +4,7 @@
 //! If a library is not installed, it is left out with a message. `cargo xtask peers` installs them.
 
 use quorate_interop::peers::{self, BackgroundWriter};
-use quorate_interop::{Nodes, Server, await_that};
+use quorate_interop::{Hosts, Server, await_that};
 
 /// Waits until these nodes have got `more` calls of each command.
 fn await_calls(nodes: &[&Server], commands: &[&str], more: u64) {
@@ -22,12 +22,12 @@ fn calls(server: &Server, command: &str) -> u64 {
 
 #[test]
 fn redis_py_and_ioredis_ride_through_slots_that_move_and_a_failover() {
-    let mut cluster = Nodes::form(3, 1, &["--network-threads", "1"]);
+    let mut cluster = Hosts::form(3, 1, &["--network-threads", "1"]);
     let python = peers::python("redis", "cluster_redis_py.py").zip(Some("incrby"));
     let node = peers::node("ioredis", "cluster_ioredis.js").zip(Some("incr"));
     let start = |(program, command)| (BackgroundWriter::start(program, cluster.running().map(Server::port)), command);
     let (writers, commands): (Vec<_>, Vec<_>) = python.into_iter().chain(node).map(start).unzip();
-    let migrate = |cluster: &Nodes, from: usize, to: usize| {
+    let migrate = |cluster: &Hosts, from: usize, to: usize| {
         cluster.node(from).migrate_slots(1000, 3000, cluster.node(to));
         await_that("the slots have moved", || !cluster.node(from).own_slots().contains(&1000));
         await_calls(&Vec::from_iter(cluster.running()), &commands, 200);

@@ -2,7 +2,7 @@
 
 use quorate_interop::cluster::{Router, ask_owner, keys_in};
 use quorate_interop::specimens::Specimens;
-use quorate_interop::{Make, Nodes, Server, Talk, Traffic, await_data, await_that, fields, items};
+use quorate_interop::{Hosts, Make, Server, Talk, Traffic, await_data, await_that, fields, items};
 
 /// The states of its migrations, the newest first.
 fn states(node: &Server) -> Vec<String> {
@@ -16,15 +16,15 @@ fn tags() -> Vec<String> {
 }
 
 /// Values of this size are sent in pieces.
-fn fill(cluster: &Nodes) -> Specimens {
+fn fill(cluster: &Hosts) -> Specimens {
     Specimens::write(&[cluster.node(0).address()], Make::Ours, &tags(), 3000)
 }
 
-fn migrate(cluster: &Nodes, from: usize, to: usize) {
+fn migrate(cluster: &Hosts, from: usize, to: usize) {
     cluster.node(from).migrate_slots(0, 5000, cluster.node(to));
 }
 
-fn await_state(cluster: &Nodes, index: usize, state: &str) {
+fn await_state(cluster: &Hosts, index: usize, state: &str) {
     const ENDS: [&str; 3] = ["success", "failed", "cancelled"];
     await_that(&format!("node {index} says {state}"), || {
         let Some(newest) = cluster.node(index).migrations().into_iter().next() else { return false };
@@ -36,7 +36,7 @@ fn await_state(cluster: &Nodes, index: usize, state: &str) {
 /// These are the requests of `redis-cli --cluster reshard` since Redis 8.10.
 #[test]
 fn the_target_can_ask_for_slots_as_in_redis() {
-    let cluster = Nodes::form(3, 0, &[]);
+    let cluster = Hosts::form(3, 0, &[]);
     let before = fill(&cluster);
     let target = cluster.node(1);
     assert_eq!(target.ask("CLUSTER MIGRATION IMPORT 0 1 16000 16001"), "ERR slots belong to different source nodes");
@@ -75,7 +75,7 @@ fn the_target_can_ask_for_slots_as_in_redis() {
 
 #[test]
 fn what_slots_hold_goes_with_them_and_nothing_stays() {
-    let cluster = Nodes::form(3, 1, &[]);
+    let cluster = Hosts::form(3, 1, &[]);
     let before = fill(&cluster);
     migrate(&cluster, 0, 1);
     await_state(&cluster, 0, "success");
@@ -121,7 +121,7 @@ fn write(mut router: Router, tag: &str, traffic: &Traffic) -> u32 {
 
 #[test]
 fn writers_go_on_while_slots_move_and_lose_nothing() {
-    let cluster = Nodes::form(3, 1, &[]);
+    let cluster = Hosts::form(3, 1, &[]);
     fill(&cluster);
     let tags = tags();
     let writer = |number: usize, traffic: &Traffic| write(cluster.router(0), &tags[number], traffic);
@@ -142,7 +142,7 @@ fn writers_go_on_while_slots_move_and_lose_nothing() {
 
 #[test]
 fn what_operators_must_not_ask_for_is_refused_in_valkeys_words() {
-    let cluster = Nodes::form(3, 1, &[]);
+    let cluster = Hosts::form(3, 1, &[]);
     let zero = cluster.id(0);
     let one = cluster.id(1);
     let two = cluster.id(2);
@@ -169,7 +169,7 @@ fn what_operators_must_not_ask_for_is_refused_in_valkeys_words() {
 }
 
 fn dies(victim: usize, at: &str) {
-    let mut cluster = Nodes::form(3, 1, &[]);
+    let mut cluster = Hosts::form(3, 1, &[]);
     let before = fill(&cluster);
     let size = |index: usize| cluster.node(index).key_count();
     await_data("the replicas have the keys", || (0..3).all(|index| size(index) == size(index + 3)));
@@ -177,7 +177,7 @@ fn dies(victim: usize, at: &str) {
     await_that("the migration has reached this state", || {
         states(cluster.node(0)).first().is_some_and(|state| state == at || state == "success")
     });
-    cluster.nodes[victim] = None;
+    cluster.kill(victim);
     cluster.await_all("the cluster works again", |node| {
         let nodes = node.ask("CLUSTER NODES");
         let leading = nodes.lines().filter(|line| line.contains("master") && !line.contains("fail")).count();
@@ -206,7 +206,7 @@ fn the_target_may_die_when_it_may_take_over_and_its_replica_has_everything() {
 
 #[test]
 fn what_is_called_off_leaves_nothing_behind() {
-    let cluster = Nodes::form(3, 0, &[]);
+    let cluster = Hosts::form(3, 0, &[]);
     let before = fill(&cluster);
     let own = cluster.node(1).key_count();
     migrate(&cluster, 0, 1);
@@ -224,7 +224,7 @@ fn what_is_called_off_leaves_nothing_behind() {
 
 #[test]
 fn slots_tell_what_they_hold_and_cost_and_links_what_waits_on_them() {
-    let cluster = Nodes::form(3, 0, &[]);
+    let cluster = Hosts::form(3, 0, &[]);
     // The last node owns the slot of `{0}`.
     let mut holder = cluster.node(2).connect();
     holder.fill(7, (0..7).map(|number| format!("SET {{0}}{number} x")));

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::{keys_in, shares, slot};
 use quorate_interop::{
-    Make, Nodes, Server, TIMEOUT, Talk, Traffic, assert_in_time, await_data, await_that, cluster, setting, shown,
+    Hosts, Make, Server, TIMEOUT, Talk, Traffic, assert_in_time, await_data, await_that, cluster, setting, shown,
 };
 
 const SLOTS: u16 = 1000;
@@ -102,7 +102,7 @@ fn slots_move_under_load_and_no_write_is_lost() {
     let figures = figures();
     let rate = setting("MIGRATION_RATE", if figures.is_some() { 30_000 } else { 2000 }) as usize;
     let keys = keys(figures.unwrap_or(5000));
-    let cluster = Nodes::form(2, 0, &["--network-threads", "1"]);
+    let cluster = Hosts::form(2, 0, &["--network-threads", "1"]);
     fill(cluster.node(0), &keys);
     let places = [cluster.node(0).address(), cluster.node(1).address()];
     let calm = Duration::from_secs(if figures.is_some() { 3 } else { 0 });
@@ -159,7 +159,7 @@ fn go_first() {
 fn a_huge_value_moves_and_nobody_waits_for_it() {
     let figures = figures();
     let fields = if figures.is_some() { 3_000_000 } else { 20_000 };
-    let cluster = Nodes::form(2, 0, &["--network-threads", "1"]);
+    let cluster = Hosts::form(2, 0, &["--network-threads", "1"]);
     let keys = keys(1000);
     fill(cluster.node(0), &keys);
     let mut client = cluster.node(0).connect();
@@ -192,7 +192,7 @@ fn a_huge_value_moves_and_nobody_waits_for_it() {
 /// A source that took a refusal behind its grant for a failure would accept writes again, although the target owns the slots.
 #[test]
 fn keys_that_expire_while_their_slot_changes_hands_do_not_fail_the_move() {
-    let cluster = Nodes::form(2, 0, &["--network-threads", "1", "--enable-debug-command", "yes"]);
+    let cluster = Hosts::form(2, 0, &["--network-threads", "1", "--enable-debug-command", "yes"]);
     let mut source = cluster.node(0).connect();
     let number = slot(b"b");
     // The source must not hear of the target's claim.

@@ -148,7 +148,7 @@ fn real_nodes_can_give_their_last_slots_away_and_go() {
     let Some(mut nodes) = start_all(&[Redis; 3], &QUICK_GOSSIP) else { return };
     cluster::create(&nodes, 0);
     for _ in 0..8 {
-        nodes.push(cluster::start(Redis, &[]).unwrap().0);
+        nodes.push(cluster::start(Redis, &[]).unwrap());
         for line in ["add-node @3 @0 --no-rebalance", "reshard @0 --to @3 --slots 2 --yes", "del-node @0 @3 --yes"] {
             run(&nodes, line).must();
         }

@@ -9,15 +9,15 @@ use std::time::Duration;
 use quorate_client::Reply;
 use quorate_interop::numbers::Numbers;
 use quorate_interop::router::Discovery;
-use quorate_interop::{Nodes, Server, Traffic, await_data, await_that, median, setting};
+use quorate_interop::{Hosts, Server, Traffic, await_data, await_that, median, setting};
 
 /// A key of each of the three primaries.
 const KEYS: [&str; 3] = ["b", "c", "a"];
 
 /// Returns the time without a write to the slots of the killed primary, in seconds.
 fn kill_once() -> f64 {
-    let mut nodes = Nodes::form(3, 1, &["--network-threads", "1"]);
-    nodes.await_all("all know the replicas", |node| node.ask("CLUSTER NODES").matches("slave").count() == 3);
+    let mut nodes = Hosts::form(3, 1, &["--network-threads", "1"]);
+
     let seeds = Vec::from_iter(nodes.running().map(Server::address));
     let writer = |number: usize, traffic: &Traffic| Numbers::write(Discovery::Nodes, &seeds, KEYS[number], traffic);
     let written = Traffic::during(KEYS.len(), writer, |traffic| {
@@ -52,11 +52,11 @@ fn a_killed_primary_is_replaced_within_moments_and_nothing_acknowledged_is_lost(
 /// The first load may end with an error, and would then remove the keys of the second one.
 #[test]
 fn a_replica_whose_primary_is_replaced_during_a_full_sync_loads_one_snapshot_at_a_time() {
-    let mut nodes = Nodes::form(1, 2, &["--key-load-delay", "4000", "--save", ""]);
+    let mut nodes = Hosts::form(1, 2, &["--key-load-delay", "4000", "--save", ""]);
     let fill = "for i = 1, 500 do redis.call('SET', KEYS[1] .. i, i) end return 1";
     assert_eq!(nodes.node(0).call(&["EVAL", fill, "1", "{a}"]), Some(Reply::Int(1)));
     await_data("each node has the keys", || nodes.running().all(|node| node.ask("DBSIZE") == "500"));
-    nodes.restart(2);
+    nodes.start(2);
     let successor = nodes.node(1);
     let replica = nodes.node(2);
     let loads = || replica.log().matches("Loading DB in memory").count();
@@ -70,40 +70,40 @@ fn a_replica_whose_primary_is_replaced_during_a_full_sync_loads_one_snapshot_at_
 
 #[test]
 fn a_node_without_its_nodes_conf_takes_the_slots_of_its_keys() {
-    let mut nodes = Nodes::form(1, 0, &[]);
+    let mut nodes = Hosts::form(1, 0, &[]);
     nodes.node(0).order("SET b 1; SAVE");
     let file = nodes.node(0).directory().join("nodes.conf");
-    nodes.nodes[0].as_mut().unwrap().kill();
+    nodes[0].kill();
     std::fs::remove_file(file).unwrap();
-    nodes.restart(0);
+    nodes.start(0);
     await_that("it owns one slot", || nodes.node(0).cluster_info("cluster_slots_assigned") == "1");
 }
 
 #[test]
 fn a_restarted_cluster_waits_for_a_late_primary() {
     let node_timeout = Duration::from_millis(500);
-    let mut nodes = Nodes::form(3, 1, &["--save", "3600 1", "--cluster-node-timeout", "500"]);
+    let mut nodes = Hosts::form(3, 1, &["--save", "3600 1", "--cluster-node-timeout", "500"]);
     assert_eq!(nodes.node(0).ask("SET b old; WAIT 1 0"), "OK; 1");
     for index in 3..6 {
-        assert!(nodes.nodes[index].as_mut().unwrap().shut_down());
+        assert!(nodes[index].shut_down());
     }
     await_that("the primary takes the write", || nodes.node(0).ask("SET b new") == "OK");
     for index in 0..3 {
-        assert!(nodes.nodes[index].as_mut().unwrap().shut_down());
+        assert!(nodes[index].shut_down());
     }
     for index in 1..6 {
-        nodes.restart(index);
+        nodes.start(index);
     }
     let began = std::time::Instant::now();
     await_that("all limited waits are over", || began.elapsed() > 10 * node_timeout);
     assert!(!nodes.node(3).is_primary());
-    nodes.restart(0);
+    nodes.start(0);
     await_data("the last write is there", || nodes.node(0).try_ask("GET b") == "new");
 }
 
 #[test]
 fn a_flushed_primary_does_not_wait_for_its_dead_replica() {
-    let mut nodes = Nodes::cluster(1, 1, &["--save", "3600 1"]);
+    let mut nodes = Hosts::cluster(1, 1, &["--save", "3600 1"]);
     assert_eq!(nodes.node(0).ask("SET b old; WAIT 1 0"), "OK; 1");
     let conf = nodes.node(0).directory().join("nodes.conf");
     await_that("the primary knows of the replica's keys", || {
@@ -111,7 +111,7 @@ fn a_flushed_primary_does_not_wait_for_its_dead_replica() {
     });
     nodes.kill(1);
     nodes.node(0).order("FLUSHALL");
-    assert!(nodes.nodes[0].as_mut().unwrap().shut_down());
-    nodes.restart(0);
+    assert!(nodes[0].shut_down());
+    nodes.start(0);
     await_that("the primary takes writes", || nodes.node(0).try_ask("SET b new") == "OK");
 }

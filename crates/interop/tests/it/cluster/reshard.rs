@@ -2,7 +2,7 @@
 //! another one just before its primary fails. No key may be lost, and every slot must be served.
 
 use quorate_interop::cluster::{form, keys_in};
-use quorate_interop::{Make, Nodes, Server, Talk, await_data, await_that, shown, side_by_side};
+use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, shown, side_by_side};
 
 /// The slot of `{b}`, which the first of three primaries owns.
 const SLOT: u16 = 3300;
@@ -19,7 +19,7 @@ fn migrate(source: &Server, key: &str, target: &Server) {
 }
 
 /// Moves half of the keys from the first node to the second.
-fn begin_to_move(cluster: &Nodes) {
+fn begin_to_move(cluster: &Hosts) {
     let source = cluster.node(0);
     let target = cluster.node(1);
     for key in &KEYS {
@@ -31,7 +31,7 @@ fn begin_to_move(cluster: &Nodes) {
     }
 }
 
-fn find_all(cluster: &Nodes) {
+fn find_all(cluster: &Hosts) {
     for (start, node) in cluster.running().enumerate() {
         for key in KEYS {
             await_data(&format!("{key} is found by way of node {start}"), || get(node, key) == key);
@@ -39,7 +39,8 @@ fn find_all(cluster: &Nodes) {
     }
 }
 
-fn await_failover(cluster: &Nodes, replica: usize) {
+fn await_failover(cluster: &Hosts, replica: usize) {
+    // Only the two nodes of a move report it, so the nodes don't agree in full.
     await_that("the replica leads, and all nodes know it", || {
         let id = cluster.id(replica);
         let knows = |node: &Server| {
@@ -54,7 +55,7 @@ fn await_failover(cluster: &Nodes, replica: usize) {
 #[test]
 fn clients_find_keys_that_have_moved_after_a_failover_of_their_old_or_their_new_primary() {
     side_by_side([(0, true), (1, true), (1, false)], |(primary, dies)| {
-        let mut cluster = Nodes::form(3, 1, &["--cluster-node-timeout", "2000"]);
+        let mut cluster = Hosts::form(3, 1, &["--cluster-node-timeout", "2000"]);
         let replica = primary + 3;
         begin_to_move(&cluster);
         await_data("the replica has half of the keys", || cluster.node(replica).key_count() == 2);
@@ -72,7 +73,7 @@ fn clients_find_keys_that_have_moved_after_a_failover_of_their_old_or_their_new_
 
 #[test]
 fn a_restart_keeps_keys_that_have_moved_although_their_move_was_called_off() {
-    let mut cluster = Nodes::form(2, 0, &["--appendonly", "yes", "--appendfsync", "always"]);
+    let mut cluster = Hosts::form(2, 0, &["--appendonly", "yes", "--appendfsync", "always"]);
     begin_to_move(&cluster);
     let has_migration = || cluster.node(1).read("nodes.conf").contains("-<-");
     await_that("nodes.conf has the migration", has_migration);
@@ -80,7 +81,7 @@ fn a_restart_keeps_keys_that_have_moved_although_their_move_was_called_off() {
         node.order(&format!("CLUSTER SETSLOT {SLOT} STABLE"));
     }
     await_that("nodes.conf has no migration", || !has_migration());
-    cluster.restart(1);
+    cluster.start(1);
     cluster.node(1).await_log("It keeps the keys");
     assert_eq!(cluster.node(1).ask("DBSIZE"), "2");
     assert!(cluster.node(1).ask("CLUSTER NODES").contains(&format!("[{SLOT}-<-")));
@@ -88,7 +89,7 @@ fn a_restart_keeps_keys_that_have_moved_although_their_move_was_called_off() {
 
 #[test]
 fn a_slot_whose_old_owner_alone_was_told_is_served_by_the_new_one() {
-    let cluster = Nodes::form(2, 0, &[]);
+    let cluster = Hosts::form(2, 0, &[]);
     begin_to_move(&cluster);
     for key in &KEYS[2..] {
         migrate(cluster.node(0), key, cluster.node(1));
@@ -99,7 +100,7 @@ fn a_slot_whose_old_owner_alone_was_told_is_served_by_the_new_one() {
 
 #[test]
 fn a_slot_goes_to_a_node_with_a_lower_epoch_when_both_are_told() {
-    let cluster = Nodes::form(2, 0, &[]);
+    let cluster = Hosts::form(2, 0, &[]);
     // The second node owns this slot and has the greater epoch.
     let slot = 9000;
     cluster.node(0).order(&format!("CLUSTER SETSLOT {slot} NODE {}", cluster.id(0)));

@@ -2,38 +2,34 @@
 
 use quorate_interop::cluster::{lone, slot, start_all};
 use quorate_interop::peers::has_program;
-use quorate_interop::{Make, Nodes, Server, await_that};
+use quorate_interop::{Hosts, Make, Server, await_that};
 
 use crate::cluster::{await_clean_check, redis_cli, reshard};
 
 const KEYS: usize = 200;
 
 /// Three primaries with keys. `None` without redis-cli.
-fn filled(replicas: usize) -> Option<Nodes> {
-    let cluster = has_program("redis-cli").then(|| Nodes::form(3, replicas, &[]))?;
+fn filled(replicas: usize) -> Option<Hosts> {
+    let cluster = has_program("redis-cli").then(|| Hosts::form(3, replicas, &[]))?;
     cluster.node(0).write_keys(KEYS);
     Some(cluster)
 }
 
-fn join(cluster: &mut Nodes) -> usize {
+fn join(cluster: &mut Hosts) -> usize {
     let new = lone(&[]);
     for node in cluster.running() {
         node.meet(&new);
     }
-    cluster.nodes.push(Some(new));
-    let count = cluster.nodes.iter().flatten().count();
-    cluster.await_all("all know the new node", |node| {
-        let lines = node.ask("CLUSTER NODES");
-        lines.lines().count() == count && !lines.contains("handshake")
-    });
-    cluster.nodes.len() - 1
+    cluster.push(new);
+    cluster.await_agreement();
+    cluster.len() - 1
 }
 
 fn knows(node: &Server, id: &str) -> bool {
     node.ask("CLUSTER NODES").contains(id)
 }
 
-fn a_node_that_gossip_has_removed_can_be_forgotten_again(cluster: &mut Nodes) {
+fn a_node_that_gossip_has_removed_can_be_forgotten_again(cluster: &mut Hosts) {
     let spare = join(cluster);
     let id = cluster.id(spare);
     cluster.node(0).order(&format!("CLUSTER FORGET {id}"));
@@ -55,13 +51,11 @@ fn redis_cli_removes_nodes_without_and_with_replicas() {
         if with_replica {
             let replica = join(&mut cluster);
             cluster.node(replica).order(&format!("CLUSTER REPLICATE {id}"));
-            cluster.await_all("all nodes know the replica's primary", |node| {
-                node.ask("CLUSTER NODES").lines().any(|line| line.contains(&format!("slave {id}")))
-            });
+            cluster.await_agreement();
         }
         let ran = redis_cli(&format!("del-node {} {id}", cluster.node(1).address()));
         assert!(ran.is_ok() && !ran.said().contains("ERR"), "{}", ran.said());
-        cluster.nodes[spare] = None;
+        cluster.kill(spare);
         cluster.await_all("no node knows the removed one", |node| !knows(node, &id));
     }
     a_node_that_gossip_has_removed_can_be_forgotten_again(&mut cluster);

@@ -9,9 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_interop::joined::Joined;
 use quorate_interop::router::{Directory, Discovery, Limits, Router};
-use quorate_interop::{Traffic, await_that, pause, setting, shown};
+use quorate_interop::{Hosts, Traffic, await_that, pause, setting, shown};
 use quorate_stdx::Rng;
 
 /// The hosts that `cluster-join` names. They keep their addresses.
@@ -56,20 +55,20 @@ impl Calendar {
     }
 }
 
-fn suffer(cluster: &mut Joined, event: Event, rng: &mut Rng) {
+fn suffer(cluster: &mut Hosts, event: Event, rng: &mut Rng) {
     let hosts = cluster.hosts();
     let any = hosts[rng.below(hosts.len() as u64) as usize];
     let other = hosts[SEEDS + rng.below((hosts.len() - SEEDS) as u64) as usize];
     match event {
         Event::Grow => cluster.start((0..).find(|host| !hosts.contains(host)).unwrap()),
         Event::Shrink => {
-            cluster.run(other, "cluster leave @ --timeout 120").must();
-            cluster.kill(&[other]);
+            cluster[other].tool("cluster leave @ --timeout 120").must();
+            cluster.kill(other);
             cluster.lose_directory(other);
         }
         Event::LoseDisk | Event::NewAddress | Event::Replace => {
             let host = if matches!(event, Event::LoseDisk) { any } else { other };
-            cluster.kill(&[host]);
+            cluster.kill(host);
             if !matches!(event, Event::NewAddress) {
                 cluster.lose_directory(host);
             }
@@ -79,27 +78,24 @@ fn suffer(cluster: &mut Joined, event: Event, rng: &mut Rng) {
             cluster.start(host);
         }
         Event::LosePower => {
-            cluster.kill(&hosts);
-            std::fs::remove_dir_all(cluster.directory(any).join("appendonlydir")).unwrap();
-            for host in hosts {
-                cluster.start(host);
-            }
+            cluster.kill_together(&hosts);
+            cluster.lose_data(any);
+            cluster.start_all(hosts);
         }
     }
 }
 
-fn await_rest(cluster: &Joined) {
-    cluster.await_whole();
-    let is_balanced = |host: usize| cluster.field(host, "cluster_balance_state") == "balanced";
-    let has_all_shards = || cluster.roles().0.len() == cluster.running.len() / 2;
+fn await_rest(cluster: &Hosts) {
+    cluster.await_agreement();
+    let is_balanced = |host: usize| cluster[host].cluster_info("cluster_balance_state") == "balanced";
+    let has_all_shards = || cluster.owners_and_others().0.len() == cluster.hosts().len() / 2;
     await_that("the balancer rests", || has_all_shards() && cluster.hosts().into_iter().any(is_balanced));
-    cluster.await_whole();
-    cluster.await_all_voting();
+    cluster.await_agreement();
 }
 
 /// The numbers of slots of the primaries.
-fn shares(cluster: &Joined) -> Vec<usize> {
-    cluster.running.values().map(|node| node.own_slots().len()).filter(|slots| *slots > 0).collect()
+fn shares(cluster: &Hosts) -> Vec<usize> {
+    cluster.running().map(|node| node.own_slots().len()).filter(|slots| *slots > 0).collect()
 }
 
 /// Returns the numbers of the keys that were acknowledged.
@@ -129,22 +125,20 @@ fn a_cluster_runs_itself_for_a_year() {
          --appendfsync always --cluster-secret one-long-secret-for-all --sync-replication {}",
         if is_durable { "yes" } else { "no" }
     );
-    let mut cluster = Joined::new(SEEDS, &options);
-    for host in 0..FEWEST_NODES {
-        cluster.start(host);
-    }
+    let mut cluster = Hosts::with_seeds(SEEDS, &options);
+    cluster.start_all(0..FEWEST_NODES);
     await_rest(&cluster);
-    let seed = cluster.running[&0].address();
+    let seed = cluster[0].address();
     let writer = |_, traffic: &Traffic| load(seed, traffic);
     let acknowledged = Traffic::during(1, writer, |_| {
         for number in 0..events {
-            let event = calendar.draw(number, cluster.running.len());
+            let event = calendar.draw(number, cluster.hosts().len());
             let written = (number + 1) * KEYS;
             cluster.write(written - KEYS..written);
-            println!("event {number} of {} nodes: {event:?}", cluster.running.len());
+            println!("event {number} of {} nodes: {event:?}", cluster.hosts().len());
             suffer(&mut cluster, event, &mut calendar.rng);
             *counts.entry(event).or_default() += 1;
-            sizes.insert(cluster.running.len());
+            sizes.insert(cluster.hosts().len());
             await_rest(&cluster);
             assert_eq!(cluster.count(0..written), written, "keys that all copies had are lost");
         }
@@ -154,10 +148,10 @@ fn a_cluster_runs_itself_for_a_year() {
     let is_even =
         |shares: Vec<usize>| shares.iter().all(|share| share.abs_diff(16384 / shares.len()) <= 1639 / shares.len());
     await_that("the shards differ by at most a tenth from their mean", || is_even(shares(&cluster)));
-    await_that("`quorate status` finds the cluster healthy", || cluster.run(0, "status @").is_ok());
+    await_that("`quorate status` finds the cluster healthy", || cluster[0].tool("status @").is_ok());
     println!("{counts:?}; sizes {sizes:?}; slots {:?}; {} writes of the load", shares(&cluster), acknowledged.len());
     if is_durable {
-        let lost = cluster.missing(acknowledged);
+        let lost = Vec::from_iter(acknowledged.into_iter().filter(|number| cluster.count(*number..number + 1) == 0));
         assert!(lost.is_empty(), "acknowledged keys are lost: {lost:?}");
     }
 }

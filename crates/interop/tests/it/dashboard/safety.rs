@@ -7,8 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_interop::browser::Browser;
 use quorate_interop::dashboard::Dashboard;
-use quorate_interop::joined::Joined;
-use quorate_interop::{await_that, fake, free_port, is_measurement, localhost};
+use quorate_interop::{Hosts, await_that, fake, free_port, is_measurement, localhost};
 
 const ZONES: [&str; 3] = ["eu-a", "eu-b", "eu-c"];
 const SURVIVES: &str = "#survival .word";
@@ -36,27 +35,27 @@ fn await_page(browser: &Browser, name: &str, verdict: &str, running_count: usize
     browser.save_picture(&format!("safety-{name}-{verdict}.png"));
 }
 
-fn kill_primary(store: &mut Joined) {
+fn kill_primary(store: &mut Hosts) {
     let mut primaries = Vec::new();
     await_that("one host leads", || {
-        (primaries, _) = store.roles();
+        (primaries, _) = store.owners_and_others();
         primaries.len() == 1
     });
-    store.kill(&primaries);
+    store.kill_together(&primaries);
 }
 
 #[test]
 fn one_shard_is_shown_healthy_degraded_and_down() {
     let Some(browser) = Browser::start(1440, 1150) else { return };
-    let mut store = Joined::new(3, "--profile store --metrics-port 0 --maxmemory 64mb");
+    let mut store = Hosts::with_seeds(3, "--profile store --metrics-port 0 --maxmemory 64mb");
     for (host, zone) in ZONES.iter().enumerate() {
         store.start_with(host, &format!("--availability-zone {zone} --plain-port {}", free_port()));
     }
-    let dashboard = Dashboard::watch(&[store.running[&0].address()], &[]);
+    let dashboard = Dashboard::watch(&[store[0].address()], &[]);
     browser.open(&dashboard.url());
-    store.await_whole();
+    store.await_agreement();
     browser.await_text("#leader", "Sync set of 3");
-    store.running[&0].write_keys(300);
+    store[0].write_keys(300);
     await_page(&browser, "one", "healthy", 3, &[(SURVIVES, "Yes"), KEYS, ("#hosts", "eu-c")]);
 
     kill_primary(&mut store);
@@ -70,7 +69,7 @@ fn one_shard_is_shown_healthy_degraded_and_down() {
 
     kill_primary(&mut store);
     await_page(&browser, "one", "down", 1, &[(SURVIVES, "No"), KEYS, LAST_KNOWN, REASON]);
-    store.kill(&store.hosts());
+    store.kill_all();
     await_page(&browser, "one", "unreachable", 0, &[KEYS, LAST_KNOWN]);
     assert_eq!(browser.console_errors(), [""; 0]);
 }
@@ -173,26 +172,26 @@ fn six_real_shards_are_shown_in_the_same_way() {
         return;
     }
     let Some(browser) = Browser::start(1440, 1300) else { return };
-    let mut store = Joined::new(3, "--profile store --cluster-shards 6 --metrics-port 0 --maxmemory 64mb");
+    let mut store = Hosts::with_seeds(3, "--profile store --cluster-shards 6 --metrics-port 0 --maxmemory 64mb");
     for (host, zone) in ZONES.iter().cycle().take(18).enumerate() {
         store.start_with(host, &format!("--availability-zone {zone} --plain-port {}", free_port()));
     }
-    store.await_whole();
+    store.await_agreement();
     store.write(0..300);
-    let dashboard = Dashboard::watch(&[store.running[&17].address()], &[]);
+    let dashboard = Dashboard::watch(&[store[17].address()], &[]);
     browser.open(&dashboard.url());
     await_page(&browser, "six-real", "healthy", 18, &[(SURVIVES, "Yes"), ("#leader", "6 of 6"), KEYS]);
     browser.await_count(".cell[aria-label=eu-b] .host", 6);
-    browser.await_count(&format!(".cell[aria-label=eu-b] [data-address$=':{}']", store.running[&1].port()), 1);
+    browser.await_count(&format!(".cell[aria-label=eu-b] [data-address$=':{}']", store[1].port()), 1);
 
-    let (primaries, replicas) = store.roles();
-    let port = store.running[&primaries[0]].port().to_string();
-    let followers = Vec::from_iter(replicas.into_iter().filter(|host| store.field(*host, "master_port") == port));
-    store.kill(&primaries[..1]);
+    let (primaries, replicas) = store.owners_and_others();
+    let port = store[primaries[0]].port().to_string();
+    let followers = Vec::from_iter(replicas.into_iter().filter(|host| store[*host].info("master_port") == port));
+    store.kill_together(&primaries[..1]);
     await_page(&browser, "six-real", "degraded", 17, &[("#leader", "6 of 6"), ("#copies", "no copy"), KEYS, REASON]);
     browser.await_that("return document.querySelector('#survival .word').innerText !== 'Yes'");
 
-    store.kill(&followers);
+    store.kill_together(&followers);
     let texts = [(SURVIVES, "No"), ("#leader", "5 of 6"), ("#copies", "no primary"), KEYS, LAST_KNOWN, REASON];
     await_page(&browser, "six-real", "down", 15, &texts);
     browser.require_no_barriers();

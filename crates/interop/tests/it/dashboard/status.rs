@@ -4,8 +4,8 @@
 use quorate_interop::browser::Browser;
 use quorate_interop::cluster::lone;
 use quorate_interop::dashboard::{Dashboard, count_up};
-use quorate_interop::deployment::{Deployment, NAME, QUICK};
-use quorate_interop::{Make, Nodes, Server, await_that, cluster, free_port};
+use quorate_interop::sentinels::{NAME, QUICK};
+use quorate_interop::{Hosts, Make, Server, await_that, cluster, free_port};
 use serde_json::{Value, json};
 
 pub(crate) fn await_nodes(dashboard: &Dashboard, count: usize) {
@@ -27,7 +27,7 @@ pub(crate) fn add_a_node(nodes: &[Server]) {
         let (status, answer) = dashboard.order("/api/plan", &add(node));
         assert_eq!((status, answer["error"].to_string().contains(said)), (409, true), "{answer}");
     }
-    let (new, _) = cluster::node(Make::Ours).unwrap();
+    let new = cluster::node(Make::Ours).unwrap();
     dashboard.carry_out(&add(new.address().to_string()));
     for node in nodes {
         let view = node.ask("CLUSTER NODES");
@@ -37,7 +37,7 @@ pub(crate) fn add_a_node(nodes: &[Server]) {
 
 #[test]
 fn a_failover_is_done_when_all_sentinels_name_the_new_primary() {
-    let Some(all) = Deployment::start(&[Make::Ours; 2], &[Make::Ours; 3], QUICK) else { return };
+    let Some(all) = Hosts::watched(&[Make::Ours; 2], &[Make::Ours; 3], QUICK) else { return };
     let dashboard = Dashboard::watch(&[all.sentinels[0].address()], &["--actions"]);
     await_nodes(&dashboard, 5);
     dashboard.carry_out(&json!({ "action": "failover", "name": NAME }));
@@ -48,7 +48,7 @@ fn a_failover_is_done_when_all_sentinels_name_the_new_primary() {
 #[test]
 fn a_failover_under_sentinels_is_explained_in_a_few_sentences() {
     let Some(browser) = Browser::start(1440, 1100) else { return };
-    let Some(mut all) = Deployment::start(&[Make::Ours; 3], &[Make::Ours; 3], QUICK) else { return };
+    let Some(mut all) = Hosts::watched(&[Make::Ours; 3], &[Make::Ours; 3], QUICK) else { return };
     let old = all.servers[0].port();
     let dashboard = Dashboard::watch(&[all.sentinels[0].address()], &[]);
     await_nodes(&dashboard, 6);
@@ -94,7 +94,7 @@ fn a_failover_under_sentinels_is_explained_in_a_few_sentences() {
 #[test]
 fn the_balance_is_paused_read_and_limited_on_the_page() {
     let Some(browser) = Browser::start(1440, 1100) else { return };
-    let cluster = Nodes::form(1, 0, &["--cluster-balance", "yes"]);
+    let cluster = Hosts::form(1, 0, &["--cluster-balance", "yes"]);
     let dashboard = Dashboard::watch(&[cluster.node(0).address()], &["--actions"]);
     browser.open(&dashboard.url());
     let shows = |text: &str| {

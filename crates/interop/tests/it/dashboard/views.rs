@@ -9,7 +9,7 @@ use quorate_interop::browser::Browser;
 use quorate_interop::cluster::{EVEN, keys_in, slot};
 use quorate_interop::dashboard::{Dashboard, TOKEN};
 use quorate_interop::{
-    Make, Nodes, Process, Server, Talk, Traffic, assert_in_time, await_that, cluster, fake, http, quorate,
+    Hosts, Make, Process, Server, Talk, Traffic, assert_in_time, await_that, cluster, fake, http, quorate,
 };
 use quorate_stdx::Rng;
 use serde_json::{Value, json};
@@ -81,7 +81,7 @@ fn find_hot_keys(browser: &Browser, dashboard: &Dashboard, server: &Server) {
 #[test]
 fn with_a_plain_port_the_views_show_the_whole_cluster_and_its_spanning_keys() {
     let Some(browser) = Browser::start(1280, 900) else { return };
-    let nodes = Nodes::cluster(3, 0, &[]);
+    let nodes = Hosts::cluster(3, 0, &[]);
     let dashboard = Dashboard::watch(&[nodes.node(0).address()], &["--actions"]);
     let mut client = nodes.connect(1);
     await_that("the dashboard counts the slot, and hides the key", || {

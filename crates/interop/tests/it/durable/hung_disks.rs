@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::cluster::{join, shares};
-use quorate_interop::deployment::{Deployment, NAME};
 use quorate_interop::faults::SlowDisk;
+use quorate_interop::sentinels::NAME;
 use quorate_interop::{
-    Make, Server, Talk, await_data, await_that, cluster, connect, fields, free_port, is_redis_installed, tool,
+    Hosts, Make, Server, Talk, await_data, await_that, cluster, connect, fields, free_port, is_redis_installed, tool,
 };
 
 const ALWAYS: &str = "appendonly yes\nappendfsync always";
@@ -45,8 +45,7 @@ fn sentinels_replace_a_primary_whose_disk_hangs(make: Make, lines: &str) {
     let priority = if make == Ours { 1 } else { 200 };
     servers[1].order(&format!("CONFIG SET replica-priority {priority}"));
     let lines = monitor(NAME, &servers[0], 2000);
-    let deployment = Deployment { servers, sentinels: (1..=3).map(|number| sentinel(make, number, &lines)).collect() };
-    deployment.await_discovery();
+    let deployment = Hosts::under((1..=3).map(|number| sentinel(make, number, &lines)).collect(), servers);
     let [old, _, successor] = &deployment.servers[..] else { unreachable!() };
     await_that("the primary takes writes", || old.ask("SET kept 1") == "OK");
     await_that("all are members", || ["", "3"].contains(&&*old.info("sync_repl_members")));
@@ -66,7 +65,8 @@ fn sentinels_replace_a_primary_whose_disk_hangs(make: Make, lines: &str) {
         crate::sentinel::hurry(&deployment.sentinels);
     }
     disks[0].delay(Duration::ZERO);
-    assert_eq!(deployment.await_stable_roles(), 2);
+    deployment.await_agreement();
+    assert_eq!(deployment.primary(), 2);
     await_data("the old primary has all keys", || old.try_ask("EXISTS kept after") == "2");
 }
 
@@ -128,8 +128,7 @@ fn sentinels_renew_leases_while_their_disks_and_logs_hang_and_then_elect_with_sl
     let lines = format!("logfile events\n{}{others}", monitor(NAME, &healthy[0], 30_000));
     let disks: [SlowDisk; 3] = Default::default();
     let sentinels = disks.iter().zip(1..).map(|(disk, number)| sentinel(Ours, number, &lines).under(disk.prefix()));
-    let deployment = Deployment { sentinels: sentinels.collect(), servers: healthy.into() };
-    deployment.await_discovery();
+    let deployment = Hosts::under(sentinels.collect(), healthy.into());
     let all_say =
         |text: &str, count: usize| deployment.sentinels.iter().all(|it| it.ask("INFO").matches(text).count() == count);
     await_that("the Sentinels know all groups", || all_say("slaves=1,sentinels=3", 4));
@@ -158,11 +157,11 @@ fn sentinels_renew_leases_while_their_disks_and_logs_hang_and_then_elect_with_sl
 }
 
 /// Three shards with one replica each. The first primary has the disk.
-fn cluster(disk: &SlowDisk, options: &str) -> Vec<Server> {
+fn cluster(disk: &SlowDisk, options: &str) -> Hosts {
     let start = |index: usize| {
         let options = format!("--plain-port {} {options}", free_port());
-        let (node, bus) = cluster::start(Ours, &Vec::from_iter(options.split(' '))).unwrap();
-        (if index == 0 { node.under(disk.prefix()) } else { node }, bus)
+        let node = cluster::lone(&Vec::from_iter(options.split(' ')));
+        if index == 0 { node.under(disk.prefix()) } else { node }
     };
     let nodes = join((0..6).map(start).collect(), &shares(3));
     await_that("the first shard takes writes", || nodes[0].ask(&format!("SET {KEY} kept")) == "OK");

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
 use quorate_interop::Make::{Ours, Redis};
-use quorate_interop::deployment::{Deployment, QUICK};
-use quorate_interop::{Nodes, Server, Talk, Traffic, await_data, await_that, connect, fake, free_port, tool};
+use quorate_interop::sentinels::QUICK;
+use quorate_interop::{Hosts, Server, Talk, Traffic, await_data, await_that, connect, fake, free_port, tool};
 
 use crate::durable::{is_complete, members, voters};
 
@@ -61,7 +61,7 @@ fn assert_has_all(server: &Server, acknowledged: i64) {
 
 #[test]
 fn a_dead_replica_stops_writes_for_less_than_half_a_second() {
-    let mut deployment = Deployment::start_with(&[Ours; 2], SYNC, &[Ours], "").unwrap();
+    let mut deployment = Hosts::watched_with(&[Ours; 2], SYNC, &[Ours], "").unwrap();
     let mut stops = Vec::new();
     // A busy machine may delay a single round.
     while stops.len() < 3 && !stops.iter().any(|stop| *stop < Duration::from_millis(500)) {
@@ -79,7 +79,7 @@ fn a_dead_replica_stops_writes_for_less_than_half_a_second() {
 
 #[test]
 fn a_sentinel_replaces_a_dead_primary_and_no_acknowledged_write_is_lost() {
-    let mut deployment = Deployment::start_with(&[Ours; 2], SYNC, &[Ours], QUICK).unwrap();
+    let mut deployment = Hosts::watched_with(&[Ours; 2], SYNC, &[Ours], QUICK).unwrap();
     await_witness(&deployment.servers[0], &deployment.servers[1]);
     let old = deployment.servers[0].port();
     let acknowledged = kill_while_counting(&mut deployment.servers[0]);
@@ -90,7 +90,7 @@ fn a_sentinel_replaces_a_dead_primary_and_no_acknowledged_write_is_lost() {
 #[test]
 fn sentinels_need_no_timeout_to_name_the_replica_that_an_operator_has_promoted() {
     let patient = "sentinel down-after-milliseconds mymaster 600000";
-    let deployment = Deployment::start_with(&[Ours; 2], SYNC, &[Ours], patient).unwrap();
+    let deployment = Hosts::watched_with(&[Ours; 2], SYNC, &[Ours], patient).unwrap();
     await_witness(&deployment.servers[0], &deployment.servers[1]);
     deployment.servers[0].order("SET counter 7");
     deployment.servers[1].order("REPLICAOF NO ONE");
@@ -155,7 +155,7 @@ fn servers_log_in_to_a_sentinel_with_the_password_that_it_has_for_them() {
     // Without a login, nobody gets a vote.
     let lines = "user default on nopass resetchannels -@all +ping +sentinel +client|list\n\
                  sentinel auth-user mymaster rep\nsentinel auth-pass mymaster secret";
-    let deployment = Deployment::start_with(&[Ours; 2], &server_lines, &[Ours], lines).unwrap();
+    let deployment = Hosts::watched_with(&[Ours; 2], &server_lines, &[Ours], lines).unwrap();
     await_witness(&deployment.servers[0], &deployment.servers[1]);
     let sentinel = &deployment.sentinels[0];
     assert!(sentinel.ask("SYNCSET HELP").starts_with("NOPERM"));
@@ -235,7 +235,7 @@ fn an_old_primary_follows_the_leader_only_after_it_has_loaded_its_dataset() {
 #[test]
 fn a_sentinel_takes_back_a_server_that_returns_as_a_primary_without_its_directory() {
     let quick = "sentinel down-after-milliseconds mymaster 1000";
-    let mut deployment = Deployment::start_with(&[Ours; 2], SYNC, &[Ours], quick).unwrap();
+    let mut deployment = Hosts::watched_with(&[Ours; 2], SYNC, &[Ours], quick).unwrap();
     let [primary, replica] = &mut deployment.servers[..] else { unreachable!("there are two") };
     await_witness(primary, replica);
     replica.kill();
@@ -248,8 +248,7 @@ fn a_sentinel_takes_back_a_server_that_returns_as_a_primary_without_its_director
 #[test]
 fn a_sentinel_of_redis_replaces_a_primary_that_returns_empty_after_a_long_time() {
     let slow = "sentinel down-after-milliseconds mymaster 20000\nsentinel failover-timeout mymaster 2000";
-    let Some(Deployment { mut servers, mut sentinels }) = Deployment::start_with(&[Ours; 3], SYNC, &[Redis], slow)
-    else {
+    let Some(Hosts { mut servers, mut sentinels, .. }) = Hosts::watched_with(&[Ours; 3], SYNC, &[Redis], slow) else {
         return;
     };
     let ([primary, replicas @ ..], [sentinel]) = (&mut servers[..], &mut sentinels[..]) else { unreachable!() };
@@ -284,7 +283,7 @@ fn a_node_that_takes_over_a_shard_which_it_has_not_joined_gives_the_slots_back()
 
 #[test]
 fn a_replica_that_has_never_synced_takes_over_only_in_a_recovery() {
-    let mut cluster = Nodes::form(3, 1, &["--sync-replication", "yes", "--cluster-node-timeout", "2000"]);
+    let mut cluster = Hosts::form(3, 1, &["--sync-replication", "yes", "--cluster-node-timeout", "2000"]);
     await_that("the shard accepts writes", || cluster.node(0).ask("SET b old") == "OK");
     cluster.node(0).order("ACL SETUSER default -psync -sync");
     cluster.node(4).order(&format!("CLUSTER REPLICATE {}", cluster.id(0)));
@@ -292,8 +291,8 @@ fn a_replica_that_has_never_synced_takes_over_only_in_a_recovery() {
         let refusal = cluster.node(4).ask(&format!("CLUSTER FAILOVER {option}"));
         assert!(refusal.contains("none of the acknowledged writes"), "{refusal}");
     }
-    cluster.nodes[3] = None;
-    cluster.nodes[0] = None;
+    cluster.kill(3);
+    cluster.kill(0);
     let has_failed = |line: &&str| line.contains(",fail ");
     cluster.await_all("both have failed", |node| node.ask("CLUSTER NODES").lines().filter(has_failed).count() == 2);
     tool(&format!("cluster recover --yes {}", cluster.node(4).address())).must();
@@ -301,7 +300,7 @@ fn a_replica_that_has_never_synced_takes_over_only_in_a_recovery() {
 }
 
 fn take_over_without_all_writes(prepare: fn(&Server)) {
-    let cluster = Nodes::form(3, 1, &["--sync-replication", "yes", "--cluster-node-timeout", "2000"]);
+    let cluster = Hosts::form(3, 1, &["--sync-replication", "yes", "--cluster-node-timeout", "2000"]);
     let primary = cluster.node(0);
     let replica = cluster.node(3);
     await_that("the shard accepts writes", || primary.ask("SET b old") == "OK");

@@ -1,9 +1,8 @@
 //! Migrations from Redis and Valkey with `quorate link serve --from`, under load and with a failover in the middle.
 
 use quorate_interop::cluster::{EVEN, join, start};
-use quorate_interop::deployment::Deployment;
 use quorate_interop::router::{Directory, Discovery};
-use quorate_interop::{Make, Server, Talk as _, await_that, free_port, shown};
+use quorate_interop::{Hosts, Make, Server, Talk as _, await_that, free_port, shown};
 
 use super::bank::{Bank, Layout, audit, require, router};
 use super::site::{Site, await_equal, contents};
@@ -79,8 +78,8 @@ fn a_redis_cluster_migrates_through_a_failover() {
 #[test]
 fn valkey_under_sentinels_migrates_through_a_failover() {
     let timeout = "sentinel down-after-milliseconds mymaster 1000";
-    let start = |_| Deployment::start(&[Make::Valkey; 2], &[Make::Valkey; 3], timeout);
-    let Some(Deployment { mut servers, sentinels }) = Make::Valkey.program().and_then(start) else { return };
+    let start = |_| Hosts::watched(&[Make::Valkey; 2], &[Make::Valkey; 3], timeout);
+    let Some(Hosts { mut servers, sentinels, .. }) = Make::Valkey.program().and_then(start) else { return };
     let clients = Directory::new(Discovery::Sentinels, sentinels.iter().map(Server::address).collect());
     migrate(&mut servers, &clients, Layout::Spread, |servers| {
         servers[0].kill();

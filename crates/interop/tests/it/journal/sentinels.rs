@@ -1,13 +1,12 @@
 //! A command that is given a server also asks the Sentinels of that server.
 
-use quorate_interop::deployment::Deployment;
-use quorate_interop::{Make, Server, await_that, free_port, tool};
+use quorate_interop::{Hosts, Make, Server, await_that, free_port, tool};
 
 use super::tools::Tools;
 
 #[test]
 fn a_restore_leaves_a_deposed_primary_alone() {
-    let Some(Deployment { servers, sentinels }) = Deployment::start(&[Make::Ours; 2], &[Make::Redis], "") else {
+    let Some(Hosts { servers, sentinels, .. }) = Hosts::watched(&[Make::Ours; 2], &[Make::Redis], "") else {
         return;
     };
     let place = tempfile::tempdir().unwrap();
@@ -25,7 +24,7 @@ fn a_restore_leaves_a_deposed_primary_alone() {
 
 #[test]
 fn a_switch_in_the_middle_of_a_failover_has_the_last_write_of_the_new_primary() {
-    let Some(Deployment { servers, sentinels }) = Deployment::start(&[Make::Redis; 3], &[Make::Redis], "") else {
+    let Some(Hosts { servers, sentinels, .. }) = Hosts::watched(&[Make::Redis; 3], &[Make::Redis], "") else {
         return;
     };
     // This replica never turns to the new primary, so the failover doesn't end.
@@ -54,8 +53,7 @@ fn a_switch_in_the_middle_of_a_failover_has_the_last_write_of_the_new_primary() 
 
 #[test]
 fn no_earlier_answer_of_a_sentinel_is_enough_for_a_switch() {
-    let Some(Deployment { servers: _servers, sentinels }) = Deployment::start(&[Make::Ours; 2], &[Make::Ours], "")
-    else {
+    let Some(Hosts { servers: _servers, sentinels, .. }) = Hosts::watched(&[Make::Ours; 2], &[Make::Ours], "") else {
         return;
     };
     let tools = Tools::new();

@@ -4,18 +4,18 @@ use std::ops::Deref;
 
 use quorate_interop::contents::Contents;
 use quorate_interop::router::{Directory, Discovery};
-use quorate_interop::{Make, Nodes, Server, Talk as _, await_data, await_that, dataset};
+use quorate_interop::{Hosts, Make, Server, Talk as _, await_data, await_that, dataset};
 use quorate_stdx::Rng;
 
 pub(super) struct Site {
-    nodes: Nodes,
+    nodes: Hosts,
     shards: usize,
 }
 
 impl Deref for Site {
-    type Target = Nodes;
+    type Target = Hosts;
 
-    fn deref(&self) -> &Nodes {
+    fn deref(&self) -> &Hosts {
         &self.nodes
     }
 }
@@ -25,8 +25,8 @@ impl Site {
     pub(super) fn start(shards: usize, replicas: usize) -> Site {
         let options = ["--enable-debug-command", "yes", "--network-threads", "1"];
         let nodes = match shards {
-            1 => Nodes::replicated(0, &[&options[..], &["--appendonly", ["no", "yes"][replicas]]].concat()),
-            _ => Nodes::cluster(shards, replicas, &[&options[..], &["--cluster-node-timeout", "3000"]].concat()),
+            1 => Hosts::replicated(0, &[&options[..], &["--appendonly", ["no", "yes"][replicas]]].concat()),
+            _ => Hosts::cluster(shards, replicas, &[&options[..], &["--cluster-node-timeout", "3000"]].concat()),
         };
         Site { nodes, shards }
     }
@@ -64,22 +64,22 @@ impl Site {
         let port = self.primaries()[rng.below(self.shards as u64) as usize].port();
         let index = self.running().position(|node| node.port() == port).unwrap();
         if self.shards == 1 {
-            return self.nodes.restart(index);
+            return self.nodes.start(index);
         }
         let heir = self.running().position(|node| node.info("master_port") == port.to_string()).unwrap();
-        self.nodes.nodes[index].as_mut().unwrap().kill();
+        self.nodes[index].kill();
         // One of two primaries is no majority.
         if self.shards == 2 {
             self.node(heir).order("CLUSTER FAILOVER TAKEOVER");
         }
         await_that("the replica leads", || self.node(heir).is_primary());
-        self.nodes.restart(index);
+        self.nodes.start(index);
         self.node(index).await_link();
     }
 
     /// Replaces a single server by an empty one.
     pub(super) fn restart_with_databases(&mut self, count: usize) {
-        self.nodes.nodes[0].as_mut().unwrap().restart_as(Make::Ours, &["--databases", &count.to_string()]);
+        self.nodes[0].restart_as(Make::Ours, &["--databases", &count.to_string()]);
     }
 
     /// Moves up to 2000 slots from the primary with the most to another one.

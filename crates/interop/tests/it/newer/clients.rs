@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Nodes, Server, Talk, await_data, await_that, fields, items, shown};
+use quorate_interop::{Hosts, Server, Talk, await_data, await_that, fields, items, shown};
 
 fn eval(client: &mut Client, script: &str, rest: &[&str]) -> Reply {
     client.call(&[&["EVAL", script], rest].concat()).unwrap()
@@ -129,7 +129,7 @@ fn a_snapshot_can_be_cancelled() {
 
 #[test]
 fn a_cluster_counts_transactions_lets_a_replica_publish_and_takes_the_orders_of_valkey() {
-    let cluster = Nodes::form(1, 1, &["--cluster-slot-stats-enabled", "yes"]);
+    let cluster = Hosts::form(1, 1, &["--cluster-slot-stats-enabled", "yes"]);
     let mut primary = cluster.node(0).connect();
     let mut replica = cluster.node(1).connect();
     primary.ask("MULTI; SET {b}1 value; EXEC");
@@ -148,7 +148,7 @@ fn a_cluster_counts_transactions_lets_a_replica_publish_and_takes_the_orders_of_
 
 #[test]
 fn a_cluster_refuses_patterns_of_sort_that_may_lead_to_other_nodes() {
-    let cluster = Nodes::form(1, 0, &[]);
+    let cluster = Hosts::form(1, 0, &[]);
     let mut client = cluster.node(0).connect();
     client.ask("RPUSH {a}list 1 2");
     for (options, refused) in [("BY weight*", "BY"), ("BY *{a}", "BY"), ("BY {a}* GET {b}*", "GET")] {

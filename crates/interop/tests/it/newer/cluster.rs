@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use quorate_interop::Make::Ours;
 use quorate_interop::cluster::{EVEN, join};
-use quorate_interop::{Make, Server, Talk, await_data, await_that, cluster, is_redis_installed, side_by_side};
+use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, cluster, is_redis_installed, side_by_side};
 
 /// Forms a cluster in which the first three nodes have a third of the slots each. A further node follows the one three places before
 /// it. `options` are those of the first nodes. `None` if a server is not installed.
-fn form(makes: &[Make], options: &[&str]) -> Option<Vec<Server>> {
+fn form(makes: &[Make], options: &[&str]) -> Option<Hosts> {
     let start = |(index, make): (usize, &Make)| {
         let options = format!("--cluster-node-timeout 2000 {}", options.get(index).unwrap_or(&""));
         cluster::start(*make, &Vec::from_iter(options.split_whitespace()))

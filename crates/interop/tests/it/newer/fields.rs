@@ -54,7 +54,7 @@ fn check(all: &[BTreeSet<String>]) {
 
 fn names(make: Make) -> Option<BTreeSet<String>> {
     let [primary, replica] = Server::pair(make, &["--appendonly", "yes"])?;
-    let (node, _) = cluster::start(make, &[])?;
+    let node = cluster::start(make, &[])?;
     let mut client = primary.connect();
     client.reply("SET a 1 EX 1000");
     await_data("the replica has the key", || replica.ask("DBSIZE") == "1");

@@ -1,8 +1,7 @@
 //! Tests that a migration which fails loses no data, and that nothing is dropped without a word.
 
 use quorate_interop::cluster::lone;
-use quorate_interop::deployment::Deployment;
-use quorate_interop::{Make, Server, Talk, await_data, await_that, cluster, tool};
+use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, cluster, tool};
 
 /// The slot of the tag `{b}`.
 const SLOT: u16 = 3300;
@@ -20,7 +19,7 @@ fn is_stuck(replica: &Server) -> bool {
 /// A cluster of two primaries with these options. The first owns [`SLOT`].
 fn form(make: Make, options: [&[&str]; 2]) -> Option<[Server; 2]> {
     let started = options.into_iter().map(|options| cluster::start(make, options)).collect::<Option<_>>()?;
-    cluster::join(started, &["0 8000", "8001 16383"]).try_into().ok()
+    cluster::join(started, &["0 8000", "8001 16383"]).servers.try_into().ok()
 }
 
 fn valkey_with_databases(counts: [&str; 2]) -> Option<[Server; 2]> {
@@ -47,9 +46,9 @@ fn a_stuck_replica_reports_the_worst_priority_until_it_has_synced_again() {
 #[test]
 fn sentinels_promote_the_complete_replica_and_not_the_stuck_one_with_the_better_priority() {
     let lines = "sentinel down-after-milliseconds mymaster 1000";
-    let Some(mut all) = Deployment::start_with(&[Make::Ours; 2], "databases 20", &[Make::Ours], lines) else { return };
+    let Some(mut all) = Hosts::watched_with(&[Make::Ours; 2], "databases 20", &[Make::Ours], lines) else { return };
     all.servers.push(all.servers[0].replica("replica-priority 50"));
-    all.await_discovery();
+    all.await_agreement();
     all.servers[0].ask("SELECT 18; SET far 1; SELECT 0; SET confirmed yes; WAIT 1 30000");
     await_that("the replica is stuck", || !all.servers[2].info("master_link_error").is_empty());
     let new = all.kill_primary();

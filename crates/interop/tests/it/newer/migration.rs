@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use quorate_client::Reply;
 use quorate_interop::Make::{Ours, Redis, Redis86, Redis88, Valkey};
 use quorate_interop::cluster::{slot, start_all};
-use quorate_interop::deployment::NAME;
+use quorate_interop::sentinels::NAME;
 use quorate_interop::specimens::{Finder, Specimens};
 use quorate_interop::{Make, Server, Talk, Traffic, await_data, await_that, cluster, pause, setting, tool};
 

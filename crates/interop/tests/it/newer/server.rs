@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_interop::{Make, Nodes, Server, Talk, await_that};
+use quorate_interop::{Hosts, Make, Server, Talk, await_that};
 
 const ALL: [Make; 3] = [Make::Ours, Make::Valkey, Make::Redis86];
 const LIKE_VALKEY: [Make; 2] = [Make::Ours, Make::Valkey];
@@ -233,7 +233,7 @@ fn a_server_has_no_modules() {
 
 #[test]
 fn a_scan_of_a_cluster_finds_the_keys_of_all_nodes() {
-    let cluster = Nodes::form(2, 0, &[]);
+    let cluster = Hosts::form(2, 0, &[]);
     cluster.node(0).write_keys(100);
     let keys: BTreeSet<String> = (0..100).map(|number| format!("key:{number}")).collect();
     let mut router = cluster.router(0);

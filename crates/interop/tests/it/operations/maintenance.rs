@@ -24,10 +24,10 @@ use std::process::Command;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use quorate_interop::cluster::keys_in;
-use quorate_interop::deployment::{Deployment, NAME};
 use quorate_interop::peers::{self, BackgroundWriter};
+use quorate_interop::sentinels::NAME;
 use quorate_interop::steady::{Plan, Steady};
-use quorate_interop::{Make, Ran, Server, TIMEOUT, Wire, await_that, cluster, free_port, is_measurement, size};
+use quorate_interop::{Hosts, Make, Ran, Server, TIMEOUT, Wire, await_that, cluster, free_port, is_measurement, size};
 use tempfile::NamedTempFile;
 
 const SERVER: &str = "repl-diskless-sync-delay 0\nenable-debug-command yes";
@@ -179,11 +179,12 @@ fn resp2_clients_of_sentinels_notice_no_failover_and_no_restart() {
 
 fn maintain_sentinels(kind: Kind) {
     let lines = "shutdown-on-sigterm failover";
-    let mut deployment = Deployment::start_with(&[make(); 3], lines, &[make(); 3], "").unwrap();
+    let mut deployment = Hosts::watched_with(&[make(); 3], lines, &[make(); 3], "").unwrap();
     let clients = Clients::start("sentinel", kind, &deployment.sentinels, &deployment.servers);
-    let fail_over = |deployment: &Deployment| {
+    let fail_over = |deployment: &Hosts| {
         clients.rest();
-        let old = deployment.servers[deployment.await_stable_roles()].port();
+        deployment.await_agreement();
+        let old = deployment[deployment.primary()].port();
         let order = format!("SENTINEL FAILOVER {NAME} COORDINATED");
         await_that("the Sentinel starts the failover", || deployment.sentinels[0].try_ask(&order) == "OK");
         let new = &deployment.servers[deployment.await_successor(old)];
@@ -194,31 +195,32 @@ fn maintain_sentinels(kind: Kind) {
     };
     fail_over(&deployment);
     for index in 0..deployment.servers.len() {
+        deployment.await_agreement();
         // Valkey hands over only in a cluster.
-        if deployment.await_stable_roles() == index && make() == Make::Valkey {
+        if deployment.leads(index) && make() == Make::Valkey {
             fail_over(&deployment);
-            deployment.await_stable_roles();
+            deployment.await_agreement();
         }
         clients.restart(&mut deployment.servers[index]);
     }
-    deployment.await_stable_roles();
+    deployment.await_agreement();
     clients.end();
 }
 
 /// Starts a cluster of `primaries` primaries with one replica each.
-fn cluster(primaries: usize) -> Vec<Server> {
+fn cluster(primaries: usize) -> Hosts {
     let lines = format!("{SERVER}\nshutdown-on-sigterm failover\ncluster-enabled yes");
     let node = |_| Server::configured(make(), &format!("{lines}\ncluster-port {}", free_port()));
-    let nodes: Vec<Server> = (0..2 * primaries).map(node).collect();
+    let nodes = Hosts::of((0..2 * primaries).map(node).collect());
     cluster::create(&nodes, 1);
     await_cluster(&nodes);
     nodes
 }
 
 /// Waits until all nodes work, and each primary has its replica.
-fn await_cluster(nodes: &[Server]) {
-    let is_whole = |node: &Server| node.is_linked() || node.info("connected_slaves") == "1";
-    await_that("the cluster works", || nodes.iter().all(|node| is_whole(node) && node.is_cluster_ok()));
+fn await_cluster(nodes: &Hosts) {
+    nodes.await_agreement();
+    nodes.await_all("each primary has its replica", |node| node.is_linked() || node.info("connected_slaves") == "1");
 }
 
 fn move_slots(source: &Server, target: &Server, (first, last): (u16, u16)) {

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use quorate_interop::deployment::NAME;
+use quorate_interop::sentinels::NAME;
 use quorate_interop::{Make, Ran, Server, await_that, free_port, http, metrics, peers, repository};
 use serde_json::Value;
 

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use quorate_interop::cluster::addresses;
 use quorate_interop::dashboard::Dashboard;
-use quorate_interop::deployment::{Deployment, NAME};
 use quorate_interop::harness::runs::in_parallel;
 use quorate_interop::metrics::{self, server};
-use quorate_interop::{Ran, Server, TIMEOUT, Talk, alerts, await_data, free_port, http, peers, quorate};
+use quorate_interop::sentinels::NAME;
+use quorate_interop::{Hosts, Ran, Server, TIMEOUT, Talk, alerts, await_data, free_port, http, peers, quorate};
 
 /// A state, and what everything must say about it.
 struct State {
@@ -314,8 +314,7 @@ fn with_sentinels(servers: Vec<Server>, count: usize) -> Vec<Server> {
         let lines = format!("sentinel myid {id:040x}\nsentinel down-after-milliseconds {NAME} 3000");
         metrics::sentinel(&servers[0], count / 2 + 1, &lines)
     };
-    let all = Deployment { sentinels: (0..count).map(start).collect(), servers };
-    all.await_discovery();
+    let all = Hosts::under((0..count).map(start).collect(), servers);
     all.servers.into_iter().chain(all.sentinels).collect()
 }
 

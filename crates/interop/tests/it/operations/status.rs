@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use quorate_interop::deployment::{Deployment, NAME};
-use quorate_interop::{Make, Ran, Server, await_that, cluster, fake, free_port, localhost, quorate, tool};
+use quorate_interop::sentinels::NAME;
+use quorate_interop::{Hosts, Make, Ran, Server, await_that, cluster, fake, free_port, localhost, quorate, tool};
 use serde_json::Value;
 
 fn status(addresses: &[SocketAddr], options: &[&str]) -> (i32, String) {
@@ -38,7 +38,7 @@ fn has_problem(facts: &Value, node: &str, text: &str) -> bool {
 
 fn tell_the_truth_about_sentinels(make: Make) {
     let options = format!("sentinel down-after-milliseconds {NAME} 5000");
-    let Some(mut all) = Deployment::start(&[make; 3], &[make; 3], &options) else { return };
+    let Some(mut all) = Hosts::watched(&[make; 3], &[make; 3], &options) else { return };
     for process in all.servers.iter().chain(&all.sentinels) {
         await_facts(process, "every node reports a healthy deployment", |code, facts| {
             (code, count(facts, "up")) == (0, 6) && facts["groups"][0]["name"] == NAME
@@ -195,7 +195,7 @@ fn a_server_hands_its_place_over_before_it_is_stopped() {
     assert!(new.is_primary() && other.is_linked(), "the other replica must follow at once");
     assert_eq!(other.info("master_port"), new.port().to_string());
 
-    let all = Deployment::start(&[Make::Ours; 2], &[Make::Ours; 3], "").unwrap();
+    let all = Hosts::watched(&[Make::Ours; 2], &[Make::Ours; 3], "").unwrap();
     hand_over(all.servers[0].address()).require(0, "SENTINEL FAILOVER mymaster");
     assert_eq!(all.await_successor(all.servers[0].port()), 1);
     let nodes = cluster::form(Make::Ours, cluster::EVEN).unwrap();

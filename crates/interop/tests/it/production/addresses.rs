@@ -1,27 +1,20 @@
 //! Hosts whose names have several addresses, or lead to another host.
 
-use std::fs::{self, File};
+use std::fs::{self};
 use std::process::Command;
 
 use quorate_interop::faults::are_possible;
-use quorate_interop::{Process, await_that, binary, is_redis_installed};
-
-use super::Shop;
+use quorate_interop::{Hosts, await_that, binary, is_redis_installed};
 
 /// The server listens at two of its three addresses.
-fn start(shop: &mut Shop, host: u8) {
-    let home = shop.path(&format!("host{host}"));
-    if !home.exists() {
-        fs::rename(shop.path(&format!("shop/db{host}")), &home).unwrap();
-    }
+fn start(shop: &mut Hosts, host: usize) {
     let script = format!(
         "mount --bind ../hosts /etc/hosts; exec \"$0\" server quorate.conf --network-threads 1 \
          --bind #.{host} #.1{host} --bind-source-addr #.{host} --metrics-bind #.{host}"
     );
     let mut command = Command::new("unshare");
-    command.args(["--mount", "sh", "-ec", &script.replace('#', &shop.network)]).arg(binary());
-    command.env("RESOLV_MULTI", "on").current_dir(&home).stdout(File::create(home.join("log")).unwrap());
-    shop.servers.insert(host, Process::start(&mut command));
+    command.args(["--mount", "sh", "-ec", &shop.expand(&script)]).arg(binary());
+    shop.start_as(host, command.env("RESOLV_MULTI", "on").current_dir(shop.home(host)));
 }
 
 #[test]
@@ -29,19 +22,19 @@ fn a_host_counts_once_whether_its_further_addresses_answer_or_not() {
     if !are_possible() || !is_redis_installed() {
         return;
     }
-    let mut shop = Shop::new();
+    let mut shop = Hosts::empty();
     shop.init("--hosts db1 db2 db3");
     let names = [1, 2, 3].map(|host| format!("#.{host} db{host}\n#.1{host} db{host}\n#.2{host} db{host}\n"));
-    fs::write(shop.path("hosts"), names.concat().replace('#', &shop.network)).unwrap();
+    fs::write(shop.path("hosts"), shop.expand(&names.concat())).unwrap();
     for host in 1..=3 {
         start(&mut shop, host);
     }
     shop.await_health("3 nodes");
-    let primary = (1..=3).find(|host| shop.ask(*host, 6380, "role").starts_with("master")).unwrap();
+    let primary = shop.primary();
     let known = shop.ask(primary % 3 + 1, 6380, "syncset info");
     assert!(known.contains(&format!("{}.{primary}:6380", shop.network)), "the leader has a wrong address: {known}");
     shop.kill(primary);
-    await_that("another host takes a write", || shop.ask(primary % 3 + 1, 6379, "set key 1") == "OK");
+    shop.await_write(primary % 3 + 1, "set key 1");
 }
 
 #[test]
@@ -49,16 +42,16 @@ fn hosts_with_the_directories_of_others_are_named_until_they_get_their_own_files
     if !are_possible() {
         return;
     }
-    let mut shop = Shop::new();
+    let mut shop = Hosts::empty();
     shop.init("--hosts db1 db2 db3");
-    fs::write(shop.path("hosts"), "#.1 db1\n#.2 db2\n#.3 db3\n".replace('#', &shop.network)).unwrap();
+    fs::write(shop.path("hosts"), shop.expand("#.1 db1\n#.2 db2\n#.3 db3\n")).unwrap();
     for (host, directory) in [(1, "db1"), (2, "db1"), (3, "db2")] {
         shop.run("cp", &format!("-a shop/{directory} host{host}")).must();
         start(&mut shop, host);
     }
-    let status = |shop: &Shop| shop.run(binary(), "status --tls --cacert shop/ca.crt #.1:6380");
+
     await_that("status names both hosts", || {
-        let said = status(&shop).out;
+        let said = shop.status().out;
         let are_named = said.contains("has the name db1") && said.contains("has the name db2");
         are_named
             && said.contains("sync set of 3")

@@ -5,10 +5,8 @@
 use std::ffi::OsString;
 use std::process::Command;
 
-use quorate_interop::{Ran, Server, await_data, await_that, binary, is_redis_installed, repository};
+use quorate_interop::{Hosts, Ran, Server, await_data, await_that, binary, is_redis_installed, repository};
 use quorate_stdx::Rng;
-
-use super::Shop;
 
 fn builds() -> [OsString; 2] {
     [binary(), std::env::var_os("QUORATE_OTHER_BINARY").unwrap_or_else(binary)]
@@ -38,11 +36,8 @@ fn a_mixed_store_fails_over_in_both_directions_with_equal_data() {
     if !is_redis_installed() {
         return;
     }
-    let mut shop = Shop::new();
-    shop.init("--hosts #.1 #.2 #.3");
-    for host in 1..=3 {
-        shop.configure(&format!("shop/#.{host}"), "enable-debug-command yes");
-    }
+    let mut shop = Hosts::empty();
+    shop.init("--hosts #.1 #.2 #.3 --set enable-debug-command=yes");
     std::fs::write(shop.path("writes"), writes()).unwrap();
     let [first, second] = builds();
     let mut results = Vec::new();
@@ -69,7 +64,7 @@ fn a_mixed_store_fails_over_in_both_directions_with_equal_data() {
         assert_eq!(digest.len(), 40, "{digest}");
 
         shop.kill(1);
-        await_that("another host takes a write", || shop.ask(2, 6379, "set probe 1") == "OK");
+        shop.await_write(2, "set probe 1");
         assert_eq!(shop.ask(2, 6379, "del probe"), "1");
         for host in [2, 3] {
             await_data("a host of the other build has equal data", || shop.ask(host, 6380, "debug digest") == digest);

@@ -1,107 +1,85 @@
 //! A careless client harms only itself: it leaks connections, stops reading, or fills a cache that has locks.
 
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 use std::time::Duration;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Ran, Server, Talk, await_that, binary, tool};
-
-use super::{Shop, is_healthy};
+use quorate_interop::{Hosts, Make, Ran, Server, Talk, await_that, tool};
 
 const PLAIN: u16 = 6379;
 const NORMAL: u16 = 6380;
 const PAGE_BYTES: usize = 200_000;
 
-/// The deployment of `quorate init`, without TLS.
-struct Hosts {
-    shop: Shop,
-    primary: u8,
-    gateway: u8,
+/// The deployment of `quorate init` without TLS, its primary, and a replica.
+fn start(profile: &str, lines: &str) -> (Hosts, [usize; 2]) {
+    let mut shop = Hosts::empty();
+    shop.init(&format!("--hosts #.1 #.2 #.3 --no-tls --profile {profile}"));
+    for host in 1..=3 {
+        shop.configure(&format!("shop/#.{host}"), lines);
+        shop.start(host);
+    }
+    let [primary, gateway, _] = shop.roles();
+    (shop, [primary, gateway])
 }
 
-impl Hosts {
-    fn start(profile: &str, lines: &str) -> Hosts {
-        let mut shop = Shop::new();
-        shop.init(&format!("--hosts #.1 #.2 #.3 --no-tls --profile {profile}"));
-        for host in 1..=3 {
-            let file = shop.path(&format!("shop/#.{host}/quorate.conf"));
-            std::fs::write(&file, std::fs::read_to_string(&file).unwrap() + lines).unwrap();
-            shop.start(host);
-        }
-        await_that("the hosts are healthy", || is_healthy(&shop.run(binary(), "status #.1:6380"), "sync set of 3"));
-        let mut hosts = Hosts { shop, primary: 0, gateway: 0 };
-        hosts.primary = (1..=3).find(|host| hosts.connect(*host, NORMAL).info("role") == "master").unwrap();
-        hosts.gateway = hosts.primary % 3 + 1;
-        hosts
-    }
+fn connect(shop: &Hosts, host: usize, port: u16) -> Client {
+    let mut client = shop.client_at(host, port);
+    client.set_limit(Duration::from_secs(60)).unwrap();
+    client
+}
 
-    fn address(&self, host: u8, port: u16) -> SocketAddr {
-        format!("{}.{host}:{port}", self.shop.network).parse().unwrap()
-    }
-
-    fn connect(&self, host: u8, port: u16) -> Client {
-        let mut client = Client::connect(self.address(host, port), Duration::from_secs(60)).unwrap();
-        client.order(&format!("AUTH {}", self.shop.password()));
-        client
-    }
-
-    /// Sends requests to the client port, and reads no reply. The server may close the connection meanwhile.
-    fn send(&self, host: u8, requests: &str) -> Client {
-        let mut client = self.connect(host, PLAIN);
-        client.push_bytes(requests.as_bytes());
-        let _ = client.flush();
-        client
-    }
+/// Sends requests to the client port, and reads no reply. The server may close the connection meanwhile.
+fn send(shop: &Hosts, host: usize, requests: &str) -> Client {
+    let mut client = connect(shop, host, PLAIN);
+    client.push_bytes(requests.as_bytes());
+    let _ = client.flush();
+    client
 }
 
 #[test]
 fn leaked_connections_keep_out_neither_nodes_nor_tools() {
-    let mut hosts = Hosts::start("store", "maxclients 20\n");
-    let mut application = hosts.connect(hosts.gateway, PLAIN);
+    let (mut shop, [primary, gateway]) = start("store", "maxclients 20\n");
+    let mut application = connect(&shop, gateway, PLAIN);
     application.order("SET order paid");
     let mut logged_in = Vec::new();
     let mut silent = Vec::new();
-    for host in (1..=3).filter(|host| *host != hosts.primary) {
+    for host in (1..=3).filter(|host| *host != primary) {
         for port in [PLAIN, NORMAL] {
             for _ in 0..35 {
-                silent.push(TcpStream::connect(hosts.address(host, port)).unwrap());
-                logged_in.push(hosts.connect(host, port));
+                silent.push(TcpStream::connect(shop.socket_address(host, port)).unwrap());
+                logged_in.push(connect(&shop, host, port));
             }
         }
         // Places that nodes give up must not let anybody in.
-        hosts.connect(host, NORMAL).order("CONFIG SET maxclients 1");
-        assert_eq!(hosts.connect(host, PLAIN).ask("GET order"), "ERR max number of clients reached");
+        connect(&shop, host, NORMAL).order("CONFIG SET maxclients 1");
+        assert_eq!(connect(&shop, host, PLAIN).ask("GET order"), "ERR max number of clients reached");
     }
-    await_that("status names the limit", || {
-        hosts.shop.run(binary(), "status #.1:6380").out.contains("at maxclients 1.")
-    });
-    hosts.shop.kill(hosts.primary);
+    await_that("status names the limit", || shop.tool("status #.1:6380").out.contains("at maxclients 1."));
+    shop.kill(primary);
     await_that("a replica has taken over", || application.ask("GET order") == "paid");
     application.order("SET order sent");
-    hosts.shop.start(hosts.primary);
-    await_that("status reaches all hosts", || {
-        hosts.shop.run(binary(), "status #.1:6380").out.contains("sync set of 3")
-    });
-    hosts.shop.run(binary(), "cluster backup #.1:6380 backup").must();
-    hosts.shop.run(binary(), "password shop").must();
+    shop.start(primary);
+    await_that("status reaches all hosts", || shop.tool("status #.1:6380").out.contains("sync set of 3"));
+    shop.tool("cluster backup #.1:6380 backup").must();
+    shop.tool("password shop").must();
 }
 
 #[test]
 fn buffers_of_clients_evict_no_key_and_a_late_reader_gets_all_replies() {
     // On a busy machine, a huge reply must not look like a failure of its host.
     let timeout = "cluster-quick-failover no\ncluster-node-timeout 15000\nplain-wait-limit 60000";
-    let hosts = Hosts::start("cache", &format!("maxmemory 16mb\nmaxmemory-clients 48mb\n{timeout}\n"));
+    let (shop, [primary, gateway]) = start("cache", &format!("maxmemory 16mb\nmaxmemory-clients 48mb\n{timeout}\n"));
     let page = "x".repeat(PAGE_BYTES);
-    let mut honest = hosts.connect(hosts.gateway, PLAIN);
+    let mut honest = connect(&shop, gateway, PLAIN);
     honest.order(&format!("SET page {page}"));
-    for host in [hosts.primary, hosts.gateway] {
-        let mut operator = hosts.connect(host, NORMAL);
-        let mut late_reader = hosts.send(host, &"GET page\r\nINCR turn\r\n".repeat(300));
+    for host in [primary, gateway] {
+        let mut operator = connect(&shop, host, NORMAL);
+        let mut late_reader = send(&shop, host, &"GET page\r\nINCR turn\r\n".repeat(300));
         let huge_reply = format!("MGET{}\r\n", " page".repeat(100));
         let unfinished = format!("*2\r\n$4\r\nECHO\r\n$30000000\r\n{}", page.repeat(90));
         let queued = format!("MULTI\r\n{}", format!("*2\r\n$4\r\nECHO\r\n${PAGE_BYTES}\r\n{page}\r\n").repeat(90));
         for requests in [huge_reply, unfinished, queued] {
-            let careless = hosts.send(host, &requests);
+            let careless = send(&shop, host, &requests);
             await_that("buffers exceed maxmemory", || operator.figure("mem_clients_normal") > 16 << 20);
             honest.order("SET visit 1");
             drop(careless);
@@ -112,11 +90,11 @@ fn buffers_of_clients_evict_no_key_and_a_late_reader_gets_all_replies() {
             assert_eq!(late_reader.receive().unwrap(), Reply::Int(turn));
         }
         honest.order("SET turn 0");
-        let refusal = hosts.send(host, &format!("MGET{}\r\n", " page".repeat(300))).hear();
+        let refusal = send(&shop, host, &format!("MGET{}\r\n", " page".repeat(300))).hear();
         assert!(refusal.contains("too large for maxmemory-clients"), "{refusal}");
     }
     assert_eq!(honest.ask("DBSIZE"), "3");
-    assert_eq!(hosts.connect(hosts.primary, NORMAL).figure("evicted_keys"), 0);
+    assert_eq!(connect(&shop, primary, NORMAL).figure("evicted_keys"), 0);
 }
 
 fn lock(server: &Server, command: &str) -> Ran {

@@ -5,56 +5,52 @@ use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_interop::certificates::Authority;
-use quorate_interop::{Make, Process, Ran, await_that, binary, free_port, is_redis_installed};
+use quorate_interop::{Hosts, Make, Process, Ran, await_that, binary, free_port, is_redis_installed};
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
 
-use super::{Shop, three_hosts};
-
-impl Shop {
-    fn copy_identity(&self, from: &str, to: &str) {
-        for end in ["crt", "key"] {
-            fs::copy(self.path(&format!("{from}.{end}")), self.path(&format!("{to}.{end}"))).unwrap();
-        }
+fn copy_identity(shop: &Hosts, from: &str, to: &str) {
+    for end in ["crt", "key"] {
+        fs::copy(shop.path(&format!("{from}.{end}")), shop.path(&format!("{to}.{end}"))).unwrap();
     }
+}
 
-    fn expire(&self, host: u8) {
-        self.end_certificate(host, &format!("shop/#.{host}"), UNIX_EPOCH + Duration::from_secs(978_307_200));
-    }
+fn expire(shop: &Hosts, host: usize) {
+    end_certificate(shop, host, &format!("shop/#.{host}"), UNIX_EPOCH + Duration::from_secs(978_307_200));
+}
 
-    fn end_certificate(&self, host: u8, directory: &str, end: SystemTime) {
-        let read_key = |name: &str| KeyPair::from_pem(&fs::read_to_string(self.path(name)).unwrap()).unwrap();
-        let mut authority = CertificateParams::default();
-        authority.distinguished_name.push(DnType::CommonName, "Authority of a Quorate deployment");
-        let issuer = Issuer::new(authority, read_key("shop/ca.key"));
-        let mut params = CertificateParams::new([format!("{}.{host}", self.network)]).unwrap();
-        params.not_after = rcgen::date_time_ymd(1970, 1, 1) + end.duration_since(UNIX_EPOCH).unwrap();
-        let certificate = params.signed_by(&read_key(&format!("{directory}/node.key")), &issuer).unwrap();
-        fs::write(self.path(&format!("{directory}/node.crt")), certificate.pem()).unwrap();
-    }
+fn end_certificate(shop: &Hosts, host: usize, directory: &str, end: SystemTime) {
+    let read_key = |name: &str| KeyPair::from_pem(&shop.read(name)).unwrap();
+    let mut authority = CertificateParams::default();
+    authority.distinguished_name.push(DnType::CommonName, "Authority of a Quorate deployment");
+    let issuer = Issuer::new(authority, read_key("shop/ca.key"));
+    let mut params = CertificateParams::new([format!("{}.{host}", shop.network)]).unwrap();
+    params.not_after = rcgen::date_time_ymd(1970, 1, 1) + end.duration_since(UNIX_EPOCH).unwrap();
+    let certificate = params.signed_by(&read_key(&format!("{directory}/node.key")), &issuer).unwrap();
+    fs::write(shop.path(&format!("{directory}/node.crt")), certificate.pem()).unwrap();
 }
 
 #[test]
 fn init_refuses_certificates_that_nodes_would_refuse_and_warns_of_missing_names() {
-    let shop = Shop::new();
+    let shop = Hosts::empty();
     shop.init("--hosts #.1 #.2 #.3");
-    let init = |line: &str| shop.run(binary(), &format!("init {line}"));
+    let init = |line: &str| shop.tool(&format!("init {line}"));
     init("other --hosts #.1 #.2 #.4").must();
-    shop.copy_identity("shop/#.2/node", "shop/#.2");
-    shop.copy_identity("shop/#.3/node", "shop/#.3");
-    shop.expire(1);
+    copy_identity(&shop, "shop/#.2/node", "shop/#.2");
+    copy_identity(&shop, "shop/#.3/node", "shop/#.3");
+    expire(&shop, 1);
     let line = "new --hosts #.1 #.2 #.3 --certificates shop --alias redis.example";
     for (source, error) in [("other/#.1/node", "no CA in shop/ca.crt"), ("shop/#.1/node", "expired at 2001")] {
-        shop.copy_identity(source, "shop/#.1");
+        copy_identity(&shop, source, "shop/#.1");
         init(line).require_refusal(error);
     }
-    shop.copy_identity("shop/#.2/node", "shop/#.1");
+    copy_identity(&shop, "shop/#.2/node", "shop/#.1");
     let warned = init(line);
     assert!(
         warned.is_ok() && warned.said().contains(&format!("not for {}.1, redis.example", shop.network)),
         "{warned}"
     );
 
-    shop.copy_identity("other/#.4/node", "other/#.4");
+    copy_identity(&shop, "other/#.4/node", "other/#.4");
     init("shop --add #.4 --certificates other").require_refusal("no CA in shop/ca.crt");
     fs::copy(shop.path("other/ca.key"), shop.path("shop/ca.key")).unwrap();
     init("shop --renew").require_refusal("no CA in shop/ca.crt");
@@ -65,47 +61,40 @@ fn hosts_replace_expired_certificates_by_themselves_and_refuse_those_of_others()
     if !is_redis_installed() {
         return;
     }
-    let mut shop = Shop::new();
+    let mut shop = Hosts::empty();
     shop.init("--hosts #.1 #.2 #.3");
     let advice = shop.init("--renew");
     let renewed = advice.split(' ').nth(1).unwrap().trim_end_matches('.');
     for host in 1..=3 {
-        shop.expire(host);
+        expire(&shop, host);
         shop.start(host);
         await_that("the server runs", || {
             shop.ask(host, 6380, "--insecure info server").contains("expires_in_seconds:0")
         });
-        shop.copy_identity(&format!("{renewed}/#.{host}/node"), &format!("host{host}/node"));
+        copy_identity(&shop, &format!("{renewed}/#.{host}/node"), &format!("host{host}/node"));
     }
     shop.await_health("3 nodes");
 
-    shop.run(binary(), "init other --hosts #.1 #.2 #.3").must();
-    shop.copy_identity("other/#.1/node", "host1/node");
-    shop.copy_identity("host3/node", "host2/node");
+    shop.tool("init other --hosts #.1 #.2 #.3").must();
+    copy_identity(&shop, "other/#.1/node", "host1/node");
+    copy_identity(&shop, "host3/node", "host2/node");
     for (host, reason) in [(1, "no CA in ca.crt"), (2, "is not for")] {
         let reply = shop.ask(host, 6380, "config set tls-cert-file node.crt");
         assert!(reply.contains(reason), "{reply}");
-        await_that("the status shows the refusal", || {
-            shop.run(binary(), "status --tls --cacert shop/ca.crt #.1:6380").out.contains(reason)
-        });
+        await_that("the status shows the refusal", || shop.status().out.contains(reason));
     }
 }
 
 #[test]
 fn a_primary_is_replaced_when_only_its_certificate_expires() {
-    if !is_redis_installed() {
-        return;
-    }
-    let shop = three_hosts();
+    let Some(shop) = Hosts::store("") else { return };
     let [primary, first, second] = shop.roles();
     assert_eq!(shop.ask(first, 6379, "set order paid"), "OK");
     await_that("the server takes the certificate before it expires", || {
-        shop.end_certificate(primary, &format!("host{primary}"), SystemTime::now() + Duration::from_secs(3));
+        end_certificate(&shop, primary, &format!("host{primary}"), SystemTime::now() + Duration::from_secs(3));
         shop.ask(primary, 6380, "--insecure config set tls-cert-file node.crt") == "OK"
     });
-    await_that("another host leads", || {
-        [first, second].iter().any(|host| shop.ask(*host, 6380, "role").starts_with("master"))
-    });
+    await_that("another host leads", || shop.leads(first) || shop.leads(second));
     await_that("it serves the key", || shop.ask(first, 6379, "get order") == "paid");
 }
 

@@ -1,49 +1,37 @@
 //! Copies of the directories of running hosts and Sentinels, and the advice that they print. `advice.rs` runs these tests.
 
+use std::process::Command;
+
 use quorate_advice::Advice;
-use quorate_interop::{Make, free_port};
+use quorate_interop::{Hosts, Make, Process, Ran, Server, await_that, binary, free_port};
 
-use super::*;
+/// Gives the directory of a host its own address.
+fn rebind(shop: &Hosts, host: usize) {
+    shop.configure(&format!("host{host}"), &format!("bind #.{host}"));
+}
 
-impl Shop {
-    /// Gives the directory of a host its own address.
-    fn rebind(&self, host: u8) {
-        let file = self.path(&format!("host{host}/quorate.conf"));
-        let lines = std::fs::read_to_string(&file).unwrap();
-        std::fs::write(file, format!("{lines}bind {}.{host}\n", self.network)).unwrap();
-    }
+/// Host 1N gets a snapshot of host N.
+fn clone_host(shop: &Hosts, host: usize) {
+    shop[host].signal("-STOP");
+    // A rename may be under way when the signal arrives.
+    await_that("the directory is copied", || shop.run("cp", &format!("-aT host{host} host1{host}")).is_ok());
+    shop[host].signal("-CONT");
+    std::fs::remove_file(shop.path(&format!("host1{host}/log"))).unwrap();
+    rebind(shop, 10 + host);
+}
 
-    /// Host 1N gets a snapshot of host N.
-    fn clone_host(&self, host: u8) {
-        self.servers[&host].signal("-STOP");
-        // A rename may be under way when the signal arrives.
-        await_that("the directory is copied", || self.run("cp", &format!("-aT host{host} host1{host}")).is_ok());
-        self.servers[&host].signal("-CONT");
-        std::fs::remove_file(self.path(&format!("host1{host}/log"))).unwrap();
-        self.rebind(10 + host);
-    }
+/// Returns the last line of its log.
+#[track_caller]
+fn await_refusal(shop: &mut Hosts, host: usize) -> String {
+    assert_eq!(shop[host].await_exit_code(), Some(1));
+    shop[host].log().lines().last().unwrap().to_owned()
+}
 
-    fn output_of(&self, host: u8) -> String {
-        std::fs::read_to_string(self.path(&format!("host{host}/log"))).unwrap()
-    }
-
-    /// Returns the last line of its log.
-    #[track_caller]
-    fn await_refusal(&mut self, host: u8) -> String {
-        assert_eq!(self.servers.get_mut(&host).unwrap().await_end(), Some(1));
-        self.output_of(host).lines().last().unwrap().to_owned()
-    }
-
-    fn await_reply(&self, host: u8, line: &str, reply: &str) {
-        await_data(&format!("{line} gives {reply}"), || self.ask(host, 6379, line) == reply);
-    }
-
-    /// The IDs of a host's node, member and dataset.
-    fn ids_of(&self, host: u8) -> [String; 3] {
-        let member = self.ask(host, 6380, "syncset info").lines().nth(1).unwrap().to_owned();
-        let dataset = self.ask(host, 6380, "info replication").split_once("lineage:").unwrap().1[..40].to_owned();
-        [self.ask(host, 6380, "cluster myid"), member, dataset]
-    }
+/// The IDs of a host's node, member and dataset.
+fn ids_of(shop: &Hosts, host: usize) -> [String; 3] {
+    let member = shop.ask(host, 6380, "syncset info").lines().nth(1).unwrap().to_owned();
+    let dataset = shop.ask(host, 6380, "info replication").split_once("lineage:").unwrap().1[..40].to_owned();
+    [shop.ask(host, 6380, "cluster myid"), member, dataset]
 }
 
 fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
@@ -51,43 +39,39 @@ fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
 }
 
 pub(crate) fn copies_of_all_hosts_stay_out_and_their_advice_makes_a_deployment_of_their_own() -> Advice {
-    let mut shop = three_hosts();
+    let mut shop = Hosts::store("").unwrap();
     shop.roles();
     shop.await_reply(1, "set order paid", "OK");
     for host in 1..=3 {
-        shop.clone_host(host);
+        clone_host(&shop, host);
     }
     shop.roles();
     shop.kill(3);
     shop.start(11);
     shop.start(12);
-    shop.await_refusal(11);
-    let refusal = shop.await_refusal(12);
+    await_refusal(&mut shop, 11);
+    let refusal = await_refusal(&mut shop, 12);
     shop.start(13);
-    await_that("the copy of the stopped host waits", || shop.output_of(13).contains("has just been copied"));
+    await_that("the copy of the stopped host waits", || shop[13].log().contains("has just been copied"));
     shop.start(3);
-    shop.await_refusal(13);
-    assert!((11..=13).all(|host| !shop.output_of(host).contains("Server initialized")));
+    await_refusal(&mut shop, 13);
+    assert!((11..=13).all(|host| !shop[host].log().contains("Server initialized")));
 
-    let mut staging = Shop::new();
+    let mut staging = Hosts::empty();
     let advice = Advice::MakeOwnDeployment { directory: shop.path("host12").display().to_string() };
     assert!(refusal.ends_with(&advice.to_string()), "{refusal}");
     let line = between(&refusal, "run quorate ", "\n").replace("DIRECTORY", "shop").replace("HOST...", "#.1 #.2 #.3");
-    assert!(staging.run(binary(), &line.replace("host12", "host2")).said().contains("a server runs in this directory"));
-    staging.run(binary(), &line).must();
-    assert!(staging.run(binary(), &line).said().contains("nothing is overwritten"));
-    for host in 1..=3 {
-        staging.start(host);
-    }
+    assert!(staging.tool(&line.replace("host12", "host2")).said().contains("a server runs in this directory"));
+    staging.tool(&line).must();
+    assert!(staging.tool(&line).said().contains("nothing is overwritten"));
+    staging.start_all(1..=3);
     staging.roles();
-    let ids = staging.ids_of(1);
-    assert!((1..=3).flat_map(|host| shop.ids_of(host)).all(|id| !ids.contains(&id)), "{ids:?}");
-    staging.servers.clear();
-    for host in 1..=3 {
-        staging.start(host);
-    }
+    let ids = ids_of(&staging, 1);
+    assert!((1..=3).flat_map(|host| ids_of(&shop, host)).all(|id| !ids.contains(&id)), "{ids:?}");
+    staging.kill_all();
+    staging.start_all(1..=3);
     staging.roles();
-    assert_eq!(staging.ids_of(1), ids);
+    assert_eq!(ids_of(&staging, 1), ids);
     staging.await_reply(2, "get order", "paid");
     staging.await_reply(2, "flushall", "OK");
     shop.roles();
@@ -96,17 +80,17 @@ pub(crate) fn copies_of_all_hosts_stay_out_and_their_advice_makes_a_deployment_o
 }
 
 pub(crate) fn a_refused_copy_replaces_its_original_only_on_request_and_all_hosts_may_move_at_once() -> Advice {
-    let mut shop = three_hosts();
+    let mut shop = Hosts::store("").unwrap();
     shop.roles();
     shop.await_reply(1, "set order paid", "OK");
-    shop.clone_host(3);
+    clone_host(&shop, 3);
     shop.start(13);
-    shop.await_refusal(13);
+    await_refusal(&mut shop, 13);
     shop.kill(3);
     shop.start(13);
     let note = shop.path("host13/nodes.origin");
     let advice = Advice::ReplaceOriginal { note: note.display().to_string() };
-    assert!(shop.await_refusal(13).contains(&advice.to_string()));
+    assert!(await_refusal(&mut shop, 13).contains(&advice.to_string()));
     std::fs::remove_file(note).unwrap();
     shop.start(13);
     let moved = format!("{}.13:6380", shop.network);
@@ -115,15 +99,15 @@ pub(crate) fn a_refused_copy_replaces_its_original_only_on_request_and_all_hosts
         between(&shop.ask(13, 6380, "info server"), "uptime_in_seconds:", "\r").parse::<u64>().unwrap() > 5
     });
     shop.start(3);
-    assert!(shop.await_refusal(3).contains("stop that process and start this one again"));
+    assert!(await_refusal(&mut shop, 3).contains("stop that process and start this one again"));
     shop.kill(13);
     shop.start(3);
     shop.roles();
 
-    shop.servers.clear();
+    shop.kill_all();
     for host in 21..=23 {
         shop.run("mv", &format!("host{} host{host}", host - 20)).must();
-        shop.rebind(host);
+        rebind(&shop, host);
         shop.run("sed", &format!("-i /^cluster-join/s/#./#.2/g host{host}/quorate.conf")).must();
         shop.start(host);
     }
@@ -170,13 +154,11 @@ fn a_copy_of_a_standby_takes_writes_and_expects_no_link_also_after_a_restart() {
     original.kill();
     let settings = "user app \"on nopass +get\" 1 1 applied\nuser default off 2 1 applied\n";
     std::fs::write(original.directory().join("shared-settings.conf"), settings).unwrap();
-    let mut shop = Shop::new();
+    let mut shop = Hosts::empty();
     shop.init(&format!("--hosts #.1 #.2 #.3 --from {}", original.directory().display()));
     for _ in 0..2 {
-        shop.servers.clear();
-        for host in 1..=3 {
-            shop.start(host);
-        }
+        shop.kill_all();
+        shop.start_all(1..=3);
         shop.await_reply(1, "set order paid get", "paid");
         assert!(shop.ask(2, 6380, "acl users").contains("app"));
         assert!(!shop.ask(1, 6380, "info replication").contains("journal0"));

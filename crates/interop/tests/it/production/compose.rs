@@ -4,24 +4,23 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::process::Command;
 
-use quorate_interop::{Process, Ran, await_data, await_that, is_redis_installed, peers};
+use quorate_interop::{Hosts, Process, Ran, await_data, await_that, is_redis_installed, peers};
 use serde_json::Value;
 
-use super::Shop;
 use crate::packaging::containers::{health_check, shell};
 
 const HOSTS: [&str; 3] = ["db1", "db2", "db3"];
 
 struct Compose {
     /// Its place is the volume `setup`.
-    shop: Shop,
+    shop: Hosts,
     services: Value,
 }
 
 impl Compose {
     fn new() -> Option<Compose> {
         let all = peers::manifests().filter(|_| is_redis_installed())?;
-        Some(Compose { shop: Shop::new(), services: all["docker/store.yml"][0]["services"].clone() })
+        Some(Compose { shop: Hosts::empty(), services: all["docker/store.yml"][0]["services"].clone() })
     }
 
     /// The service's directory `/data`.

@@ -4,11 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use quorate_client::Client;
-use quorate_interop::{Nodes, Server, TIMEOUT, Talk, await_that, binary, localhost};
+use quorate_interop::{Hosts, Server, TIMEOUT, Talk, await_that, localhost};
 use quorate_stdx::Rng;
-
-use super::Shop;
-use super::proxy::Proxy;
 
 /// Causes a message of each kind, and returns them as a subscriber hears them.
 fn publish_all_kinds(client: &mut Client, name: &str) -> Vec<String> {
@@ -30,8 +27,8 @@ fn publish_all_kinds(client: &mut Client, name: &str) -> Vec<String> {
 
 #[test]
 fn messages_watches_and_waits_outlast_a_failover_that_the_proxy_sleeps_through() {
-    let mut shop = Shop::unencrypted();
-    let [primary, replica, _] = shop.unencrypted_roles();
+    let mut shop = Hosts::unencrypted();
+    let [primary, replica, _] = shop.roles();
     let proxy = shop.proxy("");
     let mut other = shop.client_at(replica, 6379);
     other.order("CONFIG SET notify-keyspace-events E$x");
@@ -43,12 +40,12 @@ fn messages_watches_and_waits_outlast_a_failover_that_the_proxy_sleeps_through()
     writer.ask("INCR written");
     idle.order("CLIENT SETNAME idle");
 
-    proxy.process.signal("-STOP");
+    proxy.signal("-STOP");
     let mut expected = publish_all_kinds(&mut other, "before");
     other.ask("INCR {a}stock");
     shop.kill(primary);
     expected.extend(publish_all_kinds(&mut other, "after"));
-    proxy.process.signal("-CONT");
+    proxy.signal("-CONT");
 
     assert_eq!(Vec::from_iter(expected.iter().map(|_| subscriber.hear())), expected);
     assert_eq!(subscriber.ask("SUNSUBSCRIBE"), "[sunsubscribe shard 0]");
@@ -64,14 +61,14 @@ fn messages_watches_and_waits_outlast_a_failover_that_the_proxy_sleeps_through()
 
 #[test]
 fn a_host_that_restarts_repeats_no_event_and_has_all_their_classes() {
-    let mut shop = Shop::unencrypted();
-    let [_, replica, other] = shop.unencrypted_roles();
+    let mut shop = Hosts::unencrypted();
+    let [_, replica, other] = shop.roles();
     let [mut writer, mut subscriber] = [(); 2].map(|()| shop.client_at(other, 6379));
     writer.order("CONFIG SET notify-keyspace-events EAn; FLUSHDB; SET a 1");
     subscriber.ask("SUBSCRIBE __keyevent@0__:new");
     shop.kill(replica);
     shop.start(replica);
-    shop.unencrypted_roles();
+    shop.roles();
     await_that("the host knows the subscriber", || shop.client_at(replica, 6380).ask("PUBSUB CHANNELS") != "[]");
     writer.order("SET b 1");
     assert_eq!(subscriber.hear(), "[message __keyevent@0__:new b]");
@@ -79,8 +76,8 @@ fn a_host_that_restarts_repeats_no_event_and_has_all_their_classes() {
 
 #[test]
 fn a_subscriber_is_closed_only_if_the_backlog_lacks_its_gap() {
-    let mut shop = Shop::unencrypted();
-    let [primary, replica, _] = shop.unencrypted_roles();
+    let mut shop = Hosts::unencrypted();
+    let [primary, replica, _] = shop.roles();
     let proxy = shop.proxy("");
     let mut other = shop.client_at(replica, 6379);
     other.order("CONFIG SET repl-backlog-size 100kb");
@@ -90,20 +87,20 @@ fn a_subscriber_is_closed_only_if_the_backlog_lacks_its_gap() {
     other.ask(&format!("PUBLISH news first; {flood}"));
     assert_eq!(subscriber.hear(), "[message news first]");
 
-    proxy.process.signal("-STOP");
+    proxy.signal("-STOP");
     shop.kill(primary);
     other.ask("PUBLISH news missed");
     // The log drops old bytes at a later write, when its readers have passed them.
     for _ in 0..3 {
         other.order(&flood);
     }
-    proxy.process.signal("-CONT");
+    proxy.signal("-CONT");
     assert_eq!(subscriber.hear(), "closed");
 }
 
 #[test]
 fn without_durable_writes_a_subscriber_is_closed_when_it_may_have_missed_a_message() {
-    for mut nodes in [Nodes::replicated(1, &[]), Nodes::cluster(1, 1, &[])] {
+    for mut nodes in [Hosts::replicated(1, &[]), Hosts::cluster(1, 1, &[])] {
         await_that("the gateway serves", || nodes.connect(1).ask("SET key 0") == "OK");
         let [mut subscriber, mut monitor] = [(); 2].map(|()| nodes.connect(1));
         subscriber.ask("SUBSCRIBE news");
@@ -118,7 +115,7 @@ fn without_durable_writes_a_subscriber_is_closed_when_it_may_have_missed_a_messa
 
 #[test]
 fn without_durable_writes_no_wait_confirms_what_a_lost_primary_has_written() {
-    let mut nodes = Nodes::cluster(2, 0, &[]);
+    let mut nodes = Hosts::cluster(2, 0, &[]);
     assert_eq!(nodes.connect(0).ask("SET a 1; RESET; WAIT 0 1; PING"), "OK; RESET; 0; PONG");
     let pipeline = ["SET b 1; SET a 1"; 5].join("; ");
     let writers = ["SET a 1", "MSET a 1 b 1", &pipeline].map(|writes| {
@@ -126,7 +123,7 @@ fn without_durable_writes_no_wait_confirms_what_a_lost_primary_has_written() {
         writer.order(writes);
         writer
     });
-    nodes.restart(1);
+    nodes.start(1);
     await_that("the shard is back", || nodes.connect(0).ask("DEL a; GET a").ends_with("nil"));
     for mut writer in writers {
         assert_eq!(writer.ask("WAIT 0 1"), "0");
@@ -136,7 +133,7 @@ fn without_durable_writes_no_wait_confirms_what_a_lost_primary_has_written() {
 
 #[test]
 fn a_subscriber_at_a_promoted_replica_gets_nothing_from_the_former_primary() {
-    let nodes = Nodes::replicated(1, &[]);
+    let nodes = Hosts::replicated(1, &[]);
     await_that("the gateway serves", || nodes.connect(1).ask("SET key 0") == "OK");
     let mut subscriber = nodes.connect(1);
     subscriber.ask("SUBSCRIBE news");
@@ -148,7 +145,7 @@ fn a_subscriber_at_a_promoted_replica_gets_nothing_from_the_former_primary() {
 
 #[test]
 fn a_subscriber_is_closed_if_a_primary_that_it_never_reached_is_replaced() {
-    let mut nodes = Nodes::replicated(1, &[]);
+    let mut nodes = Hosts::replicated(1, &[]);
     nodes.kill(0);
     let mut subscriber = nodes.connect(1);
     assert_eq!(subscriber.ask("SUBSCRIBE news"), "[subscribe news 1]");
@@ -158,8 +155,8 @@ fn a_subscriber_is_closed_if_a_primary_that_it_never_reached_is_replaced() {
 
 #[test]
 fn an_outage_closes_a_new_subscriber_and_its_end_invalidates_a_broadcast_cache() {
-    let mut shop = Shop::unencrypted();
-    let hosts = shop.unencrypted_roles();
+    let mut shop = Hosts::unencrypted();
+    let hosts = shop.roles();
     let proxy = shop.proxy("");
     let [mut subscriber, mut tracker] = [(); 2].map(|()| proxy.log_in(&shop.password()));
     tracker.ask("HELLO 3; CLIENT TRACKING on BCAST");
@@ -170,10 +167,8 @@ fn an_outage_closes_a_new_subscriber_and_its_end_invalidates_a_broadcast_cache()
     assert!(invalidation.contains("invalidate nil"), "{invalidation}");
     assert!(subscriber.ask("SUBSCRIBE news").contains("LOADING"));
     assert_eq!(subscriber.hear(), "closed");
-    for host in hosts {
-        shop.start(host);
-    }
-    shop.unencrypted_roles();
+    shop.start_all(hosts);
+    shop.roles();
     assert_eq!(tracker.hear(), invalidation);
 }
 
@@ -212,7 +207,7 @@ fn compare_pipelines(client: &mut Client, seed: u64, goes_on: impl Fn(usize) -> 
 
 #[test]
 fn a_pipeline_with_transactions_gets_the_replies_of_one_server_through_faults() {
-    let mut shop = Shop::unencrypted();
+    let mut shop = Hosts::unencrypted();
     let proxy = shop.proxy("--wait-limit 20s");
     let mut client = proxy.log_in(&shop.password());
     let is_over = AtomicBool::new(false);
@@ -222,17 +217,17 @@ fn a_pipeline_with_transactions_gets_the_replies_of_one_server_through_faults() 
             compare_pipelines(&mut client, 1, |_| !is_over.load(Ordering::Relaxed) && Instant::now() < deadline)
         });
         for _ in 0..2 {
-            shop.run(binary(), "handover shop").must();
-            let [primary, ..] = shop.unencrypted_roles();
+            shop.tool("handover shop").must();
+            let [primary, ..] = shop.roles();
             shop.kill(primary);
             assert_eq!(proxy.log_in(&shop.password()).ask("DEL nothing"), "0");
             shop.start(primary);
-            shop.unencrypted_roles();
+            shop.roles();
         }
         is_over.store(true, Ordering::Relaxed);
     });
 
-    let [primary, replica, _] = shop.unencrypted_roles();
+    let [primary, replica, _] = shop.roles();
     let waits = || shop.client_at(primary, 6380).figure("sync_repl_waits");
     for mut client in [client, shop.client_at(replica, 6379)] {
         client.ask("HELLO 3; CLIENT TRACKING ON OPTIN");
@@ -248,8 +243,8 @@ fn a_pipeline_with_transactions_gets_the_replies_of_one_server_through_faults() 
 
 #[test]
 fn a_pipeline_with_transactions_for_several_shards_runs_as_a_few() {
-    let nodes = Nodes::cluster(3, 0, &["--cluster-databases", "16"]);
-    let proxy = Proxy::start(&nodes.node(0).address().to_string());
+    let nodes = Hosts::cluster(3, 0, &["--cluster-databases", "16"]);
+    let proxy = Server::proxy(&nodes.node(0).address().to_string());
     let of_all = |name| (0..3).map(|node| nodes.figure(node, name)).sum::<u64>();
     for (seed, address) in [(2, localhost(proxy.port())), (3, nodes.plain_address(1))] {
         let mut client = Client::connect(address, TIMEOUT).unwrap();
@@ -262,8 +257,8 @@ fn a_pipeline_with_transactions_for_several_shards_runs_as_a_few() {
 
 #[test]
 fn no_reply_to_a_subscriber_overtakes_an_acknowledged_message() {
-    let shop = Shop::unencrypted();
-    let [primary, replica, _] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let [primary, replica, _] = shop.roles();
     let mut publisher = shop.client_at(primary, 6379);
     for request in ["PING", "RESET", "QUIT"].repeat(30) {
         let mut subscriber = shop.client_at(replica, 6379);
@@ -276,10 +271,10 @@ fn no_reply_to_a_subscriber_overtakes_an_acknowledged_message() {
 
 #[test]
 fn blocked_clients_of_a_proxy_keep_their_order_through_a_failover() {
-    let mut shop = Shop::unencrypted();
-    let [primary, replica, other] = shop.unencrypted_roles();
+    let mut shop = Hosts::unencrypted();
+    let [primary, replica, other] = shop.roles();
     let proxy = shop.proxy("");
-    let blocked_at = |shop: &Shop, host| shop.client_at(host, 6380).ask("CLIENT LIST").matches(" cmd=blpop ").count();
+    let blocked_at = |shop: &Hosts, host| shop.client_at(host, 6380).ask("CLIENT LIST").matches(" cmd=blpop ").count();
     let mut workers = [(); 4].map(|()| proxy.log_in(&shop.password()));
     workers.swap(0, 2);
     for (earlier, worker) in workers.iter_mut().enumerate() {
@@ -294,7 +289,7 @@ fn blocked_clients_of_a_proxy_keep_their_order_through_a_failover() {
 
 #[test]
 fn a_cut_off_cache_is_emptied_before_its_ping_is_answered() {
-    let nodes = Nodes::replicated(1, &[]);
+    let nodes = Hosts::replicated(1, &[]);
     await_that("the gateway serves", || nodes.connect(1).ask("SET key 0") == "OK");
     let mut cache = nodes.connect(1);
     cache.ask("HELLO 3; CLIENT TRACKING ON; GET key");
@@ -306,8 +301,8 @@ fn a_cut_off_cache_is_emptied_before_its_ping_is_answered() {
 
 #[test]
 fn a_client_that_could_overlook_a_refusal_is_closed() {
-    let mut shop = Shop::unencrypted();
-    let hosts = shop.unencrypted_roles();
+    let mut shop = Hosts::unencrypted();
+    let hosts = shop.roles();
     let proxy = shop.proxy("--wait-limit 1s");
     let [mut silent, mut skipping, mut selecting] = [(); 3].map(|()| proxy.log_in(&shop.password()));
     silent.send("CLIENT REPLY OFF; INCR n");

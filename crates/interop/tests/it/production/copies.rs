@@ -1,28 +1,16 @@
 //! Tests what a store and a cache do with too few copies.
 
-use quorate_interop::{await_that, binary, is_redis_installed};
-use rustix::process::{Pid, Signal, kill_process};
-
-use super::{Shop, three_hosts};
+use quorate_interop::{Hosts, await_that};
 
 #[track_caller]
-fn await_status(shop: &Shop, host: u8, text: &str) {
+fn await_status(shop: &Hosts, host: usize, text: &str) {
     let line = format!("status --tls --cacert shop/ca.crt #.{host}:6380");
-    await_that(&format!("the status says '{text}'"), || shop.run(binary(), &line).out.contains(text));
-}
-
-fn three_hosts_of_cache() -> Shop {
-    let mut shop = Shop::new();
-    shop.init("--hosts #.1 #.2 #.3 --profile cache");
-    for host in 1..=3 {
-        shop.start(host);
-    }
-    shop
+    await_that(&format!("the status says '{text}'"), || shop.tool(&line).out.contains(text));
 }
 
 /// One replica is away, and the other does a long full sync. Also returns the primary.
-fn store_with_one_copy() -> (Shop, u8) {
-    let mut shop = three_hosts();
+fn store_with_one_copy() -> Option<(Hosts, usize)> {
+    let mut shop = Hosts::store("")?;
     let [primary, syncing, absent] = shop.roles();
     assert!(shop.ask(primary, 6380, "syncset alone").starts_with("ERR A replica stores a second copy"));
     let pairs = Vec::from_iter((0..600).map(|number| format!("{{old}}{number} 1")));
@@ -30,17 +18,14 @@ fn store_with_one_copy() -> (Shop, u8) {
     assert_eq!(shop.ask(primary, 6380, "config set rdb-key-save-delay 200000"), "OK");
     shop.kill(syncing);
     shop.kill(absent);
-    std::fs::remove_dir_all(shop.path(&format!("host{syncing}/appendonlydir"))).unwrap();
+    shop.lose_data(syncing);
     shop.start(syncing);
-    (shop, primary)
+    Some((shop, primary))
 }
 
 #[test]
 fn a_store_acknowledges_with_one_copy_only_after_the_operator_has_allowed_it() {
-    if !is_redis_installed() {
-        return;
-    }
-    let (shop, primary) = store_with_one_copy();
+    let Some((shop, primary)) = store_with_one_copy() else { return };
     await_that("a write gets the remedy", || {
         let reply = shop.ask(primary, 6380, "set order paid");
         assert_ne!(reply, "OK");
@@ -48,16 +33,13 @@ fn a_store_acknowledges_with_one_copy_only_after_the_operator_has_allowed_it() {
     });
     await_status(&shop, primary, "SYNCSET ALONE");
     await_that("the primary agrees", || shop.ask(primary, 6380, "syncset alone") == "OK");
-    await_that("writes go on", || shop.ask(primary, 6379, "set order paid") == "OK");
+    shop.await_write(primary, "set order paid");
     await_status(&shop, primary, "it is alone in its sync set");
 }
 
 #[test]
 fn heartbeats_stop_no_reads_while_a_store_has_one_copy() {
-    if !is_redis_installed() {
-        return;
-    }
-    let (shop, primary) = store_with_one_copy();
+    let Some((shop, primary)) = store_with_one_copy() else { return };
     await_status(&shop, primary, "SYNCSET ALONE");
     assert_eq!(shop.ask(primary, 6380, "config set repl-ping-replica-period 1"), "OK");
     let offset = || shop.ask(primary, 6380, "role").lines().nth(1).unwrap().to_owned();
@@ -68,31 +50,24 @@ fn heartbeats_stop_no_reads_while_a_store_has_one_copy() {
 
 #[test]
 fn the_last_host_with_the_keys_of_a_cache_joins_those_that_have_begun_empty() {
-    if !is_redis_installed() {
-        return;
-    }
-    let mut shop = three_hosts_of_cache();
+    let Some(mut shop) = Hosts::store("--profile cache") else { return };
     let [primary, first, second] = shop.roles();
     assert_eq!(shop.ask(first, 6379, "set page old"), "OK");
-    let process = Pid::from_raw(shop.servers[&primary].id().cast_signed()).unwrap();
-    kill_process(process, Signal::STOP).unwrap();
+    shop.signal(primary, "STOP");
     for host in [first, second] {
         shop.kill(host);
     }
     shop.start(first);
     shop.start(second);
-    await_that("two hosts take a write", || shop.ask(first, 6379, "set page new") == "OK");
-    kill_process(process, Signal::CONT).unwrap();
+    shop.await_write(first, "set page new");
+    shop.signal(primary, "CONT");
     shop.await_health("sync set of 3");
     assert_eq!(shop.ask(primary, 6379, "get page"), "new");
 }
 
 #[test]
 fn a_cache_returns_without_its_last_primary() {
-    if !is_redis_installed() {
-        return;
-    }
-    let mut shop = three_hosts_of_cache();
+    let Some(mut shop) = Hosts::store("--profile cache") else { return };
     let [primary, first, second] = shop.roles();
     assert_eq!(shop.ask(first, 6379, "set page old"), "OK");
     for host in [first, second, primary] {
@@ -100,7 +75,7 @@ fn a_cache_returns_without_its_last_primary() {
     }
     shop.start(first);
     shop.start(second);
-    await_that("two hosts take a write", || shop.ask(first, 6379, "set page new") == "OK");
+    shop.await_write(first, "set page new");
     shop.start(primary);
     shop.await_health("sync set of 3");
     assert_eq!(shop.ask(primary, 6379, "get page"), "new");

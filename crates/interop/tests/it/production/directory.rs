@@ -2,23 +2,18 @@
 
 use std::process::{Command, Stdio};
 
-use quorate_interop::{Process, Ran, await_that, binary, free_port, http, is_redis_installed};
+use quorate_interop::{Hosts, Process, Ran, await_that, binary, free_port, http, is_healthy, is_redis_installed};
 
 use super::guides::{await_output, shell};
-use super::{Shop, is_healthy, three_hosts};
 
-fn read(shop: &Shop, name: &str) -> String {
-    std::fs::read_to_string(shop.path(name)).unwrap()
-}
-
-fn start_copy(shop: &mut Shop, host: u8) {
+fn start_copy(shop: &mut Hosts, host: usize) {
     shop.run("cp", &format!("-a shop/#.{host} host{host}")).must();
     shop.start(host);
 }
 
 #[test]
 fn the_printed_steps_work_with_a_space_and_a_quote_in_the_path() {
-    let shop = Shop::new();
+    let shop = Hosts::empty();
     std::os::unix::fs::symlink(binary(), shop.path("quorate")).unwrap();
     let shell = |line: &str| {
         let mut shell = Command::new("sh");
@@ -26,7 +21,7 @@ fn the_printed_steps_work_with_a_space_and_a_quote_in_the_path() {
         shell
     };
     let step = |text: &str, start: &str| text.lines().find(|line| line.starts_with(start)).unwrap().to_owned();
-    let init = "quorate init \"Al's shop\" --hosts #.1 #.2 #.3".replace('#', &shop.network);
+    let init = shop.expand("quorate init \"Al's shop\" --hosts #.1 #.2 #.3");
     let steps = Ran::of(&mut shell(&init)).must();
     let starts = steps.lines().filter(|line| line.starts_with("  quorate server "));
     let _servers = Vec::from_iter(starts.map(|line| Process::start(shell(line).stdout(Stdio::null()))));
@@ -34,41 +29,41 @@ fn the_printed_steps_work_with_a_space_and_a_quote_in_the_path() {
         is_healthy(&Ran::of(&mut shell(&step(&steps, "  quorate status "))), "3 nodes")
     });
 
-    let config = read(&shop, "Al's shop/#.1/quorate.conf");
+    let config = shop.read("Al's shop/#.1/quorate.conf");
     let steps = Ran::of(&mut shell("quorate password \"Al's shop\"")).must();
     assert!(steps.contains("restart each running backup and link"), "{steps}");
     Ran::of(&mut shell(&step(&steps, "  quorate password "))).must();
-    assert_eq!(read(&shop, "Al's shop/#.1/quorate.conf"), config, "the file of a running server is its own");
+    assert_eq!(shop.read("Al's shop/#.1/quorate.conf"), config, "the file of a running server is its own");
 }
 
 #[test]
 fn a_former_standby_that_gets_a_standby_begins_as_the_source() {
-    let shop = Shop::new();
-    shop.run(binary(), "init east --hosts #.1 #.2 #.3").must();
-    shop.run(binary(), "init west --hosts #.4 #.5 #.6 --standby-of east").must();
-    shop.run(binary(), "init north --hosts #.7 #.8 #.9 --standby-of west").must();
-    assert!(read(&shop, "west/link/link.json").contains(r#""first_role": "source""#));
-    assert!(read(&shop, "west/link/link.json").contains(&format!(r#""peer": "{}.7:7400""#, shop.network)));
+    let shop = Hosts::empty();
+    shop.tool("init east --hosts #.1 #.2 #.3").must();
+    shop.tool("init west --hosts #.4 #.5 #.6 --standby-of east").must();
+    shop.tool("init north --hosts #.7 #.8 #.9 --standby-of west").must();
+    assert!(shop.read("west/link/link.json").contains(r#""first_role": "source""#));
+    assert!(shop.read("west/link/link.json").contains(&format!(r#""peer": "{}.7:7400""#, shop.network)));
 }
 
 #[test]
 fn the_directories_follow_the_password_the_certificates_and_the_hosts() {
-    let mut shop = Shop::new();
+    let mut shop = Hosts::empty();
     shop.init("--hosts #.1 #.2 #.3");
-    shop.run(binary(), "init west --hosts #.11 #.12 #.13 --standby-of shop").must();
+    shop.tool("init west --hosts #.11 #.12 #.13 --standby-of shop").must();
     for host in 1..=3 {
         start_copy(&mut shop, host);
     }
     shop.await_health("sync set of 3");
     let old_password = shop.password();
-    shop.run(binary(), "password shop").must();
+    shop.tool("password shop").must();
     assert_eq!(shop.run("grep", &format!("-rl {old_password} shop")).out, "");
 
     shop.init("--add #.4 #.5");
-    let lists = |shop: &Shop, host: u8| {
+    let lists = |shop: &Hosts, host: usize| {
         let address = format!("{}.{host}", shop.network);
         ["shop/hosts", "shop/#.1/quorate.conf", "shop/link/link.json", "shop/application/addresses", "shop/haproxy.cfg"]
-            .map(|name| read(shop, name).contains(&address))
+            .map(|name| shop.read(name).contains(&address))
     };
     assert_eq!(lists(&shop, 5), [true; 5]);
     start_copy(&mut shop, 4);
@@ -77,40 +72,40 @@ fn the_directories_follow_the_password_the_certificates_and_the_hosts() {
 
     let said = shop.init("--renew");
     let renewed = said.split(' ').nth(1).unwrap().trim_end_matches('.');
-    let certificate = read(&shop, &format!("{renewed}/#.1/node.crt"));
-    assert_eq!(read(&shop, "shop/#.1/node.crt"), certificate);
-    assert_eq!(read(&shop, "shop/link/node.crt"), certificate);
+    let certificate = shop.read(&format!("{renewed}/#.1/node.crt"));
+    assert_eq!(shop.read("shop/#.1/node.crt"), certificate);
+    assert_eq!(shop.read("shop/link/node.crt"), certificate);
     assert_eq!([4, 5].map(|host| shop.path(&format!("{renewed}/#.{host}")).exists()), [true, false], "{said}");
-    shop.run(binary(), said.lines().find_map(|line| line.strip_prefix("  quorate ")).unwrap()).must();
+    shop.tool(said.lines().find_map(|line| line.strip_prefix("  quorate ")).unwrap()).must();
     assert_eq!(lists(&shop, 5), [false; 5]);
 
-    shop.run(binary(), "init shop --remove #.4").require_refusal("still runs");
+    shop.tool("init shop --remove #.4").require_refusal("still runs");
     Ran::of(&mut shell(&shop, "cd shop/#.4 && quorate cluster leave . --timeout 1m")).must();
     assert_eq!(lists(&shop, 4), [false; 5]);
     await_output(&shop, "quorate password shop && quorate password shop --end-old", "");
     await_output(&shop, "quorate cluster leave shop/#.4 --cancel", "stays");
-    assert!(read(&shop, "shop/#.4/quorate.conf").contains(&shop.password()));
+    assert!(shop.read("shop/#.4/quorate.conf").contains(&shop.password()));
     assert_eq!(lists(&shop, 4), [true; 5]);
 }
 
 #[test]
 fn a_command_that_gets_the_wrong_kind_of_directory_names_the_right_one() {
-    let shop = Shop::new();
+    let shop = Hosts::empty();
     shop.init("--hosts #.1 #.2 #.3");
-    shop.run(binary(), "set-aside list shop").require_refusal("on each host");
-    shop.run(binary(), "password shop/#.1").require_refusal("the whole deployment");
+    shop.tool("set-aside list shop").require_refusal("on each host");
+    shop.tool("password shop/#.1").require_refusal("the whole deployment");
 }
 
 #[test]
 fn ports_zones_and_directives_reach_each_later_host_and_mistakes_are_named() {
-    let shop = Shop::new();
+    let shop = Hosts::empty();
     let said = shop.init("--hosts db1=a, db2=b,db3=c --port 6479 --set hz=11 --set timeout=5");
     assert!(said.contains("redis://default:PASSWORD@127.0.0.1:7100") && !said.contains("warning"), "{said}");
     shop.init("--metrics :: --set hz=12");
     assert!(shop.init("--add db4=a").contains("2 of 4 hosts are in the zone a"));
-    shop.run(binary(), "init west --hosts w1,w2,w3 --standby-of shop").require(0, "no host has a zone");
+    shop.tool("init west --hosts w1,w2,w3 --standby-of shop").require(0, "no host has a zone");
     for host in ["shop/db1", "shop/db4", "west/w1"] {
-        let config = read(&shop, &format!("{host}/quorate.conf"));
+        let config = shop.read(&format!("{host}/quorate.conf"));
         for line in
             ["hz 12", "timeout 5", "plain-tls-port 6479", "tls-port 6480", "metrics-port 9221", "metrics-bind ::"]
         {
@@ -126,9 +121,9 @@ fn ports_zones_and_directives_reach_each_later_host_and_mistakes_are_named() {
         ("shop/link/link.json", "w1:7500"),
         ("west/link/link.json", "w3:6480"),
     ] {
-        assert!(read(&shop, name).contains(part), "{name} lacks {part}");
+        assert!(shop.read(name).contains(part), "{name} lacks {part}");
     }
-    let plan = read(&shop, "shop/init.json");
+    let plan = shop.read("shop/init.json");
     for (line, error) in [
         ("shop --add db5", "db5 has no zone"),
         ("shop --add db5=A", "differ only in their case"),
@@ -140,17 +135,14 @@ fn ports_zones_and_directives_reach_each_later_host_and_mistakes_are_named() {
         ("other --hosts a=x b c", "b has no zone"),
         ("other --hosts a b c --port 50000", "not in 1..="),
     ] {
-        shop.run(binary(), &format!("init {line}")).require_refusal(error);
+        shop.tool(&format!("init {line}")).require_refusal(error);
     }
-    assert_eq!(read(&shop, "shop/init.json"), plan);
+    assert_eq!(shop.read("shop/init.json"), plan);
 }
 
 #[test]
 fn the_advice_of_the_dashboard_works_in_another_directory() {
-    if !is_redis_installed() {
-        return;
-    }
-    let mut shop = three_hosts();
+    let Some(mut shop) = Hosts::store("") else { return };
     let port = free_port();
     let _dashboard =
         Process::start(&mut shell(&shop, &format!("exec quorate dashboard shop --listen 127.0.0.1:{port}")));
@@ -173,27 +165,26 @@ fn no_version_of_the_config_file_ends_or_revives_a_password() {
     if !is_redis_installed() {
         return;
     }
-    let mut shop = Shop::new();
+    let mut shop = Hosts::empty();
     shop.init("--hosts #.1 #.2 #.3");
-    let original = read(&shop, "shop/#.1/quorate.conf");
+    let original = shop.read("shop/#.1/quorate.conf");
     let old = shop.password();
     for host in 1..=3 {
         start_copy(&mut shop, host);
     }
-    let accepts_old_with = |shop: &mut Shop, config: &str| {
-        shop.servers[&1].signal("-TERM");
-        shop.servers.get_mut(&1).unwrap().await_end();
+    let accepts_old_with = |shop: &mut Hosts, config: &str| {
+        shop[1].shut_down();
         std::fs::write(shop.path("host1/quorate.conf"), config).unwrap();
         shop.start(1);
         shop.roles();
         shop.ask(1, 6380, &format!("auth {old}")) == "OK"
     };
     shop.roles();
-    shop.run(binary(), "password shop").must();
+    shop.tool("password shop").must();
     await_that("the host has saved it", || shop.path("host1/shared-settings.conf").exists());
-    let newest = read(&shop, "shop/#.1/quorate.conf");
+    let newest = shop.read("shop/#.1/quorate.conf");
     assert!(accepts_old_with(&mut shop, &newest));
-    shop.run(binary(), "password shop --end-old").must();
+    shop.tool("password shop --end-old").must();
     assert_eq!(shop.ask(1, 6379, "config rewrite"), "OK");
     assert!(!accepts_old_with(&mut shop, &original));
 }

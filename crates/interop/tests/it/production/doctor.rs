@@ -2,19 +2,15 @@
 
 use std::fmt::Display;
 use std::net::SocketAddr;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_interop::cluster::lone;
 use quorate_interop::delay::distant;
 use quorate_interop::faults::{Load, SlowDisk};
-use quorate_interop::{
-    Nodes, Process, Server, TIMEOUT, Talk, Traffic, await_that, binary, free_port, localhost, tool, try_ask,
-};
+use quorate_interop::{Hosts, Server, TIMEOUT, Talk, Traffic, await_that, binary, free_port, localhost, tool, try_ask};
 use serde_json::Value;
-
-use super::Shop;
 
 /// The first cause, as `KIND at HOST: TEXT`.
 fn first_cause(target: &impl Display) -> String {
@@ -45,33 +41,32 @@ fn await_cause(target: impl Display, entrance: SocketAddr, requests: &str, parts
 
 #[test]
 fn a_healthy_store_has_no_cause_and_a_slow_disk_a_throttled_cpu_and_a_script_are_named_with_their_host() {
-    let mut shop = Shop::new();
+    let mut shop = Hosts::empty();
     shop.init("--hosts #.1 #.2 #.3 --no-tls");
     let disk = SlowDisk::default();
     shop.start(1);
     shop.start(2);
     let mut third = Command::new("env");
-    third.args(disk.prefix()).arg(binary()).arg("server").arg(shop.path("shop/#.3/quorate.conf"));
-    shop.servers.insert(3, Process::start(third.stdout(Stdio::null())));
-    await_that("the store is healthy", || shop.run(binary(), "status shop").is_ok());
+    third.args(disk.prefix()).arg(binary()).arg("server").arg(shop.home(3).join("quorate.conf"));
+    shop.start_as(3, &mut third);
+    await_that("the store is healthy", || shop.tool("status shop").is_ok());
     let work = String::from_iter((0..10).map(|key| format!("; SET key:{key}:# value; GET key:{key}:#")));
     let work = format!("AUTH {}{work}", shop.password());
-    let entrance = format!("{}.1:6379", shop.network).parse().unwrap();
-    let names =
-        |cause: &str| await_cause(shop.path("shop").display(), entrance, &work, &[&cause.replace('#', &shop.network)]);
+    let entrance = shop.socket_address(1, 6379);
+    let names = |cause: &str| await_cause(shop.path("shop").display(), entrance, &work, &[&shop.expand(&cause)]);
     names("none");
 
     disk.delay(Duration::from_millis(60));
     names("disk at #.3:6380");
-    await_that("the status names it", || shop.run(binary(), "status shop").out.contains(".3:6380  its disk is slow"));
+    await_that("the status names it", || shop.tool("status shop").out.contains(".3:6380  its disk is slow"));
     disk.delay(Duration::ZERO);
 
-    match Load::limit(&[shop.servers[&2].id()]) {
+    match Load::limit(&[shop[2].pid()]) {
         Ok(_limit) => names("throttled-cpu at #.2:6380"),
         Err(why) => println!("no CPU limit is possible here: {why}"),
     }
 
-    await_that("the store is healthy again", || shop.run(binary(), "status shop").is_ok());
+    await_that("the store is healthy again", || shop.tool("status shop").is_ok());
     let mut client = Client::connect(entrance, TIMEOUT).unwrap();
     client.order(&format!("AUTH {}; CLIENT SETNAME reports; CONFIG SET busy-reply-threshold 100", shop.password()));
     client.push(&["EVAL", "redis.call('SET', KEYS[1], 1) while true do end", "1", "a"]);
@@ -120,7 +115,7 @@ fn the_causes_in_the_work_of_applications_are_named() {
 
 #[test]
 fn requests_that_span_shards_and_a_slow_network_are_named() {
-    let cluster = Nodes::cluster(2, 0, &[]);
+    let cluster = Hosts::cluster(2, 0, &[]);
     let host = cluster.node(0).address();
     await_cause(host, cluster.plain_address(0), "MSET a # b #", &[&format!("spanning at {host}")]);
 

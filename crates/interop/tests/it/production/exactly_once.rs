@@ -16,14 +16,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{ChildStdout, Command, Stdio};
 
-use quorate_interop::harness::{Lan, are_possible};
+use quorate_interop::harness::are_possible;
+use quorate_interop::harness::fault::{Fault, between};
 use quorate_interop::peers::{node, node_in, python, python_in};
-use quorate_interop::{Process, Talk, await_that, binary, is_redis_installed};
+use quorate_interop::{Hosts, Process, Server, Talk, is_redis_installed, setting};
 use quorate_stdx::Rng;
 use serde_json::{Value, json};
-
-use super::Shop;
-use super::proxy::Proxy;
 
 /// With three shards, each has one of these hash tags.
 const TAGS: [&str; 3] = ["{b}", "{c}", "{a}"];
@@ -42,104 +40,54 @@ pub(super) enum Way {
     Proxy,
 }
 
-/// A deployment whose hosts count from 1. The clients are on the last host of the network.
+/// A store with a namespace for each host.
 pub(super) struct Site {
-    pub(super) proxy: Option<Proxy>,
-    pub(super) shop: Shop,
-    pub(super) lan: Lan,
-    pub(super) hosts: u8,
+    pub(super) proxy: Option<Server>,
+    pub(super) shop: Hosts,
+    hosts: usize,
 }
 
 impl Site {
-    pub(super) fn start(hosts: u8, way: Way) -> Site {
-        let mut shop = Shop::new();
-        shop.network = Lan::ip(0).to_string().rsplit_once('.').unwrap().0.to_owned();
-        shop.init(&format!("--hosts {}", Vec::from_iter((1..=hosts).map(|host| format!("#.{host}"))).join(" ")));
-        let mut site = Site { proxy: None, shop, lan: Lan::create(usize::from(hosts) + 1).unwrap(), hosts };
-        for host in 1..=hosts {
-            // Otherwise the cluster begins with one shard, and takes its time to give scattered slots to the others.
-            let path = site.shop.path(&format!("shop/#.{host}/quorate.conf"));
-            let mut config = std::fs::File::options().append(true).open(path).unwrap();
-            writeln!(config, "cluster-shards {}", hosts / 3).unwrap();
-            site.start_server(host);
-        }
-        site.await_health();
-        if way == Way::Proxy {
-            site.proxy = Some(site.as_client(|| site.shop.proxy("")));
-        }
-        site
+    pub(super) fn start(hosts: usize, way: Way) -> Site {
+        // Otherwise the cluster begins with one shard, and takes its time to give scattered slots to the others.
+        let shop = Hosts::apart(hosts).found(hosts, &format!("--set cluster-shards={}", hosts / 3));
+        shop.await_agreement();
+        Site { proxy: (way == Way::Proxy).then(|| shop.proxy("")), shop, hosts }
     }
 
     /// The IDs of the proxy's other clients.
     fn connections(&self) -> BTreeSet<String> {
         let Some(proxy) = &self.proxy else { return BTreeSet::new() };
-        let list = self.as_client(|| proxy.log_in(&self.shop.password()).ask("CLIENT LIST"));
+        let list = self.shop.log_in(proxy.address()).ask("CLIENT LIST");
         let others = list.lines().filter(|line| line.contains(" addr=127.") && !line.contains("cmd=client|list"));
         others.filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
     }
 
-    fn start_server(&mut self, host: u8) {
-        self.lan.within(usize::from(host) - 1, || self.shop.start(host)).unwrap();
+    pub(super) fn draw_host(&self, rng: &mut Rng, fits: impl Fn(usize) -> bool) -> usize {
+        (0..1000).map(|_| 1 + rng.below(self.hosts as u64) as usize).find(|host| fits(*host)).expect("no host fits")
     }
 
-    pub(super) fn as_client<R: Send>(&self, work: impl FnOnce() -> R + Send) -> R {
-        self.lan.within(self.hosts.into(), work).unwrap()
-    }
-
-    pub(super) fn await_health(&self) {
-        await_that("each shard has a sync set of 3", || {
-            let status = self.as_client(|| self.shop.run(binary(), "status --tls --cacert shop/ca.crt #.1:6380"));
-            // A primary that was cut off warns of the unacknowledged writes that it has set aside.
-            status.is_ok() && status.out.matches("sync set of 3").count() == usize::from(self.hosts / 3)
-        });
-    }
-
-    pub(super) fn draw_host(&self, rng: &mut Rng, fits: impl Fn(u8) -> bool) -> u8 {
-        (0..1000).map(|_| 1 + rng.below(self.hosts.into()) as u8).find(|host| fits(*host)).expect("no host fits")
-    }
-
-    pub(super) fn role(&self, host: u8) -> &'static str {
-        let role = self.as_client(|| self.shop.ask(host, 6380, "role"));
-        if role.starts_with("master") { "primary" } else { "replica" }
+    pub(super) fn role(&self, host: usize) -> &'static str {
+        if self.shop.leads(host) { "primary" } else { "replica" }
     }
 
     /// The fault lasts until `meanwhile` returns.
-    pub(super) fn suffer(&mut self, kind: &str, host: u8, meanwhile: impl FnOnce()) {
-        match kind {
-            "kill" => {
-                self.shop.kill(host);
-                meanwhile();
-                self.start_server(host);
-            }
-            "freeze" => {
-                self.shop.servers[&host].signal("-STOP");
-                meanwhile();
-                self.shop.servers[&host].signal("-CONT");
-            }
-            "cut" | "peers" | "clients" => {
-                let own = usize::from(host) - 1;
-                let clients = usize::from(self.hosts);
-                let machines = match kind {
-                    "peers" => 0..=clients - 1,
-                    "clients" => clients..=clients,
-                    _ => 0..=clients,
-                };
-                let others = machines.filter(|other| *other != own);
-                let ends = Vec::from_iter(others.flat_map(|other| [(own, other), (other, own)]));
-                self.lan.cut(&ends).unwrap();
-                meanwhile();
-                self.lan.mend(&ends).unwrap();
-            }
+    pub(super) fn suffer(&mut self, kind: &str, host: usize, meanwhile: impl FnOnce()) {
+        let fault = match kind {
+            "kill" => Fault::Kill(host),
+            "freeze" => Fault::Pause(host),
+            "cut" => Fault::Cut(between(host, 0..=self.hosts)),
+            "peers" => Fault::Cut(between(host, 1..=self.hosts)),
+            "clients" => Fault::Cut(between(host, [0])),
             "restart" => {
-                let server = self.shop.servers.get_mut(&host).unwrap();
-                server.signal("-TERM");
-                assert_eq!(server.await_end(), Some(0));
-                self.start_server(host);
-                meanwhile();
+                assert!(self.shop[host].shut_down());
+                self.shop.start(host);
+                return meanwhile();
             }
-            "none" => meanwhile(),
+            "none" => return meanwhile(),
             _ => panic!("QUORATE_FAULT_KINDS has the unknown kind {kind}"),
-        }
+        };
+        self.shop.suffer(&fault, meanwhile);
     }
 }
 
@@ -148,7 +96,7 @@ struct Library {
     process: Process,
     answers: BufReader<ChildStdout>,
     /// The host of each pair of clients. A pair moves only to get out of a fault's way.
-    gateways: [u8; 3],
+    gateways: [usize; 3],
 }
 
 impl Library {
@@ -157,20 +105,19 @@ impl Library {
         if let Some(proxy) = &site.proxy {
             program.env("PROXY_PORT", proxy.port().to_string());
         }
-        let mut process = site.as_client(|| Process::start(program.stdin(Stdio::piped()).stdout(Stdio::piped())));
+        let mut process = site.shop.within(0, || Process::start(program.stdin(Stdio::piped()).stdout(Stdio::piped())));
         let answers = BufReader::new(process.stdout.take().unwrap());
         Library { name, process, answers, gateways: TAGS.map(|_| site.draw_host(rng, |_| true)) }
     }
 
-    fn plans(&self, round: u64, keys: Keys, way: Way) -> Value {
-        let plan = |(index, host): (usize, &u8)| {
+    fn plans(&self, round: u64, keys: Keys, way: Way, network: &str) -> Value {
+        let plan = |(index, host): (usize, &usize)| {
             let key = |shift: usize, kind| format!("{}{kind}:{}:{round}:{index}", TAGS[(index + shift) % 3], self.name);
             let queues = match keys {
                 Keys::Together => vec![key(0, "queue")],
                 Keys::Apart => vec![key(1, "queue"), key(2, "empty")],
             };
-            let host =
-                if way == Way::Proxy { "127.0.0.1".to_owned() } else { Lan::ip(usize::from(*host) - 1).to_string() };
+            let host = if way == Way::Proxy { "127.0.0.1".to_owned() } else { format!("{network}.{host}") };
             json!({ "host": host, "counter": key(0, "counter"), "queues": queues })
         };
         // On one shard, further pairs at the same proxy would only add load.
@@ -224,10 +171,6 @@ fn summary(mut pauses: Vec<f64>) -> String {
     format!("median {:.2} s, longest {:.2} s", pauses[pauses.len() / 2], pauses[pauses.len() - 1])
 }
 
-fn number(variable: &str) -> Option<u64> {
-    std::env::var(variable).ok().map(|text| text.parse().unwrap())
-}
-
 /// `None` if a library is not installed.
 fn programs(way: Way) -> Option<Vec<(&'static str, Command)>> {
     let mut programs = vec![
@@ -242,32 +185,32 @@ fn programs(way: Way) -> Option<Vec<(&'static str, Command)>> {
     Some(programs)
 }
 
-fn play(hosts: u8, way: Way, keys: Keys, default_faults: u64) {
+fn play(hosts: usize, way: Way, keys: Keys, default_faults: u64) {
     let Some(programs) = programs(way) else { return };
     if !is_redis_installed() || !are_possible() {
         return;
     }
     let all_kinds = if way == Way::Proxy { "clients,freeze,peers,kill,cut,restart" } else { "kill,freeze,cut,restart" };
     let kinds = std::env::var("QUORATE_FAULT_KINDS").unwrap_or_else(|_| all_kinds.to_owned());
-    let rng = &mut Rng::new(number("QUORATE_SEED").unwrap_or(1));
+    let rng = &mut Rng::new(setting("QUORATE_SEED", 1));
     let mut site = Site::start(hosts, way);
     let libraries =
         &mut Vec::from_iter(programs.into_iter().map(|(name, program)| Library::start(&site, name, program, rng)));
     let mut tallies = BTreeMap::<String, Tally>::new();
-    for (round, kind) in (0..number("QUORATE_FAULTS").unwrap_or(default_faults)).zip(kinds.split(',').cycle()) {
+    for (round, kind) in (0..setting("QUORATE_FAULTS", default_faults)).zip(kinds.split(',').cycle()) {
         let role = if round >= 4 && rng.below(4) == 0 { "replica" } else { "primary" };
         let victim = site.draw_host(rng, |host| site.role(host) == role);
         for gateway in libraries.iter_mut().flat_map(|library| &mut library.gateways).filter(|host| **host == victim) {
             *gateway = site.draw_host(rng, |host| host != victim);
         }
-        order_all(libraries, |library| library.plans(round, keys, way));
+        order_all(libraries, |library| library.plans(round, keys, way, &site.shop.network));
         await_progress(libraries);
 
         println!("fault {round}: {kind} of host {victim}, a {role}");
         let tally = tallies.entry(format!("{kind} {role}")).or_default();
         let connections = site.connections();
         site.suffer(kind, victim, || await_progress(libraries));
-        site.await_health();
+        site.shop.await_agreement();
         await_progress(libraries);
         for id in connections.difference(&site.connections()) {
             tally.findings.push(json!({ "kind": "closed", "text": id }));

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use quorate_interop::examples::{ALL, Example, await_steps, build, take_findings};
 use quorate_interop::harness::are_possible;
+use quorate_interop::harness::fault::{Fault, between};
 use quorate_interop::local::Local;
 use quorate_interop::{
-    Talk, assert_in_time, binary, connect, is_redis_installed, items, localhost, setting, shown, try_ask,
+    Hosts, Talk, assert_in_time, connect, is_redis_installed, items, localhost, setting, shown, try_ask,
 };
 use quorate_stdx::Rng;
 
-use super::Shop;
 use super::exactly_once::{Site, Way};
 
 const BLIP: Duration = Duration::from_secs(1);
@@ -71,18 +71,12 @@ fn require_steps(examples: &mut [Example]) {
     assert_in_time!(stuck.is_empty(), "{stuck:?} succeed no more");
 }
 
-fn suffer(site: &mut Site, kind: &str, host: u8, meanwhile: impl FnOnce()) {
+fn suffer(site: &mut Site, kind: &str, host: usize, meanwhile: impl FnOnce()) {
     match kind {
         "handover" => {
-            site.as_client(|| site.shop.run(binary(), &format!("handover --login shop #.{host}:6380")).must());
+            site.shop.tool(&format!("handover --login shop #.{host}:6380")).must();
         }
-        "blip" => {
-            let proxy = usize::from(site.hosts);
-            let ends = Vec::from_iter((0..proxy).flat_map(|host| [(proxy, host), (host, proxy)]));
-            site.lan.cut(&ends).unwrap();
-            std::thread::park_timeout(BLIP);
-            site.lan.mend(&ends).unwrap();
-        }
+        "blip" => site.shop.suffer(&Fault::Cut(between(0, site.shop.hosts())), || std::thread::park_timeout(BLIP)),
         _ => site.suffer(kind, host, meanwhile),
     }
 }
@@ -93,7 +87,7 @@ fn report(site: &Site, examples: &[Example]) {
         println!("{}", example.summary());
     }
     let proxy = site.proxy.as_ref().unwrap();
-    let info = site.as_client(|| proxy.log_in(&site.shop.password()).ask("INFO gateway"));
+    let info = site.shop.log_in(proxy.address()).ask("INFO gateway");
     for line in info.lines() {
         if PROXY_COUNTERS.iter().any(|counter| line.starts_with(counter)) {
             println!("{line}");
@@ -101,7 +95,7 @@ fn report(site: &Site, examples: &[Example]) {
     }
 }
 
-fn play_behind_a_proxy(hosts: u8, names: Vec<String>) {
+fn play_behind_a_proxy(hosts: usize, names: Vec<String>) {
     if !is_redis_installed() || !are_possible() {
         return;
     }
@@ -111,7 +105,7 @@ fn play_behind_a_proxy(hosts: u8, names: Vec<String>) {
     let mut site = Site::start(hosts, Way::Proxy);
     let address = localhost(site.proxy.as_ref().unwrap().port()).to_string();
     let password = site.shop.password();
-    let examples = &mut site.as_client(|| programs.start("single", &[address], Some(&password)));
+    let examples = &mut site.shop.within(0, || programs.start("single", &[address], Some(&password)));
     require_steps(examples);
     let mut findings = 0;
     for (round, kind) in (0..setting("QUORATE_FAULTS", 1)).zip(kinds.split(',').cycle()) {
@@ -120,7 +114,7 @@ fn play_behind_a_proxy(hosts: u8, names: Vec<String>) {
         let victim = site.draw_host(rng, |host| site.role(host) == role);
         println!("fault {round}: {kind} of host {victim}, a {role}");
         suffer(&mut site, kind, victim, || require_steps(examples));
-        site.await_health();
+        site.shop.await_agreement();
         require_steps(examples);
         for finding in take_findings(examples) {
             println!("  {finding}");
@@ -162,8 +156,8 @@ fn require_exclusion(findings: &[String]) {
 
 fn outlast_at_a_store(client: &str, port: u16) {
     let Some(mut programs) = chosen().and_then(Programs::build) else { return };
-    let mut shop = Shop::unencrypted();
-    let [primary, ..] = shop.unencrypted_roles();
+    let mut shop = Hosts::unencrypted();
+    let [primary, ..] = shop.roles();
     let addresses = [1, 2, 3].map(|host| format!("{}.{host}:{port}", shop.network));
     let examples = programs.start(client, &addresses, Some(&shop.password()));
     require_exclusion(&outlast(examples, || shop.kill(primary)));

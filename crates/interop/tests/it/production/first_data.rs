@@ -2,41 +2,36 @@
 
 use std::fs;
 
-use quorate_interop::{Make, Server, await_that, binary};
-
-use super::Shop;
+use quorate_interop::{Hosts, Make, Server, await_that};
 
 #[test]
 fn a_snapshot_of_redis_becomes_a_store_whose_password_file_may_end_in_blanks() {
     let Some(redis) = Server::of(Make::Redis, &[]) else { return };
     redis.order("SET order paid; SELECT 3; SET session 1 EX 1000; SAVE");
-    let mut shop = Shop::new();
+    let shop = Hosts::empty();
     let snapshot = fs::read(redis.directory().join("dump.rdb")).unwrap();
     fs::write(shop.path("dump.rdb"), &snapshot[..snapshot.len() - 12]).unwrap();
-    shop.run(binary(), "init shop --hosts a b c --from dump.rdb").require_refusal("no snapshot that Quorate can load");
+    shop.tool("init shop --hosts a b c --from dump.rdb").require_refusal("no snapshot that Quorate can load");
     fs::write(shop.path("dump.rdb"), snapshot).unwrap();
-    shop.run(binary(), "init shop --hosts a b c --from dump.rdb --set appendonly=no").require_refusal("appendonly yes");
-    shop.init("--hosts #.1 #.2 #.3 --from dump.rdb");
-    for host in 1..=3 {
-        shop.start(host);
-    }
+    shop.tool("init shop --hosts a b c --from dump.rdb --set appendonly=no").require_refusal("appendonly yes");
+    let shop = shop.found(3, "--from dump.rdb");
     shop.await_health("sync set of 3");
     assert_eq!([shop.ask(2, 6379, "get order"), shop.ask(3, 6379, "-n 3 persist session")], ["paid", "1"]);
 
     let password = shop.password();
     fs::write(shop.path("shop/password"), format!("{password} \t\r\n \n")).unwrap();
     super::guides::await_output(&shop, "quorate cli shop get order", "paid");
-    shop.run(binary(), "init shop --set dashboard=7379").require_refusal("run quorate dashboard");
-    shop.run(binary(), "init shop --set memory-limit=4").require_refusal("add a unit");
+    shop.tool("init shop --set dashboard=7379").require_refusal("run quorate dashboard");
+    shop.tool("init shop --set memory-limit=4").require_refusal("add a unit");
     assert!(shop.init("--set hz=20").contains("send CONFIG SET again"));
     shop.init("--add #.4");
-    assert!(fs::read_to_string(shop.path("shop/#.4/quorate.conf")).unwrap().contains(&format!("\"{password}\"")));
+    assert!(shop.read("shop/#.4/quorate.conf").contains(&format!("\"{password}\"")));
 
-    let plan = fs::read_to_string(shop.path("shop/init.json")).unwrap();
+    let plan = shop.read("shop/init.json");
     for (wrong, cause) in [("\"yes\"", "the field \"tls\" in shop/init.json is invalid"), ("true,,", "at line")] {
         fs::write(shop.path("shop/init.json"), plan.replace("true", wrong)).unwrap();
-        shop.run(binary(), "status shop").require_refusal(cause);
-        shop.run(binary(), "init shop --add #.5").require_refusal(cause);
+        shop.tool("status shop").require_refusal(cause);
+        shop.tool("init shop --add #.5").require_refusal(cause);
     }
 }
 
@@ -57,14 +52,12 @@ fn a_copy_with_a_hole_is_refused_and_its_advice_keeps_the_earlier_writes() {
     bytes[start..start + 1000].fill(0);
     fs::write(log, bytes).unwrap();
 
-    let mut shop = Shop::new();
+    let mut shop = Hosts::empty();
     let options = format!("--hosts #.1 #.2 #.3 --from {}", original.directory().display());
-    let refusal = shop.run(binary(), &format!("init shop {options}"));
+    let refusal = shop.tool(&format!("init shop {options}"));
     refusal.require_refusal("is damaged from byte");
     super::guides::await_output(&shop, refusal.said().lines().last().unwrap(), "");
     shop.init(&options);
-    for host in 1..=3 {
-        shop.start(host);
-    }
+    shop.start_all(1..=3);
     super::guides::await_output(&shop, "quorate cli shop mget order page", "paid\n\n");
 }

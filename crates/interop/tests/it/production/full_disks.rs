@@ -7,9 +7,7 @@ use std::time::{Duration, Instant};
 
 use quorate_interop::Make::Ours;
 use quorate_interop::harness::Disk;
-use quorate_interop::{Ran, Server, assert_in_time, await_data, await_that, binary, is_redis_installed};
-
-use super::{Shop, three_hosts};
+use quorate_interop::{Hosts, Ran, Server, assert_in_time, await_data, await_that, is_redis_installed};
 
 const ALWAYS: &str = "appendonly yes\nappendfsync always\nsave ''";
 const MIB: usize = 1 << 20;
@@ -32,39 +30,23 @@ fn on(disk: &Disk, lines: &str) -> Server {
     server
 }
 
-fn status(shop: &Shop) -> String {
-    shop.run(binary(), "status --tls --cacert shop/ca.crt #.1:6380").said()
-}
-
-fn primary(shop: &Shop) -> u8 {
-    shop.await_health("sync set of 3");
-    (1..=3).find(|host| shop.ask(*host, 6380, "role").starts_with("master")).unwrap()
-}
-
-fn kill_and_start_all(shop: &mut Shop) {
-    shop.servers.clear();
-    for host in 1..=3 {
-        shop.start(host);
-    }
-}
-
 #[test]
 fn a_store_serves_reads_with_any_disks_full_and_writes_while_two_have_room() {
     let Some(disks) = (0..3).map(|_| disk()).collect::<Option<Vec<Disk>>>() else { return };
     if !is_redis_installed() {
         return;
     }
-    let mut shop = Shop::new();
+    let mut shop = Hosts::empty();
     shop.init("--hosts #.1 #.2 #.3");
     for (host, disk) in (1..).zip(&disks) {
         Ran::of(Command::new("cp").arg("-aT").arg(shop.path(&format!("shop/#.{host}"))).arg(disk.path())).must();
         std::os::unix::fs::symlink(disk.path(), shop.path(&format!("host{host}"))).unwrap();
         shop.start(host);
     }
-    let fill = |host: u8| disks[usize::from(host) - 1].set_full(true).unwrap();
-    let is_readable = |shop: &Shop| (1..=3).all(|host| shop.ask(host, 6379, "get order") == "paid");
+    let fill = |host: usize| disks[usize::from(host) - 1].set_full(true).unwrap();
+    let is_readable = |shop: &Hosts| (1..=3).all(|host| shop.ask(host, 6379, "get order") == "paid");
 
-    let first = primary(&shop);
+    let first = shop.roles()[0];
     let filled_at = std::time::Instant::now();
     fill(first);
     await_that("a replica has taken over", || {
@@ -73,28 +55,29 @@ fn a_store_serves_reads_with_any_disks_full_and_writes_while_two_have_room() {
         assert!(has_waited || !replies.contains("MISCONF"), "{replies}");
         shop.ask(first, 6380, "role").starts_with("slave")
     });
-    await_that("the store takes writes", || shop.ask(first, 6379, "set order paid") == "OK");
+    shop.await_write(first, "set order paid");
 
-    let second = (1..=3).find(|host| shop.ask(*host, 6380, "role").starts_with("master")).unwrap();
+    let second = shop.primary();
     fill(6 - first - second);
     await_that("writes are refused", || shop.ask(first, 6379, "set other 1").contains("replicas are full"));
     await_data("all hosts serve reads", || is_readable(&shop));
 
     await_that("the primary may go on alone", || shop.ask(second, 6380, "syncset alone") == "OK");
-    await_that("it takes writes", || shop.ask(first, 6379, "set other 1") == "OK");
+    shop.await_write(first, "set other 1");
 
     fill(second);
-    await_that("status names all disks", || status(&shop).matches("its disk is full").count() == 3);
+    await_that("status names all disks", || shop.status().said().matches("its disk is full").count() == 3);
     let large_user = format!("acl setuser app ~{}", "x".repeat(20_000));
     await_that("a change is reported as unsaved", || shop.ask(1, 6379, &large_user).starts_with("MISCONF"));
-    kill_and_start_all(&mut shop);
+    shop.kill_all();
+    shop.start_all(1..=3);
     await_data("all hosts serve reads after a restart", || is_readable(&shop));
     await_that("writes are refused", || shop.ask(1, 6379, "set other 2").starts_with("MISCONF"));
 
     for disk in &disks {
         disk.set_full(false).unwrap();
     }
-    await_that("writes resume", || shop.ask(1, 6379, "set other 3") == "OK");
+    shop.await_write(1, "set other 3");
     shop.await_health("sync set of 3");
 }
 
@@ -192,11 +175,8 @@ fn a_server_writes_damaged_files_again_before_it_ends() {
 #[test]
 fn a_store_writes_its_deleted_files_again_and_reports_what_it_cannot_mend() {
     const FILES: [&str; 3] = ["nodes.conf", "sync-set.conf", "sync-set.proof"];
-    if !is_redis_installed() {
-        return;
-    }
-    let mut shop = three_hosts();
-    assert_eq!(shop.ask(primary(&shop), 6379, "set order paid"), "OK");
+    let Some(mut shop) = Hosts::store("") else { return };
+    assert_eq!(shop.ask(shop.roles()[0], 6379, "set order paid"), "OK");
     let homes = [1, 2, 3].map(|host| shop.path(&format!("host{host}")));
     for home in &homes {
         for name in FILES {
@@ -208,14 +188,15 @@ fn a_store_writes_its_deleted_files_again_and_reports_what_it_cannot_mend() {
         await_that(&format!("{name} is back"), || homes.iter().all(|home| home.join(name).exists()));
     }
     shop.await_health("sync set of 3");
-    kill_and_start_all(&mut shop);
-    await_data("the key is there", || shop.ask(1, 6379, "get order") == "paid");
+    shop.kill_all();
+    shop.start_all(1..=3);
+    shop.await_reply(1, "get order", "paid");
 
     shop.await_health("sync set of 3");
     fs::rename(&homes[1], shop.path("elsewhere")).unwrap();
     assert_eq!(shop.ask(3, 6380, "config set appendonly no"), "OK");
     assert_eq!(shop.ask(1, 6380, "config set appendfsync everysec"), "OK");
     for text in ["Move the directory back", "Set appendonly yes", "Set appendfsync always"] {
-        await_that(&format!("status says: {text}"), || status(&shop).contains(text));
+        await_that(&format!("status says: {text}"), || shop.status().said().contains(text));
     }
 }

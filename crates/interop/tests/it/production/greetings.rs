@@ -1,9 +1,7 @@
 //! Tests the replies by which a library sets itself up, at each way into a store.
 
 use quorate_client::Client;
-use quorate_interop::{Talk, await_that, fields, items};
-
-use super::Shop;
+use quorate_interop::{Hosts, Talk, await_that, fields, items};
 
 fn reports(client: &mut Client, version: &str) -> bool {
     fields(&client.reply("HELLO"))["version"] == version && client.info("redis_version") == version
@@ -11,7 +9,7 @@ fn reports(client: &mut Client, version: &str) -> bool {
 
 #[test]
 fn each_way_in_reports_the_version_of_the_directive() {
-    let shop = Shop::unencrypted();
+    let shop = Hosts::unencrypted();
     let proxy = shop.proxy("");
     let mut proxied = proxy.log_in(&shop.password());
     let mut direct = [6379, 6380, 26379, 26380].map(|port| shop.client_at(2, port));
@@ -36,7 +34,7 @@ fn each_way_in_reports_the_version_of_the_directive() {
 /// From version 8 on, rueidis asks CLUSTER SHARDS in place of CLUSTER SLOTS, and forgets the nodes that are not online.
 #[test]
 fn the_empty_replicas_of_a_new_store_are_online() {
-    let shop = Shop::unencrypted();
+    let shop = Hosts::unencrypted();
     let mut client = shop.client_at(1, 6380);
     await_that("three nodes are online", || {
         let shards = client.reply("CLUSTER SHARDS");

@@ -3,9 +3,7 @@
 
 use std::process::{Command, Stdio};
 
-use quorate_interop::{Make, Process, Ran, Server, await_that, binary, is_redis_installed, repository};
-
-use super::{Shop, three_hosts};
+use quorate_interop::{Hosts, Make, Process, Ran, Server, await_that, binary, is_redis_installed, repository};
 
 /// The indented lines of `PAGE` or `PAGE#Heading` outside of its samples of output, without their comments.
 pub(super) fn commands(place: &str) -> Vec<String> {
@@ -31,23 +29,21 @@ pub(super) fn commands(place: &str) -> Vec<String> {
 }
 
 /// `#` stands for the network.
-pub(super) fn shell(shop: &Shop, line: &str) -> Command {
+pub(super) fn shell(shop: &Hosts, line: &str) -> Command {
     let _ = std::os::unix::fs::symlink(binary(), shop.path("quorate"));
     let mut shell = Command::new("sh");
-    shell
-        .args(["-c", &format!("PATH=$PWD:$PATH; {}", line.replace('#', &shop.network))])
-        .current_dir(shop.place.path());
+    shell.args(["-c", &format!("PATH=$PWD:$PATH; {}", shop.expand(&line))]).current_dir(shop.place.path());
     shell.env_remove("REDISCLI_AUTH").env_remove("QUORATE_AUTH").stdin(Stdio::null());
     shell
 }
 
 #[track_caller]
-fn must(shop: &Shop, line: &str) -> String {
+fn must(shop: &Hosts, line: &str) -> String {
     Ran::of(&mut shell(shop, line)).must()
 }
 
 #[track_caller]
-pub(super) fn await_output(shop: &Shop, line: &str, text: &str) {
+pub(super) fn await_output(shop: &Hosts, line: &str, text: &str) {
     await_that(&format!("{line} succeeds with {text:?}"), || {
         let ran = Ran::of(&mut shell(shop, line));
         if !ran.is_ok() {
@@ -58,7 +54,7 @@ pub(super) fn await_output(shop: &Shop, line: &str, text: &str) {
 }
 
 /// Writes a tail with one write, in a directory that may be new.
-pub(super) fn set_aside(shop: &Shop, directory: &str) -> &'static str {
+pub(super) fn set_aside(shop: &Hosts, directory: &str) -> &'static str {
     let name = "1798597000-3f2a9c0d41be-60-80.aof";
     std::fs::create_dir_all(shop.path(directory)).unwrap();
     std::fs::write(shop.path(directory).join(name), "*3\r\n$3\r\nSET\r\n$4\r\nlate\r\n$1\r\n1\r\n").unwrap();
@@ -75,7 +71,7 @@ fn no_command_needs_a_variable_an_option_for_tls_or_the_own_port() {
 
 #[test]
 fn each_command_for_maintenance_works() {
-    let mut shop = three_hosts();
+    let Some(mut shop) = Hosts::store("") else { return };
     shop.init("--add #.6");
     shop.start(6);
     await_output(&shop, "quorate status shop", "4 nodes");
@@ -91,7 +87,7 @@ fn roles_are_stored_after_a_handover_without_a_cluster() {
     if !is_redis_installed() {
         return;
     }
-    let shop = Shop::new();
+    let shop = Hosts::empty();
     let primary = Server::configured(Make::Ours, "");
     let replica = primary.replica("");
     await_that("the replica is linked", || replica.is_linked());
@@ -107,10 +103,7 @@ fn roles_are_stored_after_a_handover_without_a_cluster() {
 
 #[test]
 fn each_command_for_backups_works() {
-    if !is_redis_installed() {
-        return;
-    }
-    let shop = three_hosts();
+    let Some(shop) = Hosts::store("") else { return };
     must(&shop, "ln -s shop new-shop");
     await_output(&shop, "quorate cli shop set hello world", "OK");
     let mut instant = String::new();
@@ -142,7 +135,7 @@ fn each_command_for_backups_works() {
 
 #[test]
 fn each_command_for_a_standby_works() {
-    let mut shop = Shop::new();
+    let mut shop = Hosts::empty();
     // `standby.rs` has sites with TLS.
     must(&shop, "quorate init east --hosts #.1 #.2 #.3 --no-tls");
     let mut links = Vec::new();
@@ -181,7 +174,7 @@ fn each_command_for_a_standby_works() {
 
 #[test]
 fn links_of_other_deployments_share_a_file_with_the_secret() {
-    let shop = Shop::new();
+    let shop = Hosts::empty();
     let [east, west] = [(); 2].map(|()| Server::start(&[]));
     let lines = Vec::from_iter(commands("standby").into_iter().filter(|line| line.contains("secret")));
     must(&shop, &lines[0]);

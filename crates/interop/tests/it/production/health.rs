@@ -5,30 +5,25 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
-use quorate_interop::{Process, TIMEOUT, alerts, await_that, binary, is_redis_installed, peers, repository};
+use quorate_interop::{Hosts, TIMEOUT, alerts, await_that, binary, is_redis_installed, peers, repository};
 
-use super::Shop;
-
-const HOSTS: [u8; 3] = [1, 2, 3];
+const HOSTS: [usize; 3] = [1, 2, 3];
 const OPTIONS: &str = "--network-threads 1 --supervised systemd --enable-debug-command yes";
 
 /// The socket on which systemd hears a server.
 struct Systemd(UnixDatagram);
 
 impl Systemd {
-    fn start(shop: &mut Shop, host: u8) -> Systemd {
-        let home = shop.path(&format!("host{host}"));
-        if !home.exists() {
-            std::fs::rename(shop.path(&format!("shop/#.{host}")), &home).unwrap();
-        }
+    fn start(shop: &mut Hosts, host: usize) -> Systemd {
+        let home = shop.home(host);
         let path = home.join("notify");
         let _ = std::fs::remove_file(&path);
         let socket = UnixDatagram::bind(&path).unwrap();
         socket.set_nonblocking(true).unwrap();
-        let log = std::fs::File::options().append(true).create(true).open(home.join("log")).unwrap();
+
         let mut command = Command::new(binary());
         command.arg("server").arg(home.join("quorate.conf")).args(OPTIONS.split(' '));
-        shop.servers.insert(host, Process::start(command.env("NOTIFY_SOCKET", path).stdout(log)));
+        shop.start_as(host, command.env("NOTIFY_SOCKET", path));
         Systemd(socket)
     }
 
@@ -47,16 +42,8 @@ impl Systemd {
     }
 }
 
-/// Waits for a healthy deployment. Returns its primary, and then its replicas.
-fn roles(shop: &Shop) -> [u8; 3] {
-    shop.await_health("sync set of 3");
-    let mut hosts = HOSTS;
-    hosts.sort_by_cached_key(|host| shop.ask(*host, 6380, "info replication").contains("role:slave"));
-    hosts
-}
-
 /// The body of a page at the metrics port.
-fn page(shop: &Shop, host: u8, path: &str) -> String {
+fn page(shop: &Hosts, host: usize, path: &str) -> String {
     let mut stream = TcpStream::connect(format!("{}.{host}:9121", shop.network)).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).unwrap();
@@ -66,9 +53,9 @@ fn page(shop: &Shop, host: u8, path: &str) -> String {
 }
 
 #[track_caller]
-fn await_report(shop: &Shop, code: i32, text: &str, firing: &[&str]) {
+fn await_report(shop: &Hosts, code: i32, text: &str, firing: &[&str]) {
     await_that(&format!("the status says '{text}'"), || {
-        let status = shop.run(binary(), "status --tls --cacert shop/ca.crt #.1:6380");
+        let status = shop.status();
         status.code == Some(code) && status.out.contains(text)
     });
     await_that(&format!("the alerts {firing:?} fire"), || {
@@ -83,13 +70,13 @@ fn a_missing_successor_and_a_gateway_that_is_cut_off_are_reported() {
     if !is_redis_installed() || !peers::has_program("promtool") {
         return;
     }
-    let mut shop = Shop::new();
+    let mut shop = Hosts::empty();
     shop.init("--hosts #.1 #.2 #.3 --profile cache");
     for systemd in HOSTS.map(|host| Systemd::start(&mut shop, host)) {
         systemd.await_ready();
     }
-    let order = |host: u8, line: &str| assert_eq!(shop.ask(host, 6380, line), "OK");
-    let [_, replica, _] = roles(&shop);
+    let order = |host: usize, line: &str| assert_eq!(shop.ask(host, 6380, line), "OK");
+    let [_, replica, _] = shop.roles();
     order(replica, "config set cluster-replica-no-failover yes");
     await_report(&shop, 0, "could not take over: it has cluster-replica-no-failover", &[]);
     for host in HOSTS {
@@ -98,8 +85,7 @@ fn a_missing_successor_and_a_gateway_that_is_cut_off_are_reported() {
     await_report(&shop, 1, "none of its replicas could take over", &["QuorateCannotTakeOver"]);
 
     // From now on the roles stay, also on a busy machine.
-    let is_primary = |host: &u8| shop.ask(*host, 6380, "info replication").contains("role:master");
-    let primary = HOSTS.into_iter().find(is_primary).unwrap();
+    let primary = shop.primary();
     let other = HOSTS.into_iter().find(|host| ![primary, replica].contains(host)).unwrap();
     order(other, "config set masterauth wrong");
     order(replica, &format!("debug drop-from #.{primary}"));
@@ -121,16 +107,16 @@ fn hosts_start_one_after_the_other_and_a_restarted_one_is_ready_only_with_all_da
     if !is_redis_installed() {
         return;
     }
-    let mut shop = Shop::new();
+    let mut shop = Hosts::empty();
     shop.init("--hosts #.1 #.2 #.3");
     for host in HOSTS {
         Systemd::start(&mut shop, host).await_ready();
     }
-    let [primary, replica, other] = roles(&shop);
+    let [primary, replica, other] = shop.roles();
     shop.kill(replica);
-    await_that("the others take a write", || shop.ask(primary, 6379, "mset a 1 b 2 c 3") == "OK");
+    shop.await_write(primary, "mset a 1 b 2 c 3");
     // Without its files it needs a full sync, which takes a second for each key.
-    std::fs::remove_dir_all(shop.path(&format!("host{replica}/appendonlydir"))).unwrap();
+    shop.lose_data(replica);
     for host in [primary, other] {
         assert_eq!(shop.ask(host, 6380, "config set rdb-key-save-delay 1000000"), "OK");
     }
@@ -138,9 +124,7 @@ fn hosts_start_one_after_the_other_and_a_restarted_one_is_ready_only_with_all_da
     assert_eq!(shop.ask(replica, 6380, "dbsize"), "3", "{heard}");
     assert!(heard.contains("EXTEND_TIMEOUT_USEC") && heard.ends_with("accept connectionsREADY=1"), "{heard}");
 
-    for host in HOSTS {
-        shop.kill(host);
-    }
+    shop.kill_all();
     for host in [other, replica, primary] {
         Systemd::start(&mut shop, host).await_ready();
     }
@@ -158,7 +142,7 @@ fn no_unit_gives_up_restarting() {
 
 #[test]
 fn a_host_is_ready_only_when_the_store_has_formed() {
-    let mut shop = Shop::new();
+    let mut shop = Hosts::empty();
     shop.init("--hosts #.1 #.2 #.3");
     let [systemd, _] = [1, 2].map(|host| Systemd::start(&mut shop, host));
     // systemd must go on to start the last host.

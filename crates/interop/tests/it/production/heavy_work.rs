@@ -1,35 +1,31 @@
 //! Heavy work at a healthy store.
 
 use quorate_client::Client;
-use quorate_interop::{Talk, assert_in_time, await_data, await_that};
+use quorate_interop::{Hosts, Talk, assert_in_time, await_data, await_that};
 use quorate_stdx::info::field;
-
-use super::Shop;
 
 #[test]
 fn a_rename_copies_its_value_only_for_an_old_backup_and_each_member_keeps_the_backlog_for_that() {
-    let mut shop = Shop::unencrypted();
-    let [primary, ..] = shop.unencrypted_roles();
+    let mut shop = Hosts::unencrypted();
+    let [primary, ..] = shop.roles();
     let mut client = shop.client_at(primary, 6379);
     let numbers = String::from_iter((0..200_000_u64).map(|number| (number * number).to_string()));
     let length = numbers.len().to_string();
     client.ask_words(&["SET", "a", &numbers]);
-    let logged_by = |shop: &Shop, primary, requests| {
+    let logged_by = |shop: &Hosts, primary, requests| {
         let mut node = shop.client_at(primary, 6380);
         let before = node.figure("master_repl_offset");
         shop.client_at(primary, 6379).ask(requests);
         node.figure("master_repl_offset") - before
     };
     assert!(logged_by(&shop, primary, "RENAME a b; MULTI; RENAMENX b c; SET d 1; EXEC") < 10_000);
-    for server in shop.servers.values_mut() {
-        server.signal("-STOP");
-    }
-    shop.servers.clear();
+
+    shop.kill_all();
     for host in 1..=3 {
         shop.configure(&format!("host{host}"), "repl-backlog-size 100mb");
         shop.start(host);
     }
-    let hosts @ [primary, ..] = shop.unencrypted_roles();
+    let hosts @ [primary, ..] = shop.roles();
     let mut client = shop.client_at(primary, 6379);
     await_data("the files have the RENAME", || client.ask("STRLEN c; EXISTS a b") == format!("{length}; 0"));
 
@@ -65,8 +61,8 @@ fn a_flood_of_messages_deposes_nobody_and_passes_the_bus_completely() {
     const PUBLISHERS: usize = 20;
     const PIPES: usize = 40;
     const DEPTH: usize = 100;
-    let shop = Shop::unencrypted();
-    let [primary, replica, _] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let [primary, replica, _] = shop.roles();
     // Any subscriber makes the bus carry all messages to its node.
     let mut subscriber = shop.client_at(replica, 6380);
     subscriber.ask("SUBSCRIBE other");
@@ -79,7 +75,7 @@ fn a_flood_of_messages_deposes_nobody_and_passes_the_bus_completely() {
         let threads = Vec::from_iter((0..PUBLISHERS).map(|_| scope.spawn(publish)));
         threads.into_iter().map(|thread| thread.join().unwrap()).sum()
     });
-    assert_in_time!(shop.unencrypted_roles()[0] == primary, "the primary was replaced");
+    assert_in_time!(shop.roles()[0] == primary, "the primary was replaced");
     assert_in_time!(published == PUBLISHERS * PIPES * DEPTH, "only {published} messages were taken");
     let mut node = shop.client_at(replica, 6380);
     await_that("the replica has got each message from the bus", || {
@@ -90,8 +86,8 @@ fn a_flood_of_messages_deposes_nobody_and_passes_the_bus_completely() {
 #[test]
 fn one_entry_for_many_readers_closes_none_of_them() {
     const READERS: usize = 200;
-    let shop = Shop::unencrypted();
-    let [primary, ..] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let [primary, ..] = shop.roles();
     let mut writer = shop.client_at(primary, 6379);
     writer.order("CONFIG SET maxmemory-clients 32mb");
     let body = "b".repeat(500_000);
@@ -111,8 +107,8 @@ fn one_entry_for_many_readers_closes_none_of_them() {
 #[test]
 fn many_large_writes_enter_the_log_no_faster_than_the_members_commit() {
     const WRITERS: usize = 50;
-    let shop = Shop::unencrypted();
-    let [primary, ..] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let [primary, ..] = shop.roles();
     let value = "v".repeat(1 << 20);
     let write = || pipe(&mut shop.client_at(primary, 6379), &["SET", "large", &value], 2);
     let mut node = shop.client_at(primary, 6380);
@@ -129,15 +125,15 @@ fn many_large_writes_enter_the_log_no_faster_than_the_members_commit() {
         });
         threads.into_iter().map(|thread| thread.join().unwrap()).sum()
     });
-    assert_in_time!(shop.unencrypted_roles()[0] == primary, "the primary was replaced");
+    assert_in_time!(shop.roles()[0] == primary, "the primary was replaced");
     assert_in_time!(written == 2 * WRITERS, "only {written} writes were taken");
     assert!(most_uncommitted < 12 << 20, "{most_uncommitted} bytes");
 }
 
 #[test]
 fn a_replica_leaves_a_long_reply_to_the_primary() {
-    let shop = Shop::unencrypted();
-    let [_, replica, _] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let [_, replica, _] = shop.roles();
     let mut client = shop.client_at(replica, 6379);
     let mut node = shop.client_at(replica, 6380);
     assert_eq!(pipe(&mut client, &["RPUSH", "list", &"v".repeat(10_000)], 200), 200);

@@ -1,15 +1,10 @@
 //! Tests that the limits for clients never drop a write that is in the log.
 
-use quorate_interop::{await_data, await_that, is_redis_installed};
-
-use super::three_hosts;
+use quorate_interop::{Hosts, await_that};
 
 #[test]
 fn lower_limits_cost_no_logged_write() {
-    if !is_redis_installed() {
-        return;
-    }
-    let mut shop = three_hosts();
+    let Some(mut shop) = Hosts::store("") else { return };
     let [primary, replica, _] = shop.roles();
     for line in [
         "setbit bit 12000000 1",
@@ -23,23 +18,19 @@ fn lower_limits_cost_no_logged_write() {
         shop.ask(primary, 6379, line);
     }
     shop.await_health("sync set of 3");
-    let log_path = shop.path(&format!("host{replica}/log"));
-    let log = || std::fs::read_to_string(&log_path).unwrap();
-    assert!(!log().contains("invalid bulk length"));
+    assert!(!shop[replica].log().contains("invalid bulk length"));
 
-    shop.servers.clear();
+    shop.kill_all();
     let path = shop.path(&format!("host{replica}/quorate.conf"));
     let text = std::fs::read_to_string(&path).unwrap();
     std::fs::write(&path, format!("{text}cluster-databases 4\n")).unwrap();
     shop.start(replica);
-    await_that("the server refuses its files", || log().contains("Restore the earlier value"));
+    await_that("the server refuses its files", || shop[replica].log().contains("Restore the earlier value"));
     shop.kill(replica);
     std::fs::write(&path, text).unwrap();
 
-    for host in 1..=3 {
-        shop.start(host);
-    }
+    shop.start_all(1..=3);
     for key in ["bit", "field", "range", "script"] {
-        await_data(&format!("{key} is whole"), || shop.ask(1, 6379, &format!("strlen {key}")) == "1500001");
+        shop.await_reply(1, &format!("strlen {key}"), "1500001");
     }
 }

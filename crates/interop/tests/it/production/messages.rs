@@ -3,15 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use quorate_interop::{Talk as _, await_that};
-
-use super::Shop;
-use super::proxy::Proxy;
+use quorate_interop::{Hosts, Talk as _, await_that};
 
 #[test]
 fn the_bus_carries_messages_only_to_a_data_port_with_subscribers() {
-    let shop = Shop::unencrypted();
-    let [primary, replica, _] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let [primary, replica, _] = shop.roles();
     let mut publisher = shop.client_at(primary, 6379);
     let mut at_client_port = shop.client_at(replica, 6379);
     at_client_port.ask("SUBSCRIBE news");
@@ -40,14 +37,14 @@ fn the_bus_carries_messages_only_to_a_data_port_with_subscribers() {
 
 #[test]
 fn the_backlog_keeps_the_messages_for_a_proxy_that_is_away() {
-    let shop = Shop::unencrypted();
-    let [primary, ..] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let [primary, ..] = shop.roles();
     let mut writer = shop.client_at(primary, 6379);
     writer.order("CONFIG SET repl-backlog-size 100mb");
-    let proxy = Proxy::start(&shop.path("shop/application").display().to_string());
+    let proxy = shop.proxy("");
     let mut subscriber = proxy.log_in(&shop.password());
     subscriber.ask("SUBSCRIBE news");
-    proxy.process.signal("-STOP");
+    proxy.signal("-STOP");
     await_that("the primary gives the proxy up", || writer.ask("PUBSUB NUMSUB news") == "[news 0]");
     writer.ask("PUBLISH news missed");
     let value = "v".repeat(1_000_000);
@@ -58,12 +55,12 @@ fn the_backlog_keeps_the_messages_for_a_proxy_that_is_away() {
     let mut node = shop.client_at(primary, 6380);
     let shrunk_at = node.figure("uptime_in_seconds") + 8;
     await_that("the writes are old", || node.figure("uptime_in_seconds") >= shrunk_at);
-    proxy.process.signal("-CONT");
+    proxy.signal("-CONT");
     assert_eq!(subscriber.hear(), "[message news missed]");
 }
 
 /// Each write to the append-only file states how much of it was synced before.
-fn count_fsyncs(shop: &Shop, host: u8) -> u64 {
+fn count_fsyncs(shop: &Hosts, host: usize) -> u64 {
     let directory = shop.client_at(host, 6380).ask("CONFIG GET dir");
     let directory = directory.trim_start_matches("[dir ").trim_end_matches(']');
     let mut sizes = BTreeSet::new();
@@ -77,8 +74,8 @@ fn count_fsyncs(shop: &Shop, host: u8) -> u64 {
 
 #[test]
 fn a_write_needs_an_fsync_and_a_message_none_of_its_own() {
-    let shop = Shop::unencrypted();
-    let hosts @ [_, replica, _] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let hosts @ [_, replica, _] = shop.roles();
     let mut client = shop.client_at(replica, 6379);
     let count_all = || hosts.iter().map(|host| count_fsyncs(&shop, *host)).sum::<u64>();
     let began = Instant::now();
@@ -98,17 +95,12 @@ fn a_write_needs_an_fsync_and_a_message_none_of_its_own() {
 
 #[test]
 fn messages_for_a_node_that_hangs_take_little_memory() {
-    let mut shop = Shop::new();
-    shop.init("--no-tls --hosts #.1 #.2 #.3");
-    for host in 1..=3 {
-        // Otherwise the links to the node would be closed meanwhile.
-        shop.configure(&format!("shop/#.{host}"), "memory-limit 256mb\ncluster-node-timeout 60000");
-        shop.start(host);
-    }
-    let [primary, replica, _] = shop.unencrypted_roles();
+    // Otherwise the links to the node would be closed meanwhile.
+    let shop = Hosts::empty().found(3, "--no-tls --set memory-limit=256mb --set cluster-node-timeout=60000");
+    let [primary, replica, _] = shop.roles();
     let mut subscriber = shop.client_at(replica, 6380);
     subscriber.ask("SUBSCRIBE other");
-    shop.servers[&replica].signal("-STOP");
+    shop[replica].signal("-STOP");
     let mut publisher = shop.client_at(primary, 6379);
     let text = "m".repeat(1 << 20);
     for _ in 0..60 {

@@ -3,27 +3,16 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
-use quorate_interop::{Process, Server, await_that, binary, is_redis_installed};
+use quorate_interop::{Hosts, Process, Server, await_that, is_redis_installed};
 
-use super::{Shop, three_hosts};
+const HOSTS: [usize; 3] = [1, 2, 3];
 
-const HOSTS: [u8; 3] = [1, 2, 3];
-
-fn lose_power(shop: &mut Shop) {
-    for server in shop.servers.values_mut() {
-        server.signal("-STOP");
-    }
-    shop.servers.clear();
+fn write(shop: &Hosts, key: &str) {
+    shop.await_write(1, &format!("set {key} 1"));
 }
 
-fn write(shop: &Shop, key: &str) {
-    await_that("the store takes a write", || shop.ask(1, 6379, &format!("set {key} 1")) == "OK");
-}
-
-fn start_and_require(shop: &mut Shop, key: &str) {
-    for host in HOSTS {
-        shop.start(host);
-    }
+fn start_and_require(shop: &mut Hosts, key: &str) {
+    shop.start_all(HOSTS);
     write(shop, "probe");
     let mut reply = String::new();
     await_that("the store answers", || {
@@ -33,34 +22,27 @@ fn start_and_require(shop: &mut Shop, key: &str) {
     assert_eq!(reply, "1", "{key}");
 }
 
-fn replace_directory(shop: &Shop, host: u8, source: &str) {
+fn replace_directory(shop: &Hosts, host: usize, source: &str) {
     fs::remove_dir_all(shop.path(&format!("host{host}"))).unwrap();
     shop.run("cp", &format!("-a {source} host{host}")).must();
 }
 
 #[test]
 fn a_primary_with_a_cut_log_yields_to_its_replicas() {
-    if !is_redis_installed() {
-        return;
-    }
-    let mut shop = three_hosts();
+    let Some(mut shop) = Hosts::store("") else { return };
     let [primary, ..] = shop.roles();
     write(&shop, "earlier");
     write(&shop, "acknowledged");
-    lose_power(&mut shop);
+    shop.kill_all();
     cut_last_write(&shop, primary);
     start_and_require(&mut shop, "acknowledged");
 }
 
 #[test]
 fn a_recovery_prefers_the_whole_replica_to_a_primary_with_a_cut_log() {
-    let mut shop = Shop::new();
-    shop.init("--hosts #.1 #.2 #.3 #.4 #.5");
-    for host in 1..=5 {
-        shop.start(host);
-    }
+    let mut shop = Hosts::empty().found(5, "");
     shop.await_health("sync set of 5");
-    let primary = (1..=5).find(|host| shop.ask(*host, 6380, "role").starts_with("master")).unwrap();
+    let primary = shop.primary();
     let replica = if primary == 1 { 2 } else { 1 };
     write(&shop, "acknowledged");
     // A slow replica may have left the sync set.
@@ -69,28 +51,27 @@ fn a_recovery_prefers_the_whole_replica_to_a_primary_with_a_cut_log() {
         shop.ask(1, 6379, "set acknowledged 1") == "OK"
             && logs.iter().any(|log| fs::read(log).unwrap_or_default().windows(12).any(|word| word == b"acknowledged"))
     });
-    lose_power(&mut shop);
+    shop.kill_all();
     cut_last_write(&shop, primary);
     shop.start(primary);
     shop.start(replica);
     for host in [primary, replica] {
         await_that("three hosts are missed", || shop.ask(host, 6380, "cluster nodes").matches("fail").count() >= 3);
     }
-    shop.run(binary(), &format!("cluster recover host{replica} --yes")).must();
+    shop.tool(&format!("cluster recover host{replica} --yes")).must();
     write(&shop, "probe");
     assert_eq!(shop.ask(1, 6379, "exists acknowledged"), "1");
 }
 
 #[test]
 fn hosts_that_return_after_a_recovery_do_not_replace_the_recovered_one() {
-    let mut shop = three_hosts();
+    let Some(mut shop) = Hosts::store("") else { return };
     let [primary, replica, survivor] = shop.roles();
     let lost = [primary, replica];
     write(&shop, "before");
     shop.kill(survivor);
-    await_that("the others write", || shop.ask(primary, 6379, "set missed 1") == "OK");
-    shop.servers[&replica].signal("-STOP");
-    shop.servers.clear();
+    shop.await_write(primary, "set missed 1");
+    shop.kill_together(&[replica, primary]);
     shop.start(survivor);
     recover_and_start(&mut shop, survivor, lost);
     for host in lost {
@@ -110,11 +91,10 @@ fn hosts_that_return_after_a_recovery_do_not_replace_the_recovered_one() {
 
 #[test]
 fn hosts_that_return_after_a_recovery_join_by_themselves_if_that_loses_nothing() {
-    let mut shop = three_hosts();
+    let Some(mut shop) = Hosts::store("") else { return };
     let [primary, replica, survivor] = shop.roles();
     write(&shop, "before");
-    shop.servers[&replica].signal("-STOP");
-    shop.servers.retain(|host, _| *host == survivor);
+    shop.kill_together(&[replica, primary]);
     recover_and_start(&mut shop, survivor, [primary, replica]);
     await_that("all are members", || shop.ask(survivor, 6380, "info replication").contains("sync_repl_members:3"));
     shop.kill(survivor);
@@ -123,16 +103,14 @@ fn hosts_that_return_after_a_recovery_join_by_themselves_if_that_loses_nothing()
     assert_eq!(shop.ask(1, 6379, "exists acknowledged"), "1");
 }
 
-fn recover_and_start(shop: &mut Shop, survivor: u8, lost: [u8; 2]) {
+fn recover_and_start(shop: &mut Hosts, survivor: usize, lost: [usize; 2]) {
     await_that("both are missed", || shop.ask(survivor, 6380, "cluster nodes").matches("fail").count() >= 2);
-    shop.run(binary(), &format!("cluster recover host{survivor} --yes")).must();
+    shop.tool(&format!("cluster recover host{survivor} --yes")).must();
     assert_eq!(shop.ask(survivor, 6379, "set acknowledged 1"), "OK");
-    for host in lost {
-        shop.start(host);
-    }
+    shop.start_all(lost);
 }
 
-fn cut_last_write(shop: &Shop, primary: u8) {
+fn cut_last_write(shop: &Hosts, primary: usize) {
     for entry in fs::read_dir(shop.path(&format!("host{primary}/appendonlydir"))).unwrap() {
         let path = entry.unwrap().path();
         let bytes = fs::read(&path).unwrap();
@@ -150,28 +128,26 @@ fn emptied_hosts_found_no_second_store_and_admit_no_ended_password() {
     if !is_redis_installed() {
         return;
     }
-    let mut shop = Shop::new();
+    let mut shop = Hosts::empty();
     shop.init("--hosts #.1 #.2 #.3");
     shop.run("cp", "-a shop fresh").must();
-    for host in HOSTS {
-        shop.start(host);
-    }
+    shop.start_all(HOSTS);
     shop.await_health("sync set of 3");
     let old_password = shop.password();
     let old_login = format!("auth {old_password}");
-    shop.run(binary(), "password shop").must();
-    shop.run(binary(), "password shop --end-old").must();
+    shop.tool("password shop").must();
+    shop.tool("password shop --end-old").must();
     await_that("the last host has saved the change", || {
         let text = fs::read_to_string(shop.path("host3/shared-settings.conf")).unwrap_or_default();
         let last_change = text.lines().rfind(|line| line.starts_with("user default"));
         last_change.is_some_and(|line| line.split("replaces").next().unwrap().matches('#').count() == 1)
     });
-    lose_power(&mut shop);
+    shop.kill_all();
     for host in [1, 2] {
         replace_directory(&shop, host, &format!("fresh/#.{host}"));
         shop.start(host);
     }
-    let refusal = |shop: &Shop, host| {
+    let refusal = |shop: &Hosts, host| {
         let reply = shop.ask(host, 6379, &old_login);
         assert!(!reply.lines().any(|line| line == "OK"), "{reply}");
         reply
@@ -198,17 +174,17 @@ fn emptied_hosts_found_no_second_store_and_admit_no_ended_password() {
 }
 
 /// The files of a host's append-only directory with this ending.
-fn parts_of(shop: &Shop, host: u8, ending: &str) -> Vec<std::path::PathBuf> {
+fn parts_of(shop: &Hosts, host: usize, ending: &str) -> Vec<std::path::PathBuf> {
     let entries = fs::read_dir(shop.path(&format!("host{host}/appendonlydir"))).unwrap();
     entries.map(|entry| entry.unwrap().path()).filter(|path| path.to_str().unwrap().ends_with(ending)).collect()
 }
 
 #[test]
 fn a_changed_byte_or_an_emptied_base_harms_only_its_own_host() {
-    let mut shop = three_hosts();
+    let Some(mut shop) = Hosts::store("") else { return };
     let [primary, replica, _] = shop.roles();
     write(&shop, "acknowledged");
-    lose_power(&mut shop);
+    shop.kill_all();
     for log in parts_of(&shop, primary, ".incr.aof") {
         fs::write(&log, fs::read_to_string(&log).unwrap().replace("acknowledged", "acknowledgeD")).unwrap();
     }
@@ -219,19 +195,17 @@ fn a_changed_byte_or_an_emptied_base_harms_only_its_own_host() {
         fs::write(base, "").unwrap();
     }
     shop.start(replica);
-    assert_eq!(shop.servers.get_mut(&replica).unwrap().await_end(), Some(1));
+    assert_eq!(shop[replica].await_exit_code(), Some(1));
 }
 
 #[test]
 fn a_longer_log_that_was_written_elsewhere_harms_only_its_own_host() {
-    let mut shop = three_hosts();
+    let Some(mut shop) = Hosts::store("") else { return };
     for (round, (is_primary, is_related)) in [(false, true), (true, true), (false, false)].into_iter().enumerate() {
-        await_that("all hosts are in sync", || {
-            shop.run(binary(), "status --tls --cacert shop/ca.crt #.1:6380").out.contains("sync set of 3")
-        });
-        let leads = |host: &u8| shop.ask(*host, 6380, "role").starts_with("master");
+        await_that("all hosts are in sync", || shop.status().out.contains("sync set of 3"));
+
         // A replica with another dataset serves nobody, and our client is at host 1.
-        let host = HOSTS.into_iter().rfind(|host| leads(host) == is_primary).unwrap();
+        let host = HOSTS.into_iter().rfind(|host| shop.leads(*host) == is_primary).unwrap();
         write(&shop, "earlier");
 
         let mut drill = Server::start(&["--appendonly", "yes", "--appendfsync", "always"]);
@@ -250,7 +224,7 @@ fn a_longer_log_that_was_written_elsewhere_harms_only_its_own_host() {
 
         let key = format!("acknowledged{round}");
         write(&shop, &key);
-        lose_power(&mut shop);
+        shop.kill_all();
         shop.run("cp", &format!("-r {}/. host{host}/appendonlydir", files.display())).must();
         start_and_require(&mut shop, &key);
     }

@@ -3,15 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Talk, await_that, items};
-
-use super::Shop;
+use quorate_interop::{Hosts, Talk, await_that, items};
 
 #[test]
 fn a_subscriber_gets_exactly_the_messages_that_were_acknowledged_during_its_subscription() {
-    let shop = Shop::unencrypted();
+    let shop = Hosts::unencrypted();
     let proxy = shop.proxy("");
-    let client = |way: u8| if way == 0 { proxy.log_in(&shop.password()) } else { shop.client_at(way, 6379) };
+    let client = |way: usize| if way == 0 { proxy.log_in(&shop.password()) } else { shop.client_at(way, 6379) };
     for way in 0..4 {
         let mut subscriber = client(way);
         let mut publishers = [0, 1, 2, 3].map(client);
@@ -28,9 +26,9 @@ fn a_subscriber_gets_exactly_the_messages_that_were_acknowledged_during_its_subs
 
 #[test]
 fn no_message_comes_twice_when_the_node_of_its_publisher_dies() {
-    let mut shop = Shop::unencrypted();
+    let mut shop = Hosts::unencrypted();
     for is_at_primary in [true, false] {
-        let [primary, replica, gateway] = shop.unencrypted_roles();
+        let [primary, replica, gateway] = shop.roles();
         let victim = if is_at_primary { primary } else { replica };
         let mut subscribers = ["SUBSCRIBE news", "PSUBSCRIBE n*"].map(|request| {
             let mut subscriber = shop.client_at(gateway, 6379);
@@ -43,12 +41,12 @@ fn no_message_comes_twice_when_the_node_of_its_publisher_dies() {
         });
 
         // The gateway finds the end of its link while the copies from the bus are still unread.
-        shop.servers[&gateway].signal("-STOP");
+        shop[gateway].signal("-STOP");
         publisher.fill(10, (0..500).map(|number| format!("PUBLISH news {number}")));
         shop.kill(victim);
-        shop.servers[&gateway].signal("-CONT");
+        shop[gateway].signal("-CONT");
         shop.start(victim);
-        shop.unencrypted_roles();
+        shop.roles();
 
         shop.client_at(gateway, 6380).ask("PUBLISH news end");
         for subscriber in &mut subscribers {
@@ -63,8 +61,8 @@ fn no_message_comes_twice_when_the_node_of_its_publisher_dies() {
 
 #[test]
 fn a_slow_read_gets_its_reply_and_other_clients_only_wait() {
-    let shop = Shop::unencrypted();
-    let [primary, replica, other] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let [primary, replica, other] = shop.roles();
     let proxy = shop.proxy("");
     let mut report = shop.client_at(replica, 6379);
     report.fill(100, (0..5000).map(|member| format!("ZADD sales {member} {member}")));

@@ -4,23 +4,21 @@ use std::process::Command;
 
 use quorate_interop::faults::are_possible;
 use quorate_interop::peers::{self, BackgroundWriter};
-use quorate_interop::{TIMEOUT, await_that, binary, is_redis_installed};
+use quorate_interop::{Hosts, TIMEOUT, await_that, is_redis_installed};
 use redis::cluster::ClusterClient;
 use redis::sentinel::{SentinelClient, SentinelClientBuilder, SentinelServerType};
 use redis::{Client, Commands as _, ConnectionAddr, TlsCertificates, TlsMode};
 
-use super::Shop;
-
-const HOSTS: [u8; 3] = [1, 2, 3];
+const HOSTS: [usize; 3] = [1, 2, 3];
 /// Names the file that stands for /etc/hosts.
 const HOSTS_FILE: &str = "QUORATE_TEST_HOSTS_FILE";
 
 /// Each host has other ports, which the others must learn.
-fn plain_port(host: u8) -> u16 {
-    6390 + u16::from(host)
+fn plain_port(host: usize) -> u16 {
+    6390 + host as u16
 }
 
-fn sentinel_port(host: u8) -> u16 {
+fn sentinel_port(host: usize) -> u16 {
     plain_port(host) + 20_000
 }
 
@@ -35,21 +33,20 @@ fn repeat_with_own_names() {
     assert!(said.contains("ok. 1 passed"), "{said}{}", String::from_utf8_lossy(&output.stderr));
 }
 
-fn start(shop: &mut Shop) {
+fn start(shop: &mut Hosts) {
     shop.init("--hosts db1 db2 db3 --sentinel-name orders");
     for host in HOSTS {
-        std::fs::rename(shop.path(&format!("shop/db{host}")), shop.path(&format!("host{host}"))).unwrap();
         let lines = format!("bind #.{host}\nplain-tls-port {}", plain_port(host));
-        shop.configure(&format!("host{host}"), &lines);
+        shop.configure(&format!("shop/db{host}"), &lines);
         shop.start(host);
     }
 }
 
-fn authority(shop: &Shop) -> TlsCertificates {
+fn authority(shop: &Hosts) -> TlsCertificates {
     TlsCertificates { client_tls: None, root_cert: Some(std::fs::read(shop.path("shop/application/ca.crt")).unwrap()) }
 }
 
-fn sentinel_client(shop: &Shop, role: SentinelServerType) -> SentinelClient {
+fn sentinel_client(shop: &Hosts, role: SentinelServerType) -> SentinelClient {
     let address = |host| ConnectionAddr::TcpTls {
         host: format!("db{host}"),
         port: sentinel_port(host),
@@ -69,7 +66,7 @@ fn sentinel_client(shop: &Shop, role: SentinelServerType) -> SentinelClient {
 
 /// Waits until each client has written again. `host` lives.
 #[track_caller]
-fn await_writes(shop: &Shop, host: u8) {
+fn await_writes(shop: &Hosts, host: usize) {
     let mut sentinel = sentinel_client(shop, SentinelServerType::Master);
     await_that("the Sentinel client of redis-rs writes", || {
         sentinel.get_connection().and_then(|mut it| it.mset::<_, _, ()>(&[("a", 1), ("b", 2)])).is_ok()
@@ -103,8 +100,8 @@ fn sentinel_clients_and_cluster_clients_outlast_a_failover() {
     let Some(python) = peers::python("redis", "other_clients.py") else { return };
     let Some(node) = peers::node("ioredis", "other_clients.js") else { return };
     let Some(hosts_file) = std::env::var_os(HOSTS_FILE) else { return repeat_with_own_names() };
-    let mut shop = Shop::new();
-    std::fs::write(hosts_file, "#.1 db1\n#.2 db2\n#.3 db3\n".replace('#', &shop.network)).unwrap();
+    let mut shop = Hosts::empty();
+    std::fs::write(hosts_file, shop.expand("#.1 db1\n#.2 db2\n#.3 db3\n")).unwrap();
     start(&mut shop);
     shop.await_health("sync set of 3");
     let writers = [python, node].map(|mut program| {
@@ -112,7 +109,7 @@ fn sentinel_clients_and_cluster_clients_outlast_a_failover() {
         BackgroundWriter::start(program, HOSTS.into_iter().map(sentinel_port))
     });
     await_writes(&shop, 1);
-    assert!(shop.run(binary(), &format!("status --login shop db1:{}", sentinel_port(1))).out.contains("1 shard"));
+    assert!(shop.tool(&format!("status --login shop db1:{}", sentinel_port(1))).out.contains("1 shard"));
 
     let [primary, replica, _] = shop.roles();
     for refused in ["get a", "sentinel failover orders", "sentinel master other", "publish +switch-master x"] {

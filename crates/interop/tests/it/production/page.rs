@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use quorate_interop::faults::{Disk, Lan, are_possible};
 use quorate_interop::systemd::Container;
-use quorate_interop::{Process, Ran, await_that, binary, build_package, is_redis_installed, peers};
+use quorate_interop::{Process, Ran, await_that, binary, build_package, is_healthy, is_redis_installed, peers};
 
 /// The hosts db1 to db6 come before it.
 const OPERATOR: usize = 6;
@@ -65,7 +65,7 @@ impl Site {
     #[track_caller]
     fn await_health(&self, wanted: &str) {
         await_that(&format!("the deployment is healthy, with {wanted}"), || {
-            super::is_healthy(&self.operate("quorate status shop"), wanted)
+            is_healthy(&self.operate("quorate status shop"), wanted)
         });
     }
 

@@ -10,11 +10,8 @@ use std::os::unix::net::UnixStream;
 
 use quorate_client::Client;
 use quorate_interop::{
-    Nodes, Process, Server, TIMEOUT, Talk, Wire, await_that, binary, free_port, http, localhost, memory_of, quorate,
-    size, tool,
+    Hosts, Process, Server, TIMEOUT, Talk, Wire, await_that, free_port, http, memory_of, quorate, size, tool,
 };
-
-use super::{Shop, is_healthy};
 
 const LISTENS: &str = "ready to accept connections";
 
@@ -22,101 +19,11 @@ fn connect(address: SocketAddr) -> Client {
     Client::connect(address, TIMEOUT).unwrap()
 }
 
-pub(super) struct Proxy {
-    pub(super) process: Process,
-    address: SocketAddr,
-    log: tempfile::NamedTempFile,
-}
-
-impl Proxy {
-    /// `line` has the target and further options.
-    pub(super) fn start(line: &str) -> Proxy {
-        let proxy = Proxy::launch(line);
-        proxy.await_log(LISTENS);
-        proxy
-    }
-
-    /// Doesn't wait until it listens, for which it needs a store.
-    fn launch(line: &str) -> Proxy {
-        let address = localhost(free_port());
-        let log = tempfile::NamedTempFile::new().unwrap();
-        let process =
-            Process::start(quorate(&format!("proxy {line} --listen {address}")).stdout(log.reopen().unwrap()));
-        Proxy { process, address, log }
-    }
-
-    pub(super) fn port(&self) -> u16 {
-        self.address.port()
-    }
-
-    fn log(&self) -> String {
-        std::fs::read_to_string(self.log.path()).unwrap()
-    }
-
-    #[track_caller]
-    fn await_log(&self, text: &str) {
-        await_that(&format!("the proxy logs {text}"), || self.log().contains(text));
-    }
-
-    pub(super) fn log_in(&self, login: &str) -> Client {
-        let mut client = connect(self.address);
-        client.order(&format!("AUTH {login}"));
-        client
-    }
-}
-
-impl Drop for Proxy {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            println!("{}", self.log());
-        }
-    }
-}
-
-impl Shop {
-    pub(super) fn unencrypted() -> Shop {
-        let mut shop = Shop::new();
-        shop.network_threads = "2";
-        shop.init("--no-tls --hosts #.1 #.2 #.3");
-        shop.start_all();
-        shop
-    }
-
-    fn start_all(&mut self) {
-        for host in 1..=3 {
-            self.start(host);
-        }
-        self.unencrypted_roles();
-    }
-
-    /// Waits for three healthy hosts. Returns the primary, and then the replicas.
-    pub(super) fn unencrypted_roles(&self) -> [u8; 3] {
-        await_that("the store is healthy", || is_healthy(&self.run(binary(), "status shop"), "sync set of 3"));
-        let mut hosts = [1, 2, 3];
-        hosts.sort_by_cached_key(|host| self.client_at(*host, 6380).info("role") != "master");
-        hosts
-    }
-
-    pub(super) fn socket_address(&self, host: u8, port: u16) -> SocketAddr {
-        format!("{}.{host}:{port}", self.network).parse().unwrap()
-    }
-
-    pub(super) fn client_at(&self, host: u8, port: u16) -> Client {
-        let mut client = connect(self.socket_address(host, port));
-        client.order(&format!("AUTH {}", self.password()));
-        client
-    }
-
-    pub(super) fn proxy(&self, options: &str) -> Proxy {
-        Proxy::start(format!("{} {options}", self.path("shop/application").display()).trim_end())
-    }
-}
-
 #[test]
 fn a_connection_keeps_its_state_through_a_handover_and_a_crash() {
-    let mut shop = Shop::unencrypted();
-    let [_, replica, _] = shop.unencrypted_roles();
-    let proxy = Proxy::start(&format!("redis://:{}@{}", shop.password(), shop.socket_address(replica, 6379)));
+    let mut shop = Hosts::unencrypted();
+    let [_, replica, _] = shop.roles();
+    let proxy = Server::proxy(&format!("redis://:{}@{}", shop.password(), shop.socket_address(replica, 6379)));
     let [mut client, mut subscriber, mut worker] = [(); 3].map(|()| proxy.log_in(&shop.password()));
     client.converse(&[
         ("SELECT 16", "ERR DB index is out of range"),
@@ -130,26 +37,26 @@ fn a_connection_keeps_its_state_through_a_handover_and_a_crash() {
     ]);
     assert_eq!([client.info("role"), client.info("aof_enabled")], ["master", "1"]);
     assert!(shop.client_at(replica, 6379).ask("CLIENT LIST").contains(" name=web "));
-    await_that("status shows the proxy", || shop.run(binary(), "status shop").out.contains("1 proxy, with 3 clients"));
-    let status = shop.run(binary(), "status shop --json").out;
+    await_that("status shows the proxy", || shop.tool("status shop").out.contains("1 proxy, with 3 clients"));
+    let status = shop.tool("status shop --json").out;
     let listed = &serde_json::from_str::<serde_json::Value>(&status).unwrap()["proxies"][0];
-    assert_eq!([&listed["listener"], &listed["version"]], [&proxy.address.to_string(), env!("CARGO_PKG_VERSION")]);
+    assert_eq!([&listed["listener"], &listed["version"]], [&proxy.address().to_string(), env!("CARGO_PKG_VERSION")]);
     let digest = client.ask_words(&["SCRIPT", "LOAD", "return redis.call('INCR', KEYS[1])"]);
     assert_eq!(subscriber.ask("SUBSCRIBE news"), "[subscribe news 1]");
     worker.send("SELECT 3; BLPOP jobs 0");
     assert_eq!(worker.hear(), "OK");
 
-    shop.run(binary(), "handover shop").must();
+    shop.tool("handover shop").must();
     assert_eq!(client.ask("PUBLISH news first"), "1");
     assert_eq!(subscriber.hear(), "[message news first]");
-    let [primary, ..] = shop.unencrypted_roles();
+    let [primary, ..] = shop.roles();
     shop.kill(primary);
     assert_eq!(client.ask(&format!("EVALSHA {digest} 1 n; PUBLISH news second; RPUSH jobs mail")), "2; 1; 1");
     assert_eq!([subscriber.hear(), worker.hear()], ["[message news second]", "[jobs mail]"]);
     client.converse(&[("SCRIPT FLUSH", "ERR The command succeeded on 2 of 3 nodes*")]);
     assert_eq!(client.ask("CONFIG GET hz; CONFIG SET hz 30"), "[hz 20]; OK");
     shop.start(primary);
-    shop.unencrypted_roles();
+    shop.roles();
     await_that("the absent host has the setting", || shop.client_at(primary, 6380).ask("CONFIG GET hz") == "[hz 30]");
     connect(shop.socket_address(primary, 26379)).order("CLIENT TRACKING ON OPTIN");
     // Lettuce names all events of a Sentinel in one request.
@@ -160,7 +67,7 @@ fn a_connection_keeps_its_state_through_a_handover_and_a_crash() {
 
 #[test]
 fn the_requests_of_a_slow_reader_wait() {
-    let shop = Shop::unencrypted();
+    let shop = Hosts::unencrypted();
     let proxy = shop.proxy("--max-memory 16mb");
     let [mut slow, mut other] = [(); 2].map(|()| proxy.log_in(&shop.password()));
     other.ask("SETRANGE large 1000000 x");
@@ -174,8 +81,8 @@ fn the_requests_of_a_slow_reader_wait() {
 
 #[test]
 fn a_primary_without_a_majority_makes_no_proxy_ready() {
-    let mut shop = Shop::unencrypted();
-    let [primary, first, second] = shop.unencrypted_roles();
+    let mut shop = Hosts::unencrypted();
+    let [primary, first, second] = shop.roles();
     let metrics = free_port();
     let readiness = || http::get(metrics, "/ready").unwrap().0;
     let _running = shop.proxy(&format!("--metrics 127.0.0.1:{metrics}"));
@@ -187,7 +94,7 @@ fn a_primary_without_a_majority_makes_no_proxy_ready() {
     shop.kill(primary);
     shop.start(primary);
     await_that("the primary answers", || TcpStream::connect(shop.socket_address(primary, 6380)).is_ok());
-    let late = Proxy::launch(&shop.path("shop/application").display().to_string());
+    let late = Server::launch_proxy(&shop.path("shop/application").display().to_string());
     late.await_log("refuses connections");
     assert_eq!(readiness(), 503);
     shop.start(first);
@@ -198,17 +105,19 @@ fn a_primary_without_a_majority_makes_no_proxy_ready() {
 
 #[test]
 fn it_starts_before_its_store_refuses_another_one_and_stops_cleanly() {
-    let mut shop = Shop::new();
+    let mut shop = Hosts::empty();
     shop.init("--no-tls --hosts #.1 #.2 #.3");
     let metrics = free_port();
     let directory = shop.path("shop/application");
-    let mut proxy = Proxy::launch(&format!("{} --wait-limit 500ms --metrics 127.0.0.1:{metrics}", directory.display()));
+    let mut proxy =
+        Server::launch_proxy(&format!("{} --wait-limit 500ms --metrics 127.0.0.1:{metrics}", directory.display()));
     let readiness = || http::get(metrics, "/ready").unwrap().0;
     let liveness = || http::get(metrics, "/live").unwrap().0;
     proxy.await_log("refuses connections");
-    assert!(TcpStream::connect(proxy.address).is_err());
+    assert!(TcpStream::connect(proxy.address()).is_err());
     assert_eq!((readiness(), liveness()), (503, 200));
-    shop.start_all();
+    shop.start_all(1..=3);
+    shop.roles();
     await_that("the proxy is ready", || readiness() == 200);
     let shows = |line: &str| http::get(metrics, "/metrics").unwrap().1.lines().any(|shown| shown == line);
     assert!(shows("quorate_proxy_ready 1"));
@@ -226,7 +135,7 @@ fn it_starts_before_its_store_refuses_another_one_and_stops_cleanly() {
     });
     assert_eq!(replies, "+OK\r\n$1\r\n1\r\n+OK\r\n");
 
-    shop.servers.clear();
+    shop.kill_all();
     for host in 1..=3 {
         let directory = shop.path(&format!("host{host}"));
         let config = std::fs::read(directory.join("quorate.conf")).unwrap();
@@ -234,14 +143,15 @@ fn it_starts_before_its_store_refuses_another_one_and_stops_cleanly() {
         std::fs::create_dir(&directory).unwrap();
         std::fs::write(directory.join("quorate.conf"), config).unwrap();
     }
-    shop.start_all();
+    shop.start_all(1..=3);
+    shop.roles();
     proxy.await_log("another deployment");
     await_that("the metrics show it", || shows("quorate_proxy_refused_links 3"));
     await_that("the proxy asks for a restart", || liveness() == 503);
     assert!(client.ask("SET a 2").starts_with("LOADING"));
     assert_eq!(shop.client_at(1, 6379).ask("DBSIZE"), "0");
-    proxy.process.signal("-TERM");
-    assert_eq!((proxy.process.await_end(), client.hear().as_str()), (Some(0), "closed"));
+    proxy.signal("-TERM");
+    assert_eq!((proxy.await_exit_code(), client.hear().as_str()), (Some(0), "closed"));
 }
 
 #[test]
@@ -249,13 +159,13 @@ fn a_wrong_setup_is_named() {
     tool("proxy 127.0.0.1:1 --listen 0.0.0.0:7000").require_refusal("--allow-remote-clients");
     tool("proxy 127.0.0.1:1 --listen 7000").require(64, "expected HOST:PORT");
     let alone = Server::start(&[]);
-    let mut waiting = Proxy::launch(&alone.address().to_string());
+    let mut waiting = Server::launch_proxy(&alone.address().to_string());
     waiting.await_log("needs a cluster");
-    waiting.process.signal("-TERM");
-    assert_eq!(waiting.process.await_end(), Some(0));
+    waiting.signal("-TERM");
+    assert_eq!(waiting.await_exit_code(), Some(0));
     tool(&format!("proxy 127.0.0.1:1 --listen {}", alone.address())).require(1, "can't listen");
     let older = Server::start(&["--rename-command", "gateway", "other"]);
-    let proxy = Proxy::launch(&format!("{} -a secret", older.address()));
+    let proxy = Server::launch_proxy(&format!("{} -a secret", older.address()));
     proxy.await_log("Upgrade the hosts");
     assert!(!proxy.log().contains("secret"));
 }
@@ -263,13 +173,13 @@ fn a_wrong_setup_is_named() {
 #[test]
 fn waiting_clients_take_bounded_memory_while_the_store_is_down() {
     let count = size(300, 10_000);
-    let nodes = Nodes::cluster(1, 0, &[]);
+    let nodes = Hosts::cluster(1, 0, &[]);
     let options = "--wait-limit 1s --max-clients 20000 --max-memory 4gb";
-    let proxy = Proxy::start(&format!("{} {options}", nodes.node(0).address()));
+    let proxy = Server::proxy(&format!("{} {options}", nodes.node(0).address()));
     drop(nodes);
-    let idle = memory_of(proxy.process.id(), "VmRSS");
+    let idle = memory_of(proxy.pid(), "VmRSS");
     let requests = format!("SET key {}\r\n", "x".repeat(1000)).repeat(500);
-    let mut clients = Vec::from_iter((0..count).map(|_| Wire::to(proxy.address)));
+    let mut clients = Vec::from_iter((0..count).map(|_| Wire::to(proxy.address())));
     for Wire(stream) in &mut clients {
         stream.set_nonblocking(true).unwrap();
         assert!(stream.write(requests.as_bytes()).unwrap() > 0);
@@ -278,7 +188,7 @@ fn waiting_clients_take_bounded_memory_while_the_store_is_down() {
     for client in &mut clients {
         client.expect("-LOADING");
     }
-    let peak = memory_of(proxy.process.id(), "VmHWM");
+    let peak = memory_of(proxy.pid(), "VmHWM");
     println!("{idle} bytes when idle, and {peak} with {count} clients");
     assert!(peak - idle < (16 << 20) + count as u64 * (200 << 10), "{idle} {peak}");
 }

@@ -4,34 +4,16 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use quorate_client::Client;
-use quorate_interop::harness::{Lan, are_possible};
-use quorate_interop::{Talk as _, Traffic, await_that, binary, pause, shown};
+use quorate_interop::harness::are_possible;
+use quorate_interop::harness::fault::{Fault, between};
+use quorate_interop::{Hosts, Talk as _, Traffic, await_that, pause, setting, shown};
 use quorate_stdx::Rng;
-
-use super::Shop;
 
 const COUNTERS: usize = 16;
 
-fn try_connect(network: &str, password: &str, host: u8, port: u16, limit: Duration) -> Option<Client> {
+fn try_connect(network: &str, password: &str, host: usize, port: u16, limit: Duration) -> Option<Client> {
     let mut client = Client::connect(format!("{network}.{host}:{port}").parse().unwrap(), limit).ok()?;
     (shown(&client.call(&["AUTH", password]).ok()?) == "OK").then_some(client)
-}
-
-impl Shop {
-    /// The primary comes first. The status may have a note, because a former primary has set its last writes aside.
-    fn roles_after_faults(&self) -> [u8; 3] {
-        self.await_shards(1);
-        let mut hosts = [1, 2, 3];
-        hosts.sort_by_cached_key(|host| self.client_at(*host, 6380).info("role") != "master");
-        hosts
-    }
-
-    fn await_shards(&self, count: usize) {
-        await_that("each shard has a sync set of 3", || {
-            let status = self.run(binary(), "status #.1:6380");
-            status.is_ok() && status.out.matches("sync set of 3").count() == count
-        });
-    }
 }
 
 /// Whether the client's own host answers this request.
@@ -48,8 +30,8 @@ fn await_local(client: &mut Client, request: &str) {
 
 #[test]
 fn a_replica_answers_only_reads_that_the_primary_need_not_see() {
-    let shop = Shop::unencrypted();
-    let [primary, replica, _] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let [primary, replica, _] = shop.roles();
     let mut at_primary = shop.client_at(primary, 6379);
     let client = &mut shop.client_at(replica, 6379);
     client.ask("SET text 1 EX 1000; HSET hash field 1; ZADD scores 1 a");
@@ -100,8 +82,8 @@ fn a_replica_answers_only_reads_that_the_primary_need_not_see() {
 
 #[test]
 fn a_value_that_was_only_read_reaches_no_disk_and_a_healthy_store_frees_its_backlog() {
-    let shop = Shop::unencrypted();
-    let hosts @ [primary, replica, _] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let hosts @ [primary, replica, _] = shop.roles();
     let mut client = shop.client_at(replica, 6379);
     let value = "v".repeat(1_000_000);
     client.ask_words(&["SET", "large", &value]);
@@ -118,55 +100,37 @@ fn a_value_that_was_only_read_reaches_no_disk_and_a_healthy_store_frees_its_back
 
 /// Clients at each host count and read. Each reply must be at least as great as all that had come before its request.
 fn play_history(seed: u64) {
-    let mut shop = Shop::new();
-    shop.network = Lan::ip(0).to_string().rsplit_once('.').unwrap().0.to_owned();
+    let mut shop = Hosts::apart(6);
     shop.network_threads = "2";
-    let lan = Lan::create(7).unwrap();
-    shop.init("--no-tls --hosts #.1 #.2 #.3");
-    let start = |shop: &mut Shop, host: u8| lan.within(usize::from(host) - 1, || shop.start(host)).unwrap();
-    for host in 1..=3 {
-        start(&mut shop, host);
-    }
+    let mut shop = shop.found(3, "--no-tls");
+    let lan = shop.lan();
     let network = shop.network.clone();
     let password = shop.password();
     let shown_counts = [(); COUNTERS].map(|()| AtomicU64::new(0));
     let client = |number: usize, traffic: &Traffic| {
-        let connect = || try_connect(&network, &password, 1 + number as u8 % 3, 6379, Duration::from_secs(2));
+        let connect = || try_connect(&network, &password, 1 + number % 3, 6379, Duration::from_secs(2));
         let dice = Rng::new(seed * 100 + number as u64);
-        lan.within(6, || count_and_read(traffic, connect, dice, number < 3, &shown_counts)).unwrap();
+        lan.within(0, || count_and_read(traffic, connect, dice, number < 3, &shown_counts)).unwrap();
     };
     let faults = |traffic: &Traffic| {
         let mut dice = Rng::new(seed);
         for fault in ["cut", "pause", "handover", "cut", "add"] {
-            let hosts = lan.within(6, || shop.roles_after_faults()).unwrap();
-            let local_reads =
-                || lan.within(6, || shop.client_at(hosts[1], 6380).figure("plain_replica_reads")).unwrap();
+            shop.await_agreement();
+            let mut hosts = [1, 2, 3];
+            hosts.sort_by_cached_key(|host| !shop.leads(*host));
+            let local_reads = || shop.client_at(hosts[1], 6380).figure("plain_replica_reads");
             let before = local_reads();
             await_that("a replica answers reads", || local_reads() > before + 20);
             let victim = hosts[dice.below(2) as usize];
-            let own = usize::from(victim) - 1;
-            let ends = Vec::from_iter((0..3).filter(|it| *it != own).flat_map(|other| [(own, other), (other, own)]));
             match fault {
-                "cut" => {
-                    lan.cut(&ends).unwrap();
-                    traffic.await_steps(60);
-                    lan.mend(&ends).unwrap();
-                }
-                "pause" => {
-                    shop.servers[&victim].signal("-STOP");
-                    traffic.await_steps(60);
-                    shop.servers[&victim].signal("-CONT");
-                }
-                "handover" => drop(lan.within(6, || shop.client_at(hosts[2], 6380).ask("CLUSTER FAILOVER"))),
+                "cut" => shop.suffer(&Fault::Cut(between(victim, 1..=3)), || traffic.await_steps(60)),
+                "pause" => shop.suffer(&Fault::Pause(victim), || traffic.await_steps(60)),
+                "handover" => drop(shop.client_at(hosts[2], 6380).ask("CLUSTER FAILOVER")),
                 _ => {
-                    lan.within(6, || shop.init("--add #.4 #.5 #.6")).unwrap();
-                    for host in 4..=6 {
-                        start(&mut shop, host);
-                    }
-                    lan.within(6, || shop.await_shards(2)).unwrap();
-                    let has_keys = |host| {
-                        lan.within(6, || shop.client_at(host, 6380).ask("INFO keyspace")).unwrap().contains("db0")
-                    };
+                    shop.init("--add #.4 #.5 #.6");
+                    shop.start_all(4..=6);
+                    shop.await_agreement();
+                    let has_keys = |host| shop.client_at(host, 6380).ask("INFO keyspace").contains("db0");
                     await_that("counters have moved", || (1..=6).all(has_keys));
                 }
             }
@@ -211,8 +175,7 @@ fn no_host_shows_an_old_count_through_cuts_pauses_a_handover_and_a_new_shard() {
     if !are_possible() {
         return;
     }
-    let runs = std::env::var("QUORATE_RUNS").map_or(1, |runs| runs.parse().unwrap());
-    for seed in 0..runs {
+    for seed in 0..setting("QUORATE_RUNS", 1) {
         play_history(seed);
     }
 }

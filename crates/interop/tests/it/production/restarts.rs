@@ -7,13 +7,11 @@ use std::time::{Duration, Instant};
 
 use quorate_client::Client;
 use quorate_interop::{
-    Talk as _, Traffic, assert_in_time, await_data, await_that, field, is_measurement, pause, setting, shown, size,
-    text,
+    Hosts, Talk as _, Traffic, assert_in_time, await_data, await_that, field, is_measurement, pause, setting, shown,
+    size, text,
 };
 
-use super::Shop;
-
-const HOSTS: [u8; 3] = [1, 2, 3];
+const HOSTS: [usize; 3] = [1, 2, 3];
 /// The digest of ten million keys takes long.
 const REPLY_LIMIT: Duration = Duration::from_secs(300);
 
@@ -26,29 +24,29 @@ struct Access {
 
 impl Access {
     /// Selects database 5, because a stream that continues in the middle names none.
-    fn connect(&self, host: u8, port: u16) -> Option<Client> {
+    fn connect(&self, host: usize, port: u16) -> Option<Client> {
         let address: SocketAddr = format!("{}.{host}:{port}", self.network).parse().unwrap();
         let mut client = Client::connect(address, REPLY_LIMIT).ok()?;
         client.call(&["AUTH", &self.password]).ok()?;
         (shown(&client.call(&["SELECT", "5"]).ok()?) == "OK").then_some(client)
     }
 
-    fn node(&self, host: u8) -> Client {
+    fn node(&self, host: usize) -> Client {
         self.connect(host, 6380).expect("the host runs")
     }
 
     /// Empty if the host doesn't answer.
-    fn info(&self, host: u8, name: &str) -> String {
+    fn info(&self, host: usize, name: &str) -> String {
         let reply = self.connect(host, 6380).and_then(|mut client| client.call(&["INFO"]).ok());
         reply.map(|reply| field(&text(&reply), name).to_owned()).unwrap_or_default()
     }
 
     /// Waits until a primary has a sync set of this size, and streams to all of it.
-    fn await_primary(&self, copies: usize) -> u8 {
-        let is_copy = |host: &u8| {
+    fn await_primary(&self, copies: usize) -> usize {
+        let is_copy = |host: &usize| {
             self.info(*host, "sync_repl_complete") == "1" && self.info(*host, "master_link_status") != "down"
         };
-        let leads = |host: &u8| {
+        let leads = |host: &usize| {
             self.info(*host, "sync_repl_members") == copies.to_string()
                 && self.info(*host, "sync_repl_wait_reason") == "none"
                 && self.info(*host, "connected_slaves") == (copies - 1).to_string()
@@ -64,40 +62,28 @@ impl Access {
 }
 
 struct Store {
-    shop: Shop,
+    shop: Hosts,
     access: Access,
 }
 
 impl Store {
     fn start() -> Store {
-        let mut shop = Shop::new();
-        shop.init("--no-tls --hosts #.1 #.2 #.3");
-        for host in HOSTS {
-            let path = shop.path(&format!("shop/#.{host}/quorate.conf"));
-            let lines = std::fs::read_to_string(&path).unwrap();
-            std::fs::write(path, lines + "enable-debug-command yes\n").unwrap();
-            shop.start(host);
-        }
+        let shop = Hosts::empty().found(3, "--no-tls --set enable-debug-command=yes");
         let access = Access { network: shop.network.clone(), password: shop.password() };
         Store { shop, access }
     }
 
-    fn stop(&mut self, host: u8, signal: &str) {
+    fn stop(&mut self, host: usize, signal: &str) {
         if signal != "-KILL" {
-            let server = self.shop.servers.get_mut(&host).unwrap();
-            server.signal(signal);
-            server.await_end();
+            self.shop[host].signal(signal);
+            self.shop[host].await_end();
         }
         self.shop.kill(host);
     }
 
-    fn log(&self, host: u8) -> String {
-        std::fs::read_to_string(self.shop.path(&format!("host{host}/log"))).unwrap()
-    }
-
     /// The logs outlive the processes, and their counters don't.
     fn count(&self, line: &str) -> usize {
-        HOSTS.into_iter().map(|host| self.log(host).matches(line).count()).sum()
+        HOSTS.into_iter().map(|host| self.shop[host].log().matches(line).count()).sum()
     }
 
     fn full_syncs(&self) -> usize {
@@ -105,7 +91,7 @@ impl Store {
     }
 
     /// The last increment of the append-only file.
-    fn increment(&self, host: u8) -> PathBuf {
+    fn increment(&self, host: usize) -> PathBuf {
         let directory = self.shop.path(&format!("host{host}/appendonlydir"));
         let manifest = std::fs::read_to_string(directory.join("appendonly.aof.manifest")).unwrap();
         directory.join(manifest.split(' ').rfind(|word| word.ends_with(".incr.aof")).unwrap())
@@ -154,10 +140,16 @@ fn write(access: &Access, number: usize, keys: u64, traffic: &Traffic, pauses: &
     acknowledged
 }
 
-fn measure_restart(store: &mut Store, host: u8, signal: &str, traffic: &Traffic, pauses: &Mutex<Pauses>) -> Duration {
+fn measure_restart(
+    store: &mut Store,
+    host: usize,
+    signal: &str,
+    traffic: &Traffic,
+    pauses: &Mutex<Pauses>,
+) -> Duration {
     let role = store.access.info(host, "role");
     let full_syncs = store.full_syncs();
-    let logged = store.log(host).len();
+    let logged = store.shop[host].log().len();
     let steps = traffic.steps();
     let began = Instant::now();
     pauses.lock().unwrap().longest = Duration::ZERO;
@@ -170,7 +162,7 @@ fn measure_restart(store: &mut Store, host: u8, signal: &str, traffic: &Traffic,
     store.access.await_primary(3);
     let until_three = started.elapsed();
     traffic.await_steps(size(10, 1000));
-    let log = store.log(host);
+    let log = store.shop[host].log();
     let loads = log[logged..].lines().filter_map(|line| line.split("DB loaded from append only file: ").nth(1));
     let longest = pauses.lock().unwrap().longest;
     println!(
@@ -237,9 +229,7 @@ fn a_primary_rewinds_writes_that_only_its_own_file_has_after_two_failovers() {
     for host in [replicas[0], replicas[1], old] {
         store.shop.kill(host);
     }
-    for host in replicas {
-        store.shop.start(host);
-    }
+    store.shop.start_all(replicas);
     let second = access.await_primary(2);
     assert_eq!(access.node(second).ask("INCRBY count 10"), "11");
     let third = replicas.into_iter().find(|host| *host != second).unwrap();
@@ -254,7 +244,7 @@ fn a_primary_rewinds_writes_that_only_its_own_file_has_after_two_failovers() {
         assert!(access.node(old).ask("FUNCTION LIST").contains("kept"));
     }
     assert_eq!(store.full_syncs(), full_syncs);
-    assert!(store.log(old).contains("Set 2 commands aside"));
+    assert!(store.shop[old].log().contains("Set 2 commands aside"));
 }
 
 #[test]
@@ -268,12 +258,8 @@ fn all_hosts_restart_without_a_full_sync_but_an_added_command_needs_one() {
     store.shop.kill(primary % 3 + 1);
     // The files leave the message out.
     assert_eq!(access.node(primary).ask("INCR count; SPUBLISH news 1; INCR count"), "2; 0; 3");
-    for host in HOSTS {
-        store.shop.kill(host);
-    }
-    for host in HOSTS {
-        store.shop.start(host);
-    }
+    store.shop.kill_all();
+    store.shop.start_all(HOSTS);
     access.await_primary(3);
     store.require_equal_data();
     assert_eq!(store.full_syncs(), full_syncs);

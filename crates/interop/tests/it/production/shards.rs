@@ -3,23 +3,21 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_client::Client;
-use quorate_interop::{Nodes, TIMEOUT, Talk, await_that, localhost};
-
-use super::proxy::Proxy;
+use quorate_interop::{Hosts, Server, TIMEOUT, Talk, await_that, localhost};
 
 /// The keys `b`, `c` and `a` are on the first, the second and the third shard.
-fn durable_shards(options: &[&str]) -> (Nodes, Proxy) {
-    let nodes = Nodes::cluster(3, 1, &[&["--sync-replication", "yes"], options].concat());
-    let proxy = Proxy::start(&nodes.node(0).address().to_string());
+fn durable_shards(options: &[&str]) -> (Hosts, Server) {
+    let nodes = Hosts::cluster(3, 1, &[&["--sync-replication", "yes"], options].concat());
+    let proxy = Server::proxy(&nodes.node(0).address().to_string());
     (nodes, proxy)
 }
 
 /// A client of a host, and one of the proxy.
-fn clients(nodes: &Nodes, proxy: &Proxy) -> [Client; 2] {
+fn clients(nodes: &Hosts, proxy: &Server) -> [Client; 2] {
     [nodes.connect(0), Client::connect(localhost(proxy.port()), TIMEOUT).unwrap()]
 }
 
-fn transaction_count(nodes: &Nodes) -> u64 {
+fn transaction_count(nodes: &Hosts) -> u64 {
     (0..6).map(|node| nodes.figure(node, "plain_spanning_requests")).sum()
 }
 
@@ -85,7 +83,7 @@ const CAUSAL: [&str; 2] = ["--plain-pipeline-order", "causal"];
 /// It changes the shard six times.
 const PIPELINE: &str = "INCR a; INCR b; INCR c; INCR {a}2; INCR {b}2; INCR {c}2; INCR {a}3";
 
-fn open_shares(nodes: &Nodes) -> u64 {
+fn open_shares(nodes: &Hosts) -> u64 {
     nodes.running().map(|node| node.figure("txn_open_shares")).sum()
 }
 

@@ -5,9 +5,8 @@ use std::net::SocketAddr;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Make, Process, Ran, await_that, is_redis_installed, try_ask};
+use quorate_interop::{Hosts, Make, Process, Ran, await_that, is_redis_installed, try_ask};
 
-use super::Shop;
 use super::guides::{await_output, commands, shell};
 
 const OLD_PASSWORD: &str = "old-secret";
@@ -58,10 +57,6 @@ impl Counter {
     }
 }
 
-fn address(shop: &Shop, host: u8, port: u16) -> SocketAddr {
-    format!("{}.{host}:{port}", shop.network).parse().unwrap()
-}
-
 /// The operator's machine is host 9. Other tests share the real one, so nothing may listen at all addresses.
 fn localized(line: &str) -> String {
     let line = line.replace("OLD-PASSWORD", OLD_PASSWORD).replace("old-1", "#.1");
@@ -72,23 +67,23 @@ fn localized(line: &str) -> String {
 }
 
 #[track_caller]
-fn run(shop: &Shop, line: &str) -> String {
+fn run(shop: &Hosts, line: &str) -> String {
     Ran::of(&mut shell(shop, &localized(line))).must()
 }
 
-fn start(shop: &Shop, line: &str) -> Process {
+fn start(shop: &Hosts, line: &str) -> Process {
     let (before, command) = line.rsplit_once("quorate ").unwrap();
     Process::start(shell(shop, &localized(&format!("{before}exec quorate {command}"))).stdout(Stdio::null()))
 }
 
 /// The directories move to their hosts, so the commands can't read the ports there.
-fn start_hosts(shop: &Shop, name: &str, hosts: &[u8]) -> Vec<Process> {
+fn start_hosts(shop: &Hosts, name: &str, hosts: &[usize]) -> Vec<Process> {
     let line = |host| format!("mv {name}/#.{host} {name}{host}; quorate server {name}{host}/quorate.conf");
     hosts.iter().map(|host| start(shop, &line(host))).collect()
 }
 
 /// Writes the config files of the old deployment on a host.
-fn prepare_redis(shop: &Shop, host: u8) {
+fn prepare_redis(shop: &Hosts, host: usize) {
     let primary = if host > 1 { "replicaof #.1 6379" } else { "" };
     let server = format!(
         "bind #.{host}\nreplica-announce-ip #.{host}\ndbfilename {host}.rdb\nrepl-diskless-sync-delay 0\n\
@@ -98,20 +93,20 @@ fn prepare_redis(shop: &Shop, host: u8) {
         "bind #.{host}\nsentinel announce-ip #.{host}\nsentinel monitor m #.1 6379 2\nsentinel auth-pass m {OLD_PASSWORD}\n"
     );
     for (name, text) in [("redis", server), ("sentinel", sentinel)] {
-        std::fs::write(shop.path(&format!("{name}{host}.conf")), text.replace('#', &shop.network)).unwrap();
+        std::fs::write(shop.path(&format!("{name}{host}.conf")), shop.expand(&text)).unwrap();
     }
 }
 
-fn start_redis(shop: &Shop, arguments: &str) -> Process {
+fn start_redis(shop: &Hosts, arguments: &str) -> Process {
     let line = format!("exec {} {arguments}", Make::Redis88.program().unwrap().display());
     Process::start(shell(shop, &line).stdout(Stdio::null()))
 }
 
-fn start_sentinels(shop: &Shop) -> [Process; 3] {
+fn start_sentinels(shop: &Hosts) -> [Process; 3] {
     [1, 2, 3].map(|host| start_redis(shop, &format!("sentinel{host}.conf --sentinel")))
 }
 
-fn migrate(shop: &Shop, counter: &mut Counter, redis: &Door) {
+fn migrate(shop: &Hosts, counter: &mut Counter, redis: &Door) {
     // The guide says to name a Sentinel.
     let steps = |heading: &str| {
         Vec::from_iter(commands(&format!("migrate#{heading}")).iter().map(|line| line.replace(":6379", ":26379")))
@@ -129,7 +124,7 @@ fn migrate(shop: &Shop, counter: &mut Counter, redis: &Door) {
     assert_eq!(link.await_end(), Some(0));
 }
 
-fn go_back(shop: &Shop, counter: &mut Counter, proxy: &Door) {
+fn go_back(shop: &Hosts, counter: &mut Counter, proxy: &Door) {
     let steps = commands("migrate#Go back to Redis");
     let [relay, link, password, follow, rest @ ..] = &steps[..] else { panic!("the guide has changed") };
     let _relay = start(shop, relay);
@@ -155,7 +150,7 @@ fn two_stores_share_their_hosts_with_redis_and_one_takes_its_data_and_gives_them
     if !is_redis_installed() || Make::Redis88.program().is_none() {
         return;
     }
-    let shop = &Shop::new();
+    let shop = &Hosts::empty();
     let _old = [1, 2, 3].map(|host| {
         prepare_redis(shop, host);
         start_redis(shop, &format!("redis{host}.conf"))
@@ -172,8 +167,8 @@ fn two_stores_share_their_hosts_with_redis_and_one_takes_its_data_and_gives_them
     await_output(shop, "quorate cli pages set page 1", "OK");
     run(shop, "quorate password shop && quorate password shop --end-old");
     let _proxy = start(shop, steps.lines().find(|line| line.starts_with("  quorate proxy ")).unwrap());
-    let proxy = Door { address: address(shop, 9, 7100), password: shop.password() };
-    let redis = Door { address: address(shop, 1, 6379), password: OLD_PASSWORD.to_owned() };
+    let proxy = Door { address: shop.socket_address(9, 7100), password: shop.password() };
+    let redis = Door { address: shop.socket_address(1, 6379), password: OLD_PASSWORD.to_owned() };
     let mut counter = Counter { value: 0, acknowledged_at: Instant::now() };
     counter.move_to(&redis);
     await_output(shop, &localized("quorate status old-1:26379"), "");
@@ -190,7 +185,7 @@ fn two_stores_share_their_hosts_with_redis_and_one_takes_its_data_and_gives_them
     let settings = run(shop, "quorate cli --login shop #.4:6480 config get availability-zone network-threads");
     assert!(settings.contains("availability-zone\na\n") && settings.contains("network-threads\n1\n"), "{settings}");
     for (host, port) in [(1, 9221), (4, 9221), (1, 9321)] {
-        assert!(metrics(address(shop, host, port)).contains("redis_up 1"));
+        assert!(metrics(shop.socket_address(host, port)).contains("redis_up 1"));
     }
 
     drop(sentinels);
@@ -209,7 +204,7 @@ fn a_store_of_two_shards_goes_back_to_one_redis_and_to_a_cluster() {
     if !is_redis_installed() || Make::Redis88.program().is_none() {
         return;
     }
-    let shop = &Shop::new();
+    let shop = &Hosts::empty();
     let options = "--port 6479 --no-tls --set cluster-shards=2 --set network-threads=1";
     run(shop, &format!("quorate init shop --hosts #.1 #.2 #.3 #.4 #.5 #.6 {options}"));
     let _hosts = start_hosts(shop, "shop", &[1, 2, 3, 4, 5, 6]);
@@ -217,8 +212,8 @@ fn a_store_of_two_shards_goes_back_to_one_redis_and_to_a_cluster() {
     let old = start_redis(shop, "redis1.conf");
     await_output(shop, "quorate status shop", "cluster of 2 shards");
     run(shop, "quorate cli shop mset $(seq 200)");
-    let store = Door { address: address(shop, 1, 6479), password: shop.password() };
-    let redis = Door { address: address(shop, 1, 6379), password: OLD_PASSWORD.to_owned() };
+    let store = Door { address: shop.socket_address(1, 6479), password: shop.password() };
+    let redis = Door { address: shop.socket_address(1, 6379), password: OLD_PASSWORD.to_owned() };
     let mut counter = Counter { value: 0, acknowledged_at: Instant::now() };
     counter.move_to(&store);
     go_back(shop, &mut counter, &store);

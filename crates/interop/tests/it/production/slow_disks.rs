@@ -1,18 +1,11 @@
 //! A host whose disk stays slow first gives up its role, and then its place in the sync set.
 
-use quorate_interop::{Talk as _, await_that};
-
-use super::Shop;
+use quorate_interop::{Hosts, Talk as _, await_that};
 
 #[test]
 fn a_primary_with_a_slow_disk_hands_over_and_stays_out_until_it_keeps_up() {
-    let mut shop = Shop::new();
-    shop.init("--no-tls --hosts #.1 #.2 #.3");
-    for host in 1..=3 {
-        shop.configure(&format!("shop/#.{host}"), "enable-debug-command yes");
-        shop.start(host);
-    }
-    let [slow, replica, other] = shop.unencrypted_roles();
+    let shop = Hosts::empty().found(3, "--no-tls --set enable-debug-command=yes");
+    let [slow, replica, other] = shop.roles();
     let mut client = shop.client_at(replica, 6379);
     let mut count = 0;
     let mut write_until = |what: &str, members: &str| {

@@ -1,11 +1,8 @@
 //! A subscription begins where its gateway has read it, and ends with its right. Proxies follow the settings of their hosts.
 
 use quorate_client::Client;
-use quorate_interop::{Nodes, Server, TIMEOUT, Talk, Wire, await_that, localhost};
+use quorate_interop::{Hosts, Server, TIMEOUT, Talk, Wire, await_that, localhost};
 use quorate_stdx::Rng;
-
-use super::Shop;
-use super::proxy::Proxy;
 
 /// Publishes right behind each SUBSCRIBE, as redis-py's users do. Returns the number of messages that don't arrive.
 fn greet_rooms(subscriber: &mut Client, publisher: &mut Client) -> usize {
@@ -39,8 +36,8 @@ fn greet_rooms(subscriber: &mut Client, publisher: &mut Client) -> usize {
 
 #[test]
 fn a_message_behind_a_subscription_reaches_it_and_no_earlier_one_does() {
-    let shop = Shop::unencrypted();
-    let [primary, replica, _] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let [primary, replica, _] = shop.roles();
     let proxy = shop.proxy("");
     let [mut subscriber, mut publisher] = [(); 2].map(|()| proxy.log_in(&shop.password()));
     assert_eq!(greet_rooms(&mut subscriber, &mut publisher), 0);
@@ -54,8 +51,8 @@ fn a_message_behind_a_subscription_reaches_it_and_no_earlier_one_does() {
 
 #[test]
 fn a_subscription_behind_another_request_begins_when_it_is_read() {
-    let shop = Shop::unencrypted();
-    shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    shop.roles();
     let proxy = shop.proxy("");
     let [mut subscriber, mut publisher] = [(); 2].map(|()| proxy.log_in(&shop.password()));
     subscriber.ask("HELLO 3");
@@ -77,8 +74,8 @@ fn a_subscription_behind_another_request_begins_when_it_is_read() {
 
 #[test]
 fn a_message_behind_a_switch_of_subscriptions_comes_once_and_under_the_new_name() {
-    let shop = Shop::unencrypted();
-    let [primary, replica, _] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let [primary, replica, _] = shop.roles();
     let proxy = shop.proxy("");
     let at_proxy = [(); 3].map(|()| proxy.log_in(&shop.password()));
     let at_hosts = [primary, replica].map(|host| [(); 3].map(|()| shop.client_at(host, 6379)));
@@ -100,7 +97,7 @@ fn a_message_behind_a_switch_of_subscriptions_comes_once_and_under_the_new_name(
 
 #[test]
 fn without_durable_writes_a_message_follows_the_subscription_of_another_thread() {
-    let nodes = Nodes::replicated(1, &["--network-threads", "2"]);
+    let nodes = Hosts::replicated(1, &["--network-threads", "2"]);
     // The threads take new connections in turns.
     let [mut subscriber, mut publisher] = [(); 2].map(|()| nodes.connect(1));
     for _ in 0..5 {
@@ -126,8 +123,8 @@ fn a_message_follows_the_subscriptions_that_a_busy_thread_has_not_read_yet() {
 
 #[test]
 fn a_message_that_has_counted_a_subscriber_reaches_it_however_it_leaves() {
-    let shop = Shop::unencrypted();
-    let [primary, ..] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let [primary, ..] = shop.roles();
     let proxy = shop.proxy("");
     let at_proxy = [(); 2].map(|()| proxy.log_in(&shop.password()));
     let at_primary = [(); 2].map(|()| shop.client_at(primary, 6379));
@@ -153,8 +150,8 @@ fn a_message_that_has_counted_a_subscriber_reaches_it_however_it_leaves() {
 #[test]
 fn pipelined_changes_get_the_replies_of_one_server_with_its_rights() {
     const USER: &str = "ACL SETUSER reader on >secret +@all -punsubscribe &a &b &c &a*";
-    let shop = Shop::unencrypted();
-    let [primary, replica, _] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let [primary, replica, _] = shop.roles();
     let proxy = shop.proxy("");
     let alone = Server::start(&[]);
     let mut operators = [alone.connect(), shop.client_at(primary, 6379)];
@@ -199,25 +196,25 @@ fn pipelined_changes_get_the_replies_of_one_server_with_its_rights() {
 
 #[test]
 fn a_host_that_has_missed_the_end_of_a_right_gives_its_subscriber_no_later_message() {
-    let shop = Shop::unencrypted();
-    let [primary, replica, _] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let [primary, replica, _] = shop.roles();
     let mut operator = shop.client_at(primary, 6379);
     operator.order("ACL SETUSER partner on >secret +subscribe &prices");
     let [mut partner, mut other] = [(); 2].map(|()| shop.client_at(replica, 6379));
     assert_eq!(partner.ask("AUTH partner secret; SUBSCRIBE prices"), "OK; [subscribe prices 1]");
     other.ask("SUBSCRIBE prices");
-    shop.servers[&replica].signal("-STOP");
+    shop[replica].signal("-STOP");
     assert_eq!(operator.ask("ACL DELUSER partner"), "1");
     operator.ask("PUBLISH prices 5");
-    shop.servers[&replica].signal("-CONT");
+    shop[replica].signal("-CONT");
     assert_eq!(other.hear(), "[message prices 5]");
     assert_eq!(partner.hear(), "closed");
 }
 
 #[test]
 fn a_proxy_follows_the_directives_of_its_hosts() {
-    let nodes = Nodes::cluster(3, 0, &["--plain-pipeline-order", "key"]);
-    let proxy = Proxy::start(&nodes.node(0).address().to_string());
+    let nodes = Hosts::cluster(3, 0, &["--plain-pipeline-order", "key"]);
+    let proxy = Server::proxy(&nodes.node(0).address().to_string());
     let mut client = Client::connect(localhost(proxy.port()), TIMEOUT).unwrap();
     client.order(&["SET a 1; SET b 1; SET c 1"; 10].join("; "));
     assert_eq!((0..3).map(|node| nodes.figure(node, "plain_spanning_requests")).sum::<u64>(), 0);

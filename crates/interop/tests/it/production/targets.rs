@@ -4,10 +4,9 @@
 
 use quorate_interop::dashboard::count_up;
 use quorate_interop::pseudo_terminal::PseudoTerminal;
-use quorate_interop::{Ran, Server, await_that, http, is_redis_installed, tool};
+use quorate_interop::{Hosts, Ran, Server, await_that, http, tool};
 
 use super::guides::{await_output, set_aside, shell};
-use super::{Shop, three_hosts};
 
 /// `%` stands for the password.
 const SPELLED_OUT: &str = "--cacert shop/ca.crt #.2:6380";
@@ -94,19 +93,19 @@ impl Tool {
 }
 
 /// Only addresses get the password from the environment.
-fn script(shop: &Shop, line: &str) -> String {
+fn script(shop: &Hosts, line: &str) -> String {
     let variable = if line.contains("--cacert") { "export QUORATE_AUTH=%;" } else { "" };
     format!("{variable} exec quorate {line}").replace('%', &shop.password())
 }
 
 #[track_caller]
-fn run(shop: &Shop, line: &str) -> Ran {
+fn run(shop: &Hosts, line: &str) -> Ran {
     let ran = Ran::of(&mut shell(shop, &script(shop, line)));
     assert!(!ran.said().contains(&shop.password()), "{ran}");
     ran
 }
 
-fn serve(shop: &Shop, line: &str, sign: &str) {
+fn serve(shop: &Hosts, line: &str, sign: &str) {
     let script = format!("cd {}; PATH=$PWD:$PATH; {}", shop.place.path().display(), script(shop, line));
     let mut terminal = PseudoTerminal::start(&shell(shop, &script), (200, 40));
     terminal.await_text(sign);
@@ -130,10 +129,7 @@ fn outcome(ran: &Ran) -> (Option<i32>, Vec<&str>) {
 
 #[test]
 fn each_command_takes_each_kind_of_target_and_shows_no_password() {
-    if !is_redis_installed() {
-        return;
-    }
-    let mut shop = three_hosts();
+    let Some(mut shop) = Hosts::store("") else { return };
     let source = Server::start(&[]);
     shop.await_health("sync set of 3");
     // The hosts' config files keep the first password.

@@ -2,21 +2,17 @@
 
 use quorate_interop::cluster::lone;
 use quorate_interop::pseudo_terminal::PseudoTerminal;
-use quorate_interop::{Process, Ran, Server, await_that, is_redis_installed, quorate, tool};
+use quorate_interop::{Hosts, Process, Ran, Server, await_that, quorate, tool};
 
 use super::guides::{await_output, shell};
-use super::{Shop, three_hosts};
 
-fn run(shop: &Shop, line: &str) -> Ran {
+fn run(shop: &Hosts, line: &str) -> Ran {
     Ran::of(&mut shell(shop, line))
 }
 
 #[test]
 fn with_one_of_three_hosts_down_no_other_may_stop() {
-    if !is_redis_installed() {
-        return;
-    }
-    let mut shop = three_hosts();
+    let Some(mut shop) = Hosts::store("") else { return };
     let [_, other, lost] = shop.roles();
     shop.kill(lost);
     await_that("a handover says that the vote is needed", || run(&shop, "quorate handover shop").code == Some(2));
@@ -31,8 +27,8 @@ fn with_one_of_three_hosts_down_no_other_may_stop() {
 
 #[test]
 fn a_full_proxy_is_a_problem() {
-    let shop = Shop::unencrypted();
-    shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    shop.roles();
     let proxy = shop.proxy("--max-clients 2");
     let clients = [(); 2].map(|()| proxy.log_in(&shop.password()));
     await_that("status names it", || run(&shop, "quorate status shop").out.contains("Raise its --max-clients"));
@@ -43,7 +39,7 @@ fn a_full_proxy_is_a_problem() {
 
 #[test]
 fn a_store_is_down_until_the_host_with_its_first_data_has_started() {
-    let mut shop = Shop::new();
+    let mut shop = Hosts::empty();
     let old = Server::start(&[]);
     old.order("SET a 1; SAVE");
     shop.init(&format!("--hosts #.1 #.2 #.3 --from {}", old.directory().join("dump.rdb").display()));
@@ -58,7 +54,7 @@ fn a_store_is_down_until_the_host_with_its_first_data_has_started() {
 
 #[test]
 fn a_proxy_listens_at_the_port_that_init_has_named() {
-    let shop = Shop::new();
+    let shop = Hosts::empty();
     let port = quorate_interop::free_port();
     shop.init(&format!("--hosts #.1 #.2 #.3 --port {}", port - (7000 - 6379)));
     let _proxy = Process::start(&mut quorate(&format!("proxy {}", shop.path("shop/application").display())));
@@ -67,10 +63,7 @@ fn a_proxy_listens_at_the_port_that_init_has_named() {
 
 #[test]
 fn a_store_that_rejects_each_write_is_down() {
-    if !is_redis_installed() {
-        return;
-    }
-    let shop = three_hosts();
+    let Some(shop) = Hosts::store("") else { return };
     for (setting, error, problem) in [
         ("maxmemory 1", "OOM", "Writes that need memory fail"),
         ("maxmemory-policy volatile-lru", "OOM", "has no key to evict"),
@@ -84,10 +77,7 @@ fn a_store_that_rejects_each_write_is_down() {
 
 #[test]
 fn a_backup_follows_a_new_password_and_a_deleted_node_is_no_outage() {
-    if !is_redis_installed() {
-        return;
-    }
-    let shop = three_hosts();
+    let Some(shop) = Hosts::store("") else { return };
     await_output(&shop, "quorate cluster call shop flushall", "READONLY");
     run(&shop, "quorate cluster leave host1 --dry-run").require(0, "added a host");
     let _backup = Process::start(&mut shell(&shop, "exec quorate backup run shop bucket --upload-every 200ms"));

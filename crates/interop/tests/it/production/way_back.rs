@@ -2,17 +2,12 @@
 //!
 //! `QUORATE_EARLIER_BINARY` names that release. Without it, the binary under test plays both.
 
-use quorate_interop::{await_that, binary, is_redis_installed};
-
-use super::three_hosts;
+use quorate_interop::{Hosts, binary};
 
 #[test]
 fn a_store_goes_back_host_by_host_with_its_keys_users_and_settings() {
-    if !is_redis_installed() {
-        return;
-    }
     let earlier = std::env::var_os("QUORATE_EARLIER_BINARY").unwrap_or_else(binary);
-    let mut shop = three_hosts();
+    let Some(mut shop) = Hosts::store("") else { return };
     shop.roles();
     for line in ["acl setuser app on >secret ~* +@all", "config set slowlog-max-len 77", "config rewrite"] {
         assert_eq!(shop.ask(1, 6379, line), "OK");
@@ -20,10 +15,9 @@ fn a_store_goes_back_host_by_host_with_its_keys_users_and_settings() {
     let mut keys = 0;
     for program in [earlier, binary()] {
         for host in 1..=3 {
-            shop.servers[&host].signal("-TERM");
-            assert_eq!(shop.servers.get_mut(&host).unwrap().await_end(), Some(0));
+            assert!(shop[host].shut_down());
             keys += 1;
-            await_that("another host takes a write", || shop.ask(host % 3 + 1, 6379, &format!("set {keys} 1")) == "OK");
+            shop.await_write(host % 3 + 1, &format!("set {keys} 1"));
             shop.start_build(host, &program);
             shop.roles();
         }

@@ -4,20 +4,18 @@ use std::fs::File;
 use std::net::TcpStream;
 use std::process::Command;
 
-use quorate_interop::{Process, Talk, await_that, binary, is_redis_installed, peers};
-
-use super::{Shop, three_hosts};
+use quorate_interop::{Hosts, Process, Talk, await_that, peers};
 
 /// The last number of the load balancer's address.
-const BALANCER: u8 = 9;
+const BALANCER: usize = 9;
 const BALANCER_PORT: u16 = 6379;
 
-fn listens(shop: &Shop, host: u8, port: u16) -> bool {
+fn listens(shop: &Hosts, host: usize, port: u16) -> bool {
     TcpStream::connect(format!("{}.{host}:{port}", shop.network)).is_ok()
 }
 
 /// The process ends with its connection.
-fn subscribe(shop: &Shop, host: u8) -> Process {
+fn subscribe(shop: &Hosts, host: usize) -> Process {
     let heard = shop.path("heard");
     let mut command = Command::new("redis-cli");
     command.args(format!("--tls --cacert ca.crt -h {}.{host} subscribe news", shop.network).split(' '));
@@ -29,15 +27,7 @@ fn subscribe(shop: &Shop, host: u8) -> Process {
 
 #[test]
 fn a_host_that_is_cut_off_or_loads_refuses_applications_and_admits_the_tools() {
-    if !is_redis_installed() {
-        return;
-    }
-    let mut shop = Shop::new();
-    shop.init("--hosts #.1 #.2 #.3");
-    for host in 1..=3 {
-        shop.configure(&format!("shop/#.{host}"), "enable-debug-command yes");
-        shop.start(host);
-    }
+    let Some(mut shop) = Hosts::store("--set enable-debug-command=yes") else { return };
     let [third, second, lonely] = shop.roles();
     let [mut left, mut kept] = [lonely, second].map(|host| subscribe(&shop, host));
     // The first round misses a connection that waits at a listener.
@@ -51,11 +41,11 @@ fn a_host_that_is_cut_off_or_loads_refuses_applications_and_admits_the_tools() {
     await_that("its ports are closed", || [6379, 26379, 26380].iter().all(|port| !listens(&shop, lonely, *port)));
     for target in [format!("shop/#.{lonely}"), format!("rediss://:{}@#.{lonely}:6379", shop.password())] {
         await_that("the tools reach the host", || {
-            shop.run(binary(), &format!("cli {target} info gateway")).out.contains("plain_obstacle:cut_off")
+            shop.tool(&format!("cli {target} info gateway")).out.contains("plain_obstacle:cut_off")
         });
     }
     let write = format!("cli --login shop #.{lonely}:6379,#.{second}:6379 set a 1");
-    await_that("a tool prefers a host that serves", || shop.run(binary(), &write).out.contains("OK"));
+    await_that("a tool prefers a host that serves", || shop.tool(&write).out.contains("OK"));
     assert!(!kept.has_ended());
     for host in 1..=3 {
         shop.ask(host, 6380, "debug drop-from");
@@ -75,11 +65,11 @@ fn a_host_that_is_cut_off_or_loads_refuses_applications_and_admits_the_tools() {
 
 #[test]
 fn a_primary_that_is_cut_off_closes_a_writer_instead_of_answering_uncommitted() {
-    let shop = Shop::unencrypted();
-    let [primary, second, third] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let [primary, second, third] = shop.roles();
     let mut writer = shop.client_at(primary, 6379);
     for replica in [second, third] {
-        shop.servers[&replica].signal("-STOP");
+        shop[replica].signal("-STOP");
     }
     // A primary that has already missed its replicas answers LOADING.
     let reply = writer.ask("SET a 1");
@@ -88,10 +78,10 @@ fn a_primary_that_is_cut_off_closes_a_writer_instead_of_answering_uncommitted() 
 
 #[test]
 fn the_load_balancer_takes_its_clients_from_a_frozen_host() {
-    if !is_redis_installed() || !peers::has_program("haproxy") {
+    if !peers::has_program("haproxy") {
         return;
     }
-    let shop = three_hosts();
+    let Some(shop) = Hosts::store("") else { return };
     let [_, frozen, _] = shop.roles();
     let path = shop.path("shop/haproxy.cfg");
     let address = format!("{}.{BALANCER}:{BALANCER_PORT}", shop.network);
@@ -104,7 +94,7 @@ fn the_load_balancer_takes_its_clients_from_a_frozen_host() {
         subscribers.push(subscribe(&shop, BALANCER));
         shop.ask(frozen, 6380, "client list").contains("cmd=subscribe")
     });
-    shop.servers[&frozen].signal("-STOP");
+    shop[frozen].signal("-STOP");
     await_that("that subscriber is let go", || subscribers.iter_mut().any(Process::has_ended));
     await_that("the other hosts serve", serves);
 }

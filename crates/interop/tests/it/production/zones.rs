@@ -2,36 +2,34 @@
 
 use std::time::Instant;
 
-use quorate_interop::{Talk as _, is_measurement};
-
-use super::*;
+use quorate_interop::{Hosts, Talk as _, await_that, binary, is_measurement, is_redis_installed};
 
 #[test]
 fn a_host_in_a_third_zone_takes_the_place_of_one_in_the_crowded_zone() {
     if !is_redis_installed() {
         return;
     }
-    let mut shop = Shop::new();
+    let mut shop = Hosts::empty();
     shop.init("--hosts #.1 #.2 #.3");
-    let start_in = |shop: &mut Shop, host: u8, zone: &str| {
+    let start_in = |shop: &mut Hosts, host: usize, zone: &str| {
         shop.configure(&format!("shop/#.{host}"), &format!("availability-zone {zone}"));
         shop.start(host);
     };
     for (host, zone) in [(1, "a"), (2, "a"), (3, "b")] {
         start_in(&mut shop, host, zone);
     }
-    let status = |shop: &Shop| shop.run(binary(), "status --tls --cacert shop/ca.crt #.3:6380");
+    let status = |shop: &Hosts| shop.run(binary(), "status --tls --cacert shop/ca.crt #.3:6380");
     await_that("status names the zone", || status(&shop).out.contains("the loss of zone a would"));
     assert_eq!(shop.ask(3, 6379, "set order paid"), "OK");
 
     shop.init("--add #.4");
     start_in(&mut shop, 4, "c");
-    let is_healthy = |shop: &Shop| {
+    let is_healthy = |shop: &Hosts| {
         let status = status(shop);
         status.is_ok() && status.out.contains("4 nodes")
     };
     await_that("the store is healthy", || is_healthy(&shop));
-    let is_spare = |shop: &Shop, host: u8| !shop.ask(host, 6380, "info keyspace").contains("db0");
+    let is_spare = |shop: &Hosts, host: usize| !shop.ask(host, 6380, "info keyspace").contains("db0");
     let spare = [1, 2].into_iter().find(|host| is_spare(&shop, *host)).expect("one host of the zone a is a spare");
     await_that("its files have no keys either", || {
         let files = std::fs::read_dir(shop.path(&format!("host{spare}/appendonlydir"))).unwrap().flatten();
@@ -50,7 +48,7 @@ fn a_host_in_a_third_zone_takes_the_place_of_one_in_the_crowded_zone() {
 }
 
 /// The host `n` is in the zone `n % 3`.
-fn hosts_in(zone: u8) -> impl Iterator<Item = u8> {
+fn hosts_in(zone: usize) -> impl Iterator<Item = usize> {
     (1..=12).filter(move |host| host % 3 == zone)
 }
 
@@ -60,13 +58,13 @@ fn four_shards_survive_the_crash_and_the_silence_of_each_zone_twice() {
     if !is_measurement() {
         return;
     }
-    let mut shop = Shop::new();
+    let mut shop = Hosts::empty();
     let hosts = Vec::from_iter((1..=12).map(|host| format!("#.{host}=zone{}", host % 3)));
     shop.init(&format!("--no-tls --hosts {}", hosts.join(" ")));
     for host in 1..=12 {
         shop.start(host);
     }
-    let await_rest = |shop: &Shop| {
+    let await_rest = |shop: &Hosts| {
         await_that("four shards are healthy", || {
             let status = shop.run(binary(), "status shop");
             status.is_ok() && status.out.matches("sync set of 3").count() == 4
@@ -86,14 +84,14 @@ fn four_shards_survive_the_crash_and_the_silence_of_each_zone_twice() {
     for is_crash in [true, false] {
         for zone in [0, 0, 1, 1, 2, 2] {
             for host in hosts_in(zone) {
-                if is_crash { shop.kill(host) } else { shop.servers[&host].signal("-STOP") }
+                if is_crash { shop.kill(host) } else { shop[host].signal("-STOP") }
             }
             let failed_at = Instant::now();
             write_on_each_shard();
             let fault = if is_crash { "crash" } else { "silence" };
             println!("{fault} of zone {zone}: writes have paused for {:.2?}", failed_at.elapsed());
             for host in hosts_in(zone) {
-                if is_crash { shop.start(host) } else { shop.servers[&host].signal("-CONT") }
+                if is_crash { shop.start(host) } else { shop[host].signal("-CONT") }
             }
             await_rest(&shop);
             write_on_each_shard();

@@ -2,8 +2,8 @@
 //! there. It must not replace that primary while another replica has the data.
 
 use quorate_interop::Make::{Ours, Redis};
-use quorate_interop::deployment::{Deployment, QUICK};
-use quorate_interop::{Make, Server, Talk, await_data, await_that, free_port, items, shown};
+use quorate_interop::sentinels::QUICK;
+use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, free_port, items, shown};
 
 #[test]
 fn a_replica_reports_an_offset_only_in_the_history_of_its_primary() {
@@ -28,7 +28,7 @@ fn a_replica_reports_an_offset_only_in_the_history_of_its_primary() {
 }
 
 fn the_replica_with_the_data_is_promoted(servers: Make, sentinels: Make) {
-    let Some(mut deployment) = Deployment::start(&[servers; 3], &[sentinels; 3], QUICK) else { return };
+    let Some(mut deployment) = Hosts::watched(&[servers; 3], &[sentinels; 3], QUICK) else { return };
     let [primary, good, foreign] = &deployment.servers[..] else { unreachable!("three were started") };
     // From now on, replicas that need a snapshot must wait for it.
     primary.order("CONFIG SET repl-diskless-sync-delay 1000");

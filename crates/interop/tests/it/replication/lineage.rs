@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use quorate_client::Reply;
-use quorate_interop::deployment::Deployment;
-use quorate_interop::{Make, Nodes, Server, Talk, await_data, await_that, connect, free_port, tool};
+use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, connect, free_port, tool};
 
 const AOF: [&str; 4] = ["--appendonly", "yes", "--save", ""];
 
@@ -210,7 +209,7 @@ fn replicas_keep_their_keys_from_an_empty_snapshot_and_status_names_the_way_out(
 
 #[test]
 fn a_strict_replica_in_a_cluster_keeps_another_dataset_until_it_is_told_to_rejoin() {
-    let mut nodes = Nodes::cluster(1, 1, &["--save", "3600 1", "--replica-refuse-empty-primary", "yes"]);
+    let mut nodes = Hosts::cluster(1, 1, &["--save", "3600 1", "--replica-refuse-empty-primary", "yes"]);
     let other = Server::start(&[]);
     assert_eq!(other.ask("MSET a 1 b 2; SAVE"), "OK; OK");
     nodes.node(0).order("SET new 1");
@@ -218,7 +217,7 @@ fn a_strict_replica_in_a_cluster_keeps_another_dataset_until_it_is_told_to_rejoi
     let file = nodes.node(1).directory().join("dump.rdb");
     nodes.signal(1, "STOP");
     std::fs::copy(other.directory().join("dump.rdb"), file).unwrap();
-    nodes.restart(1);
+    nodes.start(1);
     let replica = nodes.node(1);
     let at = nodes.node(1).address();
     await_that("status names the way out", || {
@@ -231,7 +230,7 @@ fn a_strict_replica_in_a_cluster_keeps_another_dataset_until_it_is_told_to_rejoi
 
 #[test]
 fn a_durable_server_that_stops_still_passes_on_the_job_of_a_relayed_worker() {
-    let nodes = quorate_interop::Nodes::replicated(2, &["--sync-replication", "yes", "--save", "3600 1"]);
+    let nodes = quorate_interop::Hosts::replicated(2, &["--sync-replication", "yes", "--save", "3600 1"]);
     let old = nodes.node(0);
     let new = nodes.node(1);
     await_that("all are members", || old.figure("sync_repl_members") == 3 && new.figure("sync_repl_complete") == 1);
@@ -297,7 +296,7 @@ fn sentinels_and_replicas_follow_an_old_or_foreign_snapshot_after_a_clean_end() 
     let other = Server::start(&[]);
     other.order("SET old 1; SAVE");
     for foreign in [None, std::fs::read(other.directory().join("dump.rdb")).ok()] {
-        let mut deployment = Deployment::start_with(&[Make::Ours; 2], "save 3600 1", &[Make::Ours], "").unwrap();
+        let mut deployment = Hosts::watched_with(&[Make::Ours; 2], "save 3600 1", &[Make::Ours], "").unwrap();
         let primary = &mut deployment.servers[0];
         let own = flush_and_stop(primary);
         std::fs::write(primary.directory().join("dump.rdb"), foreign.unwrap_or(own)).unwrap();
@@ -308,10 +307,10 @@ fn sentinels_and_replicas_follow_an_old_or_foreign_snapshot_after_a_clean_end() 
 
 #[test]
 fn a_cluster_follows_a_restored_snapshot() {
-    let mut nodes = Nodes::cluster(1, 1, &["--save", "3600 1"]);
-    let snapshot = flush_and_stop(nodes.nodes[0].as_mut().unwrap());
+    let mut nodes = Hosts::cluster(1, 1, &["--save", "3600 1"]);
+    let snapshot = flush_and_stop(&mut nodes[0]);
     std::fs::write(nodes.node(0).directory().join("dump.rdb"), snapshot).unwrap();
-    nodes.restart(0);
+    nodes.start(0);
     await_restore(nodes.node(0), nodes.node(1));
 }
 
@@ -319,7 +318,7 @@ fn a_cluster_follows_a_restored_snapshot() {
 fn a_replica_replaces_a_primary_with_an_old_snapshot_only_after_a_crash() {
     let lines = "save 3600 1\nshutdown-on-sigterm nosave";
     for (has_crashed, value) in [(true, "new"), (false, "old")] {
-        let mut deployment = Deployment::start_with(&[Make::Ours; 2], lines, &[Make::Ours], "").unwrap();
+        let mut deployment = Hosts::watched_with(&[Make::Ours; 2], lines, &[Make::Ours], "").unwrap();
         let [primary, replica] = &mut deployment.servers[..] else { unreachable!("two were started") };
         await_that("the primary knows its Sentinel", || primary.directory().join("primary.tenure").exists());
         assert_eq!(primary.ask("SET key old; SAVE; SET key new; WAIT 1 0"), "OK; OK; OK; 1");
@@ -360,7 +359,7 @@ fn replicas_follow_a_log_from_which_flushall_was_cut() {
 #[test]
 fn a_restore_takes_effect_if_the_file_comes_before_the_stop_or_at_the_second_try() {
     for tries_twice in [false, true] {
-        let mut deployment = Deployment::start_with(&[Make::Ours; 2], "save 3600 1", &[Make::Ours], "").unwrap();
+        let mut deployment = Hosts::watched_with(&[Make::Ours; 2], "save 3600 1", &[Make::Ours], "").unwrap();
         let [primary, replica] = &mut deployment.servers[..] else { unreachable!("two were started") };
         let dump = primary.directory().join("dump.rdb");
         await_that("the primary knows its Sentinel", || primary.directory().join("primary.tenure").exists());

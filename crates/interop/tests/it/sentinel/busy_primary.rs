@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::Make::{Ours, Redis};
-use quorate_interop::deployment::{Deployment, QUICK};
-use quorate_interop::{Server, Talk, assert_in_time, await_that, is_redis_installed, pause, setting};
+use quorate_interop::sentinels::QUICK;
+use quorate_interop::{Hosts, Server, Talk, assert_in_time, await_that, is_redis_installed, pause, setting};
 
 /// The script uses a key that it did not declare, so it runs exclusively and blocks all other requests.
 const ENDLESS: &str = "redis.call('get', 'undeclared') while true do end";
@@ -18,10 +18,10 @@ fn stall() -> Duration {
     Duration::from_secs(setting("QUORATE_STALL_SECONDS", 4))
 }
 
-fn deploy(server_lines: &str) -> Deployment {
+fn deploy(server_lines: &str) -> Hosts {
     let lines = format!("busy-reply-threshold 500\n{server_lines}");
     let sentinels = if is_redis_installed() { [Ours, Redis, Redis] } else { [Ours; 3] };
-    Deployment::start_with(&[Ours; 2], &lines, &sentinels, QUICK).unwrap()
+    Hosts::watched_with(&[Ours; 2], &lines, &sentinels, QUICK).unwrap()
 }
 
 /// The server recognises the connections of Sentinels by such names.
@@ -31,7 +31,7 @@ fn observer(server: &Server) -> Client {
     client
 }
 
-fn nobody_minds(deployment: &Deployment, mut is_over: impl FnMut() -> bool) {
+fn nobody_minds(deployment: &Hosts, mut is_over: impl FnMut() -> bool) {
     // A sync of gigabytes takes longer than the usual wait.
     let deadline = Instant::now() + stall() + Duration::from_secs(600);
     while !is_over() {

@@ -4,12 +4,11 @@ use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
 use quorate_interop::Make::{Ours, Redis};
-use quorate_interop::deployment::Deployment;
-use quorate_interop::{Server, Talk, await_that};
+use quorate_interop::{Hosts, Server, Talk, await_that};
 
 #[test]
 fn writes_wait_while_a_majority_and_a_replica_are_silent_and_reads_do_not() {
-    let deployment = Deployment::start(&[Ours; 2], &[Ours; 3], "").unwrap();
+    let deployment = Hosts::watched(&[Ours; 2], &[Ours; 3], "").unwrap();
     let primary = &deployment.servers[0];
     // A Sentinel that stops before its first confirmation is not counted as silent.
     await_that("all Sentinels confirm it", || primary.info("tenure_monitors") == "3");
@@ -33,7 +32,7 @@ fn writes_wait_while_a_majority_and_a_replica_are_silent_and_reads_do_not() {
 
 #[test]
 fn a_primary_needs_no_sentinel_while_all_replicas_follow_it() {
-    let deployment = Deployment::start(&[Ours; 3], &[Ours], "").unwrap();
+    let deployment = Hosts::watched(&[Ours; 3], &[Ours], "").unwrap();
     let primary = &deployment.servers[0];
     primary.await_info("tenure", "confirmed");
     deployment.sentinels[0].signal("-STOP");
@@ -45,7 +44,7 @@ fn a_primary_needs_no_sentinel_while_all_replicas_follow_it() {
 
 #[test]
 fn sentinels_that_end_are_missed_by_nobody() {
-    let mut deployment = Deployment::start(&[Ours; 2], &[Ours; 3], "").unwrap();
+    let mut deployment = Hosts::watched(&[Ours; 2], &[Ours; 3], "").unwrap();
     deployment.servers[0].await_info("tenure", "confirmed");
     for sentinel in &mut deployment.sentinels {
         sentinel.kill();
@@ -56,7 +55,7 @@ fn sentinels_that_end_are_missed_by_nobody() {
 
 #[test]
 fn a_primary_that_its_sentinel_has_removed_restarts_without_a_wait() {
-    let mut deployment = Deployment::start(&[Ours], &[Ours], "").unwrap();
+    let mut deployment = Hosts::watched(&[Ours], &[Ours], "").unwrap();
     let primary = &mut deployment.servers[0];
     let record = primary.directory().join("primary.tenure");
     await_that("the primary knows its Sentinel", || record.exists());
@@ -69,7 +68,7 @@ fn a_primary_that_its_sentinel_has_removed_restarts_without_a_wait() {
 #[test]
 fn servers_that_restart_in_their_old_roles_lose_no_write() {
     let lines = "appendonly yes\nshutdown-on-sigterm failover";
-    let mut deployment = Deployment::start_with(&[Ours; 2], lines, &[Ours], "").unwrap();
+    let mut deployment = Hosts::watched_with(&[Ours; 2], lines, &[Ours], "").unwrap();
     let files = Vec::from_iter(deployment.servers.iter().map(|server| std::fs::read(server.file()).unwrap()));
     deployment.servers[0].await_info("tenure", "confirmed");
     assert!(deployment.servers[0].shut_down());
@@ -80,14 +79,14 @@ fn servers_that_restart_in_their_old_roles_lose_no_write() {
         std::fs::write(server.file(), file).unwrap();
         server.restart();
     }
-    let primary = deployment.await_stable_roles();
-    assert_eq!(deployment.servers[primary].ask("GET key"), "value");
+    deployment.await_agreement();
+    assert_eq!(deployment[deployment.primary()].ask("GET key"), "value");
 }
 
 #[test]
 fn under_other_sentinels_nothing_is_held_back_but_after_a_freeze() {
     let quick = "sentinel down-after-milliseconds mymaster 30000";
-    let Some(deployment) = Deployment::start(&[Ours; 2], &[Redis; 3], quick) else { return };
+    let Some(deployment) = Hosts::watched(&[Ours; 2], &[Redis; 3], quick) else { return };
     let primary = &deployment.servers[0];
     // Redis' Sentinels know no leases, so their silence means nothing.
     deployment.sentinels[1].signal("-STOP");

@@ -3,9 +3,9 @@
 //! If a library is not installed, it is left out with a message. `cargo xtask peers` installs them.
 
 use quorate_interop::Make::Ours;
-use quorate_interop::deployment::{Deployment, NAME};
 use quorate_interop::peers::{self, BackgroundWriter};
-use quorate_interop::{Server, TIMEOUT, Traffic, await_that, pause};
+use quorate_interop::sentinels::NAME;
+use quorate_interop::{Hosts, Server, TIMEOUT, Traffic, await_that, pause};
 use redis::Commands as _;
 use redis::sentinel::Sentinel;
 
@@ -35,7 +35,7 @@ fn count(urls: Vec<String>, traffic: &Traffic) -> u64 {
 
 #[test]
 fn three_libraries_ride_through_a_failover() {
-    let mut deployment = Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap();
+    let mut deployment = Hosts::watched(&[Ours; 3], &[Ours; 3], "").unwrap();
     let mut next = 0;
     let python = peers::python("redis", "sentinel_redis_py.py").zip(Some("redis-py"));
     let node = peers::node("ioredis", "sentinel_ioredis.js").zip(Some("ioredis"));
@@ -55,7 +55,7 @@ fn three_libraries_ride_through_a_failover() {
         await_that("the client writes to the new primary", || !writer.writes() || value(key) > before + 10);
     }
     deployment.servers[0].restart();
-    deployment.await_links();
+    deployment.await_agreement();
     for (writer, _) in writers {
         writer.end();
     }

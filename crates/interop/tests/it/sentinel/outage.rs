@@ -4,17 +4,17 @@ use std::path::PathBuf;
 
 use quorate_client::Reply;
 use quorate_interop::Make::Ours;
-use quorate_interop::deployment::{Deployment, NAME};
-use quorate_interop::{Server, Talk, await_data, await_that};
+use quorate_interop::sentinels::NAME;
+use quorate_interop::{Hosts, Server, Talk, await_data, await_that};
 
 fn has_key(server: &Server) -> bool {
     server.try_ask("GET key") == "old"
 }
 
 /// Three servers, of which only the last one has saved the key. All processes have ended.
-fn after_outage(server_lines: &str) -> Deployment {
+fn after_outage(server_lines: &str) -> Hosts {
     let lines = format!("repl-diskless-load swapdb\n{server_lines}");
-    let mut deployment = Deployment::start_with(&[Ours; 3], &lines, &[Ours; 3], "").unwrap();
+    let mut deployment = Hosts::watched_with(&[Ours; 3], &lines, &[Ours; 3], "").unwrap();
     let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
     await_that("all confirm the primary", || primary.info("tenure_monitors") == "3");
     await_that("the primary has recorded that", || primary.file().with_file_name("primary.tenure").exists());
@@ -26,7 +26,7 @@ fn after_outage(server_lines: &str) -> Deployment {
 }
 
 /// The Sentinels stand still first, so that neither side notices the end of the other.
-fn end_all(deployment: &mut Deployment) {
+fn end_all(deployment: &mut Hosts) {
     for sentinel in &deployment.sentinels {
         sentinel.order("SENTINEL FLUSHCONFIG");
         sentinel.signal("-STOP");
@@ -43,7 +43,7 @@ fn begin_to_load(server: &mut Server, seconds: u32) {
     server.await_info("loading", "1");
 }
 
-fn await_the_saver_leads(deployment: &Deployment) {
+fn await_the_saver_leads(deployment: &Hosts) {
     let saver = deployment.servers[2].port();
     await_that("the replica with the data leads", || {
         deployment.sentinels.iter().all(|sentinel| sentinel.named_primary() == Some(saver))
@@ -198,10 +198,10 @@ fn an_empty_primary_answers_no_read_before_it_is_confirmed() {
 }
 
 /// Three members and their Sentinels, which have all ended as soon as `is_due`. The primary has lost its directory.
-fn durable_shard_after_outage(is_due: impl Fn(&Deployment) -> bool) -> Deployment {
+fn durable_shard_after_outage(is_due: impl Fn(&Hosts) -> bool) -> Hosts {
     let lines = "sync-replication yes\nappendonly yes\nappendfsync everysec";
     let sentinel_lines = format!("sentinel down-after-milliseconds {NAME} 2000");
-    let mut deployment = Deployment::start_with(&[Ours; 3], lines, &[Ours; 3], &sentinel_lines).unwrap();
+    let mut deployment = Hosts::watched_with(&[Ours; 3], lines, &[Ours; 3], &sentinel_lines).unwrap();
     let primary = &deployment.servers[0];
     await_that("all are members", || primary.info("sync_repl_members") == "3");
     await_that("the outage is due", || is_due(&deployment));
@@ -217,7 +217,7 @@ fn votes_of(sentinel: &Server) -> PathBuf {
     sentinel.file().with_added_extension("votes")
 }
 
-fn assert_one_failover_restores(mut deployment: Deployment) {
+fn assert_one_failover_restores(mut deployment: Hosts) {
     for server in deployment.servers.iter_mut().chain(&mut deployment.sentinels) {
         server.restart();
     }
@@ -236,7 +236,7 @@ fn a_durable_shard_needs_one_failover_for_its_empty_primary() {
 #[test]
 fn a_durable_shard_recovers_although_its_witnesses_have_stored_no_membership() {
     let text = |sentinel: &Server| std::fs::read_to_string(votes_of(sentinel)).unwrap_or_default();
-    let two_vote = |all: &Deployment| all.sentinels.iter().filter(|it| text(it).contains("\nvote ")).count() == 2;
+    let two_vote = |all: &Hosts| all.sentinels.iter().filter(|it| text(it).contains("\nvote ")).count() == 2;
     let deployment = durable_shard_after_outage(two_vote);
     for sentinel in &deployment.sentinels {
         let without_votes: String =
@@ -273,7 +273,7 @@ fn a_new_sentinel_whose_primary_is_a_replica_finds_the_best_copy() {
 
 #[test]
 fn a_sentinel_opens_a_circle_of_servers_that_it_knows() {
-    let deployment = Deployment::start_with(&[Ours; 2], "", &[Ours], "").unwrap();
+    let deployment = Hosts::watched_with(&[Ours; 2], "", &[Ours], "").unwrap();
     let sentinel = &deployment.sentinels[0];
     sentinel.order(&format!("SENTINEL SET {NAME} down-after-milliseconds 600000"));
     let [primary, replica] = &deployment.servers[..] else { unreachable!("two were started") };

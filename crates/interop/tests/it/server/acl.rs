@@ -5,9 +5,9 @@ use std::process::Command;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::Make::{Ours, Redis};
-use quorate_interop::deployment::{Deployment, NAME, QUICK};
 use quorate_interop::peers::has_program;
-use quorate_interop::{Make, Ran, Server, Talk, await_data, await_that, items, shown};
+use quorate_interop::sentinels::{NAME, QUICK};
+use quorate_interop::{Hosts, Make, Ran, Server, Talk, await_data, await_that, items, shown};
 
 /// A `_` stands for a space within a word.
 pub(crate) fn call(client: &mut Client, line: &str) -> Reply {
@@ -338,7 +338,7 @@ fn sentinels_watch_and_fail_over_as_a_user_that_may_do_no_more() {
     for (servers, sentinels) in [(Ours, Ours), (Ours, Redis), (Redis, Ours)] {
         let server_lines = format!("masteruser rep\nmasterauth sync\n{REPLICA_USER}\n{SENTINEL_USER}");
         let lines = format!("sentinel auth-user mymaster sent\nsentinel auth-pass mymaster watch\n{QUICK}");
-        let deployment = Deployment::start_with(&[servers; 2], &server_lines, &[sentinels], &lines);
+        let deployment = Hosts::watched_with(&[servers; 2], &server_lines, &[sentinels], &lines);
         let Some(mut deployment) = deployment else { return };
         if (servers, sentinels) == (Ours, Ours) {
             let watched = || deployment.sentinels[0].try_ask(&format!("SENTINEL MASTER {NAME}"));
@@ -355,7 +355,7 @@ fn a_sentinel_that_may_a_little_more_confirms_the_lease_and_hands_over() {
     let server_lines =
         format!("masteruser rep\nmasterauth sync\n{REPLICA_USER} +info\n{SENTINEL_USER} +tenure|confirm +failover");
     let lines = "sentinel auth-user mymaster sent\nsentinel auth-pass mymaster watch";
-    let Some(deployment) = Deployment::start_with(&[Ours; 2], &server_lines, &[Ours], lines) else { return };
+    let Some(deployment) = Hosts::watched_with(&[Ours; 2], &server_lines, &[Ours], lines) else { return };
     let denied = || deployment.servers.iter().map(|server| server.ask("ACL LOG")).collect::<String>();
     assert_eq!(denied(), "[][]");
     let old = deployment.servers[0].port();
@@ -372,7 +372,7 @@ fn sentinels_of_either_make_talk_to_each_other_as_a_user() {
         "user default on nopass resetchannels -@all +sentinel +ping +client|list -sentinel|is-master-down-by-addr\n\
          user peer on >p allchannels +@all\nsentinel sentinel-user peer\nsentinel sentinel-pass p\n{QUICK}"
     );
-    let Some(mut deployment) = Deployment::start(&[Ours; 2], &[Ours, Redis, Ours], &lines) else { return };
+    let Some(mut deployment) = Hosts::watched(&[Ours; 2], &[Ours, Redis, Ours], &lines) else { return };
     for sentinel in &deployment.sentinels {
         await_that("both others have logged in", || sentinel.ask("CLIENT LIST").matches("user=peer").count() == 2);
     }
@@ -384,7 +384,7 @@ fn a_user_that_may_only_publish_draws_no_password_and_starts_no_handover() {
     let lines = "user peer on >p allchannels +@all\nsentinel sentinel-user peer\nsentinel sentinel-pass p";
     for make in [Ours, Redis] {
         let user = "user news on >news allchannels +publish";
-        let Some(deployment) = Deployment::start_with(&[make; 2], user, &[Ours; 2], lines) else { return };
+        let Some(deployment) = Hosts::watched_with(&[make; 2], user, &[Ours; 2], lines) else { return };
         let primary = &deployment.servers[0];
         let sentinel = &deployment.sentinels[0];
         let hello = |port: u16, id: &str, epoch: u64| {

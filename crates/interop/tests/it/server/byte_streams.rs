@@ -7,7 +7,7 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Nodes, Server, TIMEOUT, Talk, await_data, pause, setting};
+use quorate_interop::{Hosts, Make, Server, TIMEOUT, Talk, await_data, pause, setting};
 use quorate_stdx::Rng;
 
 /// `S` stands for the key of a string, `L` for that of a list, and `V` for a value. `;` separates requests.
@@ -190,7 +190,7 @@ fn the_normal_port_takes_any_stream_as_redis_does() {
 
 #[test]
 fn so_do_a_durable_primary_and_the_plain_port_of_its_replica() {
-    let nodes = Nodes::replicated(2, &["--sync-replication", "yes"]);
+    let nodes = Hosts::replicated(2, &["--sync-replication", "yes"]);
     nodes.connect(1).order("SET ready 1");
     behaves_like_redis(nodes.node(0).address());
     nodes.connect(1).order("FLUSHALL");
@@ -199,7 +199,7 @@ fn so_do_a_durable_primary_and_the_plain_port_of_its_replica() {
 
 #[test]
 fn so_do_three_shards_with_either_order_of_pipelines() {
-    let nodes = Nodes::cluster(3, 0, &[]);
+    let nodes = Hosts::cluster(3, 0, &[]);
     behaves_like_redis(nodes.plain_address(0));
     assert_eq!(nodes.connect(1).ask("FLUSHALL; CONFIG SET plain-pipeline-order key"), "OK; OK");
     behaves_like_redis(nodes.plain_address(1));

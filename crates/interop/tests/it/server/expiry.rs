@@ -2,7 +2,7 @@
 //! one wrong clock removes none.
 
 use quorate_interop::cluster::{EVEN, slot};
-use quorate_interop::{Make, Nodes, Server, Talk, await_that, cluster, setting, tool};
+use quorate_interop::{Hosts, Make, Server, Talk, await_that, cluster, setting, tool};
 
 const DAY: i64 = 86_400_000;
 
@@ -21,7 +21,7 @@ fn the_log_gives_the_same_data_at_any_time() {
 
 #[test]
 fn a_transaction_over_shards_counts_in_an_expired_field_from_zero() {
-    let nodes = Nodes::cluster(2, 0, &["--enable-debug-command", "yes"]);
+    let nodes = Hosts::cluster(2, 0, &["--enable-debug-command", "yes"]);
     let mut client = nodes.connect(0);
     let pairs = (0..3000).map(|index| format!(" f{index} 5")).collect::<String>();
     assert!(slot(b"h") >= 8192 && slot(b"b") < 8192);
@@ -34,7 +34,7 @@ fn a_transaction_over_shards_counts_in_an_expired_field_from_zero() {
 /// The test plays the source of the move, so that it can delay a PERSIST.
 #[test]
 fn the_target_of_a_slot_move_neither_expires_nor_evicts_nor_announces_its_keys() {
-    let cluster = Nodes::form(2, 1, &["--notify-keyspace-events", "EA"]);
+    let cluster = Hosts::form(2, 1, &["--notify-keyspace-events", "EA"]);
     let target = cluster.node(0);
     let replica = cluster.node(2);
     let moved = slot(b"h");

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use quorate_interop::Make::Ours;
-use quorate_interop::deployment::NAME;
+use quorate_interop::sentinels::NAME;
 use quorate_interop::{Process, Server, Talk, await_that, free_port, quorate};
 
 /// Mounts each text file on itself, as containers do. It can then be written but not replaced.

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Nodes, Talk, await_data, await_that, memory_of};
+use quorate_interop::{Hosts, Talk, await_data, await_that, memory_of};
 
 const LIMIT: u64 = 32 << 20;
 const CACHE: &str = "--maxmemory 32mb --maxmemory-policy allkeys-lru --rdbcompression no --network-threads 1";
@@ -13,13 +13,13 @@ fn options(more: &str) -> Vec<&str> {
 }
 
 /// Sets the keys with these numbers. Names and values have about the given lengths.
-fn write(cache: &Nodes, numbers: Range<u64>, name: usize, value: usize) {
+fn write(cache: &Hosts, numbers: Range<u64>, name: usize, value: usize) {
     let value = "v".repeat(value);
     cache.node(0).connect().fill(20, numbers.map(|number| format!("SET {number:0name$} {value}")));
 }
 
 /// Fills the cache, and returns the number of its keys.
-fn fill(cache: &Nodes, name: usize, value: usize) -> u64 {
+fn fill(cache: &Hosts, name: usize, value: usize) -> u64 {
     write(cache, 0..LIMIT / (name + value) as u64, name, value);
     await_that("the cache is at its limit", || {
         cache.figure(0, "used_memory") < LIMIT + (1 << 20) + cache.figure(0, "mem_not_counted_for_evict")
@@ -27,14 +27,14 @@ fn fill(cache: &Nodes, name: usize, value: usize) -> u64 {
     cache.node(0).ask("DBSIZE").parse().unwrap()
 }
 
-fn assert_keeps(cache: &Nodes, keys: u64) {
+fn assert_keeps(cache: &Hosts, keys: u64) {
     let left: u64 = cache.node(0).ask("DBSIZE").parse().unwrap();
     assert!(left * 10 >= keys * 9, "{left} of {keys} keys are left");
 }
 
 #[test]
 fn a_replica_that_stalls_in_its_full_sync_and_then_leaves_costs_no_keys() {
-    let cache = Nodes::replicated(0, &options("--repl-backlog-size 16kb"));
+    let cache = Hosts::replicated(0, &options("--repl-backlog-size 16kb"));
     let keys = fill(&cache, 8, 10_000);
     let mut replica = cache.node(0).connect();
     replica.order("REPLCONF capa eof");
@@ -52,14 +52,14 @@ fn a_replica_that_stalls_in_its_full_sync_and_then_leaves_costs_no_keys() {
 
 #[test]
 fn a_backlog_as_large_as_the_limit_leaves_most_keys() {
-    let cache = Nodes::replicated(1, &options("--repl-backlog-size 32mb"));
+    let cache = Hosts::replicated(1, &options("--repl-backlog-size 32mb"));
     assert!(fill(&cache, 8, 10_000) > LIMIT / 10_000 / 2);
 }
 
 #[test]
 fn the_names_that_a_slow_snapshot_remembers_cost_no_keys() {
     for order in ["BGSAVE", "BGREWRITEAOF"] {
-        let cache = Nodes::replicated(0, &options("--rdb-key-save-delay 1000000"));
+        let cache = Hosts::replicated(0, &options("--rdb-key-save-delay 1000000"));
         let keys = fill(&cache, 4000, 1);
         assert!(cache.node(0).ask(order).contains("started"));
         write(&cache, 100_000..102_000, 4000, 1);
@@ -70,7 +70,7 @@ fn the_names_that_a_slow_snapshot_remembers_cost_no_keys() {
 #[test]
 fn the_resident_memory_stays_near_the_limit_when_values_change_their_size() {
     for (first, second) in [(20_000, 6000), (20_000, 100_000), (1000, 20_000)] {
-        let cache = Nodes::replicated(0, &options("--maxmemory-policy allkeys-random"));
+        let cache = Hosts::replicated(0, &options("--maxmemory-policy allkeys-random"));
         let resident = || memory_of(cache.node(0).pid(), "RssAnon");
         let before = resident();
         fill(&cache, 8, first);
@@ -84,7 +84,7 @@ fn the_resident_memory_stays_near_the_limit_when_values_change_their_size() {
 
 #[test]
 fn it_also_does_while_small_values_are_replaced_as_fast_as_possible() {
-    let cache = Nodes::replicated(0, &options("--maxmemory-policy allkeys-random"));
+    let cache = Hosts::replicated(0, &options("--maxmemory-policy allkeys-random"));
     let before = cache.node(0).peak_memory();
     fill(&cache, 8, 200);
     write(&cache, 1_000_000..1_000_000 + LIMIT / 2000, 8, 2000);
@@ -95,13 +95,13 @@ fn it_also_does_while_small_values_are_replaced_as_fast_as_possible() {
 #[test]
 fn and_while_such_writes_are_replayed_from_the_append_only_file() {
     let options = options("--maxmemory-policy allkeys-random --appendonly yes --auto-aof-rewrite-percentage 0");
-    let mut cache = Nodes::replicated(1, &options);
+    let mut cache = Hosts::replicated(1, &options);
     let before = cache.node(0).peak_memory();
     fill(&cache, 8, 20_000);
     for (first, size) in [(100_000, 6000), (200_000, 12_000), (300_000, 8000)] {
         write(&cache, first..first + LIMIT / 2 / size, 8, size as usize);
     }
-    cache.restart(0);
+    cache.start(0);
     assert!(cache.figure(0, "repl_backlog_histlen") > 9 << 20);
     let grown = cache.node(0).peak_memory() - before;
     assert!(grown < LIMIT * 13 / 10, "{grown} bytes");
@@ -109,7 +109,7 @@ fn and_while_such_writes_are_replayed_from_the_append_only_file() {
 
 #[test]
 fn a_replica_that_falls_behind_leaves_the_stream_at_its_primary() {
-    let cache = Nodes::replicated(1, &options(""));
+    let cache = Hosts::replicated(1, &options(""));
     let unapplied = || cache.figure(1, "slave_read_repl_offset") - cache.figure(1, "slave_repl_offset");
     cache.node(1).order("CLIENT PAUSE 60000 WRITE");
     write(&cache, 0..1000, 8, 10_000);

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use quorate_interop::idle::cpu;
-use quorate_interop::{Nodes, Server, Talk, await_that, field, is_measurement, memory_of, size};
+use quorate_interop::{Hosts, Server, Talk, await_that, field, is_measurement, memory_of, size};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -56,7 +56,7 @@ fn an_empty_server_has_no_huge_page() {
 #[test]
 fn an_idle_server_is_small_and_an_idle_durable_node_takes_little_of_a_core() {
     let server = Server::start(&[]);
-    let nodes = Nodes::cluster(3, 1, &["--sync-replication", "yes"]);
+    let nodes = Hosts::cluster(3, 1, &["--sync-replication", "yes"]);
     await_that("the shards take writes", || nodes.connect(0).ask("MSET k{a} 1 k{b} 1 k{c} 1") == "OK");
     require_idle(&Vec::from_iter(nodes.running().map(Server::pid)), 0.7);
     let megabytes = memory_of(server.pid(), "VmRSS") as f64 / 1e6;

@@ -3,7 +3,7 @@
 use std::io::Read;
 
 use quorate_client::Client;
-use quorate_interop::{Nodes, Server, Talk, await_that};
+use quorate_interop::{Hosts, Server, Talk, await_that};
 
 const ONE_SECOND: [&str; 2] = ["--timeout", "1"];
 
@@ -14,7 +14,7 @@ fn outlast_the_timeout(server: &Server) {
 
 #[test]
 fn a_worker_that_has_been_blocked_for_longer_gets_its_job() {
-    let nodes = Nodes::replicated(
+    let nodes = Hosts::replicated(
         2,
         &[&ONE_SECOND[..], &["--sync-replication", "yes", "--enable-debug-command", "yes"]].concat(),
     );

@@ -1,6 +1,6 @@
 //! Messages that are still on their way to a client's thread when the client stops listening.
 
-use quorate_interop::{Nodes, Server, Talk};
+use quorate_interop::{Hosts, Server, Talk};
 
 /// The client causes the message itself, so the message is under way when the next request runs.
 #[test]
@@ -20,7 +20,7 @@ fn no_message_takes_the_place_of_a_reply() {
 
 #[test]
 fn a_shard_channel_ends_behind_its_last_message() {
-    let nodes = Nodes::cluster(1, 0, &["--network-threads", "1"]);
+    let nodes = Hosts::cluster(1, 0, &["--network-threads", "1"]);
     let mut listener = nodes.node(0).connect();
     let mut other = nodes.node(0).connect();
     assert_eq!(listener.ask("SSUBSCRIBE b"), "[ssubscribe b 1]");

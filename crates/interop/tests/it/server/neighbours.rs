@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Make, Nodes, Server, Talk, Wire, assert_in_time};
+use quorate_interop::{Hosts, Make, Server, Talk, Wire, assert_in_time};
 
 use crate::durable::{ALWAYS, shard};
 
@@ -40,7 +40,7 @@ fn require_turn_within_pipeline(heavy: SocketAddr, primary: &Server) {
 
 #[test]
 fn a_client_gets_its_turn_within_the_pipeline_of_another_whether_that_is_direct_forwarded_or_durable() {
-    let nodes = Nodes::replicated(1, &["--network-threads", "1"]);
+    let nodes = Hosts::replicated(1, &["--network-threads", "1"]);
     require_turn_within_pipeline(nodes.node(0).address(), nodes.node(0));
     require_turn_within_pipeline(nodes.plain_address(1), nodes.node(0));
     let [primary, _replica] = shard(ALWAYS);

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Nodes, Server, TIMEOUT, Talk, await_that};
+use quorate_interop::{Hosts, Server, TIMEOUT, Talk, await_that};
 use quorate_stdx::Rng;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
@@ -200,13 +200,13 @@ fn so_does_one_beyond_the_memory_of_all_clients() {
 
 #[test]
 fn the_limit_holds_on_the_plain_port_of_a_replica() {
-    let nodes = Nodes::replicated(1, &LIMIT);
+    let nodes = Hosts::replicated(1, &LIMIT);
     holds_the_limits(nodes.plain_address(1), &[nodes.node(0), nodes.node(1)], &[REPEATING, SINGLE].concat());
 }
 
 #[test]
 fn the_limit_holds_over_shards() {
-    let nodes = Nodes::cluster(3, 0, &LIMIT);
+    let nodes = Hosts::cluster(3, 0, &LIMIT);
     holds_the_limits(nodes.plain_address(2), &[0, 1, 2].map(|index| nodes.node(index)), &[REPEATING, SINGLE].concat());
 }
 

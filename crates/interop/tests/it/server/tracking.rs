@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 use quorate_client::Client;
-use quorate_interop::{Nodes, Server, TIMEOUT, Talk, Traffic, assert_in_time};
+use quorate_interop::{Hosts, Server, TIMEOUT, Talk, Traffic, assert_in_time};
 
 const TWO_THREADS: [&str; 2] = ["--network-threads", "2"];
 const MESSAGE: &str = ">[invalidate [f]]";
@@ -79,7 +79,7 @@ fn the_message_about_a_foreign_change_comes_at_the_latest_behind_the_reply_that_
 /// The owner takes back its -ASK for `b`. With `maxmemory`, it looks for evictions first.
 #[test]
 fn the_plain_port_keeps_messages_and_hides_redirections_while_a_slot_moves() {
-    let nodes = Nodes::cluster(2, 0, &TWO_THREADS);
+    let nodes = Hosts::cluster(2, 0, &TWO_THREADS);
     nodes.node(0).open_slot(3300, nodes.node(1));
     for limit in ["1gb", "0"] {
         nodes.node(0).order(&format!("CONFIG SET maxmemory {limit}"));
@@ -89,7 +89,7 @@ fn the_plain_port_keeps_messages_and_hides_redirections_while_a_slot_moves() {
 
 #[test]
 fn client_caching_ends_with_a_request_that_is_refused_or_spans_shards() {
-    let nodes = Nodes::cluster(2, 0, &[]);
+    let nodes = Hosts::cluster(2, 0, &[]);
     for (mut tracker, request) in [
         (nodes.node(0).connect(), "GET"),
         (nodes.connect(1), "NOSUCH"),

@@ -3,8 +3,8 @@
 
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::certificates::Authority;
-use quorate_interop::deployment::{Deployment, NAME};
-use quorate_interop::{Make, Server, Talk, await_data, await_that, free_port, is_redis_installed, shown, tool};
+use quorate_interop::sentinels::NAME;
+use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, free_port, is_redis_installed, shown, tool};
 
 fn fail_over(last: Make) {
     if last == Redis && !is_redis_installed() {
@@ -28,8 +28,7 @@ fn fail_over(last: Make) {
          sentinel down-after-milliseconds {NAME} 2000\nsentinel failover-timeout {NAME} 10000"
     );
     let sentinel = |(make, port)| Server::sentinel(make, &format!("{}sentinel myid {port:040x}\n{watch}", tls(port)));
-    let mut all = Deployment { servers, sentinels: makes.into_iter().zip(ports).map(sentinel).collect() };
-    all.await_discovery();
+    let mut all = Hosts::under(makes.into_iter().zip(ports).map(sentinel).collect(), servers);
     // With `tls-replication`, Sentinels connect over TLS, so they must announce their TLS ports.
     let others = all.sentinels[0].ask(&format!("SENTINEL SENTINELS {NAME}"));
     assert!(ports[1..].iter().all(|port| others.contains(&format!(" port {port} "))), "{ports:?}: {others}");

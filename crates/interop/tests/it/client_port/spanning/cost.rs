@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Nodes, Ran, Server, Talk, await_that, is_measurement, median, side_by_side, size};
+use quorate_interop::{Hosts, Make, Ran, Server, Talk, await_that, is_measurement, median, side_by_side, size};
 
 type Requests = Vec<Vec<String>>;
 
@@ -49,7 +49,7 @@ fn filled(mut client: Client) -> Client {
 #[test]
 fn requests_on_three_shards_keep_their_times() {
     let Some(redis) = Server::of(Make::Redis88, &[]) else { return };
-    let clusters = side_by_side([(1, 2), (3, 1)], |(shards, replicas)| Nodes::cluster(shards, replicas, &DURABLE));
+    let clusters = side_by_side([(1, 2), (3, 1)], |(shards, replicas)| Hosts::cluster(shards, replicas, &DURABLE));
     let mut clients = [redis.connect(), clusters[0].connect(1), clusters[1].connect(0)].map(filled);
     let (get, _) = time(&mut clients[0], &lines("GET key:1"), 5000);
     println!("A GET takes {get:.3} ms on Redis.\nrequest: Redis, one shard at a replica, three shards");

@@ -1,7 +1,7 @@
 //! Commands on whole databases are part of a transaction over all shards.
 
 use quorate_client::Client;
-use quorate_interop::{Nodes, Talk, Traffic, await_data, await_that};
+use quorate_interop::{Hosts, Talk, Traffic, await_data, await_that};
 
 use super::{eval, form, say};
 
@@ -60,7 +60,7 @@ fn wait_counts_the_writes_of_a_request_on_several_shards() {
 }
 
 /// Plays the last shard as the source of a migration to the first one, so that the migration stays open.
-fn import(shards: &Nodes, name: char, tag: &str, keys: usize) -> Client {
+fn import(shards: &Hosts, name: char, tag: &str, keys: usize) -> Client {
     let target = shards.node(0);
     let slot = quorate_interop::cluster::slot(tag.as_bytes());
     let source = shards.node(2).id();

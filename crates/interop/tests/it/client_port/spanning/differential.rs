@@ -8,7 +8,7 @@ mod requests;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Nodes, Server, Traffic, await_data, await_that, pause, setting, shown};
+use quorate_interop::{Hosts, Make, Server, Traffic, await_data, await_that, pause, setting, shown};
 use quorate_stdx::Rng;
 
 use self::requests::{Words, words};
@@ -136,7 +136,7 @@ fn play(seed: u64, gateways: &mut [Pair], [subscribers, operator]: &mut [Pair; 2
     count
 }
 
-fn behaves_like_redis(primaries: usize) -> Option<Nodes> {
+fn behaves_like_redis(primaries: usize) -> Option<Hosts> {
     let redis = Server::of(Make::Redis88, &["--enable-debug-command", "yes"])?;
     let shards = form_with(primaries, 1, "--cluster-databases 16 --enable-debug-command yes");
     let all = Vec::from_iter(shards.running());

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::slot;
-use quorate_interop::{Nodes, TIMEOUT, Talk, Traffic, await_data, await_that, localhost, shown};
+use quorate_interop::{Hosts, TIMEOUT, Talk, Traffic, await_data, await_that, localhost, shown};
 use quorate_stdx::Rng;
 
 use super::{form, say, sum};
@@ -57,7 +57,7 @@ fn transfer(client: &mut Client, rng: &mut Rng, tally: &Tally) -> std::io::Resul
     Ok(())
 }
 
-fn owner(shards: &Nodes, key: &str) -> Option<usize> {
+fn owner(shards: &Hosts, key: &str) -> Option<usize> {
     shards.running().position(|node| node.ask(&format!("EXISTS {key}")) == "1")
 }
 
@@ -94,7 +94,7 @@ fn transfers_keep_their_total_while_primaries_are_killed_and_slots_move() {
         for victim in [0, 1] {
             go_on();
             shards.node(victim).await_info("sync_repl_members", "2");
-            shards.restart(victim);
+            shards.start(victim);
         }
         go_on();
     });
@@ -110,7 +110,7 @@ fn transfers_keep_their_total_while_primaries_are_killed_and_slots_move() {
 }
 
 /// Adds a record to a node's append-only file, in its stored form. `rest` follows the id.
-fn plant(shards: &Nodes, node: usize, kind: u8, serial: u64, rest: &[u8]) {
+fn plant(shards: &Hosts, node: usize, kind: u8, serial: u64, rest: &[u8]) {
     let text = [&b"quorate-txn-1 "[..], &[kind], &[9; 8], &serial.to_le_bytes(), rest].concat();
     let files = std::fs::read_dir(shards.node(node).directory().join("appendonlydir")).unwrap();
     let last = files.map(|file| file.unwrap().path()).filter(|path| path.to_string_lossy().ends_with("incr.aof")).max();
@@ -139,7 +139,7 @@ fn a_vote_survives_restarts_and_rewrites_and_locks_its_slot_until_the_decider_an
     // The decider answers nothing until its restart, at which it also reads its record.
     shards.node(0).order("CLIENT PAUSE 600000 WRITE");
     for preamble in ["yes", "no"] {
-        shards.restart(2);
+        shards.start(2);
         let node = shards.node(2);
         await_that("the votes are loaded", || node.figure("loading") == 0 && node.figure("txn_locked_slots") == 2);
         let rewrite = node.ask(&format!("config set aof-use-rdb-preamble {preamble}; bgrewriteaof"));
@@ -148,11 +148,11 @@ fn a_vote_survives_restarts_and_rewrites_and_locks_its_slot_until_the_decider_an
             node.figure("aof_rewrites") == 1 && node.figure("aof_rewrite_in_progress") == 0
         });
     }
-    shards.restart(2);
+    shards.start(2);
     await_that("other slots are served", || shards.node(2).ask(&format!("EXISTS {free}")) == "0");
     let mut readers = [committed, aborted].map(|key| shards.node(2).begin(&format!("GET {key}")));
     await_that("both readers wait", || shards.node(2).figure("txn_waiting_requests") >= 2);
-    shards.restart(0);
+    shards.start(0);
     assert_eq!(readers.each_mut().map(|reader| reader.hear()), ["1", "nil"]);
     await_that("no record stays open", || sum(&shards, "txn_open_records") == 0);
 }
@@ -164,7 +164,7 @@ fn a_new_primary_counts_its_keys_only_when_it_has_the_outcomes_of_its_votes() {
     // The decider answers nothing, so the wait ends only at its limit of 0.5 s.
     shards.node(0).order("CLIENT PAUSE 600000 WRITE");
     let began = std::time::Instant::now();
-    shards.restart(2);
+    shards.start(2);
     await_that("the node counts its keys", || shards.node(2).ask("DBSIZE") == "0");
     assert!(began.elapsed().as_millis() >= 500);
 }

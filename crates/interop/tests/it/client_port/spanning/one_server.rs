@@ -1,12 +1,12 @@
 //! Several shards have one time and one cache of scripts.
 
-use quorate_interop::{Nodes, Talk};
+use quorate_interop::{Hosts, Talk};
 
 use super::{eval, form, say};
 
 const COMPUTE: &str = "local began = os.clock() while os.clock() < began + 0.1 do end";
 
-fn digest(shards: &Nodes, script: &str) -> String {
+fn digest(shards: &Hosts, script: &str) -> String {
     shards.connect(0).ask_words(&["EVAL", "return redis.sha1hex(ARGV[1])", "0", script])
 }
 
@@ -88,7 +88,7 @@ fn a_script_is_known_everywhere_however_it_came() {
 
 #[test]
 fn a_redirection_to_a_client_of_another_node_is_refused_with_the_reason() {
-    let nodes = Nodes::replicated(1, &[]);
+    let nodes = Hosts::replicated(1, &[]);
     let mut listener = nodes.connect(0);
     let redirect = format!("CLIENT TRACKING on REDIRECT {}", listener.ask("CLIENT ID"));
     assert!(nodes.connect(1).ask(&redirect).contains("another node"));

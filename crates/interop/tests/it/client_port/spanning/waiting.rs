@@ -1,11 +1,11 @@
 //! WATCH and blocking commands over shards.
 
 use quorate_client::Client;
-use quorate_interop::{Nodes, Talk, await_that};
+use quorate_interop::{Hosts, Talk, await_that};
 
 use super::{form, say, sum};
 
-fn exec_fails_if_and_only_if_a_watched_key_of_any_shard_has_changed(shards: &Nodes) {
+fn exec_fails_if_and_only_if_a_watched_key_of_any_shard_has_changed(shards: &Hosts) {
     let mut client = shards.connect(0);
     let mut other = shards.connect(1);
     for (between, expected) in [
@@ -27,7 +27,7 @@ fn exec_fails_if_and_only_if_a_watched_key_of_any_shard_has_changed(shards: &Nod
     await_that("the owners forget the watches", || sum(shards, "total_watched_keys") == 0);
 }
 
-fn block(shards: &Nodes, node: usize, line: &str) -> Client {
+fn block(shards: &Hosts, node: usize, line: &str) -> Client {
     let mut client = shards.connect(node);
     let before = sum(shards, "txn_committed");
     client.send(line);
@@ -35,7 +35,7 @@ fn block(shards: &Nodes, node: usize, line: &str) -> Client {
     client
 }
 
-fn clients_that_block_on_several_shards_get_each_element_once(shards: &Nodes) {
+fn clients_that_block_on_several_shards_get_each_element_once(shards: &Hosts) {
     let mut client = shards.connect(0);
     let reply = Client::hear;
     assert_eq!(say(&mut client, "blpop q{a} q{b} 0.01"), "nil");
@@ -55,7 +55,7 @@ fn clients_that_block_on_several_shards_get_each_element_once(shards: &Nodes) {
     assert_eq!(readers.each_mut().map(reply), ["[[s{a} [[2-1 [f new]]]]]"; 2]);
 }
 
-fn a_reader_of_groups_on_several_shards_hears_at_once_that_a_stream_is_gone(shards: &Nodes) {
+fn a_reader_of_groups_on_several_shards_hears_at_once_that_a_stream_is_gone(shards: &Hosts) {
     let mut reader = shards.connect(0);
     let mut other = shards.connect(1);
     for removal in ["del s{a}", "flushall"] {

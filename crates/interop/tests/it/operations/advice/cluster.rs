@@ -3,9 +3,8 @@
 use std::net::SocketAddr;
 
 use quorate_advice::{Advice, THIS_SERVER};
-use quorate_interop::cluster::{join, keys_in, lone, shares, start};
-use quorate_interop::joined::Joined;
-use quorate_interop::{Make, Server, await_data, await_that, tool};
+use quorate_interop::cluster::{join, keys_in, lone, shares};
+use quorate_interop::{Hosts, Make, Server, await_data, await_that, tool};
 
 use super::{await_advice, await_healthy, await_status, follow};
 
@@ -14,12 +13,8 @@ pub(super) const ONE_SHARD: &str =
 const OPTIONS: [&str; 6] = ["--cluster-node-timeout", "2000", "--network-threads", "1", "--save", "3600 1"];
 
 /// The primaries come first.
-fn form(primaries: usize, count: usize) -> Vec<Server> {
-    join((0..count).map(|_| start(Make::Ours, &OPTIONS).unwrap()).collect(), &shares(primaries))
-}
-
-fn bus_port(node: &Server) -> u16 {
-    node.ask("CONFIG GET cluster-port").trim_end_matches(']').rsplit(' ').next().unwrap().parse().unwrap()
+fn form(primaries: usize, count: usize) -> Hosts {
+    join((0..count).map(|_| lone(&OPTIONS)).collect(), &shares(primaries))
 }
 
 /// `status` names the node with the lowest address.
@@ -38,7 +33,7 @@ fn restart_blank(node: &mut Server) -> String {
 
 /// Only a node that joins by itself waits for its replica without a limit. Others give their advice for 2 s.
 fn restart_with_seed(node: &mut Server, seed: SocketAddr) {
-    let bus = bus_port(node).to_string();
+    let bus = node.bus_port().to_string();
     let seed = seed.to_string();
     let own = ["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-join", &seed];
     node.restart_as(Make::Ours, &[own, OPTIONS].concat());
@@ -58,7 +53,7 @@ fn add_replica(nodes: &mut Vec<Server>, primary: usize) {
 }
 
 /// A primary that has lost its keys, and its replica that has saved one.
-fn pair_with_a_saved_replica() -> Vec<Server> {
+fn pair_with_a_saved_replica() -> Hosts {
     let nodes = form(1, 2);
     assert_eq!(nodes[0].ask("SET kept 1; WAIT 1 0"), "OK; 1");
     nodes[1].order("SAVE");
@@ -67,13 +62,12 @@ fn pair_with_a_saved_replica() -> Vec<Server> {
 }
 
 pub(super) fn a_lost_majority_is_recovered() -> Advice {
-    let mut cluster = Joined::form(3, ONE_SHARD);
-    cluster.await_all_voting();
+    let mut cluster = Hosts::joined(3, ONE_SHARD);
     cluster.write(0..10);
-    let (primaries, replicas) = cluster.roles();
+    let (primaries, replicas) = cluster.owners_and_others();
     let lost = [primaries[0], replicas[0]];
-    cluster.kill(&lost);
-    let last = cluster.running.get_mut(&replicas[1]).unwrap();
+    cluster.kill_together(&lost);
+    let last = &mut cluster[replicas[1]];
     let advice = Advice::RecoverMajority { entry: last.address().to_string() };
     await_advice([&*last], &advice);
     follow(&advice, last);
@@ -81,7 +75,7 @@ pub(super) fn a_lost_majority_is_recovered() -> Advice {
         cluster.lose_directory(host);
         cluster.start(host);
     }
-    await_healthy(cluster.running.values());
+    await_healthy(cluster.running());
     assert_eq!(cluster.count(0..10), 10);
     advice
 }
@@ -186,7 +180,7 @@ pub(super) fn stray_keys_reach_their_owner() -> Advice {
 }
 
 /// Three nodes. The first two have forgotten the third one.
-fn with_a_forgotten_replica() -> Vec<Server> {
+fn with_a_forgotten_replica() -> Hosts {
     let mut nodes = form(1, 3);
     for node in &nodes {
         node.await_log("This node belongs to cluster");
@@ -203,7 +197,7 @@ fn with_a_forgotten_replica() -> Vec<Server> {
 pub(super) fn a_forgotten_node_joins_again() -> Advice {
     let mut nodes = with_a_forgotten_replica();
     let advice =
-        Advice::MeetMember { ip: "127.0.0.1".to_owned(), port: nodes[0].port(), bus_port: bus_port(&nodes[0]) };
+        Advice::MeetMember { ip: "127.0.0.1".to_owned(), port: nodes[0].port(), bus_port: nodes[0].bus_port() };
     await_advice(&nodes, &advice);
     follow(&advice, &mut nodes[2]);
     await_healthy(&nodes);
@@ -221,17 +215,17 @@ pub(super) fn an_unknown_node_is_added() -> Advice {
 }
 
 pub(super) fn a_node_with_keys_founds_a_cluster_without_them() -> Advice {
-    let mut cluster = Joined::new(3, ONE_SHARD);
+    let mut cluster = Hosts::with_seeds(3, ONE_SHARD);
     cluster.start(0);
-    cluster.kill(&[0]);
-    give_key(cluster.directory(0), "old");
+    cluster.kill(0);
+    give_key(cluster[0].directory(), "old");
     cluster.start(0);
     let advice = Advice::DropKeys { node: THIS_SERVER.to_owned() };
-    cluster.running[&0].await_log(&advice.to_string());
-    follow(&advice, cluster.running.get_mut(&0).unwrap());
+    cluster[0].await_log(&advice.to_string());
+    follow(&advice, &mut cluster[0]);
     cluster.start(1);
     cluster.start(2);
-    await_healthy(cluster.running.values());
+    await_healthy(cluster.running());
     advice
 }
 

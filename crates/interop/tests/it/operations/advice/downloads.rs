@@ -1,7 +1,6 @@
 //! A server gives an operator a snapshot in each state in which it refuses replicas.
 
-use quorate_interop::joined::Joined;
-use quorate_interop::{Make, Server, await_that, free_port};
+use quorate_interop::{Hosts, Make, Server, await_that, free_port};
 
 use super::download;
 use crate::durable::{ALWAYS, set, shard};
@@ -37,16 +36,15 @@ fn each_member_of_a_sync_set_gives_a_snapshot_when_it_restarts_alone() {
 
 #[test]
 fn each_node_of_a_cluster_gives_a_snapshot_when_it_restarts_alone() {
-    let mut cluster = Joined::form(3, super::cluster::ONE_SHARD);
-    cluster.await_all_voting();
+    let mut cluster = Hosts::joined(3, super::cluster::ONE_SHARD);
     cluster.write(0..5);
-    for node in cluster.running.values() {
+    for node in cluster.running() {
         node.order("SAVE");
     }
-    cluster.kill(&[0, 1, 2]);
+    cluster.kill_together(&[0, 1, 2]);
     for host in 0..3 {
         cluster.start(host);
-        assert!(download(cluster.running[&host].address()).contains(" 5 keys"));
-        cluster.kill(&[host]);
+        assert!(download(cluster[host].address()).contains(" 5 keys"));
+        cluster.kill(host);
     }
 }

@@ -2,7 +2,7 @@
 
 use quorate_advice::Advice;
 use quorate_interop::cluster::{ask_any, join, shares, start};
-use quorate_interop::deployment::NAME;
+use quorate_interop::sentinels::NAME;
 use quorate_interop::{Make, Server, await_data, await_that, try_ask};
 use quorate_topology::Address;
 use quorate_topology::recovery::Trouble;

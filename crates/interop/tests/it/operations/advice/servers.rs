@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use quorate_advice::Advice;
-use quorate_interop::deployment::NAME;
+use quorate_interop::sentinels::NAME;
 use quorate_interop::{Make, Server, Talk as _};
 
 use super::{await_advice, await_healthy, follow, status};

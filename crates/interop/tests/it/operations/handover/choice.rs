@@ -1,8 +1,7 @@
 //! Which server takes over, and which ones a Sentinel takes for the same.
 
 use quorate_client::Reply;
-use quorate_interop::deployment::Deployment;
-use quorate_interop::{Make, Server, Talk, await_that, cluster, is_redis_installed};
+use quorate_interop::{Hosts, Make, Server, Talk, await_that, cluster, is_redis_installed};
 
 use super::{SERVER, hand_over, pair, replica_of, sentinel_of, try_hand_over};
 
@@ -106,7 +105,7 @@ fn a_primary_that_loads_its_data_is_not_taken_for_empty() {
 
 #[test]
 fn a_primary_writes_again_as_soon_as_an_attempt_to_replace_it_has_failed() {
-    let mut deployment = Deployment::start(&[Make::Ours], &[Make::Ours; 3], "").unwrap();
+    let mut deployment = Hosts::watched(&[Make::Ours], &[Make::Ours; 3], "").unwrap();
     let primary = &mut deployment.servers[0];
     await_that("all Sentinels confirm the primary", || primary.info("tenure_monitors") == "3");
     for sentinel in &deployment.sentinels {

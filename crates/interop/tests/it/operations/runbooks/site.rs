@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use quorate_interop::deployment::{Deployment, NAME};
-use quorate_interop::{Make, Server, await_that, cluster, free_port, tool};
+use quorate_interop::sentinels::NAME;
+use quorate_interop::{Hosts, Make, Server, await_that, cluster, free_port, tool};
 
 use super::script::{COPIES, Runbook, Step, Strategy};
 
@@ -37,17 +37,14 @@ fn form_cluster(make: Make, runbook: &Runbook, of_servers: &str) -> Vec<Server> 
         let lines = format!("cluster-enabled yes\ncluster-port {bus}\ncluster-node-timeout {timeout}");
         // A replica that moves to another shard would leave the runbook.
         let replication = "cluster-allow-replica-migration no\nrepl-diskless-sync-delay 0";
-        (Server::configured(make, &format!("{lines}\n{replication}\n{of_servers}")), bus)
+        Server::configured(make, &format!("{lines}\n{replication}\n{of_servers}"))
     };
     let mut hosts = cluster::join((0..runbook.host_count()).map(start).collect(), &cluster::EVEN);
     hosts[1..].rotate_left(2);
     hosts[2].replicate(&hosts[0]);
-    let role = format!("slave {}", hosts[0].id());
-    await_that("all know both replicas", || {
-        hosts.iter().all(|host| host.ask("CLUSTER NODES").matches(&role).count() == 2)
-    });
-    hosts[2].await_link();
-    hosts
+    hosts[2].await_info("master_port", &hosts[0].port().to_string());
+    hosts.await_agreement();
+    hosts.servers
 }
 
 impl Site {
@@ -61,7 +58,7 @@ impl Site {
             node_ids.extend(hosts.iter().map(Server::id));
         } else {
             let sentinels = vec![make; runbook.host_count() - COPIES];
-            let deployment = Deployment::start_with(&[make; COPIES], of_servers, &sentinels, &of_sentinels).unwrap();
+            let deployment = Hosts::watched_with(&[make; COPIES], of_servers, &sentinels, &of_sentinels).unwrap();
             hosts = deployment.servers;
             hosts.extend(deployment.sentinels);
         }

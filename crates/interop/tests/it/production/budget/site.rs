@@ -7,13 +7,14 @@ use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
 use quorate_interop::cgroup::Container;
-use quorate_interop::{Process, Talk, assert_in_time, await_that, binary, free_port, localhost, memory_of};
+use quorate_interop::{
+    Hosts, Process, Talk, assert_in_time, await_that, binary, free_port, is_healthy, localhost, memory_of,
+};
 
 use super::application::Application;
 use super::application::Word::{Text, Value};
 use super::loads::Clients;
 use super::story::{Entry, Incident, Load, Scene, Story};
-use crate::production::{Shop, is_healthy};
 
 const HOST_BYTES: u64 = 256 << 20;
 const PROXY_BYTES: u64 = 64 << 20;
@@ -26,7 +27,7 @@ const SILENCE: Duration = Duration::from_secs(1);
 /// The processes end before their containers.
 pub(super) struct Site {
     tools: BTreeMap<&'static str, Process>,
-    shop: Shop,
+    shop: Hosts,
     containers: BTreeMap<String, Container>,
     proxy_address: SocketAddr,
     shard_count: u8,
@@ -36,10 +37,10 @@ pub(super) struct Site {
 impl Site {
     /// `None` if this machine has no cgroups for tests.
     pub(super) fn start(story: &Story) -> Option<Site> {
-        let hosts = 1..=3 * story.shard_count;
+        let hosts = 1..=3 * usize::from(story.shard_count);
         let mut limits = Vec::from_iter(hosts.clone().map(|host| (format!("host{host}"), HOST_BYTES)));
         limits.extend([("proxy".to_owned(), PROXY_BYTES), ("backup".to_owned(), HOST_BYTES)]);
-        let shop = Shop::new();
+        let shop = Hosts::empty();
         let mut containers = BTreeMap::new();
         for (name, bytes) in limits {
             match Container::new(&format!("{}-{name}", shop.network), bytes) {
@@ -88,10 +89,10 @@ impl Site {
         Process::start(command.stdout(log.try_clone().unwrap()).stderr(log))
     }
 
-    fn start_host(&mut self, host: u8) {
+    fn start_host(&mut self, host: usize) {
         let process =
             self.spawn(&format!("host{host}"), &format!("server shop/{}.{host}/quorate.conf", self.shop.network));
-        self.shop.servers.insert(host, process);
+        self.shop.adopt(host, process);
     }
 
     fn start_tool(&mut self, name: &'static str, line: &str) {
@@ -114,19 +115,20 @@ impl Site {
         });
     }
 
-    fn hosts(&self) -> Vec<u8> {
-        self.shop.servers.keys().copied().collect()
+    fn hosts(&self) -> Vec<usize> {
+        self.shop.hosts()
     }
 
-    fn primaries(&self) -> Vec<u8> {
+    fn primaries(&self) -> Vec<usize> {
         Vec::from_iter(
             self.hosts().into_iter().filter(|host| self.shop.client_at(*host, 6380).info("role") == "master"),
         )
     }
 
     /// The primary of most keys, and then its replicas.
-    fn shard(&self) -> Vec<u8> {
-        let has_keys = |host: &u8| !self.shop.client_at(*host, 6380).ask("READONLY; EXISTS {a}piece").contains("MOVED");
+    fn shard(&self) -> Vec<usize> {
+        let has_keys =
+            |host: &usize| !self.shop.client_at(*host, 6380).ask("READONLY; EXISTS {a}piece").contains("MOVED");
         let mut hosts = Vec::from_iter(self.hosts().into_iter().filter(has_keys));
         let primaries = self.primaries();
         hosts.sort_by_key(|host| !primaries.contains(host));
@@ -212,13 +214,12 @@ impl Site {
     }
 
     /// The first replica of `shard` has clients, so nothing happens to it.
-    fn cause(&mut self, incident: Incident, shard: &[u8]) {
+    fn cause(&mut self, incident: Incident, shard: &[usize]) {
         let primary = shard[0];
         match incident {
             Incident::None | Incident::Backup => {}
             Incident::SilentPrimary | Incident::SilentReplica => {
-                let process =
-                    &self.shop.servers[if incident == Incident::SilentPrimary { &primary } else { &shard[2] }];
+                let process = &self.shop[if incident == Incident::SilentPrimary { primary } else { shard[2] }];
                 process.signal("-STOP");
                 let stopped_at = Instant::now();
                 await_that("the silence has lasted", || stopped_at.elapsed() >= SILENCE);
@@ -271,9 +272,9 @@ impl Site {
 
     /// The most resident memory of each process.
     pub(super) fn peaks(&self) -> String {
-        let hosts = self.shop.servers.iter().map(|(host, process)| (format!("host{host}"), process));
-        let all = hosts.chain(self.tools.iter().map(|(name, process)| (name.to_string(), process)));
-        let peaks = all.map(|(name, process)| format!("{name} {} MiB", memory_of(process.id(), "VmHWM") >> 20));
+        let hosts = self.hosts().into_iter().map(|host| (format!("host{host}"), self.shop[host].pid()));
+        let all = hosts.chain(self.tools.iter().map(|(name, process)| (name.to_string(), process.id())));
+        let peaks = all.map(|(name, pid)| format!("{name} {} MiB", memory_of(pid, "VmHWM") >> 20));
         Vec::from_iter(peaks).join(", ")
     }
 }

@@ -2,29 +2,28 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Talk, Wire, await_that, memory_of};
+use quorate_interop::{Hosts, Server, Talk, Wire, await_that, memory_of};
 
-use super::{Proxy, connect};
-use crate::production::Shop;
+use super::connect;
 
 const MAX_MEMORY: u64 = 16 << 20;
 
-fn raw_client(shop: &Shop, proxy: &Proxy) -> Wire {
-    let mut wire = Wire::to(proxy.address);
+fn raw_client(shop: &Hosts, proxy: &Server) -> Wire {
+    let mut wire = Wire::to(proxy.address());
     wire.ask(&format!("AUTH {}", shop.password()), "+OK\r\n");
     wire
 }
 
 #[test]
 fn greedy_clients_are_refused_within_the_limit_and_the_others_get_no_error() {
-    let shop = Shop::unencrypted();
+    let shop = Hosts::unencrypted();
     let proxy = shop.proxy(&format!("--max-memory {MAX_MEMORY} --wait-limit 30s"));
     let mut modest = proxy.log_in(&shop.password());
     modest.order("WATCH n");
-    let idle = memory_of(proxy.process.id(), "VmRSS");
+    let idle = memory_of(proxy.pid(), "VmRSS");
     let mut check = |story: &str| {
         assert_eq!(modest.ask("GET n"), "nil", "{story}");
-        let growth = memory_of(proxy.process.id(), "VmHWM") - idle;
+        let growth = memory_of(proxy.pid(), "VmHWM") - idle;
         assert!(growth < MAX_MEMORY + (12 << 20), "{story}: {growth} bytes");
     };
     let megabyte = "x".repeat(1 << 20);
@@ -71,21 +70,21 @@ fn a_host_never_holds_the_replies_to_all_clients_of_a_proxy() {
 }
 
 fn require_paced_replies(client_count: usize, reply_len: usize) {
-    let shop = Shop::unencrypted();
-    let [primary, ..] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let [primary, ..] = shop.roles();
     let proxy = shop.proxy("--wait-limit 30s");
     let page = "x".repeat(reply_len);
     assert_eq!(proxy.log_in(&shop.password()).ask_words(&["SET", "page", &page]), "OK");
     let mut clients = Vec::from_iter((0..client_count).map(|_| raw_client(&shop, &proxy)));
-    let host = shop.servers[&primary].id();
+    let host = shop[primary].pid();
     let peak_before = memory_of(host, "VmHWM");
 
     // The proxy then finds all requests at once.
-    proxy.process.signal("-STOP");
+    proxy.signal("-STOP");
     for client in &mut clients {
         client.say("GET page");
     }
-    proxy.process.signal("-CONT");
+    proxy.signal("-CONT");
     let reply = format!("${}\r\n{page}\r\n", page.len());
     for client in &mut clients {
         client.expect(&reply);
@@ -96,11 +95,11 @@ fn require_paced_replies(client_count: usize, reply_len: usize) {
 
 #[test]
 fn only_the_scripts_that_a_host_has_accepted_stay() {
-    let shop = Shop::unencrypted();
+    let shop = Hosts::unencrypted();
     let proxy = shop.proxy("");
     let mut direct = shop.client_at(1, 6379);
     direct.order("ACL SETUSER reader on >word +get +multi +exec");
-    let mut stranger = connect(proxy.address);
+    let mut stranger = connect(proxy.address());
     let [mut client, mut reader] = [shop.password(), "reader word".to_owned()].map(|login| proxy.log_in(&login));
     assert!(stranger.ask("EVAL return(1) 0").starts_with("NOAUTH"));
     assert!(reader.ask("MULTI; EVAL return(2) 0; EXEC").contains("EXECABORT"));
@@ -115,19 +114,19 @@ fn only_the_scripts_that_a_host_has_accepted_stay() {
 #[test]
 fn writers_wait_in_their_sockets_while_the_primary_stands_still_and_each_write_runs_once() {
     const WRITERS: usize = 200;
-    let shop = Shop::unencrypted();
-    let [primary, ..] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let [primary, ..] = shop.roles();
     shop.client_at(primary, 6379).order("CONFIG SET cluster-node-timeout 60000 cluster-quick-failover no");
     let proxy = shop.proxy(&format!("--max-memory {MAX_MEMORY} --wait-limit 30s"));
     let mut writers = Vec::from_iter((0..WRITERS).map(|_| raw_client(&shop, &proxy)));
     let request = format!("*3\r\n$5\r\nRPUSH\r\n$4\r\njobs\r\n$100000\r\n{}\r\n", "j".repeat(100_000));
-    shop.servers[&primary].signal("-STOP");
+    shop[primary].signal("-STOP");
     for writer in &mut writers {
         writer.send(&request);
     }
     let sent_at = Instant::now();
     await_that("the proxy has had time to read", || sent_at.elapsed() > Duration::from_secs(1));
-    shop.servers[&primary].signal("-CONT");
+    shop[primary].signal("-CONT");
     for writer in &mut writers {
         assert!(writer.until("\r\n").starts_with(':'));
     }

@@ -7,21 +7,20 @@ use quorate_gateway::{
     AclUser, Batch, BatchOutcome, ClientLogin, End, Finding, Grant, Inbox, Message, Outbox, Profile, Proxied,
     StatusQuery, Stop, Tag, Topic, TrackingOptions,
 };
-use quorate_interop::{Talk, Wire, await_that};
+use quorate_interop::{Hosts, Talk, Wire, await_that};
 
 use super::connect;
-use crate::production::Shop;
 
 const READER: &str = "ACL SETUSER reader on >word ~open:* &open +get +set +evalsha +subscribe +multi +exec";
 
 #[test]
 fn each_client_has_the_rights_of_its_own_login() {
-    let shop = Shop::unencrypted();
-    let [primary, ..] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let [primary, ..] = shop.roles();
     let mut admin = shop.client_at(primary, 6379);
     admin.order(READER);
     let proxy = shop.proxy("");
-    let mut through = connect(proxy.address);
+    let mut through = connect(proxy.address());
     let mut direct = connect(shop.socket_address(primary, 6379));
     for login in ["AUTH reader wrong", "AUTH reader word"] {
         let requests = "PING; HELLO 4; GET secret; SET open:a 1; SUBSCRIBE secret; PSUBSCRIBE *; MONITOR; INFO; KEYS *; SELECT 1; \
@@ -51,7 +50,7 @@ fn each_client_has_the_rights_of_its_own_login() {
     assert_eq!(neighbour.ask("MULTI; INCR n; EXEC"), "OK; QUEUED; [1]");
 
     admin.order("CONFIG SET maxclients 1");
-    assert_eq!(connect(proxy.address).ask("AUTH reader other"), "ERR max number of clients reached");
+    assert_eq!(connect(proxy.address()).ask("AUTH reader other"), "ERR max number of clients reached");
 }
 
 struct Link {
@@ -63,7 +62,7 @@ struct Link {
 
 impl Link {
     /// The link's own user may do everything, which its guests must not inherit.
-    fn open(shop: &Shop, host: u8, far_node: &str) -> Link {
+    fn open(shop: &Hosts, host: usize, far_node: &str) -> Link {
         let mut wire = Wire::to(shop.socket_address(host, 6380));
         wire.ask(&format!("GATEWAY PROXY 1 \"{far_node}\" default {}", shop.password()), "+OK\r\n");
         Link { wire, inbox: Inbox::default(), arrived: VecDeque::new(), last_stream: 0 }
@@ -160,7 +159,7 @@ fn require_rights(link: &mut Link) {
 }
 
 /// The id of the incarnation in the last receipt of a host's append-only files.
-fn logged_incarnation(shop: &Shop, host: u8) -> u64 {
+fn logged_incarnation(shop: &Hosts, host: usize) -> u64 {
     let files = std::fs::read_dir(shop.path(&format!("host{host}/appendonlydir"))).unwrap();
     let log = Vec::from_iter(files.flat_map(|file| std::fs::read(file.unwrap().path()).unwrap()));
     let id = log.windows(19).rev().find_map(|bytes| bytes.strip_prefix(b"quorate-r1 ")).unwrap();
@@ -169,8 +168,8 @@ fn logged_incarnation(shop: &Shop, host: u8) -> u64 {
 
 #[test]
 fn a_link_gets_no_further_than_the_logins_of_its_guests() {
-    let shop = Shop::unencrypted();
-    let [primary, replica, _] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let [primary, replica, _] = shop.roles();
     let mut admin = shop.client_at(primary, 6379);
     admin.order(READER);
     require_rights(&mut Link::open(&shop, primary, ""));
@@ -199,8 +198,8 @@ fn a_link_gets_no_further_than_the_logins_of_its_guests() {
 
 #[test]
 fn a_proxy_that_has_not_heard_of_a_kill_can_not_bring_its_client_back() {
-    let shop = Shop::unencrypted();
-    let [primary, ..] = shop.unencrypted_roles();
+    let shop = Hosts::unencrypted();
+    let [primary, ..] = shop.roles();
     let mut admin = shop.client_at(primary, 6380);
     admin.order(READER);
     let reader = profile(Some(("reader", "word")));

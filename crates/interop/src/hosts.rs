@@ -1,0 +1,308 @@
+//! The fixture for a deployment: it owns the hosts, gives them their addresses, and waits until they agree.
+//!
+//! Each kind of deployment is a way to found it:
+//!
+//! | kind | founded by | in |
+//! | --- | --- | --- |
+//! | a primary with replicas | [`Hosts::replicated`] | this file |
+//! | the same under Sentinels | [`Hosts::watched`] | `sentinels.rs` |
+//! | a cluster that an operator forms | [`Hosts::form`], [`Hosts::cluster`], or [`join`] for any nodes | this file, `cluster.rs` |
+//! | a cluster that forms by itself | [`Hosts::joined`] | `hosts/joining.rs` |
+//! | a store of `quorate init` | [`Hosts::store`], or [`Hosts::init`] | `hosts/store.rs` |
+
+mod agreement;
+mod joining;
+mod store;
+
+use std::net::{SocketAddr, UdpSocket};
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Instant;
+
+use quorate_client::Client;
+use rustix::process::{Pid, Signal, kill_process};
+
+pub use self::store::is_healthy;
+use crate::cluster::{self, Router, join, shares};
+use crate::harness::Lan;
+use crate::harness::fault::{Fault, Victims};
+use crate::{Server, TIMEOUT, await_that, binary, free_port};
+
+/// It derefs to its servers.
+///
+/// # Panics
+/// The functions that found a deployment panic if it does not form. The others panic for a host that they need and that does not run.
+pub struct Hosts {
+    /// By the number of their host. A killed one keeps its place, its address and its directory.
+    pub servers: Vec<Server>,
+    pub sentinels: Vec<Server>,
+    /// The client ports of [`Hosts::replicated`] and [`Hosts::cluster`].
+    pub plain_ports: Vec<u16>,
+    /// The first three numbers of the addresses in a store.
+    pub network: String,
+    /// The operator's working directory.
+    pub place: tempfile::TempDir,
+    /// `network-threads` of a store.
+    pub network_threads: &'static str,
+    origin: Origin,
+    /// `None` if all hosts are on the loopback interface.
+    lan: Option<Arc<Lan>>,
+    /// Keeps other tests out of the network.
+    _reservation: UdpSocket,
+}
+
+/// How a host gets its process.
+enum Origin {
+    /// The founder has started each one, and a host starts again with the same words.
+    Given,
+    Joining(joining::Seeds),
+    /// `quorate init` has written the directories.
+    Store,
+}
+
+/// A loopback network that no other test has. Only one process can bind its last address.
+fn reserve_network() -> (String, UdpSocket) {
+    const NETWORK_COUNT: u32 = 100 * 250;
+    static TRIED: AtomicU32 = AtomicU32::new(0);
+    for _ in 0..NETWORK_COUNT {
+        // Servers of an ended test may still be stopping, so the next one begins elsewhere.
+        let number = (std::process::id() + TRIED.fetch_add(1, Ordering::Relaxed)) % NETWORK_COUNT;
+        let network = format!("127.{}.{}", 100 + number / 250, 1 + number % 250);
+        if let Ok(reservation) = UdpSocket::bind(format!("{network}.254:6379")) {
+            return (network, reservation);
+        }
+    }
+    panic!("no loopback network is free");
+}
+
+/// No slow machine makes a request at a client port give up.
+const PATIENT: [&str; 2] = ["--plain-wait-limit", "50000"];
+
+/// Founding.
+impl Hosts {
+    /// Takes over running servers.
+    pub fn of(servers: Vec<Server>) -> Hosts {
+        let (network, _reservation) = reserve_network();
+        Hosts {
+            servers,
+            sentinels: Vec::new(),
+            plain_ports: Vec::new(),
+            network,
+            place: tempfile::tempdir().expect("a temporary directory can be created"),
+            network_threads: "1",
+            origin: Origin::Given,
+            lan: None,
+            _reservation,
+        }
+    }
+
+    /// Starts a primary and its replicas, all with client ports. The replicas find it by name.
+    pub fn replicated(replicas: usize, options: &[&str]) -> Hosts {
+        let plain_ports: Vec<u16> = (0..=replicas).map(|_| free_port()).collect();
+        let start = |port: &u16, more: &[&str]| {
+            Server::start(&[&["--plain-port", &port.to_string()], &PATIENT, options, more].concat())
+        };
+        let mut servers = vec![start(&plain_ports[0], &[])];
+        let primary = servers[0].port().to_string();
+        servers.extend(plain_ports[1..].iter().map(|port| start(port, &["--replicaof", "localhost", &primary])));
+        Hosts { plain_ports, ..Hosts::of(servers) }.agreed()
+    }
+
+    /// Forms a cluster of `primaries` primaries with equal shares of the slots, and `replicas` replicas of each. The primaries come
+    /// first: with N of them, the node at `index` follows the one at `index % N`.
+    pub fn form(primaries: usize, replicas: usize, options: &[&str]) -> Hosts {
+        let started = (0..primaries * (1 + replicas)).map(|_| cluster::lone(options)).collect();
+        join(started, &shares(primaries)).agreed()
+    }
+
+    /// Like [`Hosts::form`], with client ports and 16 databases.
+    pub fn cluster(primaries: usize, replicas: usize, options: &[&str]) -> Hosts {
+        Hosts::with_client_ports(primaries, replicas, &[&PATIENT, &["--cluster-databases", "16"], options].concat())
+    }
+
+    /// Like [`Hosts::form`], with client ports in their default settings.
+    pub fn with_client_ports(primaries: usize, replicas: usize, options: &[&str]) -> Hosts {
+        let plain_ports: Vec<u16> = (0..primaries * (1 + replicas)).map(|_| free_port()).collect();
+        let start = |port: &u16| cluster::lone(&[&["--plain-port", &port.to_string()], options].concat());
+        let started = plain_ports.iter().map(start).collect();
+        Hosts { plain_ports, ..join(started, &shares(primaries)) }.agreed()
+    }
+
+    pub(crate) fn agreed(self) -> Hosts {
+        self.await_agreement();
+        self
+    }
+}
+
+/// The processes.
+impl Hosts {
+    #[track_caller]
+    pub fn node(&self, host: usize) -> &Server {
+        assert!(self.servers[host].is_started(), "host {host} has no process");
+        &self.servers[host]
+    }
+
+    /// The servers that the test has started, and not killed.
+    pub fn running(&self) -> impl Iterator<Item = &Server> {
+        self.servers.iter().filter(|server| server.is_started())
+    }
+
+    /// Their numbers.
+    pub fn hosts(&self) -> Vec<usize> {
+        (0..self.servers.len()).filter(|host| self.servers[*host].is_started()).collect()
+    }
+
+    /// Starts the server of a host with its files. If it runs, it is killed first.
+    pub fn start(&mut self, host: usize) {
+        match self.origin {
+            Origin::Given => self.servers[host].restart(),
+            Origin::Joining(_) => self.start_with(host, ""),
+            Origin::Store => self.start_build(host, &binary()),
+        }
+    }
+
+    pub fn start_all(&mut self, hosts: impl IntoIterator<Item = usize>) {
+        for host in hosts {
+            self.start(host);
+        }
+    }
+
+    pub fn kill(&mut self, host: usize) {
+        self.servers[host].kill();
+    }
+
+    /// Kills the processes of these hosts, as a power failure does. None of them notices the end of another one.
+    pub fn kill_together(&mut self, hosts: &[usize]) {
+        for host in hosts {
+            let pid = Pid::from_raw(self.node(*host).pid().cast_signed()).expect("a child has an ID");
+            kill_process(pid, Signal::STOP).expect("it is our child");
+        }
+        for host in hosts {
+            self.kill(*host);
+        }
+    }
+
+    /// The same for all that run.
+    pub fn kill_all(&mut self) {
+        self.kill_together(&self.hosts());
+    }
+
+    /// Sends a signal such as `STOP` to a server.
+    pub fn signal(&self, host: usize, signal: &str) {
+        self.node(host).signal(&format!("-{signal}"));
+    }
+
+    /// The namespaces of [`Hosts::apart`], for clients that work while the test starts and kills hosts.
+    pub fn lan(&self) -> Arc<Lan> {
+        Arc::clone(self.lan.as_ref().expect("the hosts are apart"))
+    }
+
+    /// Causes a fault until `meanwhile` returns.
+    pub fn suffer(&mut self, fault: &Fault, meanwhile: impl FnOnce()) {
+        fault.strike(self).unwrap_or_else(|why| panic!("{why}"));
+        meanwhile();
+        fault.heal(self).unwrap_or_else(|why| panic!("{why}"));
+    }
+
+    /// Runs `work` on a host. The sockets, threads and processes that it creates belong to that host.
+    pub fn within<R: Send>(&self, host: usize, work: impl FnOnce() -> R + Send) -> R {
+        match &self.lan {
+            Some(lan) => lan.within(host, work).unwrap_or_else(|why| panic!("{why}")),
+            None => work(),
+        }
+    }
+}
+
+/// Requests.
+impl Hosts {
+    /// Waits until `is_so` is true for every running server.
+    #[track_caller]
+    pub fn await_all(&self, what: &str, is_so: impl Fn(&Server) -> bool) {
+        await_that(what, || self.running().all(&is_so));
+    }
+
+    pub fn leads(&self, host: usize) -> bool {
+        match self.origin {
+            Origin::Store => self.role(host).starts_with("master"),
+            Origin::Given | Origin::Joining(_) => self.node(host).is_primary(),
+        }
+    }
+
+    /// The first running host that leads.
+    #[track_caller]
+    pub fn primary(&self) -> usize {
+        self.hosts().into_iter().find(|host| self.leads(*host)).expect("a host leads")
+    }
+
+    pub fn id(&self, host: usize) -> String {
+        self.node(host).id()
+    }
+
+    /// Creates a cluster client that asks this node first.
+    pub fn router(&self, host: usize) -> Router {
+        self.node(host).router()
+    }
+
+    pub fn plain_address(&self, host: usize) -> SocketAddr {
+        SocketAddr::new(self.node(host).address().ip(), self.plain_ports[host])
+    }
+
+    /// Connects to the client port of a server.
+    pub fn connect(&self, host: usize) -> Client {
+        Client::connect(self.plain_address(host), TIMEOUT).expect("the client port is open")
+    }
+
+    /// A number of INFO on the normal port; 0 if there is no such field.
+    pub fn figure(&self, host: usize, name: &str) -> u64 {
+        self.node(host).info(name).parse().unwrap_or(0)
+    }
+}
+
+impl Victims for Hosts {
+    fn cables(&self) -> Result<&Lan, String> {
+        self.lan.as_deref().ok_or_else(|| "hosts on the loopback interface have no cables".to_owned())
+    }
+
+    fn end_process(&mut self, host: usize) {
+        self.kill(host);
+    }
+
+    fn begin_process(&mut self, host: usize) -> Result<(), String> {
+        self.start(host);
+        Ok(())
+    }
+
+    fn freeze(&self, host: usize) -> Result<Instant, String> {
+        self.signal(host, "STOP");
+        Ok(Instant::now())
+    }
+
+    fn thaw(&self, host: usize) -> Result<(), String> {
+        self.signal(host, "CONT");
+        Ok(())
+    }
+}
+
+impl Deref for Hosts {
+    type Target = Vec<Server>;
+
+    fn deref(&self) -> &Vec<Server> {
+        &self.servers
+    }
+}
+
+impl DerefMut for Hosts {
+    fn deref_mut(&mut self) -> &mut Vec<Server> {
+        &mut self.servers
+    }
+}
+
+impl<'h> IntoIterator for &'h Hosts {
+    type Item = &'h Server;
+    type IntoIter = std::slice::Iter<'h, Server>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.servers.iter()
+    }
+}

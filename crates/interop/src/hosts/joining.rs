@@ -1,0 +1,113 @@
+//! Founds a cluster that forms by itself (`cluster-join`). Its hosts keep their ports when they lose their directories.
+
+use std::collections::BTreeMap;
+
+use super::{Hosts, Origin};
+use crate::cluster::ask_owner;
+use crate::{Server, await_data, free_port, localhost};
+
+pub(super) struct Seeds {
+    /// The options of every node, without its ports.
+    options: String,
+    /// The arguments of `cluster-join`.
+    addresses: String,
+    bus_ports: BTreeMap<usize, u16>,
+}
+
+impl Seeds {
+    pub(super) fn do_all_vote(&self) -> bool {
+        self.options.contains("--cluster-vote always")
+    }
+}
+
+impl Hosts {
+    /// Starts no node yet. `cluster-join` names the hosts below `count`.
+    pub fn with_seeds(count: usize, options: &str) -> Hosts {
+        let options = format!("--cluster-enabled yes --network-threads 1 --cluster-node-timeout 3000 {options}");
+        let seeds = Seeds { options, addresses: String::new(), bus_ports: BTreeMap::new() };
+        let mut cluster = Hosts { origin: Origin::Joining(seeds), ..Hosts::of(Vec::new()) };
+        cluster.name_seeds(count);
+        cluster
+    }
+
+    /// Starts `count` nodes that are all seeds, and waits until they agree.
+    pub fn joined(count: usize, options: &str) -> Hosts {
+        let mut cluster = Hosts::with_seeds(count, options);
+        cluster.start_all(0..count);
+        cluster.agreed()
+    }
+
+    fn seeds(&mut self) -> &mut Seeds {
+        let Origin::Joining(seeds) = &mut self.origin else { panic!("these hosts have no seeds") };
+        seeds
+    }
+
+    /// The port of a host, and that of its bus. A new host gets them now.
+    fn ports_of(&mut self, host: usize) -> (u16, u16) {
+        let count = self.servers.len().max(host + 1);
+        self.servers.resize_with(count, || Server::prepare(localhost(free_port())));
+        (self.servers[host].port(), *self.seeds().bus_ports.entry(host).or_insert_with(free_port))
+    }
+
+    /// Lets `cluster-join` name the present addresses of the hosts below `count`, from each node's next start on.
+    pub fn name_seeds(&mut self, count: usize) {
+        let ports = (0..count).map(|host| self.ports_of(host));
+        self.seeds().addresses = ports.map(|(port, bus)| format!(" 127.0.0.1:{port}@{bus}")).collect();
+    }
+
+    /// Like [`Hosts::start`], with more options.
+    pub fn start_with(&mut self, host: usize, more: &str) {
+        let (_, bus) = self.ports_of(host);
+        let Seeds { options, addresses, .. } = self.seeds();
+        let options = format!("--cluster-join{addresses} {options} --cluster-port {bus} {more}");
+        self.servers[host].restart_as(crate::Make::Ours, &Vec::from_iter(options.split_whitespace()));
+    }
+
+    /// Gives a host that is killed an empty directory.
+    pub fn lose_directory(&mut self, host: usize) {
+        self.servers[host] = Server::prepare(self.servers[host].address());
+    }
+
+    /// Gives a host that is killed other ports.
+    pub fn lose_address(&mut self, host: usize) {
+        self.servers[host].address.set_port(free_port());
+        self.seeds().bus_ports.remove(&host);
+    }
+
+    /// The running hosts that own slots, and all others.
+    pub fn owners_and_others(&self) -> (Vec<usize>, Vec<usize>) {
+        self.hosts().into_iter().partition(|host| !self.node(*host).own_slots().is_empty())
+    }
+
+    /// Writes the keys with these numbers, and waits until all replicas have them.
+    ///
+    /// # Panics
+    /// If a write is refused, or a replica doesn't get it.
+    pub fn write(&self, numbers: std::ops::Range<usize>) {
+        let mut router = self.router(self.hosts()[0]);
+        for number in numbers {
+            assert_eq!(ask_owner(&mut router, &format!("SET key:{number} v")), "OK");
+        }
+        for replica in self.running() {
+            let port = replica.info("master_port");
+            let Some(primary) = self.running().find(|node| node.port().to_string() == port) else { continue };
+            let offset = |node: &Server| node.info("master_repl_offset").parse::<u64>().unwrap_or(0);
+            let written = offset(primary);
+            await_data("the replica has the keys", || offset(replica) >= written);
+        }
+    }
+
+    /// How many of the keys with these numbers exist.
+    ///
+    /// # Panics
+    /// If a node answers with an error.
+    pub fn count(&self, numbers: std::ops::Range<usize>) -> usize {
+        let mut router = self.router(self.hosts()[0]);
+        let exists = |number: &usize| {
+            let reply = ask_owner(&mut router, &format!("EXISTS key:{number}"));
+            assert!(reply == "0" || reply == "1", "EXISTS key:{number}: {reply}");
+            reply == "1"
+        };
+        numbers.filter(exists).count()
+    }
+}
