@@ -1,6 +1,6 @@
 //! `cargo xtask faults`: measures what clients see of single faults. docs/internals/faults.md is the manual.
 //!
-//! `suite.rs` plays the faults in `cases.rs` with the clients of `written.rs`, and `table.rs` prints the results.
+//! `suite.rs` plays the faults in `cases.rs` with [`crate::writers`], and `table.rs` prints the results.
 //! `pauses.rs` does the same for a deployment with a profile, and `load.rs` takes its processor time.
 
 mod cases;
@@ -8,7 +8,6 @@ mod load;
 mod pauses;
 mod suite;
 mod table;
-mod written;
 
 use std::time::Duration;
 

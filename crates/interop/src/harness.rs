@@ -8,7 +8,6 @@
 //! | `deployment.rs`, `health.rs` | start the servers and Sentinels of a topology, and tell whether they work together |
 //! | `fault.rs` | causes and undoes all that can happen to them |
 //! | `journal.rs` | records all that as shell commands |
-//! | `writer.rs` | stores numbers meanwhile, and records the replies |
 //! | `runs.rs` | plays many runs, and reports on them |
 //!
 //! [`crate::days`], [`crate::faults`], [`crate::jepsen`] and [`crate::soak`] are its profiles. Each adds the turns of its clients, its
@@ -24,7 +23,6 @@ pub(crate) mod journal;
 mod lan;
 mod latency;
 pub mod runs;
-pub(crate) mod writer;
 
 pub use deployment::Topology;
 pub use disk::Disk;

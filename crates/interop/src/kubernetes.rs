@@ -4,14 +4,13 @@
 //! `pod`, `container`), the `network`, a `dns` with a cache and the `proxy` for Services are ours.
 //!
 //! Everything listens within network namespaces without names, which end with the last thread and process that use them. `release`
-//! operates the chart there, and `load` writes to it meanwhile.
+//! operates the chart there, and starts its clients.
 
 mod api;
 mod container;
 mod control_plane;
 mod dns;
 mod kubelet;
-pub mod load;
 mod network;
 mod pod;
 mod proxy;

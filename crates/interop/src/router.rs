@@ -11,7 +11,7 @@ use quorate_tls::Outgoing;
 
 use crate::cluster::slot;
 use crate::sentinels::NAME;
-use crate::{Shared, TIMEOUT, pause};
+use crate::{Server, Shared, TIMEOUT, pause};
 
 /// After a node did not answer, a client ignores redirections to it for this time.
 const REDIRECTION_BAN: Duration = Duration::from_millis(100);
@@ -49,6 +49,11 @@ pub struct Directory {
 impl Directory {
     pub fn new(discovery: Discovery, seeds: Vec<SocketAddr>) -> Directory {
         Directory { discovery, seeds, login: Vec::new(), sentinel_login: Vec::new(), tls: None, names: BTreeMap::new() }
+    }
+
+    /// With these servers or Sentinels as its seeds.
+    pub fn of<'s>(discovery: Discovery, seeds: impl IntoIterator<Item = &'s Server>) -> Directory {
+        Directory::new(discovery, seeds.into_iter().map(Server::address).collect())
     }
 
     /// Connects to a server and logs in.
@@ -92,6 +97,13 @@ pub struct Limits {
     pub reply: Duration,
 }
 
+impl Limits {
+    /// The same limit for both.
+    pub const fn of(limit: Duration) -> Limits {
+        Limits { connect: limit, reply: limit }
+    }
+}
+
 /// Why requests have no replies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unanswered {
@@ -126,7 +138,7 @@ impl Router {
     /// Creates a client of a cluster that asks the node at `start` first. It logs in if there is a password.
     pub fn new(start: SocketAddr, password: Option<String>) -> Router {
         let directory = Directory { login: Vec::from_iter(password), ..Directory::new(Discovery::Nodes, vec![start]) };
-        Router::with(directory.into(), Limits { connect: TIMEOUT, reply: TIMEOUT })
+        Router::with(directory.into(), Limits::of(TIMEOUT))
     }
 
     pub fn with(directory: Shared<Directory>, limits: Limits) -> Router {
@@ -321,6 +333,10 @@ impl Router {
         let (host, port) = words.next()?.rsplit_once(':')?;
         let directory = self.directory.lock();
         Some((slot, directory.resolve(host, port).filter(|_| directory.discovery == Discovery::Nodes)?))
+    }
+
+    pub(crate) fn follows_redirections(&self) -> bool {
+        self.directory.lock().discovery == Discovery::Nodes
     }
 
     fn is_silent(&self, server: SocketAddr) -> bool {

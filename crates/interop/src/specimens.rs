@@ -20,7 +20,7 @@ pub struct Finder {
 impl Finder {
     pub fn new(known: &[SocketAddr]) -> Finder {
         let directory = Directory::new(Discovery::Nodes, known.to_vec());
-        let router = Router::with(directory.into(), Limits { connect: TIMEOUT, reply: TIMEOUT });
+        let router = Router::with(directory.into(), Limits::of(TIMEOUT));
         Finder { router, reconnects: false }
     }
 

@@ -15,9 +15,9 @@ use crate::field;
 use crate::harness::deployment::{Role, Topology};
 use crate::harness::health::Shards;
 use crate::harness::journal::quoted;
-use crate::harness::writer::{Notice, Write, first_error, numbers};
 use crate::router::{Router, words};
 use crate::sentinels::NAME;
+use crate::writers::ledger::{Notice, Write, first_error, numbers};
 
 /// The time that `quorate status` gets to agree, and the copies to become equal. Sentinels ask for roles every 10 s.
 const CATCH_UP_MAX: Duration = Duration::from_secs(20);

@@ -12,9 +12,9 @@ use super::dataset::{SCANNED, TAGS, key};
 use super::day::Setting;
 use super::model::Model;
 use crate::harness::deployment::{Deployment, PLAIN_OFFSET};
-use crate::harness::writer::{Ledger, Notice, Writer};
 use crate::router::{Directory, Limits, Router, text, texts, words};
 use crate::traffic::Crew;
+use crate::writers::ledger::{Ledger, Notice, Writer};
 use crate::{Shared, Traffic};
 
 /// A server answers UNCOMMITTED after 5 s, and a client waits for that.

@@ -8,7 +8,7 @@ use quorate_client::Reply;
 
 use super::dataset::CACHE_BYTES;
 use super::model::{Loss, Promise};
-use crate::harness::writer::{Notice, Write};
+use crate::writers::ledger::{Notice, Write};
 
 /// Limits for one process, far above the needs of a day's data and clients.
 const MEMORY_MAX: u64 = 400 << 20;
@@ -123,7 +123,7 @@ pub(super) fn disturbance(promise: Promise, notices: &BTreeMap<Notice, usize>) -
         Notice::Error(text) => promise.may_refuse && ["READONLY", "UNBLOCKED"].iter().any(|code| text.contains(code)),
         Notice::IncompleteScan => promise.may_break_scans,
         Notice::StaleRead => may_be_stale,
-        Notice::Timeout | Notice::LostJob => false,
+        Notice::Timeout | Notice::Unsent | Notice::LostJob => false,
     };
     let seen = notices.iter().filter(|(notice, _)| !is_allowed(notice));
     let seen: Vec<String> = seen.take(4).map(|(notice, count)| format!("{count} × {notice:?}")).collect();

@@ -12,8 +12,8 @@ use super::day::{Action, Step};
 use super::oracles::{Oracle, Violation};
 use super::site::{Done, Site};
 use crate::drawing::{one_of, take_one};
-use crate::harness::writer::numbers;
 use crate::router::Discovery;
+use crate::writers::ledger::numbers;
 use crate::{Ran, Server};
 
 impl Site {

@@ -22,8 +22,8 @@ use crate::cluster::{assemble, shares};
 use crate::harness::Topology;
 use crate::harness::deployment::Role;
 use crate::harness::journal::quoted;
-use crate::harness::writer::first_error;
 use crate::router::{Directory, pipeline, text, words};
+use crate::writers::ledger::first_error;
 
 /// In the command of a service, this stands for all addresses of the deployment.
 pub(super) const SOURCE: &str = "SOURCE";

@@ -5,15 +5,16 @@
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use crate::writers::{Plan, Writers};
 use quorate_client::Reply;
 
 use super::load::Load;
+use super::suite::{PACE, await_more, lost};
 use super::table::pause_table;
-use super::written::Writers;
 use crate::harness::deployment::{Deployment, Layout, Program, Topology};
 use crate::harness::fault::{Fault, around};
 use crate::harness::runs::{Score, Verdict, name, play_all, seconds};
-use crate::router::{Directory, Discovery, Limits, Router};
+use crate::router::{Directory, Discovery, Limits};
 
 const LIMITS: Limits = Limits { connect: Duration::from_secs(1), reply: Duration::from_secs(30) };
 /// All keys have this hash tag.
@@ -103,13 +104,11 @@ fn start(trial: &Trial) -> Result<Deployment, String> {
 
 /// Starts a client for the client port of each of these hosts.
 fn start_clients(deployment: &Deployment, hosts: &[usize]) -> Result<Writers, String> {
-    let mut writers = Writers::default();
-    for host in hosts {
+    let plan = |host: &usize| {
         let gateway = Directory::new(Discovery::Pinned, vec![deployment.plain_address(*host)]);
-        let start = || writers.add(format!("{TAG}{host}"), Router::with(gateway.into(), LIMITS));
-        deployment.hosts.lan.within(deployment.client_host(), start)?;
-    }
-    Ok(writers)
+        Plan { limits: LIMITS, pace: PACE, ..Plan::new(gateway, format!("{TAG}{host}")) }
+    };
+    deployment.hosts.lan.within(deployment.client_host(), || Writers::start(hosts.iter().map(plan)))
 }
 
 fn owner(deployment: &Deployment) -> Result<usize, String> {
@@ -177,12 +176,12 @@ impl Trial {
         let survivors =
             Vec::from_iter(deployment.servers().into_iter().filter(|host| *host != victim || faults.is_empty()));
         let mut clients = start_clients(&deployment, &survivors)?;
-        clients.await_more(&deployment, 10)?;
+        await_more(&clients, &deployment, 10)?;
         if !self.idleness.is_zero() {
             // The numbers of the next clients begin again, so the present ones must not stand in for lost writes.
-            clients.crew.finish();
-            for (key, _) in &clients.sets {
-                deployment.say(primary, &format!("DEL {key}")).map(drop)?;
+            clients.finish();
+            for host in &survivors {
+                deployment.say(primary, &format!("DEL {TAG}{host}")).map(drop)?;
             }
         }
         // Each run hits another moment between two heartbeats.
@@ -198,17 +197,17 @@ impl Trial {
             clients = start_clients(&deployment, &survivors)?;
         }
         outlast(&deployment, failure, self, primary)?;
-        clients.await_more(&deployment, 10)?;
-        clients.crew.finish();
+        await_more(&clients, &deployment, 10)?;
+        clients.finish();
         deployment.mend()?;
         deployment.hosts.await_that("the deployment has recovered", || deployment.check_shards().is_ok())?;
         Ok(Pause {
             failure,
             longest: clients.longest_wait(since),
             failovers: failovers(&deployment) - before,
-            errors: clients.sets.iter().map(|(_, ledger)| ledger.lock().notices.values().sum::<usize>()).sum(),
-            lost: clients.lost(&deployment)?.len(),
-            acknowledged: clients.writes().len(),
+            errors: clients.take_notices().values().sum(),
+            lost: lost(&mut clients, &deployment)?.len(),
+            acknowledged: clients.acknowledged(),
         })
     }
 }

@@ -3,15 +3,17 @@
 use std::time::{Duration, Instant};
 
 use super::cases::{Case, EARLY, REPLICA};
-use super::written::{Writers, overlap};
+use crate::writers::{Pace, Plan, Writers, overlap};
+
 use crate::cluster::slot;
 use crate::harness::deployment::{Deployment, Layout, Program, Role};
 use crate::harness::fault::Fault;
-use crate::harness::writer::outage;
-use crate::router::{Directory, Discovery, Limits, Router};
+use crate::router::{Directory, Discovery, Limits};
+use crate::writers::ledger::{Write, outage};
 
 /// Connection attempts at a silent host add at most 20 ms to a measured outage.
 const LIMITS: Limits = Limits { connect: Duration::from_millis(20), reply: Duration::from_millis(200) };
+pub(super) const PACE: Pace = Pace::Pause(Duration::from_millis(5));
 /// The spare host. In a cluster's suite, it has a separate server.
 const APART: usize = 6;
 
@@ -88,22 +90,33 @@ impl Kind {
     fn start(self, deployment: &Deployment) -> Result<Writers, String> {
         let is_cluster = deployment.layout.topology.is_cluster();
         let pinned = |host| Directory::new(Discovery::Pinned, vec![deployment.address(host)]).into();
-        let patient = Limits { connect: Duration::from_secs(1), reply: Duration::from_secs(1) };
+        let patient = Limits::of(Duration::from_secs(1));
         let host = if self == Kind::Pinned { 0 } else { deployment.client_host() };
-        let router = || match self {
-            Kind::Roaming | Kind::Elsewhere => Router::with(deployment.directory.clone(), LIMITS),
-            Kind::Pinned => Router::with(pinned(0), if is_cluster { LIMITS } else { patient }),
-            Kind::Apart => Router::with(pinned(APART), LIMITS),
+        let (directory, limits) = match self {
+            Kind::Roaming | Kind::Elsewhere => (deployment.directory.clone(), LIMITS),
+            Kind::Pinned => (pinned(0), if is_cluster { LIMITS } else { patient }),
+            Kind::Apart => (pinned(APART), LIMITS),
         };
-        let mut writers = Writers::default();
-        let start = || {
-            for key in self.keys(is_cluster) {
-                writers.add(key, router());
-            }
-        };
-        deployment.hosts.lan.within(host, start)?;
-        Ok(writers)
+        let plan = |key| Plan { limits, pace: PACE, ..Plan::new(directory.clone(), key) };
+        deployment.hosts.lan.within(host, || Writers::start(self.keys(is_cluster).into_iter().map(plan)))
     }
+}
+
+/// Waits until each client has this number of further writes.
+pub(super) fn await_more(clients: &Writers, deployment: &Deployment, more: usize) -> Result<(), String> {
+    clients.begin_round();
+    deployment.hosts.await_that("all clients write", || clients.have_written(more))
+}
+
+/// The writes that no primary has.
+pub(super) fn lost(clients: &mut Writers, deployment: &Deployment) -> Result<Vec<Write>, String> {
+    let primaries = deployment.primaries();
+    clients.lost_by(|key| {
+        primaries
+            .iter()
+            .filter_map(|host| deployment.ask(*host, &["SMEMBERS", key]))
+            .find(|reply| reply.error().is_none())
+    })
 }
 
 fn start(case: &Case, is_durable: bool) -> Result<Deployment, String> {
@@ -147,7 +160,7 @@ impl Case {
         let [roaming, pinned, elsewhere, apart] =
             [Kind::Roaming, Kind::Pinned, Kind::Elsewhere, Kind::Apart].map(|kind| kind.start(&deployment));
         let mut clients = [roaming?, pinned?, elsewhere?, apart?];
-        let all_write = || clients.iter().all(|group| group.crew.laggard(50).is_none());
+        let all_write = || clients.iter().all(|group| group.have_written(50));
         deployment.hosts.await_that("clients write", all_write)?;
         let faults = (self.faults)();
         let struck = Instant::now();
@@ -168,13 +181,13 @@ impl Case {
         let undone = Instant::now();
         deployment.hosts.await_that("the deployment has recovered", || deployment.check_roles().is_ok())?;
         let healed = undone.elapsed();
-        clients[0].await_more(&deployment, 25)?;
+        await_more(&clients[0], &deployment, 25)?;
         for group in &mut clients {
-            group.crew.finish();
+            group.finish();
         }
-        let [roaming, pinned, elsewhere, apart] = clients;
-        let lost_roaming = roaming.lost(&deployment)?.len() + elsewhere.lost(&deployment)?.len();
-        let lost_pinned = pinned.lost(&deployment)?;
+        let [mut roaming, mut pinned, mut elsewhere, apart] = clients;
+        let lost_roaming = lost(&mut roaming, &deployment)?.len() + lost(&mut elsewhere, &deployment)?.len();
+        let lost_pinned = lost(&mut pinned, &deployment)?;
         Ok(Row {
             name: self.name,
             timeout: self.timeout,
@@ -187,8 +200,8 @@ impl Case {
             lost_for: lost_pinned.iter().map(|write| write.at.saturating_duration_since(hit)).max().unwrap_or_default(),
             overlap: overlap(&[roaming.writes(), pinned.writes()].concat(), deployment.address(0)),
             acknowledged: WriteCounts {
-                roaming: roaming.writes().len() + elsewhere.writes().len(),
-                pinned: pinned.writes().len(),
+                roaming: roaming.acknowledged() + elsewhere.acknowledged(),
+                pinned: pinned.acknowledged(),
             },
             healed,
         })

@@ -28,7 +28,7 @@ pub(crate) const PLAIN_OFFSET: u16 = 21;
 const NEIGHBOUR_OFFSET: u16 = 100;
 const SENTINEL_PORT: u16 = 26379;
 /// Time limits for questions to a process.
-const LIMITS: Limits = Limits { connect: Duration::from_secs(5), reply: Duration::from_secs(5) };
+const LIMITS: Limits = Limits::of(Duration::from_secs(5));
 /// Maximum time until new Sentinels must be able to handle a fault.
 const SENTINELS_START_MAX: Duration = Duration::from_secs(3);
 

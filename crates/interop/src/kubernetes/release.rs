@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::writers::{Pace, Plan, Writers};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quorate_client::{Client, Reply};
@@ -12,11 +13,16 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::api::{PODS, SECRETS, SERVICES};
-use super::load::Load;
 use super::{Kubernetes, control_plane, list, text};
 use crate::certificates::Authority;
-use crate::router::{Directory, Discovery};
+use crate::router::{Directory, Discovery, Limits};
 use crate::{Ran, assert_in_time, await_that, crash};
+
+/// The sets of a client.
+pub const KEYS: usize = 24;
+/// The pause between two writes. The control plane and the pods need the processors.
+const WRITE_PAUSE: Duration = Duration::from_millis(40);
+const LIMITS: Limits = Limits { connect: Duration::from_secs(1), reply: Duration::from_secs(3) };
 
 /// The name of each release.
 pub const NAME: &str = "db";
@@ -135,14 +141,21 @@ impl<'a> Release<'a> {
     ///
     /// # Panics
     /// If there is no such Service.
-    pub fn load(&self, service: &str, discovery: Discovery) -> Load {
+    pub fn load(&self, service: &str, discovery: Discovery) -> Writers {
         let ip =
             || text(&self.kubernetes.api.get(SERVICES, &self.namespace, service)?["spec"]["clusterIP"]).parse().ok();
         await_that("the Service and the Secret exist", || ip().is_some() && !self.password().is_empty());
         let seeds = ip().map(|ip| SocketAddr::new(ip, 6379)).into_iter().collect();
         let login = vec![self.password()];
         let tls = self.tls.clone();
-        Load::start(Directory { login, tls, ..Directory::new(discovery, seeds) }, service.to_owned())
+        let plan = Plan::new(Directory { login, tls, ..Directory::new(discovery, seeds) }, service).spread(KEYS);
+        Writers::start([Plan {
+            limits: LIMITS,
+            pace: Pace::Pause(WRITE_PAUSE),
+            insists: true,
+            reads_back: true,
+            ..plan
+        }])
     }
 
     /// Takes the kubelet's warnings: crashes, failed probes and hooks, and pods that it had to kill.

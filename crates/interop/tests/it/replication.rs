@@ -13,8 +13,8 @@ mod unapplied;
 use std::process::Command;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::numbers::Numbers;
-use quorate_interop::router::Discovery;
+use quorate_interop::router::{Directory, Discovery};
+use quorate_interop::writers::{Plan, Writers};
 use quorate_interop::{Make, Ran, Server, Talk, Traffic, await_data, dataset, pause, setting, shown};
 use quorate_stdx::Rng;
 
@@ -312,16 +312,12 @@ fn a_replica_that_is_restarted_goes_on_from_its_snapshot() {
 #[test]
 fn a_killed_primary_has_passed_on_all_that_it_acknowledged() {
     let [primary, replica] = Server::pair(Make::Ours, &[]).unwrap();
-    let seeds = [primary.address()];
-    let writer = |key: usize, traffic: &Traffic| Numbers::write(Discovery::Pinned, &seeds, &key.to_string(), traffic);
-    let written = Traffic::during(4, writer, |traffic| {
-        traffic.await_steps(5000);
-        drop(primary);
-    });
+    let mut writers = Writers::start((0..4).map(|key| Plan::new(Directory::of(Discovery::Pinned, [&primary]), key)));
+    writers.await_more(1250);
+    drop(primary);
+    writers.finish();
     replica.order("REPLICAOF NO ONE");
-    for numbers in &written {
-        numbers.require_at(&replica);
-    }
+    writers.require_at(&replica);
 }
 
 /// The primary had also acknowledged the writes that still wait in the replica's socket.

@@ -14,12 +14,10 @@ use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
 use quorate_interop::Make::{Ours, Redis};
-use quorate_interop::numbers::Numbers;
-use quorate_interop::router::Discovery;
+use quorate_interop::router::{Directory, Discovery};
 use quorate_interop::sentinels::{NAME, QUICK};
-use quorate_interop::{
-    Hosts, Make, Server, Talk, Traffic, await_data, await_that, free_port, items, median, setting, shown,
-};
+use quorate_interop::writers::{Notice, Plan, Writers};
+use quorate_interop::{Hosts, Make, Server, Talk, await_data, await_that, free_port, items, median, setting, shown};
 
 /// Sentinels of Redis would take 10 s to make an old primary a replica.
 pub(crate) fn hurry(sentinels: &[Server]) {
@@ -80,18 +78,18 @@ fn a_failover_that_is_ordered_is_led_by_either_and_followed_by_all() {
 /// Runs a failover under writes, of which none may be lost. `change` returns the index of the new primary. Returns that index, and
 /// the longest time without an acknowledged write.
 fn under_writes(deployment: &mut Hosts, change: fn(&mut Hosts) -> usize) -> (usize, Duration) {
-    let sentinels = Vec::from_iter(deployment.sentinels.iter().map(Server::address));
-    let mut next = 0;
-    let writer = |_, traffic: &Traffic| Numbers::write(Discovery::Sentinels, &sentinels, "written", traffic);
-    let written = &Traffic::during(1, writer, |traffic| {
-        traffic.await_steps(200);
-        next = change(deployment);
-        traffic.await_steps(100);
-    })[0];
-    println!("writes stall for {:?}", written.stall);
-    written.require_at(&deployment.servers[next]);
-    assert!(written.errors.iter().all(|error| error.starts_with("READONLY")), "{:?}", written.errors);
-    (next, written.stall)
+    let mut writer = Writers::start([Plan::new(Directory::of(Discovery::Sentinels, &deployment.sentinels), "written")]);
+    writer.await_more(200);
+    let since = Instant::now();
+    let next = change(deployment);
+    writer.await_more(100);
+    writer.require_at(&deployment[next]);
+    let stall = writer.longest_wait(since);
+    println!("writes stall for {stall:?}");
+    for notice in writer.take_notices().into_keys() {
+        assert!(!matches!(&notice, Notice::Error(text) if !text.starts_with("READONLY")), "{notice:?}");
+    }
+    (next, stall)
 }
 
 /// Returns the outage at default settings, in seconds.

@@ -10,8 +10,8 @@ use quorate_tls::Connection;
 use super::super::dataset::{CACHE_TAGS, FIRST_VALUES, TAGS, cached, key};
 use super::super::directives::IDLE;
 use super::{LIMITS, PACE, Player, Turn, transaction};
-use crate::harness::writer::Notice;
 use crate::router::words;
+use crate::writers::ledger::Notice;
 
 /// The sizes of cached values in bytes. Each lasts for [`PHASE`] turns, which replace about half of the cache.
 const SIZES: [usize; 3] = [6000, 12_000, 8000];

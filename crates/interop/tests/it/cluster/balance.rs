@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use quorate_interop::cluster::lone;
-use quorate_interop::steady::{Plan, Steady};
+use quorate_interop::writers::{Plan, Writers};
 use quorate_interop::{Hosts, Make, Server, TIMEOUT, await_that, cluster, is_measurement, size, tool};
 
 const OPTIONS: [&str; 6] = ["--cluster-balance", "yes", "--cluster-node-timeout", "3000", "--network-threads", "1"];
@@ -41,17 +41,20 @@ fn new_nodes_get_work_and_one_that_leaves_loses_it_without_an_error_at_a_client(
     let is_balanced = |node: &Server| node.cluster_info("cluster_balance_state") == "balanced";
     await_that("the balancer has a coordinator", || cluster.running().any(is_balanced));
     let rate = size(2000, 20_000);
-    let client = Steady::start(Plan { seeds: vec![cluster.node(0).address()], rate, timeout: TIMEOUT, password: None });
+    let mut client = Writers::start([Plan::steady(&cluster[..1], rate, TIMEOUT)]);
+    client.await_more(1000);
     let took = grow_and_shrink(&mut cluster);
     cluster.kill(3);
     let known = (4 + usize::from(redis.is_some())).to_string();
     cluster.await_all("the others forget the node that has left", |node| {
         node.cluster_info("cluster_known_nodes") == known
     });
-    let report = client.finish();
-    println!("both nodes had work after {took:.1?}; {rate} requests a second: {report}");
-    assert!(took < LIMIT && report.errors.is_empty() && report.lost == 0);
-    assert!(!is_measurement() || report.latency(0.999) <= Duration::from_millis(50));
+    client.await_more(1000);
+    client.require_at(cluster.node(0));
+    println!("both nodes had work after {took:.1?}; {rate} requests a second: {client}");
+    let notices = client.take_notices();
+    assert!(took < LIMIT && notices.is_empty(), "{notices:?}");
+    assert!(!is_measurement() || client.latency(0.999) <= Duration::from_millis(50));
     if let Some(redis) = redis {
         assert!(!has_work(&redis) && !redis.log().contains("eceived unknown"), "{}", redis.log());
     }

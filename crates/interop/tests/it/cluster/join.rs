@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use quorate_interop::cluster::{ask_owner, form, node, slot};
-use quorate_interop::steady::{Plan, Steady};
+use quorate_interop::writers::{Plan, Writers};
 use quorate_interop::{
     Hosts, Make, Server, assert_in_time, await_data, await_that, free_port, is_measurement, memory_of, side_by_side,
     size, tool,
@@ -200,14 +200,14 @@ fn two_nodes_and_a_witness_survive_the_loss_of_any_one() {
     for (signal, limit) in [("-KILL", 500), ("-STOP", 1500)] {
         let shards = side_by_side(["witness", "primary", "replica"], |name| (name, shard_with_witness()));
         for (victim, (name, nodes)) in shards.into_iter().enumerate() {
-            let seeds = nodes.iter().map(Server::address).collect();
-            let client = Steady::start(Plan { seeds, rate: 4000, timeout: Duration::from_millis(50), password: None });
+            let mut client = Writers::start([Plan::steady(&nodes, 4000, Duration::from_millis(50))]);
+            client.await_more(1000);
             nodes[victim].signal(signal);
             await_that("the others agree", || nodes[(victim + 1) % 3].ask("CLUSTER NODES").contains(",fail "));
-            let report = client.finish();
-            println!("kill {signal} of the {name}: {report}");
-            assert_eq!(report.lost, 0);
-            assert!(!is_measurement() || report.latency(1.0) <= Duration::from_millis(limit));
+            client.await_more(1000);
+            client.require_at(&nodes[(victim + 1) % 3]);
+            println!("kill {signal} of the {name}: {client}");
+            assert!(!is_measurement() || client.latency(1.0) <= Duration::from_millis(limit));
         }
     }
 }

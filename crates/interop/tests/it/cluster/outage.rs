@@ -4,12 +4,12 @@
 //! A normal run kills once. For figures:
 //! `OUTAGE_RUNS=20 cargo test -p quorate-interop --test it cluster::outage:: -- --nocapture`
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
-use quorate_interop::numbers::Numbers;
-use quorate_interop::router::Discovery;
-use quorate_interop::{Hosts, Server, Traffic, await_data, await_that, median, setting};
+use quorate_interop::router::{Directory, Discovery};
+use quorate_interop::writers::{Plan, Writers};
+use quorate_interop::{Hosts, await_data, await_that, median, setting};
 
 /// A key of each of the three primaries.
 const KEYS: [&str; 3] = ["b", "c", "a"];
@@ -18,27 +18,25 @@ const KEYS: [&str; 3] = ["b", "c", "a"];
 fn kill_once() -> f64 {
     let mut nodes = Hosts::form(3, 1, &["--network-threads", "1"]);
 
-    let seeds = Vec::from_iter(nodes.running().map(Server::address));
-    let writer = |number: usize, traffic: &Traffic| Numbers::write(Discovery::Nodes, &seeds, KEYS[number], traffic);
-    let written = Traffic::during(KEYS.len(), writer, |traffic| {
-        traffic.await_steps(3000);
-        nodes.kill(1);
-        nodes.node(4).await_info("role", "master");
-        nodes.await_all("all slots are served", |node| node.cluster_info("cluster_slots_ok") == "16384");
-        let count = || nodes.node(4).ask("SCARD c").parse().unwrap_or(0_u64);
-        let before = count();
-        await_data("the successor takes writes", || count() > before + 1000);
-    });
-    for (numbers, owner) in written.iter().zip([0, 4, 2]) {
-        numbers.require_at(nodes.node(owner));
+    let mut writers = KEYS.map(|key| Writers::start([Plan::new(Directory::of(Discovery::Nodes, &nodes), key)]));
+    writers[1].await_more(1000);
+    let since = Instant::now();
+    nodes.kill(1);
+    nodes.node(4).await_info("role", "master");
+    nodes.await_all("all slots are served", |node| node.cluster_info("cluster_slots_ok") == "16384");
+    writers[1].begin_round();
+    await_data("the successor takes writes", || writers[1].have_written(1000));
+    for (writer, owner) in writers.iter_mut().zip([0, 4, 2]) {
+        writer.require_at(nodes.node(owner));
     }
-    println!("outage {:?}, elsewhere {:?}", written[1].stall, written[0].stall.max(written[2].stall));
-    if written[1].stall > Duration::from_millis(500) {
+    let [first, outage, third] = writers.map(|writer| writer.longest_wait(since));
+    println!("outage {outage:?}, elsewhere {:?}", first.max(third));
+    if outage > Duration::from_millis(500) {
         for node in nodes.running() {
             println!("{}", node.log());
         }
     }
-    written[1].stall.as_secs_f64()
+    outage.as_secs_f64()
 }
 
 #[test]
@@ -94,7 +92,7 @@ fn a_restarted_cluster_waits_for_a_late_primary() {
     for index in 1..6 {
         nodes.start(index);
     }
-    let began = std::time::Instant::now();
+    let began = Instant::now();
     await_that("all limited waits are over", || began.elapsed() > 10 * node_timeout);
     assert!(!nodes.node(3).is_primary());
     nodes.start(0);

@@ -6,11 +6,10 @@
 //! writes on. The first event is always a fourth node, which makes the second shard.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_interop::router::{Directory, Discovery, Limits, Router};
-use quorate_interop::{Hosts, Traffic, await_that, pause, setting, shown};
+use quorate_interop::writers::{Pace, Plan, Writers};
+use quorate_interop::{Hosts, await_that, setting};
 use quorate_stdx::Rng;
 
 /// The hosts that `cluster-join` names. They keep their addresses.
@@ -98,21 +97,6 @@ fn shares(cluster: &Hosts) -> Vec<usize> {
     cluster.running().map(|node| node.own_slots().len()).filter(|slots| *slots > 0).collect()
 }
 
-/// Returns the numbers of the keys that were acknowledged.
-fn load(seed: SocketAddr, traffic: &Traffic) -> Vec<usize> {
-    let limits = Limits { connect: Duration::from_secs(5), reply: Duration::from_secs(5) };
-    let mut router = Router::with(Directory::new(Discovery::Nodes, vec![seed]).into(), limits);
-    let is_acknowledged = |number: &usize| {
-        for _ in 0..5 {
-            pause();
-        }
-        let key = format!("key:{number}");
-        let replies = router.follow(key.as_bytes(), &[["SET", &key, "v"].map(str::to_owned).into()]);
-        replies.is_ok_and(|replies| shown(&replies[0]) == "OK")
-    };
-    (1_000_000..3_000_000).take_while(|_| traffic.goes_on()).filter(is_acknowledged).collect()
-}
-
 #[test]
 fn a_cluster_runs_itself_for_a_year() {
     let events = setting("QUORATE_YEAR_EVENTS", 1) as usize;
@@ -128,30 +112,27 @@ fn a_cluster_runs_itself_for_a_year() {
     let mut cluster = Hosts::with_seeds(SEEDS, &options);
     cluster.start_all(0..FEWEST_NODES);
     await_rest(&cluster);
-    let seed = cluster[0].address();
-    let writer = |_, traffic: &Traffic| load(seed, traffic);
-    let acknowledged = Traffic::during(1, writer, |_| {
-        for number in 0..events {
-            let event = calendar.draw(number, cluster.hosts().len());
-            let written = (number + 1) * KEYS;
-            cluster.write(written - KEYS..written);
-            println!("event {number} of {} nodes: {event:?}", cluster.hosts().len());
-            suffer(&mut cluster, event, &mut calendar.rng);
-            *counts.entry(event).or_default() += 1;
-            sizes.insert(cluster.hosts().len());
-            await_rest(&cluster);
-            assert_eq!(cluster.count(0..written), written, "keys that all copies had are lost");
-        }
-    });
-    let acknowledged = acknowledged.concat();
-    assert!(!acknowledged.is_empty());
+    let plan = Plan::steady(&cluster[..1], 100, Duration::from_secs(5));
+    let mut load = Writers::start([Plan { pace: Pace::Pause(Duration::from_millis(10)), insists: true, ..plan }]);
+    for number in 0..events {
+        let event = calendar.draw(number, cluster.hosts().len());
+        let written = (number + 1) * KEYS;
+        cluster.write(written - KEYS..written);
+        println!("event {number} of {} nodes: {event:?}", cluster.hosts().len());
+        suffer(&mut cluster, event, &mut calendar.rng);
+        *counts.entry(event).or_default() += 1;
+        sizes.insert(cluster.hosts().len());
+        await_rest(&cluster);
+        assert_eq!(cluster.count(0..written), written, "keys that all copies had are lost");
+    }
+    load.finish();
+    assert!(load.acknowledged() > 0);
     let is_even =
         |shares: Vec<usize>| shares.iter().all(|share| share.abs_diff(16384 / shares.len()) <= 1639 / shares.len());
     await_that("the shards differ by at most a tenth from their mean", || is_even(shares(&cluster)));
     await_that("`quorate status` finds the cluster healthy", || cluster[0].tool("status @").is_ok());
-    println!("{counts:?}; sizes {sizes:?}; slots {:?}; {} writes of the load", shares(&cluster), acknowledged.len());
+    println!("{counts:?}; sizes {sizes:?}; slots {:?}; {} writes of the load", shares(&cluster), load.acknowledged());
     if is_durable {
-        let lost = Vec::from_iter(acknowledged.into_iter().filter(|number| cluster.count(*number..number + 1) == 0));
-        assert!(lost.is_empty(), "acknowledged keys are lost: {lost:?}");
+        load.require_at(&cluster[0]);
     }
 }

@@ -91,7 +91,7 @@ impl Drop for Bank {
 }
 
 pub(super) fn router(directory: &Directory) -> Router {
-    Router::with(directory.clone().into(), Limits { connect: TIMEOUT, reply: TIMEOUT })
+    Router::with(directory.clone().into(), Limits::of(TIMEOUT))
 }
 
 fn key(layout: Layout, branch: u64, name: impl std::fmt::Display) -> String {

@@ -68,7 +68,7 @@ fn a_redis_cluster_migrates_through_a_failover() {
     let options = ["--enable-debug-command", "yes", "--cluster-node-timeout", "1000"];
     let Some(started) = (0..6).map(|_| start(Make::Redis88, &options)).collect() else { return };
     let mut servers = join(started, &EVEN);
-    let clients = Directory::new(Discovery::Nodes, servers.iter().map(Server::address).collect());
+    let clients = Directory::of(Discovery::Nodes, &servers);
     migrate(&mut servers, &clients, Layout::OneSlot, |servers| {
         servers[0].kill();
         await_that("the replica leads", || servers[3].is_primary());
@@ -80,7 +80,7 @@ fn valkey_under_sentinels_migrates_through_a_failover() {
     let timeout = "sentinel down-after-milliseconds mymaster 1000";
     let start = |_| Hosts::watched(&[Make::Valkey; 2], &[Make::Valkey; 3], timeout);
     let Some(Hosts { mut servers, sentinels, .. }) = Make::Valkey.program().and_then(start) else { return };
-    let clients = Directory::new(Discovery::Sentinels, sentinels.iter().map(Server::address).collect());
+    let clients = Directory::of(Discovery::Sentinels, &sentinels);
     migrate(&mut servers, &clients, Layout::Spread, |servers| {
         servers[0].kill();
         await_that("the Sentinels name the replica", || {

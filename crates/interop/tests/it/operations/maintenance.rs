@@ -8,7 +8,7 @@
 //! | `QUORATE_MEASURE` | 50 connections, and 3 s between operations |
 //! | `MAINTENANCE_VALKEY` | the same operations with Valkey |
 //!
-//! A measurement then repeats the operations with only a client without a library (`steady.rs`), at 2,000 requests a second.
+//! A measurement then repeats the operations with only a client without a library (`writers.rs`), at 2,000 requests a second.
 //! Its p99.9 must be at most 50 ms. That of a library is only printed: it contains the library's pause before it connects
 //! again.
 //!
@@ -26,7 +26,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use quorate_interop::cluster::keys_in;
 use quorate_interop::peers::{self, BackgroundWriter};
 use quorate_interop::sentinels::NAME;
-use quorate_interop::steady::{Plan, Steady};
+use quorate_interop::writers::{Plan, Writers};
 use quorate_interop::{Hosts, Make, Ran, Server, TIMEOUT, Wire, await_that, cluster, free_port, is_measurement, size};
 use tempfile::NamedTempFile;
 
@@ -56,7 +56,7 @@ fn maintain_with_libraries(maintain: fn(Kind)) {
 /// Clients that write until [`Clients::end`].
 struct Clients {
     libraries: Vec<BackgroundWriter>,
-    bare: Option<Steady>,
+    bare: Option<Writers>,
     operations: NamedTempFile,
 }
 
@@ -84,9 +84,8 @@ impl Clients {
             Some(BackgroundWriter::start(program, seeds.iter().map(Server::port)))
         };
         let libraries = programs.into_iter().zip(connections).filter_map(start).collect();
-        let seeds = servers.iter().map(Server::address).collect();
-        let plan = Plan { seeds, rate: 2000, timeout: TIMEOUT, password: None };
-        Clients { libraries, bare: (kind == Kind::Bare).then(|| Steady::start(plan)), operations }
+        let bare = (kind == Kind::Bare).then(|| Writers::start([Plan::steady(servers, 2000, TIMEOUT)]));
+        Clients { libraries, bare, operations }
     }
 
     /// Lets the clients work until the next operation: for 3 s in a measurement, as an operator would.
@@ -103,12 +102,14 @@ impl Clients {
         server.restart();
     }
 
-    fn end(self) {
+    /// `primary` leads, or is a node of the cluster.
+    fn end(self, primary: &Server) {
         self.rest();
-        if let Some(report) = self.bare.map(Steady::finish) {
-            println!("without a library: {report}");
-            assert_eq!(report.lost, 0);
-            assert!(report.latency(0.999) <= Duration::from_millis(50));
+        if let Some(mut bare) = self.bare {
+            bare.await_more(1000);
+            bare.require_at(primary);
+            println!("without a library: {bare}, {:?}", bare.take_notices());
+            assert!(bare.latency(0.999) <= Duration::from_millis(50));
         }
         let outcomes: Vec<_> = self.libraries.into_iter().map(BackgroundWriter::outcome).collect();
         for Ok(output) | Err(output) in &outcomes {
@@ -164,7 +165,7 @@ fn maintain_pair(kind: Kind) {
     }
     clients.rest();
     hand_over(&second, &first);
-    clients.end();
+    clients.end(&first);
 }
 
 #[test]
@@ -204,7 +205,7 @@ fn maintain_sentinels(kind: Kind) {
         clients.restart(&mut deployment.servers[index]);
     }
     deployment.await_agreement();
-    clients.end();
+    clients.end(&deployment[deployment.primary()]);
 }
 
 /// Starts a cluster of `primaries` primaries with one replica each.
@@ -255,7 +256,7 @@ fn maintain_cluster(kind: Kind) {
         clients.restart(&mut nodes[index]);
     }
     await_cluster(&nodes);
-    clients.end();
+    clients.end(&nodes[0]);
 }
 
 #[test]

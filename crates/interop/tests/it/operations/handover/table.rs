@@ -4,13 +4,12 @@
 //! By default, 12 cells run that contain each pair of values. `HANDOVER_CELLS=all` runs all 192. Any other value selects
 //! the cells whose description contains it, such as `Sigterm Quorate names`. A full stop ends a description.
 
-use std::collections::BTreeSet;
+use std::time::Duration;
 
-use quorate_client::Client;
 use quorate_interop::certificates::Authority;
-use quorate_interop::{
-    Make, Ran, Server, TIMEOUT, Traffic, await_that, free_port, is_redis_installed, pause, shown, side_by_side,
-};
+use quorate_interop::router::{Directory, Discovery, Limits};
+use quorate_interop::writers::{Notice, Pace, Plan, Writers};
+use quorate_interop::{Make, Ran, Server, TIMEOUT, await_that, free_port, is_redis_installed, side_by_side};
 
 use super::{SERVER, tool};
 
@@ -86,14 +85,6 @@ impl Cell {
 
     fn host(self) -> &'static str {
         if self.has(NAMES) { "localhost" } else { "127.0.0.1" }
-    }
-
-    fn try_connect(self, process: &Server) -> Option<Client> {
-        let mut client = Client::connect(process.address(), TIMEOUT).ok()?;
-        if self.has(RIGHTS) {
-            client.call(&["AUTH", "admin", "admin"]).ok()?;
-        }
-        Some(client)
     }
 
     /// The reply to a request; empty if the connection ends, as it does when a Sentinel changes a role.
@@ -194,35 +185,6 @@ fn start_sentinels(cell: Cell, authority: &Authority, primary: &Node) -> Vec<Ser
     sentinels
 }
 
-/// Adds members to a set, and reads in between. It stays with a server for as long as that answers without an error.
-/// Returns the acknowledged members, and the errors other than redirections.
-fn write(cell: Cell, name: usize, servers: &[Node], traffic: &Traffic) -> (Vec<String>, BTreeSet<String>) {
-    let mut acknowledged = Vec::new();
-    let mut errors = BTreeSet::new();
-    let mut members = (0..).map(|number| format!("{name}:{number}"));
-    for server in servers.iter().cycle().take_while(|_| traffic.goes_on()) {
-        pause();
-        let Some(mut client) = cell.try_connect(&server.process) else { continue };
-        while traffic.goes_on() {
-            let member = members.next().unwrap();
-            let mut call =
-                |command| client.call(&[command, "set", &member]).as_ref().map_or("closed".to_owned(), shown);
-            let mut reply = call("SADD");
-            if reply == "1" {
-                traffic.step();
-                reply = call("SISMEMBER");
-                acknowledged.push(member);
-            }
-            if reply != "1" {
-                errors.extend(reply.split(' ').next().filter(|word| *word != "MOVED").map(str::to_owned));
-                break;
-            }
-            pause();
-        }
-    }
-    (acknowledged, errors)
-}
-
 fn ask_for_handover(cell: Cell, authority: &Authority, old: &Node) {
     match cell.way {
         Way::Sigterm => old.process.signal("-TERM"),
@@ -252,12 +214,15 @@ fn play(cell: Cell) {
     let servers = start_servers(cell, &authority);
     let sentinels = start_sentinels(cell, &authority, &servers[0]);
     let history = cell.field(&servers[0].process, "master_replid");
-    let writer = |name, traffic: &Traffic| write(cell, name, &servers, traffic);
-    let written = Traffic::during(3, writer, |traffic| {
-        traffic.await_steps(60);
-        ask_for_handover(cell, &authority, &servers[0]);
-        traffic.await_steps(60);
-    });
+    let login = if cell.has(RIGHTS) { vec!["admin".to_owned(); 2] } else { Vec::new() };
+    let directory = Directory { login, ..Directory::of(Discovery::Nodes, servers.iter().map(|node| &node.process)) };
+    let pace = Pace::Pause(Duration::from_millis(2));
+    let plan = |key| Plan { limits: Limits::of(TIMEOUT), pace, reads_back: true, ..Plan::new(directory.clone(), key) };
+    let mut writers = Writers::start((0..3).map(plan));
+    writers.await_more(20);
+    ask_for_handover(cell, &authority, &servers[0]);
+    writers.await_more(20);
+    writers.finish();
 
     let leaders: Vec<&Node> = servers.iter().filter(|node| cell.field(&node.process, "role") == "master").collect();
     let [new] = leaders[..] else { panic!("{cell}: {} servers lead", leaders.len()) };
@@ -270,17 +235,18 @@ fn play(cell: Cell) {
     let attempts: usize = sentinels.iter().map(|sentinel| sentinel.log().matches("+try-failover").count()).sum();
     assert_eq!(attempts, usize::from(!sentinels.is_empty()), "{cell}: attempts of the Sentinels");
 
-    let kept = cell.ask(&new.process, "SMEMBERS set");
-    let kept: BTreeSet<&str> = kept.split(['[', ' ', ']']).collect();
-    let acknowledged = || written.iter().flat_map(|(members, _)| members);
-    let lost = acknowledged().filter(|member| !kept.contains(member.as_str())).count();
-    let errors: BTreeSet<&str> = written.iter().flat_map(|(_, errors)| errors).map(String::as_str).collect();
-    println!("{cell}: {} acknowledged, {lost} lost, errors {errors:?}", acknowledged().count());
-    assert_eq!(lost, 0, "{cell}");
+    let notices = writers.take_notices();
+    println!("{cell}: {writers}, {notices:?}");
+    writers.require_at(&new.process);
     // The relay has only the rights of replication. Clients of a server that has stopped try the other replica, too.
     let must_leave = cell.way != Way::Tool || (cell.has(RIGHTS) && cell.coordinator != Coordinator::Cluster);
-    let expected: &[&str] = if must_leave { &["READONLY", "closed"] } else { &[] };
-    assert!(errors.iter().all(|error| expected.contains(error)), "{cell}: {errors:?}");
+    let is_expected = |notice: &Notice| match notice {
+        Notice::Unsent => true,
+        Notice::ClosedConnection | Notice::Timeout => must_leave,
+        Notice::Error(text) => must_leave && text.starts_with("READONLY"),
+        _ => false,
+    };
+    assert!(notices.keys().all(is_expected), "{cell}: {notices:?}");
 }
 
 fn play_all(coordinator: Coordinator) {

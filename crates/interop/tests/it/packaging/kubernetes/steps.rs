@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
 use quorate_interop::kubernetes::Kubernetes;
-use quorate_interop::kubernetes::load::Load;
+use quorate_interop::kubernetes::release::KEYS;
 use quorate_interop::kubernetes::release::{NAME, Release};
 use quorate_interop::router::{Discovery, error_code, text, texts};
-use quorate_interop::{assert_in_time, chart, is_measurement};
+use quorate_interop::writers::{Notice, Writers};
+use quorate_interop::{assert_in_time, await_data, chart, is_measurement};
 use serde_json::{Value, json};
 
 /// The default of the chart.
@@ -100,7 +101,9 @@ struct Operator<'a> {
     /// The number of servers that should run.
     servers: usize,
     /// A client of each Service.
-    loads: Vec<(&'static str, Load)>,
+    loads: Vec<(&'static str, Writers)>,
+    /// The end of the last check.
+    checked_at: Instant,
 }
 
 impl Run {
@@ -118,7 +121,8 @@ impl Run {
             "dnsCacheSeconds": dns_seconds,
             "config": FIRST_CONFIG,
         });
-        let mut operator = Operator { run: self, release, values, servers, loads: Vec::new() };
+        let mut operator =
+            Operator { run: self, release, values, servers, loads: Vec::new(), checked_at: Instant::now() };
         for step in self.steps.iter().filter(|step| self.allows(**step)) {
             let begun = Instant::now();
             operator.take(*step);
@@ -221,6 +225,7 @@ impl Operator<'_> {
             self.loads.push((PLAIN, self.release.load(PLAIN, Discovery::Pinned)));
         }
         let reports: Vec<String> = self.loads.iter().map(|(service, load)| self.judge(step, service, load)).collect();
+        self.checked_at = Instant::now();
         let name = &self.run.name;
         let warnings = self.release.warnings();
         // The pods of the old chart have its hooks.
@@ -228,18 +233,22 @@ impl Operator<'_> {
         reports.join("; ")
     }
 
-    fn judge(&self, step: Step, service: &str, load: &Load) -> String {
+    fn judge(&self, step: Step, service: &str, load: &Writers) -> String {
         let name = format!("{} at {service}", self.run.name);
-        let report = load.report();
-        assert!(report.lost == 0, "{name} {step:?} has lost acknowledged writes: {report:?}");
+        // The client writes each key once more, so that it notices each loss.
+        load.begin_round();
+        await_data("the client has written all keys", || load.have_written(KEYS));
+        let notices = load.take_notices();
+        assert!(!notices.contains_key(&Notice::StaleRead), "{name} {step:?} has lost acknowledged writes: {notices:?}");
+        let wait = load.longest_wait(self.checked_at);
         let rough = [Step::Upgrade, Step::LoseVolume, Step::PowerFailure, Step::SwitchDurable, Step::AddStandby];
         let is_smooth = !rough.contains(&step);
         if is_smooth && self.run.mode != Mode::Replication && is_measurement() {
-            assert_in_time!(report.longest_wait < LONGEST_WAIT, "{name} {step:?} has held writes back: {report:?}");
+            assert_in_time!(wait < LONGEST_WAIT, "{name} {step:?} has held writes back for {wait:?}: {notices:?}");
         }
         format!(
-            "{service}: {} writes, longest wait or pause {:.1?}, repeated {:?}",
-            report.acknowledged, report.longest_wait, report.errors
+            "{service}: {} writes so far, longest wait or pause {wait:.1?}, repeated {notices:?}",
+            load.acknowledged()
         )
     }
 

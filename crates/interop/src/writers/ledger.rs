@@ -1,4 +1,4 @@
-//! The client that stores numbers while faults strike, and the ledger of all that it learns.
+//! Sends the requests of a writer, and keeps the ledger of all that it learns. The clients of the days use it, too.
 //!
 //! Each write adds a new number to a set or a list, so a later read shows which writes are missing. A request that got no answer may
 //! run at any later time, but it can neither hide a loss nor look like one.
@@ -17,7 +17,7 @@ use crate::router::{Router, Unanswered, texts, words};
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Write {
     pub(crate) number: u64,
-    /// The server that got the request, and when. Only [`Writer::store`] knows that.
+    /// The server that got the request, and when. Only [`Writer::record`] knows that.
     pub(crate) sent: Option<(SocketAddr, Instant)>,
     /// When a client learned of it.
     pub(crate) at: Instant,
@@ -38,6 +38,8 @@ pub enum Notice {
     Error(String),
     /// No server answered a request in time.
     Timeout,
+    /// A client that does not insist has found no server for a request.
+    Unsent,
     ClosedConnection,
 }
 
@@ -78,9 +80,14 @@ impl Writer {
     pub(crate) fn store(&mut self, key: &str, lines: impl FnOnce(u64) -> Vec<String>) -> Option<(u64, Reply)> {
         let number = self.next_number();
         let reply = self.ask(key, &lines(number))?;
+        self.record(number);
+        Some((number, reply))
+    }
+
+    /// Records a number that the last requests have stored.
+    pub(crate) fn record(&self, number: u64) {
         let write = Write { number, sent: self.router.last_sent, at: Instant::now(), is_acknowledged: true };
         self.ledger.lock().writes.push(write);
-        Some((number, reply))
     }
 
     /// Records a number that the client has stored in another way, or only seen.
@@ -90,15 +97,21 @@ impl Writer {
 
     /// Sends requests about a key, and returns the last reply.
     pub(crate) fn ask(&mut self, key: &str, lines: &[String]) -> Option<Reply> {
+        let replies = self.send(key, lines);
+        self.last_reply(replies)
+    }
+
+    pub(crate) fn send(&mut self, key: &str, lines: &[String]) -> Result<Vec<Reply>, Notice> {
         let requests = Vec::from_iter(lines.iter().map(words));
         let replies = match self.insists {
             true => self.router.follow(key.as_bytes(), &requests),
             false => self.router.send(key.as_bytes(), &requests).map(|(_, replies)| replies),
         };
-        self.last_reply(replies.map_err(|unanswered| match unanswered {
-            Unanswered::NotSent(_) => Notice::Timeout,
+        replies.map_err(|unanswered| match unanswered {
+            Unanswered::NotSent(_) if self.insists => Notice::Timeout,
+            Unanswered::NotSent(_) => Notice::Unsent,
             Unanswered::Broken(kind) => kind.into(),
-        }))
+        })
     }
 
     /// Notes anything but success.
@@ -108,6 +121,11 @@ impl Writer {
     }
 
     pub(crate) fn notice(&self, notice: Notice) {
+        // A redirection is no error for a client of a cluster.
+        let is_redirection = matches!(&notice, Notice::Error(text) if text.starts_with("MOVED "));
+        if is_redirection && !self.insists && self.router.follows_redirections() {
+            return;
+        }
         let mut ledger = self.ledger.lock();
         ledger.last_notice = Some(notice.clone());
         *ledger.notices.entry(notice).or_default() += 1;
