@@ -198,11 +198,20 @@ impl Hosts {
         Arc::clone(self.lan.as_ref().expect("the hosts are apart"))
     }
 
+    /// Causes a fault of a process or a cable.
+    pub fn cause(&mut self, fault: &Fault) {
+        fault.strike(self).unwrap_or_else(|why| panic!("{why}"));
+    }
+
+    pub fn heal(&mut self, fault: &Fault) {
+        fault.heal(self).unwrap_or_else(|why| panic!("{why}"));
+    }
+
     /// Causes a fault until `meanwhile` returns.
     pub fn suffer(&mut self, fault: &Fault, meanwhile: impl FnOnce()) {
-        fault.strike(self).unwrap_or_else(|why| panic!("{why}"));
+        self.cause(fault);
         meanwhile();
-        fault.heal(self).unwrap_or_else(|why| panic!("{why}"));
+        self.heal(fault);
     }
 
     /// Runs `work` on a host. The sockets, threads and processes that it creates belong to that host.

@@ -3,8 +3,9 @@
 //!
 //! The fixture of all tests has these parts:
 //!
-//! - [`Server`] is one process of any [`Make`]. [`Nodes`], [`deployment::Deployment`] and [`joined::Joined`] are deployments of them.
-//! - [`Talk`] sends requests and reads INFO, [`Wire`] sends bytes, and [`Traffic`] lets clients work in the background.
+//! - [`Server`] is one process of any [`Make`]. [`Hosts`] is a deployment of them, and waits until they agree.
+//! - [`Talk`] sends requests and reads INFO, and [`Wire`] sends bytes.
+//! - [`writers::Writers`] counts lost writes, [`Traffic`] runs other clients, and [`harness::fault::Fault`] lists the faults.
 //! - [`tool()`] runs a command of `quorate`, and [`Process`] is a program in the background.
 //! - [`fake`] plays a server that misbehaves.
 //!
@@ -71,5 +72,5 @@ pub use shared::Shared;
 pub use signal::signal;
 pub use talk::{Talk, field, fields, items, shown, text};
 pub use tool::{Process, Ran, build_package, memory_of, quorate, repository, tool};
-pub use traffic::Traffic;
+pub use traffic::{Crew, Traffic};
 pub use wire::Wire;

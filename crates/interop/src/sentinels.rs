@@ -73,6 +73,13 @@ impl Hosts {
         found.expect("the primary was found")
     }
 
+    /// Starts all Sentinels again, with their files.
+    pub fn start_sentinels(&mut self) {
+        for sentinel in &mut self.sentinels {
+            sentinel.restart();
+        }
+    }
+
     /// Kills the first server, and returns the host of its successor.
     pub fn kill_primary(&mut self) -> usize {
         self.kill(0);

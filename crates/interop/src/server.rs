@@ -434,6 +434,15 @@ impl Server {
         self.connect().figure(name)
     }
 
+    /// How often it has run a command.
+    pub fn calls(&self, command: &str) -> u64 {
+        self.info(&format!("cmdstat_{command}"))
+            .split(['=', ','])
+            .nth(1)
+            .and_then(|calls| calls.parse().ok())
+            .unwrap_or(0)
+    }
+
     /// A field of CLUSTER INFO; empty if there is none.
     pub fn cluster_info(&self, name: &str) -> String {
         field(&self.ask("CLUSTER INFO"), name).to_owned()

@@ -126,8 +126,8 @@ impl Process {
         Process { child: command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}")), log: None }
     }
 
-    /// Like [`Process::start`], and appends all output to a file.
-    pub(crate) fn logged(command: &mut Command, path: PathBuf) -> Process {
+    /// Like [`Process::start`], and appends all output to a file. A failed test shows its end.
+    pub fn logged(command: &mut Command, path: PathBuf) -> Process {
         let log = std::fs::File::options().create(true).append(true).open(&path).expect("the log can be opened");
         let errors = log.try_clone().expect("a descriptor can be duplicated");
         let mut process = Process::start(command.stdin(Stdio::null()).stdout(log).stderr(errors));

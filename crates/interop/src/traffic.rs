@@ -80,7 +80,7 @@ impl Traffic {
 ///
 /// A thread belongs to the host of the thread that starts it. So `lan.within(host, || crew.repeat(turn))` starts a client on a host.
 #[derive(Default)]
-pub(crate) struct Crew {
+pub struct Crew {
     /// While this is locked for writing, no thread takes a turn.
     pub(crate) gate: Arc<RwLock<()>>,
     members: Vec<(Arc<Traffic>, JoinHandle<()>)>,
@@ -88,7 +88,7 @@ pub(crate) struct Crew {
 
 impl Crew {
     /// Starts a thread with a [`Traffic`] of its own. Each turn returns the pause before the next one.
-    pub(crate) fn repeat(&mut self, mut turn: impl FnMut(&Traffic) -> Duration + Send + 'static) {
+    pub fn repeat(&mut self, mut turn: impl FnMut(&Traffic) -> Duration + Send + 'static) {
         let traffic = Arc::<Traffic>::default();
         let gate = Arc::clone(&self.gate);
         let own = Arc::clone(&traffic);
@@ -123,7 +123,7 @@ impl Crew {
     ///
     /// # Panics
     /// If a thread has panicked.
-    pub(crate) fn finish(&mut self) {
+    pub fn finish(&mut self) {
         for traffic in self.traffic() {
             traffic.end();
         }

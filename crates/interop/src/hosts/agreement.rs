@@ -14,7 +14,8 @@ fn require(is_so: bool, server: &Server, flaw: &str) -> Verdict {
 }
 
 impl Hosts {
-    /// Waits until each server leads or follows, and all hosts and Sentinels report the same roles.
+    /// Waits until each server leads or follows, and all hosts and Sentinels report the same roles. In a cluster, no slot may be
+    /// moving key by key, because only its two nodes report that.
     ///
     /// # Panics
     /// If that takes more than 60 s. The message has the last flaw.

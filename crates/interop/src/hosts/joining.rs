@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Hosts, Origin};
 use crate::cluster::ask_owner;
-use crate::{Server, await_data, free_port, localhost};
+use crate::{Make, Server, await_data, free_port, localhost};
 
 pub(super) struct Seeds {
     /// The options of every node, without its ports.
@@ -60,7 +60,7 @@ impl Hosts {
         let (_, bus) = self.ports_of(host);
         let Seeds { options, addresses, .. } = self.seeds();
         let options = format!("--cluster-join{addresses} {options} --cluster-port {bus} {more}");
-        self.servers[host].restart_as(crate::Make::Ours, &Vec::from_iter(options.split_whitespace()));
+        self.servers[host].restart_as(Make::Ours, &Vec::from_iter(options.split_whitespace()));
     }
 
     /// Gives a host that is killed an empty directory.

@@ -5,7 +5,7 @@ mod bus;
 mod clients;
 mod create;
 mod databases;
-mod faults;
+pub(crate) mod faults;
 mod flush;
 mod held_writes;
 mod isolation;

@@ -320,7 +320,7 @@ fn expect_no_load_since(dashboard: &Dashboard, begun: i64) {
     }
 }
 
-fn rebalance_servers(make: Make, how: &str) -> Option<Vec<Server>> {
+fn rebalance_servers(make: Make, how: &str) -> Option<Hosts> {
     let nodes = cluster::form(make, UNEVEN)?;
     // The slots that move are at either end of the second range.
     let moves = |key: &String| matches!(slot(key.as_bytes()), 5401..=5460 | 10863..=10922);
@@ -328,7 +328,7 @@ fn rebalance_servers(make: Make, how: &str) -> Option<Vec<Server>> {
     nodes[1].connect().fill(100, keys.map(|key| format!("SET {key} v")));
     rebalance(&nodes.iter().map(Server::address).collect::<Vec<_>>(), &[], how);
     assert_ne!(nodes[0].key_count(), 0, "no key has moved");
-    Some(nodes.servers)
+    Some(nodes)
 }
 
 #[test]
@@ -362,8 +362,7 @@ fn a_deployment_that_vanishes_and_returns_is_followed() {
         server.kill();
     }
     await_that("no node answers", || is("unreachable"));
-    for server in all.servers.iter_mut().chain(&mut all.sentinels) {
-        server.restart();
-    }
+    all.start_all(0..2);
+    all.start_sentinels();
     await_that("the deployment is healthy again", || is("healthy"));
 }

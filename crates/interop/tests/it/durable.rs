@@ -14,7 +14,7 @@ mod witness;
 
 use quorate_client::Reply;
 use quorate_interop::cluster::shares;
-use quorate_interop::{Make, Server, await_data, await_that, fields, free_port, shown};
+use quorate_interop::{Hosts, Make, Server, await_data, await_that, fields, free_port, shown};
 
 const DURABLE: &str = "sync-replication yes\nnetwork-threads 1";
 pub(crate) const ALWAYS: &str = "appendonly yes\nappendfsync always";
@@ -83,7 +83,7 @@ pub(crate) fn await_value(server: &Server, key: &str, value: &str) {
 
 /// A cluster with this many replicas in each shard. Its nodes are the primaries, and then the replicas. The key `b` belongs to the
 /// first shard, and `a` to the last.
-fn cluster<const N: usize>(replicas: [usize; N], lines: &str) -> Vec<Server> {
+fn cluster<const N: usize>(replicas: [usize; N], lines: &str) -> Hosts {
     let start = |_| durable(&format!("cluster-enabled yes\ncluster-port {}\n{lines}", free_port()));
     let nodes: Vec<Server> = (0..N + replicas.iter().sum::<usize>()).map(start).collect();
     for (primary, slots) in nodes.iter().zip(shares(N)) {
@@ -102,5 +102,5 @@ fn cluster<const N: usize>(replicas: [usize; N], lines: &str) -> Vec<Server> {
         await_members(primary, replicas + 1);
         await_that("the cluster is up", || primary.is_cluster_ok());
     }
-    nodes
+    Hosts::of(nodes)
 }

@@ -16,7 +16,7 @@ fn has_changes(node: &Server) -> bool {
 fn a_node_that_was_down_gets_the_changes_and_all_keep_them_through_a_power_failure() {
     let mut nodes = Hosts::cluster(1, 2, &[]);
     nodes.connect(0).order("ACL SETUSER old on");
-    nodes[2].kill();
+    nodes.kill(2);
     assert_eq!(nodes.connect(1).ask(CHANGES), "OK; OK; 1");
     assert!(has_changes(nodes.node(0)), "a running node has them before the reply");
     nodes.connect(1).call(&["FUNCTION", "LOAD", LIBRARY]).unwrap();
@@ -31,9 +31,7 @@ fn a_node_that_was_down_gets_the_changes_and_all_keep_them_through_a_power_failu
     let file = nodes.node(0).directory().join("shared-settings.conf");
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o077, 0);
 
-    for node in nodes.iter_mut() {
-        node.kill();
-    }
+    nodes.kill_all();
     nodes.start(1);
     assert!(has_changes(nodes.node(1)), "they are in force before the first request, without any other node");
     assert_eq!(nodes.node(1).ask("ACL LIST"), users);

@@ -1,9 +1,6 @@
 //! Tests requests that go to several nodes, while one of these is slow or busy.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
-
-use quorate_interop::{Hosts, TIMEOUT, Talk as _, await_that};
+use quorate_interop::{Hosts, Talk as _, Traffic, await_that};
 
 #[test]
 fn a_slow_primary_costs_no_message_and_no_watch() {
@@ -40,24 +37,21 @@ fn a_slow_primary_costs_no_message_and_no_watch() {
 fn a_function_reaches_all_shards_while_transactions_lock_slots() {
     let nodes = Hosts::cluster(2, 0, &[]);
     await_that("the gateway serves", || nodes.connect(0).ask("MSET a 1 b 1") == "OK");
-    let is_over = &AtomicBool::new(false);
-    let deadline = Instant::now() + TIMEOUT;
     let mut replies = Vec::new();
-    std::thread::scope(|scope| {
-        for number in 0..8 {
-            let mut writer = nodes.connect(number % 2);
-            scope.spawn(move || {
-                while !is_over.load(Ordering::Relaxed) && Instant::now() < deadline {
-                    writer.ask(&format!("MSET {{a}}{number} 1 {{b}}{number} 1"));
-                }
-            });
+    let writer = |number: usize, traffic: &Traffic| {
+        let mut writer = nodes.connect(number % 2);
+        while traffic.goes_on() {
+            writer.ask(&format!("MSET {{a}}{number} 1 {{b}}{number} 1"));
+            traffic.step();
         }
+    };
+    Traffic::during(8, writer, |traffic| {
+        traffic.await_steps(8);
         let mut client = nodes.connect(0);
         for version in 0..20 {
             let source = format!("#!lua name=library\nredis.register_function('f', function() return {version} end)");
             replies.push(client.ask_words(&["FUNCTION", "LOAD", "REPLACE", &source]));
         }
-        is_over.store(true, Ordering::Relaxed);
     });
     assert_eq!(replies, ["library"; 20]);
     assert_eq!(nodes.connect(1).ask("FCALL f 1 a; FCALL f 1 b"), "19; 19");

@@ -17,7 +17,6 @@ fn form(replicas: usize, options: &str) -> Hosts {
     form_with(3, replicas, options)
 }
 
-/// Unlike those of [`Hosts::cluster`], these nodes have the default number of databases and the default limit for waits.
 fn form_with(primaries: usize, replicas: usize, options: &str) -> Hosts {
     Hosts::with_client_ports(primaries, replicas, &Vec::from_iter(options.split_whitespace()))
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Parser as _;
 use quorate_interop::deadline::MISSED_DEADLINE;
-use quorate_interop::faults::{CLUSTER_CASES, Failure, Row, Trial, are_possible};
+use quorate_interop::faults::{CLUSTER_CASES, Case, Failure, Row, Trial, are_possible};
 
 /// How long a primary that is cut off may take writes: `max-unreplicated-age`, and a margin for busy machines. This is
 /// less than the node timeout of 1 s.
@@ -13,13 +13,18 @@ const TAKEN_MAX: Duration = Duration::from_millis(500);
 /// How long a silent replica may stop writes, beyond the delays of the machine itself. Its link stays open for 60 s.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-fn play(name: &str, is_durable: bool) -> Option<Row> {
-    let case = CLUSTER_CASES.iter().find(|case| case.name == name).expect("the fault exists");
-    let row = are_possible().then(|| case.play(Duration::from_secs(4), is_durable))?;
+/// Plays a case for so many seconds. Clients that follow redirections, or ask the Sentinels, must lose no write.
+pub(crate) fn play_case(cases: &[Case], seconds: u64, name: &str, is_durable: bool) -> Option<Row> {
+    let case = cases.iter().find(|case| case.name == name).expect("the fault exists");
+    let row = are_possible().then(|| case.play(Duration::from_secs(seconds), is_durable))?;
     let row = row.unwrap_or_else(|why| panic!("{why}\nin the case {name}"));
     println!("{row:?}");
-    assert_eq!(row.lost.roaming, 0, "clients that follow redirections must lose no write");
+    assert_eq!(row.lost.roaming, 0, "clients that look for the primary must lose no write");
     Some(row)
+}
+
+fn play(name: &str, is_durable: bool) -> Option<Row> {
+    play_case(&CLUSTER_CASES, 4, name, is_durable)
 }
 
 #[test]

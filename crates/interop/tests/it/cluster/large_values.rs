@@ -53,10 +53,9 @@ fn move_under_load(fill: &[String], draw: impl Fn(&mut Rng, u64) -> String + Syn
     for line in reads {
         compare(line);
     }
-    let deletions = target.info("cmdstat_del");
-    let calls = deletions.split(['=', ',']).nth(1).map_or(0, |calls| calls.parse().unwrap());
+    let deletions = target.calls("del");
     // Each copy in pieces begins with a DEL.
-    assert!(calls <= 3, "copies have begun again: {deletions}");
+    assert!(deletions <= 3, "copies have begun again: {deletions}");
     longest[0]
 }
 

@@ -9,15 +9,10 @@ use quorate_interop::{Hosts, Server, await_that};
 /// Waits until these nodes have got `more` calls of each command.
 fn await_calls(nodes: &[&Server], commands: &[&str], more: u64) {
     for command in commands {
-        let calls = || nodes.iter().map(|node| calls(node, command)).sum::<u64>();
+        let calls = || nodes.iter().map(|node| node.calls(command)).sum::<u64>();
         let before = calls();
         await_that(&format!("the client goes on with {command}"), || calls() > before + more);
     }
-}
-
-/// How often a server has run a command.
-fn calls(server: &Server, command: &str) -> u64 {
-    server.info(&format!("cmdstat_{command}")).split(['=', ',']).nth(1).map_or(0, |calls| calls.parse().unwrap())
 }
 
 #[test]

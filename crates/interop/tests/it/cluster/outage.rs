@@ -89,9 +89,7 @@ fn a_restarted_cluster_waits_for_a_late_primary() {
     for index in 0..3 {
         assert!(nodes[index].shut_down());
     }
-    for index in 1..6 {
-        nodes.start(index);
-    }
+    nodes.start_all(1..6);
     let began = Instant::now();
     await_that("all limited waits are over", || began.elapsed() > 10 * node_timeout);
     assert!(!nodes.node(3).is_primary());

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_interop::harness::fault::Fault;
 use quorate_interop::writers::{Pace, Plan, Writers};
 use quorate_interop::{Hosts, await_that, setting};
 use quorate_stdx::Rng;
@@ -67,14 +68,14 @@ fn suffer(cluster: &mut Hosts, event: Event, rng: &mut Rng) {
         }
         Event::LoseDisk | Event::NewAddress | Event::Replace => {
             let host = if matches!(event, Event::LoseDisk) { any } else { other };
-            cluster.kill(host);
+            cluster.cause(&Fault::Kill(host));
             if !matches!(event, Event::NewAddress) {
                 cluster.lose_directory(host);
             }
             if !matches!(event, Event::LoseDisk) {
                 cluster.lose_address(host);
             }
-            cluster.start(host);
+            cluster.heal(&Fault::Kill(host));
         }
         Event::LosePower => {
             cluster.kill_together(&hosts);

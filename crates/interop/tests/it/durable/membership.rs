@@ -39,13 +39,8 @@ fn a_cluster_elects_the_replica_that_has_more_data_after_a_crash_of_the_whole_sh
         await_members(&nodes[0], 2);
         nodes[saver].order("SAVE");
     }
-    nodes[3].signal("-STOP");
-    for index in [0, 3] {
-        nodes[index].kill();
-    }
-    for index in [0, 3] {
-        nodes[index].restart();
-    }
+    nodes.kill_together(&[3, 0]);
+    nodes.start_all([0, 3]);
     await_members(&nodes[3], 2);
     await_value(&nodes[3], "b", "new");
 }

@@ -314,7 +314,6 @@ fn a_backup_needs_no_copy_after_its_source_has_changed_its_history_twice() {
     await_upload(&tools, "archive");
     backup.stop();
     for _ in 0..2 {
-        source.kill();
         source.restart();
         source.await_info("loading", "0");
         source.ask("INCR count");

@@ -4,13 +4,12 @@
 //! balances must follow from them. That is stricter than an unchanged sum.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use quorate_client::Reply;
 use quorate_interop::router::{Directory, Limits, Router, text, texts};
-use quorate_interop::{TIMEOUT, await_that, pause};
+use quorate_interop::{Crew, Shared, TIMEOUT, await_that};
 use quorate_stdx::Rng;
 
 use super::now;
@@ -36,35 +35,28 @@ pub(super) struct Transfer {
 }
 
 #[derive(Default)]
-struct Shared {
-    transfers: Mutex<Vec<Transfer>>,
-    is_closed: AtomicBool,
-}
-
 pub(super) struct Bank {
-    shared: Arc<Shared>,
-    clients: Vec<JoinHandle<()>>,
+    transfers: Shared<Vec<Transfer>>,
+    clients: Crew,
 }
 
 impl Bank {
     pub(super) fn open(directory: &Directory, layout: Layout) -> Bank {
-        let shared = Arc::new(Shared::default());
-        let start = |_| {
-            let shared = Arc::clone(&shared);
+        let mut bank = Bank::default();
+        for _ in 0..CLIENTS {
+            let transfers = bank.transfers.clone();
             let mut router = router(directory);
-            std::thread::spawn(move || {
-                while !shared.is_closed.load(Relaxed) {
-                    let transfer = work(&mut router, layout);
-                    shared.transfers.lock().unwrap().extend(transfer);
-                    pause();
-                }
-            })
-        };
-        Bank { clients: (0..CLIENTS).map(start).collect(), shared }
+            bank.clients.repeat(move |_| {
+                let transfer = work(&mut router, layout);
+                transfers.lock().extend(transfer);
+                Duration::from_millis(2)
+            });
+        }
+        bank
     }
 
     pub(super) fn count(&self) -> usize {
-        self.shared.transfers.lock().unwrap().len()
+        self.transfers.lock().len()
     }
 
     /// Waits for `more` acknowledged transfers.
@@ -74,19 +66,16 @@ impl Bank {
         await_that("transfers go on", || self.count() >= goal);
     }
 
-    pub(super) fn close(self) -> Vec<Transfer> {
-        let shared = Arc::clone(&self.shared);
-        drop(self);
-        std::mem::take(&mut shared.transfers.lock().unwrap())
+    pub(super) fn close(mut self) -> Vec<Transfer> {
+        self.clients.finish();
+        self.transfers.get()
     }
 }
 
 impl Drop for Bank {
+    /// No transfer may come later, and a client that has panicked fails the test.
     fn drop(&mut self) {
-        self.shared.is_closed.store(true, Relaxed);
-        for client in self.clients.drain(..) {
-            client.join().unwrap();
-        }
+        self.clients.finish();
     }
 }
 

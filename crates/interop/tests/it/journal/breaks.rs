@@ -110,7 +110,6 @@ fn a_break_after_a_flush_does_not_hide_that_flush() {
     await_upload(&tools, "archive");
     source.order("FLUSHALL");
     await_upload(&tools, "archive");
-    source.kill();
     source.restart();
     await_upload(&tools, "archive");
     tools.must(&format!("backup restore archive {} --before-flush", target.address()));
@@ -185,7 +184,6 @@ fn a_migration_sets_late_writes_aside_also_after_a_break() {
         tools.start(&format!("link serve {} --dir link --listen {link} --from {}", new.address(), old.address()));
     await_that("the copy is complete", || tools.run(&format!("link status {link}")).is_ok());
     tools.must(&format!("link switch --to {link}"));
-    old.kill();
     old.restart();
     old.order("SET late 1");
     await_that("the link follows the old server", || old.info("slave0").contains("state=online"));
@@ -209,7 +207,6 @@ fn lose_source_after_flush(full_every: &str, copies: u64) {
     backup.stop();
     let mut backup = tools.start(&format!("{run} --dir second --full-every {full_every}"));
     await_upload(&tools, "archive");
-    source.kill();
     source.restart();
     await_that("the journals have copied the new server", || source.figure("sync_full") >= copies);
     await_upload(&tools, "archive");

@@ -1,7 +1,7 @@
 //! The first and the last steps of a migration, and the restarts around them.
 
 use quorate_interop::fake::{self, EMPTY_SNAPSHOT};
-use quorate_interop::{Server, Talk as _, await_that, free_port};
+use quorate_interop::{Server, Talk as _, await_that};
 
 use super::now;
 use super::tools::{Service, Tools};
@@ -20,14 +20,8 @@ impl Migration {
     fn start() -> Migration {
         let tools = Tools::new();
         let [old, new] = [(); 2].map(|()| Server::start(&["--repl-diskless-sync-delay", "0"]));
-        let address = format!("127.0.0.1:{}", free_port());
         old.order("SET a 1");
-        let link = tools.start(&format!(
-            "link serve {} --dir link --listen {address} --from {}",
-            new.address(),
-            old.address()
-        ));
-        await_that("the copy is complete", || tools.run(&format!("link status {address}")).is_ok());
+        let (link, address) = tools.start_migration(&old, &new);
         Migration { link, address, old, new, tools }
     }
 
@@ -47,7 +41,6 @@ fn an_opened_target_has_the_last_write_and_stays_open_with_an_older_snapshot() {
     migration.old.order("SET last 1");
     assert!(migration.order("end --open").contains("has all writes before"));
     assert_eq!(migration.new.ask("GET last"), "1");
-    migration.new.kill();
     migration.new.restart();
     await_that("the snapshot is loaded", || migration.new.ask("GET a") == "1");
     migration.new.order("SET b 1");
@@ -59,7 +52,6 @@ fn a_migration_reports_a_late_copy_and_a_late_function() {
     let mut migration = Migration::start();
     migration.order("switch --to");
     migration.link.kill();
-    migration.old.kill();
     migration.old.restart();
     migration.link.restart();
     migration.await_problem("may have taken writes");
@@ -115,7 +107,6 @@ fn a_replica_of_redis_6_prolongs_no_expiry_when_it_restarts() {
     let latest_start = now() + 1000;
     await_that("a replay would prolong it", || now() > latest_start);
     replica.await_info("aof_rewrite_in_progress", "0");
-    replica.kill();
     replica.restart();
     await_that("the file is loaded", || replica.ask("EXISTS lease") == "1");
     assert!(replica.ask("PEXPIRETIME lease").parse::<i64>().unwrap() <= latest_start + 999_000);

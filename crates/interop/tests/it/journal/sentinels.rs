@@ -1,6 +1,6 @@
 //! A command that is given a server also asks the Sentinels of that server.
 
-use quorate_interop::{Hosts, Make, Server, await_that, free_port, tool};
+use quorate_interop::{Hosts, Make, Server, await_that, tool};
 
 use super::tools::Tools;
 
@@ -32,13 +32,7 @@ fn a_switch_in_the_middle_of_a_failover_has_the_last_write_of_the_new_primary() 
     sentinels[0].order("SENTINEL SET mymaster failover-timeout 600000");
     let tools = Tools::new();
     let target = Server::start(&[]);
-    let at = format!("127.0.0.1:{}", free_port());
-    let link = tools.start(&format!(
-        "link serve {} --dir link --listen {at} --from {}",
-        target.address(),
-        sentinels[0].address()
-    ));
-    await_that("the link follows", || tools.run(&format!("link status {at}")).is_ok());
+    let (link, at) = tools.start_migration(&sentinels[0], &target);
     assert!(link.log().contains("SENTINEL RESET"));
     await_that("the Sentinel knows the priority", || {
         sentinels[0].ask("SENTINEL REPLICAS mymaster").contains("priority 0")
@@ -58,13 +52,7 @@ fn no_earlier_answer_of_a_sentinel_is_enough_for_a_switch() {
     };
     let tools = Tools::new();
     let target = Server::start(&[]);
-    let at = format!("127.0.0.1:{}", free_port());
-    let _link = tools.start(&format!(
-        "link serve {} --dir link --listen {at} --from {}",
-        target.address(),
-        sentinels[0].address()
-    ));
-    await_that("the link follows", || tools.run(&format!("link status {at}")).is_ok());
+    let (_link, at) = tools.start_migration(&sentinels[0], &target);
     sentinels[0].signal("-STOP");
     let switch = tools.run(&format!("link switch --to {at}"));
     // The Sentinel's last answer may expire before the switch asks for a new one.

@@ -1,10 +1,9 @@
 //! Runs the commands of the manual in a directory of their own.
 
-use std::fs::File;
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::Command;
 
-use quorate_interop::{Ran, await_that, crash, quorate, signal};
+use quorate_interop::{Process, Ran, Server, await_that, free_port, quorate, signal};
 use serde_json::Value;
 use tempfile::{NamedTempFile, TempDir};
 
@@ -53,26 +52,32 @@ impl Tools {
         self.run(&format!("{line} --json")).json()
     }
 
+    /// Starts the link of a migration, and waits until it follows. Returns its address, too.
+    pub(super) fn start_migration(&self, from: &Server, to: &Server) -> (Service, String) {
+        let at = format!("127.0.0.1:{}", free_port());
+        let link =
+            self.start(&format!("link serve {} --dir link --listen {at} --from {}", to.address(), from.address()));
+        await_that("the link follows", || self.run(&format!("link status {at}")).is_ok());
+        (link, at)
+    }
+
     pub(super) fn start(&self, line: &str) -> Service {
-        let mut command = self.command(line);
-        let log = NamedTempFile::new().unwrap();
-        let open = || File::options().append(true).open(&log).unwrap();
-        let child = command.stdout(open()).stderr(open()).spawn().unwrap();
-        Service { line: line.to_owned(), command, child, log }
+        let mut service = Service { process: None, command: self.command(line), log: NamedTempFile::new().unwrap() };
+        service.restart();
+        service
     }
 }
 
 /// A command that runs in the background.
 pub(super) struct Service {
-    line: String,
+    process: Option<Process>,
     command: Command,
-    child: Child,
     log: NamedTempFile,
 }
 
 impl Service {
     pub(super) fn pid(&self) -> u32 {
-        self.child.id()
+        self.process.as_ref().unwrap().id()
     }
 
     /// All that it has printed since its first start.
@@ -81,30 +86,22 @@ impl Service {
     }
 
     pub(super) fn kill(&mut self) {
-        let log = self.log();
-        crash::stop(&mut self.child, &self.line, || log);
+        self.process = None;
     }
 
     pub(super) fn restart(&mut self) {
         self.kill();
-        self.child = self.command.spawn().unwrap();
+        self.process = Some(Process::logged(&mut self.command, self.log.path().to_owned()));
     }
 
     /// Waits for its end. Returns whether it has succeeded.
     pub(super) fn wait(&mut self) -> bool {
-        await_that("the command ends", || self.child.try_wait().unwrap().is_some());
-        self.child.wait().unwrap().success()
+        self.process.as_mut().unwrap().await_end() == Some(0)
     }
 
     #[track_caller]
     pub(super) fn stop(&mut self) {
         signal(self.pid(), "-TERM");
         assert!(self.wait(), "it fails after SIGTERM");
-    }
-}
-
-impl Drop for Service {
-    fn drop(&mut self) {
-        self.kill();
     }
 }

@@ -9,6 +9,7 @@ mod site;
 use std::time::{Duration, Instant};
 
 use quorate_interop::{Make, await_that, setting};
+use script::Step::*;
 use script::{Runbook, Step, Strategy, TOLERANCE};
 use site::Site;
 
@@ -46,7 +47,6 @@ fn time_until(began: Instant, mut holds: impl FnMut() -> bool) -> Duration {
 
 #[test]
 fn a_stopped_primary_with_files_returns_as_the_primary() {
-    use Step::*;
     for (strategy, persistence) in [(Strategy::Sentinels, "appendonly yes"), (Strategy::Cluster, "save 3600 1")] {
         let steps = vec![Write, Stop(0), Pause(Duration::from_secs(1)), TryWrite, Stop(1), Stop(2), Start(0)];
         let runbook = Runbook::new(strategy, persistence, steps);
@@ -63,55 +63,52 @@ fn require_no_timeout(strategy: Strategy, persistence: &'static str, steps: &[St
     outcome
 }
 
+/// The same under each strategy, and no key may be lost.
+fn require_no_loss(strategies: &[Strategy], persistence: &'static str, steps: &[Step]) {
+    for strategy in strategies {
+        assert_eq!(require_no_timeout(*strategy, persistence, steps).lost, [""; 0], "{strategy:?}");
+    }
+}
+
 #[test]
 fn a_restored_directory_stays() {
-    use Step::*;
     let steps = [Write, BackUp, BackUpDirectory, Flush, Write, Stop(0), RestoreDirectory, ExpectBackup, Start(0)];
-    for strategy in [Strategy::Sentinels, Strategy::Cluster] {
-        assert_eq!(require_no_timeout(strategy, "save 3600 1", &steps).lost.len(), 0, "{strategy:?}");
-    }
+    require_no_loss(&[Strategy::Sentinels, Strategy::Cluster], "save 3600 1", &steps);
 }
 
 #[test]
 fn a_foreign_dump_in_a_new_directory_stays() {
-    use Step::*;
     let steps = [Write, FetchForeignDump, Stop(0), EmptyDirectory, Restore, ExpectBackup, Start(0)];
-    for strategy in [Strategy::Sentinels, Strategy::Cluster] {
-        assert_eq!(require_no_timeout(strategy, "save 3600 1", &steps).lost.len(), 0, "{strategy:?}");
-    }
+    require_no_loss(&[Strategy::Sentinels, Strategy::Cluster], "save 3600 1", &steps);
 }
 
 #[test]
 fn the_right_directory_wins_after_a_start_in_a_wrong_one() {
-    use Step::*;
     let mistake = [Write, FetchForeignDump, Stop(0), BackUpDirectory, EmptyDirectory, Restore, Start(0)];
     let repair = [Pause(Duration::from_secs(3)), Stop(0), RestoreDirectory, Start(0)];
-    for strategy in [Strategy::Replicas, Strategy::Sentinels, Strategy::Cluster] {
-        let outcome = require_no_timeout(strategy, "save 3600 1", &[&mistake[..], &repair].concat());
-        assert_eq!(outcome.lost.len(), 0, "{strategy:?}");
-    }
+    require_no_loss(
+        &[Strategy::Replicas, Strategy::Sentinels, Strategy::Cluster],
+        "save 3600 1",
+        &[&mistake[..], &repair].concat(),
+    );
 }
 
 #[test]
 fn a_restore_stays_after_a_start_that_has_failed_to_load() {
-    use Step::*;
     let steps = [Write, BackUp, Flush, Write, Stop(0), FailToLoad, Pause(Duration::from_secs(2))];
     let steps = [&steps[..], &[Restore, ExpectBackup, Start(0)]].concat();
-    assert_eq!(require_no_timeout(Strategy::Sentinels, "save 3600 1", &steps).lost.len(), 0);
+    require_no_loss(&[Strategy::Sentinels], "save 3600 1", &steps);
 }
 
 #[test]
 fn sentinels_hear_a_stop_soon_after_a_start() {
-    use Step::*;
     let mistake = [Write, FetchForeignDump, Stop(0), BackUpDirectory, EmptyDirectory, Restore, Start(0)];
     let repair = [Pause(Duration::from_millis(600)), Stop(0), RestoreDirectory, Start(0)];
-    let outcome = require_no_timeout(Strategy::Sentinels, "save 3600 1", &[&mistake[..], &repair].concat());
-    assert_eq!(outcome.lost.len(), 0);
+    require_no_loss(&[Strategy::Sentinels], "save 3600 1", &[&mistake[..], &repair].concat());
 }
 
 #[test]
 fn sentinels_that_have_voted_before_their_restart_delay_no_write() {
-    use Step::*;
     let stops = [Write, Stop(2), Stop(1), Kill(0), Pause(Duration::from_secs(2)), Stop(3), Stop(4), Stop(5)];
     let starts = [Start(1), Start(2), Start(3), Start(4), Start(5), Start(0)];
     require_no_timeout(Strategy::Sentinels, "appendonly yes", &[&stops[..], &starts].concat());
@@ -119,16 +116,12 @@ fn sentinels_that_have_voted_before_their_restart_delay_no_write() {
 
 #[test]
 fn a_dump_in_the_place_of_the_append_only_file_stays() {
-    use Step::*;
     let steps = [Write, BackUp, Flush, Write, Stop(0), EmptyDirectory, Restore, ExpectBackup, Start(0)];
-    for strategy in [Strategy::Sentinels, Strategy::Cluster] {
-        assert_eq!(require_no_timeout(strategy, "appendonly yes", &steps).lost.len(), 0, "{strategy:?}");
-    }
+    require_no_loss(&[Strategy::Sentinels, Strategy::Cluster], "appendonly yes", &steps);
 }
 
 #[test]
 fn status_tells_how_to_repeat_a_restore_that_a_crash_has_undone() {
-    use Step::*;
     let steps = vec![Write, BackUp, Flush, Write, Pause(Duration::from_secs(1)), Kill(0), Restore, Start(0)];
     for strategy in [Strategy::Sentinels, Strategy::Cluster] {
         let (_, site) = play(&Runbook::new(strategy, "save 3600 1", steps.clone()), Make::Ours);
@@ -138,14 +131,12 @@ fn status_tells_how_to_repeat_a_restore_that_a_crash_has_undone() {
 
 #[test]
 fn the_latest_backup_of_a_cache_is_a_restore_too() {
-    use Step::*;
     let steps = [Write, BackUp, Flush, Write, Stop(0), Restore, ExpectBackup, Start(0)];
-    assert_eq!(require_no_timeout(Strategy::Sentinels, "save \"\"", &steps).lost.len(), 0);
+    require_no_loss(&[Strategy::Sentinels], "save \"\"", &steps);
 }
 
 #[test]
 fn an_empty_primary_does_not_wait_for_absent_replicas() {
-    use Step::*;
     let steps = [Write, Pause(Duration::from_secs(1)), Stop(1), Stop(2), Kill(0), Start(0)];
     for strategy in [Strategy::Sentinels, Strategy::Cluster] {
         require_no_timeout(strategy, "save 3600 1", &steps);
@@ -154,15 +145,13 @@ fn an_empty_primary_does_not_wait_for_absent_replicas() {
 
 #[test]
 fn the_replica_of_an_empty_primary_does_not_wait_for_an_absent_rival() {
-    use Step::*;
     let steps = [Write, Pause(Duration::from_secs(1)), Stop(4), Kill(0), Stop(2), Stop(1), Kill(3)];
     let starts = [Start(2), Start(0), Start(3), Start(4)];
-    assert_eq!(require_no_timeout(Strategy::Cluster, "save 3600 1", &[&steps[..], &starts].concat()).lost.len(), 0);
+    require_no_loss(&[Strategy::Cluster], "save 3600 1", &[&steps[..], &starts].concat());
 }
 
 #[test]
 fn a_former_primary_does_not_wait_for_a_successor_that_has_ended_without_files() {
-    use Step::*;
     let pause = Pause(Duration::from_secs(2));
     for strategy in [Strategy::Sentinels, Strategy::Cluster] {
         require_no_timeout(strategy, "save \"\"", &[Write, Stop(2), pause, Kill(0), pause, Kill(1), Start(0)]);
@@ -171,7 +160,6 @@ fn a_former_primary_does_not_wait_for_a_successor_that_has_ended_without_files()
 
 #[test]
 fn a_stopped_primary_without_files_returns_as_the_primary() {
-    use Step::*;
     let stops = [Write, Stop(2), Stop(0), Stop(3), Stop(4), Stop(5), Stop(1)];
     let starts = [Start(3), Start(4), Start(5), Start(0)];
     require_no_timeout(Strategy::Sentinels, "save \"\"", &[&stops[..], &starts].concat());
@@ -179,27 +167,18 @@ fn a_stopped_primary_without_files_returns_as_the_primary() {
 
 #[test]
 fn a_restart_of_a_primary_without_files_keeps_the_keys() {
-    use Step::*;
     let pause = Pause(Duration::from_secs(1));
-    for strategy in [Strategy::Sentinels, Strategy::Cluster] {
-        assert_eq!(
-            require_no_timeout(strategy, "save \"\"", &[Write, pause, Stop(0), Start(0)]).lost.len(),
-            0,
-            "{strategy:?}"
-        );
-    }
+    require_no_loss(&[Strategy::Sentinels, Strategy::Cluster], "save \"\"", &[Write, pause, Stop(0), Start(0)]);
 }
 
 #[test]
 fn a_restarted_primary_does_not_wait_for_sentinels_that_have_ended() {
-    use Step::*;
     let steps = [Write, BackUp, Write, Kill(4), Kill(5), Kill(0), Start(0)];
     require_no_timeout(Strategy::Sentinels, "save 3600 1", &steps);
 }
 
 #[test]
 fn silent_sentinels_stop_no_write_because_of_a_replica_that_had_ended() {
-    use Step::*;
     let pause = Pause(Duration::from_secs(2));
     let steps = [Write, Stop(2), pause, Freeze(3), Freeze(4), Freeze(5), pause];
     require_no_timeout(Strategy::Sentinels, "save 3600 1", &steps);
@@ -207,7 +186,6 @@ fn silent_sentinels_stop_no_write_because_of_a_replica_that_had_ended() {
 
 #[test]
 fn the_wait_for_a_replica_at_a_stop_counts_towards_the_timeout_of_sentinels() {
-    use Step::*;
     let steps = [Write, Freeze(2), Write, Stop(0)];
     let (outcome, _site) = play(&Runbook::new(Strategy::Sentinels, "save 3600 1", steps.to_vec()), Make::Ours);
     quorate_interop::assert_in_time!(outcome.down < script::FAILURE_TIMEOUT - Duration::from_secs(3), "{outcome:?}");
@@ -227,7 +205,6 @@ fn play_beside_redis(runbook: &Runbook) -> (Outcome, Outcome, Site) {
 
 #[test]
 fn a_primary_that_crashes_and_returns_empty_or_with_an_old_snapshot_ends_better_than_with_redis() {
-    use Step::*;
     if Make::Redis88.program().is_none() {
         return;
     }

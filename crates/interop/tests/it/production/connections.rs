@@ -66,7 +66,6 @@ fn a_host_that_restarts_repeats_no_event_and_has_all_their_classes() {
     let [mut writer, mut subscriber] = [(); 2].map(|()| shop.client_at(other, 6379));
     writer.order("CONFIG SET notify-keyspace-events EAn; FLUSHDB; SET a 1");
     subscriber.ask("SUBSCRIBE __keyevent@0__:new");
-    shop.kill(replica);
     shop.start(replica);
     shop.roles();
     await_that("the host knows the subscriber", || shop.client_at(replica, 6380).ask("PUBSUB CHANNELS") != "[]");
@@ -160,9 +159,7 @@ fn an_outage_closes_a_new_subscriber_and_its_end_invalidates_a_broadcast_cache()
     let proxy = shop.proxy("");
     let [mut subscriber, mut tracker] = [(); 2].map(|()| proxy.log_in(&shop.password()));
     tracker.ask("HELLO 3; CLIENT TRACKING on BCAST");
-    for host in hosts {
-        shop.kill(host);
-    }
+    shop.kill_together(&hosts);
     let invalidation = tracker.hear();
     assert!(invalidation.contains("invalidate nil"), "{invalidation}");
     assert!(subscriber.ask("SUBSCRIBE news").contains("LOADING"));
@@ -307,9 +304,7 @@ fn a_client_that_could_overlook_a_refusal_is_closed() {
     let [mut silent, mut skipping, mut selecting] = [(); 3].map(|()| proxy.log_in(&shop.password()));
     silent.send("CLIENT REPLY OFF; INCR n");
     await_that("the first write has run", || skipping.ask("GET n") == "1");
-    for host in hosts {
-        shop.kill(host);
-    }
+    shop.kill_together(&hosts);
     skipping.send("CLIENT REPLY SKIP");
     assert!(skipping.hear().contains("LOADING"));
     assert_eq!(skipping.hear(), "closed");

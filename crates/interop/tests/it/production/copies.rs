@@ -54,11 +54,8 @@ fn the_last_host_with_the_keys_of_a_cache_joins_those_that_have_begun_empty() {
     let [primary, first, second] = shop.roles();
     assert_eq!(shop.ask(first, 6379, "set page old"), "OK");
     shop.signal(primary, "STOP");
-    for host in [first, second] {
-        shop.kill(host);
-    }
-    shop.start(first);
-    shop.start(second);
+    shop.kill_together(&[first, second]);
+    shop.start_all([first, second]);
     shop.await_write(first, "set page new");
     shop.signal(primary, "CONT");
     shop.await_health("sync set of 3");

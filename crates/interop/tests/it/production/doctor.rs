@@ -53,7 +53,7 @@ fn a_healthy_store_has_no_cause_and_a_slow_disk_a_throttled_cpu_and_a_script_are
     let work = String::from_iter((0..10).map(|key| format!("; SET key:{key}:# value; GET key:{key}:#")));
     let work = format!("AUTH {}{work}", shop.password());
     let entrance = shop.socket_address(1, 6379);
-    let names = |cause: &str| await_cause(shop.path("shop").display(), entrance, &work, &[&shop.expand(&cause)]);
+    let names = |cause: &str| await_cause(shop.path("shop").display(), entrance, &work, &[&shop.expand(cause)]);
     names("none");
 
     disk.delay(Duration::from_millis(60));

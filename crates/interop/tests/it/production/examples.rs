@@ -158,7 +158,7 @@ fn outlast_at_a_store(client: &str, port: u16) {
     let Some(mut programs) = chosen().and_then(Programs::build) else { return };
     let mut shop = Hosts::unencrypted();
     let [primary, ..] = shop.roles();
-    let addresses = [1, 2, 3].map(|host| format!("{}.{host}:{port}", shop.network));
+    let addresses = [1, 2, 3].map(|host| shop.socket_address(host, port).to_string());
     let examples = programs.start(client, &addresses, Some(&shop.password()));
     require_exclusion(&outlast(examples, || shop.kill(primary)));
 }

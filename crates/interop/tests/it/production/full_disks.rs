@@ -43,7 +43,7 @@ fn a_store_serves_reads_with_any_disks_full_and_writes_while_two_have_room() {
         std::os::unix::fs::symlink(disk.path(), shop.path(&format!("host{host}"))).unwrap();
         shop.start(host);
     }
-    let fill = |host: usize| disks[usize::from(host) - 1].set_full(true).unwrap();
+    let fill = |host: usize| disks[host - 1].set_full(true).unwrap();
     let is_readable = |shop: &Hosts| (1..=3).all(|host| shop.ask(host, 6379, "get order") == "paid");
 
     let first = shop.roles()[0];

@@ -1,11 +1,9 @@
 //! Tests that `quorate status`, `/ready`, the alerts and READY=1 report what the nodes have tried.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
-use quorate_interop::{Hosts, TIMEOUT, alerts, await_that, binary, is_redis_installed, peers, repository};
+use quorate_interop::{Hosts, alerts, await_that, binary, http, is_redis_installed, peers, repository};
 
 const HOSTS: [usize; 3] = [1, 2, 3];
 const OPTIONS: &str = "--network-threads 1 --supervised systemd --enable-debug-command yes";
@@ -44,12 +42,7 @@ impl Systemd {
 
 /// The body of a page at the metrics port.
 fn page(shop: &Hosts, host: usize, path: &str) -> String {
-    let mut stream = TcpStream::connect(format!("{}.{host}:9121", shop.network)).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer.split_once("\r\n\r\n").unwrap().1.to_owned()
+    http::page(shop.socket_address(host, 9121), path)
 }
 
 #[track_caller]

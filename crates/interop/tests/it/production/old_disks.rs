@@ -97,7 +97,6 @@ fn hosts_that_return_after_a_recovery_join_by_themselves_if_that_loses_nothing()
     shop.kill_together(&[replica, primary]);
     recover_and_start(&mut shop, survivor, [primary, replica]);
     await_that("all are members", || shop.ask(survivor, 6380, "info replication").contains("sync_repl_members:3"));
-    shop.kill(survivor);
     shop.start(survivor);
     write(&shop, "probe");
     assert_eq!(shop.ask(1, 6379, "exists acknowledged"), "1");

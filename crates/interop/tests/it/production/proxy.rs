@@ -91,7 +91,6 @@ fn a_primary_without_a_majority_makes_no_proxy_ready() {
     shop.kill(second);
     await_that("the proxy is not ready", || readiness() == 503);
 
-    shop.kill(primary);
     shop.start(primary);
     await_that("the primary answers", || TcpStream::connect(shop.socket_address(primary, 6380)).is_ok());
     let late = Server::launch_proxy(&shop.path("shop/application").display().to_string());

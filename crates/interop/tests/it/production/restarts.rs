@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use quorate_client::Client;
 use quorate_interop::{
-    Hosts, Talk as _, Traffic, assert_in_time, await_data, await_that, field, is_measurement, pause, setting, shown,
-    size, text,
+    Hosts, Server, Talk as _, Traffic, assert_in_time, await_data, await_that, field, is_measurement, pause, setting,
+    shown, size, text,
 };
 
 const HOSTS: [usize; 3] = [1, 2, 3];
@@ -16,7 +16,6 @@ const HOSTS: [usize; 3] = [1, 2, 3];
 const REPLY_LIMIT: Duration = Duration::from_secs(300);
 
 /// The way to the hosts, which clients can use while the test starts and stops these.
-#[derive(Clone)]
 struct Access {
     network: String,
     password: String,
@@ -59,50 +58,33 @@ impl Access {
         });
         primary.unwrap()
     }
-}
-
-struct Store {
-    shop: Hosts,
-    access: Access,
-}
-
-impl Store {
-    fn start() -> Store {
-        let shop = Hosts::empty().found(3, "--no-tls --set enable-debug-command=yes");
-        let access = Access { network: shop.network.clone(), password: shop.password() };
-        Store { shop, access }
-    }
-
-    fn stop(&mut self, host: usize, signal: &str) {
-        if signal != "-KILL" {
-            self.shop[host].signal(signal);
-            self.shop[host].await_end();
-        }
-        self.shop.kill(host);
-    }
-
-    /// The logs outlive the processes, and their counters don't.
-    fn count(&self, line: &str) -> usize {
-        HOSTS.into_iter().map(|host| self.shop[host].log().matches(line).count()).sum()
-    }
-
-    fn full_syncs(&self) -> usize {
-        self.count("Full resync from")
-    }
-
-    /// The last increment of the append-only file.
-    fn increment(&self, host: usize) -> PathBuf {
-        let directory = self.shop.path(&format!("host{host}/appendonlydir"));
-        let manifest = std::fs::read_to_string(directory.join("appendonly.aof.manifest")).unwrap();
-        directory.join(manifest.split(' ').rfind(|word| word.ends_with(".incr.aof")).unwrap())
-    }
 
     fn require_equal_data(&self) {
         await_data("all hosts have the same data", || {
-            let digests = HOSTS.map(|host| self.access.node(host).ask("DEBUG DIGEST"));
+            let digests = HOSTS.map(|host| self.node(host).ask("DEBUG DIGEST"));
             digests.iter().all(|digest| digest.len() == 40 && *digest == digests[0])
         });
     }
+}
+
+fn start() -> (Hosts, Access) {
+    let shop = Hosts::empty().found(3, "--no-tls --set enable-debug-command=yes");
+    let access = Access { network: shop.network.clone(), password: shop.password() };
+    (shop, access)
+}
+
+/// The logs outlive the processes, and their counters don't.
+fn count_full_syncs(shop: &Hosts) -> usize {
+    HOSTS.into_iter().map(|host| shop[host].log().matches("Full resync from").count()).sum()
+}
+
+/// The last increment of the append-only file.
+fn last_increment(server: &Server) -> PathBuf {
+    let manifest = server.read("appendonlydir/appendonly.aof.manifest");
+    server
+        .directory()
+        .join("appendonlydir")
+        .join(manifest.split(' ').rfind(|word| word.ends_with(".incr.aof")).unwrap())
 }
 
 /// The times between the acknowledged writes of all clients.
@@ -141,34 +123,36 @@ fn write(access: &Access, number: usize, keys: u64, traffic: &Traffic, pauses: &
 }
 
 fn measure_restart(
-    store: &mut Store,
+    shop: &mut Hosts,
+    access: &Access,
     host: usize,
     signal: &str,
     traffic: &Traffic,
     pauses: &Mutex<Pauses>,
 ) -> Duration {
-    let role = store.access.info(host, "role");
-    let full_syncs = store.full_syncs();
-    let logged = store.shop[host].log().len();
+    let role = access.info(host, "role");
+    let full_syncs = count_full_syncs(shop);
+    let logged = shop[host].log().len();
     let steps = traffic.steps();
     let began = Instant::now();
     pauses.lock().unwrap().longest = Duration::ZERO;
-    store.stop(host, signal);
+    shop[host].signal(signal);
+    shop[host].await_end();
     let stopped = Instant::now();
     traffic.await_steps(10);
     await_that("the downtime is over", || stopped.elapsed() >= Duration::from_secs(size(0, 10)));
     let started = Instant::now();
-    store.shop.start(host);
-    store.access.await_primary(3);
+    shop.start(host);
+    access.await_primary(3);
     let until_three = started.elapsed();
     traffic.await_steps(size(10, 1000));
-    let log = store.shop[host].log();
+    let log = shop[host].log();
     let loads = log[logged..].lines().filter_map(|line| line.split("DB loaded from append only file: ").nth(1));
     let longest = pauses.lock().unwrap().longest;
     println!(
         "kill {signal} of host {host} ({role}): {} full syncs, longest pause {longest:.2?}, load {}, three copies after \
          {until_three:.2?}, {:.0} writes/s",
-        store.full_syncs() - full_syncs,
+        count_full_syncs(shop) - full_syncs,
         Vec::from_iter(loads).join(" + "),
         (traffic.steps() - steps) as f64 * 10.0 / began.elapsed().as_secs_f64(),
     );
@@ -177,12 +161,11 @@ fn measure_restart(
 
 #[test]
 fn each_host_restarts_under_load_without_a_full_sync() {
-    let mut store = Store::start();
-    let access = store.access.clone();
+    let (mut shop, access) = start();
     let keys = setting("QUORATE_KEYS", size(1000, 10_000_000));
     access.node(access.await_primary(3)).fill(1000, (0..keys).map(|key| format!("SET key:{key:012} {key:064}")));
     access.await_primary(3);
-    let full_syncs = store.full_syncs();
+    let full_syncs = count_full_syncs(&shop);
     let pauses = Mutex::new(Pauses { written_at: Instant::now(), longest: Duration::ZERO });
     let mut longest = Duration::ZERO;
     let client = |number, traffic: &Traffic| write(&access, number, keys, traffic, &pauses);
@@ -192,24 +175,23 @@ fn each_host_restarts_under_load_without_a_full_sync() {
             // A replica comes first, so that each signal meets both roles.
             let primary = access.await_primary(3);
             for host in [primary % 3 + 1, primary, (primary + 1) % 3 + 1] {
-                longest = longest.max(measure_restart(&mut store, host, signal, traffic, &pauses));
+                longest = longest.max(measure_restart(&mut shop, &access, host, signal, traffic, &pauses));
             }
         }
     });
-    assert_eq!(store.full_syncs(), full_syncs);
+    assert_eq!(count_full_syncs(&shop), full_syncs);
     let mut primary = access.node(access.await_primary(3));
     for (number, count) in acknowledged.iter().enumerate() {
         assert!(primary.ask(&format!("GET rounds:{number}")).parse::<u64>().unwrap() >= *count);
     }
     assert_eq!(primary.ask("DBSIZE"), (keys + acknowledged.len() as u64).to_string());
-    store.require_equal_data();
+    access.require_equal_data();
     assert_in_time!(!is_measurement() || longest <= Duration::from_millis(500), "writes have paused for {longest:?}");
 }
 
 #[test]
 fn a_primary_rewinds_writes_that_only_its_own_file_has_after_two_failovers() {
-    let mut store = Store::start();
-    let access = store.access.clone();
+    let (mut shop, access) = start();
     let old = access.await_primary(3);
     let replicas = [old % 3 + 1, (old + 1) % 3 + 1];
     let mut client = access.node(old);
@@ -217,19 +199,19 @@ fn a_primary_rewinds_writes_that_only_its_own_file_has_after_two_failovers() {
     let library = "#!lua name=kept\nredis.register_function('one', function() return 1 end)";
     assert_eq!(client.ask_words(&["FUNCTION", "LOAD", library]), "kept");
     access.await_primary(3);
-    let full_syncs = store.full_syncs();
+    let full_syncs = count_full_syncs(&shop);
 
     // The replicas still renew the lease, but apply nothing.
     for host in replicas {
         access.node(host).order("CLIENT PAUSE 60000 WRITE");
     }
     client.send("INCR count; SET unacknowledged 1");
-    let increment = store.increment(old);
+    let increment = last_increment(&shop[old]);
     await_that("the file has the tail", || std::fs::read_to_string(&increment).unwrap().contains("unacknowledged"));
     for host in [replicas[0], replicas[1], old] {
-        store.shop.kill(host);
+        shop.kill(host);
     }
-    store.shop.start_all(replicas);
+    shop.start_all(replicas);
     let second = access.await_primary(2);
     assert_eq!(access.node(second).ask("INCRBY count 10"), "11");
     let third = replicas.into_iter().find(|host| *host != second).unwrap();
@@ -237,32 +219,30 @@ fn a_primary_rewinds_writes_that_only_its_own_file_has_after_two_failovers() {
     await_that("the third primary leads", || access.await_primary(2) == third);
 
     for expected in ["12", "13"] {
-        store.shop.kill(old);
-        store.shop.start(old);
+        shop.start(old);
         assert_eq!(access.node(access.await_primary(3)).ask("INCR count"), expected);
-        store.require_equal_data();
+        access.require_equal_data();
         assert!(access.node(old).ask("FUNCTION LIST").contains("kept"));
     }
-    assert_eq!(store.full_syncs(), full_syncs);
-    assert!(store.shop[old].log().contains("Set 2 commands aside"));
+    assert_eq!(count_full_syncs(&shop), full_syncs);
+    assert!(shop[old].log().contains("Set 2 commands aside"));
 }
 
 #[test]
 fn all_hosts_restart_without_a_full_sync_but_an_added_command_needs_one() {
-    let mut store = Store::start();
-    let access = store.access.clone();
+    let (mut shop, access) = start();
     let primary = access.await_primary(3);
-    let full_syncs = store.full_syncs();
+    let full_syncs = count_full_syncs(&shop);
     assert_eq!(access.node(primary).ask("INCR count"), "1");
     access.await_primary(3);
-    store.shop.kill(primary % 3 + 1);
+    shop.kill(primary % 3 + 1);
     // The files leave the message out.
     assert_eq!(access.node(primary).ask("INCR count; SPUBLISH news 1; INCR count"), "2; 0; 3");
-    store.shop.kill_all();
-    store.shop.start_all(HOSTS);
+    shop.kill_all();
+    shop.start_all(HOSTS);
     access.await_primary(3);
-    store.require_equal_data();
-    assert_eq!(store.full_syncs(), full_syncs);
+    access.require_equal_data();
+    assert_eq!(count_full_syncs(&shop), full_syncs);
 
     let changes: [fn(&str) -> String; 2] =
         [|file| file.replace("original", "tampered"), |file| format!("{file}*2\r\n$4\r\nINCR\r\n$5\r\nother\r\n")];
@@ -270,17 +250,17 @@ fn all_hosts_restart_without_a_full_sync_but_an_added_command_needs_one() {
     for (change, needed) in changes.into_iter().zip([0, 1]) {
         let primary = access.await_primary(3);
         let replica = primary % 3 + 1;
-        let full_syncs = store.full_syncs();
+        let full_syncs = count_full_syncs(&shop);
         access.node(primary).order("SET word original");
-        store.require_equal_data();
-        store.stop(replica, "-TERM");
+        access.require_equal_data();
+        shop[replica].shut_down();
         // It is as long as the added command, so the offset alone looks right.
         access.node(primary).must("INCR count");
-        let path = store.increment(replica);
+        let path = last_increment(&shop[replica]);
         std::fs::write(&path, change(&std::fs::read_to_string(&path).unwrap())).unwrap();
-        store.shop.start(replica);
+        shop.start(replica);
         access.await_primary(3);
-        store.require_equal_data();
-        assert_eq!(store.full_syncs(), full_syncs + needed);
+        access.require_equal_data();
+        assert_eq!(count_full_syncs(&shop), full_syncs + needed);
     }
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Hosts, Make, Process, Ran, await_that, is_redis_installed, try_ask};
+use quorate_interop::{Hosts, Make, Process, Ran, await_that, http, is_redis_installed, try_ask};
 
 use super::guides::{await_output, commands, shell};
 
@@ -185,7 +185,7 @@ fn two_stores_share_their_hosts_with_redis_and_one_takes_its_data_and_gives_them
     let settings = run(shop, "quorate cli --login shop #.4:6480 config get availability-zone network-threads");
     assert!(settings.contains("availability-zone\na\n") && settings.contains("network-threads\n1\n"), "{settings}");
     for (host, port) in [(1, 9221), (4, 9221), (1, 9321)] {
-        assert!(metrics(shop.socket_address(host, port)).contains("redis_up 1"));
+        assert!(http::page(shop.socket_address(host, port), "/metrics").contains("redis_up 1"));
     }
 
     drop(sentinels);
@@ -236,11 +236,4 @@ fn a_store_of_two_shards_goes_back_to_one_redis_and_to_a_cluster() {
     }
     let get = |key| run(shop, &format!("redis-cli -c -h #.1 -a {OLD_PASSWORD} --no-auth-warning get {key}"));
     assert_eq!([get("counter"), get("1"), get("199")], [last, 2, 200].map(|value| format!("{value}\n")));
-}
-
-fn metrics(address: SocketAddr) -> String {
-    use std::io::Write as _;
-    let mut socket = std::net::TcpStream::connect(address).unwrap();
-    socket.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
-    std::io::read_to_string(socket).unwrap()
 }

@@ -52,7 +52,6 @@ fn a_message_behind_a_subscription_reaches_it_and_no_earlier_one_does() {
 #[test]
 fn a_subscription_behind_another_request_begins_when_it_is_read() {
     let shop = Hosts::unencrypted();
-    shop.roles();
     let proxy = shop.proxy("");
     let [mut subscriber, mut publisher] = [(); 2].map(|()| proxy.log_in(&shop.password()));
     subscriber.ask("HELLO 3");

@@ -28,7 +28,6 @@ fn with_one_of_three_hosts_down_no_other_may_stop() {
 #[test]
 fn a_full_proxy_is_a_problem() {
     let shop = Hosts::unencrypted();
-    shop.roles();
     let proxy = shop.proxy("--max-clients 2");
     let clients = [(); 2].map(|()| proxy.log_in(&shop.password()));
     await_that("status names it", || run(&shop, "quorate status shop").out.contains("Raise its --max-clients"));

@@ -11,7 +11,7 @@ const BALANCER: usize = 9;
 const BALANCER_PORT: u16 = 6379;
 
 fn listens(shop: &Hosts, host: usize, port: u16) -> bool {
-    TcpStream::connect(format!("{}.{host}:{port}", shop.network)).is_ok()
+    TcpStream::connect(shop.socket_address(host, port)).is_ok()
 }
 
 /// The process ends with its connection.

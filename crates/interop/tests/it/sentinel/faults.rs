@@ -3,19 +3,14 @@
 
 use std::time::Duration;
 
-use quorate_interop::faults::{Row, SENTINEL_CASES, are_possible};
+use quorate_interop::faults::{Row, SENTINEL_CASES};
 
 /// How long a primary may take writes without confirmations: one term of its leader lease, and a margin for busy
 /// machines.
 const TAKEN_MAX: Duration = Duration::from_millis(600);
 
 fn play(name: &str, is_durable: bool) -> Option<Row> {
-    let case = SENTINEL_CASES.iter().find(|case| case.name == name).expect("the fault exists");
-    let row = are_possible().then(|| case.play(Duration::from_secs(3), is_durable))?;
-    let row = row.unwrap_or_else(|why| panic!("{why}\nin the case {name}"));
-    println!("{row:?}");
-    assert_eq!(row.lost.roaming, 0, "clients that ask the Sentinels must lose no write");
-    Some(row)
+    crate::cluster::faults::play_case(&SENTINEL_CASES, 3, name, is_durable)
 }
 
 #[test]

@@ -54,13 +54,9 @@ fn await_the_saver_leads(deployment: &Hosts) {
 #[test]
 fn the_replica_with_the_data_replaces_an_empty_primary() {
     let mut deployment = after_outage("");
-    for server in &mut deployment.servers {
-        server.restart();
-    }
+    deployment.start_all(0..3);
     await_that("the other replica has copied the empty primary", || deployment.servers[1].is_linked());
-    for sentinel in &mut deployment.sentinels {
-        sentinel.restart();
-    }
+    deployment.start_sentinels();
     await_the_saver_leads(&deployment);
 }
 
@@ -111,9 +107,7 @@ fn an_empty_replica_is_not_promoted_while_another_one_loads() {
 fn an_absent_primary_is_not_named_while_a_replica_loads() {
     let mut deployment = after_outage("");
     begin_to_load(&mut deployment.servers[2], 600);
-    for sentinel in &mut deployment.sentinels {
-        sentinel.restart();
-    }
+    deployment.start_sentinels();
     let sentinel = &deployment.sentinels[0];
     sentinel.order(&format!("SENTINEL SET {NAME} down-after-milliseconds 5000"));
     // By then, the Sentinel no longer waits for the others to confirm its configuration.
@@ -124,15 +118,11 @@ fn an_absent_primary_is_not_named_while_a_replica_loads() {
 #[test]
 fn an_empty_replica_does_not_replace_an_empty_primary_while_the_one_with_the_data_restarts() {
     let mut deployment = after_outage("");
-    for index in [0, 2] {
-        deployment.servers[index].restart();
-    }
+    deployment.start_all([0, 2]);
     await_that("the replica refuses the primary", || {
         deployment.servers[2].info("master_link_error").contains("refused")
     });
-    for sentinel in &mut deployment.sentinels {
-        sentinel.restart();
-    }
+    deployment.start_sentinels();
     // They go on waiting for the other replica.
     let knows = |sentinel: &Server| sentinel.try_ask(&format!("SENTINEL INFO-CACHE {NAME}")).contains("refused");
     await_that("the Sentinels know that", || deployment.sentinels.iter().all(knows));
@@ -149,9 +139,8 @@ fn an_empty_replica_does_not_replace_an_empty_primary_while_the_one_with_the_dat
 #[test]
 fn a_replica_that_returns_late_replaces_a_primary_that_is_still_empty() {
     let mut deployment = after_outage("");
-    for server in deployment.servers[..2].iter_mut().chain(&mut deployment.sentinels) {
-        server.restart();
-    }
+    deployment.start_all(0..2);
+    deployment.start_sentinels();
     let primary = &deployment.servers[0];
     await_that("the wait has ended", || primary.info("tenure_monitors") == "3");
     deployment.servers[2].restart();
@@ -161,9 +150,7 @@ fn a_replica_that_returns_late_replaces_a_primary_that_is_still_empty() {
 #[test]
 fn a_primary_that_has_taken_a_write_stays() {
     let mut deployment = after_outage("primary-lease-wait 0");
-    for server in &mut deployment.servers {
-        server.restart();
-    }
+    deployment.start_all(0..3);
     let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
     await_that("the replica refuses the primary", || saver.info("master_link_error").contains("refused"));
     // The primary is empty again, but a failover would undo this deletion.
@@ -180,18 +167,14 @@ fn a_primary_that_has_taken_a_write_stays() {
 #[test]
 fn an_empty_primary_answers_no_read_before_it_is_confirmed() {
     let mut deployment = after_outage("primary-lease-wait 600");
-    for server in &mut deployment.servers {
-        server.restart();
-    }
+    deployment.start_all(0..3);
     let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
     let mut reader = primary.connect();
     reader.send("GET key");
     await_that("the read waits", || primary.info("blocked_clients") == "1");
     // It answers LOADING while it looks at the primary's snapshot.
     await_data("the replica has kept the key", || has_key(saver));
-    for sentinel in &mut deployment.sentinels {
-        sentinel.restart();
-    }
+    deployment.start_sentinels();
     await_the_saver_leads(&deployment);
     let reply = reader.hear();
     assert!(reply == "closed" || reply == "old", "{reply}");
@@ -218,9 +201,8 @@ fn votes_of(sentinel: &Server) -> PathBuf {
 }
 
 fn assert_one_failover_restores(mut deployment: Hosts) {
-    for server in deployment.servers.iter_mut().chain(&mut deployment.sentinels) {
-        server.restart();
-    }
+    deployment.start_all(0..3);
+    deployment.start_sentinels();
     await_that("a replica leads", || deployment.servers[1..].iter().any(|it| it.try_ask("SET new 1") == "OK"));
     await_data("all servers have the key", || deployment.servers.iter().all(has_key));
     deployment.sentinels[0].await_log("+switch-master");

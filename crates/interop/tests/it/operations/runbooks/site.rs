@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use quorate_interop::harness::fault::Fault;
 use quorate_interop::sentinels::NAME;
 use quorate_interop::{Hosts, Make, Server, await_that, cluster, free_port, tool};
 
@@ -14,7 +15,8 @@ const LOG_DIRECTORY: &str = "appendonlydir";
 
 pub(super) struct Site {
     strategy: Strategy,
-    hosts: Vec<Server>,
+    /// The Sentinels count as its last servers.
+    hosts: Hosts,
     /// Empty outside of a cluster.
     node_ids: Vec<String>,
     frozen: Vec<usize>,
@@ -30,7 +32,7 @@ pub(super) struct Site {
     watch: String,
 }
 
-fn form_cluster(make: Make, runbook: &Runbook, of_servers: &str) -> Vec<Server> {
+fn form_cluster(make: Make, runbook: &Runbook, of_servers: &str) -> Hosts {
     let start = |_| {
         let bus = free_port();
         let timeout = runbook.failure_timeout.as_millis();
@@ -44,7 +46,7 @@ fn form_cluster(make: Make, runbook: &Runbook, of_servers: &str) -> Vec<Server> 
     hosts[2].replicate(&hosts[0]);
     hosts[2].await_info("master_port", &hosts[0].port().to_string());
     hosts.await_agreement();
-    hosts.servers
+    hosts
 }
 
 impl Site {
@@ -58,9 +60,8 @@ impl Site {
             node_ids.extend(hosts.iter().map(Server::id));
         } else {
             let sentinels = vec![make; runbook.host_count() - COPIES];
-            let deployment = Hosts::watched_with(&[make; COPIES], of_servers, &sentinels, &of_sentinels).unwrap();
-            hosts = deployment.servers;
-            hosts.extend(deployment.sentinels);
+            hosts = Hosts::watched_with(&[make; COPIES], of_servers, &sentinels, &of_sentinels).unwrap();
+            hosts.servers.append(&mut hosts.sentinels);
         }
         let quorum = runbook.sentinels / 2 + 1;
         let watch = format!("sentinel monitor {NAME} 127.0.0.1 {} {quorum}\n{of_sentinels}", hosts[0].port());
@@ -95,10 +96,10 @@ impl Site {
                 await_that("the file is written", || hosts[host].info("aof_rewrite_in_progress") != "1");
                 assert!(hosts[host].shut_down());
             }
-            Step::Kill(host) => hosts[host].kill(),
-            Step::Start(host) => hosts[host].restart(),
+            Step::Kill(host) => hosts.cause(&Fault::Kill(host)),
+            Step::Start(host) => hosts.start(host),
             Step::Freeze(host) => {
-                hosts[host].signal("-STOP");
+                hosts.cause(&Fault::Pause(host));
                 self.frozen.push(host);
             }
             Step::BreakLink(host) => {
