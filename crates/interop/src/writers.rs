@@ -75,6 +75,7 @@ impl Plan {
 #[derive(Clone)]
 struct Record {
     plan: Arc<Plan>,
+    begun: Instant,
     ledger: Shared<Ledger>,
     /// The index of the key, and the latency, for each number that was acknowledged.
     done: Shared<BTreeMap<u64, (usize, Duration)>>,
@@ -97,6 +98,7 @@ impl Writers {
         for plan in plans {
             let record = Record {
                 plan: plan.into(),
+                begun: Instant::now(),
                 ledger: Shared::default(),
                 done: Shared::default(),
                 other_login: Shared::default(),
@@ -149,9 +151,10 @@ impl Writers {
         self.records.iter().map(|record| record.done.lock().len()).sum()
     }
 
-    /// The longest outage of each client by itself: the writes of one must not hide that another waits.
+    /// The longest outage of each client by itself, after `since` and its start. The writes of one must not hide that another waits.
     pub fn longest_wait(&self, since: Instant) -> Duration {
-        self.records.iter().map(|record| outage(&record.ledger.lock().writes, since)).max().unwrap_or_default()
+        let wait = |record: &Record| outage(&record.ledger.lock().writes, since.max(record.begun));
+        self.records.iter().map(wait).max().unwrap_or_default()
     }
 
     /// The latency that this share of the writes has not exceeded.
@@ -217,7 +220,6 @@ type Due = (usize, Instant);
 struct Client {
     record: Record,
     writer: Writer,
-    begun: Instant,
     /// The number of writes that have become due.
     count: usize,
     /// Those of them that are not acknowledged yet.
@@ -230,7 +232,7 @@ impl Client {
     fn new(record: Record) -> Client {
         let Plan { directory, limits, insists, .. } = Plan::clone(&record.plan);
         let writer = Writer { router: Router::with(directory, limits), ledger: record.ledger.clone(), insists };
-        Client { record, writer, begun: Instant::now(), count: 0, open: Vec::new(), read_back: BTreeMap::new() }
+        Client { record, writer, count: 0, open: Vec::new(), read_back: BTreeMap::new() }
     }
 
     /// Tries each write that is due once.
@@ -244,7 +246,7 @@ impl Client {
         while self.open.len() < window {
             let due = match plan.pace {
                 Pace::Pause(_) => now,
-                Pace::Rate(rate) => self.begun + Duration::from_secs(1) / rate * self.count as u32,
+                Pace::Rate(rate) => self.record.begun + Duration::from_secs(1) / rate * self.count as u32,
             };
             if due > now {
                 break;
