@@ -3,8 +3,9 @@
 //!
 //! The fixture of all tests has these parts:
 //!
-//! - [`Server`] is one process of any [`Make`]. [`Nodes`], [`deployment::Deployment`] and [`joined::Joined`] are deployments of them.
-//! - [`Talk`] sends requests and reads INFO, [`Wire`] sends bytes, and [`Traffic`] lets clients work in the background.
+//! - [`Server`] is one process of any [`Make`]. [`Hosts`] is a deployment of them, and waits until they agree.
+//! - [`Talk`] sends requests and reads INFO, and [`Wire`] sends bytes.
+//! - [`writers::Writers`] counts lost writes, [`Traffic`] runs other clients, and [`harness::fault::Fault`] lists the faults.
 //! - [`tool()`] runs a command of `quorate`, and [`Process`] is a program in the background.
 //! - [`fake`] plays a server that misbehaves.
 //!
@@ -27,51 +28,49 @@ pub mod dataset;
 pub mod days;
 pub mod deadline;
 pub mod delay;
-pub mod deployment;
 pub mod differential;
 mod drawing;
 pub mod examples;
 pub mod fake;
 pub mod faults;
 pub mod harness;
+mod hosts;
 pub mod http;
 pub mod idle;
 pub mod jepsen;
-pub mod joined;
 pub mod kubernetes;
 pub mod libraries;
 pub mod local;
 mod measurement;
 pub mod metrics;
-mod nodes;
-pub mod numbers;
 pub mod peers;
 pub mod prometheus;
 pub mod pseudo_terminal;
 pub mod router;
 pub mod s3;
+pub mod sentinels;
 mod server;
 mod shared;
 mod signal;
 pub mod soak;
 pub mod specimens;
-pub mod steady;
 pub mod systemd;
 mod talk;
 mod tool;
 mod traffic;
 mod wire;
+pub mod writers;
 
 pub use binary::binary;
 pub use cases::side_by_side;
 pub use checker::{Record, linearize};
 pub use deadline::{TIMEOUT, await_data, await_that, pause};
+pub use hosts::{Hosts, is_healthy};
 pub use measurement::{is_measurement, median, setting, size};
-pub use nodes::Nodes;
 pub use server::{Make, Server, connect, free_port, is_redis_installed, localhost, try_ask};
 pub use shared::Shared;
 pub use signal::signal;
 pub use talk::{Talk, field, fields, items, shown, text};
 pub use tool::{Process, Ran, build_package, memory_of, quorate, repository, tool};
-pub use traffic::Traffic;
+pub use traffic::{Crew, Traffic};
 pub use wire::Wire;

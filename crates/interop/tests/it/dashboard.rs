@@ -15,8 +15,8 @@ use quorate_interop::browser::Browser;
 use quorate_interop::certificates::Authority;
 use quorate_interop::cluster::slot;
 use quorate_interop::dashboard::{Dashboard, TOKEN};
-use quorate_interop::deployment::{Deployment, NAME};
-use quorate_interop::{Make, Server, Talk, await_that, cluster, fake, free_port, localhost};
+use quorate_interop::sentinels::NAME;
+use quorate_interop::{Hosts, Make, Server, Talk, await_that, cluster, fake, free_port, localhost};
 use serde_json::{Value, json};
 
 fn remove_dead_node(browser: &Browser, dashboard: &Dashboard, killed: SocketAddr) {
@@ -320,7 +320,7 @@ fn expect_no_load_since(dashboard: &Dashboard, begun: i64) {
     }
 }
 
-fn rebalance_servers(make: Make, how: &str) -> Option<Vec<Server>> {
+fn rebalance_servers(make: Make, how: &str) -> Option<Hosts> {
     let nodes = cluster::form(make, UNEVEN)?;
     // The slots that move are at either end of the second range.
     let moves = |key: &String| matches!(slot(key.as_bytes()), 5401..=5460 | 10863..=10922);
@@ -353,7 +353,7 @@ fn slots_move_in_a_cluster_that_is_watched_over_tls() {
 
 #[test]
 fn a_deployment_that_vanishes_and_returns_is_followed() {
-    let Some(mut all) = Deployment::start(&[Make::Ours; 2], &[Make::Ours; 2], "") else { return };
+    let Some(mut all) = Hosts::watched(&[Make::Ours; 2], &[Make::Ours; 2], "") else { return };
     let dashboard = Dashboard::watch(&[all.servers[0].address()], &[]);
     let is = |verdict: &str| dashboard.state().is_some_and(|state| state["verdict"] == verdict);
     await_that("the deployment is healthy", || is("healthy"));
@@ -362,8 +362,7 @@ fn a_deployment_that_vanishes_and_returns_is_followed() {
         server.kill();
     }
     await_that("no node answers", || is("unreachable"));
-    for server in all.servers.iter_mut().chain(&mut all.sentinels) {
-        server.restart();
-    }
+    all.start_all(0..2);
+    all.start_sentinels();
     await_that("the deployment is healthy again", || is("healthy"));
 }

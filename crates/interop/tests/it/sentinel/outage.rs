@@ -4,17 +4,17 @@ use std::path::PathBuf;
 
 use quorate_client::Reply;
 use quorate_interop::Make::Ours;
-use quorate_interop::deployment::{Deployment, NAME};
-use quorate_interop::{Server, Talk, await_data, await_that};
+use quorate_interop::sentinels::NAME;
+use quorate_interop::{Hosts, Server, Talk, await_data, await_that};
 
 fn has_key(server: &Server) -> bool {
     server.try_ask("GET key") == "old"
 }
 
 /// Three servers, of which only the last one has saved the key. All processes have ended.
-fn after_outage(server_lines: &str) -> Deployment {
+fn after_outage(server_lines: &str) -> Hosts {
     let lines = format!("repl-diskless-load swapdb\n{server_lines}");
-    let mut deployment = Deployment::start_with(&[Ours; 3], &lines, &[Ours; 3], "").unwrap();
+    let mut deployment = Hosts::watched_with(&[Ours; 3], &lines, &[Ours; 3], "").unwrap();
     let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
     await_that("all confirm the primary", || primary.info("tenure_monitors") == "3");
     await_that("the primary has recorded that", || primary.file().with_file_name("primary.tenure").exists());
@@ -26,7 +26,7 @@ fn after_outage(server_lines: &str) -> Deployment {
 }
 
 /// The Sentinels stand still first, so that neither side notices the end of the other.
-fn end_all(deployment: &mut Deployment) {
+fn end_all(deployment: &mut Hosts) {
     for sentinel in &deployment.sentinels {
         sentinel.order("SENTINEL FLUSHCONFIG");
         sentinel.signal("-STOP");
@@ -43,7 +43,7 @@ fn begin_to_load(server: &mut Server, seconds: u32) {
     server.await_info("loading", "1");
 }
 
-fn await_the_saver_leads(deployment: &Deployment) {
+fn await_the_saver_leads(deployment: &Hosts) {
     let saver = deployment.servers[2].port();
     await_that("the replica with the data leads", || {
         deployment.sentinels.iter().all(|sentinel| sentinel.named_primary() == Some(saver))
@@ -54,13 +54,9 @@ fn await_the_saver_leads(deployment: &Deployment) {
 #[test]
 fn the_replica_with_the_data_replaces_an_empty_primary() {
     let mut deployment = after_outage("");
-    for server in &mut deployment.servers {
-        server.restart();
-    }
+    deployment.start_all(0..3);
     await_that("the other replica has copied the empty primary", || deployment.servers[1].is_linked());
-    for sentinel in &mut deployment.sentinels {
-        sentinel.restart();
-    }
+    deployment.start_sentinels();
     await_the_saver_leads(&deployment);
 }
 
@@ -111,9 +107,7 @@ fn an_empty_replica_is_not_promoted_while_another_one_loads() {
 fn an_absent_primary_is_not_named_while_a_replica_loads() {
     let mut deployment = after_outage("");
     begin_to_load(&mut deployment.servers[2], 600);
-    for sentinel in &mut deployment.sentinels {
-        sentinel.restart();
-    }
+    deployment.start_sentinels();
     let sentinel = &deployment.sentinels[0];
     sentinel.order(&format!("SENTINEL SET {NAME} down-after-milliseconds 5000"));
     // By then, the Sentinel no longer waits for the others to confirm its configuration.
@@ -124,15 +118,11 @@ fn an_absent_primary_is_not_named_while_a_replica_loads() {
 #[test]
 fn an_empty_replica_does_not_replace_an_empty_primary_while_the_one_with_the_data_restarts() {
     let mut deployment = after_outage("");
-    for index in [0, 2] {
-        deployment.servers[index].restart();
-    }
+    deployment.start_all([0, 2]);
     await_that("the replica refuses the primary", || {
         deployment.servers[2].info("master_link_error").contains("refused")
     });
-    for sentinel in &mut deployment.sentinels {
-        sentinel.restart();
-    }
+    deployment.start_sentinels();
     // They go on waiting for the other replica.
     let knows = |sentinel: &Server| sentinel.try_ask(&format!("SENTINEL INFO-CACHE {NAME}")).contains("refused");
     await_that("the Sentinels know that", || deployment.sentinels.iter().all(knows));
@@ -149,9 +139,8 @@ fn an_empty_replica_does_not_replace_an_empty_primary_while_the_one_with_the_dat
 #[test]
 fn a_replica_that_returns_late_replaces_a_primary_that_is_still_empty() {
     let mut deployment = after_outage("");
-    for server in deployment.servers[..2].iter_mut().chain(&mut deployment.sentinels) {
-        server.restart();
-    }
+    deployment.start_all(0..2);
+    deployment.start_sentinels();
     let primary = &deployment.servers[0];
     await_that("the wait has ended", || primary.info("tenure_monitors") == "3");
     deployment.servers[2].restart();
@@ -161,9 +150,7 @@ fn a_replica_that_returns_late_replaces_a_primary_that_is_still_empty() {
 #[test]
 fn a_primary_that_has_taken_a_write_stays() {
     let mut deployment = after_outage("primary-lease-wait 0");
-    for server in &mut deployment.servers {
-        server.restart();
-    }
+    deployment.start_all(0..3);
     let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
     await_that("the replica refuses the primary", || saver.info("master_link_error").contains("refused"));
     // The primary is empty again, but a failover would undo this deletion.
@@ -180,28 +167,24 @@ fn a_primary_that_has_taken_a_write_stays() {
 #[test]
 fn an_empty_primary_answers_no_read_before_it_is_confirmed() {
     let mut deployment = after_outage("primary-lease-wait 600");
-    for server in &mut deployment.servers {
-        server.restart();
-    }
+    deployment.start_all(0..3);
     let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
     let mut reader = primary.connect();
     reader.send("GET key");
     await_that("the read waits", || primary.info("blocked_clients") == "1");
     // It answers LOADING while it looks at the primary's snapshot.
     await_data("the replica has kept the key", || has_key(saver));
-    for sentinel in &mut deployment.sentinels {
-        sentinel.restart();
-    }
+    deployment.start_sentinels();
     await_the_saver_leads(&deployment);
     let reply = reader.hear();
     assert!(reply == "closed" || reply == "old", "{reply}");
 }
 
 /// Three members and their Sentinels, which have all ended as soon as `is_due`. The primary has lost its directory.
-fn durable_shard_after_outage(is_due: impl Fn(&Deployment) -> bool) -> Deployment {
+fn durable_shard_after_outage(is_due: impl Fn(&Hosts) -> bool) -> Hosts {
     let lines = "sync-replication yes\nappendonly yes\nappendfsync everysec";
     let sentinel_lines = format!("sentinel down-after-milliseconds {NAME} 2000");
-    let mut deployment = Deployment::start_with(&[Ours; 3], lines, &[Ours; 3], &sentinel_lines).unwrap();
+    let mut deployment = Hosts::watched_with(&[Ours; 3], lines, &[Ours; 3], &sentinel_lines).unwrap();
     let primary = &deployment.servers[0];
     await_that("all are members", || primary.info("sync_repl_members") == "3");
     await_that("the outage is due", || is_due(&deployment));
@@ -217,10 +200,9 @@ fn votes_of(sentinel: &Server) -> PathBuf {
     sentinel.file().with_added_extension("votes")
 }
 
-fn assert_one_failover_restores(mut deployment: Deployment) {
-    for server in deployment.servers.iter_mut().chain(&mut deployment.sentinels) {
-        server.restart();
-    }
+fn assert_one_failover_restores(mut deployment: Hosts) {
+    deployment.start_all(0..3);
+    deployment.start_sentinels();
     await_that("a replica leads", || deployment.servers[1..].iter().any(|it| it.try_ask("SET new 1") == "OK"));
     await_data("all servers have the key", || deployment.servers.iter().all(has_key));
     deployment.sentinels[0].await_log("+switch-master");
@@ -236,7 +218,7 @@ fn a_durable_shard_needs_one_failover_for_its_empty_primary() {
 #[test]
 fn a_durable_shard_recovers_although_its_witnesses_have_stored_no_membership() {
     let text = |sentinel: &Server| std::fs::read_to_string(votes_of(sentinel)).unwrap_or_default();
-    let two_vote = |all: &Deployment| all.sentinels.iter().filter(|it| text(it).contains("\nvote ")).count() == 2;
+    let two_vote = |all: &Hosts| all.sentinels.iter().filter(|it| text(it).contains("\nvote ")).count() == 2;
     let deployment = durable_shard_after_outage(two_vote);
     for sentinel in &deployment.sentinels {
         let without_votes: String =
@@ -273,7 +255,7 @@ fn a_new_sentinel_whose_primary_is_a_replica_finds_the_best_copy() {
 
 #[test]
 fn a_sentinel_opens_a_circle_of_servers_that_it_knows() {
-    let deployment = Deployment::start_with(&[Ours; 2], "", &[Ours], "").unwrap();
+    let deployment = Hosts::watched_with(&[Ours; 2], "", &[Ours], "").unwrap();
     let sentinel = &deployment.sentinels[0];
     sentinel.order(&format!("SENTINEL SET {NAME} down-after-milliseconds 600000"));
     let [primary, replica] = &deployment.servers[..] else { unreachable!("two were started") };
