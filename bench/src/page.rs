@@ -1,8 +1,9 @@
 //! `cargo xtask bench page`: measures all figures of `docs/performance.md` in one run, and writes them there and into the README.
 //!
-//! A run may take at most 20 minutes on two cores, so that people repeat it. It prints each table when it is known, and writes the
+//! A run may take at most 25 minutes on two cores, so that people repeat it. It prints each table when it is known, and writes the
 //! files only at the end. So a page never mixes two runs.
 
+mod busiest_host;
 mod chart;
 mod conditions;
 mod document;
@@ -81,7 +82,7 @@ impl Part {
             Part::Cpu => &["cpu"],
             Part::Memory => &["memory"],
             Part::Restarts => &["restarts"],
-            Part::Shards => &["shards"],
+            Part::Shards => &["shards", "busiest-host"],
         }
     }
 
@@ -97,7 +98,9 @@ impl Part {
             Part::Cpu => vec![single::cpu_times(launcher, effort)?],
             Part::Memory => vec![single::memory(launcher, scale.contents, effort)?],
             Part::Restarts => vec![restarts::load_times(launcher, effort)?],
-            Part::Shards => vec![shards::one_against_three(launcher, effort)?],
+            Part::Shards => {
+                vec![shards::one_against_three(launcher, effort)?, busiest_host::cpu_times(launcher, effort)?]
+            }
         })
     }
 }

@@ -19,6 +19,9 @@ use crate::{proc, workspace};
 
 /// Number of hosts of each shard.
 const COPIES: u8 = 3;
+/// A hash tag of each shard of a peer's cluster. Its first hosts are their primaries.
+pub(crate) const SHARD_TAGS: [&str; 3] = ["{b}", "{c}", "{a}"];
+const SLOT_COUNT: usize = 16384;
 const CLIENT_PORT: u16 = 6379;
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -65,16 +68,13 @@ impl Directory {
         Ok(path)
     }
 
-    /// Writes the config file of a peer's server, and returns its path.
-    fn configure_server(&self, host: IpAddr, port: u16, primary: IpAddr) -> Result<String> {
-        let mut lines = format!(
+    /// Writes the config file of a peer's server, with the lines for its `role`. Returns its path.
+    fn configure_server(&self, host: IpAddr, port: u16, role: &str) -> Result<String> {
+        let lines = format!(
             "masterauth {}\nreplica-announce-ip {host}\nappendonly yes\nappendfsync always\nsave \"\"\n\
-             repl-diskless-sync-delay 0\nclient-output-buffer-limit replica 0 0 0\n",
+             repl-diskless-sync-delay 0\nclient-output-buffer-limit replica 0 0 0\n{role}\n",
             self.password
         );
-        if host != primary {
-            lines += &format!("replicaof {primary} {port}\n");
-        }
         self.configure_peer(host, port, &lines)
     }
 }
@@ -97,10 +97,14 @@ struct Node {
 }
 
 impl Node {
-    fn info(&self, password: &str, field: &str) -> Result<String> {
+    fn log_in(&self, password: &str) -> Result<Client> {
         let mut client = Client::connect_to(self.address)?;
         client.call(&["AUTH", password])?;
-        client.info("replication", field)
+        Ok(client)
+    }
+
+    fn info(&self, password: &str, field: &str) -> Result<String> {
+        self.log_in(password)?.info("replication", field)
     }
 }
 
@@ -117,7 +121,7 @@ pub(crate) struct Deployment {
 }
 
 impl Deployment {
-    /// Only Quorate can have several shards. Each number of shards has its own addresses, so such stores can run side by side.
+    /// A peer has one shard or three. Each number of shards has its own addresses, so such stores can run side by side.
     pub(crate) fn start(launcher: &Launcher, kind: Kind, shards: u8) -> Result<Deployment> {
         let addresses = (1..=shards * COPIES).map(|host| IpAddr::from(Ipv4Addr::new(127, 0, 85 + shards, host)));
         let addresses = Vec::from_iter(addresses);
@@ -125,13 +129,20 @@ impl Deployment {
         let program = launcher.program(kind)?;
         let is_ours = kind == Kind::Quorate;
         let port = if is_ours { CLIENT_PORT } else { free_port() };
+        let bus_port = free_port();
         let mut nodes = Vec::new();
         let mut hosts = Vec::new();
         for &host in &addresses {
             let start = if is_ours {
                 format!("server shop/{host}/quorate.conf --cluster-shards {shards}")
+            } else if shards > 1 {
+                let role =
+                    format!("cluster-enabled yes\ntls-cluster yes\ncluster-port {bus_port}\nbind-source-addr {host}");
+                directory.configure_server(host, port, &role)?
+            } else if host == addresses[0] {
+                directory.configure_server(host, port, "")?
             } else {
-                directory.configure_server(host, port, addresses[0])?
+                directory.configure_server(host, port, &format!("replicaof {} {port}", addresses[0]))?
             };
             let address = SocketAddr::from((host, free_port()));
             let process = directory.run(program, &format!("{start} --port {}", address.port()))?;
@@ -140,11 +151,46 @@ impl Deployment {
         }
         let password = directory.password.clone();
         let mut deployment = Deployment { kind, password, hosts, proxy: None, nodes, proxy_process: None, directory };
+        if deployment.is_redis_cluster() {
+            deployment.form_cluster(port, bus_port)?;
+        }
         deployment.settle()?;
         if is_ours {
             deployment.start_proxy(program)?;
         }
         Ok(deployment)
+    }
+
+    pub(crate) fn is_redis_cluster(&self) -> bool {
+        self.kind != Kind::Quorate && self.shards() > 1
+    }
+
+    fn form_cluster(&self, port: u16, bus_port: u16) -> Result<()> {
+        let shard_count = self.shards();
+        let first_host = self.nodes[0].address.ip().to_string();
+        let mut clients = Vec::new();
+        for node in &self.nodes {
+            until("the server answers", POLL_INTERVAL, || Ok(node.log_in(&self.password).is_ok()))?;
+            let mut client = node.log_in(&self.password)?;
+            client.call(&["CLUSTER", "MEET", &first_host, &port.to_string(), &bus_port.to_string()])?;
+            clients.push(client);
+        }
+        let mut primary_ids = Vec::new();
+        for (shard, client) in clients[..shard_count].iter_mut().enumerate() {
+            let first = shard * SLOT_COUNT / shard_count;
+            let last = (shard + 1) * SLOT_COUNT / shard_count - 1;
+            client.call(&["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()])?;
+            primary_ids.push(client.call(&["CLUSTER", "MYID"])?);
+        }
+        for (client, id) in clients[shard_count..].iter_mut().zip(primary_ids.iter().cycle()) {
+            until("the node knows its primary", POLL_INTERVAL, || {
+                Ok(client.call(&["CLUSTER", "REPLICATE", id]).is_ok())
+            })?;
+        }
+        for client in &mut clients {
+            until("the cluster serves", POLL_INTERVAL, || Ok(client.call(&["CLUSTER", "INFO"])?.contains("state:ok")))?;
+        }
+        Ok(())
     }
 
     /// Waits until each primary has two replicas that have caught up. Moves a primary to the front.
@@ -168,7 +214,7 @@ impl Deployment {
         self.await_replicas()
     }
 
-    fn shards(&self) -> usize {
+    pub(crate) fn shards(&self) -> usize {
         self.nodes.len() / usize::from(COPIES)
     }
 
@@ -186,9 +232,7 @@ impl Deployment {
 
     pub(crate) fn set_appendfsync(&self, policy: &str) -> Result<()> {
         for node in &self.nodes {
-            let mut client = Client::connect_to(node.address)?;
-            client.call(&["AUTH", &self.password])?;
-            client.call(&["CONFIG", "SET", "appendfsync", policy])?;
+            node.log_in(&self.password)?.call(&["CONFIG", "SET", "appendfsync", policy])?;
         }
         Ok(())
     }
@@ -228,7 +272,7 @@ impl Deployment {
         Ok(())
     }
 
-    pub(super) fn cpu_times(&self) -> Result<Vec<Duration>> {
+    pub(crate) fn cpu_times(&self) -> Result<Vec<Duration>> {
         self.nodes.iter().map(|node| proc::cpu(node.process.0.id())).collect()
     }
 }

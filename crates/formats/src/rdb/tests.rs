@@ -106,7 +106,7 @@ fn the_last_piece_of_a_stream_has_its_state_and_a_damaged_one_causes_no_panic() 
         }
         stream.last_id.ms = 1000;
         let mut body = Vec::new();
-        super::stream::push(&mut body, &stream, &WriteOptions::default());
+        super::stream::push(&mut body, &stream, &WriteOptions::default(), &mut |_| {});
         let mut bytes = file("REDIS0011", &[&[21, 1, b'k'], &body]);
         let piece_bytes = rng.below(3000) as usize;
         let pieces = read(&bytes, piece_bytes).unwrap();

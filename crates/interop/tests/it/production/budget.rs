@@ -75,3 +75,13 @@ fn the_parts_of_replies_from_two_shards_never_wait_for_each_other() {
     let scene = Scene { loads: vec![Load { entry: Entry::Primary, work }], incident: Incident::None };
     play(&Story { shard_count: 2, fill_percent: 0, scenes: vec![scene] });
 }
+
+#[test]
+fn a_hash_of_most_of_the_keys_is_renamed_and_saved_beside_a_backup() {
+    let load = Load { entry: Entry::Proxy, work: Work::Collection { bytes: 100_000_000 } };
+    play(&Story {
+        shard_count: 1,
+        fill_percent: 75,
+        scenes: vec![Scene { loads: vec![load], incident: Incident::Backup }],
+    });
+}

@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_client::Client;
 use quorate_interop::{Hosts, Server, TIMEOUT, Talk, await_that, localhost};
+use quorate_stdx::Slots;
+use quorate_stdx::codec::Wire as _;
 
 /// The keys `b`, `c` and `a` are on the first, the second and the third shard.
 fn durable_shards(options: &[&str]) -> (Hosts, Server) {
@@ -144,18 +146,51 @@ fn a_client_that_has_seen_a_write_of_a_pipeline_sees_the_earlier_ones() {
     });
 }
 
-#[test]
-fn the_shards_finish_the_pipeline_of_a_dead_proxy() {
-    let (nodes, proxy) = durable_shards(&[&CAUSAL[..], &["--enable-debug-command", "yes"]].concat());
-    let [mut reader, mut writer] = clients(&nodes, &proxy);
+/// Sends [`PIPELINE`], and stops a replica so that the third shard can't commit its share. Returns that replica.
+fn prepare_only(nodes: &Hosts, writer: &mut Client) -> usize {
     await_that("all shards take writes", || writer.ask("MSET a 0 b 0 c 0") == "OK");
     await_that("it reaches all shards", || writer.ask("GET a; GET b; GET c") == "0; 0; 0");
-    // The third shard prepares its share, but can't commit it.
     let ports = [3, 4, 5].map(|node| nodes.node(node).figure("master_port"));
     let replica = 3 + ports.iter().position(|port| *port == u64::from(nodes.node(2).port())).unwrap();
     nodes.signal(replica, "STOP");
     writer.send(PIPELINE);
     await_that("all shares are prepared", || (0..3).all(|node| nodes.node(node).figure("txn_open_shares") == 1));
+    replica
+}
+
+#[test]
+fn a_switch_of_the_sites_waits_for_a_prepared_share() {
+    let (nodes, proxy) = durable_shards(&CAUSAL);
+    let [mut reader, mut writer] = clients(&nodes, &proxy);
+    let replica = prepare_only(&nodes, &mut writer);
+    let mut link = nodes.node(0).connect();
+    let slot_of_b = 3300;
+    let slots = Slots::from_iter([slot_of_b]).encode();
+    link.push(&[&b"JOURNAL"[..], b"APPLY", &slots, b"OPEN", b"1:0"]);
+    link.flush().unwrap();
+    nodes.signal(replica, "CONT");
+    assert_eq!(link.hear(), "OK");
+    assert_eq!(reader.ask("GET a; GET b; GET c"), "1; 1; 1");
+}
+
+#[test]
+fn a_share_that_a_fence_has_stopped_does_not_run_when_the_site_opens_again() {
+    let (nodes, proxy) = durable_shards(&CAUSAL);
+    let [mut reader, mut writer] = clients(&nodes, &proxy);
+    let mut link = nodes.node(0).connect();
+    await_that("the link is known", || link.ask("JOURNAL REGISTER west link 1") == "0");
+    let replica = prepare_only(&nodes, &mut writer);
+    link.must("JOURNAL FENCE west 2");
+    link.order("JOURNAL RELEASE");
+    nodes.signal(replica, "CONT");
+    assert_eq!(reader.ask("GET b"), "0");
+}
+
+#[test]
+fn the_shards_finish_the_pipeline_of_a_dead_proxy() {
+    let (nodes, proxy) = durable_shards(&[&CAUSAL[..], &["--enable-debug-command", "yes"]].concat());
+    let [mut reader, mut writer] = clients(&nodes, &proxy);
+    let replica = prepare_only(&nodes, &mut writer);
     drop(proxy);
     assert_eq!(nodes.node(0).connect().ask("DEBUG RELOAD"), "OK");
     nodes.signal(replica, "CONT");

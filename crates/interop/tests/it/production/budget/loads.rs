@@ -74,10 +74,33 @@ impl Clients {
         let bytes = match self.work {
             Work::Reads { bytes, form: Form::Pipeline | Form::Script, .. } => bytes,
             Work::TooLarge => TOO_MANY_BYTES / 100,
+            Work::Collection { bytes } => return self.store_hash(&mut application, bytes),
             _ => return,
         };
         application.send(&[Text("SET"), Text(&self.key("page")), Value(bytes)]).unwrap();
         self.require(application.hear(1));
+    }
+
+    fn store_hash(&self, application: &mut Application, bytes: usize) {
+        for field in 0..bytes / PIECE_BYTES {
+            application
+                .send(&[Text("HSET"), Text(&self.key("hash")), Text(&field.to_string()), Value(PIECE_BYTES)])
+                .unwrap();
+        }
+        self.require(application.hear(bytes / PIECE_BYTES));
+    }
+
+    fn rename_and_save(&self, application: &mut Application, bytes: usize) {
+        let key = self.key("hash");
+        // This tag is in the same half of the slots.
+        let other_key = key.replace("{a}", "{d}");
+        for (from, to) in [(&key, &other_key), (&other_key, &key)] {
+            application.say(&format!("RENAME {from} {to}\r\nHLEN {to}"));
+            assert_eq!(self.require(application.hear(2)).number as usize, bytes / PIECE_BYTES);
+            // It is refused while a rewrite runs.
+            application.say("BGREWRITEAOF");
+            application.hear(1).expect("it stays connected");
+        }
     }
 
     fn key(&self, name: &str) -> String {
@@ -92,7 +115,7 @@ impl Clients {
             }
             Work::Woken { clients, .. } => (clients, Some(format!("XREAD BLOCK 0 STREAMS {} 0", self.key("news")))),
             Work::Messages { clients, .. } => (clients, Some(format!("SUBSCRIBE {}", self.name))),
-            Work::TooLarge => (1, None),
+            Work::Collection { .. } | Work::TooLarge => (1, None),
         };
         let mut applications = self.log_in(clients);
         let Some(request) = first_request else { return applications };
@@ -139,6 +162,7 @@ impl Clients {
                     |number, application| self.finish_write(application, number, Ok(1)),
                 );
             }
+            Work::Collection { bytes } => self.rename_and_save(&mut applications[0], bytes),
             Work::TooLarge => self.exceed_limits(&mut applications[0]),
         }
         self.done_count.fetch_add(1, Ordering::Relaxed);

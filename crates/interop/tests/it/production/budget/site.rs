@@ -139,7 +139,7 @@ impl Site {
     fn fill(&self, percent: usize) {
         for host in self.primaries() {
             let mut node = self.shop.client_at(host, 6380);
-            let mut application = Application::connect(self.shop.socket_address(host, 6380), &self.shop.password());
+            let mut application = Application::connect(self.shop.socket_address(host, 6379), &self.shop.password());
             application.hear(1).unwrap();
             let tags = (0..200).map(|tag| format!("{{{tag}}}"));
             let tags = Vec::from_iter(tags.filter(|tag| !node.ask(&format!("EXISTS {tag}")).contains("MOVED")));
@@ -204,6 +204,10 @@ impl Site {
             self.start_host(shard[0]);
         }
         self.await_health();
+        await_that("all rewrites have ended", || {
+            self.require_no_kill();
+            self.hosts().iter().all(|host| self.shop.client_at(*host, 6380).figure("aof_rewrite_in_progress") == 0)
+        });
         // No memory can hold all that a host misses while it is away.
         let is_away = matches!(scene.incident, Incident::SilentReplica | Incident::Crash);
         let logged_bytes: usize = scene.loads.iter().map(|load| load.work.logged_bytes()).sum();

@@ -48,6 +48,8 @@ pub(super) enum Work {
     Messages { clients: usize, bytes: usize },
     /// One thread has all connections, and sends a write on each before it reads.
     Connections { clients: usize, bytes: usize },
+    /// A hash of this size is renamed between slots, and saved.
+    Collection { bytes: usize },
     /// A request, a transaction and a reply that no process can hold.
     TooLarge,
 }
@@ -128,7 +130,7 @@ impl Work {
         let clients = (LOAD_BYTES / bytes).min(500);
         let short_bytes = one_of(rng, &[10 * KB, 60 * KB, 200 * KB]);
         let many_clients = (LOAD_BYTES / short_bytes).min(2000);
-        match rng.below(12) {
+        match rng.below(13) {
             0..4 => Work::Writes { clients, bytes, form },
             4..8 => {
                 Work::Reads { clients, bytes, form, pace: one_of(rng, &[Pace::Fast, Pace::Slow, Pace::BesideStalled]) }
@@ -136,6 +138,7 @@ impl Work {
             8 => Work::Woken { clients: many_clients, bytes: short_bytes },
             9 => Work::Messages { clients: many_clients / 2, bytes: short_bytes },
             10 => Work::Connections { clients: many_clients, bytes: short_bytes },
+            11 => Work::Collection { bytes: one_of(rng, &[20 * MB, 60 * MB]) },
             _ => Work::TooLarge,
         }
     }
@@ -144,7 +147,7 @@ impl Work {
     pub(super) fn logged_bytes(self) -> usize {
         match self {
             Work::Writes { clients, bytes, .. } | Work::Connections { clients, bytes } => clients * bytes,
-            Work::Reads { .. } | Work::TooLarge => 0,
+            Work::Reads { .. } | Work::Collection { .. } | Work::TooLarge => 0,
             Work::Woken { bytes, .. } | Work::Messages { bytes, .. } => 2 * bytes,
         }
     }
