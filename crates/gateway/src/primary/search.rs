@@ -1,4 +1,4 @@
-//! Finds the receipts of lost batches in a primary's backlog, or else among the copies of its newest receipts.
+//! Finds the receipts of lost batches in a primary's backlog, and before that among the copies of its newest receipts.
 //!
 //! A batch runs only in one branch of its shard's history, and behind an offset that its gateway knows. So a log that is complete from
 //! there on has all of the batch's surviving receipts. Only such a log can prove that a request has not run.
@@ -18,7 +18,7 @@ const TEXT_MAX_BYTES: u64 = 2 << 20;
 /// The outcomes that the receipts so far give.
 struct Search<'q> {
     query: &'q StatusQuery,
-    /// All receipts of the batches are behind this offset.
+    /// All receipts of the batches that are not noted yet are behind this offset.
     start: Offset,
     branch_end: Offset,
     outcomes: BTreeMap<u64, BatchOutcome>,
@@ -34,7 +34,7 @@ impl StatusQuery {
     pub fn search<'l, P>(
         &self,
         lineage: &Lineage,
-        log_from: impl FnOnce(Offset) -> Option<P>,
+        mut log_from: impl FnMut(Offset) -> Option<P>,
         copies_from: impl FnOnce(Offset) -> Option<Vec<u8>>,
     ) -> Vec<BatchOutcome>
     where
@@ -42,7 +42,7 @@ impl StatusQuery {
     {
         let found = Search::new(self, lineage).and_then(|search| match log_from(search.start) {
             Some(pieces) => search.read_log(pieces),
-            None => copies_from(search.start).map(|copies| search.read_copies(&copies, lineage)),
+            None => copies_from(search.start).and_then(|copies| search.read_copies(&copies, lineage, log_from)),
         });
         let mut found = found.unwrap_or_default();
         self.numbers.iter().map(|number| found.remove(number).unwrap_or(BatchOutcome::Unknown)).collect()
@@ -80,12 +80,19 @@ impl<'q> Search<'q> {
         Some(self.outcomes)
     }
 
-    fn read_copies(mut self, mut copies: &[u8], lineage: &Lineage) -> BTreeMap<u64, BatchOutcome> {
+    /// Goes on in the backlog as soon as that begins, because copies lack long replies.
+    fn read_copies<'l, P: Iterator<Item = &'l [u8]>>(
+        mut self,
+        mut copies: &[u8],
+        lineage: &Lineage,
+        mut log_from: impl FnMut(Offset) -> Option<P>,
+    ) -> Option<BTreeMap<u64, BatchOutcome>> {
         while let Some((end, receipt)) = take_copy(&mut copies) {
-            if let Some(receipt) = receipt
-                && end > self.start
-            {
-                self.note(receipt, end);
+            let Some(receipt) = receipt.filter(|_| end > self.start) else { continue };
+            self.note(receipt, end);
+            if let Some(pieces) = log_from(end) {
+                self.start = end;
+                return self.read_log(pieces);
             }
         }
         // Only the last branch is certainly ours. Redis may have begun another one, behind the effects.
@@ -95,7 +102,7 @@ impl<'q> Search<'q> {
         {
             self.outcomes.insert(number, BatchOutcome::Unknown);
         }
-        self.outcomes
+        Some(self.outcomes)
     }
 
     /// The receipt ends at `end`.

@@ -71,15 +71,16 @@ impl Case {
         self.query.search(&self.lineage, log_from, |_| None)
     }
 
-    /// The outcomes if the backlog is gone, and only the copies of the receipts are left.
-    fn search_copies(&self) -> Vec<BatchOutcome> {
+    /// The outcomes with copies of all receipts, and a backlog that begins at this offset.
+    fn search_copies(&self, backlog_start: u64) -> Vec<BatchOutcome> {
         let mut copies = Vec::new();
         let mut log = Scanner::new([&self.log[..]].into_iter(), Offset(0));
         while log.has_request().unwrap() {
             copy_receipt(&self.log[log.at.0 as usize..], log.at, &mut copies);
             log.read_request(0).unwrap();
         }
-        self.query.search(&self.lineage, |_| None::<std::iter::Empty<&[u8]>>, |_| Some(copies))
+        let log_from = |from: Offset| (from.0 >= backlog_start).then(|| self.log[from.0 as usize..].chunks(9));
+        self.query.search(&self.lineage, log_from, |_| Some(copies))
     }
 
     /// The outcome about batch 0.
@@ -201,19 +202,23 @@ fn the_search_finds_the_surviving_replies_in_any_pieces() {
         for bound in [2, 20, 2000] {
             assert_eq!(case.search(|| dice.below(bound) as usize), outcomes, "seed {seed}");
         }
-        assert_eq!(case.search_copies(), outcomes, "seed {seed}");
+        assert_eq!(case.search_copies(dice.below(2 * case.log.len() as u64)), outcomes, "seed {seed}");
     }
 }
 
 #[test]
 fn copies_prove_nothing_about_a_long_reply_or_about_effects_that_redis_may_have_logged() {
-    let outcome = |len: usize| Case::new(&[&receipt(&vec![b'x'; len], Follows::Effects), INCR], &[]).search_copies();
+    let outcome =
+        |len: usize| Case::new(&[&receipt(&vec![b'x'; len], Follows::Effects), INCR], &[]).search_copies(u64::MAX);
     assert_eq!(outcome(4000)[0], ran(&[b'x'; 4000]));
     assert_eq!(outcome(5000)[..2], [BatchOutcome::Unknown, BatchOutcome::NotRun]);
+    let replies = [&b"x"[..], &[b'x'; 5000]];
+    let [short, long] = replies.map(|reply| receipt(reply, Follows::Nothing));
+    assert!(Case::new(&[&short, &long], &[]).search_copies(1)[0] == ran(&replies.concat()), "the backlog has it");
 
     let mut case = Case::new(&[&receipt(b":1\r\n", Follows::Effects)], &[INCR]);
     case.lineage.begin(id(3), case.lineage.end());
-    assert_eq!(case.search_copies()[..2], [BatchOutcome::Unknown, BatchOutcome::NotRun]);
+    assert_eq!(case.search_copies(u64::MAX)[..2], [BatchOutcome::Unknown, BatchOutcome::NotRun]);
 }
 
 #[test]
