@@ -627,7 +627,8 @@ fn judge_members(views: &[(&Node, &Cluster)], found: &mut Findings) {
             let follows_member = is_linked && me.primary.as_ref().is_some_and(|id| members.member(id).is_some());
             let node = address.to_string();
             let (verdict, remedy) = if keys == 0 || follows_member {
-                (Degraded, Advice::AddUnknownNode { entry: entry.address.to_string(), node }.to_string())
+                let advice = Advice::AddUnknownNode { entry: entry.address.to_string(), node };
+                (Degraded, format!("A new host joins by itself once they reach its bus port. {advice}"))
             } else {
                 (Down, format!("It may have the only copy of its {keys} keys. {}", Advice::LeadWithKeys { node }))
             };

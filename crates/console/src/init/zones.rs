@@ -1,9 +1,10 @@
 //! The zones of the hosts, which the operator names as `HOST=ZONE`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
 
+use super::FEWEST_HOSTS;
 use super::host::Host;
 
 /// The zone of each host that has one, by the host's name.
@@ -67,8 +68,36 @@ pub(super) fn warning(zones: &Zones, hosts: &[Host]) -> Option<String> {
     }
     let share = |zone: &String| of_hosts.iter().filter(|other| **other == zone).count();
     let largest = of_hosts.iter().copied().max_by_key(|zone| share(zone))?;
-    let has_half = share(largest) * 2 >= hosts.len();
-    has_half.then(|| {
+    // A zone may have one of the three copies of each shard. Further hosts are spares.
+    let shard_count = (hosts.len() / FEWEST_HOSTS).max(1);
+    let usable_count: usize = BTreeSet::from_iter(&of_hosts).into_iter().map(|zone| share(zone).min(shard_count)).sum();
+    let is_crowded = share(largest) * 2 >= hosts.len() || usable_count < shard_count * FEWEST_HOSTS;
+    is_crowded.then(|| {
         format!("{} of {} hosts are in the zone {largest}, so its loss may stop the store", share(largest), hosts.len())
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_warning_comes_unless_each_shard_can_have_three_zones() {
+        for (letters, is_fine) in [
+            ("abc", true),
+            ("aab", false),
+            ("aabc", false),
+            ("aaabbbccc", true),
+            ("aaaabbbcc", false),
+            ("aaaabbbccc", true),
+        ] {
+            let placed =
+                letters.chars().enumerate().map(|(number, zone)| Placed::parse(&format!("db{number}={zone}")).unwrap());
+            let placed = Vec::from_iter(placed);
+            let mut zones = Zones::new();
+            add(&mut zones, &placed).unwrap();
+            let hosts = Vec::from_iter(placed.into_iter().map(|placed| placed.host));
+            assert_eq!(warning(&zones, &hosts).is_none(), is_fine, "{letters}");
+        }
+    }
 }
