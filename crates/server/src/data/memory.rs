@@ -13,6 +13,7 @@ pub mod held_locks;
 pub mod lasting;
 pub mod own_expiries;
 pub mod room;
+pub mod spanning;
 pub mod ttl_clock;
 
 use std::sync::Arc;

@@ -42,24 +42,30 @@ fn reads_on_several_shards_need_no_transaction() {
 }
 
 #[test]
-fn a_read_on_several_shards_shows_one_instant() {
+fn a_read_on_several_shards_shows_one_instant_also_while_a_slot_moves() {
     let (nodes, proxy) = durable_shards(&[]);
     let mut writer = nodes.connect(1);
-    await_that("all shards take writes", || writer.ask("SET a 0; SET b 0; SET c 0") == "OK; OK; OK");
+    await_that("all shards take writes", || writer.ask("MSET a 0 b 0 c 0 d 0") == "OK");
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        for mut reader in clients(&nodes, &proxy) {
+        for mut reader in (0..3).flat_map(|_| clients(&nodes, &proxy)) {
             let is_over = &is_over;
             scope.spawn(move || {
                 for _ in (0..100_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
-                    let reply = reader.ask("MGET a b c");
+                    let reply = reader.ask("MGET a b c d");
                     let values = Vec::from_iter(reply.trim_matches(['[', ']']).split(' '));
-                    assert_eq!(values, [values[0]; 3]);
+                    assert_eq!(values, [values[0]; 4]);
                 }
             });
         }
-        for value in 1..=100 {
-            writer.ask(&format!("MSET a {value} b {value} c {value}"));
+        // The slot of `d` is on the third shard at first.
+        let targets = [1, 2].map(|node| nodes.id(node));
+        for value in 1..=300 {
+            writer.ask(&format!("MSET a {value} b {value} c {value} d {value}"));
+            for (source, target) in [(2, &targets[0]), (1, &targets[1])].into_iter().filter(|_| value % 5 == 0) {
+                // Only the present owner accepts it.
+                nodes.node(source).connect().ask(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 11298 11298 NODE {target}"));
+            }
         }
         is_over.store(true, Ordering::Relaxed);
     });

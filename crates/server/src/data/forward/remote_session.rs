@@ -20,6 +20,7 @@ use crate::data::forward::placement::{is_repeatable, is_settled, leads};
 use crate::data::forward::scripts::scripts_of;
 use crate::data::forward::topology::followed;
 use crate::data::forward::{spanning, watching};
+use crate::data::memory::spanning::{LEAST_BYTES, room_for_reply};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::published::disk_room::DiskRoom;
@@ -104,7 +105,7 @@ impl Worker {
         step
     }
 
-    /// Runs a read, and hands it back if its reply would show a write behind `since`.
+    /// Runs a read, and hands it back if its reply would show a write behind `since`, or has no room beside those of the other shards.
     fn read_unless_disturbed(
         &mut self,
         client: &Arc<Client>,
@@ -113,14 +114,16 @@ impl Worker {
     ) -> Step {
         let start = self.thread.presence.session(client).out.len();
         let step = run(self);
-        let Thread { presence, net, .. } = &mut self.thread;
+        let Thread { data, presence, net, .. } = &mut self.thread;
         let mut session = presence.session(client);
+        let reply_len = session.out.len().saturating_sub(start);
+        let has_room = reply_len <= LEAST_BYTES || reply_len <= room_for_reply(data);
         let is_undisturbed = session.durability.awaited_end(Offset(u64::MAX)) <= Offset(since.offset);
-        if step != Step::Done || session.blocked.is_some() || is_undisturbed {
+        if step != Step::Done || session.blocked.is_some() || (is_undisturbed && has_room) {
             return step;
         }
         session.out.truncate(start);
-        hand_back(&mut session, Stop::Disturbed);
+        hand_back(&mut session, if has_room { Stop::Disturbed } else { Stop::Wait });
         net.links.primary.note_progress(client.id);
         Step::Postponed
     }

@@ -14,6 +14,7 @@ use crate::data::clients::client::{Blocked, Client, ClientId, Closing, Session};
 use crate::data::clients::client_port::{PortClient, PortRemote, PortSession};
 use crate::data::clients::output_limit;
 use crate::data::forward::{bundle, host, pipeline, placement, remote_session};
+use crate::data::memory::spanning::room_for_reply;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::published::Published;
@@ -53,7 +54,11 @@ pub(super) fn must_coordinate(published: &Published, session: &Session, command:
 pub fn on_request(thread: &mut Thread, client: &Arc<Client>, command: &'static Command, args: Args<'_>) -> Step {
     let Thread { data, presence, local, net, .. } = thread;
     let mut session = presence.session(client);
-    if session.write_right().is_some() && command.spec.flags.has(Flags::BLOCKING) && session.proxied().is_none() {
+    let blocks =
+        session.write_right().is_some() && command.spec.flags.has(Flags::BLOCKING) && session.proxied().is_none();
+    // Its reply would be of a later moment than those of the other shards.
+    let is_share_of_read = session.remote().is_some_and(|remote| remote.read_since().is_some());
+    if blocks || is_share_of_read {
         // The gateway coordinates it as soon as it has our slot map.
         remote_session::hand_back(&mut session, Stop::Wait);
         net.links.primary.note_progress(client.id);
@@ -172,7 +177,7 @@ pub(super) fn submit(
         },
         db: session.db,
         protocol: session.protocol,
-        limit: output_limit::most_pending(&data.published(), session),
+        limit: output_limit::most_pending(&data.published(), session).min(room_for_reply(data)),
         user: session.user.clone(),
         is_unrestricted: session.unrestricted,
         kind,

@@ -6,7 +6,8 @@
 //! A client may need more while it holds some, as for a transaction or a pipeline. If such clients block each other, the oldest one is
 //! *favoured*: it never waits until its request is done.
 //!
-//! Two nodes may also fill their room with work for each other. So a node takes an offer whenever all of that room depends on other nodes.
+//! Two nodes may also fill their room with work for each other. So a node takes one more offer whenever all of that room has depended on
+//! other nodes for a while.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};

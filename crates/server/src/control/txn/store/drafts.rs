@@ -21,12 +21,13 @@ use quorate_values::ValueRef;
 
 use super::{Store, apply, databases, run_for_writes, take_writes};
 use crate::control::txn::query::{
-    Action, Answer, BYTES_MAX, Dumped, Gate, Key, MALFORMED, REPLY_TOO_LONG, Step, StreamVersion, TOO_LARGE, Version,
-    Write, borrowed, error_reply, number_of,
+    Action, Answer, BYTES_MAX, Dumped, Gate, Key, MALFORMED, NO_ROOM, REPLY_TOO_LONG, Step, StreamVersion, TOO_LARGE,
+    Version, Write, borrowed, error_reply, number_of,
 };
 use crate::control::txn::runner::exec;
 use crate::control::txn::{backup, instant};
 use crate::data::memory::evict::Room;
+use crate::data::memory::spanning::room_for_copies;
 use crate::data::push::monitors;
 use crate::data::request::call::{Local, gather_notices, log_notices};
 use crate::data::request::held_back::HeldBack;
@@ -36,6 +37,9 @@ use crate::data::stats::Verdict;
 use crate::data::stats::slowlog::Sender;
 use crate::data::table::{Command, Runner, table};
 use crate::data::txn::{Asker, slot_of};
+
+/// Elements whose size is measured before a value is copied.
+const SIZE_SAMPLES: usize = 8;
 
 /// Most bytes of the answers of one round, whatever the client's limits are. The lengths on the wire have 32 bits.
 const ANSWERS_MAX: u64 = 1 << 30;
@@ -387,8 +391,11 @@ impl Store {
         draft.resume(&mut view, &mut self.local, scopes, &slots);
         let mut payload = Vec::new();
         let entry = if is_whole { view.read(db, &key.name) } else { view.find(db, &key.name) };
+        // The encoding is a copy, too. It is seldom smaller than a quarter of the value's memory.
+        let room = room_for_copies(&self.data);
+        let is_huge = is_whole && entry.as_ref().is_some_and(|entry| entry.sampled_bytes(SIZE_SAMPLES) / 4 > room);
         let value = entry.map(|entry| {
-            if is_whole {
+            if is_whole && !is_huge {
                 dump::encode(&mut payload, entry.value(), &WriteOptions::default());
             }
             entry.expiry().map(|at| at.0)
@@ -400,6 +407,9 @@ impl Store {
         draft.add(take_writes(&mut self.local).ok_or(MALFORMED)?);
         if sent as usize + payload.len() > BYTES_MAX {
             return Err(TOO_LARGE);
+        }
+        if is_huge || sent as usize + payload.len() > room {
+            return Err(NO_ROOM);
         }
         Ok(Answer::Copy { value: value.map(|expiry| Dumped { payload, expiry }), now: scopes.step.now.0, is_untracked })
     }

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_gateway::{ClientOffer, LinkBytes, Primary};
+use quorate_stdx::Mono;
 
-use crate::data::clients::claim::{Account, FREE_BYTES, Holdings, SMALL_BYTES, Side};
+use crate::data::clients::claim::{Account, Accounts, FREE_BYTES, Holdings, SMALL_BYTES, Side};
 use crate::data::clients::client::{Client, ClientId, Session};
 use crate::data::clients::durability::Held;
 use crate::data::mailbox::ThreadMessage;
@@ -19,6 +20,8 @@ use crate::data::network::worker::{SWEEP_INTERVAL, Worker};
 
 /// The longest time between two turns while room is short.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// Room that depends on other nodes usually becomes free within this time. Otherwise the nodes may wait for each other.
+const DEADLOCK_AFTER: Duration = Duration::from_millis(50);
 /// The most waiting clients that one turn serves.
 const CLIENTS_AT_ONCE: usize = 64;
 /// Many clients send a whole pipeline before they read. So one that waits for the room of its input has so many times as long to read.
@@ -30,6 +33,8 @@ pub(super) struct Line {
     holdings: Holdings,
     /// The part of them that waits for the other ends.
     dependent: Holdings,
+    /// Since when an offer has waited for room that depends on other nodes, while none was taken.
+    dependent_since: Accounts<Option<Mono>>,
     /// Room was short in the last turn.
     pub(super) is_used: bool,
     /// That turn has served a waiting client.
@@ -184,9 +189,12 @@ impl Worker {
 
     fn may_take(&mut self, offer: ClientOffer, account: Account, limit: usize) -> bool {
         let Some(client) = offer.client.and_then(|id| self.thread.client(id)) else { return true };
-        let Thread { data, presence, .. } = &mut self.thread;
+        let Thread { data, presence, now, .. } = &mut self.thread;
         let mut session = presence.session(&client);
-        if has_part_of_reply(&session) || data.memory.room.depends_on_others(account) {
+        let since = &mut self.line.dependent_since[account];
+        *since = data.memory.room.depends_on_others(account).then(|| since.unwrap_or(now.mono));
+        let is_deadlocked = since.take_if(|since| now.mono.since(*since) >= DEADLOCK_AFTER).is_some();
+        if has_part_of_reply(&session) || is_deadlocked {
             data.memory.room.end_wait(&mut session.claim, account.side());
             return true;
         }
