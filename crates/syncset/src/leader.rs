@@ -63,6 +63,8 @@ pub(crate) struct Leader {
     single_copy_since: Option<Mono>,
     /// The time of the last report.
     reported_at: Mono,
+    /// No witness is asked before this time.
+    next_search_at: Mono,
     /// The next renewal.
     next_beat_at: Mono,
     last_renewal: Renewal,
@@ -180,6 +182,7 @@ impl Leader {
             retired_until: BTreeMap::new(),
             single_copy_since: None,
             reported_at: now,
+            next_search_at: now,
             next_beat_at: now,
             last_renewal: Renewal { at: now, committed_end: Offset(0) },
             is_idle: false,

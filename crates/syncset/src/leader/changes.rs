@@ -14,7 +14,7 @@ use super::Leader;
 use super::zones::{self, Choice, Zone};
 use crate::core::Core;
 use crate::planted::Planted;
-use crate::timers::{ANSWER_VALIDITY, REPLACED_AFTER, REPLACED_URGENTLY_AFTER};
+use crate::timers::{ANSWER_VALIDITY, BEAT, REPLACED_AFTER, REPLACED_URGENTLY_AFTER};
 use crate::{Addr, MEMBERS_MAX, Membership, Replica, Request, SILENCE};
 
 /// A voter outside of the sync set.
@@ -304,7 +304,11 @@ impl Leader {
     }
 
     /// Asks witnesses whether they could vote, if one is needed.
-    pub(super) fn look_for_witnesses(&self, core: &mut Core, now: Mono) {
+    pub(super) fn look_for_witnesses(&mut self, core: &mut Core, now: Mono) {
+        // A question makes its receiver report. So leaders that search at once would multiply each other's questions.
+        if now < self.next_search_at {
+            return;
+        }
         let Membership { shard, voters, .. } = &self.membership;
         // A witness that has lost its votes has a new id, but still its old address.
         let is_voter_address =
@@ -317,6 +321,7 @@ impl Leader {
         let has_silent_spare =
             self.most_silent_spare(now).is_some_and(|spare| spare.silence >= self.voter_silence_limit(now));
         if wants_witness || has_silent_spare {
+            self.next_search_at = now + BEAT;
             for to in unused_witnesses {
                 core.send(to, Request::Ask { shard: *shard });
             }
@@ -330,18 +335,14 @@ mod tests {
 
     use super::*;
     use crate::answers::tests::{addr, id, membership, number};
-    use crate::{Config, PROMISE, Policy, Position, Reply, Saved, Verdict};
+    use crate::{Config, Output, PROMISE, Policy, Position, Reply, Saved, Verdict};
 
     /// `a` is elected with 100 bytes. Its member `b` is away, so nothing counts as committed. `c` has acknowledged `acked` bytes.
-    fn joins(acked: u64, planted: Option<Planted>) -> bool {
-        let now = Mono(1);
+    fn elect(now: Mono, acked: u64, planted: Option<Planted>) -> (Box<Leader>, Core) {
         let base = Membership { shard: id('f'), ..membership((1, 1), 'a', "ab", "abc") };
-        let core = &mut Core::new(
-            Config { id: id('a'), addr: addr('a'), policy: Policy::default(), planted },
-            Saved::default(),
-            0,
-            now,
-        );
+        let config = Config { id: id('a'), addr: addr('a'), policy: Policy::default(), planted };
+        let mut own_core = Core::new(config, Saved::default(), 0, now);
+        let core = &mut own_core;
         core.report.at = Some(Position { history: id('1'), end: Offset(100) });
         core.report.replicas = vec![Replica {
             id: id('c'),
@@ -361,10 +362,29 @@ mod tests {
         leader.on_saved(core, now);
         let verdict = Verdict::Accepted { stamp: now, stored: number(2, 2), promise: PROMISE };
         leader.on_replied(core, now, &addr('c'), &Reply { by: id('c'), term: 2, verdict });
+        (leader, own_core)
+    }
+
+    fn joins(acked: u64, planted: Option<Planted>) -> bool {
+        let now = Mono(1);
+        let (mut leader, mut core) = elect(now, acked, planted);
         for _ in 0..2 {
-            leader.on_report(core, now);
+            leader.on_report(&mut core, now);
         }
         leader.membership.sync.contains(&id('c'))
+    }
+
+    #[test]
+    fn witnesses_are_asked_once_a_beat_however_often_the_server_reports() {
+        let start = Mono(1);
+        let (mut leader, mut core) = elect(start, 99, None);
+        core.report.witnesses = vec![addr('d'), addr('e')];
+        let mut question_count = |now: Mono| {
+            leader.on_report(&mut core, now);
+            let is_question = |output: &Output| matches!(output, Output::Send { request: Request::Ask { .. }, .. });
+            std::iter::from_fn(|| core.pop_output()).filter(is_question).count()
+        };
+        assert_eq!([start, start, start + BEAT].map(&mut question_count), [2, 0, 2]);
     }
 
     #[test]
