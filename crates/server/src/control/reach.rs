@@ -2,6 +2,7 @@
 //! judges the results. Each attempt has a thread of its own, so that a silent node delays no other.
 
 pub mod login;
+mod probers;
 pub mod readiness;
 mod service;
 
@@ -22,6 +23,7 @@ use quorate_node::service::{RETURN_TICK, Verdict};
 use quorate_resp::Reply;
 use quorate_syncset::Addr;
 
+use self::probers::Probers;
 use crate::control::server::Server;
 use crate::data::forward::login::{Credentials, Secrets};
 use crate::data::forward::topology::followed;
@@ -59,10 +61,11 @@ pub fn start(server: &Arc<Server>) -> io::Result<()> {
     let mut service = service::Driver::default();
     // The first client must get the truth, too.
     service.step(&server, &peers(&server));
+    let probers = Probers::new();
     let run = move || {
         while !server.stopping.load(Ordering::Acquire) {
             let peers = peers(&server);
-            begin_due_attempts(&server, &peers);
+            begin_due_attempts(&server, &peers, &probers);
             service.step(&server, &peers);
             std::thread::sleep(if server.service.verdict() == Verdict::Serves { PROBE_TICK } else { RETURN_TICK });
         }
@@ -115,7 +118,7 @@ pub fn unreached_primary(server: &Server) -> Option<Peer> {
     })
 }
 
-fn begin_due_attempts(server: &Arc<Server>, peers: &[Peer]) {
+fn begin_due_attempts(server: &Arc<Server>, peers: &[Peer], probers: &Probers) {
     let addresses: HashSet<&Address> = peers.iter().map(|peer| &peer.address).collect();
     let is_of_other_shard = |peer: &Peer| peer.view.as_ref().is_some_and(|view| !view.is_of_our_shard);
     let other_count = peers.iter().filter(|peer| is_of_other_shard(peer)).count();
@@ -138,8 +141,8 @@ fn begin_due_attempts(server: &Arc<Server>, peers: &[Peer]) {
             }
             follow_own_address(&server);
         };
-        match std::thread::Builder::new().name("probe".to_owned()).spawn(run) {
-            Ok(_) => contact.on_begun(now),
+        match probers.begin(Box::new(run)) {
+            Ok(()) => contact.on_begun(now),
             Err(error) => log::verbose(&format!("Can't start a thread to try {}: {error}", peer.address)),
         }
     }
