@@ -209,7 +209,7 @@ fn connect(
     Ok(load)
 }
 
-fn bounds(effort: &Effort) -> Bounds {
+pub(super) fn bounds(effort: &Effort) -> Bounds {
     Bounds { warmup: effort.window.min(Duration::from_secs(2)) / 5, window: effort.window, requests: u64::MAX }
 }
 

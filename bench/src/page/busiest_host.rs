@@ -3,18 +3,19 @@
 //! On separate machines, that host limits a store, and shared cores don't distort its CPU time much. The store's clients use the
 //! proxy. Those of Redis divide their pipelines among the primaries, as a cluster client does.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
 use super::table::Table;
 use crate::cases::{Batch, Reply, Walk};
-use crate::load::{Bounds, Load};
+use crate::load::Load;
 use crate::options::Effort;
 use crate::server::{Kind, Launcher};
 use crate::stats::Samples;
-use crate::store::MOST_KEYS;
 use crate::store::deployment::{Deployment, SHARD_TAGS};
+use crate::store::{MOST_KEYS, bounds};
 use crate::transport::Endpoint;
 
 const COLUMNS: [&str; 4] =
@@ -34,19 +35,43 @@ struct Pipeline<'p> {
 }
 
 /// The clients at one port.
-struct Clients {
-    load: Load,
+struct Clients<'d> {
+    endpoint: &'d Endpoint,
     count: usize,
-    pipeline_len: usize,
+    requests: Vec<String>,
+    key_count: u64,
 }
 
-impl Clients {
-    /// Works for one round, and returns the number of requests.
-    fn work(&mut self, effort: &Effort) -> Result<u64> {
-        let bounds = Bounds { warmup: Duration::ZERO, window: effort.window, requests: u64::MAX };
-        let window = self.load.measure(bounds, || Ok(Duration::ZERO))?;
-        // Each client finishes one pipeline after the window.
-        Ok((window.requests + self.count as u64) * self.pipeline_len as u64)
+/// The figures of a round, for one second.
+struct Rates {
+    requests: f64,
+    /// In microseconds.
+    busiest_cpu_time: f64,
+}
+
+impl Clients<'_> {
+    fn connect(&self, deployment: &Deployment, keys: Walk) -> Result<Load> {
+        let text = self.requests.join(" ; ");
+        let reply = Reply::Several(text.split(" ; ").count());
+        let endpoints = std::slice::from_ref(self.endpoint);
+        Load::logged_in(endpoints, self.count, &deployment.password, Batch::new(&text, 1, keys), reply)
+    }
+
+    fn work(&self, deployment: &Deployment, effort: &Effort) -> Result<Rates> {
+        let mut load = self.connect(deployment, Walk::scattered(self.key_count))?;
+        let readings = RefCell::new(Vec::new());
+        let read_cpu_times = || {
+            readings.borrow_mut().push(deployment.cpu_times()?);
+            Ok(Duration::ZERO)
+        };
+        let window = load.measure(bounds(effort), read_cpu_times)?;
+        let readings = readings.into_inner();
+        let used = readings[1].iter().zip(&readings[0]).map(|(after, before)| after.saturating_sub(*before));
+        let seconds = window.elapsed.as_secs_f64();
+        Ok(Rates {
+            requests: (window.requests * self.requests.len() as u64) as f64 / seconds,
+            busiest_cpu_time: used.max().unwrap_or_default().as_secs_f64() * 1e6 / seconds,
+        })
     }
 }
 
@@ -68,12 +93,13 @@ pub(super) fn cpu_times(launcher: &Launcher, effort: &Effort) -> Result<Table> {
     for (kind, shards) in [(Kind::Quorate, 1), (Kind::Quorate, 3), (Kind::Redis, 1), (Kind::Redis, 3)] {
         let deployment = Deployment::start(launcher, kind, shards).with_context(|| kind.name())?;
         let fill = Pipeline { len: 999, ..single };
-        for Clients { mut load, .. } in connect(&deployment, &fill, Walk::ascending, effort)? {
-            load.exactly(effort.keys.min(MOST_KEYS).div_ceil(fill.len as u64))?;
+        for clients in clients_of(&deployment, &fill, effort) {
+            let pipeline_count = clients.key_count.div_ceil(clients.requests.len() as u64);
+            clients.connect(&deployment, Walk::ascending(clients.key_count))?.exactly(pipeline_count)?;
         }
         for (pipeline, row) in pipelines.iter().zip(&mut rows) {
             let is_refused = pipeline.spans_slots && deployment.is_redis_cluster();
-            let cost = if is_refused { None } else { Some(median_cost(&deployment, pipeline, effort)?) };
+            let cost = if is_refused { None } else { median_cost(&deployment, pipeline, effort)? };
             row.push(cost);
         }
     }
@@ -84,56 +110,45 @@ pub(super) fn cpu_times(launcher: &Launcher, effort: &Effort) -> Result<Table> {
     Ok(table)
 }
 
-/// In microseconds.
-fn median_cost(deployment: &Deployment, pipeline: &Pipeline<'_>, effort: &Effort) -> Result<f64> {
-    let mut loads = connect(deployment, pipeline, Walk::scattered, effort)?;
+/// In microseconds. `None` if each round has ended before its first reply.
+fn median_cost(deployment: &Deployment, pipeline: &Pipeline<'_>, effort: &Effort) -> Result<Option<f64>> {
+    let all = clients_of(deployment, pipeline, effort);
     let mut costs = Samples::default();
     for _ in 0..effort.rounds {
-        let before = deployment.cpu_times()?;
-        let request_count = std::thread::scope(|scope| -> Result<u64> {
-            let threads = Vec::from_iter(loads.iter_mut().map(|clients| scope.spawn(|| clients.work(effort))));
-            threads.into_iter().map(|thread| thread.join().expect("a load doesn't panic")).sum()
+        let rates = std::thread::scope(|scope| -> Result<Vec<Rates>> {
+            let threads = Vec::from_iter(all.iter().map(|clients| scope.spawn(|| clients.work(deployment, effort))));
+            threads.into_iter().map(|thread| thread.join().expect("a load doesn't panic")).collect()
         });
-        let request_count = request_count.with_context(|| pipeline.name.to_owned())?;
-        let used = deployment.cpu_times()?.into_iter().zip(before).map(|(after, before)| after.saturating_sub(before));
-        costs.push(used.max().unwrap_or_default().as_secs_f64() * 1e6 / request_count as f64);
+        let rates = rates.with_context(|| pipeline.name.to_owned())?;
+        let requests: f64 = rates.iter().map(|rates| rates.requests).sum();
+        if requests > 0.0 {
+            costs.push(rates[0].busiest_cpu_time / requests);
+        }
     }
-    Ok(costs.median())
+    Ok(costs.iter().next().map(|_| costs.median()))
 }
 
-fn connect(
-    deployment: &Deployment,
-    pipeline: &Pipeline<'_>,
-    walk: fn(u64) -> Walk,
-    effort: &Effort,
-) -> Result<Vec<Clients>> {
+fn clients_of<'d>(deployment: &'d Deployment, pipeline: &Pipeline<'_>, effort: &Effort) -> Vec<Clients<'d>> {
     let key_count = effort.keys.min(MOST_KEYS);
-    let open = |endpoint: &Endpoint, clients: usize, requests: &[&str], keys: Walk| -> Result<Clients> {
-        let text = requests.join(" ; ");
-        let reply = Reply::Several(text.split(" ; ").count());
-        let batch = Batch::new(&text, 1, keys);
-        let load = Load::logged_in(std::slice::from_ref(endpoint), clients, &deployment.password, batch, reply)?;
-        Ok(Clients { load, count: clients, pipeline_len: requests.len() })
-    };
-    let clients = CLIENTS_PER_SHARD * deployment.shards();
+    let count = CLIENTS_PER_SHARD * deployment.shards();
     if !deployment.is_redis_cluster() {
-        let mut requests = vec![pipeline.request; pipeline.len];
+        let mut requests = vec![pipeline.request.to_owned(); pipeline.len];
         if pipeline.has_shared_key {
-            requests[pipeline.len - 1] = "SET last $value";
+            requests[pipeline.len - 1] = "SET last $value".to_owned();
         }
-        return Ok(vec![open(deployment.entrance(), clients, &requests, walk(key_count))?]);
+        return vec![Clients { endpoint: deployment.entrance(), count, requests, key_count }];
     }
-    let mut loads = Vec::new();
+    let mut all = Vec::new();
     for (shard, tag) in SHARD_TAGS.iter().enumerate() {
         let request = pipeline.request.replace("$key", &format!("$numbered:{tag}:"));
-        let shared = format!("SET {tag}last $value");
-        let mut requests = vec![&*request; (pipeline.len / SHARD_TAGS.len()).max(1)];
+        let mut requests = vec![request; (pipeline.len / SHARD_TAGS.len()).max(1)];
         if pipeline.has_shared_key && shard == 0 {
-            requests.push(&shared);
+            requests.push(format!("SET {tag}last $value"));
         }
         // A single request is at one primary at a time.
-        let clients = if pipeline.len == 1 { CLIENTS_PER_SHARD } else { clients };
-        loads.push(open(&deployment.hosts[shard], clients, &requests, walk(key_count / SHARD_TAGS.len() as u64))?);
+        let count = if pipeline.len == 1 { CLIENTS_PER_SHARD } else { count };
+        let key_count = key_count / SHARD_TAGS.len() as u64;
+        all.push(Clients { endpoint: &deployment.hosts[shard], count, requests, key_count });
     }
-    Ok(loads)
+    all
 }
