@@ -70,8 +70,10 @@ impl<'a> ReplyWriter<'a> {
             self.out.resize(used.max(self.limit + 1), 0);
             return false;
         }
-        let doubled = (2 * self.out.capacity()).min(self.limit.saturating_add(more));
-        self.out.reserve_exact(doubled.max(used + len + more) - used);
+        // A move needs the old and the new memory at once, so a buffer moves for the last time below half of its limit.
+        let doubled = 2 * self.out.capacity();
+        let capacity = if doubled > self.limit / 2 { self.limit.saturating_add(more) } else { doubled };
+        self.out.reserve_exact(capacity.max(used + len + more) - used);
         true
     }
 
@@ -422,6 +424,15 @@ mod tests {
                     assert!(is_cut && out.capacity() <= limit + DOUBLE + FRAME, "kind {kind}, limit {limit}");
                 }
             }
+        }
+    }
+
+    #[test]
+    fn a_buffer_with_more_than_half_of_its_limit_never_moves() {
+        let mut out = Vec::new();
+        for _ in 0..100 {
+            ReplyWriter::within(&mut out, Protocol::Resp2, 38_000).bulk(&[b'x'; 500]);
+            assert!(out.len() <= 19_000 || out.capacity() >= 38_000, "{} of {}", out.len(), out.capacity());
         }
     }
 
