@@ -22,15 +22,16 @@ fn head(titles: &[&str]) -> String {
 fn the_generated_pages_say_what_the_program_says() {
     crate::assemble_server();
     let pages = [
-        ("command-line.md", command_line::page()),
-        ("commands.md", commands::page()),
-        ("sentinel-directives.md", sentinel::page()),
+        ("docs/command-line.md", command_line::page()),
+        ("docs/commands.md", commands::page()),
+        ("docs/sentinel-directives.md", sentinel::page()),
+        ("crates/topology/src/activity/replicated.txt", commands::replicated()),
     ];
     for (name, page) in pages {
-        let path = format!("{}/../../docs/{name}", env!("CARGO_MANIFEST_DIR"));
+        let path = format!("{}/../../{name}", env!("CARGO_MANIFEST_DIR"));
         if std::env::var_os("UPDATE_DOCS").is_some() {
             std::fs::write(&path, &page).unwrap();
         }
-        assert!(std::fs::read_to_string(&path).unwrap() == page, "docs/{name} is out of date: run {UPDATE}");
+        assert!(std::fs::read_to_string(&path).unwrap() == page, "{name} is out of date: run {UPDATE}");
     }
 }

@@ -19,21 +19,13 @@ const OVERHEAD: &str = "asking auth client cluster command config eventlog funct
                         migrate ping psync pubsub readonly replconf restore restore-asking role select slowlog sync syncset";
 
 /// Commands that a replica gets from its primary. They are work for clients of the primary. This crate knows no table of
-/// commands, so an outside test compares the list with `@write`.
-const REPLICATED: &str = "append bitfield bitop blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin copy decr decrby del \
-                          delex delifeq exec expire expireat flushall flushdb geoadd georadius georadiusbymember geosearchstore \
-                          getdel getex getset hdel hexpire hexpireat hgetdel hgetex hincrby hincrbyfloat hmset hpersist hpexpire \
-                          hpexpireat hset hsetex hsetnx incr incrby incrbyfloat increx linsert lmove lmpop lpop lpush lpushx lrem \
-                          lset ltrim move mset msetex msetnx multi persist pexpire pexpireat pfadd pfdebug pfmerge psetex publish \
-                          rename renamenx rpop rpoplpush rpush rpushx sadd sdiffstore set setbit setex setnx setrange sinterstore \
-                          smove sort spop spublish srem sunionstore swapdb trimslots unlink xack xackdel xadd xautoclaim xcfgset \
-                          xclaim xdel xdelex xgroup xidmprecord xnack xreadgroup xsetid xtrim zadd zdiffstore zincrby zinterstore \
-                          zmpop zpopmax zpopmin zrangestore zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore";
+/// commands, so the list is generated with the reference.
+const REPLICATED: &str = include_str!("activity/replicated.txt");
 
 /// `command` is a name in lower case, such as `get` or `client|list`.
 pub fn is_work_for_clients(command: &str, is_replica: bool) -> bool {
     let name = command.split('|').next().unwrap_or_default();
-    let is_in = |list: &str| list.split(' ').any(|other| other == name);
+    let is_in = |list: &str| list.split_ascii_whitespace().any(|other| other == name);
     !(is_in(OVERHEAD) || is_replica && is_in(REPLICATED))
 }
 

@@ -1,6 +1,6 @@
 //! docs/commands.md, from the texts of COMMAND DOCS, DEBUG HELP and SENTINEL HELP.
 
-use quorate_commands::{Group, Spec};
+use quorate_commands::{Flags, Group, Spec};
 use quorate_server::admin::command::arguments::syntax;
 use quorate_server::admin::debug;
 use quorate_server::data::table::table;
@@ -56,6 +56,19 @@ pub(super) fn page() -> String {
         "\n## Sentinel\n\nA Sentinel has the subcommands of SENTINEL below. Of a server's commands, it has these:\n\n";
     page += &shared.chunks(10).map(|names| names.join(", ")).collect::<Vec<_>>().join(",\n");
     page + ".\n\n" + &subcommands("SENTINEL", &sentinel::HELP[1..], sentinel::subcommands())
+}
+
+/// The names of the commands that a primary may send to its replicas, one a line.
+pub(super) fn replicated() -> String {
+    let mut names = vec!["exec", "multi", "publish", "spublish"];
+    for command in table().commands() {
+        let mut family = std::iter::once(command).chain(&command.subcommands);
+        if family.any(|member| member.spec.flags.has(Flags::WRITE)) {
+            names.push(&command.full_name);
+        }
+    }
+    names.sort_unstable();
+    names.join("\n") + "\n"
 }
 
 fn described(name: &str, spec: &Spec) -> String {

@@ -160,14 +160,6 @@ fn commands_are_described_as_newer_servers_describe_them() {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
-#[test]
-fn the_tools_count_no_write_as_the_work_of_a_replica() {
-    let writes = sorted(&Server::start(&[]).connect().reply("ACL CAT write"));
-    assert!(writes.contains("xnack"));
-    let counted = Vec::from_iter(writes.iter().filter(|name| quorate_topology::is_work_for_clients(name, true)));
-    assert!(counted.is_empty(), "{counted:?}");
-}
-
 const CALLS: &[&str] = &[
     "GET a",
     "SET a b",
