@@ -209,20 +209,11 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued]) {
     for queued in queue {
         let words = queued.words();
         let args = Args::new(&words);
-        let Runner::Data(run) = queued.command.runner else { unreachable!("only plain commands come here") };
         if let Some(error) = denied(data, cx.client, session, queued.command, args) {
             write_error(cx.out, cx.out.len(), &error, &local.stats);
             continue;
         }
-        let job = Job {
-            spec: queued.command.spec,
-            run,
-            args,
-            db: session.db,
-            protocol: session.protocol,
-            origin: nested(cx.origin),
-            output_limit: cx.output_limit,
-        };
+        let job = plain_job(queued, args, session, nested(cx.origin), cx.output_limit);
         let started = local.ticker.now();
         let end = run_data(&mut view, local, &job, cx.out);
         if session.tracking.is_some() {
@@ -247,6 +238,11 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued]) {
         blocked::serve_later(data, local, cx.access.reborrow(), cx.scope, later);
     }
     local.effects.clear();
+}
+
+fn plain_job<'a>(queued: &Queued, args: Args<'a>, session: &Session, origin: Origin, output_limit: usize) -> Job<'a> {
+    let Runner::Data(run) = queued.command.runner else { unreachable!("only plain commands come here") };
+    Job { spec: queued.command.spec, run, args, db: session.db, protocol: session.protocol, origin, output_limit }
 }
 
 /// Logs the effects of a transaction with its receipt, or with the record of its share. Its slots are still locked.

@@ -13,8 +13,8 @@ pub(super) const TOO_LARGE: &str =
     "ERR The request would copy more than 64 MiB between shards, and was not done. Give its keys the same hash tag";
 pub(super) const NO_ROOM: &str = "ERR The request would copy more between shards than memory-limit has room for, and was not done. \
     Give its keys the same hash tag";
-pub(super) const REPLY_TOO_LONG: &str = "ERR The reply would exceed the client's output limit, maxmemory-clients or the room in memory-limit, so the request was not done. \
-    Ask for less at a time";
+pub(super) const REPLY_TOO_LONG: &str = "ERR The reply would exceed the client's output limit, maxmemory-clients \
+    or the room in memory-limit, so the request was not done. Ask for less at a time";
 pub(super) const MALFORMED: &str =
     "ERR Two nodes don't understand each other's transactions. Give them the same version and databases";
 
