@@ -76,7 +76,7 @@ fn buffers_of_clients_evict_no_key_and_a_late_reader_gets_all_replies() {
         let mut operator = connect(&shop, host, NORMAL);
         let mut late_reader = send(&shop, host, &"GET page\r\nINCR turn\r\n".repeat(300));
         let huge_reply = format!("MGET{}\r\n", " page".repeat(100));
-        let unfinished = format!("*2\r\n$4\r\nECHO\r\n$30000000\r\n{}", page.repeat(90));
+        let unfinished = format!("*2\r\n$4\r\nECHO\r\n$24000000\r\n{}", page.repeat(90));
         let queued = format!("MULTI\r\n{}", format!("*2\r\n$4\r\nECHO\r\n${PAGE_BYTES}\r\n{page}\r\n").repeat(90));
         for requests in [huge_reply, unfinished, queued] {
             let careless = send(&shop, host, &requests);
