@@ -2,6 +2,7 @@
 
 use crate::client::driver::ClientId;
 use crate::client::links::{Links, OWN};
+use crate::client::session::{ClientSession, Task};
 use crate::wire::frame::PING_STREAM;
 use crate::wire::message::Message;
 
@@ -22,6 +23,26 @@ pub struct LinkBytes {
     pub large_requests: usize,
     pub large_replies: usize,
     pub small_replies: usize,
+}
+
+impl ClientSession {
+    /// Whether its part of a read has come ahead of this offer.
+    pub fn has_ended_part(&self, offer: ClientOffer) -> bool {
+        let Task::Reading(reading) = &self.task else { return false };
+        reading.shares.iter().all(|share| share.remote != Some(offer.stream))
+    }
+
+    /// The driver takes an offer without room. If that doesn't complete a read, the round keeps no replies, and is repeated.
+    pub fn on_taken_without_room(&mut self, offer: ClientOffer) {
+        let Task::Reading(reading) = &mut self.task else { return };
+        let awaits_others = reading.shares.iter().any(|share| share.remote.is_some_and(|it| it != offer.stream));
+        if awaits_others {
+            reading.is_disturbed = true;
+            for share in &mut reading.shares {
+                share.replies = Vec::new();
+            }
+        }
+    }
 }
 
 impl Links {

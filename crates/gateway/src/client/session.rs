@@ -582,7 +582,7 @@ pub(crate) struct Reading {
     pub(crate) requests: Vec<PlannedRead>,
     pub(crate) shares: Vec<ReadShare>,
     pub(crate) round_count: u32,
-    /// An owner has found a write in this round.
+    /// An owner has found a write in this round, or its replies have no room.
     pub(crate) is_disturbed: bool,
     pub(crate) has_failed: bool,
 }

@@ -77,6 +77,20 @@ fn the_parts_of_replies_from_two_shards_never_wait_for_each_other() {
 }
 
 #[test]
+fn the_parts_of_replies_stay_within_the_budget_if_they_are_uneven_or_a_shard_is_silent() {
+    let scene = |entry, form, incident| {
+        let work = Work::Reads { clients: 240, bytes: 1_000_000, form, pace: Pace::Slow };
+        Scene { loads: vec![Load { entry, work }], incident }
+    };
+    let scenes = vec![
+        scene(Entry::Proxy, Form::Spread, Incident::SilentPrimary),
+        scene(Entry::Proxy, Form::Skewed, Incident::None),
+        scene(Entry::Primary, Form::Skewed, Incident::None),
+    ];
+    play(&Story { shard_count: 2, fill_percent: 45, scenes });
+}
+
+#[test]
 fn a_hash_of_most_of_the_keys_is_renamed_and_saved_beside_a_backup() {
     let load = Load { entry: Entry::Proxy, work: Work::Collection { bytes: 100_000_000 } };
     play(&Story {

@@ -6,6 +6,8 @@
 //! A client may need more while it holds some, as for a transaction or a pipeline. If such clients block each other, the oldest one is
 //! *favoured*: it never waits until its request is done.
 //!
+//! A client with the first parts of a reply from several shards waits in no line, but such clients fill their account at most twice.
+//!
 //! Two nodes may also fill their room with work for each other. So a node takes one more offer whenever all of that room has depended on
 //! other nodes for a while.
 
@@ -179,6 +181,13 @@ impl Room {
         let ticket = claim.ticket.map_or(u64::MAX, |ticket| ticket.number);
         let is_first = line.queues[account].keys().next().is_none_or(|first| *first >= ticket);
         (fits && is_first) || line.favoured.is_some_and(|favoured| favoured.ticket == ticket)
+    }
+
+    /// The same for a client that holds the first parts of a reply.
+    pub fn has_room_for_part(&self, claim: &Claim, need: Need) -> bool {
+        let Need { account, bytes } = need;
+        let held = self.held(account);
+        held <= claim.holdings[account] || held.saturating_add(bytes) <= self.share(account).saturating_mul(2)
     }
 
     /// Whether a newcomer would have to wait in this account.

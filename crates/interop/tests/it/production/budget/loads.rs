@@ -235,10 +235,11 @@ impl Clients {
                 application.send(&[Text("SET"), Text("{a}value"), Value(bytes)])?;
                 1
             }
-            Form::Arguments | Form::Spread => {
+            Form::Arguments | Form::Spread | Form::Skewed => {
                 let mut words = vec![Text("MSET")];
                 for index in 0..piece_count {
-                    let is_elsewhere = form == Form::Spread && index % 2 == 1;
+                    let is_elsewhere =
+                        if form == Form::Spread { index % 2 == 1 } else { form == Form::Skewed && index == 0 };
                     words.extend([Text(if is_elsewhere { "{b}piece" } else { "{a}piece" }), Value(PIECE_BYTES)]);
                 }
                 application.send(&words)?;
@@ -294,6 +295,7 @@ impl Clients {
             }
             Form::Arguments => application.say(&format!("MGET{}", " {a}piece".repeat(piece_count))),
             Form::Spread => application.say(&format!("MGET{}", " {a}piece {b}piece".repeat(piece_count / 2))),
+            Form::Skewed => application.say(&format!("MGET {{b}}piece{}", " {a}piece".repeat(piece_count - 1))),
             Form::Transaction => {
                 application.say(&format!("MULTI\r\n{}EXEC", "GET {a}piece\r\n".repeat(piece_count)));
                 return Ok(piece_count + 2);

@@ -64,6 +64,8 @@ pub(super) enum Form {
     Arguments,
     /// The same on all shards.
     Spread,
+    /// A small value at one shard, and the rest at the other one.
+    Skewed,
     /// Many commands between MULTI and EXEC.
     Transaction,
     /// Many commands. The client sends them all before it reads.
@@ -123,8 +125,8 @@ impl Scene {
 
 impl Work {
     fn draw(rng: &mut Rng) -> Work {
-        use Form::{Arguments, LongPipeline, Pipeline, Script, Spread, Transaction};
-        let form = one_of(rng, &[Pipeline, Pipeline, Script, Arguments, Spread, Transaction, LongPipeline]);
+        use Form::{Arguments, LongPipeline, Pipeline, Script, Skewed, Spread, Transaction};
+        let form = one_of(rng, &[Pipeline, Skewed, Script, Arguments, Spread, Transaction, LongPipeline]);
         let largest = if form == Transaction { 4 * MB } else { 8 * MB };
         let bytes = one_of(rng, &[100 * KB, MB, 3 * MB, largest]);
         let clients = (LOAD_BYTES / bytes).min(500);

@@ -166,7 +166,9 @@ impl Worker {
 
     #[cold]
     fn take_offers(&mut self) {
-        let replies = self.thread.net.links.gateway.find_offers();
+        let mut replies = self.thread.net.links.gateway.find_offers();
+        // These free room, so they come first.
+        replies.sort_by_cached_key(|offer| !self.continues_reply(*offer));
         let requests = self.thread.net.links.primary.find_offers();
         self.claim_for_links();
         // A message may have smaller requests or replies before its large one.
@@ -189,19 +191,38 @@ impl Worker {
 
     fn may_take(&mut self, offer: ClientOffer, account: Account, limit: usize) -> bool {
         let Some(client) = offer.client.and_then(|id| self.thread.client(id)) else { return true };
+        let continues_reply = self.continues_reply(offer);
         let Thread { data, presence, now, .. } = &mut self.thread;
         let mut session = presence.session(&client);
+        let need = Need { account, bytes: offer.len };
+        if continues_reply && data.memory.room.has_room_for_part(&session.claim, need) {
+            self.line.dependent_since[account] = None;
+            data.memory.room.end_wait(&mut session.claim, account.side());
+            return true;
+        }
         let since = &mut self.line.dependent_since[account];
         *since = data.memory.room.depends_on_others(account).then(|| since.unwrap_or(now.mono));
         let is_deadlocked = since.take_if(|since| now.mono.since(*since) >= DEADLOCK_AFTER).is_some();
-        if has_part_of_reply(&session) || is_deadlocked {
+        if is_deadlocked {
+            if let Some(client_session) = session.client_session_mut() {
+                client_session.on_taken_without_room(offer);
+            }
             data.memory.room.end_wait(&mut session.claim, account.side());
+            client_memory::weigh(data, &client, &mut session);
             return true;
         }
         if session.claim.waits[account] {
             return false;
         }
-        offer.len > limit || self.ask_for_room(&client, Need { account, bytes: offer.len })
+        offer.len > limit || self.ask_for_room(&client, need)
+    }
+
+    /// Whether the offer's client has the reply of one shard, and waits for this one.
+    fn continues_reply(&mut self, offer: ClientOffer) -> bool {
+        let Some(client) = offer.client.and_then(|id| self.thread.client(id)) else { return false };
+        let session = self.thread.presence.session(&client);
+        let has_come_ahead = session.client_session().is_some_and(|it| it.has_ended_part(offer));
+        has_part_of_reply(&session) && !has_come_ahead
     }
 
     /// Updates the room that the thread's links hold.
@@ -235,7 +256,7 @@ impl Worker {
         }
     }
 
-    /// Whether this is a remote session for a client of the same thread that has a part of its reply from another shard.
+    /// Whether this is a remote session for a client of the same thread that has a part of its reply from another shard, and may have more.
     pub(super) fn completes_reply(&mut self, remote: &Client) -> bool {
         let session = self.thread.presence.session(remote);
         let Some(own) = session.remote().filter(|remote| remote.link() == Primary::<Held>::OWN_LINK) else {
@@ -243,7 +264,12 @@ impl Worker {
         };
         let id = ClientId(own.client_id());
         let Some(client) = self.thread.client(id) else { return false };
-        has_part_of_reply(&self.thread.presence.session(&client))
+        let Thread { data, presence, .. } = &mut self.thread;
+        let session = presence.session(&client);
+        let room = &data.memory.room;
+        let need = Need { account: Account::LargeReplies, bytes: 1 };
+        let has_room = room.has_room_for_part(&session.claim, need) || room.depends_on_others(need.account);
+        has_part_of_reply(&session) && has_room
     }
 
     /// Closes the clients and links that keep their room from others, and have stalled. It runs at each sweep while room is short.
