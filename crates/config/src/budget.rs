@@ -50,6 +50,11 @@ impl MemoryBudget {
         unread <= self.limit / LAG_DIVISOR || used <= self.keys() + self.clients()
     }
 
+    /// Whether keys of this size leave no room for a reply that exceeds its half of the clients' part.
+    pub fn is_nearly_full(self, key_bytes: u64) -> bool {
+        key_bytes > self.keys() - self.clients() / 2
+    }
+
     fn part(self, percent: u64) -> u64 {
         self.limit / 100 * percent
     }

@@ -1,12 +1,13 @@
-//! Follows the memory of the machine or container, which an operator may change while the server runs.
+//! Follows the memory of the machine or container, which an operator may change while the server runs, and the part that keys take.
 
 use std::time::{Duration, Instant};
 
-use quorate_config::{Change, Conditions, machine, resized};
+use quorate_config::{Change, Conditions, MemoryBudget, machine, resized};
 use quorate_keyspace::Member;
 
 use crate::control::apply;
 use crate::control::server::Server;
+use crate::data::memory::evict;
 use crate::os::log;
 
 /// The kernel announces no new limit, so its files are read at this interval.
@@ -23,14 +24,31 @@ impl MemoryWatch {
     }
 
     pub(super) fn look(&mut self, server: &Server, member: &mut Member) {
-        if self.measured_at.elapsed() < INTERVAL || server.config.load().memory.limit == 0 {
+        if self.measured_at.elapsed() < INTERVAL {
             return;
         }
         self.measured_at = Instant::now();
+        follow_keys(server, member);
+        if server.config.load().memory.limit == 0 {
+            return;
+        }
         let Some(new) = machine::measure_memory() else { return };
         if let Some(old) = self.bytes.replace(new).filter(|old| *old != new) {
             member.exclusively(|_| resize(server, old, new));
         }
+    }
+}
+
+fn follow_keys(server: &Server, member: &mut Member) {
+    let published = server.published();
+    let key_bytes = || {
+        let uncounted = evict::uncounted(server, published.memory.max) + server.memory.of_clients();
+        server.memory.used().saturating_sub(uncounted)
+    };
+    let budget = MemoryBudget::of(server.config.load().memory.limit);
+    let is_nearly_full = budget.is_some_and(|budget| budget.is_nearly_full(key_bytes()));
+    if is_nearly_full != published.is_nearly_full {
+        member.exclusively(|_| server.publish(|published| published.is_nearly_full = is_nearly_full));
     }
 }
 

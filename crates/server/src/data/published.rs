@@ -110,6 +110,8 @@ pub struct Published {
     /// The buffers of clients don't count for `maxmemory`, and a client's requests wait until it reads its replies. That is so with
     /// a profile, unless nothing limits these buffers.
     pub isolates_clients: bool,
+    /// See [`quorate_config::MemoryBudget::is_nearly_full`].
+    pub is_nearly_full: bool,
     pub most_pending: MostPending,
     /// Whether none of the above can refuse a command of an authenticated client, as long as memory has room.
     pub gates_open: bool,
@@ -297,6 +299,7 @@ impl Published {
             output_limits: OutputLimits::default(),
             client_memory: None,
             isolates_clients: false,
+            is_nearly_full: false,
             most_pending: MostPending { evictable: usize::MAX, protected: usize::MAX },
             gates_open: true,
             cluster: None,
@@ -393,8 +396,12 @@ impl Published {
         let client_memory = config.clients.memory_max.bytes(config.memory.max);
         self.client_memory = client_memory.map(|limit| limit.max(CLIENT_MEMORY_MIN));
         self.isolates_clients = self.role == Role::Proxy || (config.has_profile() && self.client_memory.is_some());
-        self.most_pending =
-            MostPending { evictable: normal.at_once(self.client_memory), protected: normal.at_once(None) };
+    }
+
+    /// The most bytes that `maxmemory-clients` allows for one reply.
+    pub fn longest_reply(&self) -> Option<u64> {
+        let limit = self.client_memory?;
+        Some(if self.isolates_clients && self.is_nearly_full { limit / 2 } else { limit })
     }
 
     /// Whether a command must wait now. `writes` says whether it is a write.
@@ -461,6 +468,9 @@ impl Published {
     /// Recomputes the fields that follow from others. Call this before the state is published.
     pub fn settle(&mut self) {
         self.plain_settings = Settings { is_cluster_node: false, ..self.settings.clone() };
+        let normal = self.output_limits.normal;
+        self.most_pending =
+            MostPending { evictable: normal.at_once(self.longest_reply()), protected: normal.at_once(None) };
         self.needs_auth = !self.users.default_user().needs_no_login();
         self.gates_open = self.role == Role::Primary
             && self.loading == Loading::No

@@ -70,6 +70,16 @@ fn a_proxy_follows_the_limit_of_its_container() {
 }
 
 #[test]
+fn a_reply_exceeds_its_part_only_while_keys_leave_room() {
+    let Some(site) = Site::start(&Story { shard_count: 1, fill_percent: 0, scenes: Vec::new() }) else { return };
+    assert_eq!(site.try_write(1_000_000), None);
+    assert_eq!(site.try_read(30), None);
+    site.fill(92);
+    await_that("the reply is refused", || site.try_read(30).is_some_and(|error| error.contains("maxmemory-clients")));
+    assert_eq!(site.try_read(15), None);
+}
+
+#[test]
 fn the_parts_of_replies_from_two_shards_never_wait_for_each_other() {
     let work = Work::Reads { clients: 40, bytes: 3_000_000, form: Form::Spread, pace: Pace::Fast };
     let scene = Scene { loads: vec![Load { entry: Entry::Primary, work }], incident: Incident::None };

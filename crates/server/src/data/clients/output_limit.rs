@@ -62,7 +62,7 @@ pub fn name_of_limit(published: &Published) -> &'static str {
 
 /// The error in place of a reply that has exceeded `limit`; `None` if its client must be closed.
 pub fn error_for_cut(published: &Published, limit: usize) -> Option<Vec<u8>> {
-    let is_for_memory = published.isolates_clients && published.client_memory == Some(limit as u64);
+    let is_for_memory = published.isolates_clients && published.longest_reply() == Some(limit as u64);
     if !is_for_memory || published.output_limits.normal.at_once(None) == limit {
         return None;
     }

@@ -136,7 +136,7 @@ impl Site {
     }
 
     /// Writes to each shard until its keys take this part of `maxmemory`.
-    fn fill(&self, percent: usize) {
+    pub(super) fn fill(&self, percent: usize) {
         for host in self.primaries() {
             let mut node = self.shop.client_at(host, 6380);
             let mut application = Application::connect(self.shop.socket_address(host, 6379), &self.shop.password());
@@ -252,6 +252,14 @@ impl Site {
     pub(super) fn try_write(&self, bytes: usize) -> Option<String> {
         let mut application = Application::connect(self.proxy_address, &self.shop.password());
         application.send(&[Text("SET"), Text("value"), Value(bytes)]).unwrap();
+        application.hear(2).unwrap().error
+    }
+
+    /// The error of the primary for a reply with so many copies of the value of [`Site::try_write`], if there is one.
+    pub(super) fn try_read(&self, count: usize) -> Option<String> {
+        let address = self.shop.socket_address(self.primaries()[0], 6379);
+        let mut application = Application::connect(address, &self.shop.password());
+        application.say(&format!("MGET{}", " value".repeat(count)));
         application.hear(2).unwrap().error
     }
 
