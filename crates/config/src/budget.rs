@@ -50,6 +50,11 @@ impl MemoryBudget {
         unread <= self.limit / LAG_DIVISOR || used <= self.keys() + self.clients()
     }
 
+    /// The longest reply that a command may give a script at a server that uses `used` bytes. Lua needs up to three times as much again.
+    pub fn reply_for_script(self, used: u64) -> u64 {
+        (self.limit.saturating_sub(used) / 4).max(self.limit / 16)
+    }
+
     /// Whether keys of this size leave no room for a reply that exceeds its half of the clients' part.
     pub fn is_nearly_full(self, key_bytes: u64) -> bool {
         key_bytes > self.keys() - self.clients() / 2

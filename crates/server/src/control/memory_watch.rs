@@ -41,10 +41,7 @@ impl MemoryWatch {
 
 fn follow_keys(server: &Server, member: &mut Member) {
     let published = server.published();
-    let key_bytes = || {
-        let uncounted = evict::uncounted(server, published.memory.max) + server.memory.of_clients();
-        server.memory.used().saturating_sub(uncounted)
-    };
+    let key_bytes = || server.memory.without_clients().saturating_sub(evict::uncounted(server, published.memory.max));
     let budget = MemoryBudget::of(server.config.load().memory.limit);
     let is_nearly_full = budget.is_some_and(|budget| budget.is_nearly_full(key_bytes()));
     if is_nearly_full != published.is_nearly_full {

@@ -44,6 +44,7 @@ use self::links::{Purpose, Received};
 use self::query::Message;
 use self::runner::Results;
 use self::work::{Product, Work};
+use crate::data::memory::spanning;
 use crate::data::txn::{Event, Inbox, Job, Postponed};
 use crate::persist::Storage;
 
@@ -228,7 +229,11 @@ impl Driver {
 
     fn on_event(&mut self, event: Event) {
         match event {
-            Event::Job(job) => {
+            Event::Job(mut job) => {
+                if std::mem::take(&mut job.lacks_room) {
+                    let running_count = self.node.works.len().saturating_sub(self.blocked.len());
+                    job.limit = job.limit.min(spanning::first_reply_bytes(&self.node.server, running_count));
+                }
                 let request = RequestId(self.node.next_serial());
                 self.node.works.insert(request, Work::new(*job));
                 self.begin(request);

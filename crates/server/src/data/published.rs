@@ -14,6 +14,7 @@ use quorate_stdx::{Mono, Rng, UnixMs};
 use quorate_values::Limits;
 
 use self::disk_room::DiskRoom;
+use crate::data::clients::claim::first_reply_bytes;
 use crate::data::routing::Routing;
 use crate::data::stats::hot_keys::HotKeys;
 use crate::data::stats::slot_load::{Load, SlotLoad};
@@ -113,6 +114,8 @@ pub struct Published {
     /// See [`quorate_config::MemoryBudget::is_nearly_full`].
     pub is_nearly_full: bool,
     pub most_pending: MostPending,
+    /// See [`first_reply_bytes`]; `usize::MAX` if nothing waits for room.
+    pub first_reply_bytes: usize,
     /// Whether none of the above can refuse a command of an authenticated client, as long as memory has room.
     pub gates_open: bool,
     /// The slot map; `None` outside a cluster.
@@ -300,6 +303,7 @@ impl Published {
             client_memory: None,
             isolates_clients: false,
             is_nearly_full: false,
+            first_reply_bytes: usize::MAX,
             most_pending: MostPending { evictable: usize::MAX, protected: usize::MAX },
             gates_open: true,
             cluster: None,
@@ -396,6 +400,8 @@ impl Published {
         let client_memory = config.clients.memory_max.bytes(config.memory.max);
         self.client_memory = client_memory.map(|limit| limit.max(CLIENT_MEMORY_MIN));
         self.isolates_clients = self.role == Role::Proxy || (config.has_profile() && self.client_memory.is_some());
+        let room = self.client_memory.filter(|_| self.isolates_clients);
+        self.first_reply_bytes = room.map_or(usize::MAX, first_reply_bytes);
     }
 
     /// The most bytes that `maxmemory-clients` allows for one reply.

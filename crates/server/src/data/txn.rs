@@ -17,7 +17,7 @@ use quorate_keyspace::{Db, Slot, SlotSet, Ticket};
 use quorate_txn::{Ledger, Record};
 
 use self::hot_keys::HotKeys;
-pub use self::job::{Asker, Call, InDoubt, Job, JobKind, Spanned, Watched};
+pub use self::job::{Asker, Call, GIVEN_UP, InDoubt, Job, JobKind, Spanned, Watched};
 use self::remote_sessions::RemoteSessions;
 pub use self::remote_sessions::{KnownRemote, KnownWatch};
 use crate::data::clients::id::ClientId;

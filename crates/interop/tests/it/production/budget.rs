@@ -87,17 +87,18 @@ fn the_parts_of_replies_from_two_shards_never_wait_for_each_other() {
 }
 
 #[test]
-fn the_parts_of_replies_stay_within_the_budget_if_they_are_uneven_or_a_shard_is_silent() {
-    let scene = |entry, form, incident| {
-        let work = Work::Reads { clients: 240, bytes: 1_000_000, form, pace: Pace::Slow };
+fn long_replies_stay_within_the_budget_on_several_threads_and_from_several_shards() {
+    let scene = |entry, (clients, bytes), form, incident| {
+        let work = Work::Reads { clients, bytes, form, pace: Pace::Slow };
         Scene { loads: vec![Load { entry, work }], incident }
     };
     let scenes = vec![
-        scene(Entry::Proxy, Form::Spread, Incident::SilentPrimary),
-        scene(Entry::Proxy, Form::Skewed, Incident::None),
-        scene(Entry::Primary, Form::Skewed, Incident::None),
+        scene(Entry::Proxy, (240, 1_800_000), Form::Spread, Incident::SilentPrimary),
+        scene(Entry::Proxy, (100, 3_000_000), Form::SpreadPipeline, Incident::None),
+        scene(Entry::Primary, (100, 3_000_000), Form::Skewed, Incident::None),
+        scene(Entry::Primary, (8, 36_000_000), Form::Arguments, Incident::None),
     ];
-    play(&Story { shard_count: 2, fill_percent: 45, scenes });
+    play(&Story { shard_count: 2, fill_percent: 60, scenes });
 }
 
 #[test]

@@ -19,7 +19,9 @@ use quorate_txn::{Host as _, Outcome, RequestId};
 
 use super::host::Node;
 use super::links::Purpose;
-use super::query::{Key, Message, StreamVersion, Version, Wait, WaiterId, borrowed, error_reply, number_of};
+use super::query::{
+    Key, Message, StreamVersion, TOO_LONG_HEAD, Version, Wait, WaiterId, borrowed, error_reply, number_of,
+};
 use super::runner::exec;
 use super::work::{Attempt, Product, Work};
 use crate::data::mailbox::ThreadMessage;
@@ -71,6 +73,17 @@ impl Blocked {
         let earlier = self.waiting.remove(&request);
         let work = node.works.get_mut(&request).expect("a request doesn't end while it runs");
         let counters = &server.txn.counters;
+        let is_too_long = matches!(&outcome, Outcome::Refused(reply) if reply.starts_with(TOO_LONG_HEAD));
+        if is_too_long && work.job.limit < work.job.longest_reply {
+            let job = Box::new(Job::clone(&work.job));
+            node.works.remove(&request);
+            let worker = job.worker;
+            server.send_to_worker(
+                worker,
+                ThreadMessage::Spanned { client: job.client, spanned: Spanned::NeedsRoom(job) },
+            );
+            return;
+        }
         let is_here = matches!(work.attempt, Attempt::Here(..));
         let counter = match &outcome {
             Outcome::Refused(reply) if reply.starts_with(b"-") => &counters.refused,
@@ -93,6 +106,10 @@ impl Blocked {
         waiting.timeout = earlier.map_or(waiting.timeout, |earlier| earlier.timeout);
         self.waiting.insert(request, waiting);
         self.renew(node, request);
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.waiting.len()
     }
 
     /// An owner has answered a wait. Returns whether the request must run again.

@@ -22,14 +22,13 @@ use super::store::Store;
 use super::work::{Attempt, Product, Work};
 use super::{behind_shares, decisions};
 use crate::data::mailbox::ThreadMessage;
-use crate::data::txn::{self, DRIVER, Event, Inbox, JobKind, Postponed, Turn, slot_of};
+use crate::data::txn::{self, DRIVER, Event, GIVEN_UP, Inbox, JobKind, Postponed, Turn, slot_of};
 use crate::persist::Storage;
 
 /// Without durable writes, a record waits this long for a replica.
 const REPLICA_TIMEOUT: Duration = Duration::from_millis(100);
 /// A request whose votes fail sooner than this has not waited, so it runs although its client has left.
 const FALLBACK_MAX: Duration = Duration::from_millis(100);
-const GIVEN_UP: &str = "LOADING The client has closed its connection while the request waited. Nothing was done";
 pub(super) const HERE: Peer = Peer(u32::MAX);
 
 /// The sender of a message.

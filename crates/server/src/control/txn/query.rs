@@ -15,6 +15,8 @@ pub(super) const NO_ROOM: &str = "ERR The request would copy more between shards
     Give its keys the same hash tag";
 pub(super) const REPLY_TOO_LONG: &str = "ERR The reply would exceed the client's output limit, maxmemory-clients \
     or the room in memory-limit, so the request was not done. Ask for less at a time";
+/// The beginning of that error, in each release.
+pub(super) const TOO_LONG_HEAD: &[u8] = b"-ERR The reply would exceed the client's output limit";
 pub(super) const MALFORMED: &str =
     "ERR Two nodes don't understand each other's transactions. Give them the same version and databases";
 

@@ -9,6 +9,13 @@ use crate::data::clients::skipped::Skipped;
 pub const FREE_BYTES: usize = 4 << 10;
 /// A buffer of at most this many bytes is small.
 pub const SMALL_BYTES: usize = 64 << 10;
+/// Each further try of a request allows a reply that is so many times as long.
+pub const REPLY_GROWTH: usize = 8;
+
+/// The longest reply that a read may build before it has reserved room. All threads may do so at once, so it is a small part of `limit`.
+pub fn first_reply_bytes(limit: u64) -> usize {
+    (limit as usize / 128).max(4 << 20)
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
@@ -97,8 +104,12 @@ pub struct Claim {
     pub skipped: Option<Box<Skipped>>,
     /// The unsent bytes at which the running read stops, so that it can wait for room; `usize::MAX` otherwise.
     pub reply_limit: usize,
-    /// The running read has reached that limit.
+    /// The running read has reached that limit, or that of [`first_reply_bytes`].
     pub is_cut: bool,
+    /// The room that its request needs for a further try, because the reply was too long, in bytes. 0 if none.
+    pub wanted_reply_bytes: usize,
+    /// The same while that try runs.
+    pub reserved_reply_bytes: usize,
     /// The time for which it has moved no byte, while others waited for its room.
     pub stalled_for: Duration,
     /// The bytes that it had sent and read at the last sweep.
@@ -119,6 +130,8 @@ impl Default for Claim {
             skipped: None,
             reply_limit: usize::MAX,
             is_cut: false,
+            wanted_reply_bytes: 0,
+            reserved_reply_bytes: 0,
             stalled_for: Duration::ZERO,
             swept_traffic: 0,
         }

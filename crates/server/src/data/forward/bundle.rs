@@ -29,7 +29,9 @@ pub(super) fn submit(
 pub(super) fn end_of(spanned: Spanned) -> BundleEnd {
     match spanned {
         Spanned::Done { reply, db, has_written, .. } => BundleEnd::Done { replies: reply, db: db.0, has_written },
-        Spanned::NotDone { .. } | Spanned::HandedBack { .. } | Spanned::StillBlocked { .. } => BundleEnd::NotDone,
+        Spanned::NotDone { .. } | Spanned::NeedsRoom(_) | Spanned::HandedBack { .. } | Spanned::StillBlocked { .. } => {
+            BundleEnd::NotDone
+        }
         Spanned::Unknown | Spanned::InDoubt(_) => BundleEnd::Unknown,
     }
 }

@@ -102,7 +102,8 @@ fn run_if_covered(
     let origin = Origin::Client;
     let output_limit = output_limit::of(&local.published, &session);
     let start = session.out.len();
-    let own_limit = if walks_values { start + MOST_REPLY_BYTES } else { usize::MAX };
+    let own_limit =
+        start.saturating_add(if walks_values { MOST_REPLY_BYTES } else { local.published.first_reply_bytes });
     let job =
         Job { spec, run, args, db, protocol: session.protocol, origin, output_limit: output_limit.min(own_limit) };
     let end = call::run_data(&mut view, local, &job, &mut session.out);

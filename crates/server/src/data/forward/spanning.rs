@@ -14,6 +14,7 @@ use crate::data::clients::client::{Blocked, Client, ClientId, Closing, Session};
 use crate::data::clients::client_port::{PortClient, PortRemote, PortSession};
 use crate::data::clients::output_limit;
 use crate::data::forward::{bundle, host, pipeline, placement, remote_session};
+use crate::data::memory::client_memory::{self, gets_pushes, may_wait_for_room};
 use crate::data::memory::spanning::room_for_reply;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
@@ -25,7 +26,7 @@ use crate::data::request::{dispatch, guard};
 use crate::data::state::Data;
 use crate::data::table::Command;
 use crate::data::txn::intents::has_other_shards;
-use crate::data::txn::{Asker, Call, Event, InDoubt, Job, JobKind, Spanned, Watched};
+use crate::data::txn::{Asker, Call, Event, GIVEN_UP, InDoubt, Job, JobKind, Spanned, Watched};
 
 /// Whether a remote session must coordinate a request, as far as that is known before it runs.
 pub(super) fn must_coordinate(published: &Published, session: &Session, command: &Command, args: Args<'_>) -> bool {
@@ -163,6 +164,9 @@ pub(super) fn submit(
     let is_causal_pipeline = kind == JobKind::Pipeline
         && data.config.load().plain.order == PipelineOrder::Causal
         && calls.iter().all(|call| call.command.spec.flags.has(Flags::WRITE));
+    let published = data.published();
+    let limit = output_limit::most_pending(&published, session).min(room_for_reply(data));
+    let may_block = kind == JobKind::Command && calls[0].command.spec.flags.has(Flags::BLOCKING);
     let job = Job {
         worker: client.worker,
         client: client.id,
@@ -177,7 +181,9 @@ pub(super) fn submit(
         },
         db: session.db,
         protocol: session.protocol,
-        limit: output_limit::most_pending(&data.published(), session).min(room_for_reply(data)),
+        limit,
+        longest_reply: limit,
+        lacks_room: may_wait_for_room(&published, session) && !gets_pushes(session) && !may_block,
         user: session.user.clone(),
         is_unrestricted: session.unrestricted,
         kind,
@@ -218,12 +224,30 @@ impl Worker {
         }
     }
 
+    /// Runs a request again whose client has reserved room for the reply.
+    pub(crate) fn repeat_spanning(&mut self, job: Box<Job>) {
+        let only_reads = job.calls.iter().all(|call| call.command.spec.only_reads());
+        if job.is_client_gone() && !only_reads {
+            // The client may have written a newer value through another connection.
+            self.on_spanned(job.client, Spanned::NotDone { reply: format!("-{GIVEN_UP}\r\n").into_bytes() });
+        } else {
+            self.thread.data.txn.send(&self.thread.data, Event::Job(job));
+        }
+    }
+
     /// Answers a request that has spanned shards.
     #[cold]
     pub(crate) fn on_spanned(&mut self, client: ClientId, spanned: Spanned) {
         let Some(client) = self.thread.client(client) else { return };
         let mut session = self.thread.presence.session(&client);
         if session.spanning.is_none() {
+            return;
+        }
+        if std::mem::take(&mut session.claim.reserved_reply_bytes) > 0 {
+            client_memory::weigh(&self.thread.data, &client, &mut session);
+        }
+        if let Spanned::NeedsRoom(job) = spanned {
+            self.postpone_spanning(&client, job);
             return;
         }
         if let Spanned::InDoubt(doubt) = spanned {
@@ -267,7 +291,7 @@ impl Worker {
                 pipeline::cut_short(&mut session);
                 self.put_request_first(&client, request);
             }
-            Spanned::Unknown | Spanned::InDoubt(_) => {
+            Spanned::Unknown | Spanned::InDoubt(_) | Spanned::NeedsRoom(_) => {
                 self.thread
                     .local
                     .stats

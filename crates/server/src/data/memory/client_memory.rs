@@ -239,10 +239,12 @@ fn holdings_of(session: &Session) -> Holdings {
     if requests > FREE_BYTES && !may_wait_forever(session) {
         holdings[Account::of(Side::Requests, requests)] = requests;
     }
-    let replies = session.out.capacity() + gathered_bytes(session);
+    let reserved = session.claim.reserved_reply_bytes;
+    let replies = reserved.max(session.out.capacity() + gathered_bytes(session));
     if replies > FREE_BYTES && !gets_pushes(session) {
         let len = session.out.len() + gathered_bytes(session);
-        holdings[Account::of(Side::Replies, len)] = replies;
+        let account = if reserved > 0 { Account::LargeReplies } else { Account::of(Side::Replies, len) };
+        holdings[account] = replies;
     }
     holdings
 }

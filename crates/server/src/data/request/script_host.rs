@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use quorate_acl::Context;
 use quorate_commands::{Args, CommandError, Flags, Origin, Readers, Split, add_inverses};
+use quorate_config::MemoryBudget;
 use quorate_keyspace::{Exclusive, KeyView, Scope, Slot, SlotSet};
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_scripting::{Host, LogLevel, Replicate, Stop};
@@ -39,8 +40,9 @@ use crate::data::txn::intents;
 /// A script may read more than its client may get: more by all memory in use, and by this many bytes. A buffer that
 /// doubles takes up to three times its length, until the allocator returns the earlier ones.
 const BEYOND_LIMIT_BYTES: usize = 16 << 20;
-const TOO_LONG: CommandError =
-    CommandError::text("ERR The reply to this command is far beyond the client's output limit. Ask for less at a time");
+const TOO_LONG: CommandError = CommandError::text(
+    "ERR The reply to this command is far beyond the client's output limit, or has no room in memory-limit. Ask for less at a time",
+);
 /// A shutdown stops a script that has run for this time, even if `busy-reply-threshold` is longer.
 const SHUTDOWN_WAITS: Duration = Duration::from_secs(5);
 const KILLED: &str = "ERR Script killed by user. Nothing was done";
@@ -116,6 +118,16 @@ pub struct State {
     held_back: HeldBack,
 }
 
+/// The most bytes that a command may give a script. `output_limit` is that of its client.
+fn reply_limit(data: &Data, output_limit: usize) -> usize {
+    let used = data.memory.used();
+    let limit = output_limit.saturating_add(BEYOND_LIMIT_BYTES + used as usize);
+    match MemoryBudget::of(data.config.load().memory.limit) {
+        Some(budget) => limit.min(budget.reply_for_script(used) as usize),
+        None => limit,
+    }
+}
+
 impl<'h, 'b> ScriptHost<'h, 'b> {
     /// The host of a script that is about to run in the context `cx`. Returns `None` if a busy script is in the way.
     pub fn new(
@@ -139,7 +151,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         let slot = declared_slots.iter().next();
         // As for every other request, memory that is about to be freed counts as room.
         let short_of_memory = cx.local.published.memory.max > 0 && cx.local.is_out_of_memory;
-        let reply_limit = cx.output_limit.saturating_add(BEYOND_LIMIT_BYTES + cx.data.memory.used() as usize);
+        let reply_limit = reply_limit(cx.data, cx.output_limit);
         cx.session.protocol = Protocol::Resp2;
         Some(ScriptHost {
             data: cx.data,

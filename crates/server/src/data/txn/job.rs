@@ -13,6 +13,8 @@ use quorate_stdx::codec::Wire;
 use crate::data::clients::client::{ClientId, Peer};
 use crate::data::table::Command;
 
+pub const GIVEN_UP: &str = "LOADING The client has closed its connection while the request waited. Nothing was done";
+
 #[derive(Clone)]
 pub struct Job {
     /// The client session or the remote session that waits for the reply, and its network thread.
@@ -23,8 +25,12 @@ pub struct Job {
     pub asker: Asker,
     pub db: Db,
     pub protocol: Protocol,
-    /// Most bytes of its reply.
+    /// Most bytes of its reply in this try.
     pub limit: usize,
+    /// The same in any try.
+    pub longest_reply: usize,
+    /// It may wait for room, and has reserved none. So the driver lowers `limit`.
+    pub lacks_room: bool,
     pub user: Option<Arc<User>>,
     /// Its user may do everything.
     pub is_unrestricted: bool,
@@ -107,6 +113,8 @@ pub enum Spanned {
     Done { reply: Vec<u8>, db: Db, has_written: bool, reads: Reads },
     /// Nothing was changed.
     NotDone { reply: Vec<u8> },
+    /// The same, because its reply is too long for this try.
+    NeedsRoom(Box<Job>),
     /// It has taken effect on all shards or on none.
     Unknown,
     /// The same, but the decider's shard may have a receipt.

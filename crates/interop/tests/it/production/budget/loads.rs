@@ -245,10 +245,11 @@ impl Clients {
                 application.send(&words)?;
                 1
             }
-            Form::Transaction | Form::LongPipeline => {
+            Form::Transaction | Form::LongPipeline | Form::SpreadPipeline => {
                 application.say(if form == Form::Transaction { "MULTI" } else { "PING" });
-                for _ in 0..piece_count {
-                    application.send(&[Text("SET"), Text("{a}piece"), Value(PIECE_BYTES), Text("GET")])?;
+                for index in 0..piece_count {
+                    let key = if form == Form::SpreadPipeline && index % 2 == 1 { "{b}piece" } else { "{a}piece" };
+                    application.send(&[Text("SET"), Text(key), Value(PIECE_BYTES), Text("GET")])?;
                 }
                 piece_count + 1
             }
@@ -300,6 +301,10 @@ impl Clients {
                 application.say(&format!("MULTI\r\n{}EXEC", "GET {a}piece\r\n".repeat(piece_count)));
                 return Ok(piece_count + 2);
             }
+            Form::SpreadPipeline => {
+                application.say(&format!("{}PING", "GET {a}piece\r\nGET {b}piece\r\n".repeat(piece_count / 2)));
+                return Ok(piece_count + 1);
+            }
             Form::LongPipeline => {
                 application.say(&format!("{}PING", "GET {a}piece\r\n".repeat(piece_count)));
                 return Ok(piece_count + 1);
@@ -312,11 +317,17 @@ impl Clients {
         let key = self.key("huge");
         let require_limit = |application: &mut Application, count| {
             let error = application.hear(count).expect("it stays connected").error.unwrap_or_default();
-            assert!(error.contains("maxmemory-clients") || error.contains("--max-memory"), "{error:?}");
+            assert!(
+                ["maxmemory-clients", "--max-memory", "memory-limit"].iter().any(|it| error.contains(it)),
+                "{error:?}"
+            );
         };
         application.send(&[Text("SET"), Text(&key), Value(TOO_MANY_BYTES), Text("EX"), Text("900")]).unwrap();
         require_limit(application, 1);
         application.say(&format!("MGET{}", format!(" {}", self.key("page")).repeat(100)));
+        require_limit(application, 1);
+        let pages = format!(" {}", self.key("page")).repeat(300);
+        application.say(&format!("EVAL_RO \"return #redis.call('MGET', unpack(KEYS))\" 300{pages}"));
         require_limit(application, 1);
         if !self.is_full {
             application.say("MULTI");

@@ -64,10 +64,9 @@ impl Site {
         };
         for host in hosts {
             // A busy machine must cause no failover, and no request must give up during one.
-            site.shop.configure(
-                &format!("shop/#.{host}"),
-                "cluster-node-timeout 6000\ncluster-quick-failover no\nplain-wait-limit 30000",
-            );
+            let patience = "cluster-node-timeout 6000\ncluster-quick-failover no\nplain-wait-limit 30000";
+            // A larger machine would give a host so many threads.
+            site.shop.configure(&format!("shop/#.{host}"), &format!("{patience}\nnetwork-threads 4"));
             site.start_host(host);
         }
         site.await_health();

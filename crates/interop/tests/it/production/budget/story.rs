@@ -70,6 +70,8 @@ pub(super) enum Form {
     Transaction,
     /// Many commands. The client sends them all before it reads.
     LongPipeline,
+    /// The same, and each command is for another shard than the one before.
+    SpreadPipeline,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -125,8 +127,9 @@ impl Scene {
 
 impl Work {
     fn draw(rng: &mut Rng) -> Work {
-        use Form::{Arguments, LongPipeline, Pipeline, Script, Skewed, Spread, Transaction};
-        let form = one_of(rng, &[Pipeline, Skewed, Script, Arguments, Spread, Transaction, LongPipeline]);
+        use Form::{Arguments, LongPipeline, Pipeline, Script, Skewed, Spread, SpreadPipeline, Transaction};
+        let form =
+            one_of(rng, &[Pipeline, Skewed, Script, Arguments, Spread, Transaction, LongPipeline, SpreadPipeline]);
         let largest = if form == Transaction { 4 * MB } else { 8 * MB };
         let bytes = one_of(rng, &[100 * KB, MB, 3 * MB, largest]);
         let clients = (LOAD_BYTES / bytes).min(500);

@@ -2,21 +2,24 @@
 //!
 //! `intake.rs` asks for the room of requests, and `sparing.rs` for that of replies.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_gateway::{ClientOffer, LinkBytes, Primary};
 use quorate_stdx::Mono;
 
-use crate::data::clients::claim::{Account, Accounts, FREE_BYTES, Holdings, SMALL_BYTES, Side};
+use crate::data::clients::claim::{Account, Accounts, FREE_BYTES, Holdings, REPLY_GROWTH, SMALL_BYTES};
 use crate::data::clients::client::{Client, ClientId, Session};
 use crate::data::clients::durability::Held;
 use crate::data::mailbox::ThreadMessage;
 use crate::data::memory::client_memory::{self, STALLED_AFTER, has_part_of_reply};
 use crate::data::memory::room::{Need, Turn};
+use crate::data::memory::spanning;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::pace::PAUSE_BYTES;
 use crate::data::network::worker::{SWEEP_INTERVAL, Worker};
+use crate::data::txn::Job;
 
 /// The longest time between two turns while room is short.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -41,6 +44,8 @@ pub(super) struct Line {
     has_served: bool,
     /// The indices of commands that can't be repeated, and have given a long reply while room was short.
     pub(super) wordy_commands: Vec<usize>,
+    /// The requests on several shards that wait for room.
+    spanning_jobs: HashMap<ClientId, Box<Job>>,
 }
 
 impl Line {
@@ -105,6 +110,8 @@ impl Worker {
                 room.return_ticket(claim);
             }
         }
+        let clients = &self.thread.net.clients;
+        self.line.spanning_jobs.retain(|id, _| clients.contains(*id));
         room.break_deadlock();
         self.line.has_served = false;
         for _ in 0..CLIENTS_AT_ONCE {
@@ -126,14 +133,8 @@ impl Worker {
 
     fn serve_turn(&mut self, turn: Turn) {
         let client = self.thread.client(turn.client).expect("a client that leaves its thread returns its ticket");
-        let Thread { data, presence, now, .. } = &mut self.thread;
-        let mut session = presence.session(&client);
-        data.memory.room.end_wait(&mut session.claim, turn.account.side());
-        session.active_at = now.mono;
-        self.resume_requests(&client);
-        if self.thread.net.clients.contains(client.id) {
-            self.note_weight(&client);
-        }
+        self.thread.presence.session(&client).active_at = self.thread.now.mono;
+        self.resume_with_room(&client, turn.account);
         if self.thread.net.links.is_used {
             self.answer_offers();
         }
@@ -141,6 +142,41 @@ impl Worker {
             self.give_waiting_replies();
         }
         self.thread.yield_and_refresh();
+    }
+
+    /// Ends a client's wait. A request whose reply was too long holds its room while it runs again.
+    fn resume_with_room(&mut self, client: &Arc<Client>, account: Account) {
+        let Thread { data, presence, .. } = &mut self.thread;
+        let mut session = presence.session(client);
+        let reserves = account == Account::LargeReplies && session.claim.wanted_reply_bytes > 0;
+        if reserves {
+            // This comes first, or another thread would give the same room to the next client.
+            session.claim.reserved_reply_bytes = std::mem::take(&mut session.claim.wanted_reply_bytes);
+            client_memory::weigh(data, client, &mut session);
+        }
+        data.memory.room.end_wait(&mut session.claim, account.side());
+        let reserved_bytes = session.claim.reserved_reply_bytes;
+        self.return_pages_for(reserved_bytes);
+        if reserves && let Some(job) = self.line.spanning_jobs.remove(&client.id) {
+            self.repeat_spanning(job);
+            return;
+        }
+        self.resume_requests(client);
+        if self.thread.net.clients.contains(client.id) {
+            if reserves {
+                self.thread.presence.session(client).claim.reserved_reply_bytes = 0;
+            }
+            self.note_weight(client);
+        }
+    }
+
+    /// Lets a request on several shards wait for room, because its reply was too long.
+    pub(crate) fn postpone_spanning(&mut self, client: &Client, mut job: Box<Job>) {
+        job.limit = job.limit.saturating_mul(REPLY_GROWTH).min(job.longest_reply);
+        let bytes = job.limit.saturating_mul(spanning::REPLY_COPIES);
+        self.thread.presence.session(client).claim.wanted_reply_bytes = bytes;
+        self.line.spanning_jobs.insert(client.id, job);
+        self.wait_for_room(client, Need { account: Account::LargeReplies, bytes });
     }
 
     fn release_empty_buffers(&mut self) {
@@ -207,7 +243,10 @@ impl Worker {
             if let Some(client_session) = session.client_session_mut() {
                 client_session.on_taken_without_room(offer);
             }
-            data.memory.room.end_wait(&mut session.claim, account.side());
+            // Otherwise a later request of the client waits there.
+            if session.claim.wanted_reply_bytes == 0 {
+                data.memory.room.end_wait(&mut session.claim, account.side());
+            }
             client_memory::weigh(data, &client, &mut session);
             return true;
         }
@@ -290,8 +329,7 @@ impl Worker {
                 // A status query waits until this request has gone back.
                 let is_fenced = session.write_right().is_some_and(|right| right.is_fenced());
                 if session.claim.is_waiting() && (is_fenced || completes_reply) {
-                    data.memory.room.end_wait(&mut session.claim, Side::Replies);
-                    self.resume_requests(client);
+                    self.resume_with_room(client, Account::LargeReplies);
                 }
                 continue;
             }

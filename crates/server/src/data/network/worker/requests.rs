@@ -325,6 +325,7 @@ impl Worker {
         // Without a short circuit, an ordinary client takes one branch.
         let is_special = session.tracking.is_some() | session.port_session.is_some() | session.is_in_reserve;
         let raw = (form == Form::Multibulk).then_some(bytes);
+        let command_count = session.command_count;
         let step = if self.thread.data.memory.room.is_short() {
             self.run_sparingly(client, words, |worker| worker.run_by_session(client, words, raw, place))
         } else if is_special {
@@ -332,6 +333,9 @@ impl Worker {
         } else {
             dispatch::request(&mut self.thread, client, words, raw, place)
         };
+        if self.thread.presence.session(client).claim.is_cut {
+            return self.postpone_cut_read(client, command_count);
+        }
         self.count_if_blocked(client);
         let deadline_after = Deadline::of(&self.thread.presence.session(client));
         deadline_after.replace(deadline_before, client.id, &mut self.deadlines);

@@ -2,17 +2,18 @@
 //!
 //! The length of a reply is known only when its request has run. So a read runs with a low limit. If its reply reaches that, the read
 //! waits, and runs again. Any other request waits only if its command has just given a long reply.
+//!
+//! A read has a limit even while room is ample, because several threads may begin long replies at once. Beyond that one, it reserves room.
 
-use quorate_commands::{Args, Flags};
+use quorate_commands::Args;
 
-use crate::data::clients::claim::{Account, FREE_BYTES, SMALL_BYTES, Side};
-use crate::data::clients::client::{Client, ReplyMode, Session};
+use crate::data::clients::claim::{Account, Claim, FREE_BYTES, SMALL_BYTES, Side};
+use crate::data::clients::client::Client;
 use crate::data::memory::client_memory::{gets_pushes, may_wait_for_room};
 use crate::data::memory::room::Need;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::request::dispatch::{self, Step};
-use crate::data::table::Command;
 
 /// The room that a client lacks.
 #[derive(Clone, Copy)]
@@ -44,7 +45,7 @@ impl Worker {
         if is_queued || is_fenced || !command.shows_data {
             return run(self);
         }
-        let may_cut = may_run_again(&session, command);
+        let may_cut = dispatch::may_run_again(&session, command);
         // Earlier replies must not cause a cut, because the read may have no reply of its own yet.
         let must_wait =
             if may_cut { session.unsent_len() > limit / 2 } else { self.line.wordy_commands.contains(&command.index) };
@@ -71,27 +72,34 @@ impl Worker {
         step
     }
 
+    /// Lets a read wait for the room that it has found too small. `command_count` is that before the read.
+    #[cold]
+    pub(super) fn postpone_cut_read(&mut self, client: &Client, command_count: u64) -> Step {
+        let mut session = self.thread.presence.session(client);
+        session.claim.is_cut = false;
+        session.command_count = command_count;
+        let need = Need { account: Account::LargeReplies, bytes: session.claim.wanted_reply_bytes };
+        self.wait_for_room(client, need);
+        Step::Postponed
+    }
+
     /// `None` if the client may have any reply.
     fn shortage(&mut self, client: &Client) -> Option<Shortage> {
         let session = self.thread.presence.session(client);
         if !may_wait_for_room(&self.thread.local.published, &session) || gets_pushes(&session) {
             return None;
         }
-        if self.completes_reply(client) {
+        let Claim { wanted_reply_bytes, reserved_reply_bytes, .. } = session.claim;
+        if reserved_reply_bytes > 0 || self.completes_reply(client) {
             return None;
         }
         for (account, limit) in [(Account::SmallReplies, FREE_BYTES), (Account::LargeReplies, SMALL_BYTES)] {
-            let need = Need { account, bytes: 1 };
+            let bytes = if account == Account::LargeReplies { wanted_reply_bytes.max(1) } else { 1 };
+            let need = Need { account, bytes };
             if !self.has_room(client, need) {
                 return Some(Shortage { need, limit });
             }
         }
         None
     }
-}
-
-/// Whether a request changes neither data nor its session.
-fn may_run_again(session: &Session, command: &Command) -> bool {
-    let is_read = command.reads_named_keys && !command.spec.flags.has(Flags::BLOCKING);
-    is_read && session.reply_mode == ReplyMode::On && !session.routing.asking
 }

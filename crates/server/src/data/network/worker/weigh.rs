@@ -154,17 +154,32 @@ impl Worker {
     /// The allocator keeps free pages for seconds, and the next large buffer may not fit into them.
     #[inline]
     fn return_free_pages(&mut self) {
-        let Thread { data, local, .. } = &self.thread;
-        let freed = local.meter.freed();
-        let limit = data.memory.room.limit() as u64;
-        let step = FREED_STEP.max(limit / 8);
-        if freed - self.buffers.freed_at_look < step {
-            return;
+        let freed = self.thread.local.meter.freed();
+        if freed - self.buffers.freed_at_look >= self.purge_step() {
+            self.buffers.freed_at_look = freed;
+            self.purge_if_tight(0);
         }
-        self.buffers.freed_at_look = freed;
+    }
+
+    /// The same before a long reply. Other threads' free pages are of no use to it.
+    pub(super) fn return_pages_for(&self, reply_bytes: usize) {
+        if reply_bytes as u64 >= self.purge_step() {
+            self.purge_if_tight(reply_bytes as u64);
+        }
+    }
+
+    /// Fewer free bytes are not worth a look.
+    #[inline]
+    fn purge_step(&self) -> u64 {
+        FREED_STEP.max(self.thread.data.memory.room.limit() as u64 / 8)
+    }
+
+    fn purge_if_tight(&self, coming_bytes: u64) {
+        let Thread { data, local, .. } = &self.thread;
         let pages = Allocator::sample();
         let usual_bytes = if data.is_proxy() { 0 } else { local.published.memory.max };
-        if pages.free >= step && pages.resident > usual_bytes + limit {
+        let allowed_bytes = usual_bytes + data.memory.room.limit() as u64;
+        if pages.free >= self.purge_step() && pages.resident + coming_bytes > allowed_bytes {
             allocator::purge();
         }
     }
