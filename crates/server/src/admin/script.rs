@@ -17,6 +17,7 @@ use crate::data::request::call::functions::ServerRun;
 use crate::data::request::call::{Access, After, Cx, log_total_effects, log_total_effects_in};
 use crate::data::request::gates::PRIMARY_DOWN;
 use crate::data::request::receipts;
+use crate::data::request::reply_room;
 use crate::data::request::script_host::{Keys, Rules, ScriptHost};
 use crate::data::request::trial;
 pub(super) use crate::data::scripts::Program;
@@ -241,6 +242,10 @@ fn conclude(
             interpreter.note_loner(id);
             cx.local.after_command = After::Again;
         }
+        Finished::LacksRoom => {
+            reply_room::ask_for_more(&cx.local.published, &mut cx.session);
+            cx.local.after_command = After::Again;
+        }
         Finished::Done { .. } if cx.origin == Origin::Client && !trial::end(cx) => {}
         Finished::Done { later } => {
             answer(cx, end, reply);
@@ -255,6 +260,8 @@ fn conclude(
 enum Finished {
     /// The script's changes were undone. It has to run again, with exclusive access or on several shards.
     Again { spans: bool },
+    /// The same, when it has more room for the replies of its commands.
+    LacksRoom,
     /// The script is done. These clients wait for keys that it has changed, in slots that it did not lock.
     Done { later: Vec<waiters::Late> },
 }
@@ -268,7 +275,8 @@ fn finish(
 ) -> Finished {
     if host.state.must_run_again {
         host.take_back();
-        return Finished::Again { spans: host.state.spans_shards };
+        let spans = host.state.spans_shards;
+        return if host.state.lacks_room { Finished::LacksRoom } else { Finished::Again { spans } };
     }
     if host.state.is_aborted {
         host.take_back();

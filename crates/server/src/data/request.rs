@@ -9,6 +9,7 @@ pub mod guard;
 pub mod held_back;
 pub mod nested;
 pub mod receipts;
+pub mod reply_room;
 pub mod route;
 pub mod script_host;
 pub mod shared_replies;

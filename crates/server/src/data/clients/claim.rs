@@ -104,7 +104,7 @@ pub struct Claim {
     pub skipped: Option<Box<Skipped>>,
     /// The unsent bytes at which the running read stops, so that it can wait for room; `usize::MAX` otherwise.
     pub reply_limit: usize,
-    /// The running read has reached that limit, or that of [`first_reply_bytes`].
+    /// The running request has reached that limit, or that of [`first_reply_bytes`], and has changed nothing.
     pub is_cut: bool,
     /// The room that its request needs for a further try, because the reply was too long, in bytes. 0 if none.
     pub wanted_reply_bytes: usize,

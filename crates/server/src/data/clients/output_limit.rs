@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering;
 use quorate_resp::Lent;
 use quorate_stdx::Now;
 
-use crate::data::clients::claim::REPLY_GROWTH;
 use crate::data::clients::client::{Client, Closing, Excess, Kind, Session};
 use crate::data::clients::client_list::describe;
 use crate::data::clients::registry::Registry;
@@ -92,15 +91,6 @@ pub fn replace_cut(published: &Published, session: &mut Session, start: usize) {
     if let (false, Some(error)) = (session.claim.is_cut, error) {
         session.out.extend_from_slice(&error);
     }
-}
-
-/// Removes the reply of a read that begins at `start`, and has exceeded `room` bytes. The read waits for more room.
-#[cold]
-pub fn postpone_read(published: &Published, session: &mut Session, start: usize, room: usize) {
-    session.claim.is_cut = true;
-    session.claim.wanted_reply_bytes = room.saturating_mul(REPLY_GROWTH).min(most_pending(published, session));
-    session.out.truncate(start);
-    session.out.shrink_to_fit();
 }
 
 /// Marks a client whose reply was cut for closing. Frees its output behind the first `kept_len` bytes, of which none is sent.

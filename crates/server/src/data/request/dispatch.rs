@@ -13,13 +13,12 @@ use crate::data::clients::output_limit;
 use crate::data::clients::sessions::SessionMut;
 use crate::data::clients::transaction::Queued;
 use crate::data::mailbox::ThreadMessage;
-use crate::data::memory::client_memory::{gets_pushes, may_wait_for_room};
 use crate::data::memory::evict::Room;
 use crate::data::network::thread::{OnBusyScript, Thread};
-use crate::data::published::Published;
 use crate::data::request::call::{Access, After, Cx, Local, Parts, Request};
 use crate::data::request::gates::{self, Asked, Gate};
 use crate::data::request::guard;
+use crate::data::request::reply_room;
 use crate::data::request::route;
 use crate::data::request::shares;
 use crate::data::request::shutdown::ends_scripts;
@@ -104,7 +103,8 @@ pub fn resolved(thread: &mut Thread, client: &Arc<Client>, request: Request<'_>)
             return Step::Done;
         }
         thread.local.after_command = After::Nothing;
-        if matches!(thread.presence.session(client).blocked, Some(Blocked::OnPause)) {
+        let session = thread.presence.session(client);
+        if matches!(session.blocked, Some(Blocked::OnPause)) || session.claim.is_cut {
             return Step::Postponed;
         }
     }
@@ -302,7 +302,7 @@ fn run(
         scope
     };
     let client_limit = output_limit::of(&local.published, &session);
-    let output_limit = client_limit.min(start.saturating_add(room_for_read(&local.published, &session, command)));
+    let output_limit = client_limit.min(start.saturating_add(reply_room::of_read(&local.published, &session, command)));
     let mut cx = Cx {
         data,
         client,
@@ -326,26 +326,10 @@ fn run(
         return;
     }
     if output_limit < client_limit {
-        output_limit::postpone_read(&local.published, &mut session, start, output_limit - start);
+        reply_room::remove_read(&local.published, &mut session, start);
     } else {
         output_limit::replace_cut(&local.published, &mut session, start);
     }
-}
-
-/// Whether a request changes neither data nor its session.
-#[inline]
-pub(crate) fn may_run_again(session: &Session, command: &Command) -> bool {
-    let is_read = command.reads_named_keys && !command.spec.flags.has(Flags::BLOCKING);
-    is_read && session.reply_mode == ReplyMode::On && !session.routing.asking
-}
-
-/// The bytes of a reply at which a read stops, so that it can wait for more room; `usize::MAX` for other requests.
-#[inline(always)]
-fn room_for_read(published: &Published, session: &Session, command: &Command) -> usize {
-    if !may_wait_for_room(published, session) || !may_run_again(session, command) || gets_pushes(session) {
-        return usize::MAX;
-    }
-    published.first_reply_bytes.max(session.claim.reserved_reply_bytes)
 }
 
 /// Removes the reply behind `start` if the client must not get it. `mode` is that from before the command.

@@ -25,6 +25,7 @@ use crate::data::request::gates;
 use crate::data::request::guard;
 use crate::data::request::held_back::HeldBack;
 use crate::data::request::nested::run_nested;
+use crate::data::request::reply_room;
 use crate::data::request::route;
 use crate::data::request::slow;
 use crate::data::request::trial;
@@ -43,6 +44,7 @@ const BEYOND_LIMIT_BYTES: usize = 16 << 20;
 const TOO_LONG: CommandError = CommandError::text(
     "ERR The reply to this command is far beyond the client's output limit, or has no room in memory-limit. Ask for less at a time",
 );
+const ENDS_HERE: &[u8] = b"-ERR the script ends here\r\n";
 /// A shutdown stops a script that has run for this time, even if `busy-reply-threshold` is longer.
 const SHUTDOWN_WAITS: Duration = Duration::from_secs(5);
 const KILLED: &str = "ERR Script killed by user. Nothing was done";
@@ -88,6 +90,8 @@ pub struct ScriptHost<'h, 'b> {
     net: Option<&'h mut Net>,
     /// Most bytes in the reply to one of the script's commands.
     reply_limit: usize,
+    /// A further run of the script would have a higher limit.
+    may_get_more_room: bool,
     pub state: State,
 }
 
@@ -111,6 +115,8 @@ pub struct State {
     pub must_run_again: bool,
     /// It has to run again on several shards.
     pub spans_shards: bool,
+    /// It has to run again with more room for the replies of its commands.
+    pub lacks_room: bool,
     /// A shutdown has stopped the script, and its changes can be taken back.
     pub is_aborted: bool,
     /// The script has done nothing so far that needs exclusive access.
@@ -151,7 +157,9 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         let slot = declared_slots.iter().next();
         // As for every other request, memory that is about to be freed counts as room.
         let short_of_memory = cx.local.published.memory.max > 0 && cx.local.is_out_of_memory;
-        let reply_limit = reply_limit(cx.data, cx.output_limit);
+        let last_limit = reply_limit(cx.data, cx.output_limit);
+        let may_stop = matches!(keys, Keys::Held(_)) && cx.origin == Origin::Client;
+        let room = if may_stop { reply_room::of_script(&cx.local.published, &cx.session) } else { usize::MAX };
         cx.session.protocol = Protocol::Resp2;
         Some(ScriptHost {
             data: cx.data,
@@ -166,7 +174,8 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             rules,
             run,
             net: cx.net.as_deref_mut(),
-            reply_limit,
+            reply_limit: last_limit.min(room),
+            may_get_more_room: room < last_limit,
             state: State {
                 started_at: Instant::now(),
                 request_began_at: cx.now.mono,
@@ -179,6 +188,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
                 slot,
                 must_run_again: false,
                 spans_shards: false,
+                lacks_room: false,
                 is_aborted: false,
                 is_harmless: true,
                 held_back: HeldBack::default(),
@@ -530,11 +540,15 @@ impl Host for ScriptHost<'_, '_> {
             }
         }
         if self.state.must_run_again || self.run.is_killed() {
-            reply.extend_from_slice(b"-ERR the script ends here\r\n");
+            reply.extend_from_slice(ENDS_HERE);
             return;
         }
         self.run(command, args, reply);
-        if reply.len() > self.reply_limit {
+        if reply.len() > self.reply_limit && self.may_get_more_room {
+            self.state.must_run_again = true;
+            self.state.lacks_room = true;
+            *reply = ENDS_HERE.to_vec();
+        } else if reply.len() > self.reply_limit {
             write_error(reply, 0, &TOO_LONG, &self.local.stats);
             reply.shrink_to_fit();
             // The next such reply would not reuse the freed pages, and add its own.

@@ -334,7 +334,7 @@ impl Worker {
             dispatch::request(&mut self.thread, client, words, raw, place)
         };
         if self.thread.presence.session(client).claim.is_cut {
-            return self.postpone_cut_read(client, command_count);
+            return self.postpone_cut(client, command_count);
         }
         self.count_if_blocked(client);
         let deadline_after = Deadline::of(&self.thread.presence.session(client));

@@ -3,9 +3,10 @@
 //! The length of a reply is known only when its request has run. So a read runs with a low limit. If its reply reaches that, the read
 //! waits, and runs again. Any other request waits only if its command has just given a long reply.
 //!
-//! A read has a limit even while room is ample, because several threads may begin long replies at once. Beyond that one, it reserves room.
+//! Reads and scripts have a limit even while room is ample, because all threads may begin long replies at once. Beyond that one, they
+//! reserve room.
 
-use quorate_commands::Args;
+use quorate_commands::{Args, Special};
 
 use crate::data::clients::claim::{Account, Claim, FREE_BYTES, SMALL_BYTES, Side};
 use crate::data::clients::client::Client;
@@ -14,6 +15,7 @@ use crate::data::memory::room::Need;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::request::dispatch::{self, Step};
+use crate::data::request::reply_room;
 
 /// The room that a client lacks.
 #[derive(Clone, Copy)]
@@ -42,10 +44,11 @@ impl Worker {
         };
         let is_queued = session.transaction.is_some() && !dispatch::runs_inside_multi(command);
         let is_fenced = session.write_right().is_some_and(|right| right.is_fenced());
-        if is_queued || is_fenced || !command.shows_data {
+        let shows_data = command.shows_data || command.spec.special == Special::Exec;
+        if is_queued || is_fenced || !shows_data {
             return run(self);
         }
-        let may_cut = dispatch::may_run_again(&session, command);
+        let may_cut = reply_room::may_run_again(&session, command);
         // Earlier replies must not cause a cut, because the read may have no reply of its own yet.
         let must_wait =
             if may_cut { session.unsent_len() > limit / 2 } else { self.line.wordy_commands.contains(&command.index) };
@@ -61,7 +64,8 @@ impl Worker {
         let step = run(self);
         let mut session = self.thread.presence.session(client);
         session.claim.reply_limit = usize::MAX;
-        if std::mem::take(&mut session.claim.is_cut) {
+        // A script has reached its own limit, and `postpone_cut` follows.
+        if may_cut && std::mem::take(&mut session.claim.is_cut) {
             session.command_count = command_count;
             self.wait_for_room(client, need);
             return Step::Postponed;
@@ -72,9 +76,9 @@ impl Worker {
         step
     }
 
-    /// Lets a read wait for the room that it has found too small. `command_count` is that before the read.
+    /// Lets a read or a script wait for more room. `command_count` is that from before it ran.
     #[cold]
-    pub(super) fn postpone_cut_read(&mut self, client: &Client, command_count: u64) -> Step {
+    pub(super) fn postpone_cut(&mut self, client: &Client, command_count: u64) -> Step {
         let mut session = self.thread.presence.session(client);
         session.claim.is_cut = false;
         session.command_count = command_count;
