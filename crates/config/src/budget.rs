@@ -13,8 +13,8 @@ const CLIENTS_PERCENT: u64 = 15;
 /// Each replica may lag by this part, which holds the largest request that fits the buffers of clients.
 const LAG_DIVISOR: u64 = 12;
 const BUS_DIVISOR: u64 = 32;
-/// A network thread takes 2 MiB by itself, and as much for the replies of a turn. That is a sixteenth of these bytes.
-const BYTES_FOR_THREAD: u64 = 64 << 20;
+/// A network thread takes 2 MiB by itself, and three copies of a reply of 4 MiB that has reserved no room. That is a ninth of these bytes.
+const BYTES_FOR_THREAD: u64 = 128 << 20;
 
 /// The parts of `memory-limit`. All sizes are in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,9 +55,9 @@ impl MemoryBudget {
         (self.limit.saturating_sub(used) / 4).max(self.limit / 16)
     }
 
-    /// Whether keys of this size leave no room for a reply that exceeds its half of the clients' part.
-    pub fn is_nearly_full(self, key_bytes: u64) -> bool {
-        key_bytes > self.keys() - self.clients() / 2
+    /// Keys of more bytes leave no room for the copies of clients' buffers, so these get only half of their part.
+    pub fn nearly_full(self) -> u64 {
+        self.keys() - self.clients() / 2
     }
 
     fn part(self, percent: u64) -> u64 {
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn a_small_server_has_few_threads() {
         let threads = |megabytes: u64| MemoryBudget::of(megabytes << 20).unwrap().threads();
-        assert_eq!([10, 256, 4096].map(threads), [1, 4, 64]);
+        assert_eq!([10, 256, 4096].map(threads), [1, 2, 32]);
     }
 
     #[test]

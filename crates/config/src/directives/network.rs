@@ -67,7 +67,7 @@ directives! {
         number("socket-mark-id", decimal(0, u32::MAX as i128)).is(Flags::IMMUTABLE).takes(NO_UNIT);
 
     /// The threads that serve clients and run commands. 0 is one for each CPU that the process may use, and at most one for
-    /// each 64 MiB of its memory.
+    /// each 128 MiB of its memory.
     pub threads: usize = 0,
         number("network-threads", decimal(0, 1024)).is(Flags::IMMUTABLE.and(Flags::HIDDEN)).ours().takes("threads");
 

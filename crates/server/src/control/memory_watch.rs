@@ -12,26 +12,28 @@ use crate::os::log;
 
 /// The kernel announces no new limit, so its files are read at this interval.
 const INTERVAL: Duration = Duration::from_secs(2);
+const KEYS_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct MemoryWatch {
     bytes: Option<u64>,
     measured_at: Instant,
+    keys_measured_at: Instant,
 }
 
 impl MemoryWatch {
     pub(super) fn start() -> MemoryWatch {
-        MemoryWatch { bytes: machine::memory(), measured_at: Instant::now() }
+        MemoryWatch { bytes: machine::memory(), measured_at: Instant::now(), keys_measured_at: Instant::now() }
     }
 
     pub(super) fn look(&mut self, server: &Server, member: &mut Member) {
-        if self.measured_at.elapsed() < INTERVAL {
+        if self.keys_measured_at.elapsed() >= KEYS_INTERVAL {
+            self.keys_measured_at = Instant::now();
+            follow_keys(server, member);
+        }
+        if self.measured_at.elapsed() < INTERVAL || server.config.load().memory.limit == 0 {
             return;
         }
         self.measured_at = Instant::now();
-        follow_keys(server, member);
-        if server.config.load().memory.limit == 0 {
-            return;
-        }
         let Some(new) = machine::measure_memory() else { return };
         if let Some(old) = self.bytes.replace(new).filter(|old| *old != new) {
             member.exclusively(|_| resize(server, old, new));
@@ -43,7 +45,9 @@ fn follow_keys(server: &Server, member: &mut Member) {
     let published = server.published();
     let key_bytes = || server.memory.without_clients().saturating_sub(evict::uncounted(server, published.memory.max));
     let budget = MemoryBudget::of(server.config.load().memory.limit);
-    let is_nearly_full = budget.is_some_and(|budget| budget.is_nearly_full(key_bytes()));
+    // Each change stops all threads, so keys that hover at the mark must not cause many.
+    let percent = if published.is_nearly_full { 98 } else { 100 };
+    let is_nearly_full = budget.is_some_and(|budget| key_bytes() > budget.nearly_full() / 100 * percent);
     if is_nearly_full != published.is_nearly_full {
         member.exclusively(|_| server.publish(|published| published.is_nearly_full = is_nearly_full));
     }

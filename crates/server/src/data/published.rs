@@ -111,7 +111,7 @@ pub struct Published {
     /// The buffers of clients don't count for `maxmemory`, and a client's requests wait until it reads its replies. That is so with
     /// a profile, unless nothing limits these buffers.
     pub isolates_clients: bool,
-    /// See [`quorate_config::MemoryBudget::is_nearly_full`].
+    /// See [`quorate_config::MemoryBudget::nearly_full`].
     pub is_nearly_full: bool,
     pub most_pending: MostPending,
     /// See [`first_reply_bytes`]; `usize::MAX` if nothing waits for room.

@@ -266,6 +266,7 @@ impl Data {
         next.settle();
         let room = if next.isolates_clients { next.client_memory } else { None };
         self.memory.room.set_limit(room.unwrap_or(0) as usize);
+        self.memory.room.set_halved(next.is_nearly_full);
         self.memory.forget_survey();
         if next.memory.max > 0 {
             // Eviction must not begin with the figure of an old sample.

@@ -16,9 +16,9 @@ use quorate_interop::{assert_in_time, await_that, setting};
 use self::site::Site;
 use self::story::{Entry, Form, Incident, Load, Pace, Scene, Story, Work};
 
-fn play(story: &Story) {
+fn play(story: &Story, directives: &str) {
     println!("{story:?}");
-    let Some(mut site) = Site::start(story) else { return };
+    let Some(mut site) = Site::start_with(story, directives) else { return };
     for (number, scene) in story.scenes.iter().enumerate() {
         site.play(number, scene);
     }
@@ -29,7 +29,7 @@ fn play_drawn(shard_count: u8) {
     let first = setting("QUORATE_SEED", 0);
     for seed in first..first + setting("QUORATE_STORIES", 1) {
         println!("QUORATE_SEED={seed}");
-        play(&Story::draw(seed, shard_count));
+        play(&Story::draw(seed, shard_count), "");
     }
 }
 
@@ -83,7 +83,7 @@ fn a_reply_exceeds_its_part_only_while_keys_leave_room() {
 fn the_parts_of_replies_from_two_shards_never_wait_for_each_other() {
     let work = Work::Reads { clients: 40, bytes: 3_000_000, form: Form::Spread, pace: Pace::Fast };
     let scene = Scene { loads: vec![Load { entry: Entry::Primary, work }], incident: Incident::None };
-    play(&Story { shard_count: 2, fill_percent: 0, scenes: vec![scene] });
+    play(&Story { shard_count: 2, fill_percent: 0, scenes: vec![scene] }, "");
 }
 
 #[test]
@@ -96,17 +96,16 @@ fn long_replies_stay_within_the_budget_on_several_threads_and_from_several_shard
         scene(Entry::Proxy, (240, 1_800_000), Form::Spread, Incident::SilentPrimary),
         scene(Entry::Proxy, (100, 3_000_000), Form::SpreadPipeline, Incident::None),
         scene(Entry::Primary, (100, 3_000_000), Form::Skewed, Incident::None),
+        scene(Entry::Primary, (60, 3_000_000), Form::Transaction, Incident::None),
+        scene(Entry::Replica, (15, 8_000_000), Form::Script, Incident::None),
         scene(Entry::Primary, (8, 36_000_000), Form::Arguments, Incident::None),
     ];
-    play(&Story { shard_count: 2, fill_percent: 60, scenes });
+    play(&Story { shard_count: 2, fill_percent: 60, scenes }, "network-threads 4");
 }
 
 #[test]
 fn a_hash_of_most_of_the_keys_is_renamed_and_saved_beside_a_backup() {
     let load = Load { entry: Entry::Proxy, work: Work::Collection { bytes: 100_000_000 } };
-    play(&Story {
-        shard_count: 1,
-        fill_percent: 75,
-        scenes: vec![Scene { loads: vec![load], incident: Incident::Backup }],
-    });
+    let scene = Scene { loads: vec![load], incident: Incident::Backup };
+    play(&Story { shard_count: 1, fill_percent: 75, scenes: vec![scene] }, "");
 }

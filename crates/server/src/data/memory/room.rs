@@ -43,6 +43,8 @@ pub struct Turn {
 pub struct Room {
     /// In bytes; 0 if nothing waits for memory.
     limit: AtomicUsize,
+    /// Each account has only half of its part, because keys take nearly all of theirs.
+    is_halved: AtomicBool,
     held: Accounts<AtomicUsize>,
     /// The part of `held` that only other nodes can free.
     dependent: Accounts<AtomicUsize>,
@@ -80,6 +82,12 @@ impl Room {
         }
     }
 
+    pub fn set_halved(&self, is_halved: bool) {
+        if self.is_halved.swap(is_halved, Ordering::Relaxed) != is_halved {
+            self.settle(&self.line.lock());
+        }
+    }
+
     /// In bytes; 0 if nothing waits for memory.
     #[inline]
     pub fn limit(&self) -> usize {
@@ -107,7 +115,8 @@ impl Room {
     }
 
     fn share(&self, account: Account) -> usize {
-        match (self.limit(), account) {
+        let limit = if self.is_halved.load(Ordering::Relaxed) { self.limit() / 2 } else { self.limit() };
+        match (limit, account) {
             (0, _) => usize::MAX,
             (limit, Account::LargeRequests | Account::LargeReplies) => limit / LARGE_DIVISOR,
             (limit, Account::SmallRequests | Account::SmallReplies) => limit / SMALL_DIVISOR,

@@ -37,6 +37,10 @@ pub(super) struct Site {
 impl Site {
     /// `None` if this machine has no cgroups for tests.
     pub(super) fn start(story: &Story) -> Option<Site> {
+        Site::start_with(story, "")
+    }
+
+    pub(super) fn start_with(story: &Story, directives: &str) -> Option<Site> {
         let hosts = 1..=3 * usize::from(story.shard_count);
         let mut limits = Vec::from_iter(hosts.clone().map(|host| (format!("host{host}"), HOST_BYTES)));
         limits.extend([("proxy".to_owned(), PROXY_BYTES), ("backup".to_owned(), HOST_BYTES)]);
@@ -65,8 +69,7 @@ impl Site {
         for host in hosts {
             // A busy machine must cause no failover, and no request must give up during one.
             let patience = "cluster-node-timeout 6000\ncluster-quick-failover no\nplain-wait-limit 30000";
-            // A larger machine would give a host so many threads.
-            site.shop.configure(&format!("shop/#.{host}"), &format!("{patience}\nnetwork-threads 4"));
+            site.shop.configure(&format!("shop/#.{host}"), &format!("{patience}\n{directives}"));
             site.start_host(host);
         }
         site.await_health();
