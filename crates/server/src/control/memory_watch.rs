@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_config::{Change, Conditions, MemoryBudget, machine, resized};
+use quorate_config::{Change, Conditions, machine, resized};
 use quorate_keyspace::Member;
 
 use crate::control::apply;
@@ -44,10 +44,9 @@ impl MemoryWatch {
 fn follow_keys(server: &Server, member: &mut Member) {
     let published = server.published();
     let key_bytes = || server.memory.without_clients().saturating_sub(evict::uncounted(server, published.memory.max));
-    let budget = MemoryBudget::of(server.config.load().memory.limit);
     // Each change stops all threads, so keys that hover at the mark must not cause many.
     let percent = if published.is_nearly_full { 98 } else { 100 };
-    let is_nearly_full = budget.is_some_and(|budget| key_bytes() > budget.nearly_full() / 100 * percent);
+    let is_nearly_full = published.budget.is_some_and(|budget| key_bytes() > budget.nearly_full() / 100 * percent);
     if is_nearly_full != published.is_nearly_full {
         member.exclusively(|_| server.publish(|published| published.is_nearly_full = is_nearly_full));
     }

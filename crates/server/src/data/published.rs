@@ -7,14 +7,13 @@ use std::sync::Arc;
 
 use quorate_acl::Users;
 use quorate_commands::{Args, Class, Settings, Spec};
-use quorate_config::{Config, EventClasses, Memory, Permission, Policy, RedisVersion};
+use quorate_config::{Config, EventClasses, Memory, MemoryBudget, Permission, Policy, RedisVersion};
 use quorate_keyspace::{AccessPolicy, Expiry, Lazy, Scope};
 use quorate_replication::clock::Trust;
 use quorate_stdx::{Mono, Rng, UnixMs};
 use quorate_values::Limits;
 
 use self::disk_room::DiskRoom;
-use crate::data::clients::claim::first_reply_bytes;
 use crate::data::routing::Routing;
 use crate::data::stats::hot_keys::HotKeys;
 use crate::data::stats::slot_load::{Load, SlotLoad};
@@ -111,10 +110,12 @@ pub struct Published {
     /// The buffers of clients don't count for `maxmemory`, and a client's requests wait until it reads its replies. That is so with
     /// a profile, unless nothing limits these buffers.
     pub isolates_clients: bool,
-    /// See [`quorate_config::MemoryBudget::nearly_full`].
+    /// See [`MemoryBudget::nearly_full`].
     pub is_nearly_full: bool,
     pub most_pending: MostPending,
-    /// See [`first_reply_bytes`]; `usize::MAX` if nothing waits for room.
+    /// The parts of `memory-limit`, if that is set.
+    pub budget: Option<MemoryBudget>,
+    /// The longest reply that a read may build before it has reserved room; `usize::MAX` if nothing waits for room.
     pub first_reply_bytes: usize,
     /// Whether none of the above can refuse a command of an authenticated client, as long as memory has room.
     pub gates_open: bool,
@@ -303,6 +304,7 @@ impl Published {
             client_memory: None,
             isolates_clients: false,
             is_nearly_full: false,
+            budget: None,
             first_reply_bytes: usize::MAX,
             most_pending: MostPending { evictable: usize::MAX, protected: usize::MAX },
             gates_open: true,
@@ -401,7 +403,9 @@ impl Published {
         self.client_memory = client_memory.map(|limit| limit.max(CLIENT_MEMORY_MIN));
         self.isolates_clients = self.role == Role::Proxy || (config.has_profile() && self.client_memory.is_some());
         let room = self.client_memory.filter(|_| self.isolates_clients);
-        self.first_reply_bytes = room.map_or(usize::MAX, first_reply_bytes);
+        // All threads may build such a reply at once.
+        self.first_reply_bytes = room.map_or(usize::MAX, |limit| (limit as usize / 128).max(4 << 20));
+        self.budget = MemoryBudget::of(config.memory.limit);
     }
 
     /// The most bytes that `maxmemory-clients` allows for one reply.

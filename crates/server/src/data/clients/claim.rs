@@ -12,11 +12,6 @@ pub const SMALL_BYTES: usize = 64 << 10;
 /// Each further try of a request allows a reply that is so many times as long.
 pub const REPLY_GROWTH: usize = 8;
 
-/// The longest reply that a read may build before it has reserved room. All threads may do so at once, so it is a small part of `limit`.
-pub fn first_reply_bytes(limit: u64) -> usize {
-    (limit as usize / 128).max(4 << 20)
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
     Requests,
@@ -104,7 +99,7 @@ pub struct Claim {
     pub skipped: Option<Box<Skipped>>,
     /// The unsent bytes at which the running read stops, so that it can wait for room; `usize::MAX` otherwise.
     pub reply_limit: usize,
-    /// The running request has reached that limit, or that of [`first_reply_bytes`], and has changed nothing.
+    /// The running request has reached that limit, or that of its room, and has changed nothing.
     pub is_cut: bool,
     /// The room that its request needs for a further try, because the reply was too long, in bytes. 0 if none.
     pub wanted_reply_bytes: usize,

@@ -227,6 +227,7 @@ pub fn forget(data: &Data, gauges: &Gauges, session: &mut Session) {
     gauges.loose_bytes.add(-(session.loose_bytes as i64));
     session.weighed_bytes = 0;
     session.loose_bytes = 0;
+    session.claim.reserved_reply_bytes = 0;
     data.memory.room.return_ticket(&mut session.claim);
     data.memory.room.change_dependent(&mut session.claim.dependent, Holdings::default());
     hold(data, session, Holdings::default());

@@ -192,7 +192,13 @@ impl Room {
         (fits && is_first) || line.favoured.is_some_and(|favoured| favoured.ticket == ticket)
     }
 
-    /// The same for a client that holds the first parts of a reply.
+    /// The need of a request that will reserve `bytes` for its reply, which is only a guess. So a few slow readers don't hold it up.
+    pub fn need_for_reservation(&self, bytes: usize) -> Need {
+        let account = Account::LargeReplies;
+        Need { account, bytes: bytes.min(self.share(account) / 2).max(1) }
+    }
+
+    /// As [`Room::has_room`], for a client that holds the first parts of a reply.
     pub fn has_room_for_part(&self, claim: &Claim, need: Need) -> bool {
         let Need { account, bytes } = need;
         let held = self.held(account);

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use quorate_acl::Context;
 use quorate_commands::{Args, CommandError, Flags, Origin, Readers, Split, add_inverses};
-use quorate_config::MemoryBudget;
 use quorate_keyspace::{Exclusive, KeyView, Scope, Slot, SlotSet};
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_scripting::{Host, LogLevel, Replicate, Stop};
@@ -124,11 +123,11 @@ pub struct State {
     held_back: HeldBack,
 }
 
-/// The most bytes that a command may give a script. `output_limit` is that of its client.
-fn reply_limit(data: &Data, output_limit: usize) -> usize {
-    let used = data.memory.used();
-    let limit = output_limit.saturating_add(BEYOND_LIMIT_BYTES + used as usize);
-    match MemoryBudget::of(data.config.load().memory.limit) {
+/// The most bytes that a command may give a script.
+fn reply_limit(cx: &Cx<'_, '_>) -> usize {
+    let used = cx.data.memory.used();
+    let limit = cx.output_limit.saturating_add(BEYOND_LIMIT_BYTES + used as usize);
+    match cx.local.published.budget {
         Some(budget) => limit.min(budget.reply_for_script(used) as usize),
         None => limit,
     }
@@ -143,6 +142,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         rules: Rules,
         run: Arc<Run>,
     ) -> Option<ScriptHost<'h, 'b>> {
+        let last_limit = reply_limit(cx);
         let keys = match &mut cx.access {
             Access::Active(member) => {
                 let data = cx.data;
@@ -157,7 +157,6 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         let slot = declared_slots.iter().next();
         // As for every other request, memory that is about to be freed counts as room.
         let short_of_memory = cx.local.published.memory.max > 0 && cx.local.is_out_of_memory;
-        let last_limit = reply_limit(cx.data, cx.output_limit);
         let may_stop = matches!(keys, Keys::Held(_)) && cx.origin == Origin::Client;
         let room = if may_stop { reply_room::of_script(&cx.local.published, &cx.session) } else { usize::MAX };
         cx.session.protocol = Protocol::Resp2;

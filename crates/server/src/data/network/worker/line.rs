@@ -176,7 +176,8 @@ impl Worker {
         let bytes = job.limit.saturating_mul(spanning::REPLY_COPIES);
         self.thread.presence.session(client).claim.wanted_reply_bytes = bytes;
         self.line.spanning_jobs.insert(client.id, job);
-        self.wait_for_room(client, Need { account: Account::LargeReplies, bytes });
+        let need = self.thread.data.memory.room.need_for_reservation(bytes);
+        self.wait_for_room(client, need);
     }
 
     fn release_empty_buffers(&mut self) {

@@ -82,7 +82,8 @@ impl Worker {
         let mut session = self.thread.presence.session(client);
         session.claim.is_cut = false;
         session.command_count = command_count;
-        let need = Need { account: Account::LargeReplies, bytes: session.claim.wanted_reply_bytes };
+        let wanted_bytes = session.claim.wanted_reply_bytes;
+        let need = self.thread.data.memory.room.need_for_reservation(wanted_bytes);
         self.wait_for_room(client, need);
         Step::Postponed
     }
@@ -97,9 +98,9 @@ impl Worker {
         if reserved_reply_bytes > 0 || self.completes_reply(client) {
             return None;
         }
-        for (account, limit) in [(Account::SmallReplies, FREE_BYTES), (Account::LargeReplies, SMALL_BYTES)] {
-            let bytes = if account == Account::LargeReplies { wanted_reply_bytes.max(1) } else { 1 };
-            let need = Need { account, bytes };
+        let small = Need { account: Account::SmallReplies, bytes: 1 };
+        let large = self.thread.data.memory.room.need_for_reservation(wanted_reply_bytes);
+        for (need, limit) in [(small, FREE_BYTES), (large, SMALL_BYTES)] {
             if !self.has_room(client, need) {
                 return Some(Shortage { need, limit });
             }
