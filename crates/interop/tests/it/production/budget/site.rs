@@ -21,6 +21,8 @@ const PROXY_BYTES: u64 = 64 << 20;
 /// The manual's parts of a host's memory: `maxmemory`, and the least lag that a replica may have.
 const KEY_BYTES: usize = HOST_BYTES as usize / 100 * 60;
 const LAG_BYTES: usize = HOST_BYTES as usize / 12;
+/// The default of `repl-backlog-size`, from which a restarted host gets its missed writes.
+const BACKLOG_BYTES: usize = 10 << 20;
 const PAGE_BYTES: usize = 50_000;
 const SILENCE: Duration = Duration::from_secs(1);
 
@@ -211,9 +213,13 @@ impl Site {
             self.hosts().iter().all(|host| self.shop.client_at(*host, 6380).figure("aof_rewrite_in_progress") == 0)
         });
         // No memory can hold all that a host misses while it is away.
-        let is_away = matches!(scene.incident, Incident::SilentReplica | Incident::Crash);
+        let kept_bytes = match scene.incident {
+            Incident::SilentReplica => LAG_BYTES,
+            Incident::Crash => BACKLOG_BYTES,
+            _ => usize::MAX,
+        };
         let logged_bytes: usize = scene.loads.iter().map(|load| load.work.logged_bytes()).sum();
-        let allowed_syncs = usize::from(is_away && logged_bytes > LAG_BYTES);
+        let allowed_syncs = usize::from(logged_bytes > kept_bytes);
         let syncs = self.full_syncs() - syncs_before;
         assert_in_time!(syncs <= allowed_syncs, "scene {number} has caused {syncs} full syncs");
         println!("scene {number} has taken {:.1?}", began_at.elapsed());
