@@ -96,6 +96,7 @@ fn long_replies_stay_within_the_budget_on_several_threads_and_from_several_shard
         scene(Entry::Proxy, (240, 1_800_000), Form::Spread, Incident::SilentPrimary),
         scene(Entry::Proxy, (100, 3_000_000), Form::SpreadPipeline, Incident::None),
         scene(Entry::Primary, (100, 3_000_000), Form::Skewed, Incident::None),
+        scene(Entry::Proxy, (30, 4_000_000), Form::Transaction, Incident::None),
         scene(Entry::Primary, (60, 3_000_000), Form::Transaction, Incident::None),
         scene(Entry::Replica, (15, 8_000_000), Form::Script, Incident::None),
         scene(Entry::Primary, (8, 36_000_000), Form::Arguments, Incident::None),

@@ -1,5 +1,6 @@
 //! The hosts and the proxy of a story, its incidents, and the judgement of its processes.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpStream};
@@ -34,6 +35,7 @@ pub(super) struct Site {
     proxy_address: SocketAddr,
     shard_count: u8,
     is_full: bool,
+    last_status: RefCell<String>,
 }
 
 impl Site {
@@ -67,6 +69,7 @@ impl Site {
             shard_count: story.shard_count,
             // The values that the loads write take the rest.
             is_full: story.fill_percent >= 75,
+            last_status: RefCell::default(),
         };
         for host in hosts {
             // A busy machine must cause no failover, and no request must give up during one.
@@ -111,6 +114,7 @@ impl Site {
         await_that("the store is healthy", || {
             self.require_no_kill();
             let status = self.shop.run(binary(), "status shop");
+            self.last_status.replace(status.out.clone());
             let has_members = status.out.matches("sync set of 3").count() >= usize::from(self.shard_count);
             // A full store has a warning.
             has_members
@@ -304,6 +308,7 @@ impl Drop for Site {
         if !std::thread::panicking() {
             return;
         }
+        println!("{}", self.last_status.borrow());
         for (name, container) in &self.containers {
             let log = self.log(name);
             let lines = Vec::from_iter(log.lines());

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use crate::data::clients::claim::SMALL_BYTES;
 use crate::data::clients::client::{Client, Closing, Excess, Kind, Session};
 use crate::data::clients::output_limit;
 use crate::data::mailbox::ThreadMessage;
@@ -260,6 +261,10 @@ fn write(thread: &mut Thread, client: &Client) -> bool {
         }
     } else if session.sent_len > session.out.len() / 2 {
         session.out.drain(..session.sent_len);
+        // The short rest of a long reply counts as a small buffer, so it must be one.
+        if session.out.len() <= SMALL_BYTES {
+            session.out.shrink_to(SMALL_BYTES);
+        }
         session.sent_len = 0;
     }
     true
