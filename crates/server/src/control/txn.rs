@@ -17,6 +17,7 @@ mod blocking;
 mod decisions;
 mod host;
 mod instant;
+mod large_jobs;
 mod links;
 mod query;
 mod runner;
@@ -40,6 +41,7 @@ use self::behind_shares::BehindShares;
 use self::blocking::Blocked;
 use self::host::{Node, Origin, OwnMessage};
 use self::instant::Timing;
+use self::large_jobs::LargeJobs;
 use self::links::{Purpose, Received};
 use self::query::Message;
 use self::runner::Results;
@@ -87,6 +89,7 @@ struct Driver {
     behind_shares: BehindShares,
     awaits: Awaits,
     blocked: Blocked,
+    large_jobs: LargeJobs,
     /// The counts when this node began to lead; `None` if it doesn't.
     term: Option<Term>,
     map: Option<Arc<Map>>,
@@ -113,6 +116,7 @@ pub fn start(server: &Arc<Storage>) -> Inbox {
             behind_shares: BehindShares::default(),
             awaits: Awaits::default(),
             blocked: Blocked::default(),
+            large_jobs: LargeJobs::default(),
             term: None,
             map: None,
             holds: Vec::new(),
@@ -229,15 +233,12 @@ impl Driver {
 
     fn on_event(&mut self, event: Event) {
         match event {
-            Event::Job(mut job) => {
-                if std::mem::take(&mut job.lacks_room) {
-                    let running_count = self.node.works.len().saturating_sub(self.blocked.len());
-                    job.limit = job.limit.min(spanning::first_reply_bytes(&self.node.server, running_count));
-                }
-                let request = RequestId(self.node.next_serial());
-                self.node.works.insert(request, Work::new(*job));
-                self.begin(request);
+            Event::Job(job) if !LargeJobs::is_large(&self.node, &job) => _ = self.admit(*job),
+            Event::Job(job) if self.large_jobs.is_free(&self.node) => {
+                let request = self.admit(*job);
+                self.large_jobs.on_begun(request);
             }
+            Event::Job(job) => self.large_jobs.add(job),
             Event::Message(bytes, origin) => match Message::decode(&bytes) {
                 Some(message) => self.on_message(message, Origin::Peer(origin)),
                 // A node of another release still needs the connection to end its open votes.
@@ -260,6 +261,17 @@ impl Driver {
             Event::Hold(transfer) => self.holds.push(Hold { transfer, until: self.node.store.now.mono + LONGEST_HOLD }),
             Event::Wake => {}
         }
+    }
+
+    fn admit(&mut self, mut job: Job) -> RequestId {
+        if std::mem::take(&mut job.lacks_room) {
+            let running_count = self.node.works.len().saturating_sub(self.blocked.len());
+            job.limit = job.limit.min(spanning::first_reply_bytes(&self.node.server, running_count));
+        }
+        let request = RequestId(self.node.next_serial());
+        self.node.works.insert(request, Work::new(job));
+        self.begin(request);
+        request
     }
 
     fn begin(&mut self, request: RequestId) {
@@ -339,6 +351,10 @@ impl Driver {
         }
         for (request, outcome) in std::mem::take(&mut self.node.finished) {
             self.blocked.finish(&mut self.node, request, outcome);
+        }
+        if let Some(job) = self.large_jobs.take_next(&self.node) {
+            let request = self.admit(*job);
+            self.large_jobs.on_begun(request);
         }
         for request in self.blocked.tick(&mut self.node) {
             self.begin(request);

@@ -152,8 +152,6 @@ pub(super) fn submit(
     calls: Vec<Call>,
     watched: Option<Watched>,
 ) {
-    // The messages to the other shards are a further copy.
-    session.claim.spanning_bytes = 2 * calls.iter().flat_map(|call| &call.words).map(Vec::len).sum::<usize>();
     let alive = Arc::new(());
     let client_key = session.remote().map_or(client.id.0, |remote| remote.client_key());
     let caches = match session.remote() {
@@ -191,6 +189,8 @@ pub(super) fn submit(
         watched,
         write_right: session.write_right().cloned(),
     };
+    // The job is a further copy.
+    session.claim.spanning_bytes = 2 * job.request_bytes();
     if let Some(recorder) = session.recorder() {
         recorder.note_gap();
     }

@@ -144,6 +144,10 @@ impl Job {
         self.is_client_gone() && self.is_blocking()
     }
 
+    pub fn request_bytes(&self) -> usize {
+        self.calls.iter().flat_map(|call| &call.words).map(Vec::len).sum()
+    }
+
     pub fn is_client_gone(&self) -> bool {
         self.alive.strong_count() == 0
     }
