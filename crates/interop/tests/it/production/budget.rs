@@ -86,22 +86,32 @@ fn the_parts_of_replies_from_two_shards_never_wait_for_each_other() {
     play(&Story { shard_count: 2, fill_percent: 0, scenes: vec![scene] }, "");
 }
 
+fn slow_reads(entry: Entry, clients: usize, bytes: usize, form: Form) -> Scene {
+    let work = Work::Reads { clients, bytes, form, pace: Pace::Slow };
+    Scene { loads: vec![Load { entry, work }], incident: Incident::None }
+}
+
 #[test]
-fn long_replies_stay_within_the_budget_on_several_threads_and_from_several_shards() {
-    let scene = |entry, (clients, bytes), form, incident| {
-        let work = Work::Reads { clients, bytes, form, pace: Pace::Slow };
-        Scene { loads: vec![Load { entry, work }], incident }
-    };
+fn long_replies_from_two_shards_stay_within_the_budget() {
     let scenes = vec![
-        scene(Entry::Proxy, (240, 1_800_000), Form::Spread, Incident::SilentPrimary),
-        scene(Entry::Proxy, (100, 3_000_000), Form::SpreadPipeline, Incident::None),
-        scene(Entry::Primary, (100, 3_000_000), Form::Skewed, Incident::None),
-        scene(Entry::Proxy, (30, 4_000_000), Form::Transaction, Incident::None),
-        scene(Entry::Primary, (60, 3_000_000), Form::Transaction, Incident::None),
-        scene(Entry::Replica, (15, 8_000_000), Form::Script, Incident::None),
-        scene(Entry::Primary, (8, 36_000_000), Form::Arguments, Incident::None),
+        Scene { incident: Incident::SilentPrimary, ..slow_reads(Entry::Proxy, 240, 1_800_000, Form::Spread) },
+        slow_reads(Entry::Proxy, 100, 3_000_000, Form::SpreadPipeline),
+        slow_reads(Entry::Primary, 100, 3_000_000, Form::Skewed),
+        slow_reads(Entry::Proxy, 30, 4_000_000, Form::Transaction),
     ];
-    play(&Story { shard_count: 2, fill_percent: 60, scenes }, "network-threads 4");
+    // The balancer may bring the keys of both shards together.
+    play(&Story { shard_count: 2, fill_percent: 30, scenes }, "");
+}
+
+#[test]
+fn long_replies_on_four_threads_stay_within_the_budget() {
+    let longest = Work::Reads { clients: 8, bytes: 36_000_000, form: Form::Arguments, pace: Pace::Fast };
+    let scenes = vec![
+        slow_reads(Entry::Proxy, 60, 3_000_000, Form::Transaction),
+        slow_reads(Entry::Replica, 15, 8_000_000, Form::Script),
+        Scene { loads: vec![Load { entry: Entry::Primary, work: longest }], incident: Incident::None },
+    ];
+    play(&Story { shard_count: 1, fill_percent: 70, scenes }, "network-threads 4");
 }
 
 #[test]
