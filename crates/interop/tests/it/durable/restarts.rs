@@ -213,6 +213,8 @@ fn a_disk_from_before_the_replicas_joined_does_not_overrule_them() {
     let replicas = [(); 2].map(|()| primary.replica(&format!("{DURABLE}\n{ALWAYS}")));
     await_members(&primary, 3);
     await_that("the replicas are complete", || replicas.iter().all(is_complete));
+    // The primary counts a member before it has told the others. Until then, the replicas alone are no majority.
+    await_that("the replicas know all voters", || replicas.iter().all(|replica| voters(replica) == 3));
     set(&primary, "order", "paid");
     primary.kill();
     for (name, text) in names.iter().zip(old_files) {
