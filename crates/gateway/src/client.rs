@@ -9,10 +9,10 @@
 
 mod batch;
 pub(crate) mod bundle;
-mod causal;
 pub(crate) mod context;
 pub(crate) mod decision;
 pub(crate) mod destination;
+pub(crate) mod division;
 mod drain;
 pub(crate) mod drain_rule;
 pub(crate) mod driver;
@@ -44,6 +44,7 @@ pub(crate) mod room;
 mod scatter;
 mod scripts;
 pub(crate) mod session;
+mod sharing;
 mod start_times;
 mod subscribing;
 pub(crate) mod topology;

@@ -77,6 +77,10 @@ pub enum Planted {
     FinishesUnasked,
     /// An owner calls a share absent, and sets no fence.
     AbsentShareMayCome,
+    /// A share is prepared on a slot that the share of a transaction has locked.
+    ShareIgnoresLock,
+    /// The share of a transaction locks a slot on which another one is prepared.
+    LockIgnoresShare,
 }
 
 /// The planted bug of this run, if there is one.

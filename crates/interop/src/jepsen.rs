@@ -178,7 +178,7 @@ impl Options {
         if self.spans && !self.topology.is_cluster() {
             return Err("--plain needs a cluster".to_owned());
         }
-        let mut deployment = Deployment::start(self.layout())?;
+        let mut deployment = Deployment::start(self.layout(seed))?;
         let needs_operator = self.topology.discovery() == Discovery::Configured;
         let operator = needs_operator.then(|| Operator::start(&deployment, rng.next_u64())).transpose()?;
         nemesis::await_whole(&deployment)?;
@@ -209,9 +209,11 @@ impl Options {
         })
     }
 
-    fn layout(&self) -> Layout {
+    fn layout(&self, seed: u64) -> Layout {
         let disks = if self.has_disks { "appendonly yes\nappendfsync always\n" } else { "" };
-        let plain = if self.spans { format!("plain-port {PLAIN_PORT}\n") } else { String::new() };
+        let order = if seed % 2 == 1 || self.topology.has_profile() { "causal" } else { "connection" };
+        let plain = format!("plain-port {PLAIN_PORT}\nplain-pipeline-order {order}\n");
+        let plain = if self.spans { plain } else { String::new() };
         let program = self.server.clone().map_or_else(Program::under_test, Program::Other);
         Layout {
             is_durable: self.server.is_none(),

@@ -24,7 +24,11 @@ impl Intents {
 
     #[inline]
     pub fn has(&self, slot: Slot) -> bool {
-        self.any() && self.count(slot).load(Ordering::Acquire) > 0
+        self.any() && self.count_of(slot) > 0
+    }
+
+    pub fn count_of(&self, slot: Slot) -> u32 {
+        self.count(slot).load(Ordering::Acquire)
     }
 
     pub fn add(&self, slot: Slot) {

@@ -5,6 +5,7 @@ mod decoder;
 mod driver;
 mod follower;
 mod poller;
+mod records;
 mod waiting_pieces;
 
 use std::sync::Arc;

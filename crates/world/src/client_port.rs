@@ -59,6 +59,8 @@ struct Store {
     has_moved: bool,
     /// The proxy speaks as one of the last release.
     has_old_proxy: bool,
+    /// So many of ten pipelines are a transaction on both topics.
+    transaction_tenths: usize,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -110,6 +112,7 @@ fn play_by(way: Way, seed: u64, shards: usize, bug: Option<Bug>, is_traced: bool
     if shards > 1 && !world.one_in(5) {
         world.env.clients.order = PipelineOrder::Causal;
     }
+    let transaction_tenths = [0, 3, 7][(seed / 2 % 3) as usize];
     let mut store = Store {
         world,
         hosts,
@@ -120,6 +123,7 @@ fn play_by(way: Way, seed: u64, shards: usize, bug: Option<Bug>, is_traced: bool
         way,
         has_moved: false,
         has_old_proxy,
+        transaction_tenths,
     };
     for client in 0..CLIENTS {
         let connection = store.connect(client);
@@ -235,14 +239,27 @@ impl Store {
         if self.world.env.clients.connections[self.connections[client]].is_closed {
             self.connections[client] = self.connect(client);
         }
-        for (topic, command) in self.draw_pipeline(client) {
-            self.world.env.clients.send(self.world.env.now, self.connections[client], topic, command);
+        let now = self.world.env.now;
+        if self.sends_transaction(client) {
+            let topics = self.world.pick(&[self.topics, [self.topics[1], self.topics[0]]]);
+            self.world.env.clients.send_transaction(now, self.connections[client], topics);
+        } else {
+            for (topic, command) in self.draw_pipeline(client) {
+                self.world.env.clients.send(now, self.connections[client], topic, command);
+            }
         }
         let world = &mut self.world;
         world.at_proxy(|_, _| ());
         if !world.is_frozen(host) {
             world.at_server(host, |_, _| ());
         }
+    }
+
+    /// A transaction gets its locks only while no pipeline is under way, so some seeds have few pipelines.
+    fn sends_transaction(&mut self, client: usize) -> bool {
+        let sends_pipelines = (WATCHERS.end..CACHERS.start).contains(&client);
+        let has_shares = self.world.env.clients.order == PipelineOrder::Causal && self.topics[0] != self.topics[1];
+        sends_pipelines && has_shares && self.transaction_tenths > 0 && self.world.draw(10) < self.transaction_tenths
     }
 
     fn draw_pipeline(&mut self, client: usize) -> Vec<(usize, Command)> {
@@ -345,7 +362,7 @@ impl Store {
         }
         let mut servers = (0..self.hosts).filter_map(|host| self.world.server(host));
         if servers.any(|server| server.has_prepared_share()) {
-            return Err("a share of a pipeline never runs".to_owned());
+            return Err("a share never runs".to_owned());
         }
         let replay = self.replay()?;
         replay.check_last_messages()?;

@@ -59,7 +59,9 @@ impl<S: SessionDriver> Client<'_, S> {
             self.reroute_later();
             return;
         }
-        if self.links.topology.primaries.len() > 1 && (self.try_scatter() || self.try_read() || self.try_causal()) {
+        if self.links.topology.primaries.len() > 1
+            && (self.try_scatter() || self.try_read() || self.try_share_pipeline())
+        {
             return;
         }
         if self.session.is_watch_lost && self.driver.transaction().is_some() && self.state().watches {
@@ -72,6 +74,9 @@ impl<S: SessionDriver> Client<'_, S> {
             && let Some(bundle) = bundle
         {
             self.coordinate(bundle);
+            return;
+        }
+        if bundle.is_none() && self.session.attempt.spans_shards && self.try_share_transaction() {
             return;
         }
         let remote = self.ensure_remote_at(link);
@@ -119,6 +124,14 @@ impl<S: SessionDriver> Client<'_, S> {
         *self.driver.input_mut() = input;
         self.session.flow.on_sent(self.now, identity, request_count, is_blocking);
         self.begin_task(Task::Batch(SentBatch { remote, input_len, blocked: None, is_exec, kind }));
+    }
+
+    /// Goes on with a client session that is [`Task::ReadyToDivide`].
+    pub(crate) fn divide_or_resume(&mut self) {
+        let has_begun = self.try_read() || self.try_share_transaction();
+        if !has_begun {
+            self.resume();
+        }
     }
 
     /// Whether all watched keys are at the node of `remote` now, although it is not the only remote session that has watched them. A remote

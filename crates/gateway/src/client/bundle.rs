@@ -1,7 +1,7 @@
 //! Runs the requests of a pipeline as one transaction if they often change the shard. Each change would cost a round trip otherwise.
 //!
 //! One server may also run them without interruption, so no client can tell. If the transaction is refused, they go one by one.
-//! With `plain-pipeline-order causal`, this is only the way of those that `causal.rs` can't take.
+//! With `plain-pipeline-order causal`, this is only the way of those that `sharing.rs` can't take.
 //! A host coordinates the bundles of its own clients. A proxy sends a bundle to one primary, whose remote session does the same.
 
 use quorate_resp::{Limits, Request, Requests};

@@ -249,6 +249,14 @@ impl<S: SessionDriver> Client<'_, S> {
             && self.effect_of(command) != Effect::None
     }
 
+    /// Whether a request on several shards may do without a coordinator.
+    fn may_divide(&self, command: S::Command) -> bool {
+        if command.is_repeatable() {
+            return self.may_read_at_once();
+        }
+        (command.role() == Role::Exec || command.key_merge().is_some()) && self.may_share()
+    }
+
     /// Sends a request to the owner of its slots.
     fn route(&mut self, command: S::Command, words: &[&[u8]], slots: &S::Slots) -> Decision<S::Command> {
         let needs = self.driver.needs(command, words);
@@ -259,6 +267,7 @@ impl<S: SessionDriver> Client<'_, S> {
         if matches!(placement, Placement::At(_)) {
             self.driver.note_together(slots);
         }
+        self.session.attempt.spans_shards = matches!(placement, Placement::Home(_) | Placement::Gateway);
         let is_own = placement == Placement::At(Target::Own);
         // While this node leads the keys, its stalls are those of one server.
         let may_be_late = !is_own || self.session.flow.has_waited();
@@ -270,9 +279,9 @@ impl<S: SessionDriver> Client<'_, S> {
                 return Decision::Run;
             }
             Placement::At(target) | Placement::Home(target) => self.reach(&target),
-            Placement::Gateway if command.is_repeatable() && self.may_read_at_once() => {
+            Placement::Gateway if self.may_divide(command) => {
                 self.links.ready_clients.push(self.id);
-                self.begin_task(Task::ReadyToRead);
+                self.begin_task(Task::ReadyToDivide);
                 return Decision::Postponed;
             }
             Placement::Gateway => return Decision::Spans(command),

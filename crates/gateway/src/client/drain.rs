@@ -51,7 +51,7 @@ impl<S: SessionDriver> Client<'_, S> {
         }
         let is_at_several_nodes = matches!(
             self.session.task,
-            Task::Gather(_) | Task::Scatter(_) | Task::Reading(_) | Task::Causal(_) | Task::Bundle { .. }
+            Task::Gather(_) | Task::Scatter(_) | Task::Reading(_) | Task::Sharing(_) | Task::Bundle { .. }
         );
         let runs_here = self.state().wait == Wait::Node;
         // The request has run, but its reply is not written yet.

@@ -61,7 +61,7 @@ pub trait Command: Copy {
     fn is_refused_in_transaction(self) -> bool;
     /// The slot of a request that needs nothing else, and doesn't block.
     fn only_slot(self, words: &[&[u8]]) -> Option<u16>;
-    /// Set if all its arguments are keys, and it treats each one by itself.
+    /// Set if it treats each of its keys by itself.
     fn key_merge(self) -> Option<KeyMerge>;
 }
 
@@ -71,6 +71,8 @@ pub enum KeyMerge {
     Sum,
     /// Each is an array with one item for each key.
     Items,
+    /// A value follows each key, and each reply is OK.
+    Pairs,
 }
 
 /// The simple facts about a connection.

@@ -1,10 +1,10 @@
-//! Finishes this node's shares of pipelines whose gateway has died or stalls.
+//! Finishes this node's shares whose gateway has died or stalls.
 //!
-//! It asks the owner of each share of the pipeline, this node too. They answer only what is committed.
+//! It asks the owner of each share with the same id, this node too. They answer only what is committed.
 //!
 //! | answers | the own share |
 //! | --- | --- |
-//! | all are prepared, or one has run | runs |
+//! | all are prepared, or one has run | runs; that of a transaction needs all answers for its instant |
 //! | all have run | ends |
 //! | one is absent | ends: that one is never prepared now, or it has ended behind all others |
 //!
@@ -15,20 +15,20 @@ use std::sync::Arc;
 
 use quorate_stdx::Mono;
 
-use crate::client::causal::EXEC;
 use crate::client::links::{Links, OWN};
+use crate::client::sharing::EXEC;
 use crate::planted::Planted;
 use crate::primary::shares::OverdueShare;
 use crate::wire::frame::QUERY_STREAM;
 use crate::wire::message::{Batch, BatchKind, LinkVersion, Message, Profile};
-use crate::wire::share::{PipelineId, Share, ShareState};
+use crate::wire::share::{Share, ShareId, ShareReport, ShareState};
 
 /// Most batches under way. Each takes a remote session, and so a descriptor.
 const BATCHES_MAX: usize = 256;
 
 #[derive(Default)]
 pub(crate) struct Finisher {
-    cases: BTreeMap<PipelineId, Case>,
+    cases: BTreeMap<ShareId, Case>,
     /// By their streams.
     batches: BTreeMap<u64, OwnBatch>,
 }
@@ -37,12 +37,12 @@ struct Case {
     share: Arc<Share>,
     has_run: bool,
     /// One for each of the share's addresses.
-    answers: Vec<Option<ShareState>>,
+    answers: Vec<Option<ShareReport>>,
 }
 
 struct OwnBatch {
     link: usize,
-    id: PipelineId,
+    id: ShareId,
     /// The index of the address about which it asks; `None` if it runs the own share.
     question: Option<usize>,
 }
@@ -52,7 +52,7 @@ impl Finisher {
         self.batches.retain(|_, batch| batch.link != link);
     }
 
-    fn has_batch(&self, id: PipelineId, question: Option<usize>) -> bool {
+    fn has_batch(&self, id: ShareId, question: Option<usize>) -> bool {
         self.batches.values().any(|batch| batch.id == id && batch.question == question)
     }
 }
@@ -69,7 +69,7 @@ impl Links {
             let id = share.id;
             let mut answers = earlier_cases.remove(&id).map_or(vec![None; share.addresses.len()], |case| case.answers);
             for (index, answer) in answers.iter_mut().enumerate() {
-                let is_needed = answer.is_none() || (has_run && *answer == Some(ShareState::Prepared));
+                let is_needed = answer.is_none_or(|report| has_run && report.state == ShareState::Prepared);
                 if is_needed {
                     self.ask_about_share(&share, index, now);
                 }
@@ -92,12 +92,17 @@ impl Links {
         }
     }
 
-    fn conclude_case(&mut self, id: PipelineId) {
+    fn conclude_case(&mut self, id: ShareId) {
         let Some(Case { share, has_run, answers }) = self.finisher.cases.get(&id) else { return };
-        let count = |state| answers.iter().filter(|answer| **answer == Some(state)).count();
+        let reports = || answers.iter().flatten();
+        let count = |state| reports().filter(|report| report.state == state).count();
         let is_certain = count(ShareState::Ran) > 0 || count(ShareState::Prepared) == answers.len();
+        if !has_run && is_certain && id.is_of_transaction() && reports().count() < answers.len() {
+            return;
+        }
         if !has_run && (is_certain || self.bugs.has(Planted::FinishesUnasked)) {
-            let kind = BatchKind::RunShare { id, slot: share.slot };
+            let instant = reports().map(|report| report.prepared_at).max().unwrap_or_default();
+            let kind = BatchKind::RunShare { id, slot: share.slot, instant };
             self.send_own_batch(OwnBatch { link: OWN, id, question: None }, kind);
         } else if count(ShareState::Absent) > 0 || count(ShareState::Ran) == answers.len() {
             self.finisher.cases.remove(&id);
@@ -123,7 +128,7 @@ impl Links {
         match message {
             Message::Output { bytes, .. } => {
                 if let (Some(index), Some(case)) = (question, self.finisher.cases.get_mut(&id)) {
-                    case.answers[index] = ShareState::of_reply(bytes);
+                    case.answers[index] = ShareReport::of_reply(bytes);
                     self.conclude_case(id);
                 }
             }

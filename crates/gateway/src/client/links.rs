@@ -26,7 +26,7 @@ use crate::wire::frame::{Contents, Inbox, Outbox, PING_STREAM};
 use crate::wire::layout::Directory;
 use crate::wire::message::{Address, Directive, LinkVersion, Message, Proxied, Welcome};
 use crate::wire::query::LogPosition;
-use crate::wire::share::PipelineId;
+use crate::wire::share::ShareId;
 
 /// The number of a thread's link to itself, at both ends.
 pub const OWN: usize = 0;
@@ -160,7 +160,7 @@ pub struct Outgoing {
     /// That of the owner's stamps; `None` before the first.
     pub(crate) clock_id: Option<u64>,
     /// The pipelines of which the owner doesn't know yet that they have ended.
-    pub(crate) ended_pipelines: Vec<PipelineId>,
+    pub(crate) ended_shares: Vec<ShareId>,
     /// At a proxy: those of the owner.
     pub(crate) directives: Vec<Directive>,
     /// Its name at the owner; see `Message::Hello`.
@@ -252,8 +252,8 @@ pub struct Links {
     pub(crate) drain: Option<Drain>,
     pub(crate) forwarder: Forwarder,
     pub(crate) finisher: Finisher,
-    /// A link may have [`Outgoing::ended_pipelines`].
-    pub(crate) has_ended_pipelines: bool,
+    /// A link may have [`Outgoing::ended_shares`].
+    pub(crate) has_ended_shares: bool,
     pub(crate) lateness: Lateness,
     /// The end of the last stall that the client sessions know of.
     pub(crate) noted_stall: Option<Mono>,
@@ -282,7 +282,7 @@ impl Outgoing {
             version: LinkVersion::NEWEST,
             log_end: None,
             clock_id: None,
-            ended_pipelines: Vec::new(),
+            ended_shares: Vec::new(),
             directives: Vec::new(),
             key: 0,
             has_led: false,
@@ -469,7 +469,7 @@ impl Links {
         }
         // Only requests that wait for the first try care about a further failure.
         self.has_link_changed |= link.failure_count == 0;
-        link.ended_pipelines.clear();
+        link.ended_shares.clear();
         link.outbox = Outbox::default();
         link.inbox = Inbox::default();
         link.phase = Phase::Down;

@@ -49,7 +49,7 @@ impl<H: Host> Gateway<'_, H> {
                 client.settle_batch(batch, outcome)
             }
             Task::Scatter(scatter) => client.settle_share(scatter, number, outcome),
-            Task::Causal(pipeline) => client.settle_causal(pipeline, number, outcome),
+            Task::Sharing(sharing) => client.settle_preparation(sharing, number, outcome),
             task => client.session.task = task,
         });
     }

@@ -26,7 +26,7 @@ impl<S: SessionDriver> Client<'_, S> {
                 Task::Gather(gather) => self.end_part(gather, remote, end),
                 Task::Scatter(scatter) => self.end_share(scatter, remote, end.stop),
                 Task::Reading(reading) => self.end_read_share(reading, remote, Some(end)),
-                Task::Causal(pipeline) => self.end_causal_batch(pipeline, remote, Some(end)),
+                Task::Sharing(sharing) => self.end_share_batch(sharing, remote, Some(end)),
                 task => self.session.task = task,
             },
             Message::Blocked { request, time_left } => self.on_blocked(remote, request, time_left),
@@ -102,8 +102,8 @@ impl<S: SessionDriver> Client<'_, S> {
                     known.has_written |= has_written;
                 }
             }
-            Task::Causal(pipeline) => {
-                if let Some(share) = pipeline.share_at(remote) {
+            Task::Sharing(sharing) => {
+                if let Some(share) = sharing.share_at(remote) {
                     share.reply.extend_from_slice(bytes);
                 }
             }
@@ -160,7 +160,7 @@ impl<S: SessionDriver> Client<'_, S> {
             Task::Gather(gather) => self.lose_part(gather, remote),
             Task::Scatter(scatter) => self.lose_share(scatter, remote),
             Task::Reading(reading) => self.end_read_share(reading, remote, None),
-            Task::Causal(pipeline) => self.end_causal_batch(pipeline, remote, None),
+            Task::Sharing(sharing) => self.end_share_batch(sharing, remote, None),
             task => self.session.task = task,
         }
     }
@@ -174,7 +174,7 @@ impl<S: SessionDriver> Client<'_, S> {
             Task::Gather(gather) => self.sweep_gather(gather),
             Task::Scatter(scatter) => self.sweep_scattered(scatter),
             Task::Reading(reading) => self.sweep_reading(reading),
-            Task::Causal(pipeline) => self.sweep_causal(pipeline),
+            Task::Sharing(sharing) => self.sweep_sharing(sharing),
             Task::Batch(sent) if !self.links.outgoing[sent.remote.link].answers() => self.on_silent_owner(sent),
             task => self.session.task = task,
         }

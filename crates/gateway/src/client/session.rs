@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use quorate_stdx::{Mono, Offset, ReplId};
+use quorate_stdx::{Mono, Offset, ReplId, UnixMs};
 
+use crate::client::division::Division;
 use crate::client::driver::Command;
 use crate::client::feeds::receiver::Place;
 use crate::client::flow::Flow;
@@ -15,7 +16,7 @@ use crate::client::start_times::StartTimes;
 use crate::wire::frame::Unfinished;
 use crate::wire::message::{Address, BatchKind, ClientLogin, Proxied, TimeLeft, Topic};
 use crate::wire::query::LogPosition;
-use crate::wire::share::PipelineId;
+use crate::wire::share::ShareId;
 
 /// A client on the client port.
 #[derive(Default)]
@@ -148,7 +149,7 @@ impl ClientSession {
         match &self.task {
             Task::Scatter(scatter) => scatter.replies.capacity(),
             Task::Reading(reading) => reading.shares.iter().map(|share| share.replies.capacity()).sum(),
-            Task::Causal(pipeline) => pipeline.shares.iter().map(|share| share.reply.capacity()).sum(),
+            Task::Sharing(sharing) => sharing.shares.iter().map(|share| share.reply.capacity()).sum(),
             _ => self
                 .changes
                 .as_ref()
@@ -187,11 +188,11 @@ impl ClientSession {
             Task::Gather(gather) => gather.kind == GatherKind::Wait,
             Task::None
             | Task::Ready(_)
-            | Task::ReadyToRead
+            | Task::ReadyToDivide
             | Task::Waiting
             | Task::Scatter(_)
             | Task::Reading(_)
-            | Task::Causal(_)
+            | Task::Sharing(_)
             | Task::Bundle { .. } => false,
         }
     }
@@ -226,15 +227,15 @@ pub(crate) enum Task {
     None,
     /// Its next requests go to this link before the turn ends.
     Ready(usize),
-    /// The same for a read on several shards, which this node would coordinate otherwise.
-    ReadyToRead,
+    /// The same for a request on several shards, which this node would coordinate otherwise.
+    ReadyToDivide,
     /// Its next request is routed again when its timer ends.
     Waiting,
     Batch(SentBatch),
     Gather(Box<Gather>),
     Scatter(Box<Scatter>),
     Reading(Box<Reading>),
-    Causal(Box<CausalPipeline>),
+    Sharing(Box<Sharing>),
     /// Its first `count` requests, which have `len` bytes, run as one transaction.
     Bundle {
         len: usize,
@@ -251,6 +252,8 @@ pub(crate) struct Attempt {
     pub(crate) has_waited: bool,
     /// The node to which its keys have moved ahead of their slot.
     pub(crate) ask_address: Option<Address>,
+    /// Its keys are on several shards.
+    pub(crate) spans_shards: bool,
     /// The owner has asked for the sources of its scripts.
     pub(crate) sends_scripts: bool,
     /// The other nodes have got its new scripts, and were asked for the unknown ones.
@@ -579,7 +582,8 @@ pub(crate) struct Share {
 pub(crate) struct Reading {
     /// Their length in the input, in bytes.
     pub(crate) input_len: usize,
-    pub(crate) requests: Vec<PlannedRead>,
+    pub(crate) division: Division,
+    /// One for each portion.
     pub(crate) shares: Vec<ReadShare>,
     pub(crate) round_count: u32,
     /// An owner has found a write in this round, or its replies have no room.
@@ -587,46 +591,32 @@ pub(crate) struct Reading {
     pub(crate) has_failed: bool,
 }
 
-/// The parts of a read's reply, by their indices in [`Reading::shares`].
-pub(crate) enum PlannedRead {
-    Whole { share: usize },
-    Sum { shares: Vec<usize> },
-    Items { shares: Vec<usize>, share_of_key: Vec<usize> },
-}
-
 #[derive(Default)]
 pub(crate) struct ReadShare {
-    /// The number that its owner had among the primaries.
-    pub(crate) primary: usize,
-    pub(crate) link: usize,
     /// The remote session that is running it.
     pub(crate) remote: Option<u64>,
-    /// In RESP.
-    pub(crate) requests: Vec<u8>,
     pub(crate) replies: Vec<u8>,
 }
 
-/// The requests at the start of a client's input, while their owners prepare and run them.
-pub(crate) struct CausalPipeline {
-    pub(crate) id: PipelineId,
-    /// Their length in the input, in bytes.
+/// The pipeline or the transaction at the start of a client's input, while the owners prepare and run its shares.
+pub(crate) struct Sharing {
+    pub(crate) id: ShareId,
+    /// The length of the requests in the input, in bytes.
     pub(crate) input_len: usize,
-    /// For each request, an index in `shares`.
-    pub(crate) share_of_request: Vec<usize>,
-    pub(crate) shares: Vec<CausalShare>,
+    pub(crate) division: Division,
+    /// One for each portion.
+    pub(crate) shares: Vec<SentShare>,
     pub(crate) began_at: Mono,
+    /// The latest time at which an owner has prepared its share.
+    pub(crate) instant: UnixMs,
 }
 
-pub(crate) struct CausalShare {
-    /// The number that its owner had among the primaries.
-    pub(crate) primary: usize,
+pub(crate) struct SentShare {
     /// That of its address.
     pub(crate) slot: u16,
     /// That of its last batch.
     pub(crate) link: usize,
     pub(crate) step: ShareStep,
-    /// In RESP, until they are sent.
-    pub(crate) requests: Vec<u8>,
     /// That of its last batch.
     pub(crate) reply: Vec<u8>,
 }

@@ -161,13 +161,13 @@ impl<H: Host> Gateway<'_, H> {
         for id in ready {
             self.host.with_client(id, |client| match client.session.task {
                 Task::Ready(link) => client.send_batch(link),
-                Task::ReadyToRead => client.read_or_resume(),
+                Task::ReadyToDivide => client.divide_or_resume(),
                 _ => {}
             });
         }
-        if self.host.links().has_ended_pipelines {
+        if self.host.links().has_ended_shares {
             let is_sweep = false;
-            self.host.links().report_ended_pipelines(is_sweep);
+            self.host.links().report_ended_shares(is_sweep);
         }
         if !self.host.links().pending_feeds.is_empty() {
             self.take_pending_feeds();
@@ -205,7 +205,7 @@ impl<H: Host> Gateway<'_, H> {
         links.gauges.waiting_clients = 0;
         links.follow_welcome();
         let is_sweep = true;
-        links.report_ended_pipelines(is_sweep);
+        links.report_ended_shares(is_sweep);
         for link in &mut links.outgoing {
             link.liveness.has_blocked = false;
             link.has_led |= links.topology.primaries.contains(&link.target);
@@ -300,8 +300,8 @@ impl<S: SessionDriver> Client<'_, S> {
                 busy_links.extend(gather.parts.iter().filter_map(|part| self.links.find(&part.target)))
             }
             Task::Scatter(scatter) => busy_links.extend(scatter.shares.iter().map(|share| share.identity.link)),
-            Task::Reading(reading) => busy_links.extend(reading.shares.iter().map(|share| share.link)),
-            Task::Causal(pipeline) => busy_links.extend(pipeline.shares.iter().map(|share| share.link)),
+            Task::Reading(reading) => busy_links.extend(reading.division.portions.iter().map(|it| it.link)),
+            Task::Sharing(sharing) => busy_links.extend(sharing.shares.iter().map(|share| share.link)),
             _ => {}
         }
     }

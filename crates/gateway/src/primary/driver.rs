@@ -14,7 +14,7 @@ use crate::wire::feed::LoggedMessage;
 use crate::wire::feed::record::Excerpt;
 use crate::wire::message::{Address, Batch, Profile, TimeLeft, Topic};
 use crate::wire::query::{BatchOutcome, LogPosition, StatusQuery};
-use crate::wire::share::PipelineId;
+use crate::wire::share::ShareId;
 
 /// A network thread of a node.
 pub trait Node {
@@ -84,7 +84,7 @@ pub enum Notice {
     /// The gateway at this link may miss messages, so the backlog must keep them if it has subscribers.
     LinkLost { link: LinkId },
     /// A primary that takes writes logs [`ShareRecord::Ended`](crate::ShareRecord::Ended).
-    EndShares(Vec<PipelineId>),
+    EndShares(Vec<ShareId>),
     /// Close the socket.
     LinkClosed { link: LinkId, was_malformed: bool },
 }

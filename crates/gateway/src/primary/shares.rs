@@ -1,20 +1,23 @@
-//! The shares of pipelines that a shard has open. They follow from its log, so a replica has the same ones as its primary.
+//! The shares that a shard has open. They follow from its log, so a replica has the same ones as its primary.
 //!
 //! A client may have seen a later write of a pipeline at another shard as soon as all its shares are prepared. So a request waits for
-//! the shares on its slots that were prepared before it came, and so does a share. `client/causal.rs` has the whole protocol.
+//! the shares on its slots that were prepared before it came, and so does a share. `client/sharing.rs` has the whole protocol.
+//!
+//! The share of a transaction *locks* its slots until it has run: each request waits for it, and no other share is prepared there. It
+//! never waits for a lock, so there is no deadlock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_stdx::Mono;
+use quorate_stdx::{Mono, UnixMs};
 
 use crate::planted::{Bugs, Planted};
 use crate::primary::links::Primary;
 use crate::primary::session::RemoteSession;
-use crate::timers::SHARE_OVERDUE;
+use crate::timers::{RESERVATION, SHARE_OVERDUE};
 use crate::wire::message::Batch;
-use crate::wire::share::{PipelineId, Share, ShareAddress, ShareRecord, ShareState};
+use crate::wire::share::{Share, ShareAddress, ShareId, ShareRecord, ShareReport, ShareState};
 
 /// The place of a share among those that one process has seen prepared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -48,7 +51,7 @@ pub enum ShareRun {
 
 #[derive(Debug, Default)]
 pub struct Shares {
-    open: BTreeMap<PipelineId, OpenShare>,
+    open: BTreeMap<ShareId, OpenShare>,
     /// Those that have not run.
     prepared: BTreeMap<ShareSerial, Arc<Share>>,
     /// The number of these for each slot. It ends behind the highest slot so far.
@@ -56,6 +59,10 @@ pub struct Shares {
     last_serial: ShareSerial,
     /// For each slot, the number of transactions that keep new shares away.
     claims: BTreeMap<u16, u32>,
+    /// The share that has locked each slot.
+    locks: BTreeMap<u16, ShareSerial>,
+    /// No share locks a slot before this time.
+    reservations: BTreeMap<u16, Mono>,
     bugs: Bugs,
 }
 
@@ -75,6 +82,9 @@ impl Shares {
                 }
                 self.last_serial.0 += 1;
                 let serial = self.last_serial;
+                if share.id.is_of_transaction() {
+                    self.locks.extend(share.slots.iter().map(|slot| (*slot, serial)));
+                }
                 self.prepared.insert(serial, Arc::clone(&share));
                 self.open.insert(share.id, OpenShare { share, serial, prepared_at: now, thread, replies: None });
             }
@@ -98,6 +108,9 @@ impl Shares {
         let Some(share) = self.prepared.remove(&serial) else { return };
         for slot in &share.slots {
             self.counts[usize::from(*slot)] -= 1;
+            if share.id.is_of_transaction() {
+                self.locks.remove(slot);
+            }
         }
     }
 
@@ -129,7 +142,7 @@ impl Shares {
         !self.prepared.is_empty()
     }
 
-    pub fn prepared_ids(&self) -> Vec<PipelineId> {
+    pub fn prepared_ids(&self) -> Vec<ShareId> {
         self.prepared.values().map(|share| share.id).collect()
     }
 
@@ -137,7 +150,7 @@ impl Shares {
         self.prepared.contains_key(&serial)
     }
 
-    pub fn state(&self, id: PipelineId) -> ShareState {
+    pub fn state(&self, id: ShareId) -> ShareState {
         match self.open.get(&id) {
             None => ShareState::Absent,
             Some(open) if self.is_prepared(open.serial) => ShareState::Prepared,
@@ -146,12 +159,12 @@ impl Shares {
     }
 
     /// The address of a share that is absent may have moved to a shard with another one.
-    fn find(&self, id: PipelineId, slot: u16) -> Option<&OpenShare> {
+    fn find(&self, id: ShareId, slot: u16) -> Option<&OpenShare> {
         self.open.get(&id).filter(|open| open.share.slot == slot)
     }
 
     /// A share runs once. Each further order gets the same replies, or a null if they are gone.
-    pub fn run(&self, id: PipelineId, slot: u16) -> ShareRun {
+    pub fn run(&self, id: ShareId, slot: u16) -> ShareRun {
         match self.find(id, slot) {
             Some(open) if self.is_prepared(open.serial) || self.bugs.has(Planted::ShareRunsAgain) => {
                 ShareRun::Begin(Arc::clone(&open.share))
@@ -166,19 +179,43 @@ impl Shares {
         self.last_serial
     }
 
-    /// The last share up to `horizon` for which a request on these slots must wait. `None` stands for all slots.
+    /// A share for which a request on these slots must wait: one with a lock, or the last one up to `horizon`. `None` stands for all
+    /// slots, without their locks.
     pub fn obstacle(&self, slots: Option<&[u16]>, horizon: ShareSerial) -> Option<ShareSerial> {
         if self.bugs.has(Planted::RequestPassesShare) {
             return None;
         }
         match slots {
-            Some(slots) => self.last_on(slots, 0, horizon),
+            Some(slots) => self.lock_on(slots).or_else(|| self.last_on(slots, 0, horizon)),
             None => self.prepared.range(..=horizon).next_back().map(|(serial, _)| *serial),
         }
     }
 
+    /// The same for a request that waits. If a later share has overtaken it, no further one does.
+    pub fn queue_behind(&mut self, slots: Option<&[u16]>, horizon: ShareSerial, now: Mono) -> Option<ShareSerial> {
+        let obstacle = self.obstacle(slots, horizon)?;
+        if obstacle > horizon {
+            self.reserve(slots.unwrap_or_default(), now);
+        }
+        Some(obstacle)
+    }
+
+    /// Lets no further share lock these slots for a moment.
+    pub fn reserve(&mut self, slots: &[u16], now: Mono) {
+        self.reservations.extend(slots.iter().map(|slot| (*slot, now + RESERVATION)));
+    }
+
+    /// The last share that has locked one of these slots.
+    pub fn lock_on(&self, slots: &[u16]) -> Option<ShareSerial> {
+        slots.iter().filter_map(|slot| self.locks.get(slot)).max().copied()
+    }
+
+    pub fn has_locks(&self) -> bool {
+        !self.locks.is_empty()
+    }
+
     /// The same for a share. Each waits only for earlier ones of its own shard, so there is no deadlock.
-    pub fn obstacle_of_share(&self, id: PipelineId) -> Option<ShareSerial> {
+    pub fn obstacle_of_share(&self, id: ShareId) -> Option<ShareSerial> {
         let open = self.open.get(&id).filter(|_| !self.bugs.has(Planted::SharePassesShare))?;
         self.last_on(&open.share.slots, 1, ShareSerial(open.serial.0 - 1))
     }
@@ -218,10 +255,17 @@ impl Shares {
         self.open.values().any(|open| slots.iter().any(|slot| open.share.slots.binary_search(slot).is_ok()))
     }
 
-    /// Whether a share may be prepared. A shard has at most one of each pipeline.
-    pub fn admits(&self, share: &Share) -> bool {
+    /// Whether a share may be prepared. A shard has at most one with each id.
+    pub fn admits(&self, share: &Share, now: Mono) -> bool {
         let is_claimed = share.slots.iter().any(|slot| self.claims.contains_key(slot));
-        !is_claimed && !self.open.contains_key(&share.id)
+        let is_locked = self.lock_on(&share.slots).is_some() && !self.bugs.has(Planted::ShareIgnoresLock);
+        let may_lock = |slot: &u16| {
+            let is_used = self.counts.get(usize::from(*slot)).is_some_and(|count| *count > 0);
+            let is_reserved = self.reservations.get(slot).is_some_and(|until| now < *until);
+            (!is_used || self.bugs.has(Planted::LockIgnoresShare)) && !is_reserved
+        };
+        let gets_slots = !share.id.is_of_transaction() || share.slots.iter().all(may_lock);
+        !is_claimed && !is_locked && gets_slots && !self.open.contains_key(&share.id)
     }
 
     /// The slots that must not move to another shard now.
@@ -246,18 +290,20 @@ impl Shares {
 }
 
 impl<W> Primary<W> {
-    /// The share of a batch of the kind `Prepare`. `slots` has that of each request. `None` if the batch is malformed.
+    /// The share of a batch of the kind `Prepare`. `slots` has that of each key. `None` if the batch is malformed.
     pub fn share_of(
         &self,
         remote: &RemoteSession,
-        id: PipelineId,
+        id: ShareId,
         batch: &Batch<'_>,
         slots: Vec<u16>,
+        now: UnixMs,
     ) -> Option<Share> {
         let mut share = Share {
             id,
             slot: *slots.first()?,
             addresses: batch.addresses.clone(),
+            prepared_at: now,
             db: batch.db,
             is_resp3: batch.is_resp3,
             slots,
@@ -278,12 +324,14 @@ impl<W> Primary<W> {
     /// Answers a question about a share. An absent one can't be prepared any more.
     ///
     /// The driver must then log [`ShareRecord::Ended`]. When that is committed, no later primary has the share either.
-    pub fn settle_share(&self, shares: &Shares, id: PipelineId, address: ShareAddress) -> ShareState {
-        let state = if shares.find(id, address.slot).is_some() { shares.state(id) } else { ShareState::Absent };
-        if state == ShareState::Absent && !self.bugs.has(Planted::AbsentShareMayCome) {
+    pub fn settle_share(&self, shares: &Shares, id: ShareId, address: ShareAddress) -> ShareReport {
+        if let Some(open) = shares.find(id, address.slot) {
+            return ShareReport { state: shares.state(id), prepared_at: open.share.prepared_at };
+        }
+        if !self.bugs.has(Planted::AbsentShareMayCome) {
             self.incarnations.fence(address.incarnation);
         }
-        state
+        ShareReport { state: ShareState::Absent, prepared_at: UnixMs(0) }
     }
 }
 

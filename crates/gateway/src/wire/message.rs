@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use quorate_stdx::codec::Wire;
-use quorate_stdx::wire;
+use quorate_stdx::{UnixMs, wire};
 
 use crate::wire::feed;
 use crate::wire::frame::Malformed;
@@ -16,7 +16,7 @@ use crate::wire::query::Grant;
 use crate::wire::query::{Finding, LogPosition, StatusQuery};
 use crate::wire::receipt::Tag;
 use crate::wire::report::ProxyReport;
-use crate::wire::share::{PipelineId, ShareAddress};
+use crate::wire::share::{ShareAddress, ShareId};
 
 /// The version of a proxy's link. Hosts must keep serving each released one, because proxies are upgraded later.
 pub const PROXY_VERSION: &[u8] = b"1";
@@ -140,8 +140,8 @@ pub enum Message<'a> {
     },
     /// On stream 0, before the end of a batch, if the log has grown. Only a link that has had a [`BatchKind::Read`] gets it.
     LogEnd(LogPosition),
-    /// All shares of each of these pipelines have run, or none ever will. Needs [`LinkVersion::SHARES`].
-    EndShares(Vec<PipelineId>),
+    /// All shares with each of these ids have run, or none ever will. Needs [`LinkVersion::SHARES`].
+    EndShares(Vec<ShareId>),
 }
 
 /// Tells which messages a link may carry.
@@ -307,8 +307,10 @@ pub struct Batch<'a> {
     pub tag: Option<Tag>,
     /// Only an owner that has sent `Welcome` knows other kinds than the default.
     pub kind: BatchKind,
-    /// Only with [`BatchKind::Prepare`]: those of all shares of the pipeline.
+    /// Only with [`BatchKind::Prepare`]: those of all shares with its id.
     pub addresses: Vec<ShareAddress>,
+    /// Only for the first share of a transaction: the slots of all its shares, for the balancer.
+    pub related_slots: Vec<u16>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -327,12 +329,14 @@ pub enum BatchKind {
     WatchAgain { since: LogPosition },
     /// Reads that may show no write behind this position. Needs [`LinkVersion::SHARES`].
     Read { since: LogPosition },
-    /// The requests are a share of a pipeline, which the owner only logs. The one reply is OK. It and the next two need the same version.
-    Prepare { id: PipelineId },
+    /// The requests are a share, which the owner only logs. The one reply is a [`ShareReport`](crate::ShareReport). It and the next two
+    /// need the same version.
+    Prepare { id: ShareId },
     /// Runs the share with this address. The one reply is an array, or a null if the replies are gone.
-    RunShare { id: PipelineId, slot: u16 },
-    /// The one reply is a [`ShareState`](crate::ShareState). Only a node may ask.
-    AskShare { id: PipelineId, address: ShareAddress },
+    /// That of a transaction runs at `instant`.
+    RunShare { id: ShareId, slot: u16, instant: UnixMs },
+    /// The one reply is a [`ShareReport`](crate::ShareReport). Only a node may ask.
+    AskShare { id: ShareId, address: ShareAddress },
 }
 
 wire!(enum BatchKind {
@@ -343,7 +347,7 @@ wire!(enum BatchKind {
     4 => WatchAgain { since },
     5 => Read { since },
     6 => Prepare { id },
-    7 => RunShare { id, slot },
+    7 => RunShare { id, slot, instant },
     8 => AskShare { id, address },
 });
 
@@ -588,6 +592,7 @@ impl<'a> Reader<'a> {
         Ok(Batch {
             kind,
             addresses: if matches!(kind, BatchKind::Prepare { .. }) { self.value()? } else { Vec::new() },
+            related_slots: if matches!(kind, BatchKind::Prepare { .. }) { self.value()? } else { Vec::new() },
             db: self.number()?,
             is_resp3: self.flag()?,
             no_touch: self.flag()?,
@@ -651,7 +656,7 @@ impl<'a> Message<'a> {
             Message::Listen { topic, is_on, names } => writer.kind(3).kind(*topic as u8).number(*is_on).texts(names),
             Message::Run(batch) if batch.kind == BatchKind::Simple => writer.kind(4).batch(batch),
             Message::Run(batch @ Batch { kind: BatchKind::Prepare { .. }, .. }) => {
-                writer.kind(23).value(&batch.kind).value(&batch.addresses).batch(batch)
+                writer.kind(23).value(&batch.kind).value(&batch.addresses).value(&batch.related_slots).batch(batch)
             }
             Message::Run(batch) => writer.kind(23).value(&batch.kind).batch(batch),
             Message::Output { has_pushes, bytes } => writer.kind(5).number(*has_pushes).text(bytes),

@@ -1,10 +1,10 @@
-//! A *share* is the part of a pipeline for one shard. These are its records in the shard's log, each as the argument of a PING.
+//! A *share* is the part of a pipeline or a transaction for one shard. These are its records in the shard's log, each as the argument of a PING.
 
 use std::sync::Arc;
 
 use quorate_resp::push_bulk;
 use quorate_stdx::codec::Wire;
-use quorate_stdx::wire;
+use quorate_stdx::{UnixMs, wire};
 
 use crate::wire::receipt::PING_HEAD;
 
@@ -13,13 +13,27 @@ const PREFIX: &[u8] = b"quorate-share-1 ";
 /// Longer replies are left out, so a gateway that loses them closes its client. In bytes.
 const REPLIES_MAX_BYTES: usize = 1 << 20;
 
-/// A secret random number, which all shares of a pipeline have.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PipelineId(pub u64);
+/// A secret random number, which all shares of a pipeline or a transaction have. That of a transaction is odd.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ShareId(pub u64);
 
-wire!(struct PipelineId { 0 });
+wire!(struct ShareId { 0 });
 
-/// Finds one share of a pipeline.
+impl ShareId {
+    pub fn of_pipeline(random: u64) -> ShareId {
+        ShareId(random & !1)
+    }
+
+    pub fn of_transaction(random: u64) -> ShareId {
+        ShareId(random | 1)
+    }
+
+    pub fn is_of_transaction(self) -> bool {
+        self.0 & 1 == 1
+    }
+}
+
+/// Finds one of the shares with an id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShareAddress {
     /// One of its slots, which doesn't move while the share has a record.
@@ -32,11 +46,13 @@ wire!(struct ShareAddress { slot, incarnation });
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Share {
-    pub id: PipelineId,
+    pub id: ShareId,
     /// That of its own address.
     pub slot: u16,
-    /// Those of all shares of the pipeline.
+    /// Those of all shares with its id.
     pub addresses: Vec<ShareAddress>,
+    /// A transaction runs at the latest such time of its shares. No shard has lost a key that lived then.
+    pub prepared_at: UnixMs,
     pub db: u16,
     pub is_resp3: bool,
     /// The slots of its requests, in ascending order.
@@ -45,25 +61,25 @@ pub struct Share {
     pub requests: Vec<u8>,
 }
 
-wire!(struct Share { id, slot, addresses, db, is_resp3, slots, requests });
+wire!(struct Share { id, slot, addresses, prepared_at, db, is_resp3, slots, requests });
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ShareRecord {
     Prepared(Arc<Share>),
     /// It is in one transaction with the effects. `replies` is an array in RESP; `None` if that was too long.
     Ran {
-        id: PipelineId,
+        id: ShareId,
         replies: Option<Vec<u8>>,
     },
-    /// All shares of each of these pipelines have run, or none ever will.
-    Ended(Vec<PipelineId>),
+    /// All shares with each of these ids have run, or none ever will.
+    Ended(Vec<ShareId>),
 }
 
 impl ShareRecord {
     /// The name of the AUX field that carries a record in a snapshot.
     pub const FIELD: &str = "quorate-share";
 
-    pub fn ran(id: PipelineId, replies: &[u8]) -> ShareRecord {
+    pub fn ran(id: ShareId, replies: &[u8]) -> ShareRecord {
         ShareRecord::Ran { id, replies: (replies.len() <= REPLIES_MAX_BYTES).then(|| replies.to_vec()) }
     }
 
@@ -111,7 +127,6 @@ impl ShareRecord {
     }
 }
 
-/// The answer to [`BatchKind::AskShare`](crate::BatchKind::AskShare).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShareState {
     /// The share has ended, or will never be prepared.
@@ -120,17 +135,42 @@ pub enum ShareState {
     Ran,
 }
 
+/// The reply to [`BatchKind::Prepare`](crate::BatchKind::Prepare) and [`BatchKind::AskShare`](crate::BatchKind::AskShare).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ShareReport {
+    pub state: ShareState,
+    /// 0 if the share is absent.
+    pub prepared_at: UnixMs,
+}
+
 impl ShareState {
-    pub fn reply(self) -> &'static [u8] {
+    fn word(self) -> &'static str {
         match self {
-            ShareState::Absent => b"+absent\r\n",
-            ShareState::Prepared => b"+prepared\r\n",
-            ShareState::Ran => b"+ran\r\n",
+            ShareState::Absent => "+absent",
+            ShareState::Prepared => "+prepared",
+            ShareState::Ran => "+ran",
         }
     }
+}
 
-    pub(crate) fn of_reply(reply: &[u8]) -> Option<ShareState> {
-        [ShareState::Absent, ShareState::Prepared, ShareState::Ran].into_iter().find(|state| state.reply() == reply)
+impl ShareReport {
+    pub fn reply(self) -> Vec<u8> {
+        format!("{} {}\r\n", self.state.word(), self.prepared_at.0).into_bytes()
+    }
+
+    pub(crate) fn of_reply(reply: &[u8]) -> Option<ShareReport> {
+        let line = reply.strip_prefix(b"+").and(reply.strip_suffix(b"\r\n"))?;
+        let (word, time) = std::str::from_utf8(line).ok()?.split_once(' ')?;
+        let states = [ShareState::Absent, ShareState::Prepared, ShareState::Ran];
+        let state = states.into_iter().find(|state| state.word() == word)?;
+        Some(ShareReport { state, prepared_at: UnixMs(time.parse().ok()?) })
+    }
+}
+
+impl Share {
+    /// The reply to the batch that has prepared it.
+    pub fn confirmation(&self) -> Vec<u8> {
+        ShareReport { state: ShareState::Prepared, prepared_at: self.prepared_at }.reply()
     }
 }
 
@@ -144,8 +184,10 @@ mod tests {
     fn the_stored_form_of_a_record_stays_the_same() {
         let addresses = vec![ShareAddress { slot: 2, incarnation: 3 }];
         let requests = b"r".to_vec();
-        let share = Share { id: PipelineId(1), slot: 2, addresses, db: 4, is_resp3: true, slots: vec![2], requests };
-        let text = b"quorate-share-1 \0\x01\0\0\0\0\0\0\0\x02\0\x01\0\0\0\x02\0\x03\0\0\0\0\0\0\0\x04\0\x01\x01\0\0\0\x02\0\x01\0\0\0r";
+        let prepared_at = UnixMs(5);
+        let share =
+            Share { id: ShareId(1), slot: 2, addresses, prepared_at, db: 4, is_resp3: true, slots: vec![2], requests };
+        let text = b"quorate-share-1 \0\x01\0\0\0\0\0\0\0\x02\0\x01\0\0\0\x02\0\x03\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x04\0\x01\x01\0\0\0\x02\0\x01\0\0\0r";
         assert_eq!(ShareRecord::Prepared(Arc::new(share)).to_text(), text);
     }
 
@@ -153,11 +195,15 @@ mod tests {
     fn a_record_is_read_back_and_a_part_of_one_is_none() {
         for seed in seeds(50) {
             let mut dice = Rng::new(seed);
-            let id = PipelineId(dice.next_u64());
+            let id = ShareId(dice.next_u64());
             let bytes = Vec::from_iter((0..dice.below(40)).map(|_| dice.next_u64() as u8));
             let addresses = vec![ShareAddress { slot: 7, incarnation: dice.next_u64() }; 3];
             let requests = bytes.clone();
-            let share = Share { id, slot: 7, addresses, db: 1, is_resp3: false, slots: vec![7, 9], requests };
+            let prepared_at = UnixMs(seed as i64);
+            let share =
+                Share { id, slot: 7, addresses, prepared_at, db: 1, is_resp3: false, slots: vec![7, 9], requests };
+            let report = ShareReport::of_reply(&share.confirmation());
+            assert_eq!(report, Some(ShareReport { state: ShareState::Prepared, prepared_at }));
             let prepared = ShareRecord::Prepared(Arc::new(share));
             for record in [prepared, ShareRecord::ran(id, &bytes), ShareRecord::Ended(vec![id; 2])] {
                 let text = record.to_text();

@@ -1,8 +1,8 @@
 //! Finds a consistent cut through the streams, at or behind the offsets of a poll.
 //!
 //! 1. An `Applied` is inside: extend the decider's stream to the `Commit`.
-//! 2. A `Commit` is inside: extend each participant's stream to its `Prepare`, and pull only its `Applied` forward. That is safe,
-//!    because the slots are locked between the two.
+//! 2. A `Commit` or a `Ran` is inside: extend each participant's stream to its `Prepare`, and pull only its writes forward. That is
+//!    safe, because the slots are locked between the two.
 //! 3. A `Take` is inside: extend the old owner's stream to its `Give`.
 //!
 //! Each extension leads to an earlier event. So all of these lie before the *horizon*: a poll that began after the last answer to
@@ -56,7 +56,7 @@ impl Cause {
     fn needed_by(op: &Op) -> Option<Cause> {
         match op {
             Op::Applied(id) if !Mistake::AppliedWithoutCommit.is_planted() => Some(Cause::Commit(*id)),
-            Op::Commit(id) if !Mistake::CommitWithoutPrepare.is_planted() => Some(Cause::Prepare(*id)),
+            Op::Commit(id) | Op::Ran(id) if !Mistake::CommitWithoutPrepare.is_planted() => Some(Cause::Prepare(*id)),
             Op::Take(transfer, _) if !Mistake::TakeWithoutGive.is_planted() => Some(Cause::Give(**transfer)),
             _ => None,
         }
@@ -70,7 +70,7 @@ impl Cut {
         let mut committed_txns: BTreeSet<&TxnId> =
             streams.values().flat_map(|stream| &stream.saved.committed_txns).collect();
         for op in records_inside(streams, &ends) {
-            if let Op::Commit(txn) = op {
+            if let Op::Commit(txn) | Op::Ran(txn) = op {
                 committed_txns.insert(txn);
             }
         }
@@ -89,7 +89,7 @@ impl Cut {
                     continue;
                 }
                 // After an abort, the decider has lost its commit, and will be copied again.
-                let (event_end, _) = stream.records_until(NO_END).find(|(_, op)| *op == Op::Applied(*txn))?;
+                let (event_end, _) = stream.records_until(NO_END).find(|(_, op)| op.applied_txn() == Some(*txn))?;
                 pulls.push(Pull { stream: *id, event_end: *event_end, txn: *txn });
             }
         }

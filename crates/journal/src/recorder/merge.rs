@@ -59,7 +59,7 @@ impl Recorder {
         for (id, stream) in &mut self.streams {
             let end = cut.ends.get(id).copied().unwrap_or_default();
             let mut events = stream.take_events_until(end);
-            let is_pulled = |op: &Op| matches!(op, Op::Applied(txn) if stream.saved.pulled_txns.contains(txn));
+            let is_pulled = |op: &Op| op.applied_txn().is_some_and(|txn| stream.saved.pulled_txns.contains(&txn));
             for event in &mut events {
                 // An earlier cut has the writes of this event, and has left only its `Applied`.
                 if event.ops.iter().any(is_pulled) && !Mistake::AppliedTwice.is_planted() {
@@ -68,7 +68,7 @@ impl Recorder {
             }
             for pull in cut.pulls.iter().filter(|pull| pull.stream == *id) {
                 let mut event = stream.event_ending_at(pull.event_end).clone();
-                event.ops.retain(|op| *op != Op::Applied(pull.txn));
+                event.ops.retain(|op| op.applied_txn() != Some(pull.txn));
                 events.push_back(event);
                 stream.saved.pulled_txns.insert(pull.txn);
             }

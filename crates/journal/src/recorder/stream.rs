@@ -69,6 +69,8 @@ pub enum Op {
     Prepare(TxnId),
     Commit(TxnId),
     Applied(TxnId),
+    /// `Commit` and `Applied` in one: a transaction without a decider is committed when all its shards have logged `Prepare`.
+    Ran(TxnId),
     Abort(TxnId),
     Done(TxnId),
     Owns(Slots),
@@ -79,6 +81,11 @@ pub enum Op {
 impl Op {
     fn changes_keys(&self) -> bool {
         matches!(self, Op::Write { .. } | Op::Derive(_) | Op::Flush(_) | Op::Trim(_) | Op::Swap(..))
+    }
+
+    /// The transaction whose prepared writes are in this event.
+    pub(super) fn applied_txn(&self) -> Option<TxnId> {
+        if let Op::Applied(id) | Op::Ran(id) = self { Some(*id) } else { None }
     }
 
     /// Reads the argument of a PING, or an AUX field. `None` if it is no record that concerns the recorder.
@@ -209,6 +216,10 @@ impl SavedStream {
             Op::Applied(id) | Op::Abort(id) => {
                 self.prepared_txns.remove(id);
                 self.pulled_txns.remove(id);
+            }
+            Op::Ran(id) => {
+                self.update_ledger(&Op::Applied(*id));
+                self.update_ledger(&Op::Commit(*id));
             }
             Op::Done(id) => _ = self.committed_txns.remove(id),
             _ => {}

@@ -105,7 +105,8 @@ impl Shard {
                 Op::Derive(derivation) => apply(&mut self.accounts, derivation.slot, &derivation.request),
                 Op::Prepare(_) | Op::Commit(_) => self.ledger.push(op.clone()),
                 Op::Applied(id) | Op::Abort(id) => self.ledger.retain(|open| *open != Op::Prepare(*id)),
-                Op::Done(id) => self.ledger.retain(|open| *open != Op::Commit(*id)),
+                Op::Ran(_) => self.ledger.push(op.clone()),
+                Op::Done(id) => self.ledger.retain(|open| *open != Op::Commit(*id) && *open != Op::Ran(*id)),
                 Op::Owns(slots) => self.owns = slots.clone(),
                 _ => {}
             }
@@ -209,6 +210,11 @@ impl Source {
         if rng.below(8) == 0 {
             steps.push((decider, Step::Unlock(from)));
             steps.extend([(voter, Step::Log(vec![Op::Abort(id)])), (voter, Step::Unlock(to))]);
+        } else if id.serial.is_multiple_of(2) {
+            steps.push((decider, Step::Log(vec![Op::Prepare(id)])));
+            steps.extend([(decider, Step::Log(vec![take, Op::Ran(id)])), (decider, Step::Unlock(from))]);
+            steps.extend([(voter, Step::Log(vec![put, Op::Ran(id)])), (voter, Step::Unlock(to))]);
+            steps.extend([voter, decider].map(|shard| (shard, Step::Log(vec![Op::Abort(id), Op::Done(id)]))));
         } else {
             steps.extend([(decider, Step::Log(vec![take, Op::Commit(id)])), (decider, Step::Unlock(from))]);
             steps.extend([(voter, Step::Log(vec![put, Op::Applied(id)])), (voter, Step::Unlock(to))]);

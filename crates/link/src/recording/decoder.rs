@@ -11,6 +11,8 @@ use quorate_keyspace::Slot;
 use quorate_resp::{Limits, Parsed, RequestParser, encode_request};
 use quorate_stdx::{SLOTS, Slots, UnixMs};
 
+use super::records::ops_of;
+
 /// Most bytes of one command or value.
 pub(super) const MAX_COMMAND_BYTES: usize = crate::frame::MAX_BATCH_BYTES / 2;
 
@@ -211,11 +213,7 @@ impl Decoder {
             b"select" => self.place.db = number(1)?,
             b"multi" => self.is_in_transaction = true,
             b"exec" => self.is_in_transaction = false,
-            b"ping" => {
-                if let Some(record) = words.get(1).and_then(|text| Op::of_record(text)) {
-                    self.ops.push_back(record);
-                }
-            }
+            b"ping" => self.ops.extend(words.get(1).into_iter().flat_map(|text| ops_of(text))),
             b"flushall" => self.ops.push_back(Op::Flush(None)),
             b"flushdb" => self.ops.push_back(Op::Flush(Some(self.place.db))),
             b"swapdb" => self.ops.push_back(Op::Swap(number(1)?, number(2)?)),

@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use crossbeam_channel::{Receiver, Sender};
 use quorate_access::{Closer, refusal};
 use quorate_formats::rdb::{self, Item, ReadOptions, Sanitize};
+use quorate_gateway::ShareRecord;
 use quorate_journal::{
     Answer, Candidate, Details, Event, Inheritance, Mark, Op, Place, Primary, Record, Registration, Snapshot,
 };
@@ -21,6 +22,7 @@ use quorate_topology::Info;
 use super::copy::{Copier, PIECE_BYTES, snapshot_error};
 use super::decoder::{Decoder, SourceKind};
 use super::poller::{Poller, Question};
+use super::records::ops_of;
 use crate::connection::bytes;
 use crate::deployment::{Deployment, Facts, branches_in};
 use crate::process::spawn;
@@ -200,6 +202,7 @@ impl Follower {
                 None if key == b"quorate-lineage" => last_write = Lineage::parse(&value).and_then(|it| it.last_write()),
                 None if key == b"repl-stream-db" => place.db = String::from_utf8_lossy(&value).parse().unwrap_or(0),
                 Some(record) => ledger.push(record),
+                None if key == ShareRecord::FIELD.as_bytes() => ledger.extend(ops_of(&value)),
                 None => {
                     if let Some(Record::Inherit { inheritance }) = Record::parse(&value) {
                         candidate.inherited.push(inheritance);

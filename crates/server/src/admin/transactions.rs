@@ -181,17 +181,18 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued]) {
     let local = &mut *cx.local;
     let session = &mut *cx.session;
     let gives_up = || matches!(cx.origin, Origin::Client | Origin::Replication) && data.scripts.is_busy();
-    let Some(mut view) = cx.access.view_unless(slots, cx.scope, gives_up) else {
+    let own_scope = shares::scope_of_run(session, cx.scope);
+    let Some(mut view) = cx.access.view_unless(slots, own_scope.as_ref().unwrap_or(cx.scope), gives_up) else {
         session.watch = watch;
         return give_way(data, local, cx.origin, cx.out);
     };
+    if shares::running_share(session).is_some_and(|id| !data.shares.lock().try_begin_run(data, id)) {
+        return cx.out.extend_from_slice(b"-TRYAGAIN\r\n");
+    }
     if intents::postpones(data, &local.published, cx.client, session, || view.held_slots()) {
         session.watch = watch;
         local.after_command = After::Again;
         return;
-    }
-    if shares::running_share(session).is_some_and(|id| shares::has_run(data, id)) {
-        return cx.out.extend_from_slice(b"-TRYAGAIN\r\n");
     }
     let is_aborted = end_watch(watch.as_deref(), &mut view);
     if is_aborted {

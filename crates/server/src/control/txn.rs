@@ -232,6 +232,7 @@ impl Driver {
     }
 
     fn on_event(&mut self, event: Event) {
+        let now = self.node.store.now.mono;
         match event {
             Event::Job(job) if !LargeJobs::is_large(&self.node, &job) => _ = self.admit(*job),
             Event::Job(job) if self.large_jobs.is_free(&self.node) => {
@@ -250,6 +251,10 @@ impl Driver {
                 }
                 drop(unfinished);
             }
+            // The participant doesn't know the locks of shares.
+            Event::Postponed(work, slots) if self.node.server.shares.reserve_if_locked(slots.as_ref(), now) => {
+                self.pinned.push(work)
+            }
             Event::Postponed(work, slots) => {
                 let slots = slots.map(|slots| slots.iter().map(query::number_of).collect());
                 let ticket = self.node.ticket(work);
@@ -258,13 +263,13 @@ impl Driver {
             Event::Pinned(work) => self.pinned.push(work),
             Event::Resumed(ticket) => self.participant.on_resumed(ticket),
             Event::Ready(ticket) => self.awaits.on_ready(&mut self.node, ticket),
-            Event::Hold(transfer) => self.holds.push(Hold { transfer, until: self.node.store.now.mono + LONGEST_HOLD }),
+            Event::Hold(transfer) => self.holds.push(Hold { transfer, until: now + LONGEST_HOLD }),
             Event::Wake => {}
         }
     }
 
     fn admit(&mut self, mut job: Job) -> RequestId {
-        if std::mem::take(&mut job.lacks_room) {
+        if std::mem::take(&mut job.lacks_room) && !job.is_blocking() {
             let running_count = self.node.works.len().saturating_sub(self.blocked.len());
             job.limit = job.limit.min(spanning::first_reply_bytes(&self.node.server, running_count));
         }

@@ -125,7 +125,7 @@ impl Drop for Turn {
     }
 }
 
-/// The counters of INFO. Only the driver writes them.
+/// The counters of INFO.
 #[derive(Default)]
 pub struct Counters {
     pub committed: AtomicU64,

@@ -40,12 +40,21 @@ pub(crate) enum Command {
     /// Each change of a counter publishes the id of its request on the channel of its topic.
     Subscribe,
     Unsubscribe,
+    /// Ends a transaction of two `Incr` on several shards. The world has no coordinator, so it aborts one that forms no shares.
+    SpanningExec,
+}
+
+/// The place of an `Incr` in a transaction on several shards.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Half {
+    First,
+    Second,
 }
 
 impl Command {
-    const ALL: [Command; 12] = {
+    const ALL: [Command; 13] = {
         use Command::*;
-        [Get, Incr, Push, Pop, Exec, Script, Multi, Queued, Watch, Wait, Subscribe, Unsubscribe]
+        [Get, Incr, Push, Pop, Exec, Script, Multi, Queued, Watch, Wait, Subscribe, Unsubscribe, SpanningExec]
     };
 
     /// The name of a command is one letter.
@@ -141,6 +150,7 @@ pub(crate) struct Call {
     pub(crate) sent_at: u64,
     pub(crate) ended_at: u64,
     pub(crate) fate: Fate,
+    pub(crate) half: Option<Half>,
 }
 
 /// One run of a write. It survives if its key does.
@@ -241,19 +251,40 @@ impl Clients {
 
     pub(crate) fn send(&mut self, now: u64, connection: usize, topic: usize, command: Command) {
         let request = Request { id: self.calls.len(), topic, command };
-        self.calls.push(Call { request, connection, sent_at: now, ended_at: u64::MAX, fate: Fate::Waiting });
+        let fate = Fate::Waiting;
+        self.calls.push(Call { request, connection, sent_at: now, ended_at: u64::MAX, fate, half: None });
         let connection = &mut self.connections[connection];
         connection.awaited.push_back(request.id);
         self.unread.entry(connection.host).or_default().push(request);
     }
 
+    pub(crate) fn send_transaction(&mut self, now: u64, connection: usize, topics: [usize; 2]) {
+        for (topic, half) in topics.into_iter().zip([Half::First, Half::Second]) {
+            self.send(now, connection, topic, Command::Incr);
+            self.calls.last_mut().expect("it was just sent").half = Some(half);
+        }
+    }
+
+    /// The other half of a transaction on several shards.
+    pub(crate) fn other_half(&self, call: &Call) -> Option<&Call> {
+        let id = call.request.id;
+        Some(&self.calls[if call.half? == Half::First { id + 1 } else { id - 1 }])
+    }
+
     /// Appends the bytes that a client sends for a request.
-    pub(crate) fn write(request: Request, out: &mut Vec<u8>) {
+    pub(crate) fn write(&self, request: Request, out: &mut Vec<u8>) {
+        let half = self.calls[request.id].half;
+        if half == Some(Half::First) {
+            Request { command: Command::Multi, ..request }.encode(out);
+        }
         if request.command == Command::Exec {
             Request { command: Command::Multi, ..request }.encode(out);
             Request { command: Command::Queued, ..request }.encode(out);
         }
         request.encode(out);
+        if half == Some(Half::Second) {
+            Request { command: Command::SpanningExec, ..request }.encode(out);
+        }
     }
 
     /// Takes whole replies and messages.
@@ -275,6 +306,10 @@ impl Clients {
                 continue;
             }
             let request = awaited.ok_or("a reply comes without a request")?;
+            if self.calls[request.id].half.is_some() {
+                self.read_for_transaction(now, connection, &reply)?;
+                continue;
+            }
             let fate = match (&reply, request.command) {
                 (Reply::Error(_), _) => Fate::Refused,
                 (Reply::Simple(_), Command::Exec) => continue,
@@ -303,6 +338,20 @@ impl Clients {
             if let (Fate::Answered(counter), Some(cache)) = (fate, &mut self.connections[connection].cache) {
                 cache.insert(request.topic, counter);
             }
+            self.receive(now, connection, fate);
+        }
+        Ok(())
+    }
+
+    fn read_for_transaction(&mut self, now: u64, connection: usize, reply: &Reply) -> Result<(), String> {
+        let fates = match (reply, reply.items()) {
+            (Reply::Simple(_), _) => return Ok(()),
+            (Reply::Error(_), _) => [Fate::Refused; 2],
+            (Reply::Null, _) => [Fate::Aborted; 2],
+            (_, [Reply::Int(first), Reply::Int(second)]) => [first, second].map(|it| Fate::Answered(*it as usize)),
+            _ => return Err(format!("a reply doesn't fit the log: a transaction gets {reply:?}")),
+        };
+        for fate in fates {
             self.receive(now, connection, fate);
         }
         Ok(())

@@ -76,6 +76,7 @@ impl<'a> Replay<'a> {
             Replay::check_once,
             Replay::check_reply,
             Replay::check_order,
+            Replay::check_transaction,
             Replay::check_earlier_write,
             Replay::check_lateness,
         ] {
@@ -177,6 +178,29 @@ impl<'a> Replay<'a> {
             && [earlier, call].iter().all(|either| either.request.command != Command::Get)
     }
 
+    /// Both halves of a transaction survive, or none. A request that follows one that has seen a half sees the other half.
+    fn check_transaction(&self, call: &Call) -> Result<(), String> {
+        let Some(other) = self.clients.other_half(call) else { return Ok(()) };
+        let (Some(place), Some(other_place)) = (self.place(call), self.place(other)) else {
+            let is_torn = self.logged(call).is_some() != self.logged(other).is_some();
+            return if is_torn { Err("a transaction is torn".to_owned()) } else { Ok(()) };
+        };
+        let on_topic = |topic| self.clients.calls.iter().filter(move |it| it.request.topic == topic);
+        let witnesses = Vec::from_iter(on_topic(other.request.topic).filter(|it| self.place(it) >= Some(other_place)));
+        for blind in on_topic(call.request.topic).filter(|it| self.place(it).is_some_and(|own| own < place)) {
+            if let Some(witness) = witnesses.iter().find(|witness| self.must_see_all_of(blind, witness)) {
+                return Err(format!("{blind:?} misses half of a transaction behind {witness:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn must_see_all_of(&self, call: &Call, earlier: &Call) -> bool {
+        let is_same_transaction = self.clients.other_half(call).is_some_and(|it| it.request.id == earlier.request.id);
+        let follows_on_connection = call.connection == earlier.connection && call.request.id > earlier.request.id;
+        is_same_transaction || follows_on_connection || call.sent_at > earlier.ended_at
+    }
+
     /// A write of a pipeline survives if a later one does. Each request sees it that was sent after a client had seen the later one.
     fn check_earlier_write(&self, call: &Call) -> Result<(), String> {
         if !matches!(call.request.command, Command::Incr | Command::Push) || call.fate == Fate::Refused {
@@ -189,9 +213,13 @@ impl<'a> Replay<'a> {
                 return Err(format!("a write is missing before {later:?}"));
             }
             let (Some(place), Some(later_place)) = (self.place(call), self.place(later)) else { continue };
-            let witnesses = on_topic(later.request.topic).filter(|other| self.place(other) >= Some(later_place));
+            let has_seen =
+                |other: &Call| other.request.topic == later.request.topic && self.place(other) >= Some(later_place);
+            let witnesses = on_topic(later.request.topic).filter(|other| has_seen(other));
             let seen_at = witnesses.map(|witness| witness.ended_at).min().unwrap_or(u64::MAX);
-            let misses = |other: &&Call| other.sent_at > seen_at && self.place(other).is_some_and(|own| own < place);
+            let follows =
+                |other: &Call| other.sent_at > seen_at || self.clients.other_half(other).is_some_and(has_seen);
+            let misses = |other: &&Call| follows(other) && self.place(other).is_some_and(|own| own < place);
             if let Some(other) = on_topic(call.request.topic).find(misses) {
                 return Err(format!("{other:?} misses a write before {later:?}"));
             }

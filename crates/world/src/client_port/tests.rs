@@ -147,7 +147,7 @@ fn a_read_on_several_shards_that_ignores_writes_is_caught() {
 }
 
 #[test]
-fn each_planted_mistake_of_pipelines_is_caught() {
+fn each_planted_mistake_of_shares_is_caught() {
     for (mistake, first, property) in [
         (Planted::ShareRunsEarly, 21, "the log has 2 runs"),
         (Planted::RequestPassesShare, 31, "misses a write before"),
@@ -156,6 +156,8 @@ fn each_planted_mistake_of_pipelines_is_caught() {
         (Planted::NeverFinishes, 27, "a write is missing before"),
         (Planted::FinishesUnasked, 62, "the log has 2 runs"),
         (Planted::AbsentShareMayCome, 83, "a write is missing before"),
+        (Planted::ShareIgnoresLock, 0, "misses"),
+        (Planted::LockIgnoresShare, 0, "misses"),
     ] {
         assert_caught_among(Bug::Gateway(mistake), first..3000, property, |seed, bug| {
             let (verdict, _) = play(seed, 3, bug, false);

@@ -24,9 +24,13 @@ impl Site {
     /// One shard is a server outside of a cluster, which has an append-only file in place of replicas.
     pub(super) fn start(shards: usize, replicas: usize) -> Site {
         let options = ["--enable-debug-command", "yes", "--network-threads", "1"];
+        let timeout = ["--cluster-node-timeout", "3000"];
+        let causal = ["--sync-replication", "yes", "--plain-pipeline-order", "causal"];
         let nodes = match shards {
             1 => Hosts::replicated(0, &[&options[..], &["--appendonly", ["no", "yes"][replicas]]].concat()),
-            _ => Hosts::cluster(shards, replicas, &[&options[..], &["--cluster-node-timeout", "3000"]].concat()),
+            // Its transactions need a coordinator only if they contend.
+            3 if replicas > 0 => Hosts::cluster(shards, replicas, &[&options[..], &timeout, &causal].concat()),
+            _ => Hosts::cluster(shards, replicas, &[&options[..], &timeout].concat()),
         };
         Site { nodes, shards }
     }

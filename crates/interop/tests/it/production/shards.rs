@@ -1,4 +1,4 @@
-//! Reads and pipelines on several durable shards need no transaction.
+//! Reads, pipelines and simple transactions on several durable shards need no coordinator.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -152,14 +152,67 @@ fn a_client_that_has_seen_a_write_of_a_pipeline_sees_the_earlier_ones() {
     });
 }
 
-/// Sends [`PIPELINE`], and stops a replica so that the third shard can't commit its share. Returns that replica.
-fn prepare_only(nodes: &Hosts, writer: &mut Client) -> usize {
+#[test]
+fn simple_transactions_need_no_coordinator_and_have_one_time() {
+    let (nodes, proxy) = durable_shards(&CAUSAL);
+    let steps = || nodes.running().map(|node| node.figure("txn_tried_commands")).sum::<u64>();
+    for mut client in clients(&nodes, &proxy) {
+        await_that("it reaches all shards", || client.ask("MSET a 0 b 0 c 0; GET a; GET b; GET c") == "OK; 0; 0; 0");
+        let before = steps();
+        assert_eq!(client.ask("MSET a 1 d 2 b 3 a 4; MGET a b d; UNLINK a none b a"), "OK; [4 3 2]; 2");
+        let replies = client.ask("MULTI; INCR a; LPUSH c x; DEL a c; MSET a 5 b 6; INCR b; EXEC");
+        assert!(replies.contains("[1 WRONGTYPE") && replies.ends_with(" 2 OK 7]"), "{replies}");
+        for _ in 0..50 {
+            client.ask("MULTI; PEXPIRE a 900000; PEXPIRE b 900000; EXEC");
+            assert_eq!(client.ask("PEXPIRETIME a"), client.ask("PEXPIRETIME b"));
+        }
+        assert_eq!(steps(), before);
+        assert!(client.ask("MSET a 1 b").starts_with("ERR wrong number"));
+    }
+}
+
+#[test]
+fn transactions_with_and_without_a_coordinator_are_isolated_and_starve_no_request() {
+    let (nodes, proxy) = durable_shards(&CAUSAL);
+    await_that("all shards take writes", || nodes.connect(0).ask("MSET a 0 b 0 c 0") == "OK");
+    let is_over = AtomicBool::new(false);
+    let assert_whole = |reply: String| {
+        let values = Vec::from_iter(reply.rsplit('[').next().unwrap().trim_end_matches(']').split(' '));
+        assert_eq!(values, [values[0]; 3], "{reply}");
+    };
+    std::thread::scope(|scope| {
+        for (mut writer, tags) in (0..2).flat_map(|_| clients(&nodes, &proxy)).zip(["", "1", "2", "3"]) {
+            let is_over = &is_over;
+            let transaction = format!("MULTI; INCR a{tags}; INCR b{tags}; INCR c{tags}; EXEC");
+            scope.spawn(move || {
+                for _ in (0..20_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                    assert_whole(writer.ask(&transaction));
+                }
+            });
+        }
+        let script = "EVAL return{redis.call('INCR','c'),redis.call('INCR','b'),redis.call('INCR','a')} 0";
+        let requests =
+            ["MGET a b c", script, "MULTI; INCR c; INCR b; INCR a; EXEC", "MULTI; GET c; GET b; GET a; EXEC"];
+        let mut client = nodes.connect(1);
+        let replies = Vec::from_iter(requests.iter().cycle().take(80).map(|request| client.ask(request)));
+        let sorted = nodes.connect(0).ask("SORT none BY weight*");
+        is_over.store(true, Ordering::Relaxed);
+        assert_eq!(sorted, "[]");
+        for reply in replies {
+            assert_whole(reply);
+        }
+    });
+}
+
+/// Sends requests on `a`, `b` and `c`, and stops a replica so that the third shard can't commit its share. Returns that replica.
+fn prepare_only(nodes: &Hosts, writer: &mut Client, requests: &str) -> usize {
     await_that("all shards take writes", || writer.ask("MSET a 0 b 0 c 0") == "OK");
     await_that("it reaches all shards", || writer.ask("GET a; GET b; GET c") == "0; 0; 0");
     let ports = [3, 4, 5].map(|node| nodes.node(node).figure("master_port"));
     let replica = 3 + ports.iter().position(|port| *port == u64::from(nodes.node(2).port())).unwrap();
+    await_that("the earlier shares have ended", || open_shares(nodes) == 0);
     nodes.signal(replica, "STOP");
-    writer.send(PIPELINE);
+    writer.send(requests);
     await_that("all shares are prepared", || (0..3).all(|node| nodes.node(node).figure("txn_open_shares") == 1));
     replica
 }
@@ -168,7 +221,7 @@ fn prepare_only(nodes: &Hosts, writer: &mut Client) -> usize {
 fn a_switch_of_the_sites_waits_for_a_prepared_share() {
     let (nodes, proxy) = durable_shards(&CAUSAL);
     let [mut reader, mut writer] = clients(&nodes, &proxy);
-    let replica = prepare_only(&nodes, &mut writer);
+    let replica = prepare_only(&nodes, &mut writer, PIPELINE);
     let mut link = nodes.node(0).connect();
     let slot_of_b = 3300;
     let slots = Slots::from_iter([slot_of_b]).encode();
@@ -185,7 +238,7 @@ fn a_share_that_a_fence_has_stopped_does_not_run_when_the_site_opens_again() {
     let [mut reader, mut writer] = clients(&nodes, &proxy);
     let mut link = nodes.node(0).connect();
     await_that("the link is known", || link.ask("JOURNAL REGISTER west link 1") == "0");
-    let replica = prepare_only(&nodes, &mut writer);
+    let replica = prepare_only(&nodes, &mut writer, PIPELINE);
     link.must("JOURNAL FENCE west 2");
     link.order("JOURNAL RELEASE");
     nodes.signal(replica, "CONT");
@@ -196,7 +249,7 @@ fn a_share_that_a_fence_has_stopped_does_not_run_when_the_site_opens_again() {
 fn the_shards_finish_the_pipeline_of_a_dead_proxy() {
     let (nodes, proxy) = durable_shards(&[&CAUSAL[..], &["--enable-debug-command", "yes"]].concat());
     let [mut reader, mut writer] = clients(&nodes, &proxy);
-    let replica = prepare_only(&nodes, &mut writer);
+    let replica = prepare_only(&nodes, &mut writer, PIPELINE);
     drop(proxy);
     assert_eq!(nodes.node(0).connect().ask("DEBUG RELOAD"), "OK");
     nodes.signal(replica, "CONT");
@@ -205,6 +258,20 @@ fn the_shards_finish_the_pipeline_of_a_dead_proxy() {
     // Owners keep the replies for twice this time.
     assert_eq!(reader.ask("CONFIG SET plain-wait-limit 1000"), "OK");
     await_that("all shares have ended", || open_shares(&nodes) == 0);
+}
+
+#[test]
+fn the_shards_finish_the_transaction_of_a_dead_proxy_at_one_time() {
+    let (nodes, proxy) = durable_shards(&[&CAUSAL[..], &["--enable-debug-command", "yes"]].concat());
+    let [mut reader, mut writer] = clients(&nodes, &proxy);
+    let replica = prepare_only(&nodes, &mut writer, "MULTI; EXPIRE a 900; EXPIRE b 900; EXPIRE c 900; EXEC");
+    drop(proxy);
+    nodes.signal(replica, "CONT");
+    assert_eq!(nodes.node(0).connect().ask("DEBUG RELOAD"), "OK");
+    let times = ["a", "b", "c"].map(|key| reader.ask(&format!("PEXPIRETIME {key}")).parse::<u64>().unwrap());
+    // A shard that is over 1 s late uses its own time.
+    assert!(times.iter().all(|time| *time == times[0] || time.abs_diff(times[0]) > 500), "{times:?}");
+    await_that("no slot stays locked", || nodes.running().all(|node| node.figure("txn_locked_slots") == 0));
 }
 
 #[test]

@@ -1,8 +1,8 @@
-//! Orders transactions and the shares of pipelines (`data/shares.rs`), which take no locks.
+//! Orders transactions and shares (`data/shares.rs`), which the participant doesn't know.
 //!
 //! A step waits for the prepared shares on its slots, like any request. A share that is prepared later may still run before the
 //! transaction's step at another shard. So a shard votes against an attempt while there is such a share, and an attempt with locks
-//! keeps new ones away. A pipeline of writes that runs as a transaction is exempt, as each pipeline is from the order of another one.
+//! keeps new ones away. A pipeline of writes that runs as a transaction is exempt from the order of other pipelines, as each one is.
 
 use std::collections::BTreeMap;
 
@@ -108,7 +108,9 @@ fn steps_of(request: &Request) -> Option<Steps<'_>> {
 fn must_wait(node: &Node, waiting: &Waiting) -> bool {
     let Some(Steps { slots, .. }) = steps_of(&waiting.request) else { return false };
     let mut ledger = node.server.shares.lock();
-    let Some(obstacle) = ledger.shares.obstacle(Some(&slots), waiting.horizon) else { return false };
+    let Some(obstacle) = ledger.shares.queue_behind(Some(&slots), waiting.horizon, node.store.now.mono) else {
+        return false;
+    };
     ledger.add_waiter(Waiter { obstacle, worker: DRIVER, client: ClientId(0) });
     true
 }
@@ -116,11 +118,14 @@ fn must_wait(node: &Node, waiting: &Waiting) -> bool {
 /// See [`quorate_txn::Host::meets_pipeline`].
 pub(super) fn meets_pipeline(node: &Node, id: TxnId, usage: &Usage<'_>) -> bool {
     let has_shares = usage.may_lack_locks || node.server.shares.has_prepared();
-    if !has_shares || node.store.is_causal_pipeline(id) {
+    if !has_shares {
         return false;
     }
     let slots = Vec::from_iter(usage.slots.iter().map(|slot| slot.0));
     let shares = &node.server.shares.lock().shares;
+    if node.store.is_causal_pipeline(id) {
+        return shares.lock_on(&slots).is_some();
+    }
     if usage.may_lack_locks {
         // A share that has run stays open while another one of its pipeline waits for this attempt's lock.
         return shares.is_any_open_on(&slots);

@@ -137,14 +137,18 @@ pub(super) fn slots(session: &Session, command: &Command, args: Args<'_>) -> Slo
     }
 }
 
-/// The slot of a command that needs nothing else, and doesn't block.
-pub(super) fn only_slot(command: &Command, args: Args<'_>) -> Option<Slot> {
-    let is_simple = matches!(command.runner, Runner::Data(_))
+/// Whether a command needs nothing but its keys, and doesn't block.
+pub(super) fn is_simple(command: &Command, args: Args<'_>) -> bool {
+    matches!(command.runner, Runner::Data(_))
         && !command.spec.flags.has(Flags::BLOCKING)
         && cluster_policy(command, args) == Policy::Keys
-        && !command.has_patterns(args);
+        && !command.has_patterns(args)
+}
+
+/// The slot of a simple command, if it has only one.
+pub(super) fn only_slot(command: &Command, args: Args<'_>) -> Option<Slot> {
     match SlotSet::of_keys(command.spec.keys_of(args)) {
-        SlotSet::One(slot) if is_simple => Some(slot),
+        SlotSet::One(slot) if is_simple(command, args) => Some(slot),
         _ => None,
     }
 }

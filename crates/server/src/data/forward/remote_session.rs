@@ -87,7 +87,7 @@ impl Worker {
         if remote.batch_kind() == BatchKind::Simple {
             return run(self);
         }
-        if let BatchKind::RunShare { id, slot } = remote.batch_kind() {
+        if let BatchKind::RunShare { id, slot, .. } = remote.batch_kind() {
             return self.run_share(client, id, slot);
         }
         if let Some(since) = remote.read_since() {

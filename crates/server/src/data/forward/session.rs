@@ -91,6 +91,7 @@ impl quorate_gateway::Command for &'static Command {
         match self.spec.split {
             Split::Sum => Some(KeyMerge::Sum),
             Split::Items => Some(KeyMerge::Items),
+            Split::Pairs => Some(KeyMerge::Pairs),
             _ => None,
         }
     }

@@ -1,10 +1,11 @@
-//! Prepares and runs the shares of pipelines in remote sessions, and answers questions about them.
+//! Prepares and runs the shares of pipelines and transactions in remote sessions, and answers questions about them.
 
 use std::sync::Arc;
 
 use quorate_commands::Args;
-use quorate_gateway::{Batch, Follows, PipelineId, ShareAddress, ShareRecord, ShareRun, ShareState, Stop};
-use quorate_keyspace::{Db, Slot};
+use quorate_config::PipelineOrder;
+use quorate_gateway::{Batch, Follows, ShareAddress, ShareId, ShareRecord, ShareRun, ShareState, Stop};
+use quorate_keyspace::{Db, Slot, SlotSet};
 use quorate_resp::{Protocol, Request, Requests};
 
 use crate::data::clients::client::{Client, Session};
@@ -15,11 +16,10 @@ use crate::data::forward::remote_session::hand_back;
 use crate::data::memory::evict::Room;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
-use crate::data::published::Published;
+use crate::data::published::{LoggedDerivations, Published};
 use crate::data::request::dispatch;
 use crate::data::request::dispatch::Step;
-
-const PREPARED: &[u8] = b"+OK\r\n";
+use crate::data::state::Data;
 
 /// Whether this node has the records of a slot's shares, and can add to them.
 fn keeps_shares(published: &Published, slot: u16) -> bool {
@@ -28,20 +28,45 @@ fn keeps_shares(published: &Published, slot: u16) -> bool {
     placement::leads(published) && !published.pauses_writes() && Slot::new(slot.into()).is_some_and(is_ours)
 }
 
-/// The slot of each request; `None` unless all may run now. Nothing refuses them later.
-fn admitted_slots(published: &Published, session: &Session, requests: &[u8]) -> Option<Vec<u16>> {
-    let map = &published.cluster.as_ref()?.map;
+/// The slot of each key; `None` unless the session may send all requests. Nothing refuses them later.
+fn admitted_slots(session: &Session, requests: &[u8]) -> Option<Vec<Slot>> {
     let mut slots = Vec::new();
-    let mut requests = Requests::new(requests);
-    while let Some(Request { words, .. }) = requests.read() {
+    let mut parser = Requests::new(requests);
+    while let Some(Request { words, .. }) = parser.read() {
         let args = Args::new(&words);
-        let slot = placement::only_slot(dispatch::resolve(args).ok()?, args)?;
-        if !placement::is_settled(map, slot) || !rights::may_send(session, &words) {
+        let command = dispatch::resolve(args).ok()?;
+        if !placement::is_simple(command, args) || !rights::may_send(session, &words) {
             return None;
         }
-        slots.push(slot.index() as u16);
+        slots.extend(command.spec.keys_of(args).map(Slot::of));
     }
-    requests.rest().is_empty().then_some(slots)
+    parser.rest().is_empty().then_some(slots)
+}
+
+/// Counts the share of a transaction for the balancer and for INFO.
+fn note_transaction(data: &Data, published: &Published, batch: &Batch<'_>) {
+    let related_slots = batch.related_slots.iter().filter_map(|slot| Slot::new((*slot).into()));
+    data.txn.note_together(published, &SlotSet::of_slots(related_slots));
+    let mut parser = Requests::new(batch.requests);
+    while let Some(Request { words, .. }) = parser.read()
+        && let Ok(command) = dispatch::resolve(Args::new(&words))
+    {
+        data.txn.hot_keys.lock().count(data.mono(), command.spec.keys_of(Args::new(&words)));
+    }
+}
+
+/// Whether this node takes the share of a transaction from this session.
+fn takes_transactions(data: &Data, published: &Published, session: &Session) -> bool {
+    // A backup of version 0.5.0 would cut between the shares.
+    let has_old_recorder = published.logged_derivations == LoggedDerivations::None;
+    let has_rights = rights::may_send(session, &[b"MULTI"]) && rights::may_send(session, &[b"EXEC"]);
+    // Only with this order do other transactions keep shares away from their slots.
+    data.config.load().plain.order == PipelineOrder::Causal && has_rights && !has_old_recorder
+}
+
+fn are_settled(published: &Published, slots: &[Slot]) -> bool {
+    let Some(routing) = &published.cluster else { return false };
+    placement::leads(published) && slots.iter().all(|slot| placement::is_settled(&routing.map, *slot))
 }
 
 /// Ends a batch with a reply that waits for the commit of the whole log.
@@ -51,18 +76,26 @@ fn answer(session: &mut Session, reply: &[u8]) {
 }
 
 impl Worker {
-    pub(super) fn prepare_share(&mut self, client: &Arc<Client>, id: PipelineId, batch: &Batch<'_>) {
+    pub(super) fn prepare_share(&mut self, client: &Arc<Client>, id: ShareId, batch: &Batch<'_>) {
         let Thread { data, presence, local, net, scope, now, .. } = &mut self.thread;
         let (mut session, locker) = presence.split(client);
         if session.blocked.is_some() {
             return;
         }
         let has_room = local.make_room(data, locker, scope) != Room::None;
-        let takes_writes = has_room && local.published.gates_open && placement::leads(&local.published);
-        let slots = if takes_writes { admitted_slots(&local.published, &session, batch.requests) } else { None };
-        let share = slots
-            .zip(session.remote())
-            .and_then(|(slots, remote)| net.links.primary.share_of(remote, id, batch, slots));
+        let published = &local.published;
+        let is_transaction = id.is_of_transaction();
+        let is_allowed = has_room && (!is_transaction || takes_transactions(data, published, &session));
+        let slots = if is_allowed && published.gates_open { admitted_slots(&session, batch.requests) } else { None };
+        let slots = slots.unwrap_or_default();
+        let locked_slots = if is_transaction { SlotSet::of_slots(slots.iter().copied()) } else { SlotSet::None };
+        // No command may see an intent appear, and none removes a key behind the share's time.
+        let view = locker.view_unless(locked_slots.clone(), scope, || data.scripts.is_busy());
+        let are_free = view.is_some() && !locked_slots.iter().any(|slot| data.space.intents().has(slot));
+        let share = session.remote().filter(|_| are_free && are_settled(published, &slots)).and_then(|remote| {
+            let numbers = slots.iter().map(|slot| slot.index() as u16).collect();
+            net.links.primary.share_of(remote, id, batch, numbers, data.now().unix)
+        });
         let mut ledger = data.shares.lock();
         // A question about an absent share sets the fence under this lock.
         let is_fenced = session.write_right().is_none_or(|right| right.is_fenced());
@@ -71,17 +104,22 @@ impl Worker {
             hand_back(&mut session, Stop::Wait);
             return;
         };
+        let reply = share.confirmation();
         let mut receipt = Vec::new();
-        recorder.write(PREPARED, Follows::Effects, &mut receipt);
+        recorder.write(&reply, Follows::Effects, &mut receipt);
         ledger.log(data, receipt, ShareRecord::Prepared(Arc::new(share)), local.worker);
         drop(ledger);
+        drop(view);
+        if is_transaction {
+            note_transaction(data, published, batch);
+        }
         net.links.has_shares = true;
         session.input.clear();
-        answer(&mut session, PREPARED);
+        answer(&mut session, &reply);
         self.queue_write(client);
     }
 
-    pub(super) fn answer_about_share(&mut self, client: &Arc<Client>, id: PipelineId, address: ShareAddress) {
+    pub(super) fn answer_about_share(&mut self, client: &Arc<Client>, id: ShareId, address: ShareAddress) {
         let Thread { data, presence, local, net, .. } = &mut self.thread;
         let mut session = presence.session(client);
         if session.blocked.is_some() {
@@ -93,18 +131,18 @@ impl Worker {
             return;
         }
         let mut ledger = data.shares.lock();
-        let state = net.links.primary.settle_share(&ledger.shares, id, address);
-        if state == ShareState::Absent {
+        let report = net.links.primary.settle_share(&ledger.shares, id, address);
+        if report.state == ShareState::Absent {
             ledger.log(data, Vec::new(), ShareRecord::Ended(vec![id]), local.worker);
         }
         drop(ledger);
         session.input.clear();
-        answer(&mut session, state.reply());
+        answer(&mut session, &report.reply());
         self.queue_write(client);
     }
 
     /// Runs a share as a transaction, repeats its replies, or hands the order back.
-    pub(super) fn run_share(&mut self, client: &Arc<Client>, id: PipelineId, slot: u16) -> Step {
+    pub(super) fn run_share(&mut self, client: &Arc<Client>, id: ShareId, slot: u16) -> Step {
         let Thread { data, presence, local, .. } = &mut self.thread;
         let mut session = presence.session(client);
         if !keeps_shares(&local.published, slot) {
@@ -143,7 +181,7 @@ impl Worker {
         Step::Postponed
     }
 
-    pub(super) fn end_shares(&mut self, mut ids: Vec<PipelineId>) {
+    pub(super) fn end_shares(&mut self, mut ids: Vec<ShareId>) {
         let Thread { data, local, .. } = &self.thread;
         let mut ledger = data.shares.lock();
         ids.retain(|id| ledger.shares.state(*id) != ShareState::Absent);

@@ -14,7 +14,7 @@ use crate::data::clients::client::{Blocked, Client, ClientId, Closing, Session};
 use crate::data::clients::client_port::{PortClient, PortRemote, PortSession};
 use crate::data::clients::output_limit;
 use crate::data::forward::{bundle, host, pipeline, placement, remote_session};
-use crate::data::memory::client_memory::{self, gets_pushes, may_wait_for_room};
+use crate::data::memory::client_memory;
 use crate::data::memory::spanning::room_for_reply;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
@@ -22,7 +22,7 @@ use crate::data::published::Published;
 use crate::data::request::call::write_error;
 use crate::data::request::dispatch::Step;
 use crate::data::request::trial::is_here;
-use crate::data::request::{dispatch, guard};
+use crate::data::request::{dispatch, guard, reply_room};
 use crate::data::state::Data;
 use crate::data::table::Command;
 use crate::data::txn::intents::has_other_shards;
@@ -164,7 +164,6 @@ pub(super) fn submit(
         && calls.iter().all(|call| call.command.spec.flags.has(Flags::WRITE));
     let published = data.published();
     let limit = output_limit::most_pending(&published, session).min(room_for_reply(data));
-    let may_block = kind == JobKind::Command && calls[0].command.spec.flags.has(Flags::BLOCKING);
     let job = Job {
         worker: client.worker,
         client: client.id,
@@ -181,7 +180,7 @@ pub(super) fn submit(
         protocol: session.protocol,
         limit,
         longest_reply: limit,
-        lacks_room: may_wait_for_room(&published, session) && !gets_pushes(session) && !may_block,
+        lacks_room: reply_room::may_wait(&published, session),
         user: session.user.clone(),
         is_unrestricted: session.unrestricted,
         kind,

@@ -26,7 +26,7 @@ fn keeps_session(session: &Session) -> bool {
 }
 
 #[inline]
-fn may_wait(published: &Published, session: &Session) -> bool {
+pub fn may_wait(published: &Published, session: &Session) -> bool {
     may_wait_for_room(published, session) && !gets_pushes(session)
 }
 

@@ -1,8 +1,12 @@
-//! The last gate in a cluster: a request waits for the prepared shares of pipelines on its slots. Also logs the run of a share.
+//! The last gate in a cluster: a request waits for the prepared shares on its slots. Also times and logs the run of a share.
+
+use std::cell::RefCell;
 
 use quorate_commands::{Args, Flags, Special};
-use quorate_gateway::{BatchKind, PipelineId, ShareRecord, ShareState};
-use quorate_keyspace::Slot;
+use quorate_gateway::{BatchKind, ShareId, ShareRecord};
+use quorate_keyspace::{Scope, Slot};
+use quorate_replication::clock::TOLERANCE;
+use quorate_stdx::Rng;
 
 use crate::data::clients::client::{Blocked, Client, Kind, Session};
 use crate::data::clients::client_port::ShareWait;
@@ -13,15 +17,21 @@ use crate::data::shares::Waiter;
 use crate::data::state::Data;
 use crate::data::table::Command;
 
-/// Set if the session's transaction is the share of a pipeline. Its gateway counts on it, so a lack of memory or a held slot can't stop it.
+/// Set if the session's transaction is a share. Its gateway counts on it, so a lack of memory or a held slot can't stop it.
 #[inline]
-pub fn running_share(session: &Session) -> Option<PipelineId> {
+pub fn running_share(session: &Session) -> Option<ShareId> {
     if let BatchKind::RunShare { id, .. } = session.remote()?.batch_kind() { Some(id) } else { None }
 }
 
-/// Whether another session has run a share first. The caller has locked its slots.
-pub fn has_run(data: &Data, id: PipelineId) -> bool {
-    data.shares.lock().shares.state(id) != ShareState::Prepared
+/// The scope for the share of a transaction, which has one time on all shards. A wrong clock elsewhere must not expire our keys.
+#[inline]
+pub fn scope_of_run(session: &Session, scope: &Scope) -> Option<Scope> {
+    let BatchKind::RunShare { id, instant, .. } = session.remote()?.batch_kind() else { return None };
+    if !id.is_of_transaction() || instant.0.abs_diff(scope.now.0) > TOLERANCE.unsigned_abs() {
+        return None;
+    }
+    let rng = RefCell::new(Rng::new(scope.rng.borrow_mut().next_u64()));
+    Some(Scope { now: instant, rng, acting: scope.acting.clone(), ..*scope })
 }
 
 /// Postpones a request if it must follow a share. Returns whether it did.
@@ -52,7 +62,7 @@ pub(super) fn postpones(
     session.routing.share_horizon = horizon;
     let obstacle = match share {
         Some(id) => ledger.shares.obstacle_of_share(id),
-        None => ledger.shares.obstacle(slots.as_deref(), horizon),
+        None => ledger.shares.queue_behind(slots.as_deref(), horizon, data.mono()),
     };
     let Some(obstacle) = obstacle else { return false };
     ledger.add_waiter(Waiter { obstacle, worker: client.worker, client: client.id });
@@ -84,7 +94,7 @@ fn slots_of(session: &Session, command: &Command, args: Args<'_>) -> Option<Vec<
 }
 
 /// Logs the effects of a share in one transaction with its replies. Its slots are still locked.
-pub fn log_run(data: &Data, local: &mut Local, id: PipelineId, replies: &[u8], slots: &[Slot]) {
+pub fn log_run(data: &Data, local: &mut Local, id: ShareId, replies: &[u8], slots: &[Slot]) {
     let record = ShareRecord::ran(id, replies);
     let mut ping = Vec::new();
     record.write(&mut ping);

@@ -182,7 +182,7 @@ impl Remote {
 
     /// Runs the next request, blocks on it, or hands it back. Returns the topic to whose queue it has pushed.
     pub(super) fn step(&mut self, store: &mut Store<'_>) -> Option<usize> {
-        if let BatchKind::RunShare { id, slot } = self.session.batch_kind() {
+        if let BatchKind::RunShare { id, slot, .. } = self.session.batch_kind() {
             return self.run_share(store, id, slot);
         }
         let (request, len) = self.commands.next_request();
@@ -224,7 +224,11 @@ impl Remote {
     fn run(&mut self, store: &mut Store<'_>, request: Request) -> Option<Vec<u8>> {
         let Request { command, topic, .. } = request;
         let commands = &mut self.commands;
-        assert_eq!(commands.is_in_transaction, matches!(command, Command::Queued | Command::Exec), "{request:?}");
+        assert_eq!(
+            commands.is_in_transaction,
+            matches!(command, Command::Queued | Command::Exec | Command::SpanningExec),
+            "{request:?}"
+        );
         let may_run = match command {
             Command::Multi | Command::Queued => true,
             Command::Wait | Command::Subscribe | Command::Unsubscribe => {
@@ -252,6 +256,7 @@ impl Remote {
                 commands.watched = (!has_changed).then(|| store.last_write(topic));
                 b"+OK\r\n"
             }
+            Command::SpanningExec => b"_\r\n",
             Command::Exec if self.session.watch_number() != 0 && watched != Some(store.last_write(topic)) => b"_\r\n",
             _ => {
                 let reply = store.run_on_values(request, self.session.recorder());

@@ -16,7 +16,7 @@ use super::commands::{Shared, Store};
 use super::log::Wait;
 use super::session::{SessionState, WorldSession};
 use super::{Forwarded, bugs_of, send_frames};
-use crate::client_port::clients::{Clients, Command, Fate, Request, TOPICS, slots_of};
+use crate::client_port::clients::{Command, Fate, Request, TOPICS, slots_of};
 use crate::env::{Env, Message, PORT, Purpose, Socket, host_at, ip_of};
 use crate::server::Server;
 
@@ -187,7 +187,7 @@ impl Turn<'_> {
                 client_session.note_earlier_read(session.input_end, session.read_at);
             }
             let len_before = session.input.len();
-            Clients::write(request, &mut session.input);
+            self.env.clients.write(request, &mut session.input);
             session.input_end += (session.input.len() - len_before) as u64;
             session.read_at = self.env.mono();
             session.caches = self.env.clients.connections[connection].cache.is_some();
@@ -310,9 +310,8 @@ fn run_requests(client: &mut Client<'_, WorldSession<'_>>) -> Option<Request> {
             Decision::Refuse(command, error) => {
                 client.driver.state.refuse(command, &error);
             }
-            Decision::RunAndStartOver | Decision::RunFirst(_) | Decision::Spans(_) => {
-                unreachable!("no client sends such a request")
-            }
+            Decision::Spans(_) => client.driver.state.abort_transaction(),
+            Decision::RunAndStartOver | Decision::RunFirst(_) => unreachable!("no client sends such a request"),
         }
         client.driver.state.input.drain(..request.bytes.len());
         client.count_answered(0);

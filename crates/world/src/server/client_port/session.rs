@@ -65,7 +65,7 @@ impl SessionState {
     pub(super) fn run(&mut self, words: &[&[u8]]) {
         match (Command::named(words[0]), &mut self.transaction) {
             (Command::Multi, None) => self.transaction = Some(Box::default()),
-            (Command::Queued, Some(transaction)) => transaction.push(Command::Queued, words),
+            (queued @ (Command::Queued | Command::Incr), Some(transaction)) => transaction.push(queued, words),
             (Command::Subscribe, None) => _ = self.channels.insert(words[1].to_vec()),
             (Command::Unsubscribe, None) => _ = self.channels.remove(words[1]),
             (command, _) => panic!("the gateway is wrong about the transaction at {command:?}"),
@@ -74,8 +74,14 @@ impl SessionState {
         self.output.extend_from_slice(b"+OK\r\n");
     }
 
+    pub(super) fn abort_transaction(&mut self) {
+        self.transaction = None;
+        self.command_count += 1;
+        self.output.extend_from_slice(b"_\r\n");
+    }
+
     pub(super) fn refuse(&mut self, command: Command, error: &[u8]) {
-        if command == Command::Exec {
+        if matches!(command, Command::Exec | Command::SpanningExec) {
             self.transaction = None;
             self.watch = None;
         }
@@ -92,14 +98,14 @@ impl quorate_gateway::Command for Command {
     fn role(self) -> Role {
         match self {
             Command::Multi => Role::Multi,
-            Command::Exec => Role::Exec,
+            Command::Exec | Command::SpanningExec => Role::Exec,
             Command::Wait => Role::Wait,
             _ => Role::Other,
         }
     }
 
     fn is_write(self) -> bool {
-        self.has_written(1) || self == Command::Queued
+        self.has_written(1) || matches!(self, Command::Queued | Command::SpanningExec)
     }
 
     fn is_blocking(self) -> bool {
@@ -119,14 +125,14 @@ impl quorate_gateway::Command for Command {
     }
 
     fn is_never_queued(self) -> bool {
-        matches!(self, Command::Multi | Command::Exec | Command::Watch)
+        matches!(self, Command::Multi | Command::Exec | Command::SpanningExec | Command::Watch)
     }
 
     fn is_refused_in_transaction(self) -> bool {
         false
     }
 
-    /// The world has no transactions over shards, so its pipelines are too short for bundles.
+    /// The world has no coordinator, so its pipelines are too short for bundles.
     fn only_slot(self, words: &[&[u8]]) -> Option<u16> {
         matches!(self, Command::Get | Command::Incr | Command::Push).then(|| slots_of(number(words[1])).start)
     }
@@ -282,13 +288,13 @@ impl Connection for WorldSession<'_> {
 }
 
 impl SessionDriver for WorldSession<'_> {
-    type Slots = Option<u16>;
+    type Slots = Vec<u16>;
 
     fn slot_of(key: &[u8]) -> u16 {
         slots_of(number(key)).start
     }
 
-    fn slot_numbers(slots: &Option<u16>) -> impl Iterator<Item = u16> + Clone {
+    fn slot_numbers(slots: &Vec<u16>) -> impl Iterator<Item = u16> + Clone {
         slots.iter().copied()
     }
 
@@ -323,7 +329,7 @@ impl SessionDriver for WorldSession<'_> {
     fn policy(&self, command: Command, _: &[&[u8]]) -> Policy {
         match command {
             Command::Multi => Policy::Here,
-            Command::Exec => Policy::Exec,
+            Command::Exec | Command::SpanningExec => Policy::Exec,
             Command::Watch => Policy::Watch,
             Command::Wait => Policy::Wait,
             Command::Subscribe | Command::Unsubscribe => {
@@ -337,10 +343,13 @@ impl SessionDriver for WorldSession<'_> {
         None
     }
 
-    fn slots(&self, command: Command, words: &[&[u8]]) -> Option<u16> {
+    fn slots(&self, command: Command, words: &[&[u8]]) -> Vec<u16> {
         match command {
-            Command::Exec => Some(Self::slot_of(self.transaction()?.queue[0].words()[1])),
-            _ => Some(Self::slot_of(words[1])),
+            Command::Exec | Command::SpanningExec => {
+                let queue = self.transaction().into_iter().flat_map(|transaction| &transaction.queue);
+                queue.map(|queued| Self::slot_of(queued.words()[1])).collect()
+            }
+            _ => vec![Self::slot_of(words[1])],
         }
     }
 
@@ -352,7 +361,7 @@ impl SessionDriver for WorldSession<'_> {
         if command == Command::Get { Effect::None } else { Effect::Logged }
     }
 
-    fn note_together(&self, _: &Option<u16>) {}
+    fn note_together(&self, _: &Vec<u16>) {}
 
     fn leads(&self) -> bool {
         false
@@ -362,8 +371,8 @@ impl SessionDriver for WorldSession<'_> {
         false
     }
 
-    fn may_run_here(&self, command: Command, _: Needs, slot: &Option<u16>) -> bool {
-        let is_own = (0..TOPICS).any(|topic| self.own_topics[topic] && *slot == Some(slots_of(topic).start));
+    fn may_run_here(&self, command: Command, _: Needs, slots: &Vec<u16>) -> bool {
+        let is_own = (0..TOPICS).any(|topic| self.own_topics[topic] && *slots == [slots_of(topic).start]);
         is_own && command.has_local_path() && !self.state.caches
     }
 

@@ -1,4 +1,4 @@
-//! Prepares and runs the shares of pipelines. Each has one topic, and each of its records is a key of that topic.
+//! Prepares and runs shares. Each has one topic, and each of its records is a key of that topic.
 //!
 //! So snapshots and files carry the records, and a primary finds its open shares in its dataset.
 
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_gateway::{
-    Batch, BatchKind, Follows, PipelineId, Primary, SHARE_WAIT_MAX, ShareAddress, ShareRecord, ShareRun, ShareState,
+    Batch, BatchKind, Follows, Primary, SHARE_WAIT_MAX, ShareAddress, ShareId, ShareRecord, ShareRun, ShareState,
     Shares, Stop,
 };
 use quorate_resp::{Requests, push_int, push_multibulk};
@@ -77,7 +77,7 @@ impl Store<'_> {
         self.server.change(self.env, Entry::Set(key));
     }
 
-    pub(super) fn end_shares(&mut self, ids: &[PipelineId]) {
+    pub(super) fn end_shares(&mut self, ids: &[ShareId]) {
         for record in self.shared.shares.records() {
             if let ShareRecord::Prepared(share) = record
                 && ids.contains(&share.id)
@@ -103,7 +103,7 @@ impl Remote {
             _ => return,
         };
         match reply {
-            Some(reply) => self.end_with(store, reply),
+            Some(reply) => self.end_with(store, &reply),
             None => self.hand_back(Stop::Wait),
         }
     }
@@ -112,13 +112,14 @@ impl Remote {
         &mut self,
         store: &mut Store<'_>,
         primary: &Primary<Wait>,
-        id: PipelineId,
+        id: ShareId,
         batch: &Batch<'_>,
-    ) -> Option<&'static [u8]> {
+    ) -> Option<Vec<u8>> {
+        let now = store.env.clock();
         let slots = Vec::from_iter(requests_in(batch.requests).iter().map(|request| slots_of(request.topic).start));
-        let share = primary.share_of(&self.session, id, batch, slots).expect("a gateway sends valid shares");
+        let share = primary.share_of(&self.session, id, batch, slots, now.unix).expect("a gateway sends valid shares");
         assert_eq!(share.slots, [share.slot], "a pipeline on several shards has one topic on each");
-        let is_admitted = store.shared.shares.admits(&share);
+        let is_admitted = store.shared.shares.admits(&share, now.mono);
         if !store.server.serves_topic(topic_at(share.slot)) || !is_admitted {
             return None;
         }
@@ -126,14 +127,15 @@ impl Remote {
             return None;
         }
         let mut receipt = Vec::new();
-        self.session.recorder()?.write(b"+OK\r\n", Follows::Effects, &mut receipt);
+        let reply = share.confirmation();
+        self.session.recorder()?.write(&reply, Follows::Effects, &mut receipt);
         store.server.change(store.env, Entry::Record(receipt.into()));
         store.log_record(topic_at(share.slot), ShareRecord::Prepared(Arc::new(share)));
-        Some(b"+OK\r\n")
+        Some(reply)
     }
 
     /// Returns the topic if the share has run.
-    pub(super) fn run_share(&mut self, store: &mut Store<'_>, id: PipelineId, slot: u16) -> Option<usize> {
+    pub(super) fn run_share(&mut self, store: &mut Store<'_>, id: ShareId, slot: u16) -> Option<usize> {
         if !store.keeps_shares(slot) {
             self.hand_back(Stop::Wait);
             return None;
@@ -166,10 +168,10 @@ impl Remote {
     }
 
     /// Whether a request on this topic must wait for a share.
-    pub(super) fn follows_share(&mut self, store: &Store<'_>, topic: usize) -> bool {
-        let shares = &store.shared.shares;
+    pub(super) fn follows_share(&mut self, store: &mut Store<'_>, topic: usize) -> bool {
+        let shares = &mut store.shared.shares;
         let horizon = *self.session.share_horizon_mut().get_or_insert(shares.horizon());
-        shares.obstacle(Some(&[slots_of(topic).start]), horizon).is_some()
+        shares.queue_behind(Some(&[slots_of(topic).start]), horizon, store.env.mono()).is_some()
     }
 
     pub(super) fn await_share(&mut self, store: &Store<'_>) {
@@ -182,19 +184,14 @@ impl Remote {
     }
 }
 
-fn answer_about(
-    store: &mut Store<'_>,
-    primary: &Primary<Wait>,
-    id: PipelineId,
-    address: ShareAddress,
-) -> Option<&'static [u8]> {
+fn answer_about(store: &mut Store<'_>, primary: &Primary<Wait>, id: ShareId, address: ShareAddress) -> Option<Vec<u8>> {
     if !store.keeps_shares(address.slot) {
         return None;
     }
-    let state = primary.settle_share(&store.shared.shares, id, address);
-    store.env.note(|| format!("finds a share {state:?}"));
-    if state == ShareState::Absent {
+    let report = primary.settle_share(&store.shared.shares, id, address);
+    store.env.note(|| format!("finds a share {:?}", report.state));
+    if report.state == ShareState::Absent {
         store.log_record(topic_at(address.slot), ShareRecord::Ended(vec![id]));
     }
-    Some(state.reply())
+    Some(report.reply())
 }

@@ -136,9 +136,9 @@ fn play(seed: u64, gateways: &mut [Pair], [subscribers, operator]: &mut [Pair; 2
     count
 }
 
-fn behaves_like_redis(primaries: usize) -> Option<Hosts> {
+fn behaves_like_redis(primaries: usize, options: &str) -> Option<Hosts> {
     let redis = Server::of(Make::Redis88, &["--enable-debug-command", "yes"])?;
-    let shards = form_with(primaries, 1, "--cluster-databases 16 --enable-debug-command yes");
+    let shards = form_with(primaries, 1, &format!("--cluster-databases 16 --enable-debug-command yes {options}"));
     let all = Vec::from_iter(shards.running());
     let (leaders, replicas) = all.split_at(primaries);
     let skew = |hours: i64| {
@@ -185,13 +185,15 @@ fn behaves_like_redis(primaries: usize) -> Option<Hosts> {
 
 #[test]
 fn one_shard_is_one_redis_and_coordinates_nothing() {
-    let Some(shards) = behaves_like_redis(1) else { return };
+    let Some(shards) = behaves_like_redis(1, "") else { return };
     assert_eq!(sum(&shards, "txn_tried_commands"), 0);
 }
 
 #[test]
 fn three_shards_are_one_redis() {
-    let Some(shards) = behaves_like_redis(3) else { return };
-    assert!(sum(&shards, "txn_committed") > 100);
-    await_that("no slot is locked", || sum(&shards, "txn_locked_slots") == 0);
+    for options in ["", "--sync-replication yes --plain-pipeline-order causal"] {
+        let Some(shards) = behaves_like_redis(3, options) else { return };
+        assert!(sum(&shards, "txn_committed") > 100);
+        await_that("no slot is locked", || sum(&shards, "txn_locked_slots") == 0);
+    }
 }

@@ -10,7 +10,6 @@ use quorate_commands::{Args, Special};
 
 use crate::data::clients::claim::{Account, Claim, FREE_BYTES, SMALL_BYTES, Side};
 use crate::data::clients::client::Client;
-use crate::data::memory::client_memory::{gets_pushes, may_wait_for_room};
 use crate::data::memory::room::Need;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
@@ -91,7 +90,7 @@ impl Worker {
     /// `None` if the client may have any reply.
     fn shortage(&mut self, client: &Client) -> Option<Shortage> {
         let session = self.thread.presence.session(client);
-        if !may_wait_for_room(&self.thread.local.published, &session) || gets_pushes(&session) {
+        if !reply_room::may_wait(&self.thread.local.published, &session) {
             return None;
         }
         let Claim { wanted_reply_bytes, reserved_reply_bytes, .. } = session.claim;
