@@ -23,7 +23,7 @@ use quorate_syncset::Policy;
 
 use crate::Bug;
 use crate::directory::{Directory, Persistence, Settings};
-use crate::env::{PORT, Pace, SEEDS};
+use crate::env::{PORT, Pace, Purpose, SEEDS};
 use crate::keys::Keys;
 use crate::server::{Proxy, Server};
 use crate::world::{PROXY_HOST, World};
@@ -107,12 +107,16 @@ fn play_by(way: Way, seed: u64, shards: usize, bug: Option<Bug>, is_traced: bool
         *world.directory(host) = Directory::new(settings.clone());
         world.start(host);
     }
-    let topics = [world.draw(TOPICS), world.draw(TOPICS)];
+    let mut topics = [world.draw(TOPICS), world.draw(TOPICS)];
     let has_old_proxy = way == Way::Proxy && world.one_in(4);
     if shards > 1 && !world.one_in(5) {
         world.env.clients.order = PipelineOrder::Causal;
     }
-    let transaction_tenths = [0, 3, 7][(seed / 2 % 3) as usize];
+    let is_causal = world.env.clients.order == PipelineOrder::Causal;
+    let transaction_tenths = if is_causal { [0, 3, 7][(seed / 2 % 3) as usize] } else { 0 };
+    if transaction_tenths > 0 {
+        topics[1] = (topics[0] + TOPICS / shards) % TOPICS;
+    }
     let mut store = Store {
         world,
         hosts,
@@ -240,7 +244,11 @@ impl Store {
             self.connections[client] = self.connect(client);
         }
         let now = self.world.env.now;
-        if self.sends_transaction(client) {
+        let may_send_transaction = self.transaction_tenths > 0 && (WATCHERS.end..CACHERS.start).contains(&client);
+        if may_send_transaction && self.world.one_in(3) {
+            self.delay_share(host);
+        }
+        if may_send_transaction && self.world.draw(10) < self.transaction_tenths {
             let topics = self.world.pick(&[self.topics, [self.topics[1], self.topics[0]]]);
             self.world.env.clients.send_transaction(now, self.connections[client], topics);
         } else {
@@ -255,11 +263,13 @@ impl Store {
         }
     }
 
-    /// A transaction gets its locks only while no pipeline is under way, so some seeds have few pipelines.
-    fn sends_transaction(&mut self, client: usize) -> bool {
-        let sends_pipelines = (WATCHERS.end..CACHERS.start).contains(&client);
-        let has_shares = self.world.env.clients.order == PipelineOrder::Causal && self.topics[0] != self.topics[1];
-        sends_pipelines && has_shares && self.transaction_tenths > 0 && self.world.draw(10) < self.transaction_tenths
+    /// Lets a client's next share reach one shard a few commits later than the other one.
+    fn delay_share(&mut self, host: usize) {
+        let topic = self.world.pick(&self.topics);
+        let time = self.world.draw_time(30 * MS);
+        if let Some(owner) = self.owner(topic).filter(|owner| *owner != host) {
+            self.world.stall_from(host, owner, time, |purpose| purpose == Purpose::Gateway);
+        }
     }
 
     fn draw_pipeline(&mut self, client: usize) -> Vec<(usize, Command)> {

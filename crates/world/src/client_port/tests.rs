@@ -149,15 +149,15 @@ fn a_read_on_several_shards_that_ignores_writes_is_caught() {
 #[test]
 fn each_planted_mistake_of_shares_is_caught() {
     for (mistake, first, property) in [
+        (Planted::ShareIgnoresLock, 17, "misses"),
+        (Planted::LockIgnoresShare, 45, "misses"),
         (Planted::ShareRunsEarly, 21, "the log has 2 runs"),
-        (Planted::RequestPassesShare, 31, "misses a write before"),
-        (Planted::SharePassesShare, 199, "misses a write before"),
-        (Planted::ShareRunsAgain, 0, "the log has 2 runs"),
-        (Planted::NeverFinishes, 27, "a write is missing before"),
+        (Planted::RequestPassesShare, 50, "misses a write before"),
+        (Planted::SharePassesShare, 417, "misses a write before"),
+        (Planted::ShareRunsAgain, 9, "the log has 2 runs"),
+        (Planted::NeverFinishes, 62, "a write is missing before"),
         (Planted::FinishesUnasked, 62, "the log has 2 runs"),
-        (Planted::AbsentShareMayCome, 83, "a write is missing before"),
-        (Planted::ShareIgnoresLock, 0, "misses"),
-        (Planted::LockIgnoresShare, 0, "misses"),
+        (Planted::AbsentShareMayCome, 230, "a write is missing before"),
     ] {
         assert_caught_among(Bug::Gateway(mistake), first..3000, property, |seed, bug| {
             let (verdict, _) = play(seed, 3, bug, false);

@@ -231,7 +231,7 @@ impl Remote {
         );
         let may_run = match command {
             Command::Multi | Command::Queued => true,
-            Command::Wait | Command::Subscribe | Command::Unsubscribe => {
+            Command::Wait | Command::Subscribe | Command::Unsubscribe | Command::SpanningExec => {
                 store.server.data.state.leads() && store.may_write()
             }
             _ => store.server.serves_topic(topic) && store.may_write(),
