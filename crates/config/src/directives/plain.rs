@@ -35,7 +35,8 @@ directives! {
     pub replica_reads: bool = false,
         switch("plain-replica-reads").ours();
 
-    /// [The order](transactions.md#pipelines) in which a pipeline takes effect in a cluster. `quorate init` chooses `causal`.
+    /// [The order](transactions.md#pipelines) in which a pipeline takes effect in a cluster. `quorate init` chooses `causal`,
+    /// which also makes simple transactions quicker.
     pub order: PipelineOrder = PipelineOrder::Connection,
         choice("plain-pipeline-order").ours().is(Flags::AT_PROXIES);
 
