@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use super::record::Exemption;
 use super::sandbox::{CHANGES, Change, DIRECTIVES, Directive, NEWCOMERS, Run, STANDSTILL};
 use super::score::{Failed, Score};
-use crate::{markdown, workspace};
+use crate::workspace;
 
 /// The result of one file.
 #[derive(Debug)]
@@ -85,42 +85,41 @@ fn indented(text: &str) -> String {
 /// Writes `docs/internals/compat.md`, or `docs/internals/compat-cluster.md` for the files of the cluster.
 pub(super) fn write_docs(rows: &[Row], exempt: &[Exemption], is_cluster: bool) -> Result<()> {
     let docs = workspace::root().join("docs/internals");
-    let explanations = fs::read_to_string(docs.join("testing.md")).unwrap_or_default();
     let exempt: Vec<Exemption> =
         exempt.iter().filter(|exemption| rows.iter().any(|row| row.file == exemption.file)).cloned().collect();
     let (name, page) = match is_cluster {
-        true => ("compat-cluster.md", cluster_page(rows, &exempt, &explanations)),
-        false => ("compat.md", page(rows, &exempt, &explanations)),
+        true => ("compat-cluster.md", cluster_page(rows, &exempt)),
+        false => ("compat.md", page(rows, &exempt)),
     };
     fs::write(docs.join(name), page).with_context(|| format!("can't write docs/internals/{name}"))
 }
 
 /// `exempt` has the reasons why tests are not applicable.
-fn page(rows: &[Row], exempt: &[Exemption], explanations: &str) -> String {
+fn page(rows: &[Row], exempt: &[Exemption]) -> String {
     let mut out = String::from(
         "# The test suite of Redis 7.0.15, run against this server\n\n\
          `cargo xtask compat --write-docs` writes this page. For each file of Redis' own suite, it counts the tests\n\
          that Redis 7.0.15 itself passes. If a file does not run to its end, all of its tests count as failed.\n\n",
     );
-    write_results(&mut out, rows, exempt, explanations);
+    write_results(&mut out, rows, exempt);
     out.push_str(&conditions());
     out
 }
 
-fn cluster_page(rows: &[Row], exempt: &[Exemption], explanations: &str) -> String {
+fn cluster_page(rows: &[Row], exempt: &[Exemption]) -> String {
     let mut out = String::from(
         "# The cluster tests of Redis 7.0.15, run against this server\n\n\
          `cargo xtask compat --cluster --write-docs` writes this page. [The page about all other tests](compat.md)\n\
          explains the figures. The tests use redis-cli and redis-benchmark from Debian's packages and our servers.\n\n",
     );
-    write_results(&mut out, rows, exempt, explanations);
+    write_results(&mut out, rows, exempt);
     out.push_str("\n## Changes to the suite\n\n");
     out.extend(CHANGES.iter().filter(|change| change.file.contains("cluster/")).map(change_bullet));
     out
 }
 
 /// Writes the table, the failing tests, and the reasons why others are not applicable.
-fn write_results(out: &mut String, rows: &[Row], exempt: &[Exemption], explanations: &str) {
+fn write_results(out: &mut String, rows: &[Row], exempt: &[Exemption]) {
     let _ = writeln!(out, "**{}.**\n", total_line(rows));
     out.push_str("| file | passed | failed | not applicable | Redis passes |\n|---|--:|--:|--:|--:|\n");
     for Row { file, score, .. } in rows {
@@ -128,7 +127,7 @@ fn write_results(out: &mut String, rows: &[Row], exempt: &[Exemption], explanati
         let failed = score.failed.len();
         let _ = writeln!(out, "| {file} | {} | {failed} | {} | {known} |", score.passed, score.not_applicable);
     }
-    out.push_str("\n## Failing tests\n");
+    out.push_str("\n## Failing tests\n\n`tests/compat/expected.toml` has the reasons.\n");
     if rows.iter().all(|row| row.score.failed.is_empty()) {
         out.push_str("\nNone.\n");
     }
@@ -138,11 +137,7 @@ fn write_results(out: &mut String, rows: &[Row], exempt: &[Exemption], explanati
             let _ = writeln!(out, "The file was aborted: {}\n", why.lines().next().unwrap_or_default());
         }
         for Failed { test, .. } in &row.score.failed {
-            let name = test.replace('\n', " ");
-            match explanation(explanations, &name) {
-                Some(anchor) => _ = writeln!(out, "- `{name}`: [explained](testing.md#{anchor})"),
-                None => _ = writeln!(out, "- `{name}`"),
-            }
+            let _ = writeln!(out, "- `{}`", test.replace('\n', " "));
         }
     }
     if !exempt.is_empty() {
@@ -190,20 +185,6 @@ fn one_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// The anchor of the heading in whose section the text names this test in backquotes.
-fn explanation(text: &str, test: &str) -> Option<String> {
-    let quoted = format!("`{test}`");
-    let mut anchor = None;
-    for line in text.lines() {
-        if line.starts_with('#') {
-            anchor = Some(markdown::anchor(line.trim_start_matches('#')));
-        } else if line.contains(&quoted) {
-            return anchor;
-        }
-    }
-    None
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -221,18 +202,17 @@ mod tests {
     }
 
     #[test]
-    fn the_page_counts_and_links_each_failure_to_its_explanation() {
+    fn the_page_counts_and_names_each_failure() {
         let rows = [row("unit/a", 3, &["SET `x`", "SCAN order"]), row("unit/b", 2, &[])];
-        let explanations = "# Differences\n\n## How SCAN walks\n\nThe test `SCAN order` fails because of it.\n";
         let exemption =
             Exemption { file: "unit/a".to_owned(), tests: vec!["FORK *".to_owned()], reason: "no fork".to_owned() };
-        let page = page(&rows, &[exemption], explanations);
+        let page = page(&rows, &[exemption]);
         assert!(
             page.contains("**5 of 7 applicable tests passed (71.4 %), 2 not applicable, 0 of 2 files aborted.**"),
             "{page}"
         );
         assert!(page.contains("| unit/a | 3 | 2 | 1 | 6 |"), "{page}");
-        assert!(page.contains("- `SCAN order`: [explained](testing.md#how-scan-walks)\n"), "{page}");
+        assert!(page.contains("- `SCAN order`\n"), "{page}");
         assert!(page.contains("- `SET `x``\n") && page.contains("- unit/a: no fork (`FORK *`)\n"), "{page}");
     }
 
