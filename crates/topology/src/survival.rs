@@ -175,8 +175,8 @@ impl Topology {
             }
         }
         let mut voters = BTreeSet::from_iter(serving().filter_map(|shard| shard.primary.clone()));
-        // A new node votes only once it has work.
-        let has_work = |address: &Address| serving().any(|shard| shard.replicas.contains(address));
+        // A new node votes once it follows a primary, even one without slots.
+        let has_work = |address: &Address| shards.iter().any(|shard| shard.replicas.contains(address));
         let always =
             self.views().filter(|(node, view)| view.always_votes && (view.is_witness || has_work(&node.address)));
         voters.extend(always.map(|(node, _)| node.address.clone()));
@@ -209,9 +209,10 @@ impl Topology {
     /// With durable writes, a shard also needs a majority of its own voters.
     fn result_for_sync_set(&self, shard: &Shard, lost: &Nodes<'_>) -> Option<String> {
         let primary = shard.primary.as_ref()?;
-        let witnesses = self.facts_of(primary)?.sync_witnesses.iter().map(|witness| self.known_as(witness));
-        let members = shard.replicas.iter().filter(|replica| self.is_in_sync_set(shard, replica) == Some(true));
-        let voters = Vec::from_iter(members.chain(witnesses).chain([primary]).cloned());
+        let facts = self.facts_of(primary)?;
+        // A member that follows another primary by now still counts for the majority.
+        let others = facts.sync_set.iter().chain(&facts.sync_witnesses).map(|voter| self.known_as(voter));
+        let voters = Vec::from_iter(BTreeSet::from_iter(others.chain([primary]).cloned()));
         let count = voters.len();
         // A primary of an earlier release doesn't name its witnesses.
         let is_known = count > 2;

@@ -67,6 +67,14 @@ mod passing {
         assert_all_pass(seeds(4), |seed, is_traced| year::zones::play(seed, None, is_traced));
     }
 
+    /// A replica follows a former sibling that has become a spare (187), or `status` meets one that changes its shard (35).
+    #[test]
+    fn a_store_survives_each_zone_while_replicas_change_their_shards() {
+        for seed in [35, 187] {
+            assert_eq!(year::zones::play(seed, None, false).0, Ok(()), "seed {seed}");
+        }
+    }
+
     #[test]
     fn failovers_that_follow_each_other_stay_quick() {
         let (verdict, _) = year::play(0, &Plan::silence_in_turn(0), None, false);

@@ -23,6 +23,9 @@ const PAUSE_MAX: u64 = 20 * SECOND;
 /// The time for each shard that the balancer has to build or repair.
 const TIME_PER_SHARD: u64 = 120 * SECOND;
 
+/// The balancer has made up its mind about hosts that have returned after this time.
+const SETTLING: u64 = 10 * SECOND;
+
 struct Store {
     year: Year,
     /// The zone of each host that has ever started, or will.
@@ -73,8 +76,10 @@ impl Store {
                 self.lose_zone(zone)?;
             }
         }
-        self.await_rest()?;
         self.await_health()?;
+        // Spares get work only when they have answered for a while, and then lack the keys for a moment.
+        self.year.world.pass(SETTLING)?;
+        self.await_rest()?;
         self.year.check_keys()
     }
 
