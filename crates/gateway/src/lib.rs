@@ -72,7 +72,7 @@ pub use wire::query::{BatchOutcome, Finding, Grant, LogPosition, StatusQuery};
 pub use wire::receipt::{FENCE_TEXT, Follows, Recorder, STORED_RECEIPT_MAX_BYTES, Tag, fence_record, follows_record};
 pub use wire::receipt_copy::copy_receipt;
 pub use wire::report::{ProxyLogin, ProxyReport};
-pub use wire::share::{Share, ShareAddress, ShareId, ShareRecord, ShareReport, ShareState};
+pub use wire::share::{Share, ShareAddress, ShareId, ShareRecord, ShareReport, ShareState, WITHDRAWN};
 
 pub use client::info;
 pub use primary::watch;

@@ -81,6 +81,8 @@ pub enum Planted {
     ShareIgnoresLock,
     /// The share of a transaction locks a slot on which another one is prepared.
     LockIgnoresShare,
+    /// An owner gives up a share that a finisher counts on.
+    WithdrawsReportedShare,
 }
 
 /// The planted bug of this run, if there is one.

@@ -64,6 +64,10 @@ pub(crate) const BACKOFF_MAX: Duration = Duration::from_millis(100);
 pub(crate) const STAMP_VALIDITY: Duration = Duration::from_secs(3);
 /// An owner finishes a share itself that has been prepared for this long. Requests on its slots wait meanwhile.
 pub(crate) const SHARE_OVERDUE: Duration = Duration::from_millis(200);
+/// A gateway gives a transaction's shares up if only some are prepared after this time. It looks at each sweep.
+pub(crate) const WITHDRAWAL_AFTER: Duration = Duration::from_millis(150);
+/// [`SHARE_OVERDUE`] for a transaction. Its withdrawal must come first.
+pub(crate) const LOCK_OVERDUE: Duration = Duration::from_millis(400);
 /// A request that a transaction's share has overtaken keeps further ones from its slots for this long. It spans several commits.
 pub(crate) const RESERVATION: Duration = Duration::from_millis(100);
 /// A request that waits longer for a share goes back to its gateway, which keeps the time.

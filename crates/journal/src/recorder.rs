@@ -21,7 +21,7 @@ use quorate_stdx::{Mono, Now, Offset, ReplId, SLOTS, Slots};
 pub use self::admission::OnBreak;
 use self::admission::Refusal;
 pub use self::checkpoint::Checkpoint;
-use self::cut::{Cut, Ends};
+use self::cut::{Cut, Ends, Horizon};
 pub use self::stream::{Derivation, Event, Op, Place, StreamId};
 use self::stream::{Phase, SavedStream, Stream, TransferMarks};
 pub use self::writer::Batch;
@@ -407,15 +407,19 @@ impl Recorder {
         true
     }
 
-    /// The offsets before which all causes of the poll's records lie. `None` until the streams have arrived there.
-    fn horizon(&self, poll: &Poll) -> Option<Ends> {
+    /// `None` until the streams have arrived behind all causes of the poll's records.
+    fn horizon(&self, poll: &Poll) -> Option<Horizon> {
         let needs_later_poll = cut::has_records(&self.streams, &poll.ends()) && !Mistake::NoHorizon.is_planted();
         let horizon = if needs_later_poll {
             self.polls.iter().find(|later| later.asked_at.mono > poll.last_answer_at && self.has_all_answers(later))?
         } else {
             poll
         };
-        self.have_events_arrived(horizon).then(|| horizon.ends())
+        if !self.have_events_arrived(horizon) {
+            return None;
+        }
+        let latest = self.polls.iter().rfind(|later| self.has_all_answers(later)).unwrap_or(horizon);
+        Some(Horizon { causes: horizon.ends(), committed: latest.ends() })
     }
 
     /// Whether every primary has answered that may have taken a write.

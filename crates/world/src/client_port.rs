@@ -263,10 +263,11 @@ impl Store {
         }
     }
 
-    /// Lets a client's next share reach one shard a few commits later than the other one.
+    /// Lets a client's next share reach one shard a few commits later than the other one, or in a storm much later.
     fn delay_share(&mut self, host: usize) {
         let topic = self.world.pick(&self.topics);
-        let time = self.world.draw_time(30 * MS);
+        let longest = if self.is_storm && self.world.one_in(20) { 800 * MS } else { 30 * MS };
+        let time = self.world.draw_time(longest);
         if let Some(owner) = self.owner(topic).filter(|owner| *owner != host) {
             self.world.stall_from(host, owner, time, |purpose| purpose == Purpose::Gateway);
         }

@@ -609,6 +609,8 @@ pub(crate) struct Sharing {
     pub(crate) began_at: Mono,
     /// The latest time at which an owner has prepared its share.
     pub(crate) instant: UnixMs,
+    /// It is a transaction, and no owner was asked to give its share up yet.
+    pub(crate) may_withdraw: bool,
 }
 
 pub(crate) struct SentShare {
@@ -631,9 +633,16 @@ pub(crate) enum ShareStep {
     InDoubt {
         number: u64,
     },
-    /// It is not prepared, and never will be.
+    /// It is not prepared or has ended, and never runs.
     Refused,
     Prepared,
+    Withdrawing {
+        remote: u64,
+        sent: Sent,
+    },
+    WithdrawalInDoubt {
+        number: u64,
+    },
     Running {
         remote: u64,
     },

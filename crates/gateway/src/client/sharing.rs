@@ -8,7 +8,8 @@
 //!
 //! No write of a pipeline shows before all earlier ones are certain, and no client can miss these afterwards (`primary/shares.rs`).
 //! Pipelines with the same key don't wait for each other's commits. Two that overlap in time can take effect in opposite orders at two
-//! shards. The share of a transaction has its slots alone, so that is strictly serializable.
+//! shards. The share of a transaction has its slots alone, so that is strictly serializable. A slow owner must not keep the slots of the
+//! others locked. So the gateway then *withdraws* a prepared share, whose owner agrees unless it has told a finisher about it.
 //!
 //! Only writes form shares. The reply of a read may be of any size, and a share can't be refused for that.
 
@@ -25,10 +26,11 @@ use crate::client::links::{Links, PipelineOrder};
 use crate::client::session::{SentShare, ShareStep, Sharing, Task};
 use crate::counter::Counter;
 use crate::planted::Planted;
+use crate::timers::WITHDRAWAL_AFTER;
 use crate::wire::frame::QUERY_STREAM;
 use crate::wire::message::{Batch, BatchKind, End, LinkVersion, Message};
 use crate::wire::query::BatchOutcome;
-use crate::wire::share::{ShareAddress, ShareId, ShareReport};
+use crate::wire::share::{ShareAddress, ShareId, ShareReport, WITHDRAWN};
 
 /// With fewer changes of the shard, the batches of a pipeline take no more commits.
 const CHANGES_MIN: usize = 2;
@@ -186,7 +188,8 @@ impl<S: SessionDriver> Client<'_, S> {
             let step = ShareStep::Preparing { remote, sent };
             shares.push(SentShare { slot: portion.slot, link: portion.link, step, reply: Vec::new() });
         }
-        let sharing = Sharing { id, input_len, division, shares, began_at: self.now, instant: UnixMs(0) };
+        let may_withdraw = id.is_of_transaction();
+        let sharing = Sharing { id, input_len, division, shares, began_at: self.now, instant: UnixMs(0), may_withdraw };
         self.begin_task(Task::Sharing(Box::new(sharing)));
     }
 
@@ -202,6 +205,12 @@ impl<S: SessionDriver> Client<'_, S> {
                 ShareStep::Preparing { sent, .. } => {
                     self.report_loss(sent);
                     ShareStep::InDoubt { number: sent.number }
+                }
+                ShareStep::Withdrawing { .. } if is_handed_back => ShareStep::Prepared,
+                ShareStep::Withdrawing { .. } if share.reply == WITHDRAWN => ShareStep::Refused,
+                ShareStep::Withdrawing { sent, .. } => {
+                    self.report_loss(sent);
+                    ShareStep::WithdrawalInDoubt { number: sent.number }
                 }
                 _ if share.reply.is_empty() || share.reply.starts_with(b"-") => ShareStep::Postponed,
                 _ => ShareStep::Done,
@@ -226,6 +235,13 @@ impl<S: SessionDriver> Client<'_, S> {
                 self.driver.count(Counter::RecoveredOutcomes, 1);
             }
         }
+        for share in sharing.shares.iter_mut().filter(|share| share.step == ShareStep::WithdrawalInDoubt { number }) {
+            share.step = match outcome {
+                BatchOutcome::NotRun => ShareStep::Prepared,
+                BatchOutcome::Ran { .. } => ShareStep::Refused,
+                BatchOutcome::Unknown => ShareStep::Unknown,
+            };
+        }
         self.go_on_sharing(sharing);
     }
 
@@ -235,13 +251,39 @@ impl<S: SessionDriver> Client<'_, S> {
         for share in sharing.shares.iter_mut().filter(|share| share.step == ShareStep::Postponed) {
             share.step = if is_late { ShareStep::Unknown } else { ShareStep::Prepared };
         }
+        if sharing.may_withdraw && self.now.since(sharing.began_at) >= WITHDRAWAL_AFTER {
+            self.withdraw_share(&mut sharing);
+        }
         self.go_on_sharing(sharing);
     }
 
+    /// Does nothing unless one share is prepared, and another one is not.
+    fn withdraw_share(&mut self, sharing: &mut Sharing) {
+        let is_open = |share: &SentShare| matches!(share.step, ShareStep::Preparing { .. } | ShareStep::InDoubt { .. });
+        let is_reached = |share: &&mut SentShare| {
+            share.step == ShareStep::Prepared
+                && self.links.is_usable(share.link)
+                && self.links.forwarder.position(share.link).is_some()
+        };
+        let is_undecided = sharing.shares.iter().any(is_open);
+        let Some(share) = sharing.shares.iter_mut().find(is_reached).filter(|_| is_undecided) else { return };
+        sharing.may_withdraw = false;
+        let sent = self.name_batch(share.link, Effect::Logged);
+        let remote = self.ensure_remote_at(share.link).number;
+        let kind = BatchKind::Withdraw { id: sharing.id };
+        let batch = Batch { tag: sent.tag, requests: EXEC, kind, ..self.empty_batch() };
+        self.links.outgoing[share.link].send(remote, &Message::Run(batch));
+        share.reply.clear();
+        share.step = ShareStep::Withdrawing { remote, sent };
+    }
+
     fn go_on_sharing(&mut self, mut sharing: Box<Sharing>) {
+        if sharing.shares.iter().any(|share| share.step == ShareStep::Refused) {
+            self.drop_shares(&mut sharing);
+        }
         let has = |is_meant: fn(&ShareStep) -> bool| sharing.shares.iter().any(|share| is_meant(&share.step));
-        let is_preparing = has(|step| matches!(step, ShareStep::Preparing { .. }));
-        let is_in_doubt = has(|step| matches!(step, ShareStep::InDoubt { .. }));
+        let is_preparing = has(|step| matches!(step, ShareStep::Preparing { .. } | ShareStep::Withdrawing { .. }));
+        let is_in_doubt = has(|step| matches!(step, ShareStep::InDoubt { .. } | ShareStep::WithdrawalInDoubt { .. }));
         let is_running = has(|step| matches!(step, ShareStep::Running { .. }));
         let is_refused = has(|step| *step == ShareStep::Refused);
         let is_unknown = has(|step| *step == ShareStep::Unknown);
@@ -251,10 +293,11 @@ impl<S: SessionDriver> Client<'_, S> {
         } else if is_certain || (is_preparing && self.links.bugs.has(Planted::ShareRunsEarly)) {
             self.run_shares(&mut sharing);
             self.begin_task(Task::Sharing(sharing));
-        } else if is_preparing || is_running || (is_in_doubt && !is_refused) {
+        } else if is_preparing || is_running || is_in_doubt {
             self.begin_task(Task::Sharing(sharing));
         } else if is_refused {
-            self.drop_shares(&sharing);
+            self.session.flow.on_wasted_try(sharing.began_at);
+            self.resume();
         } else {
             self.perform(Next::Close);
         }
@@ -286,14 +329,15 @@ impl<S: SessionDriver> Client<'_, S> {
         }
     }
 
-    fn drop_shares(&mut self, sharing: &Sharing) {
-        for share in sharing.shares.iter().filter(|share| share.step != ShareStep::Refused) {
+    /// Ends each share whose batch is over. An owner that doesn't hear of it finds the refused share absent.
+    fn drop_shares(&mut self, sharing: &mut Sharing) {
+        let is_at_rest = |share: &&mut SentShare| share.step != ShareStep::Refused && share.remote().is_none();
+        for share in sharing.shares.iter_mut().filter(is_at_rest) {
             if let Some(link) = self.links.link_to_slot(share.slot, LinkVersion::SHARES) {
                 self.links.outgoing[link].send(QUERY_STREAM, &Message::EndShares(vec![sharing.id]));
             }
+            share.step = ShareStep::Refused;
         }
-        self.session.flow.on_wasted_try(sharing.began_at);
-        self.resume();
     }
 
     fn finish_sharing(&mut self, sharing: &Sharing) {
@@ -337,9 +381,17 @@ impl<S: SessionDriver> Client<'_, S> {
 impl Sharing {
     /// The share whose batch is at this remote session.
     pub(crate) fn share_at(&mut self, remote: u64) -> Option<&mut SentShare> {
-        self.shares.iter_mut().find(|share| match share.step {
-            ShareStep::Preparing { remote: own, .. } | ShareStep::Running { remote: own } => own == remote,
-            _ => false,
-        })
+        self.shares.iter_mut().find(|share| share.remote() == Some(remote))
+    }
+}
+
+impl SentShare {
+    /// The remote session that has its batch.
+    fn remote(&self) -> Option<u64> {
+        match self.step {
+            ShareStep::Preparing { remote, .. } | ShareStep::Withdrawing { remote, .. } => Some(remote),
+            ShareStep::Running { remote } => Some(remote),
+            _ => None,
+        }
     }
 }

@@ -22,6 +22,10 @@ pub(crate) struct Incarnation {
 }
 
 impl Incarnation {
+    pub(crate) fn id(&self) -> u64 {
+        self.id
+    }
+
     pub(crate) fn is_fenced(&self) -> bool {
         self.is_fenced.load(Ordering::Acquire)
     }

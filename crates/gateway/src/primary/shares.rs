@@ -15,7 +15,7 @@ use quorate_stdx::{Mono, UnixMs};
 use crate::planted::{Bugs, Planted};
 use crate::primary::links::Primary;
 use crate::primary::session::RemoteSession;
-use crate::timers::{RESERVATION, SHARE_OVERDUE};
+use crate::timers::{LOCK_OVERDUE, RESERVATION, SHARE_OVERDUE};
 use crate::wire::message::Batch;
 use crate::wire::share::{Share, ShareAddress, ShareId, ShareRecord, ShareReport, ShareState};
 
@@ -32,6 +32,8 @@ struct OpenShare {
     thread: usize,
     /// Those of its record [`ShareRecord::Ran`].
     replies: Option<Vec<u8>>,
+    /// A finisher has heard of it from this process, and may let other shares run.
+    is_reported: bool,
 }
 
 /// A share that its gateway should have ended by now.
@@ -86,7 +88,8 @@ impl Shares {
                     self.locks.extend(share.slots.iter().map(|slot| (*slot, serial)));
                 }
                 self.prepared.insert(serial, Arc::clone(&share));
-                self.open.insert(share.id, OpenShare { share, serial, prepared_at: now, thread, replies: None });
+                let open = OpenShare { share, serial, prepared_at: now, thread, replies: None, is_reported: false };
+                self.open.insert(open.share.id, open);
             }
             ShareRecord::Ran { id, replies } => {
                 let Some(open) = self.open.get_mut(&id) else { return };
@@ -268,6 +271,16 @@ impl Shares {
         !is_claimed && !is_locked && gets_slots && !self.open.contains_key(&share.id)
     }
 
+    /// Whether the batch of a remote session may end a share. The driver must then log [`ShareRecord::Ended`] with a receipt.
+    ///
+    /// Only the share's own incarnation may. Another primary may have reported the share before a later one began.
+    pub fn may_withdraw(&self, id: ShareId, remote: &RemoteSession) -> bool {
+        let (Some(open), Some(right)) = (self.open.get(&id), remote.write_right()) else { return false };
+        let own = ShareAddress { slot: open.share.slot, incarnation: right.incarnation.id() };
+        let is_unknown_to_others = open.share.addresses.contains(&own) && !right.is_fenced() && !open.is_reported;
+        self.is_prepared(open.serial) && (is_unknown_to_others || self.bugs.has(Planted::WithdrawsReportedShare))
+    }
+
     /// The slots that must not move to another shard now.
     pub fn pins(&self) -> impl Iterator<Item = u16> {
         let addresses = self.open.values().map(|open| open.share.slot);
@@ -279,7 +292,8 @@ impl Shares {
         let mut overdue = Vec::new();
         for open in self.open.values().filter(|open| open.thread == thread) {
             let has_run = !self.is_prepared(open.serial);
-            let limit = if has_run { 2 * wait_limit } else { SHARE_OVERDUE };
+            let patience = if open.share.id.is_of_transaction() { LOCK_OVERDUE } else { SHARE_OVERDUE };
+            let limit = if has_run { 2 * wait_limit } else { patience };
             if now.since(open.prepared_at) >= limit {
                 overdue.push(OverdueShare { share: Arc::clone(&open.share), has_run });
             }
@@ -324,9 +338,11 @@ impl<W> Primary<W> {
     /// Answers a question about a share. An absent one can't be prepared any more.
     ///
     /// The driver must then log [`ShareRecord::Ended`]. When that is committed, no later primary has the share either.
-    pub fn settle_share(&self, shares: &Shares, id: ShareId, address: ShareAddress) -> ShareReport {
-        if let Some(open) = shares.find(id, address.slot) {
-            return ShareReport { state: shares.state(id), prepared_at: open.share.prepared_at };
+    pub fn settle_share(&self, shares: &mut Shares, id: ShareId, address: ShareAddress) -> ShareReport {
+        let state = shares.state(id);
+        if let Some(open) = shares.open.get_mut(&id).filter(|open| open.share.slot == address.slot) {
+            open.is_reported = true;
+            return ShareReport { state, prepared_at: open.share.prepared_at };
         }
         if !self.bugs.has(Planted::AbsentShareMayCome) {
             self.incarnations.fence(address.incarnation);

@@ -329,7 +329,7 @@ pub enum BatchKind {
     WatchAgain { since: LogPosition },
     /// Reads that may show no write behind this position. Needs [`LinkVersion::SHARES`].
     Read { since: LogPosition },
-    /// The requests are a share, which the owner only logs. The one reply is a [`ShareReport`](crate::ShareReport). It and the next two
+    /// The requests are a share, which the owner only logs. The one reply is a [`ShareReport`](crate::ShareReport). It and the next three
     /// need the same version.
     Prepare { id: ShareId },
     /// Runs the share with this address. The one reply is an array, or a null if the replies are gone.
@@ -337,6 +337,8 @@ pub enum BatchKind {
     RunShare { id: ShareId, slot: u16, instant: UnixMs },
     /// The one reply is a [`ShareReport`](crate::ShareReport). Only a node may ask.
     AskShare { id: ShareId, address: ShareAddress },
+    /// Ends a prepared share, or is handed back.
+    Withdraw { id: ShareId },
 }
 
 wire!(enum BatchKind {
@@ -349,6 +351,7 @@ wire!(enum BatchKind {
     6 => Prepare { id },
     7 => RunShare { id, slot, instant },
     8 => AskShare { id, address },
+    9 => Withdraw { id },
 });
 
 /// The outcome of a batch.

@@ -13,6 +13,9 @@ const PREFIX: &[u8] = b"quorate-share-1 ";
 /// Longer replies are left out, so a gateway that loses them closes its client. In bytes.
 const REPLIES_MAX_BYTES: usize = 1 << 20;
 
+/// The reply to [`BatchKind::Withdraw`](crate::BatchKind::Withdraw).
+pub const WITHDRAWN: &[u8] = b"+withdrawn\r\n";
+
 /// A secret random number, which all shares of a pipeline or a transaction have. That of a transaction is odd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShareId(pub u64);

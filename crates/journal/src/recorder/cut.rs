@@ -26,6 +26,13 @@ pub(super) struct Cut {
     pub(super) pulls: Vec<Pull>,
 }
 
+pub(super) struct Horizon {
+    /// All causes of a poll's records lie before these offsets.
+    pub(super) causes: Ends,
+    /// The latest offsets that no failover takes back.
+    pub(super) committed: Ends,
+}
+
 /// An event behind the cut whose `Applied` is pulled forward.
 pub(super) struct Pull {
     pub(super) stream: StreamId,
@@ -64,9 +71,9 @@ impl Cause {
 }
 
 impl Cut {
-    /// `None` while an `Applied` has not arrived.
-    pub(super) fn consistent(streams: &Streams, ends: Ends, horizon: &Ends) -> Option<Cut> {
-        let ends = extend_to_causes(streams, ends, horizon);
+    /// `None` while an `Applied` has not arrived, or a `Ran` is not committed.
+    pub(super) fn consistent(streams: &Streams, ends: Ends, horizon: &Horizon) -> Option<Cut> {
+        let ends = extend_to_causes(streams, ends, &horizon.causes);
         let mut committed_txns: BTreeSet<&TxnId> =
             streams.values().flat_map(|stream| &stream.saved.committed_txns).collect();
         for op in records_inside(streams, &ends) {
@@ -89,7 +96,11 @@ impl Cut {
                     continue;
                 }
                 // After an abort, the decider has lost its commit, and will be copied again.
-                let (event_end, _) = stream.records_until(NO_END).find(|(_, op)| op.applied_txn() == Some(*txn))?;
+                let (event_end, op) = stream.records_until(NO_END).find(|(_, op)| op.applied_txn() == Some(*txn))?;
+                // A successor would run the share again, perhaps with other results.
+                if matches!(op, Op::Ran(_)) && horizon.committed.get(id).is_none_or(|end| end < event_end) {
+                    return None;
+                }
                 pulls.push(Pull { stream: *id, event_end: *event_end, txn: *txn });
             }
         }

@@ -149,6 +149,7 @@ fn a_read_on_several_shards_that_ignores_writes_is_caught() {
 #[test]
 fn each_planted_mistake_of_shares_is_caught() {
     for (mistake, first, property) in [
+        (Planted::WithdrawsReportedShare, 0, "the log has"),
         (Planted::ShareIgnoresLock, 17, "misses"),
         (Planted::LockIgnoresShare, 45, "misses"),
         (Planted::ShareRunsEarly, 21, "the log has 2 runs"),

@@ -204,15 +204,21 @@ fn transactions_with_and_without_a_coordinator_are_isolated_and_starve_no_reques
     });
 }
 
-/// Sends requests on `a`, `b` and `c`, and stops a replica so that the third shard can't commit its share. Returns that replica.
-fn prepare_only(nodes: &Hosts, writer: &mut Client, requests: &str) -> usize {
+/// Stops a replica so that the third shard can't commit. Returns that replica.
+fn stall_third_shard(nodes: &Hosts, writer: &mut Client) -> usize {
     await_that("all shards take writes", || writer.ask("MSET a 0 b 0 c 0") == "OK");
     await_that("it reaches all shards", || writer.ask("GET a; GET b; GET c") == "0; 0; 0");
     let ports = [3, 4, 5].map(|node| nodes.node(node).figure("master_port"));
     let replica = 3 + ports.iter().position(|port| *port == u64::from(nodes.node(2).port())).unwrap();
     await_that("the earlier shares have ended", || open_shares(nodes) == 0);
     nodes.signal(replica, "STOP");
-    writer.send(requests);
+    replica
+}
+
+/// The same, and sends [`PIPELINE`].
+fn prepare_only(nodes: &Hosts, writer: &mut Client) -> usize {
+    let replica = stall_third_shard(nodes, writer);
+    writer.send(PIPELINE);
     await_that("all shares are prepared", || (0..3).all(|node| nodes.node(node).figure("txn_open_shares") == 1));
     replica
 }
@@ -221,7 +227,7 @@ fn prepare_only(nodes: &Hosts, writer: &mut Client, requests: &str) -> usize {
 fn a_switch_of_the_sites_waits_for_a_prepared_share() {
     let (nodes, proxy) = durable_shards(&CAUSAL);
     let [mut reader, mut writer] = clients(&nodes, &proxy);
-    let replica = prepare_only(&nodes, &mut writer, PIPELINE);
+    let replica = prepare_only(&nodes, &mut writer);
     let mut link = nodes.node(0).connect();
     let slot_of_b = 3300;
     let slots = Slots::from_iter([slot_of_b]).encode();
@@ -238,7 +244,7 @@ fn a_share_that_a_fence_has_stopped_does_not_run_when_the_site_opens_again() {
     let [mut reader, mut writer] = clients(&nodes, &proxy);
     let mut link = nodes.node(0).connect();
     await_that("the link is known", || link.ask("JOURNAL REGISTER west link 1") == "0");
-    let replica = prepare_only(&nodes, &mut writer, PIPELINE);
+    let replica = prepare_only(&nodes, &mut writer);
     link.must("JOURNAL FENCE west 2");
     link.order("JOURNAL RELEASE");
     nodes.signal(replica, "CONT");
@@ -249,7 +255,7 @@ fn a_share_that_a_fence_has_stopped_does_not_run_when_the_site_opens_again() {
 fn the_shards_finish_the_pipeline_of_a_dead_proxy() {
     let (nodes, proxy) = durable_shards(&[&CAUSAL[..], &["--enable-debug-command", "yes"]].concat());
     let [mut reader, mut writer] = clients(&nodes, &proxy);
-    let replica = prepare_only(&nodes, &mut writer, PIPELINE);
+    let replica = prepare_only(&nodes, &mut writer);
     drop(proxy);
     assert_eq!(nodes.node(0).connect().ask("DEBUG RELOAD"), "OK");
     nodes.signal(replica, "CONT");
@@ -264,14 +270,42 @@ fn the_shards_finish_the_pipeline_of_a_dead_proxy() {
 fn the_shards_finish_the_transaction_of_a_dead_proxy_at_one_time() {
     let (nodes, proxy) = durable_shards(&[&CAUSAL[..], &["--enable-debug-command", "yes"]].concat());
     let [mut reader, mut writer] = clients(&nodes, &proxy);
-    let replica = prepare_only(&nodes, &mut writer, "MULTI; EXPIRE a 900; EXPIRE b 900; EXPIRE c 900; EXEC");
+    let replica = stall_third_shard(&nodes, &mut writer);
+    let end_before = nodes.figure(2, "master_repl_offset");
+    writer.send("MULTI; EXPIRE a 900; EXPIRE b 900; EXPIRE c 900; EXEC");
+    await_that("the last share is logged", || nodes.figure(2, "master_repl_offset") > end_before + 100);
     drop(proxy);
     nodes.signal(replica, "CONT");
     assert_eq!(nodes.node(0).connect().ask("DEBUG RELOAD"), "OK");
-    let times = ["a", "b", "c"].map(|key| reader.ask(&format!("PEXPIRETIME {key}")).parse::<u64>().unwrap());
-    // A shard that is over 1 s late uses its own time.
-    assert!(times.iter().all(|time| *time == times[0] || time.abs_diff(times[0]) > 500), "{times:?}");
+    let times = ["a", "b", "c"].map(|key| reader.ask(&format!("PEXPIRETIME {key}")));
+    assert!(times.iter().all(|time| *time == times[0]), "{times:?}");
     await_that("no slot stays locked", || nodes.running().all(|node| node.figure("txn_locked_slots") == 0));
+}
+
+#[test]
+fn a_transaction_that_waits_for_a_slow_shard_keeps_no_key_of_another_one_locked() {
+    let (nodes, proxy) = durable_shards(&CAUSAL);
+    let [mut reader, mut writer] = clients(&nodes, &proxy);
+    let replica = stall_third_shard(&nodes, &mut writer);
+    writer.send("MSET b 1 a 1");
+    await_that("the slow shard has its share", || nodes.figure(2, "txn_open_shares") == 1);
+    await_that("the other key is served", || reader.ask("GET b") == "0");
+    nodes.signal(replica, "CONT");
+    let expected = if writer.hear() == "OK" { "[1 1]" } else { "[0 0]" };
+    assert_eq!(reader.ask("MGET a b"), expected);
+}
+
+#[test]
+fn one_selector_must_allow_all_keys_of_a_command_on_several_shards() {
+    let (nodes, proxy) = durable_shards(&CAUSAL);
+    for mut client in clients(&nodes, &proxy) {
+        await_that("it reaches all shards", || client.ask("MSET a 0 b 0; MGET a b") == "OK; [0 0]");
+        client.ask_words(&["ACL", "SETUSER", "two", "on", ">secret", "+multi", "+exec", "(~a +@all)", "(~b +@all)"]);
+        assert_eq!(client.ask("AUTH two secret; GET a; GET b"), "OK; 0; 0");
+        for request in ["MSET a 1 b 1", "MGET a b"] {
+            assert!(client.ask(request).starts_with("NOPERM"), "{request}");
+        }
+    }
 }
 
 #[test]

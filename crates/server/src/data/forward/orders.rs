@@ -109,7 +109,11 @@ impl Worker {
         match batch.kind {
             BatchKind::Bundle => self.begin_bundle(client),
             BatchKind::Prepare { id } => self.prepare_share(client, id, batch),
+            BatchKind::Withdraw { id } => self.withdraw_share(client, id),
             BatchKind::AskShare { id, address } => self.answer_about_share(client, id, address),
+            BatchKind::Read { .. } if !rights::may_be_divided(&self.thread.presence.session(client)) => {
+                hand_back(&mut self.thread.presence.session(client), Stop::Wait)
+            }
             // Offsets of different branches can't be compared.
             BatchKind::Read { since } if since.branch != self.thread.data.history.load().id() => {
                 hand_back(&mut self.thread.presence.session(client), Stop::Wait)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_commands::Args;
 use quorate_config::PipelineOrder;
-use quorate_gateway::{Batch, Follows, ShareAddress, ShareId, ShareRecord, ShareRun, ShareState, Stop};
+use quorate_gateway::{Batch, Follows, ShareAddress, ShareId, ShareRecord, ShareRun, ShareState, Stop, WITHDRAWN};
 use quorate_keyspace::{Db, Slot, SlotSet};
 use quorate_resp::{Protocol, Request, Requests};
 
@@ -21,11 +21,11 @@ use crate::data::request::dispatch;
 use crate::data::request::dispatch::Step;
 use crate::data::state::Data;
 
-/// Whether this node has the records of a slot's shares, and can add to them.
-fn keeps_shares(published: &Published, slot: u16) -> bool {
+/// Whether this node has the records of a slot's shares.
+fn leads_slot(published: &Published, slot: u16) -> bool {
     let is_ours =
         |slot: Slot| published.cluster.as_ref().is_some_and(|routing| routing.map.is_ours(slot.index() as u16));
-    placement::leads(published) && !published.pauses_writes() && Slot::new(slot.into()).is_some_and(is_ours)
+    placement::leads(published) && Slot::new(slot.into()).is_some_and(is_ours)
 }
 
 /// The slot of each key; `None` unless the session may send all requests. Nothing refuses them later.
@@ -59,7 +59,8 @@ fn note_transaction(data: &Data, published: &Published, batch: &Batch<'_>) {
 fn takes_transactions(data: &Data, published: &Published, session: &Session) -> bool {
     // A backup of version 0.5.0 would cut between the shares.
     let has_old_recorder = published.logged_derivations == LoggedDerivations::None;
-    let has_rights = rights::may_send(session, &[b"MULTI"]) && rights::may_send(session, &[b"EXEC"]);
+    let has_rights = [b"MULTI".as_slice(), b"EXEC"].iter().all(|name| rights::may_send(session, &[name]))
+        && rights::may_be_divided(session);
     // Only with this order do other transactions keep shares away from their slots.
     data.config.load().plain.order == PipelineOrder::Causal && has_rights && !has_old_recorder
 }
@@ -126,12 +127,13 @@ impl Worker {
             return;
         }
         // Only a node may fence the links of others.
-        if session.proxied().is_some() || !keeps_shares(&local.published, address.slot) {
+        if session.proxied().is_some() || !leads_slot(&local.published, address.slot) || local.published.pauses_writes()
+        {
             hand_back(&mut session, Stop::Wait);
             return;
         }
         let mut ledger = data.shares.lock();
-        let report = net.links.primary.settle_share(&ledger.shares, id, address);
+        let report = net.links.primary.settle_share(&mut ledger.shares, id, address);
         if report.state == ShareState::Absent {
             ledger.log(data, Vec::new(), ShareRecord::Ended(vec![id]), local.worker);
         }
@@ -141,11 +143,35 @@ impl Worker {
         self.queue_write(client);
     }
 
+    pub(super) fn withdraw_share(&mut self, client: &Arc<Client>, id: ShareId) {
+        let Thread { data, presence, local, .. } = &mut self.thread;
+        let mut session = presence.session(client);
+        if session.blocked.is_some() {
+            return;
+        }
+        let mut ledger = data.shares.lock();
+        let may_withdraw = placement::leads(&local.published)
+            && !local.published.pauses_writes()
+            && session.remote().is_some_and(|remote| ledger.shares.may_withdraw(id, remote));
+        let Some(recorder) = session.recorder().filter(|_| may_withdraw) else {
+            hand_back(&mut session, Stop::Wait);
+            return;
+        };
+        let mut receipt = Vec::new();
+        recorder.write(WITHDRAWN, Follows::Effects, &mut receipt);
+        ledger.log(data, receipt, ShareRecord::Ended(vec![id]), local.worker);
+        drop(ledger);
+        session.input.clear();
+        answer(&mut session, WITHDRAWN);
+        self.queue_write(client);
+    }
+
     /// Runs a share as a transaction, repeats its replies, or hands the order back.
     pub(super) fn run_share(&mut self, client: &Arc<Client>, id: ShareId, slot: u16) -> Step {
         let Thread { data, presence, local, .. } = &mut self.thread;
         let mut session = presence.session(client);
-        if !keeps_shares(&local.published, slot) {
+        // During a pause it waits at the gates, like any write.
+        if !leads_slot(&local.published, slot) {
             return self.hand_share_back(client);
         }
         let run = data.shares.lock().shares.run(id, slot);

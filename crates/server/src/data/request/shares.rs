@@ -23,11 +23,11 @@ pub fn running_share(session: &Session) -> Option<ShareId> {
     if let BatchKind::RunShare { id, .. } = session.remote()?.batch_kind() { Some(id) } else { None }
 }
 
-/// The scope for the share of a transaction, which has one time on all shards. A wrong clock elsewhere must not expire our keys.
+/// The scope for the share of a transaction, which has one time on all shards. A clock that is ahead elsewhere must not expire our keys.
 #[inline]
 pub fn scope_of_run(session: &Session, scope: &Scope) -> Option<Scope> {
     let BatchKind::RunShare { id, instant, .. } = session.remote()?.batch_kind() else { return None };
-    if !id.is_of_transaction() || instant.0.abs_diff(scope.now.0) > TOLERANCE.unsigned_abs() {
+    if !id.is_of_transaction() || instant.0 > scope.now.0 + TOLERANCE {
         return None;
     }
     let rng = RefCell::new(Rng::new(scope.rng.borrow_mut().next_u64()));

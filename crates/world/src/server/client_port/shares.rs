@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_gateway::{
     Batch, BatchKind, Follows, Primary, SHARE_WAIT_MAX, ShareAddress, ShareId, ShareRecord, ShareRun, ShareState,
-    Shares, Stop,
+    Shares, Stop, WITHDRAWN,
 };
 use quorate_resp::{Requests, push_int, push_multibulk};
 use quorate_stdx::Mono;
@@ -99,6 +99,7 @@ impl Remote {
         let reply = match batch.kind {
             _ if self.session.is_stopped() => return,
             BatchKind::Prepare { id } => self.prepare(store, primary, id, batch),
+            BatchKind::Withdraw { id } => self.withdraw(store, id),
             BatchKind::AskShare { id, address } => answer_about(store, primary, id, address),
             _ => return,
         };
@@ -132,6 +133,18 @@ impl Remote {
         store.server.change(store.env, Entry::Record(receipt.into()));
         store.log_record(topic_at(share.slot), ShareRecord::Prepared(Arc::new(share)));
         Some(reply)
+    }
+
+    fn withdraw(&mut self, store: &mut Store<'_>, id: ShareId) -> Option<Vec<u8>> {
+        if !store.shared.shares.may_withdraw(id, &self.session) || !store.may_write() {
+            return None;
+        }
+        let mut receipt = Vec::new();
+        self.session.recorder()?.write(WITHDRAWN, Follows::Effects, &mut receipt);
+        store.env.note(|| "withdraws a share".to_owned());
+        store.server.change(store.env, Entry::Record(receipt.into()));
+        store.end_shares(&[id]);
+        Some(WITHDRAWN.to_vec())
     }
 
     /// Returns the topic if the share has run.
@@ -188,7 +201,7 @@ fn answer_about(store: &mut Store<'_>, primary: &Primary<Wait>, id: ShareId, add
     if !store.keeps_shares(address.slot) {
         return None;
     }
-    let report = primary.settle_share(&store.shared.shares, id, address);
+    let report = primary.settle_share(&mut store.shared.shares, id, address);
     store.env.note(|| format!("finds a share {:?}", report.state));
     if report.state == ShareState::Absent {
         store.log_record(topic_at(address.slot), ShareRecord::Ended(vec![id]));

@@ -28,6 +28,11 @@ pub(in crate::data::forward) fn may_send(session: &Session, words: &[&[u8]]) -> 
     session.unrestricted || dispatch::resolve(args).is_ok_and(is_allowed)
 }
 
+/// Whether the parts of a divided command prove the right to all of it. With selectors, each part could pass another one.
+pub(in crate::data::forward) fn may_be_divided(session: &Session) -> bool {
+    session.proxied().is_none() || session.user.as_ref().is_none_or(|user| user.other_selectors().is_empty())
+}
+
 /// Logs a remote session in as its profile says.
 ///
 /// # Errors
