@@ -4,7 +4,7 @@
 //! | file | job |
 //! | --- | --- |
 //! | `lan.rs`, `latency.rs` | connect the hosts, and cut, spoil or delay their cables |
-//! | `hosts.rs`, `hardware.rs`, `disk.rs` | give each host a process, a clock that can jump, and a disk that can hang or lose power |
+//! | `processes.rs`, `hardware.rs`, `disk.rs` | give each host a process, a clock that can jump, and a disk that can hang or lose power |
 //! | `deployment.rs`, `health.rs` | start the servers and Sentinels of a topology, and tell whether they work together |
 //! | `fault.rs` | causes and undoes all that can happen to them |
 //! | `journal.rs` | records all that as shell commands |
@@ -18,13 +18,13 @@ mod disk;
 pub mod fault;
 pub(crate) mod hardware;
 pub(crate) mod health;
-mod hosts;
 pub(crate) mod journal;
 mod lan;
 mod latency;
+mod processes;
 pub mod runs;
 
 pub use deployment::Topology;
 pub use disk::Disk;
-pub use hardware::SlowDisk;
+pub use hardware::Hardware as SlowDisk;
 pub use lan::{Lan, are_possible};

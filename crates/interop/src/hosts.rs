@@ -18,7 +18,6 @@ use std::net::{SocketAddr, UdpSocket};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Instant;
 
 use quorate_client::Client;
 use rustix::process::{Pid, Signal, kill_process};
@@ -26,7 +25,7 @@ use rustix::process::{Pid, Signal, kill_process};
 pub use self::store::is_healthy;
 use crate::cluster::{self, Router, join, shares};
 use crate::harness::Lan;
-use crate::harness::fault::{Fault, Victims};
+use crate::harness::fault::Fault;
 use crate::{Server, TIMEOUT, await_that, binary, free_port};
 
 /// It derefs to its servers.
@@ -200,11 +199,19 @@ impl Hosts {
 
     /// Causes a fault of a process or a cable.
     pub fn cause(&mut self, fault: &Fault) {
-        fault.strike(self).unwrap_or_else(|why| panic!("{why}"));
+        match fault {
+            Fault::Kill(host) => self.kill(*host),
+            Fault::Pause(host) => self.signal(*host, "STOP"),
+            _ => _ = self.lan().cause(fault).unwrap_or_else(|why| panic!("{why}")),
+        }
     }
 
     pub fn heal(&mut self, fault: &Fault) {
-        fault.heal(self).unwrap_or_else(|why| panic!("{why}"));
+        match fault {
+            Fault::Kill(host) => self.start(*host),
+            Fault::Pause(host) => self.signal(*host, "CONT"),
+            _ => _ = self.lan().heal(fault).unwrap_or_else(|why| panic!("{why}")),
+        }
     }
 
     /// Causes a fault until `meanwhile` returns.
@@ -265,31 +272,6 @@ impl Hosts {
     /// A number of INFO on the normal port; 0 if there is no such field.
     pub fn figure(&self, host: usize, name: &str) -> u64 {
         self.node(host).info(name).parse().unwrap_or(0)
-    }
-}
-
-impl Victims for Hosts {
-    fn cables(&self) -> Result<&Lan, String> {
-        self.lan.as_deref().ok_or_else(|| "hosts on the loopback interface have no cables".to_owned())
-    }
-
-    fn end_process(&mut self, host: usize) {
-        self.kill(host);
-    }
-
-    fn begin_process(&mut self, host: usize) -> Result<(), String> {
-        self.start(host);
-        Ok(())
-    }
-
-    fn freeze(&self, host: usize) -> Result<Instant, String> {
-        self.signal(host, "STOP");
-        Ok(Instant::now())
-    }
-
-    fn thaw(&self, host: usize) -> Result<(), String> {
-        self.signal(host, "CONT");
-        Ok(())
     }
 }
 

@@ -195,7 +195,7 @@ impl Options {
         // A run without data would prove nothing.
         let has_data = history.iter().any(|one| one.outcome == Outcome::Ok && one.steps.iter().any(is_append));
         let written = if has_data { Ok(()) } else { Err("no client could append to a list".to_owned()) };
-        let directory = self.keeps_directory.then(|| deployment.hosts.keep_directory());
+        let directory = self.keeps_directory.then(|| deployment.keep_directory());
         drop((operator, deployment));
         Ok(Run {
             counts: [Outcome::Ok, Outcome::Fail, Outcome::Info].map(count),

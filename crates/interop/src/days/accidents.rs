@@ -65,24 +65,23 @@ impl Site {
         Ok(())
     }
 
-    pub(super) fn delay_syncs(&self, hosts: &[usize], delay: Duration) -> Done {
+    pub(super) fn delay_syncs(&self, hosts: &[usize], delay: Duration) {
         self.note(format!("# Left out: each fsync of the hosts {hosts:?} takes {delay:?} longer."));
         for host in hosts {
-            self.deployment.hosts.hardware.slow_disk(*host, delay)?;
+            self.deployment.hardware[*host].delay(delay);
         }
-        Ok(())
     }
 
     /// snapshots.md: a server takes a snapshot, which the operator moves away. Meanwhile its disk is slow, or all are.
     pub(super) fn slow_disk(&mut self, step: Step) -> Done {
         let server = self.target(step, true)?;
         let hosts = if step.is_quick() { vec![server] } else { self.deployment.all() };
-        self.delay_syncs(&hosts, SLOW_SYNC)?;
+        self.delay_syncs(&hosts, SLOW_SYNC);
         self.wait("a server begins a snapshot", |site| site.deployment.order(server, "BGSAVE"))?;
         self.wait_out(NODE_TIMEOUT)?;
         // On a slow disk, automatic rewrites may follow each other without a pause.
         self.await_none_of(server, &["rdb_bgsave_in_progress"])?;
-        self.delay_syncs(&hosts, Duration::ZERO)?;
+        self.delay_syncs(&hosts, Duration::ZERO);
         self.await_persistence(server)?;
         Ok(self.deployment.remove_files(server, |name| name == "dump.rdb" && !self.model.has(Setting::Rdb))?)
     }
@@ -93,7 +92,7 @@ impl Site {
         }
         let host = self.target(step, false)?;
         let replicas = self.heal()?.remove(&host);
-        self.delay_syncs(&[host], HUNG_SYNC)?;
+        self.delay_syncs(&[host], HUNG_SYNC);
         self.wait_out(NODE_TIMEOUT)?;
         // Such a primary can't answer writes.
         if let Some(replicas) = replicas.filter(|_| self.model.has(Setting::Always)) {
@@ -104,13 +103,14 @@ impl Site {
                 self.await_successor(&replicas)?;
             }
         }
-        self.delay_syncs(&[host], Duration::ZERO)
+        self.delay_syncs(&[host], Duration::ZERO);
+        Ok(())
     }
 
     /// The Sentinels try to save their state for longer than a client waits. Their primary is healthy, and must go on.
     fn hang_disks_of_sentinels(&mut self) -> Done {
         let sentinels = self.deployment.sentinels();
-        self.delay_syncs(&sentinels, HUNG_SYNC)?;
+        self.delay_syncs(&sentinels, HUNG_SYNC);
         for host in &sentinels {
             // The reply may wait for the disk.
             self.deployment.with_client(*host, |client| {
@@ -119,12 +119,13 @@ impl Site {
             });
         }
         self.wait_out(LIMITS.reply + NODE_TIMEOUT / 2)?;
-        self.delay_syncs(&sentinels, Duration::ZERO)
+        self.delay_syncs(&sentinels, Duration::ZERO);
+        Ok(())
     }
 
-    fn set_clock(&self, host: usize, seconds: i64) -> Done {
+    fn set_clock(&self, host: usize, seconds: i64) {
         self.note(format!("# Left out: the clock of host {host} is {seconds} s ahead."));
-        Ok(self.deployment.hosts.hardware.set_clock(host, seconds)?)
+        self.deployment.hardware[host].set_clock(seconds);
     }
 
     /// The clock of a host jumps, or the host boots with a wrong one. Some seconds later it is corrected.
@@ -132,10 +133,10 @@ impl Site {
         let host = self.target(step, false)?;
         let boots = !step.is_quick();
         if boots {
-            self.deployment.hosts.kill(host);
-            self.deployment.hosts.hardware.boot(host)?;
+            self.deployment.kill(host);
+            self.deployment.hardware[host].boot();
         }
-        self.set_clock(host, step.choose(&[CLOCK_ERROR, -CLOCK_ERROR]).unwrap_or_default())?;
+        self.set_clock(host, step.choose(&[CLOCK_ERROR, -CLOCK_ERROR]).unwrap_or_default());
         if boots {
             self.start(&[host])?;
         }
@@ -145,7 +146,8 @@ impl Site {
             let violation = self.await_status(Truth::Broken(&flaw), &self.entry(host))?;
             self.violations.extend(violation);
         }
-        self.set_clock(host, 0)
+        self.set_clock(host, 0);
+        Ok(())
     }
 
     /// Stops one process by accident. Unless it is back at once, a replica takes over first.
@@ -263,10 +265,7 @@ impl Site {
         let hosts = step.rotate(self.deployment.all());
         self.deployment.kill_together(&hosts)?;
         victim.map_or(Ok(()), |host| self.lose_data(host))?;
-        for host in &hosts {
-            self.deployment.start_process(*host)?;
-        }
-        Ok(())
+        Ok(self.deployment.start_processes(&hosts)?)
     }
 
     /// Gives hosts new addresses. The operator replaces the old ones in the files that no running Sentinel rewrites.
@@ -280,7 +279,7 @@ impl Site {
             let new = self.deployment.address(*host).ip();
             let is_editable = |other: &&usize| hosts.contains(other) || self.deployment.role(**other) != Role::Sentinel;
             for other in self.deployment.nodes.keys().filter(is_editable) {
-                let file = self.deployment.hosts.file(*other);
+                let file = self.deployment.file(*other);
                 let script = format!("s/{}\\b/{new}/g", old.to_string().replace('.', "\\."));
                 self.shell(&["sed", "-i", &script, &file.to_string_lossy()])?;
             }

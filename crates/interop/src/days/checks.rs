@@ -205,7 +205,7 @@ impl Site {
                 None => Ok(replies.pop().unwrap_or(Reply::Null)),
             }
         };
-        self.deployment.hosts.lan.within(self.deployment.client_host(), || groups.iter().map(last).collect())?
+        self.deployment.as_client(|| groups.iter().map(last).collect())?
     }
 
     /// Loads the functions into each primary, if the day has any.
@@ -308,7 +308,7 @@ impl Site {
 
     /// Judges the memory, the descriptors and the log of each process.
     pub(super) fn judge_processes(&self, age: Duration) -> Done {
-        let hosts = &self.deployment.hosts;
+        let deployment = &self.deployment;
         let usage = |pid: u32, log| {
             let directory = format!("/proc/{pid}");
             let status = std::fs::read_to_string(format!("{directory}/status")).ok()?;
@@ -318,14 +318,13 @@ impl Site {
             Some(Usage { memory, descriptors, log })
         };
         let judge = |host: &usize| {
-            let usage = usage(hosts.pid(*host)?, hosts.log(*host))?;
+            let usage = usage(deployment.pid(*host)?, deployment.log(*host))?;
             oracles::process(&format!("the process on host {host}"), &usage, age)
                 .or_else(|| oracles::resident(*host, usage.memory).filter(|_| self.model.has(Setting::Cache)))
         };
-        let of_service = self
-            .services
-            .iter()
-            .find_map(|(name, service)| oracles::process(name, &usage(service.child.id(), hosts.read_log(name))?, age));
+        let of_service = self.services.iter().find_map(|(name, service)| {
+            oracles::process(name, &usage(service.child.id(), deployment.read_log(name))?, age)
+        });
         self.deployment.nodes.keys().find_map(judge).or(of_service).map_or(Ok(()), Err)
     }
 

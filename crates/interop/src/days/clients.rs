@@ -105,7 +105,7 @@ impl Clients {
                 gateway: None,
             };
             let start = || self.crew.repeat(move |traffic| player.take_turn(turn, PACE[index.min(1)], traffic));
-            deployment.hosts.lan.within(deployment.client_host(), start)?;
+            deployment.as_client(start)?;
         }
         Ok(())
     }

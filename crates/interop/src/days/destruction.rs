@@ -30,7 +30,7 @@ impl Site {
             _ if rng.below(2) == 0 => self.primary(step)?,
             _ => one_of(&mut rng, &hosts),
         };
-        let lan = &self.deployment.hosts.lan;
+        let lan = &self.deployment.lan;
         hosts.retain(|host| lan.machine(*host) == lan.machine(victim));
         let at = Instant::now() + span * rng.below(100) as u32 / 100;
         self.destruction = Destruction::Due { hosts, at };

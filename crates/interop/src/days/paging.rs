@@ -66,7 +66,7 @@ impl Site {
             self.serve(&format!("proxy{port}"), &format!("proxy {SOURCE} {options}"))?;
         }
         self.note("# Left out: Prometheus watches the hosts and the proxies.");
-        self.prometheus = Some(self.deployment.hosts.lan.within(self.deployment.client_host(), Prometheus::start)?);
+        self.prometheus = Some(self.deployment.as_client(Prometheus::start)?);
         self.judge_silence()
     }
 
@@ -76,7 +76,7 @@ impl Site {
         let hosts = self.deployment.servers().into_iter().map(|host| self.deployment.metrics_address(host));
         let targets = hosts.chain(PROXIES.map(|(_, metrics)| localhost(metrics)));
         prometheus.set_jobs(&[(JOB.to_owned(), targets.map(|target| target.to_string()).collect())]);
-        self.deployment.hosts.lan.within(self.deployment.client_host(), || ask(prometheus))
+        self.deployment.as_client(|| ask(prometheus))
     }
 
     fn check_proxies(&self) -> Result<(), String> {

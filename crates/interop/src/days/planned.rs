@@ -267,7 +267,7 @@ impl Site {
         let address = deployment.plain_address(host);
         let directory = deployment.directory.get();
         self.note(format!("cli {host} -p {} {}", address.port(), quoted(words(line))));
-        match deployment.hosts.lan.within(host, || directory.connect(address, LIMITS)?.call(&words(line)))? {
+        match deployment.lan.within(host, || directory.connect(address, LIMITS)?.call(&words(line)))? {
             Ok(Reply::Simple(_)) => Ok(()),
             other => Err(format!("the client port of host {host} answers {line} with {other:?}").into()),
         }
@@ -328,7 +328,7 @@ impl Site {
     pub(super) fn id(&mut self, host: usize) -> Done<String> {
         let id = self.wait("a node tells its ID", |site| site.deployment.say(host, "CLUSTER MYID"))?;
         self.note(format!("ID{host}=$(cli {host} cluster myid)"));
-        self.deployment.hosts.lan.journal.abbreviate(&id, &format!("$ID{host}"));
+        self.deployment.lan.journal.abbreviate(&id, &format!("$ID{host}"));
         Ok(id)
     }
 }

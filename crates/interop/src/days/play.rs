@@ -97,7 +97,7 @@ pub fn play(day: &Day, builds: &Builds, directory: &Path) -> Result<Outcome, Str
     let plan = Plan::of(day);
     let done = begin(&mut site, plan).and_then(|()| site.judge_events());
     let mut goes_on = conclude(&mut site, None, done);
-    let set_up = site.deployment.hosts.lan.journal.script().len();
+    let set_up = site.deployment.lan.journal.script().len();
     for (index, step) in day.steps.iter().copied().enumerate() {
         if goes_on {
             site.note(format!("\n# step {}: {step}", index + 1));
@@ -117,13 +117,13 @@ pub fn play(day: &Day, builds: &Builds, directory: &Path) -> Result<Outcome, Str
         let done = site.judge_backup(plan).map_err(|failure| Violation { oracle: Oracle::Backup, ..failure });
         conclude(&mut site, None, done);
     }
-    let script = site.deployment.hosts.lan.journal.script();
+    let script = site.deployment.lan.journal.script();
     if !findings.is_empty() {
         keep(&site, day, &script, directory).map_err(|error| format!("{}: {error}", directory.display()))?;
     }
     // A failed day may have further crashes, at which the end of the hosts would panic.
     for host in (0..site.deployment.client_host()).filter(|_| !findings.is_empty()) {
-        site.deployment.hosts.take_exit(host);
+        site.deployment.take_exit(host);
     }
     let writes = site.clients.ledger.lock().writes.iter().filter(|write| write.is_acknowledged).count();
     let has_needed_operator = site.has_needed_operator;
@@ -272,7 +272,7 @@ fn act(site: &mut Site, step: Step) -> Done {
 
 fn keep(site: &Site, day: &Day, script: &str, directory: &Path) -> std::io::Result<()> {
     fs::create_dir_all(directory)?;
-    for entry in fs::read_dir(site.deployment.hosts.path())? {
+    for entry in fs::read_dir(site.deployment.path())? {
         let path = entry?.path();
         if let Some(name) = path.file_name()
             && path.extension().is_some_and(|end| ["log", "conf", "crt", "key"].iter().any(|kept| end == *kept))

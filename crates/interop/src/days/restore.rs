@@ -63,7 +63,7 @@ impl Site {
         self.tool(&format!("cluster backup {entry} {}", backup.display()))?;
         let hosts = self.deployment.all();
         for host in &hosts {
-            self.deployment.hosts.kill(*host);
+            self.deployment.kill(*host);
         }
         for host in &hosts {
             self.deployment.remove_files(*host, |_| true)?;

@@ -75,24 +75,23 @@ impl Site {
     pub(super) fn serve(&mut self, name: &str, line: &str) -> Done {
         let kept = self.services.remove(name).filter(|_| !line.contains(SOURCE)).map(|old| old.login.clone());
         let login = kept.unwrap_or_else(|| self.deployment.directory.get().login);
-        let hosts = &self.deployment.hosts;
+        let deployment = &self.deployment;
         let host = self.deployment.client_host();
         let endpoints = self.endpoints();
         let arguments = words(line.replace(SOURCE, &endpoints.join(",")));
         let passwords = self.passwords(&login);
         let variables: String = passwords.iter().map(|(name, value)| format!("{name}={value} ")).collect();
         self.note(format!("{variables}serve {name} {host} {} {}", self.builds.server.display(), quoted(&arguments)));
-        let log = hosts.append_log(name, &format!("$ quorate {}\n", arguments.join(" ")))?;
-        let mut command = hosts.command(self.builds.server.as_os_str());
-        let child = hosts.spawn(host, command.args(arguments).envs(passwords), log)?;
+        let log = deployment.append_log(name, &format!("$ quorate {}\n", arguments.join(" ")))?;
+        let mut command = deployment.command(self.builds.server.as_os_str());
+        let child = deployment.spawn(host, command.args(arguments).envs(passwords), log)?;
         let fate = Fate::Runs { since: Instant::now() };
         self.services.insert(name.to_owned(), Service { line: line.to_owned(), login, endpoints, child, fate });
         Ok(())
     }
 
     fn failure_of(&self, name: &str, what: &str) -> Violation {
-        let text =
-            format!("{name} {what}: {}", self.deployment.hosts.read_log(name).lines().last().unwrap_or_default());
+        let text = format!("{name} {what}: {}", self.deployment.read_log(name).lines().last().unwrap_or_default());
         Violation { oracle: Oracle::Process, text }
     }
 
@@ -174,7 +173,7 @@ impl Site {
             let name = &self.deployment.name(self.deployment.client_host());
             let role = Role::Server;
             let password = &self.password;
-            let directory = self.deployment.hosts.path();
+            let directory = self.deployment.path();
             let lines =
                 Process { model, role, is_quorate: true, is_released: false, name, port, password, directory }.lines();
             let cluster = if shards > 1 { "cluster-enabled yes\n" } else { "" };
@@ -195,7 +194,7 @@ impl Site {
                 }
                 self.say_at(&target, shard, line).unwrap_or_else(|why| why)
             };
-            let wait = |what: &str, holds: &dyn Fn() -> bool| self.deployment.hosts.await_that(what, holds);
+            let wait = |what: &str, holds: &dyn Fn() -> bool| self.deployment.await_that(what, holds);
             assemble(shards.into(), &shares(shards.into()), (target.seeds[0], first_port + 10_000), ask, wait)?;
         }
         Ok(target)
@@ -205,7 +204,7 @@ impl Site {
     pub(super) fn ask_at(&self, place: &Directory, seed: usize, lines: &[String]) -> Result<Vec<Reply>, String> {
         let address = place.seeds[seed];
         let ask = || pipeline(&mut place.connect(address, LIMITS)?, &Vec::from_iter(lines.iter().map(words)));
-        let replies = self.deployment.hosts.lan.within(self.deployment.client_host(), ask)?;
+        let replies = self.deployment.as_client(ask)?;
         let replies = replies.map_err(|error| format!("{address} does not answer: {error}"))?;
         first_error(&replies).map_or(Ok(replies), |error| Err(format!("{address} answers {error}")))
     }

@@ -56,7 +56,7 @@ impl Site {
     fn connect(&self, address: std::net::SocketAddr) -> Result<Client, String> {
         let directory = self.deployment.directory.get();
         let connect = || directory.connect(address, LIMITS);
-        let connected = self.deployment.hosts.lan.within(self.deployment.client_host(), connect)?;
+        let connected = self.deployment.as_client(connect)?;
         connected.map_err(|error| format!("can't connect to {address}: {error}"))
     }
 
@@ -151,8 +151,7 @@ impl Site {
     /// Counts an event in the logs of all hosts.
     pub(super) fn count(&self, upheaval: Upheaval) -> Done<usize> {
         let line = upheaval.log_line();
-        let logs = (0..self.deployment.client_host()).map(|host| self.deployment.hosts.log(host));
-        match logs.map(|log| log.matches(line).count()).sum() {
+        match self.deployment.count_in_logs(line) {
             // The first start of each store has the other events.
             0 if upheaval != Upheaval::Failover => {
                 Err(format!("no log has {line:?}; correct Upheaval::log_line").into())
@@ -187,7 +186,7 @@ impl Site {
         let host = self.target(step, true)?;
         let port = self.deployment.address(host).port() + if step.is_quick() { BUS_OFFSET } else { 0 };
         self.schedule_destruction(step, DANGER_TIME)?;
-        let lan = &self.deployment.hosts.lan;
+        let lan = &self.deployment.lan;
         let mut bystanders = step.rotate(self.deployment.servers());
         bystanders.retain(|other| lan.machine(*other) != lan.machine(host));
         let ends = match step.choose(&[FromAll, ToAll, FromOne]).unwrap_or(FromAll) {

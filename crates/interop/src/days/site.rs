@@ -172,7 +172,7 @@ impl Site {
     }
 
     pub(super) fn file(&self, name: &str) -> PathBuf {
-        self.deployment.hosts.path().join(name)
+        self.deployment.path().join(name)
     }
 
     /// The same as an argument of a program.
@@ -182,12 +182,12 @@ impl Site {
 
     /// Adds a line to the shell script of the day.
     pub(super) fn note(&self, line: impl AsRef<str>) {
-        self.deployment.hosts.note(line);
+        self.deployment.note(line);
     }
 
     /// Runs a program, and adds it to that script.
     pub(super) fn shell(&self, words: &[&str]) -> Done {
-        Ok(self.deployment.hosts.lan.journal.run(words, "")?)
+        Ok(self.deployment.lan.journal.run(words, "")?)
     }
 
     /// Replaces the files of the certificate, if the day has TLS.
@@ -210,7 +210,7 @@ impl Site {
     }
 
     fn tls_options(&self) -> String {
-        let directory = self.deployment.hosts.path().display();
+        let directory = self.deployment.path().display();
         let options =
             format!(" --tls --cacert {directory}/ca.crt --cert {directory}/node.crt --key {directory}/node.key");
         if self.model.has_tls() { options } else { String::new() }
@@ -256,7 +256,7 @@ impl Site {
     /// Writes a new configuration file for a process that joins `primary`.
     pub(super) fn configure(&mut self, host: usize, primary: usize) -> Done {
         let name = self.deployment.name(host);
-        let directory = self.deployment.hosts.path().to_owned();
+        let directory = self.deployment.path().to_owned();
         let role = self.deployment.role(host);
         let is_quorate = self.is_quorate(host);
         let is_released = self.is_released(host);
@@ -271,7 +271,7 @@ impl Site {
 
     /// Replaces a directive in a configuration file.
     pub(super) fn edit(&self, host: usize, name: &str, value: &str) -> Done {
-        let file = self.deployment.hosts.file(host);
+        let file = self.deployment.file(host);
         self.note(format!("sed -i '/^{name} /d' {0}; echo '{name} {value}' >> {0}", file.display()));
         let text = fs::read_to_string(&file).map_err(|error| error.to_string())?;
         let others = text.lines().filter(|line| !line.starts_with(&format!("{name} ")));
@@ -281,9 +281,7 @@ impl Site {
 
     /// Starts processes at once, and waits until each has loaded its data.
     pub(super) fn start(&mut self, hosts: &[usize]) -> Done {
-        for host in hosts {
-            self.deployment.start_process(*host)?;
-        }
+        self.deployment.start_processes(hosts)?;
         for host in hosts {
             self.note(format!("retry says PONG {} ping", self.deployment.cli(*host)));
             self.wait("a process answers", |site| match site.deployment.say(*host, "PING") {
@@ -310,13 +308,13 @@ impl Site {
         // The operator does not start a process twice, so no accident hits one that it stops.
         self.interruption.take_if(|accident| hosts.contains(&accident.host));
         for host in hosts {
-            self.deployment.hosts.signal(*host, Signal::TERM).map(drop)?;
+            self.deployment.signal(*host, Signal::TERM)?;
         }
         let deadline = Instant::now() + WAIT_MAX;
         'hosts: for host in hosts {
             self.note(format!("ended {host}"));
             let status = loop {
-                match self.deployment.hosts.take_exit(*host) {
+                match self.deployment.take_exit(*host) {
                     Some(status) => break status,
                     None if self.destroyed().contains(host) => continue 'hosts,
                     None if Instant::now() > deadline => return Err(format!("host {host} ignores SIGTERM").into()),
@@ -379,8 +377,8 @@ impl Site {
         let mut pause = LOOK_PAUSE / 8;
         loop {
             let mut hosts = self.deployment.all().into_iter();
-            if let Some((host, status)) = hosts.find_map(|host| Some((host, self.deployment.hosts.take_exit(host)?))) {
-                let last = self.deployment.hosts.log(host).lines().last().unwrap_or_default().to_owned();
+            if let Some((host, status)) = hosts.find_map(|host| Some((host, self.deployment.take_exit(host)?))) {
+                let last = self.deployment.log(host).lines().last().unwrap_or_default().to_owned();
                 let text = format!("the process on host {host} has ended with {status}: {last}");
                 return Err(Violation { oracle: Oracle::Process, text });
             }
@@ -455,11 +453,11 @@ impl Site {
     pub(super) fn run_tool(&mut self, line: &str) -> Done<(Option<i32>, String)> {
         let failed = |error: std::io::Error| format!("can't run quorate {line}: {error}");
         let path = self.file("tool.out");
-        let hosts = &self.deployment.hosts;
-        let mut command = hosts.command(self.builds.server.as_os_str());
+        let deployment = &self.deployment;
+        let mut command = deployment.command(self.builds.server.as_os_str());
         command.args(self.tool_words(line)).envs(self.passwords(&self.deployment.directory.get().login));
         let mut child =
-            hosts.spawn(self.deployment.client_host(), &mut command, File::create(&path).map_err(failed)?)?;
+            deployment.spawn(self.deployment.client_host(), &mut command, File::create(&path).map_err(failed)?)?;
         let deadline = Instant::now() + 2 * WAIT_MAX;
         let mut slept = Ok(());
         while slept.is_ok() && Instant::now() < deadline && matches!(child.try_wait(), Ok(None)) {
@@ -470,7 +468,7 @@ impl Site {
         let code = child.wait().map_err(failed)?.code();
         let output = fs::read_to_string(path).map_err(failed)?;
         if !(line.starts_with("status") || line.starts_with("events")) || code != Some(0) {
-            self.deployment.hosts.append_log("tools", &format!("$ quorate {line}\n{output}"))?;
+            self.deployment.append_log("tools", &format!("$ quorate {line}\n{output}"))?;
         }
         slept.map(|()| (code, output))
     }

@@ -87,7 +87,7 @@ impl Site {
             Manner::HangDisks => shard.into_iter().map(Fault::HungDisk).collect(),
             Manner::LockOutProxies => {
                 // A machine takes only one rule.
-                let lan = &self.deployment.hosts.lan;
+                let lan = &self.deployment.lan;
                 let hosts = self.deployment.servers().into_iter().filter(|host| lan.machine(*host) == *host);
                 let block = |host| Fault::BlockedPort(vec![(clients, host)], self.deployment.address(host).port());
                 hosts.map(block).collect()

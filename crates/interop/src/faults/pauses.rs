@@ -21,6 +21,7 @@ const LIMITS: Limits = Limits { connect: Duration::from_secs(1), reply: Duration
 const TAG: &str = "{pause}";
 /// The duration of a fault that needs no failover, and the shortest one of any other.
 const FAULT_LENGTH: Duration = Duration::from_millis(1500);
+const FAILOVER: &str = "Failover election won";
 const LONG_SCRIPT: &str = "local ends = os.clock() + 3; while os.clock() < ends do end";
 
 /// A failure to play. Most of them strike the primary that has the clients' keys.
@@ -98,7 +99,7 @@ fn start(trial: &Trial) -> Result<Deployment, String> {
     let deployment = Deployment::start(Layout { is_durable: true, lines, delay, ..layout })?;
     let has_voters = |host| deployment.sync_set(host) == Some((3, if trial.has_three_shards { 5 } else { 3 }));
     let is_ready = || deployment.check_shards().is_ok() && deployment.primaries().into_iter().all(has_voters);
-    deployment.hosts.await_that("each shard has its members and voters", is_ready)?;
+    deployment.await_that("each shard has its members and voters", is_ready)?;
     Ok(deployment)
 }
 
@@ -108,17 +109,12 @@ fn start_clients(deployment: &Deployment, hosts: &[usize]) -> Result<Writers, St
         let gateway = Directory::new(Discovery::Pinned, vec![deployment.plain_address(*host)]);
         Plan { limits: LIMITS, pace: PACE, ..Plan::new(gateway, format!("{TAG}{host}")) }
     };
-    deployment.hosts.lan.within(deployment.client_host(), || Writers::start(hosts.iter().map(plan)))
+    deployment.as_client(|| Writers::start(hosts.iter().map(plan)))
 }
 
 fn owner(deployment: &Deployment) -> Result<usize, String> {
     let has_keys = |host: &usize| matches!(deployment.ask(*host, &["EXISTS", TAG]), Some(Reply::Int(_)));
     deployment.primaries().into_iter().find(has_keys).ok_or_else(|| "no primary has the clients' keys".to_owned())
-}
-
-fn failovers(deployment: &Deployment) -> usize {
-    let won = |host| deployment.hosts.log(host).matches("Failover election won").count();
-    deployment.servers().into_iter().map(won).sum()
 }
 
 fn faults(failure: Failure, victim: usize, clients: usize) -> Vec<Fault> {
@@ -139,7 +135,7 @@ fn faults(failure: Failure, victim: usize, clients: usize) -> Vec<Fault> {
 
 /// Waits for as long as a failure lasts beyond the clients' first writes.
 fn outlast(deployment: &Deployment, failure: Failure, trial: &Trial, primary: usize) -> Result<(), String> {
-    let pids = || deployment.servers().into_iter().filter_map(|host| deployment.hosts.pid(host)).collect::<Vec<_>>();
+    let pids = || deployment.servers().into_iter().filter_map(|host| deployment.pid(host)).collect::<Vec<_>>();
     match failure {
         Failure::Busy => Load::busy().run_for(trial.load_for),
         Failure::CpuLimit => Load::limit(&pids())?.run_for(trial.load_for),
@@ -181,16 +177,16 @@ impl Trial {
             // The numbers of the next clients begin again, so the present ones must not stand in for lost writes.
             clients.finish();
             for host in &survivors {
-                deployment.say(primary, &format!("DEL {TAG}{host}")).map(drop)?;
+                deployment.say(primary, &format!("DEL {TAG}{host}"))?;
             }
         }
         // Each run hits another moment between two heartbeats.
         let phase = u64::from(UNIX_EPOCH.elapsed().unwrap_or_default().subsec_nanos()) % 400;
         std::thread::sleep(self.idleness + Duration::from_millis(500 + phase));
-        let before = failovers(&deployment);
+        let before = deployment.count_in_logs(FAILOVER);
         let mut since = Instant::now();
         for fault in &faults {
-            deployment.cause(fault).map(drop)?;
+            deployment.cause(fault)?;
         }
         if !self.idleness.is_zero() {
             since = Instant::now();
@@ -200,11 +196,11 @@ impl Trial {
         await_more(&clients, &deployment, 10)?;
         clients.finish();
         deployment.mend()?;
-        deployment.hosts.await_that("the deployment has recovered", || deployment.check_shards().is_ok())?;
+        deployment.await_that("the deployment has recovered", || deployment.check_shards().is_ok())?;
         Ok(Pause {
             failure,
             longest: clients.longest_wait(since),
-            failovers: failovers(&deployment) - before,
+            failovers: deployment.count_in_logs(FAILOVER) - before,
             errors: clients.take_notices().values().sum(),
             lost: lost(&mut clients, &deployment)?.len(),
             acknowledged: clients.acknowledged(),

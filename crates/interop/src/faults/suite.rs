@@ -98,14 +98,14 @@ impl Kind {
             Kind::Apart => (pinned(APART), LIMITS),
         };
         let plan = |key| Plan { limits, pace: PACE, ..Plan::new(directory.clone(), key) };
-        deployment.hosts.lan.within(host, || Writers::start(self.keys(is_cluster).into_iter().map(plan)))
+        deployment.lan.within(host, || Writers::start(self.keys(is_cluster).into_iter().map(plan)))
     }
 }
 
 /// Waits until each client has this number of further writes.
 pub(super) fn await_more(clients: &Writers, deployment: &Deployment, more: usize) -> Result<(), String> {
     clients.begin_round();
-    deployment.hosts.await_that("all clients write", || clients.have_written(more))
+    deployment.await_that("all clients write", || clients.have_written(more))
 }
 
 /// The writes that no primary has.
@@ -131,13 +131,11 @@ fn start(case: &Case, is_durable: bool) -> Result<Deployment, String> {
         deployment.configure(APART, APART, "")?;
         deployment.start_and_await(APART)?;
     } else {
-        deployment.hosts.await_that("the Sentinels confirm the primary", || deployment.is_confirmed(0))?;
+        deployment.await_that("the Sentinels confirm the primary", || deployment.is_confirmed(0))?;
     }
     if is_durable && !(case.is_for_cluster() && case.name == EARLY) {
         let has_all = |host| deployment.sync_set(host) == Some((if case.is_for_cluster() { 2 } else { 3 }, 5));
-        deployment
-            .hosts
-            .await_that("all shards have five voters", || deployment.primaries().into_iter().all(has_all))?;
+        deployment.await_that("all shards have five voters", || deployment.primaries().into_iter().all(has_all))?;
     }
     Ok(deployment)
 }
@@ -161,25 +159,25 @@ impl Case {
             [Kind::Roaming, Kind::Pinned, Kind::Elsewhere, Kind::Apart].map(|kind| kind.start(&deployment));
         let mut clients = [roaming?, pinned?, elsewhere?, apart?];
         let all_write = || clients.iter().all(|group| group.have_written(50));
-        deployment.hosts.await_that("clients write", all_write)?;
+        deployment.await_that("clients write", all_write)?;
         let faults = (self.faults)();
         let struck = Instant::now();
         let times = faults.iter().map(|fault| deployment.cause(fault)).collect::<Result<Vec<_>, _>>()?;
         let hit = times[faults.iter().position(|fault| matches!(fault, Fault::Cut(_))).unwrap_or(0)];
         let done = Instant::now();
         if self.replaces == Some(true) {
-            deployment.hosts.await_that("the primary is replaced", || !verdicts(&deployment).contains(&false))?;
+            deployment.await_that("the primary is replaced", || !verdicts(&deployment).contains(&false))?;
         }
         let replaced = hit.elapsed();
         while done.elapsed() < length && !deployment.damage.is_empty() {
             if self.replaces == Some(false) && verdicts(&deployment).contains(&true) {
-                return Err(format!("the primary was replaced without need\n{}", deployment.hosts.logs()));
+                return Err(format!("the primary was replaced without need\n{}", deployment.logs()));
             }
             std::thread::sleep(Duration::from_millis(100));
         }
         deployment.mend()?;
         let undone = Instant::now();
-        deployment.hosts.await_that("the deployment has recovered", || deployment.check_roles().is_ok())?;
+        deployment.await_that("the deployment has recovered", || deployment.check_roles().is_ok())?;
         let healed = undone.elapsed();
         await_more(&clients[0], &deployment, 25)?;
         for group in &mut clients {

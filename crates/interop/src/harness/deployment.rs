@@ -6,19 +6,21 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::process::Child;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use quorate_client::{Client, Reply};
 
+use super::Lan;
 use super::disk::Disk;
 use super::fault::Fault;
-use super::hosts::Machines;
+use super::hardware::Hardware;
 use super::journal::quoted;
 use crate::cluster::{assemble, shares};
 use crate::router::{Directory, Discovery, Limits, text};
 use crate::sentinels::NAME;
-use crate::{Shared, binary, is_redis_installed};
+use crate::{Crew, Shared, binary, is_redis_installed};
 
 pub(crate) const SERVER_PORT: u16 = 6379;
 const METRICS_PORT: u16 = 9121;
@@ -164,7 +166,12 @@ pub(crate) struct Deployment {
     pub(crate) layout: Layout,
     /// The hosts that have a process, although a fault may have ended it.
     pub(crate) nodes: BTreeMap<usize, (Role, Program)>,
-    pub(crate) hosts: Machines,
+    pub(super) processes: BTreeMap<usize, Child>,
+    pub(crate) lan: Lan,
+    pub(crate) hardware: Vec<Hardware>,
+    /// The thread of a CPU limit.
+    pub(super) throttle: Crew,
+    pub(super) place: tempfile::TempDir,
     pub(crate) directory: Shared<Directory>,
     /// The faults that have to be undone.
     pub(crate) damage: Vec<Fault>,
@@ -187,11 +194,11 @@ impl Deployment {
         if deployment.layout.topology == Topology::Cluster {
             let first = (deployment.address(0), SERVER_PORT + 10_000);
             let ask = |host, line: &str| deployment.say(host, line).unwrap_or_else(|why| why);
-            let wait = |what: &str, holds: &dyn Fn() -> bool| deployment.hosts.await_that(what, holds);
+            let wait = |what: &str, holds: &dyn Fn() -> bool| deployment.await_that(what, holds);
             assemble(deployment.servers().len(), &shares(3), first, ask, wait)?;
         }
         let is_ready = || deployment.check_sentinels().and_then(|()| deployment.check_roles()).is_ok();
-        deployment.hosts.await_that("the servers and Sentinels know each other", is_ready)?;
+        deployment.await_that("the servers and Sentinels know each other", is_ready)?;
         Ok(deployment)
     }
 
@@ -203,41 +210,44 @@ impl Deployment {
             return Err("redis-sentinel is not installed; cargo xtask peers installs it".to_owned());
         }
         let client_host = roles.len() + layout.spare_hosts;
-        let mut hosts = Machines::create(client_host + 1)?;
-        hosts.has_names = layout.has_names;
+        let mut lan = Lan::create(client_host + 1)?;
         if topology == Topology::StorePairs {
             let pairs = [(3, 0), (4, 1), (5, 2), (7, 6)].into_iter().filter(|(host, _)| *host < client_host);
             for (host, machine) in pairs {
-                hosts.lan.share(host, machine);
+                lan.share(host, machine);
             }
         }
         if layout.has_ipv6 {
-            hosts.lan.use_ipv6()?;
+            lan.use_ipv6()?;
         }
         if !layout.delay.is_zero() {
-            hosts.lan.delay(client_host, layout.delay)?;
+            lan.delay(client_host, layout.delay)?;
         }
         let node = |role| match (topology, role) {
             (Topology::RedisSentinel, Role::Sentinel) => (role, Program::Other("redis-server".into())),
             _ => (role, layout.program.clone()),
         };
-        let nodes = roles.into_iter().map(node).enumerate().collect();
-        let directory = Directory::new(topology.discovery(), Vec::new()).into();
-        let deployment = Deployment { layout, nodes, hosts, directory, damage: Vec::new(), disks: BTreeMap::new() };
+        let place = tempfile::tempdir().map_err(|error| error.to_string())?;
+        lan.journal.abbreviate(place.path().display(), "$D");
+        let deployment = Deployment {
+            nodes: roles.into_iter().map(node).enumerate().collect(),
+            layout,
+            processes: BTreeMap::new(),
+            lan,
+            hardware: (0..client_host).map(|_| Hardware::create()).collect::<Result<_, _>>()?,
+            throttle: Crew::default(),
+            place,
+            directory: Directory::new(topology.discovery(), Vec::new()).into(),
+            damage: Vec::new(),
+            disks: BTreeMap::new(),
+        };
         deployment.tell_clients(0);
         deployment.publish_names().map(|()| deployment)
     }
 
-    fn publish_names(&self) -> Result<(), String> {
-        let names = (0..=self.client_host()).map(|host| (host_name(host), self.hosts.lan.address(host))).collect();
-        self.hosts.publish(&names)?;
-        self.directory.lock().names = names;
-        Ok(())
-    }
-
     /// Gives a host another address. Its name leads there.
     pub(crate) fn renumber(&mut self, host: usize) -> Result<(), String> {
-        self.hosts.lan.renumber(host)?;
+        self.lan.renumber(host)?;
         self.publish_names()
     }
 
@@ -270,12 +280,17 @@ impl Deployment {
 
     /// The host on which only clients run.
     pub(crate) fn client_host(&self) -> usize {
-        self.hosts.lan.size() - 1
+        self.lan.size() - 1
+    }
+
+    /// Runs `work` on that host.
+    pub(crate) fn as_client<R: Send>(&self, work: impl FnOnce() -> R + Send) -> Result<R, String> {
+        self.lan.within(self.client_host(), work)
     }
 
     pub(crate) fn address(&self, host: usize) -> SocketAddr {
         let port = if self.role(host) == Role::Sentinel { SENTINEL_PORT } else { SERVER_PORT };
-        SocketAddr::new(self.hosts.lan.address(host), port + self.port_offset(host))
+        SocketAddr::new(self.lan.address(host), port + self.port_offset(host))
     }
 
     /// The address of a server's client port.
@@ -289,7 +304,7 @@ impl Deployment {
     }
 
     fn port_offset(&self, host: usize) -> u16 {
-        if self.hosts.lan.machine(host) == host { 0 } else { NEIGHBOUR_OFFSET }
+        if self.lan.machine(host) == host { 0 } else { NEIGHBOUR_OFFSET }
     }
 
     /// How configuration files name a host.
@@ -310,17 +325,17 @@ impl Deployment {
 
     /// The directory with a process's data. Its configuration is elsewhere.
     pub(crate) fn data(&self, host: usize) -> PathBuf {
-        self.disks.get(&host).map_or_else(|| self.hosts.path().join(format!("data{host}")), Disk::path)
+        self.disks.get(&host).map_or_else(|| self.path().join(format!("data{host}")), Disk::path)
     }
 
     /// Creates the directory and the configuration of a process that joins `primary`. The file ends with `lines`.
     pub(crate) fn configure(&mut self, host: usize, primary: usize, lines: &str) -> Result<(), String> {
         if self.layout.has_disks && self.role(host) == Role::Server && !self.disks.contains_key(&host) {
             self.disks.insert(host, Disk::create()?);
-            self.hosts.lan.journal.abbreviate(self.data(host).display(), &format!("$D/data{host}"));
-            self.hosts.note(format!("disk {host}"));
+            self.lan.journal.abbreviate(self.data(host).display(), &format!("$D/data{host}"));
+            self.note(format!("disk {host}"));
         }
-        self.hosts.note(format!("mkdir -p data{host}"));
+        self.note(format!("mkdir -p data{host}"));
         std::fs::create_dir_all(self.data(host)).map_err(|error| error.to_string())?;
         let own = self.address(host);
         let directory = self.data(host);
@@ -350,7 +365,9 @@ impl Deployment {
                 text += &(self.lines_of_voters(host) + &layout.lines);
             }
         }
-        self.hosts.configure(host, &(text + lines))
+        text += lines;
+        self.note(format!("cat > host{host}.conf <<END\n{text}END"));
+        std::fs::write(self.file(host), text).map_err(|error| error.to_string())
     }
 
     /// The directives that name the other members of a topology with a witness, or with `cluster-join`, and its profile.
@@ -382,16 +399,23 @@ impl Deployment {
     /// Starts the process of a host, which does not have to be ready then.
     pub(crate) fn start_process(&mut self, host: usize) -> Result<(), String> {
         match self.nodes.get(&host).cloned().ok_or("the host has no process")? {
-            (Role::Sentinel, Program::Quorate(path)) => self.hosts.launch(host, &[path.into(), "sentinel".into()], &[]),
-            (_, Program::Quorate(path)) => self.hosts.launch(host, &[path.into(), "server".into()], &[]),
-            (Role::Sentinel, Program::Other(path)) => self.hosts.launch(host, &[path.into()], &["--sentinel"]),
-            (_, Program::Other(path)) => self.hosts.launch(host, &[path.into()], &[]),
+            (Role::Sentinel, Program::Quorate(path)) => self.launch(host, &[path.into(), "sentinel".into()], &[]),
+            (_, Program::Quorate(path)) => self.launch(host, &[path.into(), "server".into()], &[]),
+            (Role::Sentinel, Program::Other(path)) => self.launch(host, &[path.into()], &["--sentinel"]),
+            (_, Program::Other(path)) => self.launch(host, &[path.into()], &[]),
         }
+    }
+
+    pub(crate) fn start_processes(&mut self, hosts: &[usize]) -> Result<(), String> {
+        for host in hosts {
+            self.start_process(*host)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn start_and_await(&mut self, host: usize) -> Result<(), String> {
         self.start_process(host)?;
-        self.hosts.await_that("a process answers", || self.ask(host, &["PING"]).is_some())
+        self.await_that("a process answers", || self.ask(host, &["PING"]).is_some())
     }
 
     /// Replaces all Sentinels by new ones, and waits until all of these take part in elections. Without an ID, each
@@ -399,7 +423,7 @@ impl Deployment {
     pub(super) fn renew_sentinels(&mut self) -> Result<(), String> {
         let sentinels = self.sentinels();
         for host in &sentinels {
-            self.hosts.kill(*host);
+            self.kill(*host);
         }
         let begun = Instant::now();
         for host in &sentinels {
@@ -409,7 +433,7 @@ impl Deployment {
             self.say(*host, &format!("SENTINEL CKQUORUM {NAME}")).is_ok_and(|told| told.starts_with("OK 3 usable"))
         };
         let are_ready = || sentinels.iter().all(can_vote) && self.check_sentinels().is_ok() && self.is_confirmed(0);
-        self.hosts.await_that("the new Sentinels guard the primary", are_ready)?;
+        self.await_that("the new Sentinels guard the primary", are_ready)?;
         let time = begun.elapsed();
         if time > SENTINELS_START_MAX {
             Err(format!("new Sentinels need {time:?} to guard the primary"))
@@ -420,14 +444,14 @@ impl Deployment {
 
     /// Removes what a power-off takes from a server's disk. Its process must have ended.
     pub(super) fn lose_power(&self, host: usize) -> Result<(), String> {
-        self.hosts.note(format!("# Left out: the disk of host {host} loses what was not synced."));
+        self.note(format!("# Left out: the disk of host {host} loses what was not synced."));
         // Without nodes.conf, a node would be a new one, which an operator has to add.
         self.disks.get(&host).map_or_else(|| self.remove_files(host, |name| name != "nodes.conf"), Disk::lose_power)
     }
 
     pub(super) fn set_disk_full(&self, host: usize, is_full: bool) -> Result<(), String> {
         let command = if is_full { "cat /dev/zero >" } else { "rm" };
-        self.hosts.note(format!("{command} data{host}/filler"));
+        self.note(format!("{command} data{host}/filler"));
         self.disks.get(&host).ok_or("the server has no disk of its own")?.set_full(is_full)
     }
 
@@ -437,7 +461,7 @@ impl Deployment {
         let entries = std::fs::read_dir(&data).map_err(|error| format!("{}: {error}", data.display()))?;
         for entry in entries.flatten().filter(|entry| is_chosen(&entry.file_name().to_string_lossy())) {
             let path = entry.path();
-            self.hosts.note(format!("rm -rf {}", path.display()));
+            self.note(format!("rm -rf {}", path.display()));
             let removed = if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
             removed.map_err(|error| format!("{}: {error}", path.display()))?;
         }
@@ -453,7 +477,7 @@ impl Deployment {
         let directory = self.directory.get();
         let address = self.address(host);
         let connect = if self.role(host) == Role::Sentinel { Directory::connect_sentinel } else { Directory::connect };
-        self.hosts.lan.within(host, || work(&mut connect(&directory, address, LIMITS)?)).ok()?.ok()
+        self.lan.within(host, || work(&mut connect(&directory, address, LIMITS)?)).ok()?.ok()
     }
 
     pub(crate) fn ask(&self, host: usize, words: &[&str]) -> Option<Reply> {
@@ -479,7 +503,7 @@ impl Deployment {
     }
 
     pub(crate) fn order_words(&self, host: usize, words: &[&str]) -> Result<(), String> {
-        self.hosts.note(format!("{} {}", self.cli(host), quoted(words)));
+        self.note(format!("{} {}", self.cli(host), quoted(words)));
         self.say_words(host, words).map(drop)
     }
 
@@ -489,6 +513,6 @@ impl Deployment {
     }
 }
 
-fn host_name(host: usize) -> String {
+pub(super) fn host_name(host: usize) -> String {
     format!("n{host}.test")
 }

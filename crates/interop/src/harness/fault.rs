@@ -1,15 +1,13 @@
 //! Lists all faults that can hit a deployment, and causes and undoes each.
 //!
-//! Faults of processes and cables can hit any [`Victims`], also [`crate::Hosts`]. Those of disks and clocks need the harness.
+//! Faults of processes and cables can also hit [`crate::Hosts`]. The others need a [`Deployment`].
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use quorate_stdx::Rng;
 use rustix::process::Signal;
 
-use super::Lan;
 use super::deployment::Deployment;
-use super::hardware::HUNG_SYNC;
 
 /// The additional time of an fsync on a slow disk. Two of them fit into a client's timeout.
 const SLOW_SYNC: Duration = Duration::from_millis(80);
@@ -36,7 +34,7 @@ pub enum Fault {
     Lossy(Ends, u32),
     /// The packets for this TCP port are lost.
     BlockedPort(Ends, u16),
-    /// Of the packets from or for this port, only those arrive that a smaller MTU would allow.
+    /// Of the packets from or for this port, only those of at most 1,400 bytes arrive, as with a smaller MTU.
     SmallPackets(Ends, u16),
     /// Each fsync takes 80 ms longer.
     SlowDisk(usize),
@@ -54,71 +52,6 @@ pub enum Fault {
     NewSentinels,
 }
 
-/// The processes and cables of a deployment.
-pub(crate) trait Victims {
-    fn cables(&self) -> Result<&Lan, String>;
-    fn end_process(&mut self, host: usize);
-    fn begin_process(&mut self, host: usize) -> Result<(), String>;
-    /// Returns the time at which the process stands still.
-    fn freeze(&self, host: usize) -> Result<Instant, String>;
-    fn thaw(&self, host: usize) -> Result<(), String>;
-}
-
-impl Fault {
-    /// Causes a fault of a process or a cable. Returns the time at which it took effect.
-    pub(crate) fn strike(&self, victims: &mut impl Victims) -> Result<Instant, String> {
-        match self {
-            Fault::Kill(host) => {
-                let begun = Instant::now();
-                victims.end_process(*host);
-                Ok(begun)
-            }
-            Fault::Pause(host) => victims.freeze(*host),
-            Fault::Cut(ends) => victims.cables()?.cut(ends),
-            Fault::Lossy(ends, percent) => victims.cables()?.add_loss(ends, *percent),
-            Fault::BlockedPort(ends, port) => victims.cables()?.block_port(ends, *port),
-            Fault::SmallPackets(ends, port) => victims.cables()?.block_large_packets(ends, *port),
-            _ => Err(format!("{self:?} needs the harness")),
-        }
-    }
-
-    /// Undoes [`Fault::strike`].
-    pub(crate) fn heal(&self, victims: &mut impl Victims) -> Result<(), String> {
-        match self {
-            Fault::Kill(host) => victims.begin_process(*host),
-            Fault::Pause(host) => victims.thaw(*host),
-            Fault::Cut(ends) => victims.cables()?.mend(ends).map(drop),
-            Fault::Lossy(ends, _) => victims.cables()?.remove_loss(ends).map(drop),
-            Fault::BlockedPort(ends, _) | Fault::SmallPackets(ends, _) => {
-                victims.cables()?.unblock_port(ends).map(drop)
-            }
-            _ => Err(format!("{self:?} needs the harness")),
-        }
-    }
-}
-
-impl Victims for Deployment {
-    fn cables(&self) -> Result<&Lan, String> {
-        Ok(&self.hosts.lan)
-    }
-
-    fn end_process(&mut self, host: usize) {
-        self.hosts.kill(host);
-    }
-
-    fn begin_process(&mut self, host: usize) -> Result<(), String> {
-        self.start_process(host)
-    }
-
-    fn freeze(&self, host: usize) -> Result<Instant, String> {
-        self.hosts.signal(host, Signal::STOP)
-    }
-
-    fn thaw(&self, host: usize) -> Result<(), String> {
-        self.hosts.signal(host, Signal::CONT).map(drop)
-    }
-}
-
 impl Deployment {
     /// Causes a fault until [`Deployment::mend`]. Returns the time at which the fault took effect.
     pub(crate) fn cause(&mut self, fault: &Fault) -> Result<Instant, String> {
@@ -127,27 +60,18 @@ impl Deployment {
         }
         let begun = Instant::now();
         match fault {
+            Fault::Kill(host) => self.kill(*host),
             Fault::Restart(host) => {
-                self.hosts.kill(*host);
+                self.kill(*host);
                 self.start_and_await(*host)?;
             }
             Fault::PowerOff(hosts) => {
-                // The cables go one by one. Meanwhile a primary could go on without its replica, and have the only copy.
-                for host in hosts {
-                    self.hosts.signal(*host, Signal::STOP).map(drop)?;
-                }
-                // They are cut before the kill, so that no peer sees how the connections close.
-                self.hosts.lan.cut(&cables(hosts, self.client_host()))?;
-                for host in hosts {
-                    self.hosts.kill(*host);
-                }
+                self.switch_off(hosts)?;
                 for host in hosts {
                     self.lose_power(*host)?;
                 }
-                for host in hosts {
-                    self.hosts.hardware.boot(*host)?;
-                }
             }
+            Fault::Pause(host) => self.signal(*host, Signal::STOP)?,
             Fault::Block(host) => {
                 let sent = self.with_client(*host, |client| {
                     client.push(&["DEBUG", "SLEEP", "5"]);
@@ -155,14 +79,14 @@ impl Deployment {
                 });
                 sent.ok_or("the server takes no command")?;
             }
-            Fault::HungDisk(host) => self.hosts.hardware.slow_disk(*host, HUNG_SYNC)?,
-            Fault::SlowDisk(host) => self.hosts.hardware.slow_disk(*host, SLOW_SYNC)?,
-            Fault::Throttle(host) => self.hosts.throttle(*host)?,
+            Fault::HungDisk(host) => self.hardware[*host].hang(),
+            Fault::SlowDisk(host) => self.hardware[*host].delay(SLOW_SYNC),
+            Fault::Throttle(host) => self.throttle(*host)?,
             Fault::FullDisk(host) => self.set_disk_full(*host, true)?,
             Fault::Clock(host, seconds) => jump(self, *host, *seconds)?,
             Fault::Failover(host) => self.order(*host, "CLUSTER FAILOVER")?,
             Fault::NewSentinels => self.renew_sentinels()?,
-            _ => return fault.strike(self),
+            _ => return self.lan.cause(fault),
         }
         Ok(begun)
     }
@@ -178,39 +102,47 @@ impl Deployment {
 
     fn undo(&mut self, fault: &Fault) -> Result<(), String> {
         match fault {
-            Fault::PowerOff(hosts) => {
-                self.reconnect(hosts)?;
-                for host in hosts {
-                    self.start_process(*host)?;
-                }
-                Ok(())
-            }
-            Fault::Throttle(host) => self.hosts.end_throttle(*host),
+            Fault::Kill(host) => self.start_process(*host),
+            Fault::PowerOff(hosts) => self.reconnect(hosts).and_then(|()| self.start_processes(hosts)),
+            Fault::Pause(host) => self.signal(*host, Signal::CONT),
+            Fault::Block(_) => Ok(()),
+            Fault::Throttle(host) => self.end_throttle(*host),
             Fault::FullDisk(host) => self.set_disk_full(*host, false),
-            Fault::SlowDisk(host) | Fault::HungDisk(host) => self.hosts.hardware.mend_disk(*host),
-            Fault::Restart(_) | Fault::Block(_) | Fault::Clock(..) | Fault::Failover(_) | Fault::NewSentinels => Ok(()),
-            _ => fault.heal(self),
+            Fault::SlowDisk(host) | Fault::HungDisk(host) => {
+                self.hardware[*host].mend_disk().map_err(|why| format!("host {host} {why}"))
+            }
+            _ => self.lan.heal(fault).map(drop),
         }
     }
 
-    /// Lets hosts vanish with their disks. No peer sees their connections close. [`Deployment::mend`] does not undo this.
-    pub(crate) fn destroy(&mut self, hosts: &[usize]) -> Result<(), String> {
-        for host in hosts.iter().filter(|host| self.hosts.pid(**host).is_some()) {
-            self.hosts.signal(*host, Signal::STOP).map(drop)?;
+    /// Ends the processes of these hosts, which boot before their next start.
+    fn switch_off(&mut self, hosts: &[usize]) -> Result<(), String> {
+        // The cables go one by one. Meanwhile a primary could go on without its replica, and have the only copy.
+        for host in hosts.iter().filter(|host| self.pid(**host).is_some()) {
+            self.signal(*host, Signal::STOP)?;
         }
-        self.hosts.lan.cut(&cables(hosts, self.client_host()))?;
+        // They are cut before the kill, so that no peer sees how the connections close.
+        self.lan.cut(&cables(hosts, self.client_host()))?;
         for host in hosts {
-            self.hosts.kill(*host);
+            self.kill(*host);
+            self.hardware[*host].boot();
+        }
+        Ok(())
+    }
+
+    /// Lets hosts vanish with their disks. [`Deployment::mend`] does not undo this.
+    pub(crate) fn destroy(&mut self, hosts: &[usize]) -> Result<(), String> {
+        self.switch_off(hosts)?;
+        for host in hosts {
             self.remove_files(*host, |_| true)?;
             self.damage.retain(|fault| *fault != Fault::FullDisk(*host));
-            self.hosts.hardware.boot(*host)?;
         }
         Ok(())
     }
 
     /// Mends the cables of hosts that were destroyed or switched off.
     pub(crate) fn reconnect(&self, hosts: &[usize]) -> Result<(), String> {
-        self.hosts.lan.mend(&cables(hosts, self.client_host())).map(drop)
+        self.lan.mend(&cables(hosts, self.client_host())).map(drop)
     }
 
     /// The fault that cuts a host off from all others, and from its clients.
@@ -221,10 +153,10 @@ impl Deployment {
     /// Kills processes at the same moment. Otherwise a primary could go on alone while the others are killed.
     pub(crate) fn kill_together(&mut self, hosts: &[usize]) -> Result<(), String> {
         for host in hosts {
-            self.hosts.signal(*host, Signal::STOP).map(drop)?;
+            self.signal(*host, Signal::STOP)?;
         }
         for host in hosts {
-            self.hosts.kill(*host);
+            self.kill(*host);
         }
         Ok(())
     }
@@ -232,8 +164,8 @@ impl Deployment {
 
 /// Sets the wall clock of a host, and checks that its server sees that.
 fn jump(deployment: &Deployment, host: usize, seconds: i64) -> Result<(), String> {
-    deployment.hosts.hardware.set_clock(host, seconds)?;
-    deployment.hosts.await_that("a server reads its new clock", || {
+    deployment.hardware[host].set_clock(seconds);
+    deployment.await_that("a server reads its new clock", || {
         let expected = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() as i64 + seconds;
         let read = deployment.info(host, "INFO server").number("server_time_usec");
         deployment.sentinels().contains(&host) || read.is_some_and(|read| (read / 1_000_000 - expected).abs() <= 1)

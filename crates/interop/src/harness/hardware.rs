@@ -3,11 +3,10 @@
 //! Namespaces can't do that. So each process loads `hardware.c`, which replaces some functions of the C library. It
 //! reads its settings, the *dials*, from a file that the test changes.
 
+use std::ffi::OsString;
 use std::fs::File;
-use std::io;
 use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -23,107 +22,81 @@ const DELAYED_SYNCS: u64 = 16;
 const BOOTS: u64 = 24;
 const SIZE: usize = 32;
 
-pub(crate) struct Hardware {
-    library: PathBuf,
+/// The clock and the disk of one host, with or without a namespace.
+pub struct Hardware {
+    dials: File,
+    directory: tempfile::TempDir,
+}
+
+impl Default for Hardware {
+    fn default() -> Hardware {
+        Hardware::create().expect("there is a C compiler")
+    }
 }
 
 impl Hardware {
-    /// Creates the library, and the dials of `hosts` hosts in `directory`.
-    pub(super) fn create(directory: &Path, hosts: usize) -> Result<Hardware, String> {
-        let hardware = Hardware { library: directory.join("hardware.so") };
+    pub(super) fn create() -> Result<Hardware, String> {
+        let failed = |error: std::io::Error| error.to_string();
+        let directory = tempfile::tempdir().map_err(failed)?;
+        let library = directory.path().join("hardware.so");
         // A compiler would disturb the runs that are under way.
         static COMPILED: OnceLock<Result<Vec<u8>, String>> = OnceLock::new();
         let compiled = COMPILED.get_or_init(|| {
-            let library = hardware.library.to_string_lossy();
-            run(&["cc", "-shared", "-fPIC", "-o", &library, "-x", "c", "-"], include_str!("hardware.c"))?;
-            std::fs::read(&hardware.library).map_err(|error| error.to_string())
+            let path = library.to_string_lossy();
+            run(&["cc", "-shared", "-fPIC", "-o", &path, "-x", "c", "-"], include_str!("hardware.c"))?;
+            std::fs::read(&library).map_err(failed)
         });
-        std::fs::write(&hardware.library, compiled.as_ref()?).map_err(|error| error.to_string())?;
-        for host in 0..hosts {
-            std::fs::write(hardware.dials(host), [0; SIZE]).map_err(|error| error.to_string())?;
-        }
-        Ok(hardware)
+        std::fs::write(&library, compiled.as_ref()?).map_err(failed)?;
+        let dials = File::create_new(directory.path().join("dials")).map_err(failed)?;
+        dials.write_all_at(&[0; SIZE], 0).map_err(failed)?;
+        Ok(Hardware { dials, directory })
     }
 
-    fn dials(&self, host: usize) -> PathBuf {
-        self.library.with_file_name(format!("host{host}.dials"))
+    /// The environment of a program that uses this hardware.
+    pub(super) fn variables(&self) -> [(&str, PathBuf); 2] {
+        let path = self.directory.path();
+        [("LD_PRELOAD", path.join("hardware.so")), ("QUORATE_DIALS", path.join("dials"))]
     }
 
-    /// Lets a program use the clock and the disk of a host.
-    pub(super) fn attach(&self, host: usize, command: &mut Command) {
-        command.env("LD_PRELOAD", &self.library).env("QUORATE_DIALS", self.dials(host));
+    /// The same as words before a command.
+    pub fn prefix(&self) -> Vec<OsString> {
+        let [library, dials] = self.variables().map(|(name, path)| format!("{name}={}", path.display()).into());
+        vec!["env".into(), library, dials]
     }
 
-    fn access(&self, host: usize, work: impl FnOnce(File) -> io::Result<()>) -> Result<(), String> {
-        let path = self.dials(host);
-        let file = File::options().read(true).write(true).open(&path);
-        file.and_then(work).map_err(|error| format!("{}: {error}", path.display()))
+    fn read(&self, dial: u64) -> i64 {
+        let mut bytes = [0; 8];
+        self.dials.read_exact_at(&mut bytes, dial).expect("the file has all dials");
+        i64::from_ne_bytes(bytes)
     }
 
-    /// Sets how many seconds the host's wall clock is ahead of the true one.
-    pub(crate) fn set_clock(&self, host: usize, seconds: i64) -> Result<(), String> {
-        self.access(host, |file| file.write_all_at(&seconds.to_ne_bytes(), CLOCK_OFFSET))
+    fn write(&self, dial: u64, value: i64) {
+        self.dials.write_all_at(&value.to_ne_bytes(), dial).expect("the file has all dials");
     }
 
-    /// Lets the next process of the host find that the machine has booted.
-    pub(crate) fn boot(&self, host: usize) -> Result<(), String> {
-        self.access(host, |file| {
-            let mut boots = [0; 8];
-            file.read_exact_at(&mut boots, BOOTS)?;
-            file.write_all_at(&(i64::from_ne_bytes(boots) + 1).to_ne_bytes(), BOOTS)
-        })
+    /// Sets how many seconds the wall clock is ahead of the true one.
+    pub(crate) fn set_clock(&self, seconds: i64) {
+        self.write(CLOCK_OFFSET, seconds);
     }
 
-    /// Lets each fsync of the host take longer by `delay`.
-    pub(crate) fn slow_disk(&self, host: usize, delay: Duration) -> Result<(), String> {
-        self.access(host, |file| file.write_all_at(&(delay.as_micros() as i64).to_ne_bytes(), SYNC_DELAY))
-    }
-
-    /// Undoes [`Hardware::slow_disk`]. It is an error if no fsync was delayed, because then nothing was tested.
-    pub(crate) fn mend_disk(&self, host: usize) -> Result<(), String> {
-        let mut delayed = [0; 8];
-        self.access(host, |file| file.read_exact_at(&mut delayed, DELAYED_SYNCS))?;
-        if delayed == [0; 8] {
-            return Err(format!("host {host} has not used its slow disk"));
-        }
-        self.slow_disk(host, Duration::ZERO)
-    }
-}
-
-/// The disk of one process in a test without namespaces.
-pub struct SlowDisk {
-    hardware: Hardware,
-    _directory: tempfile::TempDir,
-}
-
-impl Default for SlowDisk {
-    fn default() -> SlowDisk {
-        let directory = tempfile::tempdir().expect("a temporary directory can be created");
-        SlowDisk {
-            hardware: Hardware::create(directory.path(), 1).expect("there is a C compiler"),
-            _directory: directory,
-        }
-    }
-}
-
-impl SlowDisk {
-    /// The words before a command that let it use this disk.
-    pub fn prefix(&self) -> Vec<std::ffi::OsString> {
-        let library = self.hardware.library.display();
-        let dials = self.hardware.dials(0);
-        vec!["env".into(), format!("LD_PRELOAD={library}").into(), format!("QUORATE_DIALS={}", dials.display()).into()]
+    /// Lets the next process find that the machine has booted.
+    pub(crate) fn boot(&self) {
+        self.write(BOOTS, self.read(BOOTS) + 1);
     }
 
     /// Lets each fsync take longer by `delay`, also one that is under way.
-    ///
-    /// # Panics
-    /// If the dials can't be written.
     pub fn delay(&self, delay: Duration) {
-        self.hardware.slow_disk(0, delay).expect("the dials can be written");
+        self.write(SYNC_DELAY, delay.as_micros() as i64);
     }
 
-    /// Lets no fsync end until the next [`SlowDisk::delay`].
+    /// Lets no fsync end until the next [`Hardware::delay`].
     pub fn hang(&self) {
         self.delay(HUNG_SYNC);
+    }
+
+    /// Ends the delay. It is an error if no fsync was delayed, because then nothing was tested.
+    pub(super) fn mend_disk(&self) -> Result<(), &'static str> {
+        self.delay(Duration::ZERO);
+        if self.read(DELAYED_SYNCS) == 0 { Err("has not used its slow disk") } else { Ok(()) }
     }
 }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
+use super::fault::Fault;
 use super::journal::{Journal, run};
 use super::latency;
 use crate::traffic::Crew;
@@ -186,61 +187,50 @@ impl Lan {
         self.at_each(ends, |end| format!("qdisc del dev {end} root\n"))
     }
 
-    /// Drops this percentage of the packets that the first host of each pair sends to the second.
+    /// Causes a fault of cables. Returns the time as [`Lan::cut`] does.
     ///
-    /// # Errors
-    /// The reason if it can't be done, for example because the kernel has no BPF classifier.
-    pub fn add_loss(&self, ends: &[(usize, usize)], percent: u32) -> Result<Instant, String> {
-        // A BPF program: if a random number is above the limit, the packet passes (-1), otherwise it is dropped (2).
-        let limit = u64::from(u32::MAX) * u64::from(percent) / 100;
-        let program = format!("4,32 0 0 4294963256,37 0 1 {limit},6 0 0 4294967295,6 0 0 2");
-        self.at_each(ends, |end| {
-            format!("qdisc add dev {end} clsact\nfilter add dev {end} egress bpf da bytecode '{program}'\n")
-        })
+    /// The filters are BPF programs, which return 2 to drop a packet, and -1 to let it pass. The receiver drops the packets of a
+    /// port, so the sender's kernel notices nothing.
+    pub(crate) fn cause(&self, fault: &Fault) -> Result<Instant, String> {
+        // The places of the protocol and of the receiver's port in an Ethernet frame.
+        let (family, protocol_at, port_at) =
+            if self.addresses[0].is_ipv4() { ("ip", 23, 36) } else { ("ipv6", 20, 56) };
+        let ingress = format!("ingress protocol {family}");
+        let filter = |ends: &[_], place: &str, program: String| {
+            self.at_each(ends, |end| {
+                format!("qdisc add dev {end} clsact\nfilter add dev {end} {place} bpf da bytecode '{program}'\n")
+            })
+        };
+        match fault {
+            Fault::Cut(ends) => self.cut(ends),
+            Fault::Lossy(ends, percent) => {
+                // A packet passes if a random number is above the limit.
+                let limit = u64::from(u32::MAX) * u64::from(*percent) / 100;
+                filter(ends, "egress", format!("4,32 0 0 4294963256,37 0 1 {limit},6 0 0 4294967295,6 0 0 2"))
+            }
+            Fault::BlockedPort(ends, port) => {
+                // The protocol 6 is TCP.
+                let match_port = format!("48 0 0 {protocol_at},21 0 3 6,40 0 0 {port_at},21 0 1 {port}");
+                filter(&reversed(ends), &ingress, format!("6,{match_port},6 0 0 2,6 0 0 4294967295"))
+            }
+            Fault::SmallPackets(ends, port) => {
+                let skip_small = "128 0 0 0,37 0 5 1400";
+                let match_ports = format!("40 0 0 {},21 2 0 {port},40 0 0 {port_at},21 0 1 {port}", port_at - 2);
+                filter(&reversed(ends), &ingress, format!("8,{skip_small},{match_ports},6 0 0 2,6 0 0 4294967295"))
+            }
+            _ => Err(format!("{fault:?} is no fault of cables")),
+        }
     }
 
-    /// Undoes [`Lan::add_loss`].
-    ///
-    /// # Errors
-    /// The reason if it can't be undone.
-    pub fn remove_loss(&self, ends: &[(usize, usize)]) -> Result<Instant, String> {
-        self.at_each(ends, |end| format!("qdisc del dev {end} clsact\n"))
-    }
-
-    /// Drops the TCP packets that the first host of each pair sends to this port of the second. The receiver drops them, so the
-    /// sender's kernel notices nothing.
-    pub(crate) fn block_port(&self, ends: &[(usize, usize)], port: u16) -> Result<Instant, String> {
-        let (protocol_at, port_at) = self.header_offsets();
-        // A BPF program: if the protocol is TCP (6) and the port matches, the packet is dropped (2), otherwise it passes (-1).
-        let program =
-            format!("6,48 0 0 {protocol_at},21 0 3 6,40 0 0 {port_at},21 0 1 {port},6 0 0 2,6 0 0 4294967295");
-        self.filter(ends, &program)
-    }
-
-    /// Like [`Lan::block_port`], for the packets from and for this port that have more than 1,400 bytes.
-    pub(crate) fn block_large_packets(&self, ends: &[(usize, usize)], port: u16) -> Result<Instant, String> {
-        let (_, port_at) = self.header_offsets();
-        let source_at = port_at - 2;
-        let skip_small = "128 0 0 0,37 0 5 1400";
-        let match_ports = format!("40 0 0 {source_at},21 2 0 {port},40 0 0 {port_at},21 0 1 {port}");
-        self.filter(ends, &format!("8,{skip_small},{match_ports},6 0 0 2,6 0 0 4294967295"))
-    }
-
-    /// The places of the protocol and of the receiver's port in an Ethernet frame.
-    fn header_offsets(&self) -> (usize, usize) {
-        if self.addresses[0].is_ipv4() { (23, 36) } else { (20, 56) }
-    }
-
-    fn filter(&self, ends: &[(usize, usize)], program: &str) -> Result<Instant, String> {
-        let family = if self.addresses[0].is_ipv4() { "ip" } else { "ipv6" };
-        self.at_each(&reversed(ends), |end| {
-            format!("qdisc add dev {end} clsact\nfilter add dev {end} ingress protocol {family} bpf da bytecode '{program}'\n")
-        })
-    }
-
-    /// Undoes [`Lan::block_port`].
-    pub(crate) fn unblock_port(&self, ends: &[(usize, usize)]) -> Result<Instant, String> {
-        self.remove_loss(&reversed(ends))
+    /// Undoes [`Lan::cause`].
+    pub(crate) fn heal(&self, fault: &Fault) -> Result<Instant, String> {
+        let unfilter = |ends: &[_]| self.at_each(ends, |end| format!("qdisc del dev {end} clsact\n"));
+        match fault {
+            Fault::Cut(ends) => self.mend(ends),
+            Fault::Lossy(ends, _) => unfilter(ends),
+            Fault::BlockedPort(ends, _) | Fault::SmallPackets(ends, _) => unfilter(&reversed(ends)),
+            _ => Err(format!("{fault:?} is no fault of cables")),
+        }
     }
 
     fn at_each(&self, ends: &[(usize, usize)], line: impl Fn(&str) -> String) -> Result<Instant, String> {

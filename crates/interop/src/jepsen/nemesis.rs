@@ -52,7 +52,7 @@ pub(super) fn await_whole(deployment: &Deployment) -> Result<(), String> {
     let accepts = |host| deployment.say(host, "SET test works").is_ok();
     let takes_writes = || deployment.layout.topology.is_cluster() || deployment.primaries().into_iter().all(accepts);
     let mut since = None;
-    deployment.hosts.await_that("one server leads all others and takes writes", || {
+    deployment.await_that("one server leads all others and takes writes", || {
         // The questions must not take the processor from the servers.
         std::thread::sleep(Duration::from_millis(100));
         if deployment.check_shards().is_err() || !takes_writes() {

@@ -62,7 +62,7 @@ impl Operator {
             }
             LOOK_PAUSE
         };
-        deployment.hosts.lan.within(deployment.client_host(), || operator.crew.repeat(look))?;
+        deployment.as_client(|| operator.crew.repeat(look))?;
         Ok(operator)
     }
 

@@ -181,7 +181,7 @@ impl Clients {
                 player.take_turn(&lists, spans, &mut rng);
                 Duration::from_micros(rng.below(longest_pause))
             };
-            deployment.hosts.lan.within(host, || clients.crew.repeat(turn))?;
+            deployment.lan.within(host, || clients.crew.repeat(turn))?;
         }
         Ok(clients)
     }
@@ -191,7 +191,7 @@ impl Clients {
         let mut reader = self.player(&deployment.directory, None);
         self.crew.finish();
         let keys = self.lists.keys();
-        let read = deployment.hosts.lan.within(deployment.client_host(), || reader.read_all(keys));
+        let read = deployment.as_client(|| reader.read_all(keys));
         (std::mem::take(&mut self.history.lock()), self.audits.get(), read.and_then(|read| read))
     }
 }

@@ -32,7 +32,7 @@ impl Site {
                 continue;
             }
             if step.is_quick() {
-                self.deployment.hosts.kill(host);
+                self.deployment.kill(host);
             } else {
                 self.stop(&[host])?;
             }
@@ -55,7 +55,7 @@ impl Site {
         socket.set_nonblocking(true).map_err(failed)?;
         let variable = format!("NOTIFY_SOCKET={path}");
         let program = ["env".into(), variable.into(), self.builds.server.clone().into(), "server".into()];
-        self.deployment.hosts.launch(host, &program, &["--supervised", "systemd"])?;
+        self.deployment.launch(host, &program, &["--supervised", "systemd"])?;
         self.note("sleep 2 # Left out: the wait for READY=1.");
         self.wait(&format!("host {host} is ready"), |site| {
             if site.destroyed().contains(&host) { Ok(()) } else { receive_ready(&socket) }

@@ -19,9 +19,10 @@ impl Site {
     pub(in crate::days) fn slow_disks(&mut self, step: Step) -> Done {
         let hosts = self.deployment.all();
         self.schedule_destruction(step, DANGER_TIME)?;
-        self.delay_syncs(&hosts, Duration::from_millis(if step.is_quick() { 200 } else { 400 }))?;
+        self.delay_syncs(&hosts, Duration::from_millis(if step.is_quick() { 200 } else { 400 }));
         self.hold(FAULT_TIME)?;
-        self.delay_syncs(&hosts, Duration::ZERO)
+        self.delay_syncs(&hosts, Duration::ZERO);
+        Ok(())
     }
 
     pub(in crate::days) fn slow_command(&mut self, step: Step) -> Done {

@@ -4,60 +4,31 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::Write as _;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::Lan;
-use super::hardware::Hardware;
+use super::deployment::{Deployment, host_name};
 use super::journal::quoted;
+use crate::crash::{end_of_log, stop};
 use crate::deadline::MISSED_DEADLINE;
-use crate::traffic::Crew;
 
 /// Time limit for each condition that is awaited. It allows for several failovers on a busy machine.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Lines shown from the end of each log.
 const SHOWN: usize = 25;
 
-pub(crate) struct Machines {
-    pub(crate) lan: Lan,
-    pub(crate) hardware: Hardware,
-    /// The thread of a CPU limit.
-    throttle: Crew,
-    processes: BTreeMap<usize, Child>,
-    directory: tempfile::TempDir,
-    /// Whether programs see the names of [`Machines::publish`].
-    pub(super) has_names: bool,
-}
-
-impl Machines {
-    /// Creates `hosts` hosts, without processes.
-    pub(crate) fn create(hosts: usize) -> Result<Machines, String> {
-        let lan = Lan::create(hosts)?;
-        let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
-        let hardware = Hardware::create(directory.path(), hosts)?;
-        lan.journal.abbreviate(directory.path().display(), "$D");
-        Ok(Machines {
-            lan,
-            hardware,
-            throttle: Crew::default(),
-            processes: BTreeMap::new(),
-            directory,
-            has_names: false,
-        })
-    }
-
+impl Deployment {
     /// The directory with the files of all processes.
     pub(crate) fn path(&self) -> &Path {
-        self.directory.path()
+        self.place.path()
     }
 
     /// Leaves the directory where it is when the processes end, and returns it.
     pub(crate) fn keep_directory(&mut self) -> PathBuf {
-        self.directory.disable_cleanup(true);
+        self.place.disable_cleanup(true);
         self.path().to_owned()
     }
 
@@ -66,24 +37,20 @@ impl Machines {
         self.lan.journal.note(line);
     }
 
-    /// Writes the configuration file of a host's process.
-    pub(crate) fn configure(&self, host: usize, text: &str) -> Result<(), String> {
-        self.note(format!("cat > host{host}.conf <<END\n{text}END"));
-        std::fs::write(self.file(host), text).map_err(|error| error.to_string())
-    }
-
-    /// Writes the file that programs see as `/etc/hosts`.
-    pub(super) fn publish(&self, names: &BTreeMap<String, IpAddr>) -> Result<(), String> {
+    /// Gives the present addresses of all names to the clients, and to the file that programs see as `/etc/hosts`.
+    pub(super) fn publish_names(&self) -> Result<(), String> {
+        let names = BTreeMap::from_iter((0..self.lan.size()).map(|host| (host_name(host), self.lan.address(host))));
         // All versions have the same length, and replace each other in place. So a reader never finds the file empty.
         let text: String = names.iter().map(|(name, ip)| format!("{ip:<20} {name}\n")).collect();
         self.note(format!("printf '%s\\n' {} > hosts", quoted(names.iter().map(|(name, ip)| format!("{ip} {name}")))));
+        self.directory.lock().names = names;
         let file = File::options().create(true).write(true).truncate(false).open(self.path().join("hosts"));
         file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(|error| error.to_string())
     }
 
     /// Prepares a program that can resolve the names of the hosts.
     pub(crate) fn command(&self, program: &OsStr) -> Command {
-        if !self.has_names {
+        if !self.layout.has_names {
             return Command::new(program);
         }
         let mut command = Command::new("unshare");
@@ -116,6 +83,11 @@ impl Machines {
         self.read_log(&format!("host{host}"))
     }
 
+    /// How often the logs of all hosts have this text.
+    pub(crate) fn count_in_logs(&self, text: &str) -> usize {
+        (0..self.client_host()).map(|host| self.log(host).matches(text).count()).sum()
+    }
+
     pub(crate) fn pid(&self, host: usize) -> Option<u32> {
         self.processes.get(&host).map(Child::id)
     }
@@ -128,7 +100,7 @@ impl Machines {
 
     /// The configuration file of a host's process.
     pub(crate) fn file(&self, host: usize) -> PathBuf {
-        self.directory.path().join(format!("host{host}.conf"))
+        self.place.path().join(format!("host{host}.conf"))
     }
 
     /// Starts a host's process. Its arguments are the other words of `program`, its configuration file, and `options`.
@@ -137,8 +109,7 @@ impl Machines {
         let words = quoted(program.iter().map(|word| word.to_string_lossy()));
         self.note(format!("start {host} {words} {} {}", file.display(), quoted(options)).trim_end());
         let mut command = self.command(&program[0]);
-        command.args(&program[1..]).arg(file).args(options);
-        self.hardware.attach(host, &mut command);
+        command.args(&program[1..]).arg(file).args(options).envs(self.hardware[host].variables());
         let child = self.spawn(host, &mut command, self.append_log(&format!("host{host}"), "")?)?;
         self.processes.insert(host, child);
         Ok(())
@@ -147,21 +118,16 @@ impl Machines {
     pub(crate) fn kill(&mut self, host: usize) {
         if let Some(mut child) = self.processes.remove(&host) {
             self.note(format!("signal KILL {host}; ended {host}"));
-            crate::crash::stop(&mut child, &format!("host {host}"), || self.log(host));
+            stop(&mut child, &format!("host {host}"), || self.log(host));
         }
     }
 
-    /// Sends a signal to a host's process, and returns the time after that.
-    pub(crate) fn signal(&self, host: usize, signal: Signal) -> Result<Instant, String> {
+    pub(crate) fn signal(&self, host: usize, signal: Signal) -> Result<(), String> {
         let child = self.processes.get(&host).ok_or("the process does not run")?;
         let names = [(Signal::STOP, "STOP"), (Signal::CONT, "CONT"), (Signal::TERM, "TERM")];
-        let name = match names.iter().find(|(known, _)| *known == signal) {
-            Some((_, name)) => (*name).to_owned(),
-            None => signal.as_raw().to_string(),
-        };
+        let (_, name) = names.iter().find(|(known, _)| *known == signal).ok_or("the signal has no name")?;
         self.note(format!("signal {name} {host}"));
-        let sent = kill_process(Pid::from_child(child), signal);
-        sent.map(|()| Instant::now()).map_err(|error| error.to_string())
+        kill_process(Pid::from_child(child), signal).map_err(|error| error.to_string())
     }
 
     /// Lets a host's process run for only 20 ms of every 100 ms.
@@ -183,7 +149,7 @@ impl Machines {
     pub(super) fn end_throttle(&mut self, host: usize) -> Result<(), String> {
         self.note("kill $throttle");
         self.throttle.finish();
-        self.signal(host, Signal::CONT).map(drop)
+        self.signal(host, Signal::CONT)
     }
 
     pub(crate) fn await_that(&self, what: &str, mut holds: impl FnMut() -> bool) -> Result<(), String> {
@@ -202,16 +168,11 @@ impl Machines {
 
     /// The last lines of each log.
     pub(crate) fn logs(&self) -> String {
-        let end = |host| {
-            let log = Some(self.log(host)).filter(|log| !log.is_empty())?;
-            let lines: Vec<&str> = log.lines().collect();
-            Some(format!("---- host {host}\n{}\n", lines[lines.len().saturating_sub(SHOWN)..].join("\n")))
-        };
-        (0..self.lan.size()).filter_map(end).collect()
+        (0..self.lan.size()).map(|host| end_of_log(&format!("host {host}"), &self.log(host), SHOWN)).collect()
     }
 }
 
-impl Drop for Machines {
+impl Drop for Deployment {
     fn drop(&mut self) {
         // The thread must not signal a process ID that is free again.
         self.throttle.finish();
